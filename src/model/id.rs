@@ -1,10 +1,7 @@
 //! Identifiers. Each has its own type, so that code cannot pass a node where a resource is expected.
-//!
-//! Copies of a name share its text. A comparison checks first whether both point to the same text, which is faster than
-//! to compare the letters.
 
+use super::name::Name;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -12,26 +9,16 @@ use std::sync::Arc;
 macro_rules! string_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, Default)]
+        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
         #[serde(transparent)]
-        pub struct $name(Arc<str>);
+        pub struct $name(Name);
 
         impl $name {
             pub fn new(text: impl Into<Arc<str>>) -> Self {
-                Self(text.into())
+                Self(Name::new(text.into()))
             }
             pub fn as_str(&self) -> &str {
                 &self.0
-            }
-        }
-        impl Ord for $name {
-            fn cmp(&self, other: &Self) -> Ordering {
-                if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
-            }
-        }
-        impl PartialOrd for $name {
-            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-                Some(self.cmp(other))
             }
         }
         impl fmt::Display for $name {
@@ -41,12 +28,12 @@ macro_rules! string_id {
         }
         impl From<&str> for $name {
             fn from(text: &str) -> Self {
-                Self(text.into())
+                Self::new(text)
             }
         }
         impl From<String> for $name {
             fn from(text: String) -> Self {
-                Self(text.into())
+                Self::new(text)
             }
         }
         impl std::borrow::Borrow<str> for $name {
@@ -93,7 +80,7 @@ impl BootId {
     /// This boot, on the machine with this number. The cluster numbers the machines that join. If a second machine joins
     /// under the name of an earlier one, its number is higher. Machines that joined before there were numbers have 0.
     pub fn on_machine(&self, machine: u64) -> Self {
-        if machine == 0 { self.clone() } else { Self::new(format!("{}{MACHINE}{machine:x}", self.0)) }
+        if machine == 0 { self.clone() } else { Self::new(format!("{self}{MACHINE}{machine:x}")) }
     }
 
     /// The boot without the number of its machine, and that number.

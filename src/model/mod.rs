@@ -22,6 +22,7 @@ mod forge;
 pub mod id;
 mod listing;
 pub mod metadata;
+mod name;
 pub mod node;
 mod notice;
 mod plan_id;
