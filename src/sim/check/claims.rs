@@ -26,7 +26,10 @@ impl Sim {
             ActionKind::Start => phase == Some(Phase::Starting) || (act.isolated && phase == Some(Phase::Running)),
             ActionKind::Promote => phase == Some(Phase::Promoting),
             ActionKind::Demote => phase == Some(Phase::Demoting),
-            ActionKind::Stop => phase == Some(Phase::Stopping) || act.isolated,
+            // A host that was left behind may learn that before the log has ended its claims.
+            ActionKind::Stop => {
+                phase == Some(Phase::Stopping) || act.isolated || self.hosts[act.host].outcast.is_some()
+            }
             ActionKind::Probe | ActionKind::Monitor => true,
             ActionKind::Notify => phase.is_some_and(|phase| phase != Phase::Stopping && phase != Phase::Starting),
             ActionKind::Reload => phase == Some(Phase::Reloading),
