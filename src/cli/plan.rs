@@ -77,6 +77,8 @@ impl Args {
 pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
     let lines = if args.output == PlanFormat::Transition { Lines::Untold } else { Lines::Told };
     if let Some(other) = args.elsewhere.read_all(&args.path, lines)? {
+        // The process ends next, and freeing a large state takes a twentieth of its time.
+        let other = std::mem::ManuallyDrop::new(other);
         return match args.output {
             PlanFormat::Transition => offline::transition(&other.spec, &other.state),
             PlanFormat::Text | PlanFormat::Json | PlanFormat::Md => alone(args, &offline::plan(&other)),

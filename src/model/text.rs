@@ -10,18 +10,15 @@ pub fn decode(bytes: Vec<u8>) -> Option<String> {
         [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         _ => String::from_utf8(bytes).ok()?,
     };
+    // Most texts need no change, and some are large.
+    if memchr::memchr2(b'\r', "\u{FEFF}".as_bytes()[0], text.as_bytes()).is_none() {
+        return Some(text);
+    }
     if text.starts_with('\u{FEFF}') {
         text.remove(0);
     }
-    // Most texts have no such line ends, and some are large.
-    if text.contains('\r') {
-        text = text.replace("\r\n", "\n").replace('\r', "\n");
-    }
     // `cat` keeps the mark of every file that it joins.
-    if text.contains("\n\u{FEFF}") {
-        text = text.replace("\n\u{FEFF}", "\n");
-    }
-    Some(text)
+    Some(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{FEFF}", "\n"))
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {

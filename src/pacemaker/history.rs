@@ -97,14 +97,32 @@ struct Entry<'a> {
     at: i64,
 }
 
-fn number<T: std::str::FromStr>(el: El<'_>, name: &str) -> Option<T> {
-    el.attr(name)?.trim().parse().ok()
+fn number<T: std::str::FromStr + Default>(text: &str) -> T {
+    text.trim_ascii().parse().unwrap_or_default()
+}
+
+/// The exit status in a key of the form `ACTION:GRAPH:EXPECTED_RC:UUID`.
+fn expected(key: &str) -> Option<i32> {
+    let mut colons = key.bytes().enumerate().filter(|(_, byte)| *byte == b':').map(|(place, _)| place);
+    key[colons.nth(1)? + 1..colons.next()?].parse().ok()
 }
 
 fn entries<'a>(resource: El<'a>) -> Vec<Entry<'a>> {
     let read = |el: El<'a>| {
-        let interval_ms = number(el, "interval").unwrap_or(0);
-        let action = match el.attr("operation")? {
+        let (mut operation, mut key, mut interval_ms, mut status, mut at, mut call, mut rc) = ("", "", 0, 0, 0, 0, 0);
+        for (name, value) in el.attrs() {
+            match name {
+                "operation" => operation = value,
+                "transition-key" => key = value,
+                "interval" => interval_ms = number(value),
+                "op-status" => status = number(value),
+                "last-rc-change" => at = number(value),
+                "call-id" => call = number(value),
+                "rc-code" => rc = number(value),
+                _ => {}
+            }
+        }
+        let action = match operation {
             "monitor" if interval_ms == 0 => ActionKind::Probe,
             "monitor" | "asyncmon" => ActionKind::Monitor,
             "start" => ActionKind::Start,
@@ -115,13 +133,7 @@ fn entries<'a>(resource: El<'a>) -> Vec<Entry<'a>> {
             "migrate_from" => ActionKind::MigrateFrom,
             _ => return None,
         };
-        // Format: `ACTION:GRAPH:EXPECTED_RC:UUID`.
-        let mut key = el.attr("transition-key").unwrap_or("").split(':').skip(2);
-        let expected = key.next().filter(|_| key.next().is_some()).and_then(|rc| rc.parse().ok());
-        let status = number(el, "op-status").unwrap_or(0);
-        let at = number(el, "last-rc-change").unwrap_or(0);
-        let (call, rc) = (number(el, "call-id").unwrap_or(0), number(el, "rc-code").unwrap_or(0));
-        Some(Entry { el, action, interval_ms, call, status, rc, expected, at })
+        Some(Entry { el, action, interval_ms, call, status, rc, expected: expected(key), at })
     };
     let mut entries: Vec<Entry<'a>> = resource.all("lrm_rsc_op").filter_map(read).collect();
     // A pending operation was requested last. A repeated operation keeps its number, and the entry of its last failure
@@ -226,7 +238,7 @@ fn digest<'p>(params: impl Iterator<Item = (&'p str, &'p str)>) -> String {
         text.push('"');
     }
     text.push_str("/>\n");
-    md5::Md5::digest(text.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect()
+    format!("{:x}", md5::Md5::digest(text.as_bytes()))
 }
 
 impl<'a> Found<'a> {

@@ -33,7 +33,7 @@ pub(super) fn name_of(text: &str) -> String {
 }
 
 fn is_name(text: &str) -> bool {
-    let allowed = |c: u8| c.is_ascii_alphanumeric() || b"_.-".contains(&c);
+    let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'_' | b'.' | b'-');
     text.len() <= LONGEST && !text.starts_with(['.', '-']) && text.bytes().all(allowed)
 }
 
@@ -97,7 +97,10 @@ fn names(el: El<'_>) -> [Option<&str>; 2] {
         "primitive" | "group" | "clone" | "master" | "bundle" | "ticket_state" => [el.attr("id"), None],
         "rsc_order" | "rsc_colocation" | "rsc_location" | "rsc_ticket" => [el.attr("id"), el.attr("ticket")],
         // The copies of a clone have a number behind a colon.
-        "lrm_resource" => [el.id().split(':').next(), None],
+        "lrm_resource" => {
+            let id = el.id();
+            [Some(&id[..id.bytes().position(|byte| byte == b':').unwrap_or(id.len())]), None]
+        }
         "nvpair" if el.attr("name") == Some("remote-node") => [el.attr("value"), None],
         _ => [None, None],
     }

@@ -21,6 +21,8 @@ pub(super) struct Listed<'s, 'a> {
     /// The digest of its definition.
     pub digest: Digest,
     pub identity: Digest,
+    /// It runs inside another resource, or is the connection to a remote node.
+    pub mended_around: bool,
 }
 
 impl Listed<'_, '_> {
@@ -46,6 +48,7 @@ impl<'s, 'a> Roster<'s, 'a> {
     /// `state` must contain the definitions of `resources`.
     pub fn new(resources: &'s BTreeMap<ResourceId, Resource>, services: &'s Services<'a>, state: &State) -> Self {
         let (mut names, mut listed) = (Vec::new(), Vec::new());
+        let connection = super::resources::connection();
         for (name, prim) in &services.prims {
             let known = resources.get_key_value(*name).zip(state.current.get(*name));
             let Some(((id, resource), digest)) = known else { continue };
@@ -58,6 +61,7 @@ impl<'s, 'a> Roster<'s, 'a> {
                 clone: prim.clone.and_then(|clone| services.clones.get(clone)),
                 digest: *digest,
                 identity: State::identity(definition),
+                mended_around: resource.inside.is_some() || resource.agent == connection,
             });
         }
         let follows = (0..names.len()).map(|number| Cell::new(number + 1)).collect();

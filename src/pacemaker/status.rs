@@ -42,6 +42,8 @@ pub(super) struct StatusReader<'s, 'a> {
     roster: Roster<'s, 'a>,
     /// The names and incarnations of `nodes`, in the same order.
     members: Vec<(NodeId, Incarnation)>,
+    /// The whole cluster is in maintenance.
+    maintenance: bool,
 }
 
 /// A history, with the node and the resource that it belongs to.
@@ -68,7 +70,8 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         let roster = Roster::new(&spec.resources, ground.services, &state);
         let names = nodes.iter().map(|node| ground.facts[node.facts].name);
         let members = names.map(|name| (NodeId::new(name), incarnation(name))).collect();
-        Self { spec, ground, nodes, aliases: aliases(ground.bundles), state, roster, members }
+        let maintenance = ground.options.is(&["maintenance-mode"], false);
+        Self { spec, ground, nodes, aliases: aliases(ground.bundles), state, roster, members, maintenance }
     }
 
     pub fn read(mut self) -> State {
@@ -131,7 +134,8 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         // If several nodes run a resource, the node that comes first in the status section is its home.
         let states = self.ground.status.into_iter().flat_map(|status| status.all("node_state"));
         let told: BTreeMap<&str, usize> = states.enumerate().map(|(place, state)| (state.id(), place)).collect();
-        items.sort_by_cached_key(|item| self.nodes[item.node].state.and_then(|state| told.get(state.id()).copied()));
+        let ranks: Vec<Option<&usize>> = self.nodes.iter().map(|node| told.get(node.state?.id())).collect();
+        items.sort_by_cached_key(|item| ranks[item.node]);
         items
     }
 
@@ -145,9 +149,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             fencing: self.ground.fencing,
             promotable: listed.is_some_and(Listed::is_promotable),
             unmanaged: self.is_unmanaged(listed, place),
-            mended_around: listed.is_some_and(|listed| {
-                listed.resource.inside.is_some() || listed.resource.agent == super::resources::connection()
-            }),
+            mended_around: listed.is_some_and(|listed| listed.mended_around),
             fence_device: prim.is_some_and(super::resources::Prim::is_fence_device),
             params: prim.filter(|prim| prim.el.tag() != "bundle").map(|prim| &prim.params),
             expired: listed.and_then(|listed| self.expired(listed.resource)),
@@ -158,7 +160,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
 
     fn is_unmanaged(&self, listed: Option<&Listed<'_, '_>>, node: usize) -> bool {
         let own = listed.is_some_and(|listed| !listed.resource.managed || listed.resource.maintenance);
-        own || self.nodes[node].maintenance || self.ground.options.is(&["maintenance-mode"], false)
+        own || self.nodes[node].maintenance || self.maintenance
     }
 
     /// The second up to which failures of a resource have expired.
@@ -263,7 +265,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         if self.ground.fencing && self.spec.devices.is_empty() && !watchdog {
             wanted.push((Scope::Cluster, OverrideKind::Maintenance, "there is no fence device"));
         }
-        if self.ground.options.is(&["maintenance-mode"], false) {
+        if self.maintenance {
             wanted.push((Scope::Cluster, OverrideKind::Maintenance, "maintenance-mode"));
         }
         if self.ground.options.is(&["stop-all-resources"], false) {
@@ -363,7 +365,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
                 migrations.push((place, migration));
             }
             let Some(role) = item.found.role else {
-                probes.extend(self.stopped(item));
+                probes.extend(item.known.filter(|_| item.found.known).map(|number| (number, item)));
                 continue;
             };
             let number = self.number(item, &mut numbers);
@@ -373,8 +375,10 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         }
         // There are many probes, and a map is built fastest from sorted ones. If a key occurs more than once, the last
         // probe counts.
-        probes.sort_by_key(|(place, _)| *place);
-        self.state.probes = probes.into_iter().map(|(_, probe)| probe).collect();
+        let rank = |(node, _): &(NodeId, Incarnation)| self.members.iter().filter(|(other, _)| other < node).count();
+        let ranks: Vec<usize> = self.members.iter().map(rank).collect();
+        probes.sort_by_cached_key(|(number, item)| number * ranks.len() + ranks[item.node]);
+        self.state.probes = probes.into_iter().map(|(number, item)| self.stopped(number, item)).collect();
         for (place, migration) in migrations {
             self.migrate(items, place, migration);
         }
@@ -423,16 +427,14 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         Some(numbers.of(clone, item.base, item.node, item.number))
     }
 
-    /// The probe for a resource that does not run on a node. Also returns its place in the order of all probes:
-    /// resource and node.
-    fn stopped(&self, item: &Item<'a>) -> Option<((usize, usize), (ProbeKey, Probe))> {
-        let number = item.known.filter(|_| item.found.known)?;
+    /// The probe for a resource that does not run on a node. `number`: its index in the roster.
+    fn stopped(&self, number: usize, item: &Item<'a>) -> (ProbeKey, Probe) {
         let listed = &self.roster[number];
         let (node, incarnation) = &self.members[item.node];
         let probe = ProbeKey { resource: listed.id.clone(), node: node.clone() };
         let reading = if item.found.not_installed { Reading::NotInstalled } else { Reading::Stopped };
         let (incarnation, identity) = (incarnation.clone(), listed.identity);
-        Some(((number, item.node), (probe, Probe { incarnation, identity, reading, at: AT, text: String::new() })))
+        (probe, Probe { incarnation, identity, reading, at: AT, text: String::new() })
     }
 
     fn listed(&self, item: &Item<'_>) -> Option<&Listed<'s, 'a>> {

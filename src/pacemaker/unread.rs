@@ -23,7 +23,7 @@ pub(super) fn report(root: El<'_>, losses: &mut Losses) {
 /// `owner` is the tag of the element around a block of settings.
 fn element(el: El<'_>, owner: &str, losses: &mut Losses) {
     let tag = el.tag();
-    let Some(shape) = shape(tag) else { return };
+    let Some(shape) = shape(tag).filter(|_| !is_usual_history(el)) else { return };
     for (name, _) in el.attrs() {
         if ANYWHERE.contains(&name) || shape.read.contains(&name) || shape.harmless.contains(&name) {
             continue;
@@ -53,6 +53,13 @@ fn element(el: El<'_>, owner: &str, losses: &mut Losses) {
             inner => losses.matters(child, format!("a `{inner}` here has no counterpart")),
         }
     }
+}
+
+/// Most elements of a large CIB are histories with nothing to report.
+fn is_usual_history(el: El<'_>) -> bool {
+    el.tag() == "lrm_resource"
+        && el.attrs().all(|(name, _)| matches!(name, "id" | "class" | "provider" | "type"))
+        && el.children().all(|child| child.tag() == "lrm_rsc_op")
 }
 
 /// Checks one setting in a block.

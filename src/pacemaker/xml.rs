@@ -8,6 +8,9 @@
 //!
 //! Deliberately absent: the meaning of the elements.
 
+#[path = "xml_plain.rs"]
+mod plain;
+
 use quick_xml::Reader;
 use quick_xml::events::attributes::Attributes;
 use quick_xml::events::{BytesStart, Event};
@@ -18,7 +21,7 @@ pub const MAX_BYTES: usize = 256 * 1024 * 1024;
 /// A CIB has about twelve nested levels; rules may be nested deeper.
 const MAX_DEPTH: usize = 64;
 /// Up to so many attributes of an element are compared in pairs, which needs no memory. Elements of a CIB have fewer.
-const FEW_ATTRIBUTES: usize = 16;
+const FEW_ATTRIBUTES: usize = 32;
 
 /// Why a text cannot be read as XML.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,11 +46,23 @@ struct Node<'a> {
 struct Attr {
     key_at: u32,
     key_len: u16,
+    /// See [`mark`].
+    mark: u8,
     /// The value contains references such as `&lt;`. Then `value_at` is an index into `Tree::unescaped`.
     escaped: bool,
     value_at: u32,
     value_len: u32,
 }
+
+/// A byte that differs for most names of one length, so that a search need not read the text.
+#[inline]
+fn mark(name: &[u8]) -> u8 {
+    let ends = name.first().zip(name.last());
+    ends.map_or(0, |(first, last)| first.wrapping_mul(7).wrapping_add(*last).wrapping_add(name.len() as u8))
+}
+
+/// The open elements, each with its last child so far.
+type Open = Vec<(u32, Option<u32>)>;
 
 /// A document. Element 0 is the root.
 pub struct Tree<'a> {
@@ -66,19 +81,21 @@ pub struct El<'a> {
 
 impl<'a> Tree<'a> {
     pub fn parse(text: &'a str) -> Result<Self, XmlError> {
-        let fail = |at: usize, why: String| XmlError { line: line_of(text, at), why };
         if text.len() > MAX_BYTES {
-            return Err(fail(0, format!("larger than {MAX_BYTES} bytes")));
+            return Err(XmlError { line: 1, why: format!("larger than {MAX_BYTES} bytes") });
         }
-        let mut tree = Self {
-            text,
-            nodes: Vec::with_capacity(text.len() / 240),
-            attrs: Vec::with_capacity(text.len() / 36),
-            unescaped: Vec::new(),
-        };
-        let mut reader = Reader::from_str(text);
-        // The open elements, each with its last child so far.
-        let mut open: Vec<(u32, Option<u32>)> = Vec::new();
+        plain::parse(text).map_or_else(|| Self::parse_any(text), Ok)
+    }
+
+    fn empty(text: &'a str) -> Self {
+        let (nodes, attrs) = (Vec::with_capacity(text.len() / 120), Vec::with_capacity(text.len() / 20));
+        Self { text, nodes, attrs, unescaped: Vec::new() }
+    }
+
+    /// Reads every form of XML, and finds every error.
+    fn parse_any(text: &'a str) -> Result<Self, XmlError> {
+        let fail = |at: usize, why: String| XmlError { line: line_of(text, at), why };
+        let (mut tree, mut reader, mut open) = (Self::empty(text), Reader::from_str(text), Open::new());
         loop {
             let event =
                 reader.read_event().map_err(|error| fail(reader.error_position() as usize, error.to_string()))?;
@@ -106,24 +123,9 @@ impl<'a> Tree<'a> {
                 | Event::GeneralRef(_) => continue,
             };
             let (content, name) = content.ok_or_else(|| fail(end, "not XML".into()))?;
-            let place = tree.add(content, name, end).map_err(|why| fail(end, why))?;
-            match open.last_mut() {
-                Some((parent, last)) => {
-                    match last {
-                        Some(last) => tree.nodes[*last as usize].next = Some(place),
-                        None => tree.nodes[*parent as usize].first_child = Some(place),
-                    }
-                    *last = Some(place);
-                }
-                None if place > 0 => return Err(fail(end, "more than one root element".into())),
-                None => {}
-            }
-            if is_open {
-                open.push((place, None));
-            }
-            if open.len() > MAX_DEPTH {
-                return Err(fail(end, format!("nested deeper than {MAX_DEPTH} levels")));
-            }
+            let from = tree.attrs.len();
+            tree.add_attributes(content, name).map_err(|why| fail(end, why))?;
+            tree.add(&mut open, &content[..name], from, end, is_open).map_err(|why| fail(end, why))?;
         }
         match (tree.nodes.is_empty(), open.is_empty()) {
             (true, _) => Err(fail(text.len(), "no element".into())),
@@ -132,9 +134,28 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// Adds an element. `content` is its start tag without the brackets; the first `name` bytes are the name.
-    fn add(&mut self, content: &'a str, name: usize, at: usize) -> Result<u32, String> {
-        let from = self.attrs.len() as u32;
+    /// Adds an element whose start tag ends at `at`. `from`: its first attribute.
+    fn add(&mut self, open: &mut Open, tag: &'a str, from: usize, at: usize, is_open: bool) -> Result<(), String> {
+        self.check_names(from)?;
+        let place = u32::try_from(self.nodes.len()).map_err(|_| "too many elements".to_owned())?;
+        let attrs = (from as u32, self.attrs.len() as u32);
+        self.nodes.push(Node { tag, attrs, first_child: None, next: None, at });
+        match open.last_mut() {
+            Some((parent, last)) => match last.replace(place) {
+                Some(last) => self.nodes[last as usize].next = Some(place),
+                None => self.nodes[*parent as usize].first_child = Some(place),
+            },
+            None if place > 0 => return Err("more than one root element".into()),
+            None => {}
+        }
+        if is_open {
+            open.push((place, None));
+        }
+        if open.len() > MAX_DEPTH { Err(format!("nested deeper than {MAX_DEPTH} levels")) } else { Ok(()) }
+    }
+
+    /// `content` is a start tag without the brackets; the first `name` bytes are the name.
+    fn add_attributes(&mut self, content: &'a str, name: usize) -> Result<(), String> {
         // The parser's own check compares each attribute with each other, so `check_names` does it.
         for attribute in Attributes::new(content, name).with_checks(false) {
             let attribute = attribute.map_err(|error| error.to_string())?;
@@ -143,6 +164,7 @@ impl<'a> Tree<'a> {
             let mut attr = Attr {
                 key_at: self.offset(key),
                 key_len,
+                mark: mark(key),
                 escaped: attribute.value.contains(&b'&'),
                 value_at: self.offset(&attribute.value),
                 value_len: attribute.value.len() as u32,
@@ -153,11 +175,7 @@ impl<'a> Tree<'a> {
             }
             self.attrs.push(attr);
         }
-        self.check_names(from as usize)?;
-        let place = u32::try_from(self.nodes.len()).map_err(|_| "too many elements".to_owned())?;
-        let attrs = (from, self.attrs.len() as u32);
-        self.nodes.push(Node { tag: &content[..name], attrs, first_child: None, next: None, at });
-        Ok(place)
+        Ok(())
     }
 
     /// Refuses an attribute that occurs twice. `from`: the first attribute of the element.
@@ -165,11 +183,12 @@ impl<'a> Tree<'a> {
         let own = &self.attrs[from..];
         let twice = match own.len() {
             0..=FEW_ATTRIBUTES => {
-                let mut pairs =
-                    own.iter().enumerate().flat_map(|(at, one)| own[..at].iter().map(move |two| (one, two)));
-                pairs
-                    .find(|(one, two)| one.key_len == two.key_len && self.key(one) == self.key(two))
-                    .map(|(one, _)| one)
+                let mut marks = [false; 256];
+                let again = |(at, one): &(usize, &Attr)| {
+                    std::mem::replace(&mut marks[usize::from(one.mark)], true)
+                        && own[..*at].iter().any(|two| one.mark == two.mark && self.key(one) == self.key(two))
+                };
+                own.iter().enumerate().find(again).map(|(_, one)| one)
             }
             _ => {
                 let mut seen = std::collections::BTreeSet::new();
@@ -189,6 +208,7 @@ impl<'a> Tree<'a> {
         &self.text[attr.key_at as usize..][..usize::from(attr.key_len)]
     }
 
+    #[inline]
     fn value(&'a self, attr: &Attr) -> &'a str {
         match attr.escaped {
             true => &self.unescaped[attr.value_at as usize],
@@ -233,8 +253,8 @@ impl<'a> El<'a> {
 
     #[inline]
     pub fn attr(self, name: &str) -> Option<&'a str> {
-        let tree = self.tree;
-        self.own_attrs().iter().find(|attr| tree.key(attr) == name).map(|attr| tree.value(attr))
+        let (tree, mark) = (self.tree, mark(name.as_bytes()));
+        self.own_attrs().iter().find(|attr| attr.mark == mark && tree.key(attr) == name).map(|attr| tree.value(attr))
     }
 
     pub fn attrs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
@@ -249,7 +269,7 @@ impl<'a> El<'a> {
 
     /// Its `id`, or an empty string.
     pub fn id(self) -> &'a str {
-        self.attr("id").unwrap_or("")
+        self.attrs().find(|(name, _)| *name == "id").map_or("", |(_, id)| id)
     }
 
     pub fn children(self) -> impl Iterator<Item = El<'a>> {

@@ -100,7 +100,9 @@ pub fn transition(spec: &Spec, state: &State) -> Outcome {
     let mut world = World::new(spec, state);
     world.outline = true;
     let assignment = assign_in(&world);
-    let mut after = state.clone();
+    // Only the assignment changes, and the rest of a state is large.
+    let mut after =
+        State { assignment: state.assignment.clone(), index: state.index, now_ms: state.now_ms, ..State::default() };
     assignment.commit(&mut after);
     let world = world.with_assignment(&after.assignment);
     let mut fenced = victims(&world, &assignment.placements);
