@@ -15,17 +15,19 @@ pub struct Operation {
     pub status: u8,
     /// The operation failed if this differs from `status`.
     pub expected: u8,
+    /// When it ended, in seconds since 1970.
+    pub at: u64,
     /// Further attributes, each with a space before it.
     pub more: String,
 }
 
 impl Operation {
     pub fn new(what: &'static str, interval: u32, status: u8) -> Self {
-        Self { what, interval, status, expected: status, more: String::new() }
+        Self { what, interval, status, expected: status, at: 1_790_000_000, more: String::new() }
     }
 
     pub fn write(&self, out: &mut String, resource: &str, call: usize) {
-        let Self { what, interval, status, expected, more } = self;
+        let Self { what, interval, status, expected, at, more } = self;
         let key = format!("{call}:1:{expected}:{UUID}");
         let digest = if *interval == 0 { format!(" op-digest=\"{NO_PARAMS}\"") } else { String::new() };
         _ = writeln!(
@@ -33,7 +35,7 @@ impl Operation {
             "<lrm_rsc_op id=\"{resource}_{what}_{interval}\" operation_key=\"{resource}_{what}_{interval}\" \
              operation=\"{what}\" crm_feature_set=\"3.16.1\" transition-key=\"{key}\" \
              transition-magic=\"0:{status};{key}\" call-id=\"{call}\" rc-code=\"{status}\" op-status=\"0\" \
-             interval=\"{interval}\" last-rc-change=\"1790000000\" exec-time=\"10\" queue-time=\"0\"{digest}{more}/>"
+             interval=\"{interval}\" last-rc-change=\"{at}\" exec-time=\"10\" queue-time=\"0\"{digest}{more}/>"
         );
     }
 }

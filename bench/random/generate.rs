@@ -5,11 +5,12 @@
 //! Names do not follow the order of the documents, because some rules of Pacemaker depend on them.
 //!
 //! `core` clusters have groups, clones, promotable clones and constraints, also on roles. The others have besides:
-//! priorities, thresholds, unmanaged and stopped resources, live migration, utilization, discovery and fencing.
+//! priorities, thresholds, unmanaged and stopped resources, live migration, containers, utilization, discovery and
+//! fencing.
 
 use super::history;
 use super::outcome::{pacemaker, running};
-use super::past::Past;
+use super::past::{Past, Route};
 use super::rng::Rng;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -94,16 +95,24 @@ fn disturb(cluster: &mut Cluster, rng: &mut Rng, all: bool) {
         (70..74, Some(place)) if all && cluster.past[&place] == Past::Runs => {
             cluster.past.insert(place, Past::WillNotStop);
         }
-        (74..80, Some(place)) if all => {
-            let migrates = cluster.primitives.iter().any(|primitive| primitive.name == place.0 && primitive.migrates);
-            let to = cluster.nodes[node].name.clone();
-            if migrates && place.1 != to {
-                let from = place.1.clone();
-                cluster.past.insert(place, Past::Migrated { from, to });
-            }
-        }
+        (74..94, _) if all => cut_migration(cluster, rng, node),
         _ => {}
     }
+}
+
+/// A live migration to this node has not come to its end, if anything can migrate there.
+fn cut_migration(cluster: &mut Cluster, rng: &mut Rng, node: usize) {
+    let to = cluster.nodes[node].name.clone();
+    let migrates = |name: &str| cluster.primitives.iter().any(|primitive| primitive.name == name && primitive.migrates);
+    let Some((name, from)) = cluster.past.keys().find(|(name, at)| migrates(name) && *at != to).cloned() else {
+        return;
+    };
+    let route = Route { from: from.clone(), to: to.clone() };
+    let left = rng.percent(80);
+    if left && rng.percent(50) {
+        cluster.past.insert((name.clone(), to), Past::Arrived { route: route.clone(), well: rng.percent(50) });
+    }
+    cluster.past.insert((name, from), Past::Left { route, well: left });
 }
 
 struct Builder<'r> {
@@ -116,7 +125,7 @@ struct Builder<'r> {
 
 impl Builder<'_> {
     fn build(mut self) -> Cluster {
-        self.names = ('a'..='p').collect();
+        self.names = ('a'..='t').collect();
         let nodes = *self.rng.pick(&[2, 3, 3, 3, 4]);
         let capacity = self.all && self.rng.percent(15);
         for number in 1..=nodes {
@@ -146,6 +155,9 @@ impl Builder<'_> {
         let unit = match kind {
             0..50 => {
                 let name = self.primitive(&mut text, "Dummy", false);
+                if self.all && self.rng.percent(12) {
+                    self.inside(&mut text, &name);
+                }
                 Unit { name, promotable: false, members: Vec::new() }
             }
             50..80 => {
@@ -229,6 +241,16 @@ impl Builder<'_> {
         let migrates = meta.iter().any(|(name, _)| *name == "allow-migrate");
         self.cluster.primitives.push(Primitive { name: name.clone(), agent, migrates });
         name
+    }
+
+    /// Adds a resource that runs inside another one, such as the check of a service in a virtual machine.
+    fn inside(&mut self, text: &mut String, container: &str) {
+        let name = self.names.swap_remove(self.rng.below(self.names.len())).to_string();
+        _ = writeln!(text, "<primitive id=\"{name}\" class=\"ocf\" provider=\"pacemaker\" type=\"Dummy\">");
+        values(text, &name, "meta_attributes", &[("container", container.to_owned())]);
+        _ = writeln!(text, "<operations>\n<op id=\"{name}-m10\" name=\"monitor\" interval=\"10s\"/>");
+        text.push_str("</operations>\n</primitive>\n");
+        self.cluster.primitives.push(Primitive { name, agent: "Dummy", migrates: false });
     }
 
     fn locations(&mut self, units: &[Unit]) {

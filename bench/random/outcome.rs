@@ -53,6 +53,7 @@ pub fn compare(cib: &str) -> Comparison {
         Ok(import) => ours(&transition(&import.spec, &import.state)),
         Err(error) => return Comparison::Different(vec![format!("hafen cannot read it: {error}")]),
     };
+    let [ours, theirs] = [ours, theirs].map(|planned| planned.without_stops_of_cut_migrations(cib));
     let placed = ours.placed == theirs.placed || ours.placed == theirs.reported;
     if ours.fenced == theirs.fenced && placed {
         if ours.steps == theirs.steps {
@@ -119,6 +120,13 @@ impl Planned {
         });
         let steps = self.steps.iter().map(|(step, what, node)| format!("{step} {what} on {node}"));
         fenced.chain(placed).chain(steps).collect()
+    }
+
+    /// After a migration that was cut short, an action names only one of the two nodes that are stopped, as in
+    /// Pacemaker's summary. The places at the end still tell whether both were.
+    fn without_stops_of_cut_migrations(mut self, cib: &str) -> Self {
+        self.steps.retain(|(step, what, _)| *step != "stop" || !cib.contains(&format!("\"{what}_migrate_to_0\"")));
+        self
     }
 
     /// Applies a step to the places.

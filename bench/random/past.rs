@@ -10,11 +10,32 @@ pub enum Past {
     Failed,
     /// Its stop failed.
     WillNotStop,
-    /// It has left for another node by live migration, and is not yet confirmed there.
-    Migrated {
-        from: String,
-        to: String,
+    /// The first half of a live migration has ended on this node, well or not.
+    Left {
+        route: Route,
+        well: bool,
     },
+    /// The second half has ended on this node. The source is not yet cleaned up.
+    Arrived {
+        route: Route,
+        well: bool,
+    },
+}
+
+/// The ends of a live migration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route {
+    pub from: String,
+    pub to: String,
+}
+
+impl Route {
+    fn operation(&self, what: &'static str, node: &str, well: bool) -> Operation {
+        let more = format!(" migrate_source=\"{}\" migrate_target=\"{}\" on_node=\"{node}\"", self.from, self.to);
+        let usual = Operation::new(what, 0, u8::from(!well));
+        // Only their times order the operations of different nodes.
+        Operation { more, expected: 0, at: usual.at + if node == self.from { 10 } else { 20 }, ..usual }
+    }
 }
 
 impl Past {
@@ -24,10 +45,8 @@ impl Past {
             Self::Runs | Self::Promoted => {}
             Self::Failed => operations.push(Operation { expected: 0, ..Operation::new("monitor", 10_000, 7) }),
             Self::WillNotStop => operations.push(Operation { expected: 0, ..Operation::new("stop", 0, 1) }),
-            Self::Migrated { from, to } => {
-                let more = format!(" migrate_source=\"{from}\" migrate_target=\"{to}\" on_node=\"{from}\"");
-                operations.push(Operation { more, ..Operation::new("migrate_to", 0, 0) });
-            }
+            Self::Left { route, well } => operations.push(route.operation("migrate_to", &route.from, *well)),
+            Self::Arrived { route, well } => operations = vec![route.operation("migrate_from", &route.to, *well)],
         }
         // Only the last result of a monitor is stored.
         if *self == Self::Failed {

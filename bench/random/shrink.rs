@@ -63,10 +63,12 @@ pub fn shrink(cib: &str) -> String {
 fn without(cib: &str, place: usize) -> Option<Option<String>> {
     let document = Document::parse(cib).ok()?;
     let element = document.descendants().filter(Node::is_element).nth(place)?;
-    // Without this value, the clone's history would have a role that the clone cannot have.
-    let promotable = |node: Node<'_, '_>| node.attribute("name") == Some("promotable");
-    let role = !is_resource(&element) && element.descendants().any(promotable);
-    if role || KEPT.contains(&element.tag_name().name()) {
+    // Without these values, the history could not have happened, or Pacemaker would do nothing at all.
+    let needed =
+        |node: Node<'_, '_>| matches!(node.attribute("name"), Some("promotable" | "allow-migrate" | "stonith-enabled"));
+    let is_needed =
+        (!is_resource(&element) && element.descendants().any(needed)) || element.attribute("class") == Some("stonith");
+    if is_needed || KEPT.contains(&element.tag_name().name()) {
         return Some(None);
     }
     let parent = element.parent_element();

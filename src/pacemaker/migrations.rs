@@ -44,6 +44,7 @@ impl<'a> StatusReader<'_, 'a> {
             // The instance has arrived. Only the stop on this node is still due.
             Some(arrived) if !arrived.pending => self.phase(&here, Phase::Stopping),
             None if newer || !is_there => self.fail_migration(&here, ActionKind::MigrateTo),
+            None if other.is_none() => {}
             // It is unknown how far the migration got.
             None if migration.failed => {
                 self.ensure(item, &there, Phase::Running);

@@ -562,8 +562,17 @@ fn an_exclusive_location_of_the_promoted_role_leaves_no_node() {
         format!(r#"<rsc_location id="l" rsc="c" node="a" score="5" role="Promoted" resource-discovery="{discovery}"/>"#)
     };
     let placed = |discovery: &str| {
-        let found = cib("", &clone, &location(discovery), "");
+        let found = cib(&nv("stonith-enabled", "false"), &clone, &location(discovery), "");
         crate::plan::transition(&found.spec, &found.state).placement.len()
     };
     assert_eq!([placed("always"), placed("exclusive")], [1, 0]);
+}
+
+#[test]
+fn a_migration_to_a_node_that_was_cleaned_up_since_is_over() {
+    let route = r#"operation="migrate_to" migrate_source="a" migrate_target="b""#;
+    let past = history("x", &["start/0/0/0", "migrate_to/0/0/0"]).replace(r#"operation="migrate_to""#, route);
+    let found = cib("", &dummy("x", &meta(&nv("allow-migrate", "true"))), "", &past);
+    let claims: Vec<_> = found.state.claims.iter().map(|(key, claim)| (key.node.as_str(), claim.phase)).collect();
+    assert_eq!(claims, [("a", Phase::Running)]);
 }

@@ -9,7 +9,7 @@
 //!
 //! A copy of a group goes only to a node where every member may run.
 
-use super::instances::{Live, World};
+use super::instances::{Live, Unit, World};
 use super::placer::{Copy, Placer, Ties, add};
 use super::score::What;
 use crate::model::{Reason, Score};
@@ -83,7 +83,7 @@ impl Placer<'_, '_> {
     /// The scores for one more copy. For Pacemaker, a colocation that would leave no free node does not count, so they
     /// depend on the nodes that are taken.
     fn scores_of_copy(&mut self, unit: usize, own: &[Score], scores: &[Score], slots: &Slots) -> Vec<Score> {
-        if !self.pacemaker() {
+        if !self.pacemaker() || self.avoids_one_copy(unit) {
             return scores.to_vec();
         }
         let free = own.iter().enumerate().map(|(node, own)| if slots.free[node] > 0 { *own } else { Score::NEVER });
@@ -91,6 +91,25 @@ impl Placer<'_, '_> {
         let scores = self.scores(unit, free.collect());
         self.trace = trace;
         scores.into_iter().map(|score| if self.world.admits(score) { score } else { Score::NEVER }).collect()
+    }
+
+    /// An interleaved clone that must stay apart from another clone avoids the same node with all its copies.
+    fn avoids_one_copy(&self, unit: usize) -> bool {
+        let units = &self.world.units;
+        let mut ties = self.with[unit].iter().map(|place| &self.ties[*place]);
+        matches!(units[unit], Unit::Clone(clone) if self.world.clones[clone].spec.interleave)
+            && ties.any(|tie| {
+                tie.score.is_never() && tie.dependant_role.is_none() && matches!(units[tie.primary], Unit::Clone(_))
+            })
+    }
+
+    /// For Pacemaker, the promotion score of a node that runs a copy attracts no other copy.
+    fn leave_to_others(&self, clone: usize, others: impl Iterator<Item = usize>, scores: &mut [Score]) {
+        if self.pacemaker() && self.has_fewer_copies(clone) {
+            let mut attraction = vec![Score::ZERO; scores.len()];
+            self.attract(clone, &mut attraction);
+            others.filter(|node| !attraction[*node].is_infinite()).for_each(|node| scores[node] += -attraction[node]);
+        }
     }
 
     fn fill(
@@ -153,6 +172,7 @@ impl Placer<'_, '_> {
             let mut own = self.scores_of_copy(self.world.unit_of[members[0]], &own, &scores, &slots);
             if let Some(home) = home {
                 own[home] += stickiness;
+                self.leave_to_others(clone, from.values().copied().filter(|node| *node != home), &mut own);
             }
             if info.connection.is_some() {
                 // No connection can be made from a remote node, so the container prefers a cluster node.

@@ -36,7 +36,10 @@ impl<'a> World<'a> {
         let mut ties = Vec::new();
         for (name, colocation) in &self.spec.colocations {
             let score = colocation.strength.score(colocation.weight);
-            let primary = match score.is_infinite() {
+            // For Pacemaker, a copy of a group is there as soon as its first member is.
+            let partly = self.spec.cluster.scoring == Scoring::Pacemaker
+                && self.spec.clones.contains_key(&colocation.with.resource);
+            let primary = match score.is_infinite() && !partly {
                 true => self.last_of(&colocation.with.resource),
                 false => self.first_of(&colocation.with.resource),
             };

@@ -62,7 +62,16 @@ fn what_a_clone_likes_does_not_promote_its_copies() {
     w.cloned("dbs", "db").promotable = Some(Promotable { max: 1, per_node: 1 });
     w.colocate("dbs", "a", Strength::Preferred, 100);
     w.attribute("n1", "master-db", "5").attribute("n2", "master-db", "10");
-    assert_eq!(both(w), ["a@n1 db:0@n1* db:1@n2", "a@n1 db:0@n1 db:1@n2*"]);
+    assert_eq!(both(w), ["a@n1 db:0@n1* db:1@n2", "a@n1 db:0@n2* db:1@n1"]);
+}
+
+#[test]
+fn a_copy_of_a_group_is_there_with_its_first_member() {
+    let mut w = World::new(&["n1"]);
+    w.resources(&["a", "b", "d"]).group("g", &["a", "b"]).cloned("gs", "g");
+    w.resource("b").target_role = crate::model::TargetRole::Stopped;
+    w.colocate("d", "gs", Strength::Required, 0);
+    assert_eq!(both(w), ["a:0@n1", "a:0@n1 d@n1"]);
 }
 
 fn placed(mut w: World) -> String {
