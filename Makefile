@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 CARGO ?= cargo
 
-.PHONY: help deps build dist verify fix agents test demo vm-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build dist verify fix agents test demo db-test vm-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
 
@@ -36,6 +36,10 @@ test: deps ## all tests; as root the e2e tests too
 
 demo: deps ## three nodes, one push, one power cut; without root too
 	@./e2e/demo.sh
+
+db-test: ## ten power cuts each for replicated PostgreSQL, MariaDB, Galera and Redis (DB=redis, ROUNDS=10; as root, minutes)
+	@./e2e/deps.sh databases
+	$(CARGO) test --locked --test e2e db_test::replicated_$(DB) -- --ignored --nocapture --test-threads=1
 
 vm-test: build ## takeover by watchdog alone, in three virtual machines without any other fencing (as root, minutes; apt installs qemu)
 	@./e2e/vm/watchdog.sh

@@ -26,6 +26,7 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 	  sed 's,/usr/bin/hafen,$(PREFIX)/bin/hafen,' dist/$$unit > $(DESTDIR)$(UNITDIR)/$$unit && \
 	  chmod 0644 $(DESTDIR)$(UNITDIR)/$$unit || exit 1; \
 	done
+	$(INSTALL) -D -m 0644 dist/sessions.conf $(DESTDIR)$(UNITDIR)/session-.scope.d/hafen.conf
 	$(BIN) man --out $(DESTDIR)$(MANDIR)
 	$(BIN) completion bash > $(DESTDIR)$(BASHDIR)/hafen
 	$(BIN) completion zsh > $(DESTDIR)$(ZSHDIR)/_hafen
@@ -39,6 +40,7 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 
 uninstall: ## remove what `install` installed; data in /var/lib/hafen stays
 	rm -f $(DESTDIR)$(PREFIX)/bin/hafen $(DESTDIR)$(UNITDIR)/hafen.service $(DESTDIR)$(UNITDIR)/hafen-shutdown.service
+	rm -f $(DESTDIR)$(UNITDIR)/session-.scope.d/hafen.conf
 	rm -f $(DESTDIR)$(MANDIR)/hafen.1 $(DESTDIR)$(MANDIR)/hafen-*.1
 	rm -f $(DESTDIR)$(BASHDIR)/hafen $(DESTDIR)$(ZSHDIR)/_hafen $(DESTDIR)$(FISHDIR)/hafen.fish
 	rm -rf $(DESTDIR)$(DOCDIR) $(DESTDIR)$(EXAMPLEDIR) $(DESTDIR)$(SCHEMADIR)

@@ -6,15 +6,15 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, SOON, quickstart};
+use crate::cluster::{Cluster, SOON, quickstart, with_many_fences};
 use crate::lab::ProbeKind;
 
 const VIP: &str = "10.77.0.100";
 /// With this many runs, a single stall does not change the median.
-const RUNS: usize = 5;
+pub const RUNS: usize = 5;
 
 /// Prints one line of the table: median, minimum and maximum.
-fn row(what: &str, mut values: Vec<Duration>) {
+pub fn row(what: &str, mut values: Vec<Duration>) {
     values.sort();
     let ms = |value: &Duration| value.as_millis();
     let middle = ms(&values[values.len() / 2]);
@@ -22,7 +22,7 @@ fn row(what: &str, mut values: Vec<Duration>) {
 }
 
 /// The longest time without an answer for a client, from before `fault` until `back` is true.
-fn outage(cluster: &Cluster, fault: impl FnOnce(), back: impl Fn() -> bool) -> Duration {
+pub fn outage(cluster: &Cluster, fault: impl FnOnce(), back: impl Fn() -> bool) -> Duration {
     let probe = cluster.lab.probe(&format!("{VIP}:80"), ProbeKind::Http);
     std::thread::sleep(Duration::from_millis(300));
     fault();
@@ -42,6 +42,7 @@ fn whole(cluster: &Cluster) {
 #[ignore = "a measurement: make bench"]
 fn bench_outages() {
     let Some(cluster) = Cluster::quickstart() else { return };
+    cluster.push("n1", &with_many_fences(quickstart()), "").ok();
     println!("\n| what | runs | ms: median (least–most) |\n|---|---|---|");
     for leads in [false, true] {
         let mut gaps = Vec::new();
@@ -53,6 +54,10 @@ fn bench_outages() {
                 cluster.lab.node("n1").sh(&format!("hafen move web --to {to} --reason bench")).ok();
                 whole(&cluster);
                 continue;
+            }
+            // The early look needs a device that has read "on" for this boot. That happens within seconds anyway.
+            for node in cluster.lab.nodes() {
+                node.sh("hafen fence check").ok();
             }
             let elsewhere = || cluster.served_by().is_some_and(|now| now != victim);
             gaps.push(outage(&cluster, || cluster.lab.node(&victim).off(), elsewhere));

@@ -68,8 +68,6 @@ impl Repository {
         }
         // Stand-ins for programs that the host installs, or that only work there.
         std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_hafen"), repository.path("bin/hafen")).unwrap();
-        let gh = "#!/bin/sh\nwhile [ \"$1\" != --body-file ]; do shift; done\ncp \"$2\" \"$RUNNER_TEMP/comment.md\"\n";
-        repository.program("gh", gh);
         repository.program("cargo", "#!/bin/sh\necho 'hafen is installed' >&2; exit 99\n");
         repository.ok("git init -q --bare -b main ../origin && git init -q -b main && git remote add origin ../origin");
         repository.ok("git add . && git commit -qm manifests && git push -q origin main");
@@ -150,10 +148,34 @@ fn variables(of: &Value, changed: &[(&str, &str)]) -> Vec<(String, String)> {
     settings.chain(changed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))).collect()
 }
 
+/// Serves a pull request with the comment of another bot, which cannot be changed. A new comment goes to a file.
+fn github_api(comment: PathBuf) -> (tokio::runtime::Runtime, String) {
+    use axum::{Json, Router, routing::get};
+    let others = async || Json(serde_json::json!([{ "id": 1, "body": "coverage: 91 %" }]));
+    let new = move |Json(new): Json<Value>| async move {
+        std::fs::write(comment, new["body"].as_str().unwrap()).unwrap();
+        Json(serde_json::json!({ "id": 2 }))
+    };
+    let routes = Router::new().route("/api/v3/repos/ops/cluster/issues/7/comments", get(others).post(new));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    runtime.spawn(axum::serve(listener, routes).into_future());
+    (runtime, url)
+}
+
 /// Runs the workflow's job on a pull request, and obeys the conditions of its steps. Returns the name and exit code of
 /// each named step that ran.
 fn github(repository: &Repository, workflow: &Value, changed: &[(&str, &str)]) -> Vec<(String, i32)> {
-    let variables = variables(&workflow["env"], &[changed, &[("PULL_REQUEST", "7")]].concat());
+    let (_runtime, url) = github_api(repository.path("temp/comment.md"));
+    let job = [
+        ("GITHUB_ACTIONS", "true"),
+        ("GITHUB_SERVER_URL", url.as_str()),
+        ("GITHUB_REPOSITORY", "ops/cluster"),
+        ("GITHUB_REF", "refs/pull/7/merge"),
+        ("GITHUB_TOKEN", "token"),
+    ];
+    let variables = variables(&workflow["env"], &[changed, &job].concat());
     let mut ran: Vec<(String, i32)> = Vec::new();
     for step in workflow["jobs"]["hafen"]["steps"].as_array().unwrap() {
         let Some(script) = step["run"].as_str() else { continue };
@@ -194,7 +216,7 @@ fn the_workflow_passes_what_is_good_and_says_what_a_push_would_do() {
     assert_eq!(ran.len(), 8, "{ran:?}");
     let sarif: Value = serde_json::from_str(&repository.read("work/hafen.sarif")).unwrap();
     assert_eq!((&sarif["version"], &sarif["runs"][0]["results"]), (&"2.1.0".into(), &serde_json::json!([])));
-    assert_eq!(repository.read("temp/comment.md"), repository.read("work/plan.md"));
+    assert!(repository.read("temp/comment.md").contains(repository.read("work/plan.md").trim()));
     assert_eq!(repository.read("temp/summary.md"), repository.read("work/plan.md"));
 
     // The cluster still runs the old address.

@@ -50,6 +50,13 @@ pub fn quickstart() -> Manifests {
     files
 }
 
+/// The quickstart for tests that cut the power more often than `maxFences` allows by default.
+pub fn with_many_fences(mut quickstart: Manifests) -> Manifests {
+    let cluster = quickstart.get_mut("cluster.yaml").expect("the quickstart has it");
+    *cluster = cluster.replace("spec: {}", "spec: { fencing: { maxFences: 100 } }");
+    quickstart
+}
+
 /// The example with a database on shared storage. The lab's two power switches are its fencing devices.
 pub fn mariadb() -> Manifests {
     let mut files = example("mariadb");

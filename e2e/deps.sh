@@ -32,6 +32,13 @@ python3-venv:/usr/share/doc/python3-venv
 nginx-light:/usr/sbin/nginx
 mariadb-server:/usr/sbin/mariadbd
 "
+# `make db-test` needs more.
+[ "${1:-}" != databases ] || NEEDED="$NEEDED
+bc:/usr/bin/bc
+libxml2-utils:/usr/bin/xmllint
+redis-server:/usr/bin/redis-server
+postgresql:/usr/share/doc/postgresql
+"
 
 missing=
 for entry in $NEEDED; do
@@ -73,6 +80,15 @@ if [ -n "$missing" ]; then
         # shellcheck disable=SC2086 # a list of package names
         apt-get install -qq -y --no-install-recommends $missing
     fi
+fi
+
+# The agents of DRBD and Pacemaker, unpacked and not installed. A test reads which cluster tools they call.
+agents=$(dirname "$0")/../target/agent-lab
+if [ ! -d "$agents/usr" ] && command -v apt-get >/dev/null; then
+    echo "unpacking the agents of DRBD and Pacemaker into target/agent-lab" >&2
+    mkdir -p "$agents"
+    (cd "$agents" && apt-get download -qq drbd-utils pacemaker-resource-agents && for deb in *.deb; do dpkg -x "$deb" .; done) >&2 ||
+        echo "that failed: the test of the shims will say that they are missing" >&2
 fi
 
 # The Redfish emulator of the e2e tests, in a folder of its own. Only those tests need it.

@@ -97,7 +97,7 @@ fn a_push_that_must_not_happen_is_refused_with_the_reason_and_changes_nothing() 
     refused(&git(node, &format!("push {REPO} main:test")), &["only the branch `main`", "test"]);
     refused(&git(node, &format!("tag v1 && git push {REPO} v1")), &["only the branch `main`", "v1"]);
     refused(&git(node, &format!("push {REPO} :main")), &["cannot be deleted"]);
-    refused(&git(node, &format!("push {REPO} main v1")), &["v1"]);
+    refused(&git(node, &format!("push {REPO} main main:other")), &["other"]);
     unchanged("refs and options");
 
     let fewer = with(&dummy("d0", "/run/d0", ""));

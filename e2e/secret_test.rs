@@ -368,3 +368,25 @@ fn tokens_of_the_past(cluster: &Cluster, said: &mut Said) {
     );
     assert!(told.contains("CERT verify") && !told.contains("< HTTP/"), "{told}");
 }
+
+#[test]
+fn a_viewer_and_a_local_user_read_no_parameter() {
+    let manifests = crate::cluster::quickstart();
+    let Some(cluster) = Cluster::with(3, &manifests) else { return };
+    let n1 = cluster.lab.node("n1");
+    let file =
+        |(path, text): (&String, &String)| serde_json::json!({ "path": path, "text": text.replace("0.100", "0.200") });
+    let body = serde_json::json!({ "files": manifests.iter().map(file).collect::<Vec<_>>() });
+    std::fs::write(cluster.lab.shared().join("plan.json"), body.to_string()).expect("writable");
+    for (role, reads) in [("viewer", false), ("operator", true)] {
+        let ask = format!(
+            "curl -sk -H 'content-type: application/json' -H \"authorization: Bearer $(hafen token --role {role})\" \
+             -d @/srv/shared/plan.json https://10.77.0.11:7443/v1/plan"
+        );
+        let plan = n1.sh(&ask).ok();
+        assert!(plan.contains("Resource/web-ip") && plan.contains("10.77.0.100") == reads, "{role}: {plan}");
+    }
+    for node in cluster.lab.nodes() {
+        assert_eq!(node.sh("find /var/lib/hafen -mindepth 1 -maxdepth 1 -perm /007").ok(), "");
+    }
+}

@@ -23,9 +23,10 @@ fn install_units(lab: &Lab) {
             let text = text.replace("/usr/bin/hafen", "/opt/hafen/hafen");
             put(node, &format!("/etc/systemd/system/{unit}"), &text);
         }
+        put(node, "/etc/systemd/system/session-.scope.d/hafen.conf", include_str!("../dist/sessions.conf"));
         let path = "/opt/hafen:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
         let lines = format!(
-            "[Service]\nEnvironment=HAFEN_BOOT_ID_FILE=/run/hafen-boot-id OCF_ROOT=/usr/lib/ocf HOME=/root PATH={path}\n\
+            "[Service]\nEnvironment=HAFEN_BOOT_ID_FILE=/run/hafen-boot-id OCF_ROOT=/usr/lib/ocf PATH={path}\n\
              StandardOutput=append:/var/log/hafen.log\nStandardError=append:/var/log/hafen.log\n"
         );
         put(node, "/etc/systemd/system/hafen.service.d/lab.conf", &lines);
@@ -124,4 +125,60 @@ fn units_are_resources_and_hafen_is_a_unit() {
     node.on();
     lab.wait_until(SOON, "it is back", || membership(&cluster, &other, &runs).as_deref() == Some("Online"));
     cluster.settle();
+}
+
+/// An agent that starts its service as `runuser -` does with logind: in a session, without its environment.
+const IN_SESSION: &str = r#"#!/bin/sh
+runs() { kill -0 "$(cat /run/login.pid)"; }
+case $1 in
+meta-data) echo '<resource-agent name="login"><parameters/><actions/></resource-agent>' ;;
+start)
+    rm -f /run/login.pid
+    systemd-run --scope --slice=user-0.slice --unit=session-c$$ env -i /bin/sh -c 'sleep infinity & echo $! >/run/login.pid' ;;
+stop)
+    runs || exit 0
+    hostname >>/srv/shared/stopped
+    while kill "$(cat /run/login.pid)"; do sleep 0.1; done ;;
+monitor) runs || exit 7 ;;
+esac"#;
+
+#[test]
+fn a_slow_unit_and_a_service_in_a_login_session_are_watched_and_stopped_in_order() {
+    let Some(cluster) = Cluster::with_systemd(3, install_units) else { return };
+    let lab = &cluster.lab;
+    for node in lab.nodes() {
+        put(node, "/usr/lib/ocf/resource.d/test/login", IN_SESSION);
+        put(
+            node,
+            "/etc/systemd/system/nap.service.d/override.conf",
+            "[Service]\nRestart=always\nExecStop=/bin/sleep 22",
+        );
+        node.sh("chmod +x /usr/lib/ocf/resource.d/test/login && systemctl daemon-reload").ok();
+    }
+    let mut files = manifests();
+    let login = "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: login }\n\
+                 spec: { agent: \"ocf:test:login\", operations: { monitor: { interval: 1h } } }\n---\n\
+                 apiVersion: hafen/v1alpha1\nkind: Group\nmetadata: { name: both }\nspec: { members: [nap, login] }\n";
+    files.insert("login.yaml".into(), login.into());
+    cluster.push("n2", &files, "").ok();
+    lab.wait_until(SOON, "both run", || cluster.runs_on("n2", "login").is_some());
+    cluster.settle();
+    let runs = cluster.runs_on("n2", "login").expect("it runs");
+    let (node, other) = (lab.node(&runs), cluster.other_than(&runs));
+    assert_eq!(node.sh("systemctl show -p Restart --value nap").ok(), "no");
+
+    let pid = node.sh("cat /run/login.pid").ok();
+    assert!(node.sh(&format!("cat /proc/{pid}/cgroup")).ok().contains("/session-c"));
+    assert_eq!(node.sh(&format!("cat /proc/{pid}/oom_score_adj")).ok(), "0");
+    node.sh(&format!("kill -9 {pid}")).ok();
+    lab.wait_until(SOON, "it runs again before its monitor", || {
+        node.sh(&format!("grep -vx {pid} /run/login.pid")).success()
+    });
+    cluster.settle();
+
+    node.sh("systemctl poweroff --no-block");
+    lab.wait_until(SOON, "the host is down", || !node.is_on());
+    assert_eq!(lab.node(&other).sh("cat /srv/shared/stopped").stdout.trim(), runs, "it was killed before its stop");
+    assert_eq!(membership(&cluster, &other, &runs).as_deref(), Some("Left"), "{}", cluster.events(&other));
+    assert!(!was_fenced(&cluster, &other), "{}", cluster.events(&other));
 }

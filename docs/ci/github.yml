@@ -11,25 +11,27 @@ permissions:
   contents: read
   pull-requests: write # for the comment
   security-events: write # for the findings
+  actions: read # for the findings of a private repository
 env:
   MANIFESTS: . # the folder that the cluster follows (`source.path`)
   HAFEN_SOURCE: https://example.com/hafen.git # where your hafen is from
-  HAFEN_VERSION: main # the branch that your nodes run; for a tag write `--tag` instead of `--branch` below
+  HAFEN_VERSION: main # the branch or tag that your nodes run
+  CODE_SECURITY: "no" # "yes" if the repository is private and has GitHub Code Security
 jobs:
   hafen:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v5
       - name: Install hafen
-        run: command -v hafen || cargo install --locked --git "$HAFEN_SOURCE" --branch "$HAFEN_VERSION" hafen
+        run: command -v hafen || (cd "$(mktemp -d)" && git clone --depth 1 --branch "$HAFEN_VERSION" "$HAFEN_SOURCE" . && cargo install --locked --path .)
       # Findings become annotations of the lines they are about. Exit 1: findings; 2: it could not tell.
       - name: Check
         run: hafen validate "$MANIFESTS" --agents snapshot --deny-warnings -o github
       - name: Write the findings down
         if: always()
-        run: hafen validate "$MANIFESTS" --agents snapshot -o sarif > hafen.sarif || test $? -eq 1
+        run: hafen validate "$MANIFESTS" --agents snapshot -o sarif-github > hafen.sarif || test $? -eq 1
       - name: Show the findings under Security
-        if: always()
+        if: always() && (!github.event.repository.private || env.CODE_SECURITY == 'yes')
         uses: github/codeql-action/upload-sarif@v4
         with:
           sarif_file: hafen.sarif
@@ -49,11 +51,11 @@ jobs:
           hafen plan "$MANIFESTS" --state "$RUNNER_TEMP/state.json" -o md > plan.md || test $? -eq 113
           cat plan.md >> "$GITHUB_STEP_SUMMARY"
       - name: Comment on the pull request
-        if: github.event_name == 'pull_request' && steps.state.outputs.known == 'yes'
+        # The token of a pull request from a fork may not write. Its plan is in the summary of the job.
+        if: github.event.pull_request.head.repo.full_name == github.repository && steps.state.outputs.known == 'yes'
         env:
-          GH_TOKEN: ${{ github.token }}
-          PULL_REQUEST: ${{ github.event.pull_request.number }}
-        run: gh pr comment "$PULL_REQUEST" --edit-last --create-if-none --body-file plan.md
+          GITHUB_TOKEN: ${{ github.token }}
+        run: hafen comment --file plan.md
       # Whoever merges something that takes a service down says so, by the label `outage-planned`.
       - name: Nothing may go down
         if: steps.state.outputs.known == 'yes' && !contains(github.event.pull_request.labels.*.name, 'outage-planned')

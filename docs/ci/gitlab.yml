@@ -5,13 +5,19 @@
 variables:
   MANIFESTS: . # the folder that the cluster follows (`source.path`)
   HAFEN_SOURCE: https://example.com/hafen.git # where your hafen is from
-  HAFEN_VERSION: main # the branch that your nodes run; for a tag write `--tag` instead of `--branch` below
+  HAFEN_VERSION: main # the branch or tag that your nodes run
 
 .hafen:
   image: rust:1-bookworm
   stage: test
+  # A job without rules does not run in the pipeline of a merge request, which would then show no reports.
+  rules:
+    - if: $CI_PIPELINE_SOURCE == "merge_request_event"
+    - if: $CI_COMMIT_BRANCH && $CI_OPEN_MERGE_REQUESTS && $CI_PIPELINE_SOURCE == "push"
+      when: never
+    - if: $CI_COMMIT_BRANCH || $CI_COMMIT_TAG
   before_script:
-    - command -v hafen || cargo install --locked --git "$HAFEN_SOURCE" --branch "$HAFEN_VERSION" hafen
+    - command -v hafen || (cd "$(mktemp -d)" && git clone --depth 1 --branch "$HAFEN_VERSION" "$HAFEN_SOURCE" . && cargo install --locked --path .)
 
 hafen:validate:
   extends: .hafen
@@ -28,9 +34,8 @@ hafen:validate:
 
 hafen:scenarios:
   extends: .hafen
-  rules:
-    - exists: [scenarios/**/*.yaml]
   script:
+    - test -d scenarios || { echo "there are no scenarios"; exit 0; }
     - hafen simulate "$MANIFESTS" --suite scenarios -o junit > hafen-scenarios.xml
   artifacts:
     when: always

@@ -25,3 +25,16 @@ spec:
   promotable: { max: 1 }
   notify: true
   interleave: true
+# /etc/drbd.d/db.res, the same on all three machines, for DRBD 9. Its quorum takes the place of a `fence-peer` handler: a
+# copy that may have missed writes cannot be promoted. The hostnames are the names of the nodes. On w1, which runs no
+# resources, `drbdadm up db` belongs to the boot.
+#
+#   resource db {
+#     options { auto-promote no; quorum majority; on-no-quorum io-error; }
+#     net { protocol C; }
+#     device /dev/drbd0; disk /dev/vg0/db; meta-disk internal;
+#     on n1 { node-id 0; address 10.78.0.11:7788; }
+#     on n2 { node-id 1; address 10.78.0.12:7788; }
+#     on w1 { node-id 2; address 10.78.0.13:7788; disk none; }
+#     connection-mesh { hosts n1 n2 w1; }
+#   }

@@ -10,6 +10,10 @@
 //! cgroup when the unit stops or restarts, and a restart of hafen must not disturb the services. systemd does not touch
 //! cgroups that it did not create. hafen enables no controllers in its cgroups.
 //!
+//! `su` and `runuser` move a service into the scope of a login session, and may clear its environment. It stays there,
+//! because logind removes the shared memory of a user without a session. It is recognised by its timer slack, which
+//! every child inherits and PAM leaves alone: each cgroup has a value of its own, a little above the usual one.
+//!
 //! Without cgroup v2, or without write access to it, everything works, but only the next monitor detects that a service
 //! died. The log says so once.
 
@@ -24,6 +28,19 @@ use std::sync::Once;
 /// How many levels below `run` are searched for processes. Some services, such as container managers, create cgroups of
 /// their own.
 const DEPTH_MAX: u32 = 4;
+
+/// The kernel's default timer slack, in ns.
+const USUAL_SLACK: u32 = 50_000;
+/// The cgroup of all login sessions.
+const SESSIONS: &str = "user.slice";
+
+/// The cgroup that an action enters.
+pub struct Place {
+    /// Its `cgroup.procs`, open for writing.
+    pub procs: File,
+    /// The timer slack that marks its processes.
+    pub mark: u32,
+}
 
 /// The folder that holds the cgroups of all instances. None if there is no cgroup v2.
 pub struct Cgroups {
@@ -49,8 +66,8 @@ impl Cgroups {
         cgroups
     }
 
-    /// Opens `cgroup.procs` of the cgroup for this kind of action, for writing. None if there are no cgroups.
-    pub fn place(&self, instance: &InstanceId, kind: ActionKind) -> Option<File> {
+    /// Opens the cgroup for this kind of action. None if there are no cgroups.
+    pub fn place(&self, instance: &InstanceId, kind: ActionKind) -> Option<Place> {
         let folder = self.folder(instance)?.join(match kind {
             ActionKind::Start
             | ActionKind::Promote
@@ -62,7 +79,8 @@ impl Cgroups {
         });
         let opened =
             fs::create_dir_all(&folder).and_then(|()| OpenOptions::new().write(true).open(folder.join("cgroup.procs")));
-        opened.inspect_err(|error| self.warn(Some(&folder), error)).ok()
+        let procs = opened.inspect_err(|error| self.warn(Some(&folder), error)).ok()?;
+        Some(Place { procs, mark: mark_of(&folder) })
     }
 
     /// The cgroup that holds the long-lived processes of the instance.
@@ -134,10 +152,24 @@ pub fn processes(folder: &Path) -> BTreeSet<i32> {
     found
 }
 
-/// The processes whose parent is outside the cgroup. If one of them ends, the service has ended, not only a worker of
-/// it.
+/// Two cgroups may get the same mark. So it only decides when a monitor runs, and never what is killed.
+fn mark_of(folder: &Path) -> u32 {
+    let [high, low, ..] = Digest::of(folder.as_os_str().as_encoded_bytes()).0;
+    USUAL_SLACK + 1 + u32::from(u16::from_be_bytes([high, low]))
+}
+
+/// The processes that began in a cgroup and are in login sessions now.
+fn in_sessions(folder: &Path) -> BTreeSet<i32> {
+    let mark = mark_of(folder).to_string();
+    let mut all = root().map(|root| processes(&root.join(SESSIONS))).unwrap_or_default();
+    all.retain(|pid| fs::read_to_string(format!("/proc/{pid}/timerslack_ns")).is_ok_and(|slack| slack.trim() == mark));
+    all
+}
+
+/// The processes of an instance whose parent is none of its processes. If one of them ends, the service has ended, not
+/// only a worker of it.
 pub fn main_processes(folder: &Path) -> BTreeSet<i32> {
-    let all = processes(folder);
+    let all = &processes(folder) | &in_sessions(folder);
     let is_main = |pid: &i32| Process::read(*pid).is_some_and(|process| !all.contains(&process.parent));
     all.iter().copied().filter(is_main).collect()
 }

@@ -38,6 +38,8 @@ const VERIFY_PATIENCE: Duration = Duration::from_secs(10);
 const OUTPUT_LIMIT: usize = process::CAPTURE_LIMIT;
 /// A failure quotes at most this many characters of the agent's output, because the log keeps it.
 const MAX_WORDS: usize = 200;
+/// The parameters for the time-outs within an agent.
+const OWN_TIMEOUTS: [&str; 4] = ["power_timeout", "shell_timeout", "login_timeout", "disable_timeout"];
 
 /// One request to one device about one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -402,6 +404,12 @@ fn input(
     if declared("nodename") {
         lines.insert("nodename", plug);
     }
+    // As under Pacemaker, only the device's time-out counts: the agent's own ones are too short for slow BMCs. This
+    // would also override those that the manifest sets.
+    let has_own = device.params.keys().any(|name| OWN_TIMEOUTS.contains(&name.replace('-', "_").as_str()));
+    if metadata.is_some() && declared("disable_timeout") && !has_own {
+        lines.insert("disable_timeout", "true");
+    }
     lines.extend(device.params.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     lines.extend(secrets.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     lines.remove("action");
@@ -625,5 +633,16 @@ esac
         })
         .await;
         assert!(matches!(report.reading, FenceReading::Failed(_) | FenceReading::TimedOut), "{report:?}");
+    }
+
+    #[test]
+    fn an_agent_drops_its_own_timeouts_unless_the_manifest_sets_one() {
+        let mut metadata = AgentMetadata::default();
+        metadata.parameters.insert("disable_timeout".into(), Default::default());
+        let (name, device, target) = ("bmc".into(), FencingDevice::new("fence_ipmilan"), "n2".into());
+        let mut request = FenceRequest { name, device, target, verb: Verb::Off, timeout: Duration::ZERO };
+        assert_eq!(*input(&request, Some(&metadata), &Opened::new()).unwrap(), "disable_timeout=true\n");
+        request.device.params.insert("login_timeout".into(), "9".into());
+        assert_eq!(*input(&request, Some(&metadata), &Opened::new()).unwrap(), "login_timeout=9\n");
     }
 }

@@ -141,6 +141,8 @@ pub fn base(ocf_root: &Path, shim_dir: &Path) -> BTreeMap<String, String> {
         // captures.
         ("HA_debug".to_owned(), "0".to_owned()),
         ("LC_ALL".to_owned(), "C".to_owned()),
+        // ocf-shellfuncs calls `crm_mon` through this shell, in the syntax of bash.
+        ("SHELL".to_owned(), "/bin/bash".to_owned()),
     ]);
     env.extend(inherited());
     env

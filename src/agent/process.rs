@@ -10,6 +10,7 @@
 //!
 //! Not here: what the exit code means, secrets, environment.
 
+use super::cgroup::Place;
 use super::journal::Process;
 use super::leftovers::family_of;
 use crate::model::ExecStatus;
@@ -63,8 +64,7 @@ pub struct Program {
     pub input: Option<Zeroizing<String>>,
     pub timeout: Duration,
     pub capture: Capture,
-    /// `cgroup.procs` of the cgroup to enter, open for writing.
-    pub cgroup: Option<File>,
+    pub cgroup: Option<Place>,
     /// The journal entry, open for appending.
     pub journal: Option<File>,
 }
@@ -192,7 +192,7 @@ fn execute(program: Program) -> io::Result<(Child, io::PipeReader)> {
         Capture::Metadata => command.stderr(Stdio::null()),
     };
     command.stdout(writer);
-    let cgroup = program.cgroup.as_ref().map(AsRawFd::as_raw_fd);
+    let cgroup = program.cgroup.as_ref().map(|place| (place.procs.as_raw_fd(), place.mark));
     let journal = program.journal.as_ref().map(AsRawFd::as_raw_fd);
     let parent = std::process::id() as i32;
     // SAFETY: between fork and exec only system calls that are async-signal-safe, on memory of the stack.
@@ -219,7 +219,7 @@ fn spawn_settled(command: &mut tokio::process::Command) -> io::Result<Child> {
 
 /// Runs in the child. Until its journal entry is complete, the child dies together with the daemon, so that no program
 /// runs without a journal entry.
-fn before_exec(parent: i32, cgroup: Option<i32>, journal: Option<i32>) -> io::Result<()> {
+fn before_exec(parent: i32, cgroup: Option<(i32, u32)>, journal: Option<i32>) -> io::Result<()> {
     // SAFETY: plain system calls; buffers outlive them.
     unsafe {
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
@@ -234,7 +234,11 @@ fn before_exec(parent: i32, cgroup: Option<i32>, journal: Option<i32>) -> io::Re
         libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1);
         // Services expect the usual umask, not the daemon's stricter one.
         libc::umask(0o022);
-        if let Some(cgroup) = cgroup {
+        // Only the daemon is protected from the OOM killer. Otherwise a leaking service would outlive everything else.
+        let score = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
+        libc::write(score, c"0".as_ptr().cast(), 1);
+        if let Some((cgroup, mark)) = cgroup {
+            libc::prctl(libc::PR_SET_TIMERSLACK, libc::c_ulong::from(mark));
             // Ignore a failure: without a cgroup the next monitor detects the end of the service.
             libc::write(cgroup, c"0".as_ptr().cast(), 1);
         }

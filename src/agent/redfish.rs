@@ -7,8 +7,8 @@
 //!
 //! Invariants: only the `PowerState` that is read after a change counts, never the BMC's answer to the change.
 //! `PoweredOff` means that the system read `Off` after `ForceOff` was sent, also if the BMC refused `ForceOff` because
-//! the system was off already. Every request and every wait ends with the time-out of the request. The client does not
-//! follow redirects or addresses on other hosts, because it would send them the password.
+//! the system was off already. Every request and every wait ends with the time-out of the request. The client follows no
+//! redirect or address to another host, because it would send them the password.
 //!
 //! Errors are texts for operators: they appear in the fencing attempt and in `status`. They never contain the password.
 
@@ -37,6 +37,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_BODY: usize = 1 << 20;
 /// How many characters of a BMC's error message are kept.
 const MAX_WORDS: usize = 200;
+/// How many redirects one request follows. BMCs send one for HTTPS, and one for a trailing slash.
+const MAX_REDIRECTS: usize = 5;
 /// How many systems an error names.
 const MAX_NAMED: usize = 8;
 
@@ -275,30 +277,11 @@ impl Bmc {
 
     /// Sends one request. Returns the answer if the status is a success.
     async fn ask(&mut self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Trouble> {
-        let left = self.left()?;
         if !path.starts_with('/') || path.starts_with("//") {
             return Err(Trouble::Refused(format!("the BMC names `{path}`, which is not on itself")));
         }
         let url = self.base.join(path).map_err(|error| Trouble::Refused(format!("`{path}`: {error}")))?;
-        let mut request = self.client.request(method.clone(), url).timeout(left.min(REQUEST_TIMEOUT));
-        if !self.user.is_empty() {
-            request = request.basic_auth(&self.user, Some(&self.password));
-        }
-        if let Some(body) = body {
-            request = request.json(body);
-        }
-        let answer = exchange(request).await;
-        let words = match &answer {
-            Ok((status, _)) => status.as_u16().to_string(),
-            Err(error) => in_words(error),
-        };
-        // Writing to a String does not fail.
-        let _ = writeln!(self.said, "{method} {path}: {words}");
-        let (status, body) = match answer {
-            Ok(answer) => answer,
-            Err(error) if error.is_timeout() && self.left().is_err() => return Err(Trouble::TimedOut),
-            Err(error) => return Err(self.unreachable(&error)),
-        };
+        let Answer { status, body, .. } = self.follow(method, url, body).await?;
         let json = serde_json::from_slice::<Value>(&body).unwrap_or(Value::Null);
         if status.is_success() {
             return Ok(json);
@@ -317,6 +300,43 @@ impl Bmc {
         })
     }
 
+    /// Sends a request, and again to where the BMC redirects it. reqwest would turn a POST into a GET on the way.
+    async fn follow(&mut self, mut method: Method, mut url: Url, mut body: Option<&Value>) -> Result<Answer, Trouble> {
+        for _ in 0..=MAX_REDIRECTS {
+            let answer = self.send(&method, &url, body).await?;
+            let Some(to) = answer.redirect.clone() else { return Ok(answer) };
+            if to.host() != url.host() || ![url.scheme(), "https"].contains(&to.scheme()) {
+                let to = to.origin().ascii_serialization();
+                return Err(Trouble::Refused(format!(
+                    "the BMC redirects to {to}; if that may get the password, set `url` to it"
+                )));
+            }
+            if answer.status == StatusCode::SEE_OTHER {
+                (method, body) = (Method::GET, None);
+            }
+            url = to;
+        }
+        Err(Trouble::Refused(format!("the BMC redirects more than {MAX_REDIRECTS} times, last to `{}`", url.path())))
+    }
+
+    async fn send(&mut self, method: &Method, url: &Url, body: Option<&Value>) -> Result<Answer, Trouble> {
+        let mut request = self.client.request(method.clone(), url.clone()).timeout(self.left()?.min(REQUEST_TIMEOUT));
+        if !self.user.is_empty() {
+            request = request.basic_auth(&self.user, Some(&self.password));
+        }
+        if let Some(body) = body {
+            request = request.json(body);
+        }
+        let answer = exchange(request).await;
+        let words = answer.as_ref().map_or_else(in_words, |answer| answer.status.as_u16().to_string());
+        // Writing to a String does not fail.
+        let _ = writeln!(self.said, "{method} {}: {words}", url.path());
+        answer.map_err(|error| match error.is_timeout() && self.left().is_err() {
+            true => Trouble::TimedOut,
+            false => self.unreachable(&error),
+        })
+    }
+
     fn unreachable(&self, error: &reqwest::Error) -> Trouble {
         let at = self.base.authority();
         let words = in_words(error);
@@ -324,6 +344,9 @@ impl Bmc {
             true => Trouble::Passing(format!("{at} does not answer")),
             false if redfish_tls::is_about_trust(error) => Trouble::Refused(format!(
                 "the certificate of {at} is not trusted ({words}); name its file in `ca`, or set `insecure: \"true\"`"
+            )),
+            false if redfish_tls::is_about_ciphers(error) => Trouble::Refused(format!(
+                "{at} offers only old ciphers or versions of TLS ({words}); update its firmware, or use `agent: fence_redfish`"
             )),
             false => Trouble::Passing(format!("no connection to {at}: {words}")),
         }
@@ -341,9 +364,17 @@ impl Bmc {
     }
 }
 
-async fn exchange(request: reqwest::RequestBuilder) -> Result<(StatusCode, Vec<u8>), reqwest::Error> {
+struct Answer {
+    status: StatusCode,
+    redirect: Option<Url>,
+    body: Vec<u8>,
+}
+
+async fn exchange(request: reqwest::RequestBuilder) -> Result<Answer, reqwest::Error> {
     let mut response = request.send().await?;
     let status = response.status();
+    let location = response.headers().get(reqwest::header::LOCATION).filter(|_| status.is_redirection());
+    let redirect = location.and_then(|to| response.url().join(to.to_str().ok()?).ok());
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         let room = MAX_BODY - body.len();
@@ -353,7 +384,7 @@ async fn exchange(request: reqwest::RequestBuilder) -> Result<(StatusCode, Vec<u
             break;
         }
     }
-    Ok((status, body))
+    Ok(Answer { status, redirect, body })
 }
 
 /// The BMC's address: `url`, or HTTPS to `ip`. Only scheme, host and port are used.

@@ -277,3 +277,40 @@ fn addresses_of_bmcs() {
     assert!(at(None, Some("a b"), None).is_err());
     assert!(at(None, None, None).is_err());
 }
+
+/// A server that redirects every request to the same path at `to`.
+async fn redirecting(to: String) -> String {
+    let moved = move |uri: axum::http::Uri| async move {
+        (StatusCode::MOVED_PERMANENTLY, [("location", format!("{to}{uri}"))])
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(moved)).await });
+    url
+}
+
+#[tokio::test]
+async fn redirects_are_followed_on_the_same_host_only() {
+    let (bmc, url) = bmc(one()).await;
+    let off = async |to: String| ask(&redirecting(to).await, Verb::Off, 20_000, &[]).await.0;
+    assert!(words(off(url.replace("127.0.0.1", "localhost")).await).contains("redirects to http://localhost"));
+    assert!(words(off(String::new()).await).contains("more than 5 times"));
+    assert_eq!(off(url).await, FenceReading::PoweredOff);
+    assert_eq!(bmc.lock().unwrap().changes, ["ForceOff"]);
+}
+
+#[tokio::test]
+async fn a_bmc_with_old_ciphers_gets_the_name_of_an_agent_that_has_them() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    /// RFC 5246, 7.2: what a server says that shares no cipher with its client.
+    const HANDSHAKE_FAILURE: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.write_all(&HANDSHAKE_FAILURE).await.unwrap();
+        stream.read_to_end(&mut Vec::new()).await
+    });
+    let why = words(ask(&url, Verb::Status, 20_000, &[("insecure", "true")]).await.0);
+    assert!(why.contains("old ciphers") && why.contains("fence_redfish"), "{why}");
+}

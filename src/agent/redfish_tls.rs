@@ -42,16 +42,31 @@ pub(super) fn client(ca: Option<&str>, insecure: bool) -> Result<Client, String>
 
 /// Whether the error means that the server's certificate was not trusted.
 pub(super) fn is_about_trust(error: &reqwest::Error) -> bool {
+    matches!(tls_error(error), Some(rustls::Error::InvalidCertificate(_)))
+}
+
+/// Whether the error means that both sides have no cipher or version in common. rustls has neither CBC nor the key
+/// exchange by RSA.
+pub(super) fn is_about_ciphers(error: &reqwest::Error) -> bool {
+    use rustls::AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
+    use rustls::Error::{AlertReceived, PeerIncompatible};
+    matches!(
+        tls_error(error),
+        Some(PeerIncompatible(_) | AlertReceived(HandshakeFailure | InsufficientSecurity | ProtocolVersion))
+    )
+}
+
+fn tls_error(error: &reqwest::Error) -> Option<&rustls::Error> {
     let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = cause {
         if let Some(tls) = error.downcast_ref::<rustls::Error>() {
-            return matches!(tls, rustls::Error::InvalidCertificate(_));
+            return Some(tls);
         }
         // `source()` of an I/O error skips the error that it wraps, so take the wrapped error first.
         let held = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
         cause = held.map(|held| held as &(dyn std::error::Error + 'static)).or_else(|| error.source());
     }
-    false
+    None
 }
 
 fn read(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {

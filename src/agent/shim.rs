@@ -1,5 +1,5 @@
 //! Pacemaker's tools as OCF agents call them: `crm_attribute`, `crm_master`, `crm_node`, `crm_resource`,
-//! `attrd_updater`.
+//! `attrd_updater`, `crm_mon`, `cibadmin`.
 //!
 //! [`parse`] turns a command line into a [`ShimCall`]; it is pure. [`render`] turns a [`ShimAnswer`] into the output
 //! and the exit code of the real tool. The caller sends the call to the daemon's socket; this module does not use the
@@ -9,15 +9,27 @@
 //! [`ShimCall::Unsupported`], which fails with a reason and never claims success. Promotion scores are attributes
 //! called `master-INSTANCE`, as in Pacemaker.
 
+mod dampening;
+mod options;
+mod status;
+
+pub use dampening::{Dampening, Write as Dampened};
+pub use status::{ClusterStatus, Query, ShimCopy};
+
 use super::AgentError;
 use crate::model::{NodeId, ResourceId};
-use serde::{Deserialize, Serialize};
+use options::{Parsed, has, options, options_of, value};
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
+use std::time::Duration;
 
 /// The tools that agents find in their search path.
-pub const TOOLS: [&str; 5] = ["crm_attribute", "crm_master", "crm_node", "crm_resource", "attrd_updater"];
+pub const TOOLS: [&str; 7] =
+    ["crm_attribute", "crm_master", "crm_node", "crm_resource", "attrd_updater", "crm_mon", "cibadmin"];
+/// `ocf_local_nodename` asks `crm_node` for the name of the node only if it finds this program.
+const PACEMAKERD: &str = "#!/bin/sh\necho 'Pacemaker 2.1.5 (hafen answers for its tools)'\n";
 /// Programs that the agents nfsnotify and clvm expect in `HA_SBIN_DIR`, which is the folder of the shims.
 const FROM_SBIN: [&str; 4] = ["sm-notify", "clvmd", "cmirrord", "lvmconf"];
 /// Pacemaker's exit code for an object that does not exist (`CRM_EX_NOSUCH`).
@@ -27,7 +39,7 @@ const USAGE: i32 = 64;
 const UNAVAILABLE: i32 = 69;
 
 /// How long an attribute is kept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lifetime {
     /// Until the node's next boot.
     Reboot,
@@ -35,7 +47,7 @@ pub enum Lifetime {
 }
 
 /// To what an attribute belongs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Owner {
     /// A node. None: the node on which the tool runs.
     Node { node: Option<NodeId>, lifetime: Lifetime },
@@ -44,12 +56,15 @@ pub enum Owner {
 }
 
 /// The request that an agent makes with a tool.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShimCall {
     SetAttribute {
         owner: Owner,
         name: String,
-        value: String,
+        /// None deletes the attribute.
+        value: Option<String>,
+        /// How long the change waits, so that a short one has no effect.
+        delay: Duration,
     },
     GetAttribute {
         owner: Owner,
@@ -57,13 +72,9 @@ pub enum ShimCall {
         default: Option<String>,
         style: Style,
     },
-    DeleteAttribute {
-        owner: Owner,
-        name: String,
-    },
     /// The name of this node.
     NodeName,
-    /// The number of this node: its place among the members, from 1.
+    /// The number of this node, which never changes.
     NodeNumber,
     NodeNameOf {
         number: u32,
@@ -78,13 +89,17 @@ pub enum ShimCall {
         resource: ResourceId,
         node: Option<NodeId>,
     },
+    /// A question about what runs where.
+    Status(Query),
+    /// The call asks for what is true already.
+    Nothing,
     Unsupported {
         what: String,
     },
 }
 
 /// How a tool prints an attribute.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
     /// `value`
     Bare,
@@ -95,7 +110,7 @@ pub enum Style {
 }
 
 /// The daemon's answer to a call.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShimAnswer {
     Done,
     /// The value of an attribute. `value` is None if there is no such attribute. `node` is the attribute's node, if it
@@ -108,14 +123,20 @@ pub enum ShimAnswer {
     Number(u32),
     Nodes(Vec<ShimNode>),
     Quorate(bool),
+    Status(ClusterStatus),
     Failed(String),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShimNode {
     pub number: u32,
     pub name: NodeId,
     pub online: bool,
+    /// It is lost, and not yet proven off.
+    pub unclean: bool,
+    pub drained: bool,
+    /// The attributes that end with its boot.
+    pub attributes: BTreeMap<String, String>,
 }
 
 /// The output and the exit code of a tool.
@@ -129,12 +150,8 @@ pub struct Rendered {
 /// Reads the arguments of a tool. `instance` is `OCF_RESOURCE_INSTANCE` of the calling agent. If the arguments name no
 /// resource, its promotion score is used.
 pub fn parse(tool: &str, args: &[String], instance: Option<&str>) -> ShimCall {
-    let known = match tool {
-        "crm_attribute" | "crm_master" => ATTRIBUTE,
-        "attrd_updater" => ATTRD,
-        "crm_node" => NODE,
-        "crm_resource" => RESOURCE,
-        _ => return unsupported(format!("`{tool}` is not a tool that hafen stands in for")),
+    let Some(known) = options_of(tool) else {
+        return unsupported(format!("`{tool}` is not a tool that hafen stands in for"));
     };
     let options = match options(known, args) {
         Ok(options) => options,
@@ -143,6 +160,10 @@ pub fn parse(tool: &str, args: &[String], instance: Option<&str>) -> ShimCall {
     let call = match tool {
         "crm_node" => node_call(&options),
         "crm_resource" => resource_call(&options),
+        "crm_mon" if has(&options, 'X') || value(&options, '=') == Some("xml") => Ok(ShimCall::Status(Query::Monitor)),
+        "crm_mon" => Err("only `--output-as=xml` is supported; people use `hafen status`".into()),
+        "cibadmin" if has(&options, 'Q') => Query::of_xpath(value(&options, 'A')).map(ShimCall::Status),
+        "cibadmin" => Err("only `--query` is supported: the configuration is in git".into()),
         "attrd_updater" => attribute_call(&options, Tool::Attrd, instance),
         "crm_master" => attribute_call(&options, Tool::Master, instance),
         _ => attribute_call(&options, Tool::Attribute, instance),
@@ -160,7 +181,10 @@ pub fn render(call: &ShimCall, answer: &ShimAnswer) -> Rendered {
         (ShimCall::GetAttribute { owner, name, default, style }, ShimAnswer::Value { node, value }) => {
             attribute(owner, name, value.as_ref().or(default.as_ref()), *style, node.as_ref())
         }
-        (_, ShimAnswer::Done) => out(String::new()),
+        (ShimCall::Status(query), ShimAnswer::Status(status)) => {
+            status.answer(query).map_or_else(|| err(NO_SUCH, "no such object".into()), out)
+        }
+        (_, ShimAnswer::Done | ShimAnswer::Status(_)) => out(String::new()),
         (_, ShimAnswer::Value { value, .. }) => out(value.clone().unwrap_or_default() + "\n"),
         (_, ShimAnswer::Name(name)) => out(format!("{name}\n")),
         (_, ShimAnswer::Number(number)) => out(format!("{number}\n")),
@@ -181,9 +205,14 @@ pub fn render(call: &ShimCall, answer: &ShimAnswer) -> Rendered {
 pub fn install_shims(shim_dir: &Path, hafen_binary: &Path) -> Result<(), AgentError> {
     fs::create_dir_all(shim_dir).map_err(|source| AgentError::CreateFolder { path: shim_dir.into(), source })?;
     let binary = hafen_binary.display().to_string().replace('\'', r"'\''");
-    for tool in TOOLS {
+    let script = |tool| {
+        // Agents need the name of their node also while the daemon restarts.
+        let name = "[ \"$*\" != -n ] || [ -z \"$HAFEN_NODE\" ] || { echo \"$HAFEN_NODE\"; exit; }\n";
+        let first = if tool == "crm_node" { name } else { "" };
+        (tool, format!("#!/bin/sh\n{first}exec '{binary}' shim {tool} \"$@\"\n"))
+    };
+    for (tool, text) in TOOLS.into_iter().map(script).chain([("pacemakerd", PACEMAKERD.to_owned())]) {
         let path = shim_dir.join(tool);
-        let text = format!("#!/bin/sh\nexec '{binary}' shim {tool} \"$@\"\n");
         // Write a new file and rename it, because an agent may be running the old one.
         let new = shim_dir.join(format!(".{tool}.new"));
         let written = fs::write(&new, text)
@@ -264,17 +293,21 @@ fn attribute_call(options: &[Parsed], tool: Tool, instance: Option<&str>) -> Res
         (None, false) => return Err("no attribute is named".into()),
     };
     let owner = owner(options, tool, promotion)?;
-    let update = value(options, 'v').or_else(|| value(options, 'U'));
+    let (delay, default) = match (tool, value(options, 'd')) {
+        (Tool::Attrd, Some(text)) => (dampening::delay(text).ok_or_else(|| format!("`{text}` is no delay"))?, None),
+        (_, default) => (Duration::ZERO, default.map(str::to_owned)),
+    };
+    let update = ['v', 'U', 'B'].into_iter().find_map(|short| value(options, short));
     Ok(match update {
-        _ if has(options, 'D') => ShimCall::DeleteAttribute { owner, name },
-        Some(value) if !has(options, 'G') => ShimCall::SetAttribute { owner, name, value: value.to_owned() },
+        _ if has(options, 'D') => ShimCall::SetAttribute { owner, name, value: None, delay },
+        Some(value) if !has(options, 'G') => ShimCall::SetAttribute { owner, name, value: Some(value.into()), delay },
         Some(_) | None => {
             let style = match tool {
                 Tool::Attrd => Style::Attrd,
                 Tool::Attribute | Tool::Master if has(options, 'q') => Style::Bare,
                 Tool::Attribute | Tool::Master => Style::CrmAttribute,
             };
-            ShimCall::GetAttribute { owner, name, default: value(options, 'd').map(str::to_owned), style }
+            ShimCall::GetAttribute { owner, name, default, style }
         }
     })
 }
@@ -315,281 +348,19 @@ fn node_call(options: &[Parsed]) -> Result<ShimCall, String> {
 }
 
 fn resource_call(options: &[Parsed]) -> Result<ShimCall, String> {
-    if has(options, 'B') {
-        let resource = value(options, 'r').ok_or("no resource is named")?;
-        // Drop the number of the copy: a ban applies to all copies of a clone.
-        let resource = resource.split(':').next().unwrap_or(resource).into();
-        return Ok(ShimCall::Ban { resource, node: value(options, 'N').map(NodeId::from) });
+    // Drop the number of the copy: these calls are about all copies of a clone.
+    let resource = value(options, 'r').and_then(|name| name.split(':').next());
+    let resource = resource.map(ResourceId::from).ok_or("no resource is named");
+    match "BWz".chars().find(|short| has(options, *short)) {
+        Some('B') => Ok(ShimCall::Ban { resource: resource?, node: value(options, 'N').map(NodeId::from) }),
+        Some('W') => Ok(ShimCall::Status(Query::Locate(resource?))),
+        // No agent has set a utilization, so there is none to delete.
+        Some(_) if has(options, 'd') => Ok(ShimCall::Nothing),
+        // At the words "not connected", VirtualDomain and Xen give up without a warning.
+        Some(_) => Err("agents are not connected to utilization: declare it in git, as `utilization`".into()),
+        None => Err("only `--ban` and `--locate` are supported".into()),
     }
-    if has(options, 'z') {
-        return Err("utilization is declared in git: `utilization` of resources".into());
-    }
-    Err("only `--ban` is supported".into())
-}
-
-/// An option by its short name, with its value.
-type Parsed = (char, Option<String>);
-
-fn has(options: &[Parsed], short: char) -> bool {
-    options.iter().any(|(found, _)| *found == short)
-}
-
-/// The value of an option. If it is given several times, the last one counts.
-fn value(options: &[Parsed], short: char) -> Option<&str> {
-    options.iter().rev().find(|(found, _)| *found == short).and_then(|(_, value)| value.as_deref())
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Takes {
-    Nothing,
-    Value,
-    /// The value is attached to the option, or is the next argument unless that is an option.
-    MaybeValue,
-}
-use Takes::{MaybeValue, Nothing, Value};
-
-/// Short name, long names, and whether a value follows.
-type Known = &'static [(char, &'static [&'static str], Takes)];
-
-const ATTRIBUTE: Known = &[
-    ('n', &["name", "attr-name"], Value),
-    ('P', &["pattern"], Value),
-    ('p', &["promotion"], MaybeValue),
-    ('N', &["node", "node-uname"], Value),
-    ('v', &["update", "attr-value"], Value),
-    ('D', &["delete"], Nothing),
-    ('G', &["query", "get-value"], Nothing),
-    ('l', &["lifetime"], Value),
-    ('t', &["type"], Value),
-    ('s', &["set-name"], Value),
-    ('d', &["default"], Value),
-    ('i', &["id", "attr-id"], Value),
-    ('r', &["resource", "resource-id"], Value),
-    ('z', &["utilization"], Nothing),
-    ('q', &["quiet"], Nothing),
-    ('V', &["verbose"], Nothing),
-];
-const ATTRD: Known = &[
-    ('n', &["name"], Value),
-    ('P', &["pattern"], Value),
-    ('U', &["update"], Value),
-    ('v', &["value"], Value),
-    ('B', &["update-both"], Value),
-    ('D', &["delete"], Nothing),
-    ('G', &["query"], Nothing),
-    ('A', &["all"], Nothing),
-    ('N', &["node"], Value),
-    ('S', &["section"], Value),
-    ('s', &["set"], Value),
-    ('d', &["delay"], Value),
-    ('p', &["private"], Nothing),
-    ('q', &["quiet"], Nothing),
-    ('V', &["verbose"], Nothing),
-];
-const NODE: Known = &[
-    ('n', &["name"], Nothing),
-    ('i', &["cluster-id"], Nothing),
-    ('l', &["list"], Nothing),
-    ('p', &["partition"], Nothing),
-    ('q', &["quorum"], Nothing),
-    ('N', &["name-for-id"], Value),
-    ('R', &["remove"], Value),
-    ('f', &["force"], Nothing),
-    ('Q', &["quiet"], Nothing),
-    ('V', &["verbose"], Nothing),
-];
-const RESOURCE: Known = &[
-    ('r', &["resource"], Value),
-    ('N', &["node"], Value),
-    ('B', &["ban"], Nothing),
-    ('z', &["utilization"], Nothing),
-    ('m', &["meta"], Nothing),
-    ('g', &["get-parameter"], Value),
-    ('p', &["set-parameter"], Value),
-    ('d', &["delete-parameter"], Value),
-    ('v', &["parameter-value"], Value),
-    ('W', &["locate"], Nothing),
-    ('C', &["cleanup"], Nothing),
-    ('O', &["list-operations"], Nothing),
-    ('Q', &["quiet"], Nothing),
-    ('V', &["verbose"], Nothing),
-];
-
-/// Reads options as getopt_long(3) does. Skips arguments that are not options, as the tools do: some agents give a bare
-/// delay to `attrd_updater`.
-fn options(known: Known, args: &[String]) -> Result<Vec<Parsed>, String> {
-    let mut parsed = Vec::new();
-    let mut args = args.iter().map(String::as_str).peekable();
-    while let Some(arg) = args.next() {
-        let mut next = |takes: Takes| match takes {
-            Nothing => None,
-            Value => args.next().map(str::to_owned),
-            MaybeValue => args.next_if(|next| !next.starts_with('-')).map(str::to_owned),
-        };
-        if let Some(long) = arg.strip_prefix("--") {
-            let (name, attached) = long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
-            let (short, _, takes) =
-                known.iter().find(|(_, names, _)| names.contains(&name)).ok_or_else(|| unknown(arg))?;
-            let value = attached.map(str::to_owned).or_else(|| next(*takes));
-            parsed.push(complete(*short, value, *takes, arg)?);
-        } else if let Some(cluster) = arg.strip_prefix('-').filter(|cluster| !cluster.is_empty()) {
-            let mut rest = cluster.chars();
-            while let Some(short) = rest.next() {
-                // Old short names: `-Q` is quiet for `crm_attribute` and `crm_master`, but query for `attrd_updater`.
-                let short = match (short, std::ptr::eq(known, ATTRIBUTE), std::ptr::eq(known, ATTRD)) {
-                    ('Q', true, _) => 'q',
-                    ('Q', _, true) => 'G',
-                    ('U', true, _) => 'N',
-                    _ => short,
-                };
-                let (_, _, takes) = known.iter().find(|(known, ..)| *known == short).ok_or_else(|| unknown(arg))?;
-                if *takes == Nothing {
-                    parsed.push((short, None));
-                    continue;
-                }
-                let attached = Some(rest.as_str()).filter(|rest| !rest.is_empty()).map(str::to_owned);
-                parsed.push(complete(short, attached.or_else(|| next(*takes)), *takes, arg)?);
-                break;
-            }
-        }
-    }
-    Ok(parsed)
-}
-
-fn complete(short: char, value: Option<String>, takes: Takes, arg: &str) -> Result<Parsed, String> {
-    if takes == Value && value.is_none() { Err(format!("`{arg}` needs a value")) } else { Ok((short, value)) }
-}
-
-fn unknown(arg: &str) -> String {
-    format!("`{arg}` is not supported")
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn call(line: &str) -> ShimCall {
-        let mut words = line.split(' ').map(|word| if word == "''" { String::new() } else { word.to_owned() });
-        let tool = words.next().unwrap();
-        parse(&tool, &words.collect::<Vec<_>>(), Some("db"))
-    }
-
-    fn node(name: &str, lifetime: Lifetime) -> Owner {
-        Owner::Node { node: (!name.is_empty()).then(|| name.into()), lifetime }
-    }
-
-    #[test]
-    fn attributes_are_set_as_agents_do_it() {
-        use Lifetime::{Forever, Reboot};
-        for (line, owner, name, value) in [
-            ("crm_attribute -p -v 5", node("", Reboot), "master-db", "5"),
-            ("crm_attribute -p -N n2 -v -INFINITY", node("n2", Reboot), "master-db", "-INFINITY"),
-            ("crm_attribute --promotion=other -v 1", node("", Reboot), "master-other", "1"),
-            ("crm_master -Q -l reboot -v 100", node("", Reboot), "master-db", "100"),
-            ("crm_master -N n1 -l reboot -v 10", node("n1", Reboot), "master-db", "10"),
-            ("crm_attribute -N n1 -l reboot --name db-bootstrap -v true", node("n1", Reboot), "db-bootstrap", "true"),
-            ("crm_attribute -l forever --node=n3 -n a -v x", node("n3", Forever), "a", "x"),
-            ("crm_attribute --lifetime=reboot --name=a --node=n1 --update=''", node("n1", Reboot), "a", "''"),
-            ("crm_attribute --lifetime=reboot --name a --node=n1 --update ''", node("n1", Reboot), "a", ""),
-            ("crm_attribute -t nodes -N n1 -n standby -v on --lifetime=forever", node("n1", Forever), "standby", "on"),
-            ("crm_attribute --type crm_config --name R -s mysql_replication -v n1|2", Owner::Cluster, "R", "n1|2"),
-            ("crm_attribute --name a --update b", Owner::Cluster, "a", "b"),
-            ("crm_attribute -n runs_ers_X -v 1 -l reboot", node("", Reboot), "runs_ers_X", "1"),
-            ("attrd_updater -p -n db-gtid -U 0-1-2", node("", Reboot), "db-gtid", "0-1-2"),
-            ("attrd_updater 30s -S status -n ip -v 7", node("", Reboot), "ip", "7"),
-            ("attrd_updater -p --name a --node n2 --update 3", node("n2", Reboot), "a", "3"),
-        ] {
-            let expected = ShimCall::SetAttribute { owner, name: name.into(), value: value.into() };
-            assert_eq!(call(line), expected, "{line}");
-        }
-    }
-
-    #[test]
-    fn attributes_are_read_and_deleted_as_agents_do_it() {
-        use Lifetime::{Forever, Reboot};
-        let get = |owner, name: &str, style| ShimCall::GetAttribute { owner, name: name.into(), default: None, style };
-        let delete = |owner, name: &str| ShimCall::DeleteAttribute { owner, name: name.into() };
-        for (line, expected) in [
-            ("crm_attribute -l reboot -N n1 -n pg -G -q", get(node("n1", Reboot), "pg", Style::Bare)),
-            ("crm_attribute -N n1 -l reboot --name b --quiet", get(node("n1", Reboot), "b", Style::Bare)),
-            ("crm_attribute -N n1 -l reboot --name b --query", get(node("n1", Reboot), "b", Style::CrmAttribute)),
-            ("crm_attribute --type nodes --node n1 -n a -G -q", get(node("n1", Forever), "a", Style::Bare)),
-            ("crm_attribute -p -G -N n1", get(node("n1", Reboot), "master-db", Style::CrmAttribute)),
-            ("crm_master -N n1 -l reboot -G --quiet", get(node("n1", Reboot), "master-db", Style::Bare)),
-            ("attrd_updater -p -N n1 -n g -Q", get(node("n1", Reboot), "g", Style::Attrd)),
-            ("attrd_updater --query -n g -N n1", get(node("n1", Reboot), "g", Style::Attrd)),
-            ("crm_attribute -p -D", delete(node("", Reboot), "master-db")),
-            ("crm_attribute -N n1 -l reboot --name b -D", delete(node("n1", Reboot), "b")),
-            ("attrd_updater -D -S state -n ip", delete(node("", Reboot), "ip")),
-        ] {
-            assert_eq!(call(line), expected, "{line}");
-        }
-    }
-
-    #[test]
-    fn the_rest_is_a_question_about_nodes_a_ban_or_refused() {
-        assert_eq!(call("crm_node -n"), ShimCall::NodeName);
-        assert_eq!(call("crm_node -l -p"), ShimCall::Partition);
-        assert_eq!(call("crm_node --list"), ShimCall::Members);
-        assert_eq!(call("crm_node -q"), ShimCall::Quorate);
-        assert_eq!(call("crm_node -N 2"), ShimCall::NodeNameOf { number: 2 });
-        let ban = ShimCall::Ban { resource: "pg".into(), node: Some("n1".into()) };
-        assert_eq!(call("crm_resource -B -r pg:0 -N n1 -Q"), ban);
-        for line in [
-            "crm_resource -Q -r vm -z -g cpu",
-            "crm_resource --list-operations -N n1",
-            "crm_attribute --quiet -t nodes --node n1 -z -n cpu",
-            "crm_attribute -n",
-            "crm_attribute --frobnicate",
-            "crm_node",
-            "cibadmin -Q",
-            "crm_node -N x",
-        ] {
-            let refused = call(line);
-            assert!(matches!(&refused, ShimCall::Unsupported { what } if !what.is_empty()), "{line}");
-            assert_eq!(render(&refused, &ShimAnswer::Done).code, USAGE);
-        }
-    }
-
-    #[test]
-    fn answers_are_printed_as_the_tools_would() {
-        let value =
-            |value: Option<&str>| ShimAnswer::Value { node: Some("n1".into()), value: value.map(str::to_owned) };
-        let nodes = ShimAnswer::Nodes(vec![
-            ShimNode { number: 1, name: "n1".into(), online: true },
-            ShimNode { number: 2, name: "n2".into(), online: false },
-        ]);
-        for (line, answer, stdout, code) in [
-            ("crm_attribute -N n1 -l reboot -n a -G", value(Some("x")), "scope=status  name=a value=x\n", 0),
-            ("crm_attribute -N n1 -l reboot -n a -G", value(None), "scope=status  name=a value=(null)\n", NO_SUCH),
-            ("crm_attribute -N n1 -n a -G -q", value(None), "", NO_SUCH),
-            ("crm_attribute -N n1 -n a -G -q -d 7", value(None), "7\n", 0),
-            ("attrd_updater -n a -Q", value(Some("$(x)")), "name=\"a\" host=\"n1\" value=\"\\$(x)\"\n", 0),
-            ("crm_attribute -n a -v x", ShimAnswer::Done, "", 0),
-            ("crm_node -l", nodes.clone(), "1 n1 member\n2 n2 lost\n", 0),
-            ("crm_node -p", nodes, "n1 \n", 0),
-            ("crm_node -q", ShimAnswer::Quorate(true), "1\n", 0),
-            ("crm_node -n", ShimAnswer::Failed("no quorum".into()), "", UNAVAILABLE),
-        ] {
-            let rendered = render(&call(line), &answer);
-            assert_eq!((rendered.stdout.as_str(), rendered.code), (stdout, code), "{line}");
-        }
-    }
-
-    #[test]
-    fn installed_shims_run_hafen() {
-        let folder = tempfile::tempdir().unwrap();
-        let hafen = folder.path().join("it's hafen");
-        fs::write(&hafen, "#!/bin/sh\necho \"$@\"\n").unwrap();
-        fs::set_permissions(&hafen, fs::Permissions::from_mode(0o755)).unwrap();
-        let shims = folder.path().join("shims");
-        for _ in 0..2 {
-            install_shims(&shims, &hafen).unwrap();
-        }
-        let output = std::process::Command::new("sh")
-            .args(["-c", "\"$0\" -p -v 5", &shims.join("crm_attribute").display().to_string()])
-            .output()
-            .unwrap();
-        assert_eq!(String::from_utf8_lossy(&output.stdout), "shim crm_attribute -p -v 5\n");
-    }
-}
+mod tests;

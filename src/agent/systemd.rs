@@ -13,7 +13,7 @@
 //! Not here: promotion and migration, which units do not have.
 
 use super::watch::Death;
-use crate::model::{ActionKind, Advice, ExecStatus, InstanceId};
+use crate::model::{ActionKind, Advice, ExecStatus, InstanceId, Operation};
 use futures_util::StreamExt;
 use std::collections::HashMap;
 use std::fs;
@@ -32,10 +32,15 @@ const SERVICE: &str = "org.freedesktop.systemd1.Service";
 const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
 /// systemd creates this folder if it runs as process 1 (sd_booted(3)).
 const UNITS_AT_RUN_TIME: &str = "/run/systemd/system";
-const DROP_IN: &str = "50-hafen.conf";
+/// Drop-ins apply in the order of their names, and this one must come after `override.conf`.
+const DROP_IN: &str = "zz-hafen.conf";
+/// What a stop gets beyond the unit's own time-out, so that systemd can kill what is left.
+const KILL_TIME: Duration = Duration::from_secs(10);
+/// The time-out of a unit that says `infinity`. A failover cannot wait for ever.
+const LONGEST_STOP: Duration = Duration::from_secs(3600);
 /// Pause before the next try after the connection to the bus was lost.
 const RECONNECT: Duration = Duration::from_secs(2);
-/// Time-out for reading a unit's cgroup.
+/// Time-out for reading a property of a unit.
 const ASK: Duration = Duration::from_secs(2);
 /// How long to wait for a job of an earlier daemon.
 const SETTLE: Duration = Duration::from_secs(30);
@@ -87,6 +92,10 @@ impl Systemd {
     /// Runs an action on a unit, within the time-out.
     pub async fn act(&self, kind: ActionKind, unit: &str, timeout: Duration) -> Answer {
         let unit = full_name(unit);
+        let timeout = match kind {
+            ActionKind::Stop if timeout == Operation::UNIT_STOP_TIMEOUT => timeout.max(self.stop_time(&unit).await),
+            _ => timeout,
+        };
         let work = async {
             match kind {
                 ActionKind::Probe | ActionKind::Monitor => self.look(&unit, kind).await,
@@ -241,17 +250,26 @@ impl Systemd {
     /// The cgroup of a unit's processes, if systemd knows one. A stop with `KillMode=process` may leave processes
     /// there.
     pub async fn cgroup_of(&self, unit: &str) -> Option<PathBuf> {
-        let unit = full_name(unit);
+        let group = String::try_from(self.of_service(&full_name(unit), "ControlGroup").await?).ok()?;
+        super::cgroup::root().filter(|_| !group.is_empty()).map(|root| root.join(group.trim_start_matches('/')))
+    }
+
+    /// How long systemd may take to stop a unit. Zero if it does not say.
+    async fn stop_time(&self, unit: &str) -> Duration {
+        let micros = self.of_service(unit, "TimeoutStopUSec").await.and_then(|value| u64::try_from(value).ok());
+        micros.map_or(Duration::ZERO, |micros| Duration::from_micros(micros).min(LONGEST_STOP) + KILL_TIME)
+    }
+
+    /// A property of a service. None: the unit is of another type, or systemd did not answer.
+    async fn of_service(&self, unit: &str, property: &'static str) -> Option<OwnedVariant> {
         let ask = async {
             let bus = self.bus().await?;
-            let path = load(&bus, &unit).await?;
-            let body = (SERVICE, "ControlGroup");
+            let path = load(&bus, unit).await?;
+            let body = (SERVICE, property);
             let reply = bus.call_method(Some(DESTINATION), &path, Some(PROPERTIES), "Get", &body).await?;
-            let value: OwnedVariant = reply.body().deserialize()?;
-            Ok::<String, Trouble>(String::try_from(value).unwrap_or_default())
+            Ok::<OwnedVariant, Trouble>(reply.body().deserialize()?)
         };
-        let group = tokio::time::timeout(ASK, ask).await.ok()?.ok().filter(|group| !group.is_empty())?;
-        Some(super::cgroup::root()?.join(group.trim_start_matches('/')))
+        tokio::time::timeout(ASK, ask).await.ok()?.ok()
     }
 
     /// Cancels the unit's job after a time-out, so that systemd does not finish it later without the cluster's

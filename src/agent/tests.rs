@@ -277,3 +277,12 @@ async fn an_agent_gets_its_secrets_and_what_it_says_of_them_is_covered() {
     }
     assert_eq!(bench.read("given"), "monitor\nstart\nmonitor\nstop");
 }
+
+#[tokio::test]
+async fn an_agent_knows_its_node_by_the_name_in_the_cluster() {
+    let bench = Bench::new();
+    install_shims(&bench.folder.path().join("run/shims"), Path::new("/bin/false")).unwrap();
+    bench.agent("named", ". $OCF_ROOT/lib/heartbeat/ocf-shellfuncs\nocf_local_nodename >$D/name");
+    bench.run(ActionKind::Start, &InstanceId::plain("d"), &resource("ocf:test:named", &[])).await;
+    assert_eq!(bench.read("name"), "n1");
+}

@@ -118,6 +118,8 @@ impl Targets {
         // Open the file before reading it: a later change then wakes the first wait.
         let events = File::open(folder.join("cgroup.events")).ok();
         let populated = events.as_ref().is_some_and(is_populated);
+        // A service in a login session leaves its cgroup empty.
+        let events = events.filter(|_| populated);
         // SAFETY: the file belongs to the AsyncFd, and is open for as long as that.
         let events = events.and_then(|file| unsafe { AsyncFd::register_with_interest(file, Interest::PRIORITY) }.ok());
         let (mut mains, mut gone) = (Vec::new(), None);
@@ -239,7 +241,7 @@ mod tests {
         let folder = cgroups.run_folder(&instance).unwrap();
         assert!(Targets::of(&folder).is_none(), "nothing to watch in an empty one");
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
-        place.write_all(child.id().to_string().as_bytes()).unwrap();
+        place.procs.write_all(child.id().to_string().as_bytes()).unwrap();
         let targets = Targets::of(&folder).unwrap();
         assert!(tokio::time::timeout(Duration::from_millis(20), targets.emptied()).await.is_err());
         child.kill().unwrap();

@@ -213,9 +213,15 @@ async fn history<B: Backend>(
 
 async fn plan<B: Backend>(
     State(backend): State<Arc<B>>,
+    Extension(caller): Extension<Caller>,
     Json(request): Json<CheckRequest>,
 ) -> Result<Json<CheckView>, ApiError> {
-    backend.check(request).await.map(Json)
+    let mut check = backend.check(request).await?;
+    // The fields are what `diff` shows, and that is for operators.
+    for plan in check.plan.iter_mut().filter(|_| caller.access < Access::Operator) {
+        plan.changes.iter_mut().for_each(|change| change.fields.clear());
+    }
+    Ok(Json(check))
 }
 
 async fn diff<B: Backend>(

@@ -210,7 +210,9 @@ fn place(args: &Args, env: &dyn Fn(&str) -> Option<String>) -> Result<Place, Cli
     };
     let url = args.url.clone().or_else(|| of_provider("GITHUB_SERVER_URL", "CI_SERVER_URL"));
     let url = url.or_else(|| provider.usual_url().map(str::to_owned));
-    let project = args.project.clone().or_else(|| of_provider("GITHUB_REPOSITORY", "CI_PROJECT_ID"));
+    // The job of a merge request from a fork runs in the fork, but the number belongs to the target.
+    let project = args.project.clone().or_else(|| said("CI_MERGE_REQUEST_PROJECT_ID"));
+    let project = project.or_else(|| of_provider("GITHUB_REPOSITORY", "CI_PROJECT_ID"));
     let number = args.merge_request.or_else(|| match provider {
         Provider::GitHub | Provider::Gitea => {
             said("GITHUB_REF")?.strip_prefix("refs/pull/")?.split('/').next()?.parse().ok()
@@ -323,7 +325,8 @@ mod tests {
         let gitlab = [
             ("GITLAB_CI", "true"),
             ("CI_SERVER_URL", "https://gitlab.example.com"),
-            ("CI_PROJECT_ID", "4711"),
+            ("CI_PROJECT_ID", "815"),
+            ("CI_MERGE_REQUEST_PROJECT_ID", "4711"),
             ("CI_MERGE_REQUEST_IID", "5"),
         ];
         assert_eq!(found(&[], &gitlab), Ok(at(Provider::GitLab, "https://gitlab.example.com", "4711", 5)));

@@ -24,8 +24,10 @@ pub enum Format {
     Text,
     /// The findings as JSON, in hafen's own schema
     Json,
-    /// SARIF 2.1.0, for GitHub code scanning and editors
+    /// SARIF 2.1.0, with waived findings as suppressed results
     Sarif,
+    /// SARIF for GitHub code scanning, which would show waived findings as open alerts
+    SarifGithub,
     /// Annotations for GitHub Actions
     Github,
     /// A code quality report for GitLab
@@ -52,7 +54,8 @@ pub fn render(
             "diagnostics": diagnostics,
             "waived": waived,
         })),
-        Format::Sarif => pretty(&sarif(diagnostics, waived)),
+        Format::Sarif => pretty(&sarif(diagnostics, waived, files)),
+        Format::SarifGithub => pretty(&sarif(diagnostics, &[], files)),
         Format::Github => diagnostics.iter().map(github).collect(),
         Format::Gitlab => pretty(&gitlab(diagnostics)),
         Format::Junit => junit(diagnostics, files),
@@ -120,7 +123,7 @@ fn group<'a>(found: &'a Diagnostic, line: Option<&'a str>) -> Group<'a> {
     }
 }
 
-fn sarif(diagnostics: &[Diagnostic], waived: &[Waived]) -> Value {
+fn sarif(diagnostics: &[Diagnostic], waived: &[Waived], files: &[SourceFile]) -> Value {
     let all = diagnostics.iter().chain(waived.iter().map(|waived| &waived.diagnostic));
     let codes: BTreeSet<&str> = all.map(|found| found.code.as_str()).collect();
     let rule = |code: &&str| {
@@ -132,7 +135,11 @@ fn sarif(diagnostics: &[Diagnostic], waived: &[Waived]) -> Value {
         })
     };
     let result = |found: &Diagnostic| {
-        let mut location = json!({ "physicalLocation": { "artifactLocation": { "uri": uri(&found.file) } } });
+        // GitHub refuses the whole report if a result has no location. A finding about all files gets the first one.
+        let first = || files.iter().map(|file| file.path.as_str()).min().unwrap_or(".");
+        let artifact = json!({ "uri": uri(if found.file.is_empty() { first() } else { &found.file }) });
+        let mut location =
+            json!({ "physicalLocation": { "artifactLocation": artifact, "region": { "startLine": 1 } } });
         if found.line > 0 {
             location["physicalLocation"]["region"] = json!({
                 "startLine": found.line, "startColumn": found.column,
@@ -143,7 +150,7 @@ fn sarif(diagnostics: &[Diagnostic], waived: &[Waived]) -> Value {
             "ruleId": found.code,
             "level": found.severity.to_string(),
             "message": { "text": words(found) },
-            "locations": if found.file.is_empty() { json!([]) } else { json!([location]) },
+            "locations": [location],
         })
     };
     let suppressed = |waived: &Waived| {
@@ -345,7 +352,7 @@ error[HA0204]: unknown field `agnet` in `spec`
         let (diagnostics, files) = findings();
         let value: Value = serde_json::from_str(&render(Format::Sarif, &diagnostics, &[], &files, false)).unwrap();
         let results = value["runs"][0]["results"].as_array().unwrap();
-        assert_eq!((results.len(), &results[0]["locations"]), (3, &json!([])));
+        assert_eq!((results.len(), results[0]["locations"].as_array().map(Vec::len)), (3, Some(1)));
         let place = &results[1]["locations"][0]["physicalLocation"];
         assert_eq!(place["artifactLocation"]["uri"], "a%20b.yaml");
         assert_eq!(place["region"], json!({"startLine": 4, "startColumn": 31, "endLine": 4, "endColumn": 36}));
@@ -428,5 +435,17 @@ error[HA0204]: unknown field `agnet` in `spec`
         let names: Vec<_> = cases.iter().map(|case| (case.attribute("name").unwrap(), failed(case))).collect();
         assert_eq!(names, [("(the whole tree)", true), ("a b.yaml", true), ("good.yaml", false)]);
         assert!(document.descendants().any(|node| node.text().is_some_and(|text| text.contains("100% \"<x>\""))));
+    }
+
+    #[test]
+    fn sarif_for_github_has_a_place_for_every_finding_and_no_waived_one() {
+        let files = [SourceFile { path: "empty.yaml".into(), bytes: Vec::new() }];
+        let mut found = crate::manifest::load(&files, &Default::default()).diagnostics;
+        found.retain(|found| found.file.is_empty());
+        let waived = [Waived { diagnostic: found[0].clone(), reason: "known".into() }];
+        let value: Value = serde_json::from_str(&render(Format::SarifGithub, &found, &waived, &files, false)).unwrap();
+        let results = value["runs"][0]["results"].as_array().unwrap();
+        assert_eq!(results.len(), found.len());
+        assert_eq!(results[0]["locations"][0]["physicalLocation"]["artifactLocation"]["uri"], "empty.yaml");
     }
 }

@@ -74,7 +74,7 @@ pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
 
 async fn compare(args: &Args, context: &Context) -> Result<DiffView, CliError> {
     if let Some(from) = &args.from {
-        let place = Place::of(&args.path).map_err(could_not)?;
+        let place = Place::of(&args.path).map_err(unread)?;
         let (from, old) = committed(&place, from)?;
         let old = manifest::listing(&old.files);
         let (to, new) = match &args.to {
@@ -107,6 +107,10 @@ fn could_not(error: impl std::fmt::Display) -> CliError {
     CliError::new(Kind::CouldNotTell, error.to_string())
 }
 
+fn unread(error: crate::source::SourceError) -> CliError {
+    could_not(crate::model::causes::in_words(&error))
+}
+
 /// The current manifests. Fails if one cannot be read, because the diff would show its documents as removed.
 fn here(path: &Path) -> Result<Listing, CliError> {
     Ok(manifest::listing(&read(path)?))
@@ -120,13 +124,14 @@ fn read(path: &Path) -> Result<Vec<SourceFile>, CliError> {
 
 /// The manifests of a commit.
 fn committed(place: &Place, name: &str) -> Result<(Revision, Tree), CliError> {
-    let revision = place.repo.resolve(name).map_err(could_not)?;
+    let revision = place.repo.resolve(name).map_err(unread)?;
     let alone = is_manifest(place.path.as_bytes());
     let folder = match alone {
         true => Path::new(&place.path).parent().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default(),
         false => place.path.clone(),
     };
-    let mut tree = crate::daemon::manifests(&place.repo, &revision, &folder).map_err(could_not)?;
+    let mut tree =
+        crate::daemon::manifests(&place.repo, &revision, &folder).map_err(|error| unread(place.repo.explain(error)))?;
     if alone {
         // The path is a single file, so drop the other files of its folder. Keep files outside the folder: an overlay
         // in this file may build on them.

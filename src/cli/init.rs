@@ -17,6 +17,18 @@ pub fn parse_name(text: &str) -> Result<String, String> {
     }
 }
 
+/// Warns if the node's name is not the name of the machine.
+pub fn warn_of_hostname(name: &str) {
+    if let Some(host) = nix::unistd::gethostname().ok().filter(|host| host != name) {
+        term::say(&format!(
+            "{}: this machine is called `{}`, and some agents, such as those of DRBD and conntrackd, take that for the \
+             node's name; for them run `hostnamectl hostname {name}`",
+            term::warn("warning"),
+            host.display()
+        ));
+    }
+}
+
 /// Make this machine the first node of a new cluster
 ///
 /// Creates the cluster's certificate authority and this node's data directory. Start the daemon afterwards.
@@ -48,6 +60,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
         port: args.listen,
     })?;
     term::say(&format!("{} is the first node of cluster {}", args.name, args.cluster));
+    warn_of_hostname(&args.name);
     term::say("next: `systemctl enable --now hafen`, then `hafen token` here for each further node");
     Ok(Exit::Ok)
 }

@@ -1,7 +1,7 @@
 //! `hafen join`: makes this machine a node of an existing cluster.
 
 use super::error::{CliError, Exit};
-use super::init::parse_name;
+use super::init::{parse_name, warn_of_hostname};
 use super::{Context, term};
 use crate::daemon::{self, JoinOptions};
 use std::net::IpAddr;
@@ -48,6 +48,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
     if let Some(aside) = &joined.aside {
         term::say(&format!("the data of the earlier join is in {}, and may be deleted", aside.display()));
     }
+    warn_of_hostname(&args.name);
     term::say(&format!("{} may join; next: `systemctl enable --now hafen`", args.name));
     Ok(Exit::Ok)
 }

@@ -29,6 +29,7 @@ mod follow;
 mod history;
 mod members;
 mod outputs;
+mod private;
 mod push;
 mod recover;
 mod report;

@@ -6,8 +6,8 @@ use super::outputs::Outputs;
 use super::setup::{NodeFacts, log_identity};
 use super::transport::PeerTransport;
 use super::{
-    DaemonError, RunOptions, addresses, backend, disk, follow, history, members, recover, retired, rounds, routes,
-    setup, shared, sync,
+    DaemonError, RunOptions, addresses, backend, disk, follow, history, members, private, recover, retired, rounds,
+    routes, setup, shared, sync,
 };
 use crate::agent::{self, Runner, Watchdog, install_shims};
 use crate::log::{self, RaftLog};
@@ -85,6 +85,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
         tracing::warn!(op = ?entry.op, fate = ?entry.fate, "an operation of an earlier daemon was settled");
     }
     let repo = Repo::open_or_init(&data_dir.join("repo.git"), &binary, &socket)?;
+    private::mend(&data_dir)?;
 
     let end = CancellationToken::new();
     let (events_in, events) = mpsc::unbounded_channel();
@@ -100,6 +101,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
     let (insight_in, insight) = watch::channel(Insight::default());
     let backend = Arc::new(shared::Daemon::new(shared::Parts {
         facts: facts.clone(),
+        boot: boot.clone(),
         identity: identity.clone(),
         log: log.clone(),
         peers: peers.clone(),
@@ -192,7 +194,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
 /// The folder for data that is not kept over a boot. A daemon with another data directory has its own folder.
 fn run_dir(data_dir: &std::path::Path) -> PathBuf {
     let usual = data_dir == std::path::Path::new("/var/lib/hafen");
-    if usual { "/run/hafen".into() } else { data_dir.join("run") }
+    if usual { "/run/hafen".into() } else { data_dir.join(private::RUN_DIR) }
 }
 
 /// The public key for which this node's secrets are encrypted. Nodes that need no secrets have no key.

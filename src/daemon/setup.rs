@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::IpAddr;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -198,7 +199,7 @@ impl NodeFacts {
 pub(super) fn write_durably(path: &Path, text: &[u8]) -> Result<(), DaemonError> {
     let fresh = path.with_extension("json.new");
     let write = || {
-        let mut file = std::fs::File::create(&fresh)?;
+        let mut file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
         file.write_all(text)?;
         file.sync_all()?;
         std::fs::rename(&fresh, path)?;
@@ -220,7 +221,6 @@ fn check(text: &str, addresses: &[IpAddr]) -> Result<NodeId, DaemonError> {
 }
 
 fn make_data_dir(path: &Path) -> Result<(), DaemonError> {
-    use std::os::unix::fs::DirBuilderExt;
     std::fs::DirBuilder::new().recursive(true).mode(0o711).create(path).map_err(DaemonError::file(path))
 }
 

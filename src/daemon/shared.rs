@@ -7,9 +7,10 @@ use super::outputs::Outputs;
 use super::setup::NodeFacts;
 use super::transport::PeerTransport;
 use crate::agent::Runner;
+use crate::agent::shim::Dampening;
 use crate::api::{ApiError, Webhooks, operate};
 use crate::log::RaftLog;
-use crate::model::{LogIndex, causes};
+use crate::model::{BootId, LogIndex, causes};
 use crate::net::{self, Heartbeats, Identity, PeerAddr, Peers};
 use crate::reconcile;
 use crate::source::{Repo, SourceError};
@@ -27,6 +28,7 @@ const MAX_EVENTS: usize = 10_000;
 
 pub(super) struct Parts {
     pub facts: NodeFacts,
+    pub boot: BootId,
     pub identity: Identity,
     pub log: RaftLog<PeerTransport>,
     pub peers: Peers,
@@ -50,6 +52,7 @@ pub(super) struct Daemon {
     blamed: tokio::sync::Mutex<Blamed>,
     pub(super) signatures: Mutex<Signatures>,
     pub(super) webhooks: Webhooks,
+    pub(super) dampening: Arc<Mutex<Dampening>>,
     /// Whether an operator asked this node to leave the cluster permanently.
     pub(super) gone_for_good: AtomicBool,
 }
@@ -66,6 +69,7 @@ impl Daemon {
             blamed: tokio::sync::Mutex::default(),
             signatures: Mutex::default(),
             webhooks: Webhooks::default(),
+            dampening: Arc::default(),
             gone_for_good: AtomicBool::new(false),
         }
     }

@@ -1,103 +1,184 @@
-//! Answers the calls that agents make with `crm_attribute`, `crm_master`, `crm_node`, `crm_resource` and
-//! `attrd_updater`.
+//! Answers the calls that agents make with Pacemaker's tools.
 
-use super::shared::Daemon;
-use crate::agent::shim::{self, Lifetime, Owner, ShimAnswer, ShimCall, ShimNode};
+use super::shared::{Daemon, lock};
+use super::transport::PeerTransport;
+use crate::agent::shim::{
+    self, ClusterStatus, Dampened, Lifetime, Owner, ShimAnswer, ShimCall, ShimCopy, ShimNode, Style,
+};
 use crate::api::types::{ShimCall as Request, ShimView};
-use crate::model::NodeId;
+use crate::log::RaftLog;
+use crate::model::{NodeId, QuorumLoss, Role};
 use crate::state::port::Log;
-use crate::state::{Command, Membership, OverrideKind, Scope, State};
+use crate::state::{Claim, ClaimKey, Command, Membership, NodeState, OverrideKind, Phase, Scope, State};
+use std::time::Duration;
 
-/// Stands for the whole cluster in an error message. hafen keeps attributes of nodes only.
-const CLUSTER: &str = "";
+/// How long a call waits until this node has applied its change. That usually takes milliseconds.
+const APPLIED: Duration = Duration::from_secs(2);
 
 pub(super) async fn answer(daemon: &Daemon, request: Request) -> ShimView {
     let instance = request.environment.get("OCF_RESOURCE_INSTANCE").map(String::as_str);
     let call = shim::parse(&request.name, &request.arguments, instance);
-    let answer = act(daemon, &call).await;
+    let answer = act(daemon, call.clone()).await.unwrap_or_else(ShimAnswer::Failed);
     let rendered = shim::render(&call, &answer);
     ShimView { exit: u8::try_from(rendered.code).unwrap_or(1), stdout: rendered.stdout, stderr: rendered.stderr }
 }
 
-async fn act(daemon: &Daemon, call: &ShimCall) -> ShimAnswer {
+async fn act(daemon: &Daemon, call: ShimCall) -> Result<ShimAnswer, String> {
     let state = daemon.log().state();
-    let me = &daemon.facts().name;
-    match call {
-        ShimCall::SetAttribute { owner, name, value } => set(daemon, &state, owner, name, Some(value.clone())).await,
-        ShimCall::DeleteAttribute { owner, name } => set(daemon, &state, owner, name, None).await,
-        ShimCall::GetAttribute { owner, name, .. } => {
-            let Owner::Node { node, lifetime } = owner else {
-                return ShimAnswer::Failed(format!(
-                    "attributes of the whole cluster are not supported ({CLUSTER}{name})"
-                ));
-            };
-            let node = node.clone().unwrap_or_else(|| me.clone());
-            let value = state.nodes.get(&node).and_then(|node| match lifetime {
-                Lifetime::Reboot => node.attributes.get(name),
-                Lifetime::Forever => node.permanent_attributes.get(name),
-            });
-            ShimAnswer::Value { node: Some(node.clone()), value: value.cloned() }
-        }
-        ShimCall::NodeName => ShimAnswer::Name(me.clone()),
-        ShimCall::NodeNumber => ShimAnswer::Number(number(&state, me)),
-        ShimCall::NodeNameOf { number: wanted } => {
-            match state.nodes.keys().find(|name| number(&state, name) == *wanted) {
-                Some(name) => ShimAnswer::Name(name.clone()),
-                None => ShimAnswer::Failed(format!("no node {wanted}")),
+    let me = || daemon.facts().name.clone();
+    let known = |node: &NodeId| state.nodes.get(node).ok_or_else(|| format!("no node `{node}`"));
+    let writes = matches!(call, ShimCall::SetAttribute { .. } | ShimCall::Ban { .. });
+    if writes && known(&me())?.burnt.contains(&daemon.parts.boot) {
+        // This boot was proven off, and only stops its services. Agents such as pgsql would repeat a failed call for ever.
+        tracing::warn!(?call, "not written: this boot is over");
+        return Ok(ShimAnswer::Done);
+    }
+    Ok(match call {
+        // Agents set the same values at every monitor. Only changes are committed.
+        ShimCall::SetAttribute { owner: Owner::Cluster, name, value, .. } => {
+            state.check_cluster_attributes().map_err(|refusal| refusal.to_string())?;
+            if option(&state, &name).is_some() {
+                return Err(format!("`{name}` is set in git, in the Cluster"));
             }
+            if state.cluster_attributes.get(&name) != value.as_ref() {
+                let boot = daemon.parts.boot.clone();
+                commit(daemon.log(), Command::SetClusterAttribute { node: me(), boot, name, value }).await?;
+            }
+            ShimAnswer::Done
         }
-        ShimCall::Members | ShimCall::Partition => {
-            let nodes = state.nodes.iter().map(|(name, node)| ShimNode {
-                number: number(&state, name),
-                name: name.clone(),
-                online: node.membership == Membership::Online,
-            });
-            ShimAnswer::Nodes(nodes.collect())
+        ShimCall::SetAttribute { owner: Owner::Node { node, lifetime }, name, value, delay } => {
+            let node = node.unwrap_or_else(me);
+            set(daemon, known(&node)?, (node, name), lifetime, value, delay).await?;
+            ShimAnswer::Done
         }
+        ShimCall::GetAttribute { owner: Owner::Cluster, name, .. } => {
+            let value = option(&state, &name).or_else(|| state.cluster_attributes.get(&name).map(String::as_str));
+            ShimAnswer::Value { node: None, value: value.map(str::to_owned) }
+        }
+        ShimCall::GetAttribute { owner: Owner::Node { node, lifetime }, name, style, .. } => {
+            let key = (node.unwrap_or_else(me), name);
+            let written = || attribute(state.nodes.get(&key.0)?, lifetime, &key.1).map(str::to_owned);
+            let waiting = lock(&daemon.dampening).newest(&key).filter(|_| style == Style::Attrd);
+            ShimAnswer::Value { value: waiting.unwrap_or_else(written), node: Some(key.0) }
+        }
+        ShimCall::NodeName => ShimAnswer::Name(me()),
+        ShimCall::NodeNumber => ShimAnswer::Number(state.node_number(&me()).ok_or("this node has not joined yet")?),
+        ShimCall::NodeNameOf { number } => {
+            let name = state.nodes.keys().find(|name| state.node_number(name) == Some(number));
+            ShimAnswer::Name(name.ok_or_else(|| format!("no node {number}"))?.clone())
+        }
+        ShimCall::Members | ShimCall::Partition => ShimAnswer::Nodes(nodes(&state)),
         ShimCall::Quorate => ShimAnswer::Quorate(!daemon.is_isolated()),
+        ShimCall::Status(_) => {
+            let copies = state.claims.iter().map(|(key, claim)| copy(&state, key, claim)).collect();
+            ShimAnswer::Status(ClusterStatus { quorate: !daemon.is_isolated(), nodes: nodes(&state), copies })
+        }
         ShimCall::Ban { resource, node } => {
-            let node = node.clone().unwrap_or_else(|| me.clone());
             let command = Command::SetOverride {
-                scope: Scope::Resource(resource.clone()),
-                kind: OverrideKind::Ban { node },
                 by: format!("agent of {resource}"),
+                scope: Scope::Resource(resource),
+                kind: OverrideKind::Ban { node: node.unwrap_or_else(me) },
                 reason: "asked for by the agent".into(),
                 expires_ms: None,
             };
-            propose(daemon, command).await
+            commit(daemon.log(), command).await?;
+            ShimAnswer::Done
         }
-        ShimCall::Unsupported { what } => ShimAnswer::Failed(what.clone()),
+        ShimCall::Nothing => ShimAnswer::Done,
+        ShimCall::Unsupported { what } => return Err(what),
+    })
+}
+
+/// The options of Pacemaker that agents ask for, by their counterparts in git.
+fn option(state: &State, name: &str) -> Option<&'static str> {
+    let cluster = &state.spec()?.cluster;
+    match name {
+        "stonith-enabled" => Some(if cluster.fencing.enabled { "true" } else { "false" }),
+        "no-quorum-policy" => Some(match cluster.quorum_loss {
+            QuorumLoss::Stop => "stop",
+            QuorumLoss::Freeze => "freeze",
+            QuorumLoss::Demote => "demote",
+            QuorumLoss::Fence => "suicide",
+        }),
+        _ => None,
     }
 }
 
-/// The number of a node: its place among the members, from 1.
-fn number(state: &State, name: &NodeId) -> u32 {
-    state.nodes.keys().position(|other| other == name).map_or(0, |place| place as u32 + 1)
-}
-
-async fn set(daemon: &Daemon, state: &State, owner: &Owner, name: &str, value: Option<String>) -> ShimAnswer {
-    let Owner::Node { node, lifetime } = owner else {
-        return ShimAnswer::Failed(format!("attributes of the whole cluster are not supported (`{name}`)"));
+fn nodes(state: &State) -> Vec<ShimNode> {
+    let node = |(name, node): (&NodeId, &NodeState)| ShimNode {
+        number: state.node_number(name).unwrap_or_default(),
+        name: name.clone(),
+        online: node.membership == Membership::Online,
+        unclean: node.membership == Membership::Suspect,
+        drained: state.overrides_of(&Scope::Node(name.clone())).any(|(_, set)| set.kind == OverrideKind::Drain),
+        attributes: node.attributes.clone(),
     };
-    let node = node.clone().unwrap_or_else(|| daemon.facts().name.clone());
-    let Some(known) = state.nodes.get(&node) else { return ShimAnswer::Failed(format!("no node `{node}`")) };
-    let (boot, old) = match lifetime {
-        Lifetime::Reboot => (Some(known.incarnation.boot.clone()), known.attributes.get(name)),
-        Lifetime::Forever => (None, known.permanent_attributes.get(name)),
-    };
-    // Agents set their promotion score at every monitor. Commit it only if it has changed.
-    if old == value.as_ref() {
-        return ShimAnswer::Done;
-    }
-    propose(daemon, Command::SetAttribute { node, boot, name: name.to_owned(), value }).await
+    state.nodes.iter().map(node).collect()
 }
 
-async fn propose(daemon: &Daemon, command: Command) -> ShimAnswer {
-    match daemon.log().propose(vec![command]).await {
-        Ok(applied) => match applied.answers.into_iter().next() {
-            Some(Err(refusal)) => ShimAnswer::Failed(refusal.to_string()),
-            Some(Ok(())) | None => ShimAnswer::Done,
-        },
-        Err(error) => ShimAnswer::Failed(error.to_string()),
+fn copy(state: &State, key: &ClaimKey, claim: &Claim) -> ShimCopy {
+    let role = match (claim.phase, claim.role) {
+        (Phase::Starting, _) => "Starting",
+        (Phase::Stopping, _) => "Stopping",
+        (Phase::Promoting, _) => "Promoting",
+        (Phase::Demoting, _) => "Demoting",
+        (Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated, _) => "Migrating",
+        (Phase::Running | Phase::Reloading, Role::Started) => "Started",
+        (Phase::Running | Phase::Reloading, Role::Promoted) => "Promoted",
+        (Phase::Running | Phase::Reloading, Role::Unpromoted) => "Unpromoted",
+    };
+    let agent = state.definitions.get(&claim.definition).map(|definition| definition.resource.agent.to_string());
+    let (resource, node) = (key.instance.resource.clone(), key.node.clone());
+    ShimCopy { resource, agent: agent.unwrap_or_default(), node, role, failed: claim.failure.is_some() }
+}
+
+fn attribute<'a>(node: &'a NodeState, lifetime: Lifetime, name: &str) -> Option<&'a str> {
+    match lifetime {
+        Lifetime::Reboot => node.attributes.get(name).map(String::as_str),
+        Lifetime::Forever => node.permanent_attributes.get(name).map(String::as_str),
     }
+}
+
+/// Sets an attribute of a node, now or after the delay.
+async fn set(
+    daemon: &Daemon,
+    node: &NodeState,
+    key: (NodeId, String),
+    lifetime: Lifetime,
+    value: Option<String>,
+    delay: Duration,
+) -> Result<(), String> {
+    let boot = (lifetime == Lifetime::Reboot).then(|| node.incarnation.boot.clone());
+    if boot.as_ref().is_some_and(|boot| node.burnt.contains(boot)) {
+        // The attribute ends with that boot, which is over.
+        return Ok(());
+    }
+    let command = move |(node, name), value| Command::SetAttribute { node, boot, name, value };
+    let write = lock(&daemon.dampening).change(&key, attribute(node, lifetime, &key.1), value.as_deref(), delay);
+    match write {
+        Dampened::Not => {}
+        Dampened::Now => commit(daemon.log(), command(key, value)).await?,
+        Dampened::Later(number) => {
+            let (log, dampening) = (daemon.log().clone(), daemon.dampening.clone());
+            tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                let Some(value) = lock(&dampening).due(&key, number) else { return };
+                if let Err(why) = commit(&log, command(key.clone(), value)).await {
+                    tracing::warn!(attribute = key.1, why, "a delayed change of an attribute was not written");
+                }
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Commits a command, and waits until this node has applied it: an agent reads what it has just written.
+async fn commit(log: &RaftLog<PeerTransport>, command: Command) -> Result<(), String> {
+    let applied = log.propose(vec![command]).await.map_err(|error| error.to_string())?;
+    if let Some(Err(refusal)) = applied.answers.first() {
+        return Err(refusal.to_string());
+    }
+    // The change is committed, even if this node lags.
+    _ = tokio::time::timeout(APPLIED, log.states().wait_for(|state| state.index >= applied.index)).await;
+    Ok(())
 }

@@ -18,8 +18,10 @@ pub(super) fn base(provider: Provider, url: &str) -> Result<Url, ForgeError> {
     if !matches!(base.scheme(), "http" | "https") || base.host_str().is_none() || base.query().is_some() {
         return Err(bad());
     }
-    if provider == Provider::GitHub && base.host_str() == Some("github.com") {
-        base.set_host(Some("api.github.com")).map_err(|_| bad())?;
+    // `SUBDOMAIN.ghe.com` is GitHub Enterprise Cloud with data residency.
+    let hosted = base.host_str().filter(|host| *host == "github.com" || host.ends_with(".ghe.com"));
+    if let Some(api) = hosted.filter(|_| provider == Provider::GitHub).map(|host| format!("api.{host}")) {
+        base.set_host(Some(&api)).map_err(|_| bad())?;
         return Ok(base);
     }
     let below = match provider {

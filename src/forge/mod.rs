@@ -1,7 +1,7 @@
 //! Reports to GitHub, GitLab or Gitea: sets the status of a commit, or writes a comment on a merge request.
 //!
 //! Answers: did the forge accept the report? If not, is it worth trying again, and when? Input: a project with a token,
-//! and a [`CommitStatus`] or a comment. Output: success, or a [`ForgeError`].
+//! and a status or a comment. Output: success, or a [`ForgeError`].
 //!
 //! Invariants: a report that is sent twice appears once (a status is identified by its context, a comment by its hidden
 //! first line); a redirect is never followed, because the token would be sent along; every answer is bounded in size
@@ -10,19 +10,21 @@
 //! Deliberately absent: when to send a report and when to repeat it (`reconcile`), who may send it (the leader), and
 //! reading commits.
 //!
-//! Files: `dialect`: the differences between the three forges · `http`: requests and answers · `comment` · `error`.
+//! Files: `dialect`: the differences between the three forges · `http`: requests and answers · `status` ·
+//! `comment` · `error`.
 
 mod comment;
 mod dialect;
 mod error;
 mod http;
+mod status;
 #[cfg(test)]
 mod tests;
 
 pub use comment::{Commented, LONGEST_COMMENT};
 pub use error::ForgeError;
 
-use crate::model::{CommitStatus, Provider};
+use crate::model::Provider;
 use http::Http;
 use std::fmt;
 
@@ -74,29 +76,5 @@ impl Forge {
         }
         let base = dialect::base(provider, url)?;
         Ok(Self { provider, project: project.to_owned(), http: Http::new(provider, base, token, ca)? })
-    }
-
-    /// Sets the status of a commit. It replaces an earlier status with the same context.
-    ///
-    /// # Errors
-    ///
-    /// [`ForgeError`]. If [`ForgeError::may_pass`] is true for it, the forge may have set the status all the same.
-    pub async fn set_status(
-        &self,
-        status: &CommitStatus,
-        context: &str,
-        target_url: Option<&str>,
-    ) -> Result<(), ForgeError> {
-        let path = dialect::status_path(self.provider, &self.project, &status.revision);
-        let body = dialect::status_body(self.provider, status, context, target_url);
-        match self.http.ask(reqwest::Method::POST, &path, Some(&body)).await {
-            Err(ForgeError::Refused { status: 400, words })
-                if dialect::is_there(self.provider, status.state, &words) =>
-            {
-                Ok(())
-            }
-            Err(error) => Err(dialect::of_status(error, &status.revision)),
-            Ok(_) => Ok(()),
-        }
     }
 }

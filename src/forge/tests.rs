@@ -5,7 +5,7 @@
 //! slow, endless or incomplete. The files follow the documentation of the three forges.
 
 use super::*;
-use crate::model::{CommitState, Revision};
+use crate::model::{CommitState, CommitStatus, Revision};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -341,4 +341,30 @@ fn a_long_comment_is_cut_at_a_line_and_what_was_open_is_closed() {
     );
     // The name of a context must not end the hidden line.
     assert_eq!(comment::marker("a --> b").matches("-->").count(), 1);
+}
+
+#[tokio::test]
+async fn no_status_stays_pending_in_a_pipeline_of_gitlab() {
+    let (url, server) = serve(include_str!("recorded/gitlab-pipelines.txt")).await;
+    for status in [status(CommitState::Pending, "on its way"), status(CommitState::Success, "healthy")] {
+        forge(Provider::GitLab, &url, "7").set_status(&status, "hafen", None).await.unwrap();
+    }
+    assert_eq!(server.await.unwrap(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn gitea_is_asked_whether_it_has_the_commit_that_it_failed_on() {
+    let (url, server) = serve(include_str!("recorded/gitea-unknown.txt")).await;
+    let (forge, status) = (forge(Provider::Gitea, &url, "ops/cluster"), status(CommitState::Success, "healthy"));
+    for expected in
+        [ForgeError::UnknownCommit { revision: REVISION.into() }, ForgeError::Trouble { status: 500, after: None }]
+    {
+        assert_eq!(forge.set_status(&status, "hafen", None).await, Err(expected));
+    }
+    assert_eq!(server.await.unwrap(), Vec::<String>::new());
+}
+
+#[test]
+fn github_with_data_residency_has_its_api_on_a_host_of_its_own() {
+    assert_eq!(dialect::base(Provider::GitHub, "https://acme.ghe.com").unwrap().as_str(), "https://api.acme.ghe.com/");
 }

@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::ops::RangeInclusive;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -126,6 +127,8 @@ impl Disk {
         let existed = path.metadata().is_ok_and(|meta| meta.len() > 0);
         if existed {
             write_anew(dir)?;
+        } else {
+            private().open(&path).map_err(|error| LogError::from_io(&path, &error))?;
         }
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(existed);
@@ -410,8 +413,7 @@ fn write_anew(dir: &Path) -> Result<(), LogError> {
     let (path, copy) = (dir.join(LOG_FILE), dir.join(COPY_FILE));
     let written = (|| {
         let mut from = File::open(&path)?;
-        let mut to = File::create(&copy)?;
-        to.set_permissions(from.metadata()?.permissions())?;
+        let mut to = private().truncate(true).open(&copy)?;
         // Do not use `io::copy`: on some file systems the kernel clones the disk blocks, and these may lack the data
         // whose fsync failed.
         let mut buffer = vec![0; COPY_BYTES];
@@ -448,13 +450,15 @@ fn lock(path: &Path) -> Result<File, LogError> {
     try_lock(path)
 }
 
+/// Opens a file for writing. If it is new, only its owner may read it, whatever the umask.
+pub(super) fn private() -> std::fs::OpenOptions {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    options
+}
+
 fn try_lock(path: &Path) -> Result<File, LogError> {
-    let file = File::options()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(path)
-        .map_err(|error| LogError::from_io(path, &error))?;
+    let file = private().open(path).map_err(|error| LogError::from_io(path, &error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => Err(LogError::Locked { path: path.to_path_buf() }),

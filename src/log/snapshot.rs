@@ -9,7 +9,6 @@ use super::disk::sync_dir;
 use super::error::LogError;
 use super::types::{Body, LogId, SnapshotMeta};
 use sha2::Digest as _;
-use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -64,7 +63,7 @@ impl SnapshotFile {
         }
         let digest: [u8; 32] = hasher.finalize().into();
         (|| {
-            let mut file = File::create(&path)?;
+            let mut file = super::disk::private().truncate(true).open(&path)?;
             for part in [MAGIC.as_slice(), &digest, &length.to_be_bytes(), encoded.as_slice(), state] {
                 file.write_all(part)?;
             }

@@ -36,6 +36,10 @@ pub(super) fn recipients(text: &str) -> Result<Vec<String>, (String, String)> {
         let help = "encrypt it for the nodes that need it: `age --armor -r RECIPIENT`".to_owned();
         return Err(("is encrypted with a passphrase, which no node has".to_owned(), help));
     }
+    if kinds.iter().all(|kind| kind.starts_with("mlkem")) {
+        let help = "age does not mix these with the keys of nodes: `hafen keygen --file ~/hafen.key` makes you one of their kind";
+        return Err(("is encrypted for no node: its recipients are post-quantum keys".to_owned(), help.to_owned()));
+    }
     if !kinds.iter().any(|kind| kind == NODE_KEYS) {
         let help = "encrypt it for the nodes, too: `hafen keygen` on a node prints its recipient (`age1…`)".to_owned();
         return Err((format!("is encrypted for no node: its recipients are {}", kinds.join(", ")), help));

@@ -20,6 +20,7 @@ mod canonical;
 mod check;
 mod document;
 mod findings;
+mod in_place;
 mod listing;
 mod overlay;
 mod rendered;
@@ -190,8 +191,12 @@ fn in_order(files: &[SourceFile]) -> Vec<&SourceFile> {
 
 fn parse_all(files: &[&SourceFile], report: &mut Report) -> Vec<(usize, YamlDocument)> {
     let mut documents = Vec::new();
-    for (place, file) in files.iter().enumerate().filter(|(_, file)| !sops::is_sops(file)) {
-        documents.extend(yaml::tree::parse(place, &file.bytes, report).into_iter().map(|document| (place, document)));
+    for (place, file) in files.iter().enumerate() {
+        let own = match sops::is_sops(file) {
+            true => in_place::documents(place, file, report),
+            false => yaml::tree::parse(place, &file.bytes, report),
+        };
+        documents.extend(own.into_iter().map(|document| (place, document)));
     }
     documents
 }

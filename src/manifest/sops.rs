@@ -4,7 +4,7 @@
 //! the fault in the file. Formats: YAML (`.yaml`, `.yml`) and JSON (`.enc.json`, `.sops.json`). Rules: the SOPS file
 //! format, getsops/sops.
 //!
-//! Invariants: a SOPS file is never read as a manifest. Sizes and the number of values are limited.
+//! Invariants: sizes and the number of values are limited.
 //!
 //! Deliberately absent: decryption; keys of other kinds than age; several documents in one file.
 
@@ -22,7 +22,7 @@ pub(super) const MAX_SOPS_BYTES: usize = 64 * 1024;
 const MAX_VALUES: usize = 1_000;
 /// A file with one of these in its name is expected to be encrypted.
 const MARKS: [&str; 2] = [".enc.", ".sops."];
-const SEALED: &str = "ENC[AES256_GCM,";
+pub(super) const SEALED: &str = "ENC[AES256_GCM,";
 
 /// A valid SOPS file.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,13 +40,12 @@ pub(super) enum SopsFault {
     Unusable(String),
 }
 
-/// Whether a file is a SOPS file and not a manifest: judged by its name, or by a line that begins with `sops:` if no
-/// line begins with `apiVersion:`.
+/// Whether a file is a SOPS file: judged by its name, or by a line that begins with `sops:`. It may be a manifest too
+/// (`in_place`).
 pub(super) fn is_sops(file: &SourceFile) -> bool {
     let name = file.path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
-    let has_line = |text: &str, start: &str| text.lines().any(|line| line.starts_with(start));
     MARKS.iter().any(|mark| name.contains(mark))
-        || file.text().is_some_and(|text| has_line(&text, "sops:") && !has_line(&text, "apiVersion:"))
+        || file.text().is_some_and(|text| text.lines().any(|line| line.starts_with("sops:")))
 }
 
 /// Reads one SOPS file.
@@ -61,7 +60,8 @@ pub(super) fn read(file: &SourceFile) -> Result<SopsFile, SopsFault> {
     let text = |key: &str| sops.get(key).and_then(text_of);
     let mac = text("mac").filter(|mac| mac.starts_with(SEALED)).ok_or_else(|| unusable("it has no `sops.mac`"))?;
     let last_modified = text("lastmodified").ok_or_else(|| unusable("it has no `sops.lastmodified`"))?;
-    if sops.get("shamir_threshold").is_some() || sops.get("key_groups").is_some_and(|groups| !is_empty(groups)) {
+    // `shamir_threshold` says nothing: SOPS also writes it for a single group, which has the whole key.
+    if sops.get("key_groups").is_some_and(|groups| !is_empty(groups)) {
         return Err(unusable("its key is split among groups, which is not supported"));
     }
     let recipients = match sops.get("age").map(|node| &node.value) {
@@ -225,7 +225,7 @@ mod tests {
             (META.replace("lastmodified", "l"), "no `sops.lastmodified`"),
             (META.replace("  age:\n", "  pgp:\n"), "no age recipient"),
             (META.replace("enc:", "e:"), "no `enc`"),
-            (format!("{META}  shamir_threshold: 2\n"), "split among groups"),
+            (format!("{META}  key_groups: [{{}}, {{}}]\n"), "split among groups"),
             (format!("{META}---\na: b\n"), "several documents"),
             (format!("{META}\n: : ["), "no YAML"),
             (format!("a: [{}]\n{META}", "1,".repeat(MAX_VALUES + 1)), "more than 1000 values"),
@@ -255,13 +255,17 @@ mod tests {
     }
 
     #[test]
-    fn sops_files_are_told_from_manifests() {
+    fn sops_files_are_told_by_name_or_content() {
         for (path, text) in [("a.enc.yaml", ""), ("b.sops.yml", ""), ("c.enc.json", ""), ("d.yaml", META)] {
             assert!(is_sops(&file(path, text)), "{path}");
         }
-        let manifest = format!("apiVersion: hafen/v1alpha1\n{META}");
-        for (path, text) in [("a.yaml", ""), ("enc.yaml", ""), ("x.enc.d/a.yaml", ""), ("b.yaml", manifest.as_str())] {
+        for (path, text) in [("a.yaml", ""), ("enc.yaml", ""), ("x.enc.d/a.yaml", "")] {
             assert!(!is_sops(&file(path, text)), "{path}");
         }
+    }
+
+    #[test]
+    fn a_threshold_without_groups_splits_no_key() {
+        assert!(read(&file("s.yaml", &format!("{META}  shamir_threshold: 2\n"))).is_ok());
     }
 }

@@ -45,8 +45,9 @@ pub struct Reload {
 
 impl AgentMetadata {
     /// Follows Pacemaker Explained, "Reloading an agent after a definition change". From OCF 1.1 on: `reload-agent`,
-    /// for the parameters marked `reloadable`. Before: `reload`, for all parameters that are not unique.
-    pub fn traits(&self) -> AgentTraits {
+    /// for the parameters marked `reloadable`. Before: `reload`, for all parameters that are not unique, but only if
+    /// this agent is known to take them over.
+    pub fn traits(&self, agent: &str) -> AgentTraits {
         let mut unique: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (name, parameter) in self.parameters.iter().filter(|(_, parameter)| parameter.unique) {
             let group = parameter.unique_group.as_ref().unwrap_or(name);
@@ -59,7 +60,7 @@ impl AgentMetadata {
             true if self.actions.contains_key("reload-agent") => {
                 Some(Reload { legacy: false, params: those(&|parameter| parameter.reloadable) })
             }
-            false if self.actions.contains_key("reload") => {
+            false if self.actions.contains_key("reload") && super::known_agents::reload_takes_parameters(agent) => {
                 Some(Reload { legacy: true, params: those(&|parameter| !parameter.unique) })
             }
             true | false => None,
@@ -209,23 +210,24 @@ mod tests {
 
     #[test]
     fn what_can_be_reloaded_follows_the_version_of_ocf() {
-        let newer = metadata(&["reload-agent", "reload"], true).traits();
+        let newer = metadata(&["reload-agent", "reload"], true).traits("ocf:linbit:drbd");
         assert_eq!(
             newer.reload(&params("ip=1 size=1"), &params("ip=1 size=2")).map(|reload| reload.legacy),
             Some(false)
         );
         assert_eq!(newer.reload(&params("ip=1"), &params("ip=1 log=2")), None);
-        let older = metadata(&["reload"], false).traits();
+        let older = metadata(&["reload"], false).traits("ocf:linbit:drbd");
         assert_eq!(older.reload(&params("ip=1"), &params("ip=1 log=2")).map(|reload| reload.legacy), Some(true));
         assert_eq!(older.reload(&params("ip=1"), &params("ip=2")), None);
+        assert_eq!(metadata(&["reload"], false).traits("ocf:heartbeat:nginx").reload, None);
         // In OCF 1.1 the action `reload` reloads the service itself and does not apply parameters.
-        assert_eq!(metadata(&["reload"], true).traits().reload, None);
-        assert_eq!(metadata(&["start"], false).traits().reload, None);
+        assert_eq!(metadata(&["reload"], true).traits("ocf:linbit:drbd").reload, None);
+        assert_eq!(metadata(&["start"], false).traits("ocf:linbit:drbd").reload, None);
     }
 
     #[test]
     fn the_same_service_shares_what_is_unique_or_all_if_nothing_is() {
-        let traits = metadata(&[], false).traits();
+        let traits = metadata(&[], false).traits("ocf:linbit:drbd");
         assert!(traits.is_same(&params("ip=1 size=1"), &params("ip=1 size=2")));
         assert!(!traits.is_same(&params("ip=1 size=1"), &params("ip=2 size=1")));
         // Neither resource sets the unique parameter, so all parameters are compared.
@@ -242,7 +244,7 @@ mod tests {
             let meta = agent.parameters.get_mut(name).unwrap();
             (meta.unique, meta.unique_group) = (true, Some("address".to_owned()));
         }
-        let traits = agent.traits();
+        let traits = agent.traits("ocf:linbit:drbd");
         assert!(traits.is_same(&params("ip=1 log=a"), &params("ip=1 log=a size=3")));
         assert!(!traits.is_same(&params("ip=1 log=a"), &params("ip=2 log=a")));
     }

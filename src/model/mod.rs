@@ -20,6 +20,7 @@ mod fabric;
 pub mod files;
 mod forge;
 pub mod id;
+pub mod known_agents;
 mod listing;
 pub mod metadata;
 mod name;

@@ -44,6 +44,8 @@ faults! {
     ClearedInFence,
     /// The leader alone decides that a node is suspect, without a majority of voters.
     SuspectedByOne,
+    /// Any answer of a device to an early look counts as "off".
+    EarlyLookAlwaysOff,
     /// A fencing attempt that passed its deadline counts as a success.
     OverdueIsOff,
     /// A fencing attempt succeeds with the first device of its level.

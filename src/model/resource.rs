@@ -238,8 +238,17 @@ pub struct Operation {
 impl Operation {
     /// The time-out of operations that do not set one.
     pub const TIMEOUT: Duration = Duration::from_secs(20);
+    /// The same for the stop of a systemd unit, to which systemd gives 90 s by default. This value is extended for a unit
+    /// with a longer `TimeoutStopSec`.
+    pub const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(100);
     /// The interval of monitors that do not set one.
     pub const INTERVAL: Duration = Duration::from_secs(10);
+
+    /// The time-out of an operation of this agent, if no document sets one.
+    pub fn usual_timeout(agent: &AgentRef, name: OpName) -> Duration {
+        let stops_unit = name == OpName::Stop && matches!(agent, AgentRef::Systemd { .. });
+        if stops_unit { Self::UNIT_STOP_TIMEOUT } else { Self::TIMEOUT }
+    }
 
     /// An operation for which no document sets anything.
     pub fn new(name: OpName, fencing: bool) -> Self {

@@ -39,6 +39,13 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const MAX_HANDSHAKES: usize = 256;
 /// The limit of connections without a certificate; far more than people and browsers open.
 pub const MAX_STRANGERS: usize = 256;
+/// How many requests one stranger's connection may have open. Further ones wait in the client. With the next two limits
+/// and bodies of 64 KiB, a connection holds 384 KiB of requests at most, and all strangers together 96 MiB.
+const STRANGER_REQUESTS: u32 = 4;
+/// The most bytes that a stranger's connection may have sent and no route has read yet.
+const STRANGER_BUFFER: u32 = 64 * 1024;
+/// The most bytes of headers in a stranger's request over HTTP/2.
+const STRANGER_HEADERS: u32 = 16 * 1024;
 /// How long a stranger's connection may be without a request, at its beginning and later. Others need its slot, and a
 /// client that returns can open a new connection.
 pub const STRANGER_IDLE: Duration = Duration::from_secs(10);
@@ -210,6 +217,15 @@ async fn talk(
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE);
+    if is_stranger {
+        builder.http1().max_buf_size(STRANGER_BUFFER as usize);
+        builder
+            .http2()
+            .max_concurrent_streams(STRANGER_REQUESTS)
+            .max_header_list_size(STRANGER_HEADERS)
+            .initial_connection_window_size(STRANGER_BUFFER)
+            .max_send_buf_size(STRANGER_BUFFER as usize);
+    }
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
     let asked_to_end = async {
         tokio::select! {

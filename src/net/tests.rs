@@ -296,6 +296,22 @@ async fn a_strangers_request_may_take_its_time_and_only_what_is_meant_to_lasts()
     assert_eq!(follow, None, "it goes on");
 }
 
+#[tokio::test]
+async fn a_stranger_gets_few_requests_at_a_time_and_small_headers() {
+    let n1 = cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&n1, SocketAddr::new(HOME, 0)).await;
+    let mut stream = stranger(&n1, address).await;
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+    // RFC 9113, 6.5: the server begins with its settings. 3 is the number of streams, 6 the size of headers.
+    let mut head = [0; 9];
+    stream.read_exact(&mut head).await.unwrap();
+    let mut settings = vec![0; head[2].into()];
+    stream.read_exact(&mut settings).await.unwrap();
+    for setting in [[0, 3, 0, 0, 0, 4], [0, 6, 0, 0, 64, 0]] {
+        assert!(settings.chunks(6).any(|said| said == setting), "{settings:?}");
+    }
+}
+
 #[test]
 fn an_identity_is_read_as_it_was_stored_and_made_once() {
     let dir = tempfile::tempdir().unwrap();

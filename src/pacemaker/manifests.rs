@@ -400,7 +400,7 @@ fn operations(resource: &Resource, depths: &Depths, usual: &Usual) -> Value {
         };
         let said = object([
             ("interval", interval),
-            ("timeout", time(operation.timeout, USUAL_TIMEOUT)),
+            ("timeout", time(operation.timeout, crate::model::Operation::usual_timeout(&resource.agent, *name))),
             ("onFail", unless(operation.on_fail, on_fail)),
             ("depth", json!(depth)),
         ]);

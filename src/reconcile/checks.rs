@@ -61,6 +61,11 @@ impl Checked {
     pub fn reads_off() -> String {
         OFF.to_owned()
     }
+
+    /// Whether the error of a check is a reading of "off".
+    pub fn is_off(error: &str) -> bool {
+        error.starts_with(OFF)
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -90,6 +95,8 @@ struct Scheduled {
     doubt: Option<(Asked, u64)>,
     said: BTreeMap<NodeId, Said>,
     last: Option<Checked>,
+    /// How long its quickest reading of "on" took.
+    took: Duration,
 }
 
 /// The node that a check asks about.
@@ -99,6 +106,9 @@ struct Asked {
     /// None: the node was not online.
     boot: Option<BootId>,
     began_ms: u64,
+    began: Duration,
+    /// The check is an early look at a silent node.
+    early: bool,
 }
 
 /// The last verdict of a device's check for one node.
@@ -109,6 +119,10 @@ struct Said {
 }
 
 impl Scheduled {
+    fn is_idle(&self) -> bool {
+        self.running.is_none() && self.doubt.is_none() && self.refused.is_none()
+    }
+
     /// An online node whose current boot the device was not yet asked about.
     fn unread(&self, state: &State) -> Option<&NodeId> {
         self.targets.iter().find(|target| {
@@ -199,6 +213,11 @@ fn online(state: &State, node: &NodeId) -> Option<BootId> {
     Some(node.incarnation.boot.clone())
 }
 
+/// Whether a fencing attempt uses a device.
+fn is_fencing(state: &State, device: &DeviceId) -> bool {
+    state.attempts.values().any(|attempt| attempt.outcome.is_none() && attempt.devices.contains(device))
+}
+
 impl Checks {
     /// Asks the devices of this node, or of all nodes, as soon as they are free.
     pub fn ask_now(&mut self, node: Option<&NodeId>) {
@@ -208,19 +227,29 @@ impl Checks {
         }
     }
 
+    /// The node that a device is being asked about, if that is an early look.
+    pub fn asked_early(&self, device: &DeviceId) -> Option<&NodeId> {
+        self.devices.get(device)?.running.as_ref().filter(|asked| asked.early).map(|asked| &asked.target)
+    }
+
     /// Takes the result of a check.
     pub fn ended(&mut self, device: &DeviceId, error: Option<String>, now: Duration, wall_ms: u64) {
         let Some(scheduled) = self.devices.get_mut(device) else { return };
         let Some(asked) = scheduled.running.take() else { return };
         self.ended += 1;
         let verdict = match error {
-            None => DeviceVerdict::Usable,
+            None => {
+                scheduled.took = scheduled.took.min(now.saturating_sub(asked.began));
+                DeviceVerdict::Usable
+            }
             // The device answered. Wait until it is known whether the node runs.
-            Some(why) if why.starts_with(OFF) && asked.boot.is_some() => {
+            Some(why) if Checked::is_off(&why) && asked.boot.is_some() => {
                 scheduled.doubt = Some((asked, u64::MAX));
                 return;
             }
-            Some(why) if why.starts_with(OFF) => return scheduled.take_off(asked, now, wall_ms),
+            Some(why) if Checked::is_off(&why) => return scheduled.take_off(asked, now, wall_ms),
+            // The fault that silenced the node may have hit its device too. A fencing attempt will tell.
+            Some(_) if asked.early => return,
             Some(why) => DeviceVerdict::Unusable(why),
         };
         scheduled.take(asked, verdict, now, wall_ms);
@@ -228,10 +257,7 @@ impl Checks {
 
     /// When the next check is due. Checks that are already due wait for something else, and that event begins them.
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
-        let waits = |scheduled: &&Scheduled| {
-            scheduled.running.is_none() && scheduled.doubt.is_none() && scheduled.refused.is_none()
-        };
-        self.devices.values().filter(waits).map(|s| s.next).filter(|next| *next > now).min()
+        self.devices.values().filter(|s| s.is_idle()).map(|s| s.next).filter(|next| *next > now).min()
     }
 }
 
@@ -261,14 +287,9 @@ impl Node {
         self.settle_doubts();
         let now = self.now;
         let mut running = self.checks.devices.values().filter(|scheduled| scheduled.running.is_some()).count();
-        let attempts = &self.state.attempts;
         for (name, scheduled) in &mut self.checks.devices {
-            let idle = scheduled.running.is_none() && scheduled.doubt.is_none() && scheduled.refused.is_none();
             let is_due = scheduled.next <= now || !scheduled.wanted.is_empty();
-            if !idle || !is_due || running >= MAX_AT_ONCE {
-                continue;
-            }
-            if attempts.values().any(|a| a.outcome.is_none() && a.devices.contains(name)) {
+            if !scheduled.is_idle() || !is_due || running >= MAX_AT_ONCE || is_fencing(&self.state, name) {
                 continue;
             }
             let in_turn = scheduled.targets.get(scheduled.turn % scheduled.targets.len().max(1));
@@ -276,12 +297,30 @@ impl Node {
             let Some(target) = wanted.or_else(|| scheduled.unread(&self.state)).or(in_turn).cloned() else { continue };
             scheduled.wanted.remove(&target);
             let boot = online(&self.state, &target);
-            scheduled.running = Some(Asked { target: target.clone(), boot, began_ms: self.wall_ms });
+            scheduled.running =
+                Some(Asked { target: target.clone(), boot, began_ms: self.wall_ms, began: now, early: false });
             scheduled.turn += 1;
             running += 1;
             self.effects.push(Effect::Check { name: name.clone(), device: scheduled.device.clone(), target });
         }
         self.report_checks();
+    }
+
+    /// Begins an early look, if the device is free and has read "on" for this boot. Its answer must be expected `within`
+    /// the given time, or it would be in the way of the fencing attempt. Returns whether the device was asked.
+    pub(super) fn ask_early(&mut self, name: &DeviceId, target: &NodeId, within: Duration) -> bool {
+        let Some(scheduled) = self.checks.devices.get_mut(name) else { return false };
+        let boot = online(&self.state, target);
+        let said = scheduled.said.get(target);
+        let read_on = said.is_some_and(|said| said.boot == boot && said.answer.verdict == DeviceVerdict::Usable);
+        if !read_on || !scheduled.is_idle() || scheduled.took > within || is_fencing(&self.state, name) {
+            return false;
+        }
+        let (began_ms, began) = (self.wall_ms, self.now);
+        scheduled.running = Some(Asked { target: target.clone(), boot, began_ms, began, early: true });
+        let device = FencingDevice { timeout: within, retries: 0, ..scheduled.device.clone() };
+        self.effects.push(Effect::Check { name: name.clone(), device, target: target.clone() });
+        true
     }
 
     /// Compares readings of "off" with heartbeats. Also brings a check forward if a node has a boot that the device was
@@ -329,6 +368,7 @@ impl Node {
                 doubt: None,
                 said: BTreeMap::new(),
                 last: None,
+                took: Duration::MAX,
             });
             scheduled.said.retain(|target, _| targets.contains(target));
             scheduled.wanted.retain(|target| targets.contains(target));

@@ -31,7 +31,7 @@ pub struct Contact {
     pub heard: BTreeMap<NodeId, (Option<BootId>, Duration)>,
 }
 
-/// A silence of up to this many heartbeats is normal. A report is sent one heartbeat after the event that it reports,
+/// A reported silence of up to this many heartbeats is normal. A report is sent one heartbeat after its event,
 /// it is read another heartbeat later, and a datagram may be lost.
 const LATE_BEATS: u32 = 4;
 
@@ -62,9 +62,10 @@ impl Contacts {
     /// Whether no node's silence is growing towards `suspect_after`. Every node was heard recently, or has been silent
     /// for so long that the decision about it was made. Then a reading now and then is enough.
     pub fn is_settled(&self, heartbeat: Duration, suspect_after: Duration) -> bool {
-        let grows = |age: Duration| age > heartbeat * LATE_BEATS && age <= suspect_after * 2;
-        let said = |contact: &Contact| contact.heard.values().any(|(_, age)| grows(*age));
-        !self.peers.values().any(|contact| grows(contact.age) || said(contact))
+        let grows = |age: Duration, normal: Duration| age > normal && age <= suspect_after * 2;
+        let said = |contact: &Contact| contact.heard.values().any(|(_, age)| grows(*age, heartbeat * LATE_BEATS));
+        // One missing heartbeat counts, because the early look follows the third.
+        !self.peers.values().any(|contact| grows(contact.age, heartbeat * 3 / 2) || said(contact))
     }
 
     /// How long ago this node heard a boot of a peer. None: never.
@@ -172,9 +173,10 @@ mod tests {
             Contacts { sent: 1, peers: [("n2".into(), contact)].into() }.is_settled(beat, limit)
         };
         assert!(Contacts::default().is_settled(beat, limit));
-        for (own, said) in [(0, 0), (110, 250), (400, 400), (90_000, 90_000), (3001, 100)] {
+        for (own, said) in [(0, 0), (110, 250), (150, 400), (90_000, 90_000), (3001, 100)] {
             assert!(settled(own, said), "{own} {said}");
         }
+        assert!(!settled(151, 100));
         for age in [401, 1000, 1499, 1501, 3000] {
             assert!(!settled(age, 100) && !settled(100, age), "{age}");
         }

@@ -368,11 +368,15 @@ impl Node {
                     let deaf = joined > within && deaf_for.is_some_and(|long| long >= within / 2);
                     // Heartbeats alone are not enough: a node gets its orders over TCP, and sends its reports over TCP.
                     let lost = self.lost(name).filter(|_| follows);
-                    if deaf || lost.is_some() || silent && self.majority_misses(name, boot, within) {
+                    let off = self.reads_off(name) && self.majority_misses(name, boot, self.look_after());
+                    if deaf || off || lost.is_some() || silent && self.majority_misses(name, boot, within) {
                         let reason = match (lost, age) {
                             (Some(lag), _) => lag.reason(self.now),
                             (None, Some(_)) if deaf => {
                                 format!("it hears too few of the voters for {} ms", within.as_millis())
+                            }
+                            (None, Some(age)) if off => {
+                                format!("its power reads off after {} ms of silence", age.as_millis())
                             }
                             (None, Some(age)) => format!("not heard for {} ms", age.as_millis()),
                             (None, None) => "not heard since this leader started".into(),
@@ -382,7 +386,7 @@ impl Node {
                     }
                 }
                 Membership::Suspect => {
-                    let heard = age.is_some_and(|age| age <= within);
+                    let heard = age.is_some_and(|age| age <= within) && !self.reads_off(name);
                     let heard = heard && deaf_for.is_none() && self.lost(name).is_none();
                     let asked = self.state.fence_asked(name).is_some() && self.state.may_be_proven_off(name);
                     if let Some(suspicion) = &node.suspicion

@@ -19,7 +19,8 @@
 //! - `probes`: what runs here without a claim. `looks`: repeated probes of whatever keeps a service down.
 //! - `leader`: what only the leader proposes. `rebooted`: boots that are over. `wishes`: moves that are done. `trial`:
 //!   whether a new commit is healthy. `outbox`: statuses of commits for a forge.
-//! - `checks`: scheduled checks of fencing devices. `lease`: nodes that are fenced by their watchdogs.
+//! - `checks`: scheduled checks of fencing devices. `early`: the power of nodes that have just fallen silent.
+//!   `lease`: nodes that are fenced by their watchdogs.
 //! - `isolation`: a node without a quorum. `burnt`: a boot that was proven off but is alive. `retired`: a node that the
 //!   cluster no longer counts as a part of itself.
 //! - `contacts`: which nodes are heard. `pace`: which nodes keep up with the log.
@@ -27,6 +28,7 @@
 mod burnt;
 mod checks;
 mod contacts;
+mod early;
 mod isolation;
 #[cfg(test)]
 mod isolation_tests;

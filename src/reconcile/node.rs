@@ -2,6 +2,7 @@
 
 use super::burnt::Burnt;
 use super::checks::Checks;
+use super::early::Silences;
 use super::isolation::Isolation;
 use super::leader::LeaderDuties;
 use super::lease::Lease;
@@ -71,6 +72,7 @@ pub struct Node {
     pub(super) barred: Barred,
     pub(super) retired: Retired,
     pub(super) checks: Checks,
+    pub(super) silences: Silences,
     pub(super) courier: Courier,
     pub(super) contacts: Contacts,
     pub(super) following: Following,
@@ -146,6 +148,7 @@ impl Node {
             barred: Barred::default(),
             retired: Retired::default(),
             checks: Checks::default(),
+            silences: Silences::default(),
             courier: Courier::default(),
             contacts: Contacts::default(),
             following: Following::default(),
@@ -263,7 +266,12 @@ impl Node {
                 }
             }
             Event::Fenced { attempt, outcome } => self.duties.executed(attempt, outcome),
-            Event::Checked { device, error } => self.checks.ended(&device, error, self.now, self.wall_ms),
+            Event::Checked { device, error } => {
+                if let Some(node) = self.checks.asked_early(&device) {
+                    self.silences.answered(node, &device, error.as_deref());
+                }
+                self.checks.ended(&device, error, self.now, self.wall_ms);
+            }
             Event::CheckNow { node } => self.checks.ask_now(node.as_ref()),
             Event::SwitchedOn { attempt, error } => self.duties.switched_on(attempt, error),
             Event::Died { instance } => self.ops.look_at(&instance, self.now),
@@ -416,6 +424,7 @@ impl Node {
         } else {
             self.leave_if_asked();
             self.execute_attempts();
+            self.look_early();
             self.run_checks();
             self.run_probes();
             self.run_steps();

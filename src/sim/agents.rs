@@ -359,6 +359,9 @@ impl Sim {
             && (kind == ActionKind::Stop && status == ExecStatus::Exited(0)
                 || kind == ActionKind::Probe && status == ExecStatus::Exited(7));
         let status = if proves && !self.ends_leftover(host, &doing.thing()) { ExecStatus::Lingering } else { status };
+        if status == ExecStatus::Lingering {
+            self.checks.troubled.insert((host, doing.thing()));
+        }
         // The agent reports success although nothing runs, so services that depend on it cannot know better.
         if kind == ActionKind::MigrateFrom && truth.is_none() && status == ExecStatus::Exited(0) {
             self.checks.died(host, &doing.thing());

@@ -94,7 +94,7 @@ impl Sim {
     pub fn check_device(&mut self, host: usize, life: u64, device: DeviceId, target: &NodeId) {
         let machine = &self.hosts[self.host_of(target)];
         let error = match machine.mode_of(&device) {
-            Mode::Works | Mode::Slow | Mode::Late if machine.powered => None,
+            Mode::Works | Mode::Slow | Mode::Late if machine.up => None,
             // A lying device reports "off" here too, although the host runs.
             Mode::Works | Mode::Slow | Mode::Late | Mode::Lies => Some(Checked::reads_off()),
             Mode::Fails | Mode::Hangs | Mode::Half | Mode::Missing => Some("no answer".to_owned()),
@@ -116,5 +116,58 @@ impl super::machines::Host {
             Mode::Works | Mode::Slow | Mode::Late => true,
             Mode::Lies | Mode::Fails | Mode::Hangs | Mode::Half | Mode::Missing => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::build::Builder;
+    use crate::sim::faults::Fault;
+    use crate::sim::schedule::Schedule;
+    use crate::state::Membership;
+
+    /// Three nodes that have checked their devices, and one of them that does not lead.
+    fn three(cluster: u64) -> (Sim, usize) {
+        let mut spec = Builder::new(&["n1", "n2", "n3"]).spec;
+        spec.cluster.detection.suspect_after = Duration::from_secs(5);
+        spec.devices.values_mut().for_each(|device| device.check = Duration::from_secs(20));
+        let (levels, faults) = Default::default();
+        let mut sim = Sim::new(&Schedule { seed: 1, cluster, early: false, spec, levels, faults });
+        sim.run_until(15_000).unwrap();
+        let host = (sim.log.leader.unwrap() + 1) % 3;
+        (sim, host)
+    }
+
+    /// The memberships that a node passes through in the next time.
+    fn passes(sim: &mut Sim, host: usize, ms: u64) -> Vec<Membership> {
+        let from = sim.states.len() - 1;
+        sim.run_until(sim.now + ms).unwrap();
+        let mut all: Vec<_> = sim.states[from..].iter().map(|s| s.nodes[&sim.hosts[host].name].membership).collect();
+        all.dedup();
+        all
+    }
+
+    #[test]
+    fn a_node_without_power_is_suspect_early_and_one_without_network_is_not() {
+        for cluster in 0..5 {
+            let (mut sim, host) = three(cluster);
+            sim.now_happens(Fault::Alone { host, ms: 3_000 });
+            assert_eq!(passes(&mut sim, host, 10_000), [Membership::Online]);
+            let host = (sim.log.leader.unwrap() + 1) % 3;
+            sim.now_happens(Fault::PowerCut { host, back: 60_000 });
+            let passed = passes(&mut sim, host, 3_000);
+            assert!(passed.len() > 1 && !passed[1..].contains(&Membership::Online), "{passed:?}");
+        }
+    }
+
+    #[test]
+    fn a_device_that_was_wrong_once_gets_no_early_look() {
+        let (mut sim, host) = three(1);
+        sim.now_happens(Fault::Device { host, mode: Mode::Lies, ms: 30_000 });
+        sim.run_until(sim.now + 90_000).unwrap();
+        assert!(sim.newest().untrusted_devices().is_empty());
+        sim.now_happens(Fault::PowerCut { host, back: 60_000 });
+        assert_eq!(passes(&mut sim, host, 4_000), [Membership::Online]);
     }
 }

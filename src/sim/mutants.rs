@@ -25,6 +25,7 @@ pub const FOUND_BY: &[(Planted, &[Invariant])] = &[
     (Planted::OtherTermAccepted, &[I::Leader, I::Clock]),
     (Planted::ClearedInFence, &[I::Claims]),
     (Planted::SuspectedByOne, &[I::Suspicion]),
+    (Planted::EarlyLookAlwaysOff, &[I::Suspicion]),
     (Planted::OverdueIsOff, &[I::Evidence, I::Limits]),
     (Planted::OneDeviceOfLevel, &[I::Evidence, I::Limits]),
     (Planted::ActsAfterRelease, &[I::Release, I::Claims]),

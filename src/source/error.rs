@@ -1,5 +1,6 @@
 //! Errors of git, and reasons why files of a tree cannot be used.
 
+use super::obstacle::Obstacle;
 use crate::model::files::Why;
 use crate::model::{Diagnostic, Revision, Severity};
 use std::fmt;
@@ -56,6 +57,8 @@ pub enum SourceError {
     Unusable { revision: Revision, problems: Vec<FileProblem> },
     #[error("`{}` is in no git repository", path.display())]
     NoRepository { path: PathBuf },
+    #[error("the repository at `{repository}` cannot be read: {}", why.words())]
+    Unreadable { repository: String, why: Obstacle },
     #[error("`{name}` names no commit of this repository")]
     NoSuchName { name: String },
     #[error("the file of signers `{file}` cannot be used: {why}")]
@@ -92,6 +95,7 @@ impl SourceError {
             Self::DiskFull { .. }
             | Self::Io { .. }
             | Self::Git { .. }
+            | Self::Unreadable { .. }
             | Self::GitMissing
             | Self::ProgramMissing { .. }
             | Self::GitTooOld { .. }
@@ -117,7 +121,10 @@ impl SourceError {
         if says_disk_full(source.message()) {
             return Self::DiskFull { doing, path: path.to_owned() };
         }
-        Self::Git { doing, source }
+        match Obstacle::named_in(source.message()) {
+            Some(why) => why.at(path.display()),
+            None => Self::Git { doing, source },
+        }
     }
 }
 

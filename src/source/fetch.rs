@@ -1,6 +1,7 @@
 //! Fetches a branch of another repository by url, with the installed git.
 
 use super::error::SourceError;
+use super::obstacle::Obstacle;
 use super::process::{self, GitCall};
 use super::repo::{Repo, WRITING};
 use crate::model::Revision;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 const UPSTREAM: &str = "refs/hafen/upstream/";
 /// Makes ssh fail instead of waiting for input on a terminal that the daemon does not have. An operator's own
-/// `GIT_SSH_COMMAND` has priority.
+/// `GIT_SSH_COMMAND` or `core.sshCommand` has priority.
 const SSH_COMMAND: &str = "ssh -oBatchMode=yes -oConnectTimeout=10";
 
 impl Repo {
@@ -20,12 +21,11 @@ impl Repo {
     /// does not move. Only one fetch runs at a time, and the timeout counts from its start. After a timeout, git and
     /// its child processes are killed.
     pub fn fetch(&self, url: &str, branch: &str, timeout: Duration) -> Result<Revision, SourceError> {
-        let ssh = if std::env::var_os("GIT_SSH_COMMAND").is_some() || std::env::var_os("GIT_SSH").is_some() {
-            None
-        } else {
-            Some(SSH_COMMAND)
-        };
-        self.fetch_with(url, branch, timeout, ssh)
+        let (git_dir, args) = (self.path(), &["config", "--get", "core.sshCommand"]);
+        let setting = GitCall { name: "config", doing: "reading settings", git_dir, args, env: &[], timeout };
+        let has_own = ["GIT_SSH_COMMAND", "GIT_SSH"].iter().any(|name| std::env::var_os(name).is_some())
+            || process::run(&setting).is_ok();
+        self.fetch_with(url, branch, timeout, (!has_own).then_some(SSH_COMMAND))
     }
 
     pub(super) fn fetch_with(
@@ -65,7 +65,10 @@ impl Repo {
         let _ = fs::remove_file(git_dir.join(format!("{upstream}.lock")));
         if let Err(error) = process::run(&call) {
             self.sweep_packs();
-            return Err(error);
+            return Err(match error {
+                SourceError::Command { ref stderr, .. } => Obstacle::named_in(stderr).map_or(error, |why| why.at(url)),
+                other => other,
+            });
         }
         self.tip(&upstream)?.ok_or_else(|| SourceError::Command {
             command: "fetch",

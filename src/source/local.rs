@@ -3,6 +3,7 @@
 //! Input → output: a path → its [`Repo`] and the path inside it; the name of a revision → the commit. Changes nothing,
 //! and does not use the network.
 
+use super::obstacle::Obstacle;
 use super::{Repo, SourceError};
 use crate::model::Revision;
 use std::path::Path;
@@ -20,7 +21,7 @@ impl Place {
     pub fn of(path: &Path) -> Result<Self, SourceError> {
         let failed = |error: git2::Error| match error.code() {
             git2::ErrorCode::NotFound => SourceError::NoRepository { path: path.to_owned() },
-            _ => SourceError::Git { doing: "looking for the repository of a folder", source: error },
+            _ => SourceError::git("looking for the repository of a folder", path, error),
         };
         let absolute = std::fs::canonicalize(path).map_err(|e| SourceError::io("finding the manifests", path, e))?;
         let git = git2::Repository::discover(&absolute).map_err(failed)?;
@@ -54,5 +55,12 @@ impl Repo {
         let unknown = |_| SourceError::NoSuchName { name: name.to_owned() };
         let commit = git.revparse_single(name).and_then(|object| object.peel_to_commit()).map_err(unknown)?;
         Ok(Revision::new(commit.id().to_string()))
+    }
+
+    /// Names the cause of a missing object, if this repository is a partial clone.
+    pub fn explain(&self, error: SourceError) -> SourceError {
+        let promisor = || Some(self.git().ok()?.config().ok()?.entries(Some(r"\.promisor$")).ok()?.next().is_some());
+        let missing = matches!(error, SourceError::Git { .. } | SourceError::Incomplete { .. });
+        if missing && promisor() == Some(true) { Obstacle::Partial.at(self.path().display()) } else { error }
     }
 }

@@ -24,6 +24,7 @@ mod error;
 mod fetch;
 mod hooks;
 mod local;
+mod obstacle;
 mod pack;
 mod parts;
 mod process;

@@ -76,6 +76,8 @@ pub(super) fn run_with(call: &GitCall<'_>, stdin: Stdio) -> Result<Stdout, Sourc
     for name in NOT_INHERITED {
         command.env_remove(name);
     }
+    // A service manager may not set `HOME`, and git would find neither settings nor credentials.
+    command.envs(std::env::home_dir().map(|home| ("HOME", home)));
     command
         .env("LC_ALL", "C")
         .env("GIT_TERMINAL_PROMPT", "0")

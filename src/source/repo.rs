@@ -382,6 +382,8 @@ impl Repo {
 fn settings() -> Vec<(&'static str, String)> {
     [
         ("core.bare", "true"),
+        // The pusher's own settings may name other hooks for all repositories.
+        ("core.hooksPath", "hooks"),
         ("core.repositoryformatversion", "0"),
         ("receive.procReceiveRefs", MAIN),
         ("receive.advertisePushOptions", "true"),

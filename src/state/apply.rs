@@ -137,6 +137,9 @@ impl State {
             Command::SetAttribute { node, boot, name, value } => {
                 self.apply_set_attribute(node, boot.as_ref(), name, value.as_deref())
             }
+            Command::SetClusterAttribute { node, boot, name, value } => {
+                self.apply_set_cluster_attribute(node, boot, name, value.as_deref())
+            }
             Command::PutToken { id, token } => self.apply_put_token(*id, token),
             Command::RevokeToken { id } => self.tokens.remove(id).map(|_| ()).ok_or(Refusal::NothingToDo),
             Command::Admit { token, node, addresses, port } => self.apply_admit(ctx, *token, node, addresses, *port),

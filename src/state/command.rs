@@ -348,6 +348,13 @@ pub enum Command {
     Vacate {
         node: NodeId,
     },
+    /// An agent on this boot sets an attribute of the whole cluster, or deletes it.
+    SetClusterAttribute {
+        node: NodeId,
+        boot: BootId,
+        name: String,
+        value: Option<String>,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -372,11 +379,16 @@ impl Command {
             _ => None,
         };
         let newest = status.is_some_and(|status| status.format() > 2);
-        use Command::{Acknowledge, Condemn, FenceBoot, JudgeDevice, Vacate};
+        use Command::{Acknowledge, Condemn, FenceBoot, JudgeDevice, SetClusterAttribute, Vacate};
         let newest = newest
             || matches!(
                 self,
-                Condemn { .. } | FenceBoot { .. } | JudgeDevice { .. } | Acknowledge { .. } | Vacate { .. }
+                Condemn { .. }
+                    | FenceBoot { .. }
+                    | JudgeDevice { .. }
+                    | Acknowledge { .. }
+                    | Vacate { .. }
+                    | SetClusterAttribute { .. }
             );
         if newest {
             return 3;

@@ -354,6 +354,9 @@ impl State {
             Some(why) => _ = devices.insert(device.clone(), why),
             None => _ = devices.remove(device),
         }
+        if is_doubted && why.is_none() {
+            self.once_distrusted.insert(device.clone());
+        }
         for other in absent.iter().filter(|_| why.is_none()) {
             self.distrusted.entry(other.clone()).or_default().remove(device);
             self.forget_unusable_devices(other);

@@ -184,6 +184,9 @@ impl State {
         let open = self.open_attempt(name).is_some();
         let membership = if open { Membership::Joining } else { Membership::Online };
         let spec = self.spec().cloned();
+        if !self.nodes.contains_key(name) {
+            self.keep_node_numbers(name);
+        }
         let node = self.nodes.entry(name.clone()).or_insert_with(|| NodeState::new(incarnation));
         node.membership = membership;
         node.incarnation = incarnation.clone();
@@ -377,9 +380,10 @@ impl State {
                 return Err(Refusal::NotAllowed { why: format!("{name} has not left and is not proven off") });
             }
         }
+        self.keep_node_numbers(name);
         self.nodes.remove(name);
         self.admitted.remove(name);
-        self.distrusted.remove(name);
+        self.once_distrusted.extend(self.distrusted.remove(name).unwrap_or_default().into_keys());
         self.history.retain(|key, _| &key.node != name);
         self.probes.retain(|key, _| &key.node != name);
         ctx.event(EventKind::Left, Some(name), None, format!("{name} was forgotten"));
@@ -522,6 +526,7 @@ impl State {
             .filter(|_| !planted(Planted::BurntKeepsClaims))
             .map(|(key, _)| key.clone())
             .collect();
+        self.announce_loss(&ended);
         for key in &ended {
             let Some(claim) = self.claims.remove(key) else { continue };
             if claim.phase.migrates() {

@@ -25,6 +25,7 @@
 
 mod alarms;
 mod apply;
+mod attributes;
 mod claims;
 pub mod command;
 pub mod document;
@@ -166,6 +167,15 @@ pub struct State {
     /// Fencing devices that read "off" for a node that was online, by the node that saw it. Part of format 3.
     #[serde(skip)]
     pub distrusted: BTreeMap<NodeId, BTreeMap<DeviceId, String>>,
+    /// Fencing devices that were distrusted once, and are trusted again. Part of format 3.
+    #[serde(skip)]
+    pub once_distrusted: BTreeSet<DeviceId>,
+    /// What agents store for the whole cluster. Part of format 3.
+    #[serde(skip)]
+    pub cluster_attributes: BTreeMap<String, String>,
+    /// See [`State::node_number`]. Part of format 3.
+    #[serde(skip)]
+    pub node_numbers: BTreeMap<NodeId, u32>,
     /// The online nodes of this state are no majority. Only a state that was read from a document can say so: this
     /// cluster agrees on nothing without a quorum, so its own state never does. Never stored.
     #[serde(skip)]

@@ -14,7 +14,7 @@
 //! and only for copies that can answer.
 
 use super::apply::Ctx;
-use super::{Claim, ClaimKey, EventKind, Membership, OverrideKind, Phase, Refusal, Scope, State};
+use super::{Claim, ClaimKey, EventKind, Membership, OverrideKind, Phase, Refusal, SECTIONS_LEVEL, Scope, State};
 use crate::model::planted::{Planted, planted};
 use crate::model::{
     ActionKind, Copies, CopyAt, Epoch, ExecStatus, Incarnation, InstanceId, Moment, NodeId, ResourceId, Role,
@@ -165,6 +165,31 @@ impl State {
         self.notices.insert(number, Notice { resource, operation, stage, members, owed, copies });
         ctx.event(EventKind::Announced, None, None, text);
         Ok(())
+    }
+
+    /// Tells the other copies that these went down with their node: they count as demoted, then as stopped. Only then
+    /// does a replica of MariaDB apply what it has received. Call it before their claims end.
+    pub(super) fn announce_loss(&mut self, lost: &[ClaimKey]) {
+        for key in lost {
+            let resource = &key.instance.resource;
+            if self.feature_level < SECTIONS_LEVEL || !self.notifies(resource) {
+                continue;
+            }
+            let promoted = self.claims.get(key).is_some_and(|claim| claim.role == Role::Promoted);
+            let operations = promoted.then_some(ActionKind::Demote).into_iter().chain([ActionKind::Stop]);
+            let planned: Vec<_> = operations.map(|operation| (operation, key.clone())).collect();
+            for &(operation, _) in &planned {
+                // An announced stop ends well with its claim, and is told then.
+                if operation == ActionKind::Stop && self.notice_of(operation, key).is_some() {
+                    continue;
+                }
+                let (owed, copies) = (self.who_listens(resource), self.copies(resource, &planned));
+                let (resource, stage, members) =
+                    (resource.clone(), NoticeStage::After, [(key.clone(), Member::Done)].into());
+                let number = self.next_epoch();
+                self.notices.insert(number, Notice { resource, operation, stage, members, owed, copies });
+            }
+        }
     }
 
     pub(super) fn apply_notified(&mut self, ctx: &mut Ctx<'_>, told: &NoticeAnswer) -> Result<(), Refusal> {

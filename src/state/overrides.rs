@@ -1,4 +1,4 @@
-//! Temporary facts that are not in git: overrides, cleaned-up failures, attributes, the agreed time.
+//! Temporary facts that are not in git: overrides, cleaned-up failures, the agreed time.
 
 use super::apply::Ctx;
 use super::{
@@ -6,16 +6,13 @@ use super::{
     Phase, Refusal, SECTIONS_LEVEL, Scope, State,
 };
 use crate::model::planted::{Planted, planted};
-use crate::model::{ActionKind, BootId, Incarnation, InstanceId, NodeId, OverrideId, ResourceId};
+use crate::model::{ActionKind, Incarnation, InstanceId, NodeId, OverrideId, ResourceId};
 
 /// Operators set far fewer overrides than this by hand.
 const MAX_OVERRIDES: usize = 1_000;
 /// The leader ticks every few seconds while anything can expire. A longer gap means that the leader's machine stood
 /// still, so nothing may expire because of that gap.
 const MAX_TICK_MS: u64 = 60_000;
-/// The most attributes of one node. Agents usually write only a few.
-const MAX_ATTRIBUTES: usize = 1_000;
-const MAX_ATTRIBUTE_BYTES: usize = 4_096;
 
 impl State {
     pub(super) fn apply_set_override(
@@ -162,33 +159,6 @@ impl State {
         let what = resource.map_or("everything".to_owned(), ToString::to_string);
         let count = before - self.history.len() + unblocked;
         ctx.event(EventKind::Cleanup, node, None, format!("{by}: cleaned up {what} ({count} records)"));
-        Ok(())
-    }
-
-    pub(super) fn apply_set_attribute(
-        &mut self,
-        node: &NodeId,
-        boot: Option<&BootId>,
-        name: &str,
-        value: Option<&str>,
-    ) -> Result<(), Refusal> {
-        let state = self.nodes.get_mut(node).ok_or_else(|| Refusal::UnknownNode { node: node.clone() })?;
-        if boot.is_some_and(|boot| *boot != state.incarnation.boot) {
-            return Err(Refusal::StaleIncarnation { node: node.clone() });
-        }
-        let attributes = if boot.is_some() { &mut state.attributes } else { &mut state.permanent_attributes };
-        match value {
-            None => {
-                attributes.remove(name);
-            }
-            Some(value) => {
-                let fits = name.len() + value.len() <= MAX_ATTRIBUTE_BYTES;
-                if !fits || (attributes.len() >= MAX_ATTRIBUTES && !attributes.contains_key(name)) {
-                    return Err(Refusal::TooLarge { what: format!("attribute `{name}` of {node}") });
-                }
-                attributes.insert(name.to_owned(), value.to_owned());
-            }
-        }
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use super::{Cause, Condemned, FEATURE_LEVEL, State};
 use crate::model::{Depths, DeviceId, Digest, LogIndex, NodeId, ResourceId, Scoring, Spec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Programs of this feature level can read format 3.
 pub const SECTIONS_LEVEL: u32 = 3;
@@ -31,6 +31,16 @@ struct Evidence {
     distrusted: BTreeMap<NodeId, BTreeMap<DeviceId, String>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     asked_anew: BTreeMap<ResourceId, LogIndex>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    once_distrusted: BTreeSet<DeviceId>,
+}
+
+/// The section `agents` of a state.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Agents {
+    attributes: BTreeMap<String, String>,
+    node_numbers: BTreeMap<NodeId, u32>,
 }
 
 /// The section `alarms` of a state, by the position of each alarm.
@@ -103,8 +113,11 @@ impl Sections {
             condemned: state.condemned.clone(),
             distrusted: state.distrusted.clone(),
             asked_anew: state.asked_anew.clone(),
+            once_distrusted: state.once_distrusted.clone(),
         };
         sections.put("evidence", SECTIONS_LEVEL, &evidence);
+        let agents = Agents { attributes: state.cluster_attributes.clone(), node_numbers: state.node_numbers.clone() };
+        sections.put("agents", SECTIONS_LEVEL, &agents);
         let alarms = || state.alarms.iter().enumerate();
         let alarms = Alarms {
             causes: alarms().filter_map(|(at, alarm)| Some((at, alarm.cause.clone()?))).collect(),
@@ -121,7 +134,9 @@ impl Sections {
         self.check()?;
         let evidence: Evidence = self.take("evidence")?;
         (state.condemned, state.distrusted) = (evidence.condemned, evidence.distrusted);
-        state.asked_anew = evidence.asked_anew;
+        (state.asked_anew, state.once_distrusted) = (evidence.asked_anew, evidence.once_distrusted);
+        let agents: Agents = self.take("agents")?;
+        (state.cluster_attributes, state.node_numbers) = (agents.attributes, agents.node_numbers);
         let mut alarms: Alarms = self.take("alarms")?;
         for (at, alarm) in state.alarms.iter_mut().enumerate() {
             (alarm.cause, alarm.acknowledged) = (alarms.causes.remove(&at), alarms.acknowledged.remove(&at));

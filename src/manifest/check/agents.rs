@@ -13,7 +13,7 @@ use crate::manifest::resolve::Chain;
 use crate::manifest::resolve::topology::Topology;
 use crate::manifest::schema::raw::RawResource;
 use crate::manifest::schema::structure::FOREIGN_DEVICE;
-use crate::model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, Operation, duration, suggest};
+use crate::model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, Operation, duration, known_agents, suggest};
 use std::collections::BTreeMap;
 
 pub fn check(tree: &Tree, topology: &Topology, catalogue: &AgentCatalogue, report: &mut Report) {
@@ -21,6 +21,10 @@ pub fn check(tree: &Tree, topology: &Topology, catalogue: &AgentCatalogue, repor
     for (doc, resource) in tree.resources() {
         if resource.agent.parse::<AgentRef>().is_ok_and(|agent| !agent.runs()) {
             foreign(doc, &resource.agent, report);
+        }
+        if let Some((why, instead)) = known_agents::needs_pacemaker(&resource.agent) {
+            let message = format!("`{}` works only with Pacemaker: it {why}", resource.agent);
+            report.add(Code::NeedsPacemaker, doc.file, doc.span(&["agent"]), message, Some(instead.into()));
         }
         known.installed(doc, &resource.agent, report);
         if let Some(metadata) = catalogue.metadata.get(&resource.agent) {

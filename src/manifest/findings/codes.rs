@@ -72,6 +72,8 @@ codes! {
         "Manifests are files of the repository itself. Symbolic links, submodules and pointers of Git LFS stand for something that is elsewhere, so what runs could change without a commit. Commit the manifests in their place."
     NotRead = 191 Warning "something that looks like a manifest and is not read"
         "The names of manifests end in `.yaml` or `.yml`, in capitals too. A file with another name is not read, so the cluster does not run what it describes. Rename it. If it is to stay unread, let its name begin with a dot."
+    SealedManifest = 192 Error "a manifest of which SOPS encrypted more than parameters"
+        "A manifest is checked and planned without any key, so only values in `params` may be encrypted. Each counts as a secret of that name. Decrypt the file, and encrypt only these values: `sops encrypt --encrypted-regex '^password$' --in-place FILE`."
 
     NotADocument = 201 Error "a document that is not a map"
         "A manifest is a map with apiVersion, kind, metadata and spec. Several manifests in one file are separated by a line `---`."
@@ -265,6 +267,8 @@ codes! {
 
     NotMigratable = 611 Warning "an agent that cannot move what runs"
         "`migratable: true` asks the agent to move what runs (`migrate_to` where it is, `migrate_from` where it goes), and its metadata names no such actions. Each migration would fail, and end in a stop and a start. Leave `migratable` out: then it is stopped and started in order."
+    NeedsPacemaker = 612 Error "an agent that works only with Pacemaker"
+        "hafen answers the calls that agents make to `crm_attribute`, `attrd_updater`, `crm_mon` and their like. This agent needs more of Pacemaker or Corosync than that, and would fail or silently do nothing. The finding says what to use instead. Waive it if your version of the agent works."
 
     DoesNotSurvive = 701 Error "a promise to survive losses that does not hold"
         "`survive` of the Cluster says how many nodes, racks (nodes with the same label `rack`), links or fencing devices may be lost at once without anything losing its home, or the cluster its quorum. The message names a loss and what forbids a home then. Allow the resource more nodes, give them more room, add voters or another level of fencing; or promise less. `hafen simulate --survive K` shows every loss."

@@ -75,7 +75,8 @@ pub fn resolve(tree: &Tree, topology: &Topology, files: &[&SourceFile], catalogu
     for (doc, raw) in tree.bundles() {
         let chain = Chain::of_bundle(tree, raw);
         let (id, bundle) = (id(doc), bundle(raw, rank(doc)));
-        let expanded = bundle.expand(&id, &settings(&chain, &spec.cluster));
+        let none = AgentRef::Foreign { class: "other".into(), provider: None, name: String::new() };
+        let expanded = bundle.expand(&id, &settings(none, &chain, &spec.cluster));
         spec.resources.extend(expanded.parts);
         spec.groups.extend([expanded.group]);
         spec.clones.insert(id.clone(), expanded.clone);
@@ -96,7 +97,7 @@ fn depths(tree: &Tree, topology: &Topology) -> BTreeMap<ResourceId, Depths> {
 fn agents(tree: &Tree, catalogue: &AgentCatalogue) -> BTreeMap<AgentRef, AgentTraits> {
     let named = tree.resources().filter_map(|(_, raw)| {
         let agent: AgentRef = raw.agent.parse().ok()?;
-        Some((agent, catalogue.metadata.get(&raw.agent)?.traits()))
+        Some((agent, catalogue.metadata.get(&raw.agent)?.traits(&raw.agent)))
     });
     named.filter(|(_, traits)| *traits != AgentTraits::default()).collect()
 }
@@ -371,23 +372,22 @@ pub fn bundle(raw: &RawBundle, rank: u32) -> Bundle {
 /// None only if the agent's name is invalid, which the schema check refuses.
 fn resource(raw: &RawResource, chain: &Chain, cluster: &Cluster, rank: u32) -> Option<Resource> {
     Some(Resource {
-        agent: raw.agent.parse().ok()?,
         params: strings(&raw.params),
         utilization: numbers(&raw.utilization),
         rank,
         inside: raw.inside.as_ref().map(resource_id),
         max_outage: raw.max_outage.map(|time| time.0),
-        ..settings(chain, cluster)
+        ..settings(raw.agent.parse().ok()?, chain, cluster)
     })
 }
 
 /// The settings that a resource can inherit.
-fn settings(chain: &Chain, cluster: &Cluster) -> Resource {
+fn settings(agent: AgentRef, chain: &Chain, cluster: &Cluster) -> Resource {
     let fencing = cluster.fencing.enabled;
-    let usual = Resource::new(AgentRef::Foreign { class: "other".into(), provider: None, name: String::new() });
+    let usual = Resource::new(agent);
     let requires = if fencing { usual.requires } else { Requires::Quorum };
     Resource {
-        operations: resource_operations(chain, fencing),
+        operations: resource_operations(chain, &usual.agent, fencing),
         failure: FailurePolicy {
             threshold: chain.threshold().unwrap_or(usual.failure.threshold),
             timeout: chain.failure_timeout().unwrap_or(usual.failure.timeout),
@@ -407,7 +407,7 @@ fn settings(chain: &Chain, cluster: &Cluster) -> Resource {
 }
 
 /// All configured operations, and always start, stop and monitor.
-fn resource_operations(chain: &Chain, fencing: bool) -> BTreeMap<OpName, Operation> {
+fn resource_operations(chain: &Chain, agent: &AgentRef, fencing: bool) -> BTreeMap<OpName, Operation> {
     const ALL: [OpName; 10] = [
         OpName::Start,
         OpName::Stop,
@@ -426,7 +426,7 @@ fn resource_operations(chain: &Chain, fencing: bool) -> BTreeMap<OpName, Operati
         if written.is_none() && !matches!(name, OpName::Start | OpName::Stop | OpName::Monitor) {
             continue;
         }
-        let usual = Operation::new(name, fencing);
+        let usual = Operation { timeout: Operation::usual_timeout(agent, name), ..Operation::new(name, fencing) };
         let interval = written.as_ref().and_then(|operation| operation.interval);
         let operation = Operation {
             // Only monitors are repeated. An interval for another operation has no effect (HA0514).

@@ -450,7 +450,8 @@ documents! {
     struct RawOperation {
         /// How often a monitor runs; default 10s, of `monitorDeep` 5m. `0s`: never. Other operations ignore it.
         interval: Option<Time>,
-        /// How long the operation may take; default 20s.
+        /// How long the operation may take; default 20s. The stop of a systemd unit gets 100s, or 10s more than the
+        /// unit's `TimeoutStopSec` if that is longer.
         timeout: Option<Time>,
         /// What happens after the operation fails; default Restart. Default for `stop`: Fence if fencing is enabled,
         /// otherwise Block.

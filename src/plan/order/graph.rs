@@ -372,7 +372,7 @@ impl Graph {
         !self.graph[place].unannounced && self.is_free(place)
     }
 
-    fn is_free(&self, place: At) -> bool {
+    pub fn is_free(&self, place: At) -> bool {
         self.graph[place].blocked.is_none() && self.graph.before(place).next().is_none()
     }
 

@@ -4,8 +4,8 @@
 //! edge from it to the steps that wait for that answer, and a mark on steps that nobody has announced yet.
 //!
 //! A step that its node has begun is never delayed. As in Pacemaker, the notices after an operation come before the
-//! next announcement for the same resource, and a promotion also waits for starts that have begun. An operation that is
-//! already announced does not wait for other notices.
+//! next announcement for the same resource, and starts and promotions do not overlap: a copy that starts could not
+//! learn which one is promoted. An operation that is already announced does not wait for other notices.
 
 use super::Builder;
 use crate::model::{ActionKind, Epoch, Reason, ResourceId};
@@ -43,20 +43,20 @@ impl Builder<'_, '_> {
                 NoticeStage::Before => steps.get(&(notice.resource.clone(), Some(*number))),
                 NoticeStage::Doing | NoticeStage::After => steps.get(&(notice.resource.clone(), None)),
             };
-            // As in Pacemaker, a promotion is announced only after the starts beside it are done and all copies were
-            // notified of them.
-            if notice.operation == ActionKind::Start {
-                let begun = notice.members.iter().filter(|(_, member)| matches!(member, Member::Pending(Some(_))));
-                let starts: Vec<At> = begun
-                    .filter_map(|(key, _)| self.graph.index.get(&(StepKind::Start, key.clone())).copied())
-                    .collect();
-                let open = steps.get(&(notice.resource.clone(), None)).into_iter().flatten();
-                for promote in open
-                    .filter(|step| self.graph.graph[**step].step.kind == StepKind::Promote)
-                    .copied()
-                    .collect::<Vec<_>>()
-                {
-                    starts.iter().for_each(|start| self.edge(*start, promote));
+            let rivals = match notice.operation {
+                ActionKind::Start => Some((StepKind::Start, StepKind::Promote)),
+                ActionKind::Promote => Some((StepKind::Promote, StepKind::Start)),
+                _ => None,
+            };
+            if let Some((first, then)) = rivals {
+                let pending = notice.members.iter().filter(|(_, member)| matches!(member, Member::Pending(_)));
+                let announced = pending.filter_map(|(key, _)| self.graph.index.get(&(first.clone(), key.clone())));
+                // A step that waits for more than its own notice could wait for its rival.
+                let firsts: Vec<At> = announced.copied().filter(|step| self.graph.is_free(*step)).collect();
+                for &step in steps.get(&(notice.resource.clone(), None)).into_iter().flatten() {
+                    if self.graph.graph[step].step.kind == then {
+                        firsts.iter().for_each(|first| self.edge(*first, step));
+                    }
                 }
             }
             for key in notice.owed.keys() {

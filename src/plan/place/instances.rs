@@ -560,9 +560,11 @@ impl<'a> World<'a> {
         self.state.probes.get(&key).filter(|probe| probe.text == Probe::RELEASED).map(|probe| probe.at)
     }
 
-    /// The home node of a resource that runs once: the node with the oldest claim. Claims on unclean nodes come last.
+    /// The home node of a resource that runs once: the node with the oldest claim. Claims on unclean nodes come last, and so
+    /// does the target of a migration in an outline, whose claims have no age.
     pub fn home(&self, place: usize) -> Option<usize> {
-        let first = |live: &&Live<'_>| (self.nodes[live.node].unclean(), live.claim.epoch);
+        let arrives = |live: &Live<'_>| self.outline && live.claim.phase == Phase::MigratingFrom;
+        let first = |live: &&Live<'_>| (self.nodes[live.node].unclean(), arrives(live), live.claim.epoch);
         self.res[place].claims.iter().min_by_key(first).map(|live| live.node)
     }
 

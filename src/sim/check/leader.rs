@@ -3,6 +3,7 @@
 
 use super::Invariant;
 use crate::model::Incarnation;
+use crate::sim::agents::Mode;
 use crate::sim::faults::Fault;
 use crate::sim::machines::Daemon;
 use crate::sim::schedule::Planned;
@@ -73,6 +74,11 @@ impl Sim {
                 others().filter(|voter| self.hears_steadily(*voter, target, &node.incarnation.boot, HEARD)).count();
             if suspicion.reason.starts_with("not heard") && by_most > voters / 2 {
                 return self.violated(Invariant::Suspicion, format!("{name} is suspect although most voters hear it"));
+            }
+            let runs = self.hosts[target].up && self.boot_id(target) == node.incarnation.boot;
+            let lies = |planned: &Planned| matches!(planned.fault, Fault::Device { mode: Mode::Lies, .. });
+            if suspicion.reason.starts_with("its power reads off") && runs && !self.faults.iter().any(lies) {
+                return self.violated(Invariant::Suspicion, format!("{name} is suspect although its power is on"));
             }
             let hears =
                 others().filter(|voter| self.hears_steadily(target, *voter, &self.boot_id(*voter), HEARD)).count();

@@ -76,14 +76,18 @@ pub fn asked(updates: &[RefUpdate]) -> Option<Asked<'_>> {
     }
 }
 
-/// Returns the only update that hafen accepts: `main` to a commit. Any other update makes the whole push fail.
+/// Returns the only update that hafen accepts: `main` to a commit. New tags may come with it, as with
+/// `push.followTags`: git keeps them on this node, where they mean nothing. Any other update makes the whole push fail.
 pub fn check_updates(updates: &[RefUpdate]) -> Result<(&RefUpdate, &Revision), ReceiveError> {
-    for update in updates {
+    let has_main = updates.iter().any(|update| update.name == MAIN);
+    let follows = |update: &RefUpdate| has_main && update.old.is_none() && update.name.starts_with("refs/tags/");
+    let updates: Vec<&RefUpdate> = updates.iter().filter(|update| !follows(update)).collect();
+    for update in &updates {
         if let Some(reason) = refusal(update) {
             return Err(ReceiveError::RefusedRef { name: update.name.clone(), reason });
         }
     }
-    match updates {
+    match updates[..] {
         [update] => match &update.new {
             Some(new) => Ok((update, new)),
             None => Err(ReceiveError::malformed("a deletion")),
@@ -109,7 +113,10 @@ fn refusal(update: &RefUpdate) -> Option<String> {
             format!("{only}, not `{branch}`; to run that branch: `git push REMOTE {branch}:main`")
         }
         Some(Some(("tags", tag))) => {
-            format!("{only}, not the tag `{}`; push without `--tags`", printable(tag, LONGEST_SHOWN))
+            format!(
+                "{only}, not the tag `{}`; push with `--no-follow-tags` and without `--tags`",
+                printable(tag, LONGEST_SHOWN)
+            )
         }
         Some(Some(_) | None) | None => format!("{only}, not `{shown}`"),
     })
@@ -162,8 +169,8 @@ mod tests {
             "only the branch `main` is accepted, not `test`; to run that branch: `git push REMOTE test:main`"
         );
         assert_eq!(
-            refused(&format!("{A} {B} {MAIN}\n{NONE} {B} refs/tags/v1\n")),
-            "only the branch `main` is accepted, not the tag `v1`; push without `--tags`"
+            refused(&format!("{NONE} {B} refs/tags/v1\n")),
+            "only the branch `main` is accepted, not the tag `v1`; push with `--no-follow-tags` and without `--tags`"
         );
         assert!(refused(&format!("{A} {NONE} {MAIN}\n")).contains("cannot be deleted"));
         assert!(refused(&format!("{A} {NONE} refs/heads/x\n")).contains("not `refs/heads/x`"));

@@ -112,3 +112,43 @@ fn a_commit_in_a_local_repository_is_a_hint() {
     assert!(hinted(Duration::from_secs(5)));
     drop(watch);
 }
+
+#[test]
+fn the_ssh_command_in_the_settings_counts() {
+    let world = World::new();
+    let repo = world.repo();
+    git(repo.path(), &["config", "core.sshCommand", "echo our own ssh >&2; false"]);
+    let error = repo.fetch("ssh://127.0.0.1/x", "main", TIMEOUT).unwrap_err().to_string();
+    assert!(error.contains("our own ssh"), "{error}");
+}
+
+#[test]
+fn a_repository_that_cannot_be_read_is_told_with_its_cause() {
+    let world = World::new();
+    world.write("a.yaml", "1");
+    let head = world.commit("first");
+    let at = |name: &str| world.path().join(name);
+    let told = |error: SourceError, words: &str| assert!(error.to_string().contains(words), "{error:?}");
+    let open = |name: &str| super::super::Place::of(&at(name));
+    let fetch = |name: &str| world.repo().fetch(at(name).to_str().unwrap(), "main", TIMEOUT).unwrap_err();
+
+    git(world.path(), &["init", "--quiet", "--initial-branch=main", "--object-format=sha256", "long"]);
+    git(&at("long"), &["commit", "--quiet", "--allow-empty", "--message=first"]);
+    told(open("long").unwrap_err(), "SHA-256");
+    told(fetch("long"), "SHA-256");
+
+    git(&world.work(), &["config", "uploadpack.allowFilter", "true"]);
+    let url = format!("file://{}", world.work().display());
+    git(world.path(), &["clone", "--quiet", "--no-checkout", "--filter=blob:none", &url, "partial"]);
+    let repo = open("partial").unwrap().repo;
+    told(repo.explain(repo.read_files(&head, "", Default::default()).unwrap_err()), "partial clone");
+    git(&at("partial"), &["fetch", "--quiet", "--refetch", "--no-filter"]);
+    assert!(repo.read_files(&head, "", Default::default()).is_ok(), "the hint does not help");
+
+    git(&at("partial"), &["config", "extensions.refStorage", "reftable"]);
+    told(open("partial").unwrap_err(), "reftable");
+
+    if std::os::unix::fs::chown(world.work(), Some(54_321), None).is_ok() {
+        told(open("work").unwrap_err(), "another user");
+    }
+}

@@ -277,3 +277,18 @@ fn three_hundred_files_take_little_of_our_time() {
     step("set main", &mut || repo.set_main(&revision).unwrap());
     assert!(total < Duration::from_millis(500), "{total:?}");
 }
+
+#[test]
+fn the_settings_of_a_person_do_not_break_a_push() {
+    let world = World::new();
+    let settings = world.path().join("gitconfig");
+    std::fs::write(&settings, "[core]\nhooksPath = /nonexistent\n[push]\nfollowTags = true\n").unwrap();
+    let head = world.commit("first");
+    super::git(&world.work(), &["tag", "--message=one", "v1"]);
+    for git in &gits() {
+        let pusher = Pusher::new(&world, git);
+        let pushed = pusher.push_with(&["main"], &[("GIT_CONFIG_GLOBAL", settings.to_str().unwrap())]);
+        assert!(pushed.succeeded && pushed.terminal.contains("[new tag]"), "{}", pushed.terminal);
+        assert_eq!(pusher.repo.kept().unwrap(), std::slice::from_ref(&head), "the hooks did not run");
+    }
+}

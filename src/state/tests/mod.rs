@@ -3,6 +3,7 @@
 //! tests the stored formats.
 
 mod alarms;
+mod attributes;
 mod claims;
 mod fencing;
 mod golden;

@@ -215,3 +215,32 @@ fn what_was_withdrawn_is_refused_when_it_comes_late_and_what_is_under_way_is_not
     case.ok(withdraw(&case));
     assert_eq!(case.ask(case.announce_command(ActionKind::Promote, &["drbd:0@n1"])), Err(Refusal::NothingToDo));
 }
+
+#[test]
+fn a_primary_that_is_fenced_counts_as_demoted_and_stopped() {
+    let mut case = notifying();
+    case.state.feature_level = SECTIONS_LEVEL;
+    case.state.claims.get_mut(&key("drbd:1@n2")).unwrap().role = Role::Promoted;
+    case.suspect("n2");
+    let attempt = case.fence("n2", "n1");
+    case.result(attempt, FenceOutcome::Off).unwrap();
+    let operations: Vec<_> = case.state.notices.values().map(|notice| notice.operation).collect();
+    assert_eq!(operations, [ActionKind::Demote, ActionKind::Stop]);
+    case.told("drbd:0@n1");
+    assert_eq!(case.round(), "After drbd:0@n1");
+    assert_eq!(case.state.notices.values().next().unwrap().copies.demote, [(id("drbd:1"), "n2".into())]);
+}
+
+#[test]
+fn a_start_and_a_promotion_wait_for_whichever_was_announced_first() {
+    for (operation, text) in [(ActionKind::Promote, "drbd:0@n1"), (ActionKind::Start, "drbd:1@n2")] {
+        let mut case = notifying();
+        case.stop("drbd:1@n2");
+        case.assign("drbd:0@n1", Role::Promoted);
+        case.announce(operation, &[text]);
+        case.told("drbd:0@n1");
+        let graph = crate::plan::order(&case.world.spec, &case.state);
+        assert!(graph.has(ActionKind::Start, &key("drbd:1@n2")) && graph.has(ActionKind::Promote, &key("drbd:0@n1")));
+        assert!(["n1", "n2"].iter().all(|node| graph.to_announce(&(*node).into()).is_empty()), "{operation}");
+    }
+}

@@ -1,0 +1,17 @@
+prepare() {
+    # As a semi-synchronous replica, a former primary drops the transactions that nobody confirmed.
+    new_mariadb <<CNF
+server_id=${HOSTNAME#n}
+log_bin=binlog
+read_only=ON
+init_rpl_role=SLAVE
+rpl_semi_sync_slave_enabled=ON
+rpl_semi_sync_master_timeout=3600000
+CNF
+    # The agent promotes nobody before there is a first transaction.
+    echo 'INSERT INTO shop.orders VALUES (0);' |
+        mariadbd --defaults-file=/etc/db.cnf --user=mysql --datadir=/var/lib/db --server-id=1 --bootstrap
+}
+replicates() { sql "SHOW STATUS LIKE 'Rpl_semi_sync_master_%'" | grep -cE 'clients.1|status.ON' | grep -q 2; }
+write() { sql "INSERT INTO shop.orders VALUES ($1)"; }
+written() { sql 'SELECT id FROM shop.orders'; }

@@ -1,0 +1,39 @@
+#!/bin/bash
+# Pacemaker and Corosync on a lab node, for the benchmarks.
+#
+#   pacemaker.sh run               both daemons, in the foreground
+#   pacemaker.sh rests             succeeds if all nodes are online and nothing is left to do
+#   pacemaker.sh configure CONF    the quickstart, with this configuration of nginx
+set -eu
+[ -e /.hafen-lab-root ] || { echo "refused: this is no lab node" >&2; exit 1; }
+
+# primitive NAME AGENT PARAMETER=VALUE...
+primitive() {
+    local name=$1 agent=$2 pair
+    echo "<primitive id='$name' $agent><instance_attributes id='$name-params'>"
+    for pair in "${@:3}"; do echo "<nvpair id='$name-${pair%%=*}' name='${pair%%=*}' value='${pair#*=}'/>"; done
+    echo "</instance_attributes><operations><op id='$name-monitor' name='monitor' interval='10s'/></operations></primitive>"
+}
+
+case $1 in
+run)
+    {
+        printf '%s\n' 'totem {' 'version: 2' 'cluster_name: lab' '}' 'quorum {' 'provider: corosync_votequorum' '}' 'nodelist {'
+        for i in 1 2 3; do printf '%s\n' 'node {' "name: n$i" "nodeid: $i" "ring0_addr: 10.77.0.1$i" '}'; done
+        echo '}'
+    } >/etc/corosync/corosync.conf
+    corosync -f &
+    until corosync-cfgtool -s >/dev/null 2>&1; do sleep 0.1; done
+    exec pacemakerd ;;
+rests)
+    sleep 1
+    crm_mon -1 | grep -qF 'Online: [ n1 n2 n3 ]' && crmadmin -S "$(crmadmin -Dq)" 2>&1 | grep -q S_IDLE ;;
+configure)
+    crm_attribute --type rsc_defaults --name resource-stickiness --update 1
+    cibadmin --replace --scope resources --xml-text "<resources>
+        $(primitive pdu "class='stonith' type='fence_lab'" 'pcmk_host_list=n1 n2 n3')
+        <group id='web'>
+        $(primitive web-ip "class='ocf' provider='heartbeat' type='IPaddr2'" ip=10.77.0.100 cidr_netmask=24 nic=eth0)
+        $(primitive web-server "class='ocf' provider='heartbeat' type='nginx'" "configfile=$2")
+        </group></resources>" ;;
+esac
