@@ -246,8 +246,12 @@ impl State {
     /// Updates one notice. False: the notice is over.
     fn follow_notice(&self, notice: &mut Notice) -> bool {
         let operation = notice.operation;
+        // Nobody is notified during a maintenance, so a start or promotion is announced anew after it.
+        let begins = matches!(operation, ActionKind::Start | ActionKind::Promote);
+        let untold = begins && notice.stage == NoticeStage::Before && self.feature_level >= SECTIONS_LEVEL;
         notice.members.retain(|key, member| match *member {
             Member::Done => true,
+            Member::Pending(_) if untold && self.is_left_alone(key) => false,
             Member::Pending(epoch) => match self.progress(operation, key, epoch) {
                 Some(now) => {
                     *member = now;

@@ -244,3 +244,14 @@ fn a_start_and_a_promotion_wait_for_whichever_was_announced_first() {
         assert!(["n1", "n2"].iter().all(|node| graph.to_announce(&(*node).into()).is_empty()), "{operation}");
     }
 }
+
+#[test]
+fn a_maintenance_does_not_stand_in_for_the_notice_before_a_start() {
+    let mut case = notifying();
+    case.state.feature_level = SECTIONS_LEVEL;
+    case.stop("drbd:1@n2");
+    case.announce(ActionKind::Start, &["drbd:1@n2"]);
+    let (kind, by, reason) = (OverrideKind::Maintenance, "ann".to_owned(), "disks".to_owned());
+    case.ok(Command::SetOverride { scope: Scope::Cluster, kind, by, reason, expires_ms: None });
+    assert_eq!(case.round(), "");
+}
