@@ -48,4 +48,4 @@ spec: { resource: primary, with: { resource: copies, role: Promoted } }
 apiVersion: hafen/v1alpha1
 kind: Order
 metadata: { name: primary-before-address }
-spec: { first: { resource: copies, action: Promote }, then: primary }
+spec: { first: { resource: copies, action: Promote }, then: { resource: primary } }
