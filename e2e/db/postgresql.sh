@@ -1,12 +1,12 @@
 DATA=/var/lib/postgresql/db
 pg() { runuser -u postgres -- /usr/local/pg/"$1" "${@:2}"; }
-query() { pg psql -h /tmp -Atc "$1"; }
+query() { pg psql -h /run/postgresql -Atc "$1"; }
 
 prepare() {
     ln -s "$(dirname "$(find /usr/lib/postgresql -name initdb | sort -V | tail -1)")" /usr/local/pg
     if [ ! -e /srv/shared/first ]; then
         pg initdb --no-sync --wal-segsize=1 $DATA
-        printf '%s\n' "listen_addresses = '*'" "unix_socket_directories = '/tmp'" 'wal_keep_size = 16MB' >>$DATA/postgresql.conf
+        printf '%s\n' "listen_addresses = '*'" 'wal_keep_size = 16MB' >>$DATA/postgresql.conf
         echo 'host replication postgres 10.77.0.0/24 trust' >>$DATA/pg_hba.conf
         echo 'CREATE TABLE orders (id bigint)' | pg postgres --single -D $DATA
         mv $DATA /srv/shared/first

@@ -8,7 +8,7 @@ spec:
     pgctl: /usr/local/pg/pg_ctl
     psql: /usr/local/pg/psql
     pgdata: /var/lib/postgresql/db
-    pghost: /tmp
+    socketdir: /run/postgresql
     logfile: /var/log/postgresql/db.log
     rep_mode: sync
     node_list: n1 n2
