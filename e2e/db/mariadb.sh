@@ -9,8 +9,12 @@ rpl_semi_sync_slave_enabled=ON
 rpl_semi_sync_master_timeout=3600000
 CNF
     # The agent promotes nobody before there is a first transaction.
-    echo 'INSERT INTO shop.orders VALUES (0);' |
-        mariadbd --defaults-file=/etc/db.cnf --user=mysql --datadir=/var/lib/db --server-id=1 --bootstrap
+    install -d -o mysql /run/mysqld
+    mariadbd --defaults-file=/etc/db.cnf --user=mysql --datadir=/var/lib/db --server-id=1 --socket=/run/mysqld/mysqld.sock &
+    until write 0; do sleep 0.5; done
+    sql 'SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos'
+    kill $!
+    wait $!
 }
 replicates() { sql "SHOW STATUS LIKE 'Rpl_semi_sync_master_%'" | grep -cE 'clients.1|status.ON' | grep -q 2; }
 write() { sql "INSERT INTO shop.orders VALUES ($1)"; }
