@@ -179,7 +179,7 @@ impl State {
             let operations = promoted.then_some(ActionKind::Demote).into_iter().chain([ActionKind::Stop]);
             let planned: Vec<_> = operations.map(|operation| (operation, key.clone())).collect();
             for &(operation, _) in &planned {
-                // An announced stop ends well with its claim, and is told then.
+                // If the stop was announced, its own notice tells the other copies when the claim ends.
                 if operation == ActionKind::Stop && self.notice_of(operation, key).is_some() {
                     continue;
                 }
@@ -246,7 +246,7 @@ impl State {
     /// Updates one notice. False: the notice is over.
     fn follow_notice(&self, notice: &mut Notice) -> bool {
         let operation = notice.operation;
-        // Nobody is notified during a maintenance, so a start or promotion is announced anew after it.
+        // No copy is notified during a maintenance, so a start or promotion is announced anew after it.
         let begins = matches!(operation, ActionKind::Start | ActionKind::Promote);
         let untold = begins && notice.stage == NoticeStage::Before && self.feature_level >= SECTIONS_LEVEL;
         notice.members.retain(|key, member| match *member {
