@@ -8,6 +8,8 @@
 //! - a copy that cannot answer any more is not waited for: it is stopped, failed or in maintenance, or its node is not
 //!   online;
 //! - a notice is deleted when all its operations have failed, were withdrawn or lost their claim;
+//! - a start and a promotion do not overlap, because a copy that starts cannot learn which one is promoted. The first
+//!   that begins goes on, and the other is announced anew after it;
 //! - clones without `notify` never cause a command.
 //!
 //! Deliberately absent: safety. Nothing that ends a claim ever waits for a notice. Only a start or a promotion waits,
@@ -156,6 +158,9 @@ impl State {
         if !operates || !members.keys().any(|key| &key.node == node) || !self.notifies(resource) {
             return Err(Refusal::NothingToDo);
         }
+        if members.keys().any(|key| self.is_overtaken(*operation, key)) {
+            return Err(Refusal::NotAllowed { why: format!("the {operation} waits for another copy of {resource}") });
+        }
         let number = self.next_epoch();
         let names: Vec<String> = members.keys().map(ToString::to_string).collect();
         let owed = self.who_listens(resource);
@@ -252,6 +257,7 @@ impl State {
         notice.members.retain(|key, member| match *member {
             Member::Done => true,
             Member::Pending(_) if untold && self.is_left_alone(key) => false,
+            Member::Pending(_) if self.is_overtaken(operation, key) => false,
             Member::Pending(epoch) => match self.progress(operation, key, epoch) {
                 Some(now) => {
                     *member = now;
@@ -274,6 +280,21 @@ impl State {
             NoticeStage::Before | NoticeStage::Doing | NoticeStage::After => {}
         }
         notice.stage != NoticeStage::After || !notice.owed.is_empty()
+    }
+
+    /// Whether a start has not begun while another copy is being promoted, or a promotion while another copy starts.
+    fn is_overtaken(&self, operation: ActionKind, key: &ClaimKey) -> bool {
+        let rival = match (operation, self.claims.get(key)) {
+            (ActionKind::Start, None) => Phase::Promoting,
+            (ActionKind::Promote, Some(claim)) if claim.phase != Phase::Promoting && claim.role != Role::Promoted => {
+                Phase::Starting
+            }
+            _ => return false,
+        };
+        let is_under_way = |(other, claim): (&ClaimKey, &Claim)| {
+            claim.phase == rival && claim.failure.is_none() && self.is_online(&other.node) && !self.is_left_alone(other)
+        };
+        self.feature_level >= SECTIONS_LEVEL && self.claims_of(&key.instance.resource).any(is_under_way)
     }
 
     /// The progress of an announced operation. None: it failed, or will not take place.

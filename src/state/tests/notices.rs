@@ -255,3 +255,29 @@ fn a_maintenance_does_not_stand_in_for_the_notice_before_a_start() {
     case.ok(Command::SetOverride { scope: Scope::Cluster, kind, by, reason, expires_ms: None });
     assert_eq!(case.round(), "");
 }
+
+#[test]
+fn of_a_start_and_a_promotion_that_were_announced_together_the_later_one_is_announced_anew() {
+    let (start, promotion) = ((ActionKind::Start, "drbd:1@n2"), (ActionKind::Promote, "drbd:0@n1"));
+    let begin = |case: &mut Case, (operation, text)| match operation {
+        ActionKind::Start => case.claim(text),
+        _ => case.advance(text, Phase::Promoting),
+    };
+    for (first, later) in [(start, promotion), (promotion, start)] {
+        let mut case = notifying();
+        case.state.feature_level = SECTIONS_LEVEL;
+        case.stop("drbd:1@n2");
+        case.assign("drbd:0@n1", Role::Promoted);
+        for (operation, text) in [start, promotion] {
+            case.announce(operation, &[text]);
+            case.told("drbd:0@n1");
+        }
+        begin(&mut case, first).unwrap();
+        assert!(begin(&mut case, later).is_err());
+        assert!(case.ask(case.announce_command(later.0, &[later.1])).is_err());
+        case.report(first.1, first.0, 0).unwrap();
+        case.announce(later.0, &[later.1]);
+        let copies = &case.state.notice_of(later.0, &key(later.1)).unwrap().1.copies;
+        assert_eq!((copies.promoted.len(), copies.active.len()), if later == start { (1, 1) } else { (0, 2) });
+    }
+}
