@@ -153,6 +153,7 @@ fn nodes_move_to_new_addresses_by_a_push_and_all_at_once_without_one() {
     }
     demo.nodes().iter().for_each(|node| demo.on(node));
     demo.sh("n1", "hafen wait --for synced --timeout 20s").ok();
+    wait_until("all are online", || online(&demo, "n1") == 3);
     let reminds = || demo.sh("n1", "hafen status").stdout.contains("`hafen renumber` was told");
     wait_until("status reminds of git", reminds);
     push(&demo, |text| text.replace("[127.0.0.", "[127.0.0.2"));

@@ -141,6 +141,7 @@ pub fn snapshots(bytes: &[u8]) {
     }
     let node: NodeId = "n1".into();
     let _ = view::status(&view::Input {
+        boots: &Default::default(),
         state: &state,
         leadership: &Leadership::default(),
         node: &node,

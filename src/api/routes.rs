@@ -123,6 +123,7 @@ pub fn status_of<B: Backend>(backend: &B) -> StatusView {
         leadership: &leadership,
         node: &backend.node(),
         links: &backend.links(),
+        boots: &super::heard::boots(&backend.contacts()),
         verdicts: &backend.verdicts(),
         conditions: &backend.conditions(),
         checked: &backend.checked(),

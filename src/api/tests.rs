@@ -41,7 +41,10 @@ impl StandIn {
             proposed,
             refuse: None,
             hints: Default::default(),
-            contacts: super::heard::tests::contacts(&[]),
+            contacts: crate::net::Contacts {
+                incarnation: Incarnation { boot: BootId::new("b"), counter: 1 },
+                ..super::heard::tests::contacts(&[])
+            },
             webhooks: Default::default(),
             secret: Ok(None),
         }

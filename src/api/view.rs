@@ -16,7 +16,7 @@ use super::types::{
     LinkView, MembershipView, NodeView, OverrideView, ResourceView, SignatureView, StatusKind, StatusView, TargetView,
     TrustView, Verdict, VerdictView,
 };
-use crate::model::{Advice, AgentRef, AttemptId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
+use crate::model::{Advice, AgentRef, AttemptId, BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
 use crate::plan;
 use crate::reconcile::{Checked, Uncommitted};
 use crate::state::port::Leadership;
@@ -56,6 +56,8 @@ pub struct Input<'a> {
     /// The node that answers.
     pub node: &'a NodeId,
     pub links: &'a [LinkView],
+    /// The boot that each node has now, according to its heartbeats. The log learns of a new one later.
+    pub boots: &'a BTreeMap<NodeId, BootId>,
     pub verdicts: &'a BTreeMap<InstanceId, VerdictView>,
     /// Conditions that degrade the cluster and are not in the state.
     pub conditions: &'a [String],
@@ -132,11 +134,20 @@ fn last_known(input: &Input<'_>, node: &NodeView, now_ms: u64) -> Option<u64> {
         MembershipView::Joining | MembershipView::Online | MembershipView::Suspect => true,
         MembershipView::Absent | MembershipView::Fenced | MembershipView::Left => false,
     };
+    if may_run && has_booted(input, &node.name) {
+        return node.since_ms;
+    }
     if !may_run || node.is_heard(input.node.as_str()) {
         return None;
     }
     let silent_for = node.links.iter().filter_map(|link| link.last_heard_ms).min();
     silent_for.map(|ms| now_ms.saturating_sub(ms)).or(node.since_ms)
+}
+
+/// Whether the log still counts a former boot of a node as online. What it says of that node is out of date.
+fn has_booted(input: &Input<'_>, name: &str) -> bool {
+    let online = input.state.nodes.get(name).filter(|member| member.membership == Membership::Online);
+    online.zip(input.boots.get(name)).is_some_and(|(member, boot)| member.incarnation.boot != *boot)
 }
 
 fn node(input: &Input<'_>, spec: Option<&Arc<Spec>>, name: &NodeId) -> NodeView {
@@ -305,7 +316,10 @@ fn row(
         (phase, _) => phase_name(phase),
     });
     let phase = own.map_or(logged, phase_alone);
-    let planned = verdict(input, instance, claim, assignment.is_some());
+    let planned = match node.filter(|node| has_booted(input, node.as_str())) {
+        Some(node) => VerdictView::new(Verdict::Act, format!("{node} has booted anew")),
+        None => verdict(input, instance, claim, assignment.is_some()),
+    };
     ResourceView {
         instance: instance.to_string(),
         agent: agent.map(ToString::to_string),
@@ -503,6 +517,8 @@ fn problems(
     now_ms: u64,
 ) -> Vec<String> {
     let mut found = causes::lines(input, nodes, resources, fencing);
+    let booted = nodes.iter().filter(|node| has_booted(input, &node.name));
+    found.extend(booted.map(|node| format!("{} has booted anew, and has not joined yet", node.name)));
     found.extend(unpromoted(input.state));
     found.extend(unable(input.state, resources));
     // A lost node has its own line, which covers its fencing, its devices and its links.

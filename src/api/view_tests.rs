@@ -67,6 +67,7 @@ struct Around {
     leader: Option<&'static str>,
     verdicts: Vec<(&'static str, plan::Verdict)>,
     links: Vec<LinkView>,
+    boots: BTreeMap<NodeId, BootId>,
     conditions: Vec<String>,
     checked: BTreeMap<DeviceId, Checked>,
     alone: Alone,
@@ -77,6 +78,7 @@ const QUIET: Around = Around {
     verdicts: vec![],
     links: vec![],
     conditions: vec![],
+    boots: BTreeMap::new(),
     checked: BTreeMap::new(),
     alone: Alone { since_ms: None, own: BTreeMap::new() },
 };
@@ -104,6 +106,7 @@ fn view_with(state: &State, verdicts: &BTreeMap<InstanceId, VerdictView>, around
         leadership: &Leadership { leader: around.leader.map(Into::into), ..Leadership::default() },
         node: &"n1".into(),
         links: &around.links,
+        boots: &around.boots,
         verdicts,
         conditions: &around.conditions,
         checked: &around.checked,
@@ -118,6 +121,16 @@ fn all_in_place_is_healthy() {
     let found = view(&state(), QUIET);
     assert_eq!((found.health, found.problems.len()), (Health::Healthy, 0), "{:?}", found.problems);
     assert_eq!(found.summary, "healthy: 2 nodes online, 1 resource running");
+}
+
+#[test]
+fn what_ran_in_a_former_boot_is_not_in_place() {
+    let with = |boot: &str| view(&state(), Around { boots: [("n1".into(), boot.into())].into(), ..QUIET });
+    assert_eq!(with("boot-1").health, Health::Healthy);
+    let found = with("boot-2");
+    assert_eq!(found.summary, "degraded: n1 has booted anew, and has not joined yet");
+    assert_eq!(found.resources[0].verdict.verdict, Verdict::Act);
+    assert!(found.resources[0].last_known_ms.is_some());
 }
 
 #[test]
@@ -451,6 +464,7 @@ fn the_end_of_an_override_is_told_by_the_clock_of_who_looks() {
         let (leadership, node) = (Leadership { leader: Some("n1".into()), ..Leadership::default() }, "n1".into());
         let (verdicts, checked) = (BTreeMap::new(), BTreeMap::new());
         let found = status(&Input {
+            boots: &BTreeMap::new(),
             state: &state,
             leadership: &leadership,
             node: &node,
