@@ -3,6 +3,7 @@ prepare() {
     new_mariadb <<CNF
 server_id=${HOSTNAME#n}
 log_bin=binlog
+log_slave_updates=ON
 read_only=ON
 init_rpl_role=SLAVE
 rpl_semi_sync_slave_enabled=ON
