@@ -42,15 +42,20 @@ pub fn read(path: &Path, now: Option<jiff::Timestamp>) -> Result<Import, CliErro
 /// The content of a file or of standard input, unpacked if gzip compressed it.
 fn bytes(path: &Path) -> io::Result<Vec<u8>> {
     let bytes = match path.to_str() {
-        Some("-") => limited(io::stdin())?,
-        Some(_) | None => limited(std::fs::File::open(path)?)?,
+        Some("-") => limited(io::stdin(), 0)?,
+        Some(_) | None => {
+            let file = std::fs::File::open(path)?;
+            let size = file.metadata()?.len().min(MAX_BYTES as u64) as usize;
+            super::heap::prepare(size);
+            limited(file, size)?
+        }
     };
-    if bytes.starts_with(GZIP) { limited(flate2::read::MultiGzDecoder::new(bytes.as_slice())) } else { Ok(bytes) }
+    if bytes.starts_with(GZIP) { limited(flate2::read::MultiGzDecoder::new(bytes.as_slice()), 0) } else { Ok(bytes) }
 }
 
 /// Reads everything, unless it is larger than a CIB may be.
-fn limited(from: impl Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
+fn limited(from: impl Read, expected: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(expected);
     from.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > MAX_BYTES {
         return Err(io::Error::other(format!("larger than {MAX_BYTES} bytes")));

@@ -23,6 +23,7 @@ mod fence;
 mod files;
 mod fmt;
 mod groups;
+mod heap;
 mod history;
 mod hook;
 mod import;

@@ -97,8 +97,8 @@ struct Entry<'a> {
     at: i64,
 }
 
-fn number<T: std::str::FromStr + Default>(text: &str) -> T {
-    text.trim_ascii().parse().unwrap_or_default()
+fn number<T: std::str::FromStr + Default>(text: Option<&str>) -> T {
+    text.and_then(|text| text.trim_ascii().parse().ok()).unwrap_or_default()
 }
 
 /// The exit status in a key of the form `ACTION:GRAPH:EXPECTED_RC:UUID`.
@@ -109,20 +109,8 @@ fn expected(key: &str) -> Option<i32> {
 
 fn entries<'a>(resource: El<'a>) -> Vec<Entry<'a>> {
     let read = |el: El<'a>| {
-        let (mut operation, mut key, mut interval_ms, mut status, mut at, mut call, mut rc) = ("", "", 0, 0, 0, 0, 0);
-        for (name, value) in el.attrs() {
-            match name {
-                "operation" => operation = value,
-                "transition-key" => key = value,
-                "interval" => interval_ms = number(value),
-                "op-status" => status = number(value),
-                "last-rc-change" => at = number(value),
-                "call-id" => call = number(value),
-                "rc-code" => rc = number(value),
-                _ => {}
-            }
-        }
-        let action = match operation {
+        let interval_ms = number(el.attr("interval"));
+        let action = match el.attr("operation")? {
             "monitor" if interval_ms == 0 => ActionKind::Probe,
             "monitor" | "asyncmon" => ActionKind::Monitor,
             "start" => ActionKind::Start,
@@ -133,7 +121,10 @@ fn entries<'a>(resource: El<'a>) -> Vec<Entry<'a>> {
             "migrate_from" => ActionKind::MigrateFrom,
             _ => return None,
         };
-        Some(Entry { el, action, interval_ms, call, status, rc, expected: expected(key), at })
+        let (call, at) = (number(el.attr("call-id")), number(el.attr("last-rc-change")));
+        let (status, rc) = (number(el.attr("op-status")), number(el.attr("rc-code")));
+        let expected = el.attr("transition-key").and_then(expected);
+        Some(Entry { el, action, interval_ms, call, status, rc, expected, at })
     };
     let mut entries: Vec<Entry<'a>> = resource.all("lrm_rsc_op").filter_map(read).collect();
     // A pending operation was requested last. A repeated operation keeps its number, and the entry of its last failure

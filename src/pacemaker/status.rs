@@ -111,7 +111,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     }
 
     fn items(&self) -> Vec<Item<'a>> {
-        let mut items = Vec::new();
+        let mut items = Vec::with_capacity(self.nodes.iter().flat_map(histories).count());
         // Read the cluster nodes first: their histories show which remote nodes are connected.
         let (remote, own): (Vec<usize>, Vec<usize>) =
             (0..self.nodes.len()).partition(|place| self.nodes[*place].remote);
@@ -125,8 +125,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             if !self.ground.fencing && gone() {
                 continue;
             }
-            let resources = node.state.and_then(|state| state.child("lrm")).and_then(|lrm| lrm.child("lrm_resources"));
-            for el in resources.into_iter().flat_map(|resources| resources.all("lrm_resource")) {
+            for el in histories(node) {
                 items.push(self.item(el, place, self.removed_replica(el, node)));
             }
         }
@@ -135,7 +134,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         let states = self.ground.status.into_iter().flat_map(|status| status.all("node_state"));
         let told: BTreeMap<&str, usize> = states.enumerate().map(|(place, state)| (state.id(), place)).collect();
         let ranks: Vec<Option<&usize>> = self.nodes.iter().map(|node| told.get(node.state?.id())).collect();
-        items.sort_by_cached_key(|item| ranks[item.node]);
+        items.sort_by_key(|item| ranks[item.node]);
         items
     }
 
@@ -543,6 +542,11 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         };
         self.state.define(Definition { resource, clone: None })
     }
+}
+
+fn histories<'a>(node: &NodeRead<'a>) -> impl Iterator<Item = El<'a>> + use<'a> {
+    let resources = node.state.and_then(|state| state.child("lrm")).and_then(|lrm| lrm.child("lrm_resources"));
+    resources.into_iter().flat_map(|resources| resources.all("lrm_resource"))
 }
 
 /// Adds an override.

@@ -23,8 +23,8 @@ pub(super) fn report(root: El<'_>, losses: &mut Losses) {
 /// `owner` is the tag of the element around a block of settings.
 fn element(el: El<'_>, owner: &str, losses: &mut Losses) {
     let tag = el.tag();
-    let Some(shape) = shape(tag).filter(|_| !is_usual_history(el)) else { return };
-    for (name, _) in el.attrs() {
+    let Some(shape) = shape(tag) else { return };
+    for name in el.names() {
         if ANYWHERE.contains(&name) || shape.read.contains(&name) || shape.harmless.contains(&name) {
             continue;
         }
@@ -48,6 +48,7 @@ fn element(el: El<'_>, owner: &str, losses: &mut Losses) {
                 child.children().for_each(|inner| losses.harmless(inner, "it has no counterpart; no plan asks for it"));
             }
             "lrm_rsc_op" | "lrm_agents" => {}
+            "lrm_resource" if tag == "lrm_resources" && is_usual_history(child) => {}
             "nvpair" => pair(child, tag, owner, losses),
             inner if shape.children.contains(&inner) => element(child, if is_block { owner } else { tag }, losses),
             inner => losses.matters(child, format!("a `{inner}` here has no counterpart")),
@@ -57,8 +58,7 @@ fn element(el: El<'_>, owner: &str, losses: &mut Losses) {
 
 /// Most elements of a large CIB are histories with nothing to report.
 fn is_usual_history(el: El<'_>) -> bool {
-    el.tag() == "lrm_resource"
-        && el.attrs().all(|(name, _)| matches!(name, "id" | "class" | "provider" | "type"))
+    el.names().all(|name| matches!(name, "id" | "class" | "provider" | "type"))
         && el.children().all(|child| child.tag() == "lrm_rsc_op")
 }
 
@@ -70,7 +70,7 @@ fn pair(el: El<'_>, block: &str, owner: &str, losses: &mut Losses) {
         }
         return;
     };
-    for (attribute, _) in el.attrs().filter(|(attribute, _)| !ANYWHERE.contains(attribute) && *attribute != "value") {
+    for attribute in el.names().filter(|attribute| !ANYWHERE.contains(attribute) && *attribute != "value") {
         losses.harmless(el, format!("nobody reads `{attribute}`"));
     }
     let known = match (block, owner) {

@@ -124,7 +124,7 @@ impl<'a> Tree<'a> {
             };
             let (content, name) = content.ok_or_else(|| fail(end, "not XML".into()))?;
             let from = tree.attrs.len();
-            tree.add_attributes(content, name).map_err(|why| fail(end, why))?;
+            tree.add_attributes(content, name).and_then(|()| tree.check_names(from)).map_err(|why| fail(end, why))?;
             tree.add(&mut open, &content[..name], from, end, is_open).map_err(|why| fail(end, why))?;
         }
         match (tree.nodes.is_empty(), open.is_empty()) {
@@ -136,7 +136,6 @@ impl<'a> Tree<'a> {
 
     /// Adds an element whose start tag ends at `at`. `from`: its first attribute.
     fn add(&mut self, open: &mut Open, tag: &'a str, from: usize, at: usize, is_open: bool) -> Result<(), String> {
-        self.check_names(from)?;
         let place = u32::try_from(self.nodes.len()).map_err(|_| "too many elements".to_owned())?;
         let attrs = (from as u32, self.attrs.len() as u32);
         self.nodes.push(Node { tag, attrs, first_child: None, next: None, at });
@@ -243,18 +242,30 @@ impl<'a> Tree<'a> {
 }
 
 impl<'a> El<'a> {
+    #[inline]
     fn node(self) -> &'a Node<'a> {
         &self.tree.nodes[self.place as usize]
     }
 
+    #[inline]
     pub fn tag(self) -> &'a str {
         self.node().tag
     }
 
-    #[inline]
+    // Names are constants, so their marks and comparisons cost next to nothing in place.
+    #[inline(always)]
     pub fn attr(self, name: &str) -> Option<&'a str> {
         let (tree, mark) = (self.tree, mark(name.as_bytes()));
-        self.own_attrs().iter().find(|attr| attr.mark == mark && tree.key(attr) == name).map(|attr| tree.value(attr))
+        for attr in self.own_attrs() {
+            if attr.mark == mark && name == tree.key(attr) {
+                return Some(tree.value(attr));
+            }
+        }
+        None
+    }
+
+    pub fn names(self) -> impl Iterator<Item = &'a str> {
+        self.own_attrs().iter().map(|attr| self.tree.key(attr))
     }
 
     pub fn attrs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
@@ -262,6 +273,7 @@ impl<'a> El<'a> {
         self.own_attrs().iter().map(move |attr| (tree.key(attr), tree.value(attr)))
     }
 
+    #[inline]
     fn own_attrs(self) -> &'a [Attr] {
         let (from, to) = self.node().attrs;
         &self.tree.attrs[from as usize..to as usize]
@@ -269,7 +281,7 @@ impl<'a> El<'a> {
 
     /// Its `id`, or an empty string.
     pub fn id(self) -> &'a str {
-        self.attrs().find(|(name, _)| *name == "id").map_or("", |(_, id)| id)
+        self.attr("id").unwrap_or("")
     }
 
     pub fn children(self) -> impl Iterator<Item = El<'a>> {

@@ -2,8 +2,11 @@
 //!
 //! It is only a shortcut for large CIBs. At anything else, also at every error, it gives up, and `quick-xml` reads the
 //! document.
+//!
+//! Most elements have the same names as the last one at their depth. They share these names with it, so that later
+//! comparisons read the same few bytes, and not the whole text.
 
-use super::{Attr, Open, Tree, mark};
+use super::{Attr, MAX_DEPTH, Open, Tree, mark};
 
 /// Which bytes a name may consist of here.
 const IN_NAME: [bool; 256] = {
@@ -17,6 +20,7 @@ const IN_NAME: [bool; 256] = {
 
 pub(super) fn parse(text: &str) -> Option<Tree<'_>> {
     let (bytes, mut tree, mut open, mut at) = (text.as_bytes(), Tree::empty(text), Open::new(), 0);
+    let mut last = [None; MAX_DEPTH + 1];
     loop {
         at = after_spaces(bytes, at);
         match &bytes[at..] {
@@ -25,17 +29,30 @@ pub(super) fn parse(text: &str) -> Option<Tree<'_>> {
                 let tag = tree.nodes[open.pop()?.0 as usize].tag;
                 at = bytes.len() - rest.strip_prefix(tag.as_bytes())?.strip_prefix(b">")?.len();
             }
-            [b'<', ..] => at = start_tag(&mut tree, &mut open, at + 1)?,
+            [b'<', ..] => {
+                let model = last[open.len()].replace(tree.nodes.len());
+                at = start_tag(&mut tree, &mut open, at + 1, model)?;
+            }
             _ => return None,
         }
     }
 }
 
-/// Adds the element whose name begins at `from`, and returns where its start tag ends.
-fn start_tag(tree: &mut Tree<'_>, open: &mut Open, from: usize) -> Option<usize> {
+/// Adds the element whose name begins at `from`, and returns where its start tag ends. `model`: the last element at its
+/// depth.
+fn start_tag(tree: &mut Tree<'_>, open: &mut Open, from: usize, model: Option<usize>) -> Option<usize> {
     let (text, first) = (tree.text, tree.attrs.len());
     let mut at = after_name(text.as_bytes(), from)?;
-    let tag = &text[from..at];
+    let mut tag = &text[from..at];
+    if let Some(model) = model.map(|place| &tree.nodes[place]).filter(|model| model.tag == tag) {
+        tag = model.tag;
+        for place in model.attrs.0..model.attrs.1 {
+            let Some(attr) = like(&tree.attrs[place as usize], text.as_bytes(), at) else { break };
+            at = (attr.value_at + attr.value_len) as usize + 1;
+            tree.attrs.push(attr);
+        }
+    }
+    let checked = tree.attrs.len();
     let (end, is_open) = loop {
         let next = after_spaces(text.as_bytes(), at);
         match &text.as_bytes()[next..] {
@@ -45,7 +62,19 @@ fn start_tag(tree: &mut Tree<'_>, open: &mut Open, from: usize) -> Option<usize>
             _ => return None,
         }
     };
+    if tree.attrs.len() > checked {
+        tree.check_names(first).ok()?;
+    }
     tree.add(open, tag, first, end, is_open).ok().map(|()| end)
+}
+
+/// The attribute after the space at `at`, if it has the name of `model` and a value without references.
+#[inline]
+fn like(model: &Attr, bytes: &[u8], at: usize) -> Option<Attr> {
+    let lead = &bytes[model.key_at as usize - 1..][..usize::from(model.key_len) + " =\"".len()];
+    let rest = bytes[at..].strip_prefix(lead)?;
+    let length = quote_or_reference(rest).filter(|length| rest[*length] == b'"')?;
+    Some(Attr { escaped: false, value_at: (at + lead.len()) as u32, value_len: length as u32, ..*model })
 }
 
 /// Adds the attribute that begins at `from`, and returns where it ends.
@@ -75,6 +104,7 @@ fn after_name(bytes: &[u8], at: usize) -> Option<usize> {
 }
 
 /// The place of the first `"` or `&`. They differ in one bit, so one test finds both, in eight bytes at a time.
+#[inline]
 fn quote_or_reference(bytes: &[u8]) -> Option<usize> {
     const EACH: u64 = u64::from_le_bytes([1; 8]);
     let (words, rest) = bytes.as_chunks::<8>();
@@ -91,8 +121,7 @@ fn quote_or_reference(bytes: &[u8]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    const DOCUMENT: &str =
-        "<cib a=\"1\" b=\"größer als acht &lt; 9\">\n <x-y ab=\"\" a=\"#>'\" /><z><z b=\"2\"/></z></cib>\n";
+    const DOCUMENT: &str = "<cib a=\"1\" b=\"größer als acht &lt; 9\">\n <x-y ab=\"\" a=\"#>'\" /><z><z b=\"2\"/><z b=\"&lt;\" ab=\"\"/><z b=\"3\" ab=\"4\"/></z></cib>\n";
 
     fn shown(tree: &Tree<'_>) -> Vec<String> {
         let show = |el: super::super::El<'_>| {

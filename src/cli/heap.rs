@@ -1,0 +1,29 @@
+//! Prepares the heap of a short command for a large input. Page faults would take a fifth of its time.
+
+use nix::libc;
+
+/// The size of a huge page. A smaller input gains nothing.
+const HUGE_PAGE: usize = 2 << 20;
+/// What is read from a CIB takes about four times the memory of its text.
+const GROWTH: usize = 5;
+
+/// Lets the heap grow in one step, and asks for huge pages there. Only what is used costs memory. Failures change
+/// nothing but the speed.
+pub fn prepare(input_bytes: usize) {
+    if input_bytes < HUGE_PAGE {
+        return;
+    }
+    // Large blocks come from the heap too, and it does not shrink.
+    #[cfg(target_env = "gnu")]
+    for (setting, value) in [(libc::M_MMAP_MAX, 0), (libc::M_TRIM_THRESHOLD, -1)] {
+        // SAFETY: mallopt takes two integers.
+        unsafe { libc::mallopt(setting, value) };
+    }
+    let mut room = Vec::<u8>::new();
+    if room.try_reserve_exact(input_bytes.saturating_mul(GROWTH)).is_ok() {
+        let skipped = room.as_ptr().align_offset(HUGE_PAGE);
+        let aligned = &mut room.spare_capacity_mut()[skipped..];
+        // SAFETY: the range belongs to `room`, and this advice changes no content.
+        unsafe { libc::madvise(aligned.as_mut_ptr().cast(), aligned.len(), libc::MADV_HUGEPAGE) };
+    }
+}
