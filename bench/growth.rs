@@ -15,6 +15,8 @@ use std::process::Command;
 const SIZES: [usize; 3] = [100, 1_000, 10_000];
 /// A command that took longer is not tried with more resources.
 const LONG: f64 = 20.0;
+/// So many documents are well below the largest file.
+const IN_ONE_FILE: usize = 50_000;
 
 /// How the resources depend on each other.
 #[derive(Debug, Clone, Copy)]
@@ -35,12 +37,13 @@ enum Shape {
 
 const SHAPES: [Shape; 6] = [Shape::Flat, Shape::Groups, Shape::Group, Shape::Chain, Shape::Dense, Shape::Clones];
 
-/// The commands, each with its name in the table. The file and the state follow.
-const COMMANDS: [(&str, &[&str]); 4] = [
+/// The commands, each with its name in the table. The folder of manifests follows.
+const COMMANDS: [(&str, &[&str]); 5] = [
     ("validate", &["validate", "--agents", "snapshot"]),
     ("plan", &["plan", "--state", "STATE"]),
     ("survive", &["simulate", "--survive", "1"]),
     ("outages", &["simulate", "--outages"]),
+    ("push", &[]),
 ];
 
 pub fn table() -> std::io::Result<()> {
@@ -53,25 +56,32 @@ pub fn table() -> std::io::Result<()> {
     println!("load average {}", measure::load());
     println!("{:<8} {:<9} {:>9} {:>9} {:>9}  most MiB", "shape", "command", "100", "1,000", "10,000");
     for shape in SHAPES {
-        let files = SIZES.map(|size| folder.join(format!("{shape:?}-{size}.yaml")));
-        for (file, size) in files.iter().zip(SIZES) {
-            std::fs::write(file, manifests(shape, size))?;
+        let trees = SIZES.map(|size| folder.join(format!("{shape:?}-{size}")));
+        for (tree, size) in trees.iter().zip(SIZES) {
+            std::fs::create_dir(tree)?;
+            for (number, documents) in manifests(shape, size).chunks(IN_ONE_FILE).enumerate() {
+                std::fs::write(tree.join(format!("{number}.yaml")), documents.concat())?;
+            }
         }
         let state = folder.join("state.json");
-        std::fs::write(&state, nothing_runs(&files[0])?)?;
+        std::fs::write(&state, nothing_runs(&trees[0].join("0.yaml"))?)?;
         for (name, words) in COMMANDS {
             let (mut cells, mut peak, mut last) = (String::new(), 0.0_f64, 0.0);
-            for file in &files {
+            for tree in &trees {
                 if last > LONG {
                     _ = write!(cells, " {:>9}", "-");
                     continue;
                 }
                 let mut command = Command::new(&hafen);
                 command.args(words.iter().map(|word| if *word == "STATE" { state.as_os_str() } else { word.as_ref() }));
-                let run = measure::run(command.arg(file)).ok_or(std::io::ErrorKind::NotFound)?;
+                let run = if name == "push" { super::push::run(&hafen, tree) } else { measure::run(command.arg(tree)) };
+                let run = run.ok_or(std::io::ErrorKind::NotFound)?;
                 (last, peak) = (run.wall.as_secs_f64(), peak.max(run.peak_mib));
-                let patient = run.end != End::OutOfPatience;
-                _ = if patient { write!(cells, " {last:>9.2}") } else { write!(cells, " {:>9}", "too long") };
+                _ = match run.end {
+                    End::Well => write!(cells, " {last:>9.2}"),
+                    End::Failed => write!(cells, " {:>9}", "failed"),
+                    End::OutOfPatience => write!(cells, " {:>9}", "too long"),
+                };
             }
             println!("{:<8} {name:<9}{cells} {peak:>9.0}", format!("{shape:?}").to_lowercase());
         }
@@ -83,21 +93,28 @@ pub fn table() -> std::io::Result<()> {
 fn nothing_runs(file: &Path) -> std::io::Result<String> {
     let files = [SourceFile { path: "cluster.yaml".into(), bytes: std::fs::read(file)? }];
     let loaded = manifest::load_for(Purpose::Plan, &files, &AgentCatalogue::default());
-    let spec = loaded.spec.ok_or_else(|| std::io::Error::other(format!("{:?}", loaded.diagnostics)))?;
+    let spec = loaded.spec.ok_or_else(|| std::io::Error::other(format!("{:?}", loaded.diagnostics.last())))?;
     let mut state = whatif::healthy(&spec);
     state.claims.clear();
     state.assignment.clear();
     Ok(StateDocument::of(&state).text())
 }
 
-fn manifests(shape: Shape, size: usize) -> String {
-    let mut text = String::new();
+fn manifests(shape: Shape, size: usize) -> Vec<String> {
+    let mut documents = Vec::new();
     let mut add = |kind: &str, name: &str, spec: &str| {
-        _ = writeln!(text, "---\napiVersion: hafen/v1alpha1\nkind: {kind}\nmetadata: {{ name: {name} }}\nspec: {spec}");
+        documents.push(format!(
+            "---\napiVersion: hafen/v1alpha1\nkind: {kind}\nmetadata: {{ name: {name} }}\nspec: {spec}\n"
+        ));
     };
-    add("Cluster", "growth", "{ fencing: { enabled: false } }");
+    add("Cluster", "growth", "{}");
+    add("FencingDevice", "pdu", "{ agent: fence_bench }");
     for node in 1..=5 {
-        add("Node", &format!("n{node}"), &format!("{{ addresses: [192.0.2.{node}] }}"));
+        add(
+            "Node",
+            &format!("n{node}"),
+            &format!("{{ addresses: [127.0.0.{node}, 127.0.1.{node}], fencing: [[pdu]] }}"),
+        );
     }
     for at in 0..size {
         let spec = format!("{{ agent: \"ocf:pacemaker:Dummy\", params: {{ state: /run/r{at} }} }}");
@@ -117,16 +134,27 @@ fn manifests(shape: Shape, size: usize) -> String {
         Shape::Group => add("Group", "g", &group(0..size)),
         Shape::Chain => {
             for at in 1..size {
-                add("Order", &format!("o{at}"), &format!("{{ first: r{}, then: r{at} }}", at - 1));
+                add(
+                    "Order",
+                    &format!("o{at}"),
+                    &format!("{{ first: {{ resource: r{} }}, then: {{ resource: r{at} }} }}", at - 1),
+                );
             }
         }
         Shape::Dense => {
             for at in 0..size {
                 for far in 1..=at.min(10) {
-                    add("Order", &format!("o{at}-{far}"), &format!("{{ first: r{}, then: r{at} }}", at - far));
+                    add(
+                        "Order",
+                        &format!("o{at}-{far}"),
+                        &format!("{{ first: {{ resource: r{} }}, then: {{ resource: r{at} }} }}", at - far),
+                    );
                 }
                 for far in 1..=at.min(5) {
-                    let spec = format!("{{ resource: r{at}, with: r{}, strength: Preferred, weight: 100 }}", at - far);
+                    let spec = format!(
+                        "{{ resource: r{at}, with: {{ resource: r{} }}, strength: Preferred, weight: 100 }}",
+                        at - far
+                    );
                     add("Colocation", &format!("c{at}-{far}"), &spec);
                 }
                 let spec = format!("{{ resource: r{at}, nodes: [n{}], strength: Preferred, weight: 50 }}", 1 + at % 5);
@@ -139,5 +167,5 @@ fn manifests(shape: Shape, size: usize) -> String {
             }
         }
     }
-    text
+    documents
 }

@@ -18,6 +18,7 @@ mod cluster;
 mod growth;
 mod history;
 mod measure;
+mod push;
 
 use cluster::{Cluster, cluster};
 use hafen::plan::{assign, order};
