@@ -58,14 +58,21 @@ exit 0; fi
 echo "on stdout: $OCF_RESKEY_passwd"; echo "on stderr: $OCF_RESKEY_passwd" >&2
 tr '\0' ' ' </proc/$$/cmdline >>/srv/shared/called
 sha=$(printf %s "$OCF_RESKEY_passwd" | sha256sum)
-[ "${sha%% *}" != SHA_OF_PASSWD ] || echo "passwd-$1-$HAFEN_NODE" >>/srv/shared/given
+[ "${sha%% *}" != SHA_OF_PASSWD ] || echo "passwd-$1-$HAFEN_NODE $OCF_RESOURCE_INSTANCE-$1" >>/srv/shared/given
 case $1 in
-start) touch /run/leaky ;;
-stop) rm -f /run/leaky ;;
-monitor) [ -e /run/leaky ] || exit 7 ;;
+start) touch /run/$OCF_RESOURCE_INSTANCE ;;
+stop) rm -f /run/$OCF_RESOURCE_INSTANCE ;;
+monitor) [ -e /run/$OCF_RESOURCE_INSTANCE ] || exit 7 ;;
 *) exit 3 ;;
 esac
 "#;
+
+/// A manifest that `sops` encrypts in place.
+const IN_PLACE: &str = "apiVersion: hafen/v1alpha1
+kind: Resource
+metadata: { name: inner }
+spec: { agent: ocf:lab:leaky, params: { passwd: PASSWD }, operations: { monitor: { interval: 1h } } }
+";
 
 const RESOURCE: &str = "apiVersion: hafen/v1alpha1
 kind: Resource
@@ -172,6 +179,8 @@ fn no_log_output_or_file_has_a_secret() {
         ["encrypt", "--input-type", "yaml", "--output-type", "yaml", "--age", &recipients.join(","), "/dev/stdin"];
     manifests.insert("secrets.enc.yaml".into(), filter(&sops, &options, &plain));
     manifests.insert("leaky.yaml".into(), RESOURCE.into());
+    let in_place = [&options[..1], &["--encrypted-regex", "^passwd$"], &options[1..]].concat();
+    manifests.insert("inner.enc.yaml".into(), filter(&sops, &in_place, &IN_PLACE.replace("PASSWD", PASSWD)));
     // A node that has lost its key must report this before a resource needs the secret there.
     let n3 = lab.node("n3");
     n3.sh("mv /etc/hafen/age.key /etc/hafen/lost").ok();
@@ -265,7 +274,7 @@ fn no_log_output_or_file_has_a_secret() {
         }
     }
     let text = std::fs::read_to_string(lab.shared().join("given")).unwrap_or_default();
-    for given in ["given\n", "token\n", "passwd-start-", "passwd-monitor-"] {
+    for given in ["given\n", "token\n", "leaky-start", "inner-start", "passwd-monitor-"] {
         assert!(text.contains(given), "no agent ever had it, so nothing is proved: {given}");
     }
     let mut secrets = [PASSWORD, TOKEN, PASSWD, FORGE, WEBHOOK].map(shapes).concat();
