@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 CARGO ?= cargo
 
-.PHONY: help deps build dist verify fix agents test demo db-test vm-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build dist verify fix agents test demo db-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
 
@@ -41,7 +41,10 @@ db-test: ## ten power cuts each for replicated PostgreSQL, MariaDB, Galera and R
 	@./e2e/deps.sh databases
 	$(CARGO) test --locked --test e2e db_test::replicated_$(DB) -- --ignored --nocapture --test-threads=1
 
-vm-test: build ## takeover by watchdog alone, in three virtual machines without any other fencing (as root, minutes; apt installs qemu)
+vm-test: deb ## the package on three Debian machines with systemd, DRBD and MariaDB (as root, minutes; apt installs qemu)
+	@./e2e/vm/systemd.sh
+
+watchdog-test: build ## takeover from a virtual machine whose only fencing is its watchdog (as root, minutes; apt installs qemu)
 	@./e2e/vm/watchdog.sh
 	@WATCHDOG=softdog ./e2e/vm/watchdog.sh frozen
 

@@ -16,7 +16,17 @@ DOCDIR ?= $(PREFIX)/share/doc/hafen
 SCHEMADIR ?= $(PREFIX)/share/hafen/schemas
 INSTALL ?= install
 
-.PHONY: install uninstall
+CARGO_DEB = target/deb-lab/bin/cargo-deb
+
+.PHONY: deb install uninstall
+
+deb: $(if $(filter target/dist/hafen,$(BIN)),dist) $(CARGO_DEB) ## build a Debian package in target/debian (BIN= packs another build)
+	rm -rf target/package target/debian
+	$(MAKE) -s install PREFIX=/usr DESTDIR=target/package ZSHDIR=/usr/share/zsh/vendor-completions
+	$(CARGO_DEB) --no-build --locked --fast --compress-system
+
+$(CARGO_DEB):
+	$(CARGO) install --locked --debug --no-default-features --root target/deb-lab cargo-deb@3.8.0
 
 install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 	@[ -x $(BIN) ] || { echo "error: $(BIN) is missing; build it with \`make dist\`, or name another with BIN=" >&2; exit 1; }

@@ -12,6 +12,7 @@ gcc:/usr/bin/gcc
 libc6-dev:/usr/include/stdio.h
 make:/usr/bin/make
 pkg-config:/usr/bin/pkg-config
+dpkg-dev:/usr/bin/dpkg-shlibdeps
 git:/usr/bin/git
 curl:/usr/bin/curl
 ca-certificates:/etc/ssl/certs/ca-certificates.crt
@@ -38,6 +39,16 @@ bc:/usr/bin/bc
 libxml2-utils:/usr/bin/xmllint
 redis-server:/usr/bin/redis-server
 postgresql:/usr/share/doc/postgresql
+"
+# So do the virtual machines.
+[ "${1:-}" != machines ] || NEEDED="$NEEDED
+qemu-system-x86:/usr/bin/qemu-system-x86_64
+qemu-utils:/usr/bin/qemu-img
+mmdebstrap:/usr/bin/mmdebstrap
+cpio:/bin/cpio
+kmod:/sbin/modprobe
+socat:/usr/bin/socat
+e2fsprogs:/sbin/mkfs.ext4
 "
 
 missing=

@@ -5,8 +5,8 @@
 DIR=${VM_DIR:-/var/tmp/hafen-vm} NS=${VM_NS:-hafen-vm} NET=10.79.7
 RUN=$DIR/run
 mkdir -p "$RUN"
-KERNEL=$(find /boot -name 'vmlinuz-*-amd64' | sort -V | tail -1)
 
+say() { echo "[$(date +%T)] $*"; }
 now() { date +%s.%N; }
 since() { awk -v a="$1" -v b="$(now)" 'BEGIN { printf "%.1f", b - a }'; }
 
@@ -30,25 +30,33 @@ vm_payload() {
     rm -rf "$RUN/payload"
 }
 
-# vm_start I WATCHDOG [fresh]: starts machine I; `fresh` forgets what its disk held.
+# vm_start I KIND [fresh]: starts machine I, with `systemd`, or without it and with the watchdog `i6300esb` or `softdog`.
+# `fresh` forgets what its disks held.
 vm_start() {
-    local i=$1 dog=$2 r=$RUN/n$1 device=() cpu=Nehalem
-    [ "${3:-}" != fresh ] || cp --sparse=always --reflink=auto "$DIR/base.ext4" "$r.img"
-    [ "$dog" != i6300esb ] || device=(-device i6300esb -action watchdog=poweroff)
+    local i=$1 r=$RUN/n$1 options=(-no-reboot) cpu=Nehalem boot="VM_INIT=/usr/local/sbin/vm-init vm.watchdog=$2"
+    if [ "${3:-}" = fresh ]; then
+        qemu-img create -q -f qcow2 -F raw -b "$DIR/base.ext4" "$r.img"
+        qemu-img create -q -f raw "$r.data" 128M
+    fi
+    case $2 in
+    systemd) options=() boot=VM_INIT=/sbin/init ;;
+    i6300esb) options+=(-device i6300esb -action watchdog=poweroff) ;;
     # A timer of a guest's kernel is refused as evidence. This guest says that it is none, and nobody pauses it.
-    [ "$dog" != softdog ] || cpu=Nehalem,-hypervisor
+    softdog) cpu=Nehalem,-hypervisor ;;
+    esac
     ip -n "$NS" link show "n$i" >/dev/null 2>&1 || ip -n "$NS" tuntap add "n$i" mode tap
     ip -n "$NS" link set "n$i" master br0 up
     # The clock is read from the emulated HPET: the TSC is calibrated at boot, and on a busy machine it then runs several
     # times too fast. VM_NICE: whoever tests timing on a machine that is busy otherwise may want less than 0.
     ip netns exec "$NS" nice -n "${VM_NICE:-0}" qemu-system-x86_64 -name "hafen-n$i" -accel tcg -M q35 -cpu "$cpu" -m 512 -nodefaults \
-        -display none -no-reboot -kernel "$KERNEL" -initrd "$DIR/initrd.gz" \
-        -append "console=ttyS0 quiet root=/dev/vda mitigations=off tsc=unstable clocksource=hpet no_timer_check cryptomgr.notests random.trust_cpu=on audit=0 selinux=0 apparmor=0 net.ifnames=0 vm.host=n$i vm.ip=$NET.$i vm.watchdog=$dog" \
-        -drive "file=$r.img,format=raw,if=none,id=d0,cache=unsafe" -device virtio-blk-pci,drive=d0 \
+        -display none -kernel "$DIR/vmlinuz" -initrd "$DIR/initrd.gz" \
+        -append "console=ttyS0 quiet root=/dev/vda mitigations=off norandmaps tsc=unstable clocksource=hpet no_timer_check cryptomgr.notests random.trust_cpu=on audit=0 selinux=0 apparmor=0 net.ifnames=0 vm.host=n$i vm.ip=$NET.$i $boot" \
+        -drive "file=$r.img,format=qcow2,if=none,id=d0,cache=unsafe" -device virtio-blk-pci,drive=d0 \
         -drive "file=$RUN/payload.ext4,format=raw,if=none,id=d1,read-only=on" -device virtio-blk-pci,drive=d1 \
+        -drive "file=$r.data,format=raw,if=none,id=d2,cache=unsafe" -device virtio-blk-pci,drive=d2 \
         -netdev "tap,id=nn,ifname=n$i,script=no,downscript=no" \
         -device "virtio-net-pci,netdev=nn,mac=52:54:00:79:07:0$i,romfile=" -device virtio-rng-pci \
-        "${device[@]}" -serial "file:$r.console" -pidfile "$r.pid" >"$r.err" 2>&1 </dev/null &
+        "${options[@]}" -serial "file:$r.console" -pidfile "$r.pid" >"$r.err" 2>&1 </dev/null &
     disown
 }
 
@@ -69,16 +77,14 @@ vm_wait() {
     done
 }
 
-vm_lives() { [ -e "$RUN/n$1.pid" ] && [ -d "/proc/$(cat "$RUN/n$1.pid")" ]; }
+vm_lives() { [ -e "$RUN/n$1.pid" ] && grep -qsa "hafen-n$1" "/proc/$(cat "$RUN/n$1.pid")/cmdline"; }
+vm_off() { while vm_lives "$1"; do kill -9 "$(cat "$RUN/n$1.pid")"; sleep 0.2; done; }
 vm_cut() { ip -n "$NS" link set "n$1" nomaster; }
 vm_heal() { ip -n "$NS" link set "n$1" master br0; }
 
 # vm_down: ends the machines and takes the network away.
 vm_down() {
-    local pid
-    for pid in "$RUN"/n*.pid; do
-        [ ! -e "$pid" ] || kill -9 "$(cat "$pid")" 2>/dev/null || true
-        rm -f "$pid"
-    done
+    local i
+    for i in 1 2 3; do vm_off $i; done
     ip netns del "$NS" 2>/dev/null || true
 }

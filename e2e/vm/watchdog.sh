@@ -1,5 +1,5 @@
 #!/bin/bash
-# A virtual machine whose only fencing is its watchdog (`make vm-test`): it is lost, and another node takes over.
+# A virtual machine whose only fencing is its watchdog (`make watchdog-test`): it is lost, and another node takes over.
 #
 # n3 is the machine, with a kernel and a watchdog of its own; it runs the service. n1, n2 and the witness n4 are daemons of
 # this machine, in network namespaces, and they alone vote: an emulated machine is some thirty times slower, and would
@@ -12,7 +12,6 @@
 # usage: watchdog.sh [cut|frozen|hangs]...      HAFEN=program (target/debug/hafen)   WATCHDOG=i6300esb|softdog
 set -u
 cd "$(dirname "$0")" || exit 1
-[ "$(id -u)" = 0 ] || { echo "make vm-test: run it as root" >&2; exit 1; }
 ./image.sh || exit 1
 # shellcheck source=e2e/vm/lib.sh
 . ./lib.sh
@@ -24,7 +23,6 @@ trap down EXIT
 trap 'exit 130' INT TERM
 
 HAFEN=$(readlink -f "$HAFEN")
-say() { echo "[$(date +%T)] $*"; }
 fail() { say "FAILED: $*"; FAILED=1; }
 
 manifests() {
@@ -259,7 +257,7 @@ lose() {
         fi
     fi
     ARMED=$(on 1 'hafen events -n 1000' | grep -c 'n3 has armed its watchdog')
-    vm_lives "$active" && kill -9 "$(cat "$RUN/n$active.pid")"
+    vm_off "$active"
     sleep 1
     vm_heal "$active" 2>/dev/null
     vm_start "$active" "$WATCHDOG"
