@@ -19,9 +19,10 @@ impl Builder<'_, '_> {
     pub(super) fn limit_edges(&mut self) {
         let world = self.world;
         for place in 0..world.res.len() {
-            let Some(clone) = world.res[place].clone.filter(|_| !self.of[place].is_empty()) else { continue };
-            let info = &world.clones[clone];
-            let full = world.res[place].claims.len() >= info.max;
+            if world.res[place].clone.is_none() || self.of[place].is_empty() {
+                continue;
+            }
+            let full = self.no_more_copies(place);
             let no_more = self.no_more_promoted(place);
             let mut made = self.made_of(place);
             made.sort_by_key(|made| made.node);
@@ -51,6 +52,13 @@ impl Builder<'_, '_> {
                 }
             }
         }
+    }
+
+    /// Whether the claims leave no room for another instance. One that was started as no clone must stay the only one.
+    fn no_more_copies(&self, place: usize) -> bool {
+        let res = &self.world.res[place];
+        let alone = |live: &Live<'_>| live.key.instance.number.is_none() && !self.world.outline;
+        res.clone.is_none_or(|clone| res.claims.len() >= self.world.clones[clone].max || res.claims.iter().any(alone))
     }
 
     /// Whether the limit of promoted copies may be reached already.
@@ -111,7 +119,7 @@ impl Builder<'_, '_> {
         let wants = self.wants;
         let res = &world.res[place];
         let limits = res.clone.map(|clone| &world.clones[clone]);
-        let full = limits.is_none_or(|info| res.claims.len() >= info.max);
+        let full = self.no_more_copies(place);
         let no_more = self.no_more_promoted(place);
         let claims =
             wants.by_res[place].iter().flat_map(|inst| wants.insts[*inst].claims.iter().map(move |c| (*inst, c)));

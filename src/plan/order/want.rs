@@ -84,6 +84,12 @@ impl Inst<'_> {
         !self.migrates && self.claims.iter().any(|(_, fate)| matches!(fate, Fate::Stop(_)))
     }
 
+    /// Whether it goes on running, but loses the promoted role.
+    fn is_demoted(&self) -> bool {
+        let promoted = |(live, fate): &(Live<'_>, Fate)| *fate == Fate::Stay && live.claim.role == Role::Promoted;
+        !self.wants_promoted() && self.claims.iter().any(promoted)
+    }
+
     /// The node on which it is to start, again or for the first time.
     fn starts_on(&self) -> Option<usize> {
         let (node, _) = self.assigned?;
@@ -557,7 +563,7 @@ impl Footing {
             // For Pacemaker (`outline`) nothing is unknown: a stuck instance that failed does not run, and a lost node
             // is gone.
             unknown: !world.outline && any(&|first| first.is_unknown()),
-            stopping: any(&|first| first.is_stopping()),
+            stopping: any(&|first| first.is_stopping() || (promoted && first.is_demoted())),
             restarting: any(&|first| match (world.outline, promoted) {
                 (true, false) => first.starts_on().is_some(),
                 (true, true) => first.is_stopping() && first.wants_promoted(),

@@ -121,7 +121,8 @@ fn homes(world: &World<'_>, place: usize) -> Vec<usize> {
 /// The node to which the stickiness of a plain resource applies: where it runs, else where it is assigned.
 pub fn sticky_node(world: &World<'_>, place: usize) -> Option<usize> {
     let res = &world.res[place];
-    if res.clone.is_some() || !res.managed {
+    // In maintenance, its stickiness still holds what it is colocated with. For Pacemaker (`outline`) it does not.
+    if res.clone.is_some() || (!res.managed && world.outline) {
         return None;
     }
     if let Some((_, to)) = world.migrating(place) {

@@ -107,6 +107,33 @@ fn what_follows_the_promoted_copy_moves_with_it() {
     assert_eq!(w.play(), "Stop fs@n1, Demote db:0@n1, Stop db:0@n1, Promote db:1@n2, Start fs@n2");
 }
 
+/// `fs` runs on the promoted copy, and the other copy has a slightly better promotion score.
+fn on_the_second_best_copy() -> World {
+    let mut w = three();
+    promotable(&mut w);
+    w.spec.clones.get_mut("c").unwrap().max = Some(2);
+    w.resources(&["fs"]).order("c.Promote", "fs");
+    w.resource("fs").stickiness = 100;
+    w.colocate("fs", "c", Strength::Required, 0).with.role = Some(Role::Promoted);
+    w.attribute("n1", "master-db", "3").attribute("n2", "master-db", "5");
+    w.runs(&["db:1@n2", "fs@n1"]).promoted("db:0@n1");
+    w
+}
+
+#[test]
+fn a_service_in_maintenance_keeps_the_promoted_role_beside_it() {
+    let mut w = on_the_second_best_copy();
+    w.over(Scope::Resource("fs".into()), OverrideKind::Maintenance);
+    assert_eq!(w.placed(), "db:0@n1* db:1@n2 fs@n1");
+}
+
+#[test]
+fn a_demotion_stops_what_needs_the_role_also_while_a_node_is_not_probed() {
+    let mut w = on_the_second_best_copy();
+    w.assigned("db:0@n1", Role::Unpromoted).unprobe("db", "n3");
+    assert!(w.graph().has(ActionKind::Stop, &key("fs@n1")));
+}
+
 /// An earlier member may already run, found or kept. That does not prove that the resource the group needs is there.
 #[test]
 fn every_member_of_a_group_waits_for_what_the_group_needs() {
@@ -209,4 +236,11 @@ fn with_notify_a_step_waits_until_it_is_announced_and_every_copy_has_answered() 
     assert_eq!(w.steps(), "!Promote db:0@n1");
     // Predictions contain no notices.
     assert_eq!(w.play(), "Promote db:0@n1");
+}
+
+#[test]
+fn no_copy_starts_while_the_resource_still_runs_as_no_clone() {
+    let mut w = two();
+    w.resources(&["a"]).runs(&["a@n1"]).cloned("c", "a");
+    assert_eq!(w.steps(), "Start a:0@n1, Start a:1@n2, !Stop a@n1");
 }
