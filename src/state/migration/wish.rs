@@ -74,11 +74,14 @@ impl State {
             (ActionKind::MigrateTo, Some(kind)) => self.move_failed(ctx, key, kind),
             (ActionKind::Start | ActionKind::MigrateFrom, Some(_)) => self.arrival_failed(ctx, key),
             (ActionKind::Stop, Some(_)) if was.is_cleanup() => self.cleanup_failed(key, was),
-            (ActionKind::Monitor | ActionKind::Probe, kind) => {
+            (ActionKind::Monitor | ActionKind::Probe | ActionKind::Reload, kind) => {
                 if was.phase == Phase::MigratingTo {
                     self.source_was_seen(ctx, report, was, kind);
                 }
-                if kind == Some(FailureKind::Died) && self.may_be_elsewhere(was) {
+                // After any failure it is unknown whether the instance is still here, and its stop succeeds either way.
+                let was_here = was.failure.is_none();
+                let missed = |kind| kind == FailureKind::Died || (was_here && kind != FailureKind::NotRun);
+                if kind.is_some_and(missed) && self.may_be_elsewhere(was) {
                     self.forget_readings(&key.instance.resource);
                 }
             }

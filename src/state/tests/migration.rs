@@ -154,6 +154,18 @@ fn what_may_have_been_moved_by_hand_is_looked_for_everywhere() {
 }
 
 #[test]
+fn it_is_looked_for_also_if_its_monitor_cannot_tell_whether_it_is_there() {
+    for reading in [Reading::Unknown, Reading::Failed] {
+        let mut case = wished();
+        case.report("db@n1", ActionKind::MigrateTo, 1).unwrap();
+        looked_at(&mut case, Reading::Running);
+        case.release("db@n2").unwrap();
+        case.monitor("db@n1", reading).unwrap();
+        assert_eq!(nodes_that_said(&case), Vec::<&str>::new(), "{reading:?}");
+    }
+}
+
+#[test]
 fn programs_of_the_last_release_settle_both_ends() {
     let mut case = wished();
     case.state.feature_level = SECTIONS_LEVEL - 1;
