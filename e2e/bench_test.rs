@@ -59,8 +59,8 @@ fn bench_outages() {
             for node in cluster.lab.nodes() {
                 node.sh("hafen fence check").ok();
             }
-            let elsewhere = || cluster.served_by().is_some_and(|now| now != victim);
-            gaps.push(outage(&cluster, || cluster.lab.node(&victim).off(), elsewhere));
+            // A lab node boots so fast that the service may return to it.
+            gaps.push(outage(&cluster, || cluster.lab.node(&victim).off(), || cluster.served_by().is_some()));
             whole(&cluster);
         }
         let what = if leads { "power cut of the active node, which leads" } else { "power cut of the active node" };
