@@ -11,14 +11,7 @@
 use super::error::{ApiError, ErrorCode};
 use crate::model::{BootId, NodeId, duration};
 use crate::net::Contacts;
-use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// The boot of this node, and the one that was heard last of every other.
-pub fn boots(contacts: &Contacts) -> BTreeMap<NodeId, BootId> {
-    let others = contacts.newest().into_iter().map(|(node, (incarnation, _))| (node, incarnation.boot));
-    others.chain([(contacts.me.clone(), contacts.incarnation.boot.clone())]).collect()
-}
 
 /// Refuses the statement that `boot` of `node` is off, unless no node heard it for `within`.
 pub fn refuse_if_heard(

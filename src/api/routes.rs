@@ -123,7 +123,7 @@ pub fn status_of<B: Backend>(backend: &B) -> StatusView {
         leadership: &leadership,
         node: &backend.node(),
         links: &backend.links(),
-        boots: &super::heard::boots(&backend.contacts()),
+        boots: &backend.contacts().boots(),
         verdicts: &backend.verdicts(),
         conditions: &backend.conditions(),
         checked: &backend.checked(),

@@ -134,7 +134,7 @@ fn last_known(input: &Input<'_>, node: &NodeView, now_ms: u64) -> Option<u64> {
         MembershipView::Joining | MembershipView::Online | MembershipView::Suspect => true,
         MembershipView::Absent | MembershipView::Fenced | MembershipView::Left => false,
     };
-    if may_run && has_booted(input, &node.name) {
+    if has_rebooted(input, &node.name) {
         return node.since_ms;
     }
     if !may_run || node.is_heard(input.node.as_str()) {
@@ -144,8 +144,8 @@ fn last_known(input: &Input<'_>, node: &NodeView, now_ms: u64) -> Option<u64> {
     silent_for.map(|ms| now_ms.saturating_sub(ms)).or(node.since_ms)
 }
 
-/// Whether the log still counts a former boot of a node as online. What it says of that node is out of date.
-fn has_booted(input: &Input<'_>, name: &str) -> bool {
+/// Whether the log still counts a former boot of a node as online. The node's claims are then out of date.
+fn has_rebooted(input: &Input<'_>, name: &str) -> bool {
     let online = input.state.nodes.get(name).filter(|member| member.membership == Membership::Online);
     online.zip(input.boots.get(name)).is_some_and(|(member, boot)| member.incarnation.boot != *boot)
 }
@@ -316,7 +316,7 @@ fn row(
         (phase, _) => phase_name(phase),
     });
     let phase = own.map_or(logged, phase_alone);
-    let planned = match node.filter(|node| has_booted(input, node.as_str())) {
+    let planned = match node.filter(|node| has_rebooted(input, node.as_str())) {
         Some(node) => VerdictView::new(Verdict::Act, format!("{node} has booted anew")),
         None => verdict(input, instance, claim, assignment.is_some()),
     };
@@ -517,7 +517,7 @@ fn problems(
     now_ms: u64,
 ) -> Vec<String> {
     let mut found = causes::lines(input, nodes, resources, fencing);
-    let booted = nodes.iter().filter(|node| has_booted(input, &node.name));
+    let booted = nodes.iter().filter(|node| has_rebooted(input, &node.name));
     found.extend(booted.map(|node| format!("{} has booted anew, and has not joined yet", node.name)));
     found.extend(unpromoted(input.state));
     found.extend(unable(input.state, resources));

@@ -4,11 +4,11 @@ use nix::libc;
 
 /// The size of a huge page. A smaller input gains nothing.
 const HUGE_PAGE: usize = 2 << 20;
-/// What is read from a CIB takes about four times the memory of its text.
+/// The text of a CIB and its import together take about so many times the size of the file.
 const GROWTH: usize = 5;
 
-/// Lets the heap grow in one step, and asks for huge pages there. Only what is used costs memory. Failures change
-/// nothing but the speed.
+/// Lets the heap grow in one step, and asks for huge pages there. Untouched pages cost no memory. A call that
+/// fails only makes the command slower.
 pub fn prepare(input_bytes: usize) {
     if input_bytes < HUGE_PAGE {
         return;

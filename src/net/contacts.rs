@@ -131,6 +131,12 @@ impl Contacts {
         self.peers.iter().filter_map(newest).collect()
     }
 
+    /// The current boot of this node, and of every peer that was heard.
+    pub fn boots(&self) -> BTreeMap<NodeId, BootId> {
+        let peers = self.newest().into_iter().map(|(node, (incarnation, _))| (node, incarnation.boot));
+        peers.chain([(self.me.clone(), self.incarnation.boot.clone())]).collect()
+    }
+
     /// Whether a boot of a peer echoed the number `seq` of this daemon, or a later one. If so, it was alive after that
     /// beat was sent. To get a number for this check, call [`crate::net::Heartbeats::nonce`].
     pub fn answered(&self, node: &NodeId, boot: &BootId, seq: u64) -> bool {

@@ -121,7 +121,8 @@ fn quote_or_reference(bytes: &[u8]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    const DOCUMENT: &str = "<cib a=\"1\" b=\"größer als acht &lt; 9\">\n <x-y ab=\"\" a=\"#>'\" /><z><z b=\"2\"/><z b=\"&lt;\" ab=\"\"/><z b=\"3\" ab=\"4\"/></z></cib>\n";
+    const DOCUMENT: &str = "<cib a=\"1\" b=\"größer als acht &lt; 9\">\n <x-y ab=\"\" a=\"#>'\" />\
+        <z><z b=\"2\"/><z b=\"&lt;\" ab=\"\"/><z b=\"3\" ab=\"4\"/></z></cib>\n";
 
     fn shown(tree: &Tree<'_>) -> Vec<String> {
         let show = |el: super::super::El<'_>| {

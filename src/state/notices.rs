@@ -13,7 +13,7 @@
 //! - clones without `notify` never cause a command.
 //!
 //! Deliberately absent: safety. Nothing that ends a claim ever waits for a notice. Only a start or a promotion waits,
-//! and only for copies that can answer.
+//! and only for copies on nodes that are online.
 
 use super::apply::Ctx;
 use super::{Claim, ClaimKey, EventKind, Membership, OverrideKind, Phase, Refusal, SECTIONS_LEVEL, Scope, State};

@@ -54,7 +54,8 @@ impl Builder<'_, '_> {
         }
     }
 
-    /// Whether the claims leave no room for another instance. One that was started as no clone must stay the only one.
+    /// Whether the claims leave no room for another instance. An instance that started before its resource became
+    /// a clone must stop before any copy starts.
     fn no_more_copies(&self, place: usize) -> bool {
         let res = &self.world.res[place];
         let alone = |live: &Live<'_>| live.key.instance.number.is_none() && !self.world.outline;

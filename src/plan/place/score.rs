@@ -121,7 +121,7 @@ fn homes(world: &World<'_>, place: usize) -> Vec<usize> {
 /// The node to which the stickiness of a plain resource applies: where it runs, else where it is assigned.
 pub fn sticky_node(world: &World<'_>, place: usize) -> Option<usize> {
     let res = &world.res[place];
-    // In maintenance, its stickiness still holds what it is colocated with. For Pacemaker (`outline`) it does not.
+    // An unmanaged resource keeps its stickiness, so that colocated resources stay. Pacemaker (`outline`) drops it.
     if res.clone.is_some() || (!res.managed && world.outline) {
         return None;
     }
