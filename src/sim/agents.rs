@@ -68,7 +68,7 @@ pub struct Service {
     /// When an admin started it by hand. The cluster can know of it only after the daemon of this node has probed,
     /// which it does when it joins.
     pub by_hand: Option<u64>,
-    /// When an admin moved it here while it ran, without telling the cluster.
+    /// An admin moved it here without telling the cluster: since when a monitor on the previous host can show that.
     pub moved: Option<u64>,
 }
 

@@ -534,7 +534,7 @@ impl Sim {
             return;
         }
         if let Some(service) = self.hosts[from].services.remove(&thing) {
-            let moved = Some(self.now);
+            let moved = Some(self.now.max(self.hosts[from].bare_until));
             self.hosts[to].services.insert(thing.clone(), Service { moved, ..service });
             self.checks.moved(from, to, &thing);
             self.checks.died(from, &thing);

@@ -11,8 +11,9 @@ impl Sim {
         let request = act.request;
         match act.truth.claims.get(&act.key) {
             Some(claim) if Some(claim.epoch) == request.epoch && claim.incarnation == act.incarnation => {}
-            // The node's lease has expired and the node released everything in time, so this second stop does nothing.
-            _ if self.is_over(act) && request.kind == ActionKind::Stop => return,
+            // The node's lease has expired and the node released everything in time, so this second stop and the probe
+            // after it do nothing.
+            _ if self.is_over(act) && matches!(request.kind, ActionKind::Stop | ActionKind::Probe) => return,
             // The claim has ended because of the node's own report, but the isolated node has not received the answer.
             None if act.isolated && request.kind == ActionKind::Stop => return,
             // The host was wrongly reported as off, or the cluster continued without it. It stops its services once it

@@ -38,6 +38,15 @@ impl Sim {
             }
             let since = *self.checks.alone.entry(host).or_insert(self.now);
             self.hosts[host].excuse_moved(since);
+            let hands_off = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
+                let overrides = &self.states[daemon.seen].overrides;
+                overrides.values().any(|o| matches!(o.kind, OverrideKind::Maintenance))
+            });
+            if hands_off {
+                // During maintenance a daemon stops nothing, so the time counts from when it learns of the end.
+                self.checks.alone.insert(host, self.now);
+                continue;
+            }
             if self.now - since <= STOPPED_WITHIN || self.hosts[host].is_excused() {
                 continue;
             }
@@ -50,12 +59,6 @@ impl Sim {
             let keeps = machine.services.iter().find(|(_, service)| !service.is_nobodys());
             // A daemon that started a short time ago has not had enough time to stop everything.
             let failed = machine.daemon.as_ref().is_some_and(|daemon| self.now - daemon.started < STOPPED_WITHIN);
-            // During maintenance, the daemon stops nothing.
-            let hands_off = machine.daemon.as_ref().is_some_and(|daemon| {
-                let overrides = &self.states[daemon.seen].overrides;
-                overrides.values().any(|o| matches!(o.kind, OverrideKind::Maintenance))
-            });
-            let failed = failed || hands_off;
             let trouble = self.checks.troubled.iter().any(|(other, _)| *other == host);
             if let Some((thing, _)) = keeps.filter(|_| !failed && !trouble) {
                 let what = format!("{thing} runs on n{} after {} ms without a quorum", host + 1, self.now - since);
