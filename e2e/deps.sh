@@ -32,13 +32,17 @@ ipmitool:/usr/bin/ipmitool
 python3-venv:/usr/share/doc/python3-venv
 nginx-light:/usr/sbin/nginx
 mariadb-server:/usr/sbin/mariadbd
+slapd:/usr/sbin/slapd
+ldap-utils:/usr/bin/ldapsearch
+chrony:/usr/sbin/chronyd
+haproxy:/usr/sbin/haproxy
+postgresql:/usr/share/doc/postgresql
 "
 # `make db-test` needs more.
 [ "${1:-}" != databases ] || NEEDED="$NEEDED
 bc:/usr/bin/bc
 libxml2-utils:/usr/bin/xmllint
 redis-server:/usr/bin/redis-server
-postgresql:/usr/share/doc/postgresql
 "
 # So do the virtual machines.
 [ "${1:-}" != machines ] || NEEDED="$NEEDED

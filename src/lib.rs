@@ -6,6 +6,7 @@ pub mod agent;
 pub mod api;
 pub mod cli;
 pub mod daemon;
+pub mod files;
 pub mod forge;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -118,6 +118,7 @@ impl Catalogue {
             timeout: METADATA_TIMEOUT,
             capture: Capture::Metadata,
             cgroup: None,
+            view: None,
             journal: None,
         })
         .await;

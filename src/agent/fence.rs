@@ -341,6 +341,7 @@ impl<'a> Run<'a> {
             timeout: left,
             capture: Capture::Both,
             cgroup: None,
+            view: None,
             journal,
         })
         .await;

@@ -49,6 +49,10 @@ pub enum JournalledOp {
         target: NodeId,
         action: String,
     },
+    /// The `onChange` of a Files document.
+    Reaction {
+        set: crate::model::SetId,
+    },
 }
 
 /// An operation that was still in the journal when this daemon started.
@@ -162,7 +166,9 @@ impl Journal {
             }
             None => match header.op {
                 JournalledOp::Unit { .. } => Fate::HadEnded,
-                JournalledOp::Action { .. } | JournalledOp::Fence { .. } => Fate::NeverRan,
+                JournalledOp::Action { .. } | JournalledOp::Fence { .. } | JournalledOp::Reaction { .. } => {
+                    Fate::NeverRan
+                }
             },
         };
         tracing::warn!(op = ?header.op, ?fate, "settled an operation of an earlier daemon");
@@ -279,6 +285,7 @@ mod tests {
             timeout: Duration::from_secs(30),
             capture: Capture::Both,
             cgroup: None,
+            view: None,
             journal: Some(journal),
         }
     }

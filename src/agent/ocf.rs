@@ -289,6 +289,7 @@ pub mod tests {
             peer: None,
             notice: None,
             legacy_reload: false,
+            files: None,
         }
     }
 

@@ -67,6 +67,8 @@ pub struct Program {
     pub cgroup: Option<Place>,
     /// The journal entry, open for appending.
     pub journal: Option<File>,
+    /// A mount namespace to run in.
+    pub view: Option<File>,
 }
 
 /// Which output is kept.
@@ -194,9 +196,10 @@ fn execute(program: Program) -> io::Result<(Child, io::PipeReader)> {
     command.stdout(writer);
     let cgroup = program.cgroup.as_ref().map(|place| (place.procs.as_raw_fd(), place.mark));
     let journal = program.journal.as_ref().map(AsRawFd::as_raw_fd);
+    let view = program.view.as_ref().map(AsRawFd::as_raw_fd);
     let parent = std::process::id() as i32;
     // SAFETY: between fork and exec only system calls that are async-signal-safe, on memory of the stack.
-    unsafe { command.pre_exec(move || before_exec(parent, cgroup, journal)) };
+    unsafe { command.pre_exec(move || before_exec(parent, cgroup, journal, view)) };
     Ok((spawn_settled(&mut command)?, reader))
 }
 
@@ -219,14 +222,14 @@ fn spawn_settled(command: &mut tokio::process::Command) -> io::Result<Child> {
 
 /// Runs in the child. Until its journal entry is complete, the child dies together with the daemon, so that no program
 /// runs without a journal entry.
-fn before_exec(parent: i32, cgroup: Option<(i32, u32)>, journal: Option<i32>) -> io::Result<()> {
+fn before_exec(parent: i32, cgroup: Option<(i32, u32)>, journal: Option<i32>, view: Option<i32>) -> io::Result<()> {
     // SAFETY: plain system calls; buffers outlive them.
     unsafe {
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
         if libc::getppid() != parent {
             return Err(io::Error::from_raw_os_error(libc::EOWNERDEAD));
         }
-        if libc::setsid() < 0 {
+        if libc::setsid() < 0 || view.is_some_and(|view| libc::setns(view, libc::CLONE_NEWNS) < 0) {
             return Err(io::Error::last_os_error());
         }
         // Make the agent adopt the orphans of its children, even from sessions of their own. After a time-out hafen
@@ -432,6 +435,7 @@ mod tests {
             timeout: Duration::from_millis(timeout_ms),
             capture: Capture::Both,
             cgroup: None,
+            view: None,
             journal: None,
         }
     }

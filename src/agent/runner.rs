@@ -7,10 +7,13 @@
 //!
 //! Invariants: an action that has begun runs to its end or its time-out, even if the caller stops waiting for it.
 
+mod with_files;
+
 use super::AgentError;
 use super::catalogue::Catalogue;
 use super::cgroup::Cgroups;
 use super::fence::{self, FenceReport, FenceRequest};
+use super::files::{self, Store, ThisMachine};
 use super::journal::{Fate, Journal, JournalEntry, JournalledOp, Process};
 use super::leftovers::Leftovers;
 use super::ocf::{self, Surroundings};
@@ -19,8 +22,9 @@ use super::process::{self, Capture, Program};
 use super::secrets::{self, Opened};
 use super::systemd::Systemd;
 use super::watch::{Death, Watches};
-use crate::model::{ActionKind, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, Outcome};
+use crate::model::{ActionKind, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, OnChange, Outcome, SetId};
 use nix::sys::signal::Signal;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -92,6 +96,9 @@ struct Shared {
     catalogue: Catalogue,
     leftovers: Leftovers,
     presence: Presence,
+    machine: ThisMachine,
+    /// One piece of work at a time for each set of files.
+    turns: std::sync::Mutex<BTreeMap<SetId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 /// The result of one action.
@@ -128,13 +135,22 @@ impl Runner {
         let leftovers =
             Leftovers::open(folder("leftovers"), boot.clone(), &config.socket).map_err(failed(folder("leftovers")))?;
         let presence = Presence::open(folder("agents"), boot).map_err(failed(folder("agents")))?;
+        let (journal, systemd) = (Arc::new(journal), Arc::new(Systemd::new()));
+        let store = Arc::new(Store::new(&config.data_dir, &config.run_dir));
         let shared = Shared {
+            machine: ThisMachine {
+                store,
+                systemd: systemd.clone(),
+                journal: journal.clone(),
+                key_file: config.key_file.clone(),
+            },
+            turns: Default::default(),
             leftovers,
             presence,
             cgroups: Cgroups::find(config.cgroup.clone(), &config.data_dir),
-            journal: Arc::new(journal),
+            journal,
             watches: Watches::new(deaths),
-            systemd: Arc::new(Systemd::new()),
+            systemd,
             catalogue: Catalogue::new(config.ocf_root.clone(), config.fence_dirs.clone()),
             config,
         };
@@ -147,7 +163,7 @@ impl Runner {
         let entries = self.shared.journal.settle(&self.shared.leftovers).await;
         let units = entries.iter().filter_map(|entry| match &entry.op {
             JournalledOp::Unit { unit, .. } => Some(self.shared.systemd.settle(unit)),
-            JournalledOp::Action { .. } | JournalledOp::Fence { .. } => None,
+            JournalledOp::Action { .. } | JournalledOp::Fence { .. } | JournalledOp::Reaction { .. } => None,
         });
         futures_util::future::join_all(units).await;
         if let Some(stuck) = entries.iter().find(|entry| entry.fate == Fate::Stuck) {
@@ -160,7 +176,13 @@ impl Runner {
     pub async fn run(&self, request: AgentRequest) -> Outcome {
         let shared = self.shared.clone();
         // Use a separate task: if the caller drops its future, the action and its journal entry must go on.
-        match tokio::spawn(async move { shared.run(request).await }).await {
+        let work = async move {
+            match &request.files {
+                Some(with) => shared.run_with_files(&request, with).await,
+                None => shared.run(request).await,
+            }
+        };
+        match tokio::spawn(work).await {
             Ok(outcome) => outcome,
             Err(error) => Outcome {
                 status: ExecStatus::Failed,
@@ -218,8 +240,12 @@ impl Shared {
         let was_watched = changes && self.watches.disarm(&request.instance);
         let agent = request.definition.resource.agent.clone();
         let mut hidden = Vec::new();
-        let ended = match &agent {
-            AgentRef::Ocf { provider, name } => match self.open_secrets(&request).await {
+        let reaction = request.files.as_ref().and_then(|with| with.reaction.as_ref());
+        let ended = match (&agent, reaction) {
+            (_, Some(OnChange::Command(command))) => {
+                self.run_program(&request, true, files::program(command, request.timeout)).await
+            }
+            (AgentRef::Ocf { provider, name }, _) => match self.open_secrets(&request).await {
                 Ok((secrets, without)) => {
                     hidden = secrets::hidden(&secrets);
                     let ended = self.run_ocf(&request, provider, name, journalled, secrets).await;
@@ -227,10 +253,10 @@ impl Shared {
                 }
                 Err(why) => Ended::not_run(why),
             },
-            AgentRef::Systemd { unit } => self.run_unit(&request, unit, journalled).await,
+            (AgentRef::Systemd { unit }, _) => self.run_unit(&request, unit, reaction, journalled).await,
             // The cluster never grants a claim for such an instance. A probe fails, which means that the state is
             // unknown.
-            AgentRef::Foreign { class, .. } => {
+            (AgentRef::Foreign { class, .. }, _) => {
                 let why = format!("agents of class `{class}` are planned for, but not run");
                 Ended::new(ExecStatus::Failed, why)
             }
@@ -338,26 +364,18 @@ impl Shared {
             let status = self.presence.missing(&agent, request);
             return Ended::new(status, format!("agent `{}` is not on this node", path.display()));
         }
-        let op = JournalledOp::Action { instance: request.instance.clone(), kind: request.kind, epoch: request.epoch };
-        let begun = if journalled { self.journal.begin(op).map(Some) } else { Ok(None) };
-        let (entry, journal) = match begun {
-            Ok(begun) => begun.unzip(),
-            Err(error) => return Ended::not_run(format!("failed to write the journal: {error}")),
-        };
-        let finished = process::run(Program {
+        let program = Program {
             path,
             args: vec![ocf::argument_of(request).to_owned()],
             env: ocf::environment(request, provider, name, &self.surroundings(&self.config.scratch()), &secrets),
             input: None,
             timeout: request.timeout,
             capture: Capture::Both,
-            cgroup: self.cgroups.place(&request.instance, request.kind),
-            journal,
-        })
-        .await;
-        if let Some(entry) = entry {
-            entry.done_with(finished.lingering);
-        }
+            cgroup: None,
+            journal: None,
+            view: None,
+        };
+        let finished = self.run_program(request, journalled, program).await;
         let status = match finished.status {
             // The agent's interpreter is missing.
             ExecStatus::NotInstalled => self.presence.missing(&agent, request),
@@ -367,10 +385,32 @@ impl Shared {
                 ended
             }
         };
-        Ended { status, output: finished.output, left: finished.left }
+        Ended { status, ..finished }
     }
 
-    async fn run_unit(&self, request: &AgentRequest, unit: &str, journalled: bool) -> Ended {
+    /// Runs the program of an action in the cgroup of its instance.
+    async fn run_program(&self, request: &AgentRequest, journalled: bool, program: Program) -> Ended {
+        let op = JournalledOp::Action { instance: request.instance.clone(), kind: request.kind, epoch: request.epoch };
+        let begun = if journalled { self.journal.begin(op).map(Some) } else { Ok(None) };
+        let (entry, journal) = match begun {
+            Ok(begun) => begun.unzip(),
+            Err(error) => return Ended::not_run(format!("failed to write the journal: {error}")),
+        };
+        let cgroup = self.cgroups.place(&request.instance, request.kind);
+        let finished = process::run(Program { cgroup, journal, ..program }).await;
+        if let Some(entry) = entry {
+            entry.done_with(finished.lingering);
+        }
+        Ended { status: finished.status, output: finished.output, left: finished.left }
+    }
+
+    async fn run_unit(
+        &self,
+        request: &AgentRequest,
+        unit: &str,
+        reaction: Option<&OnChange>,
+        journalled: bool,
+    ) -> Ended {
         let op = JournalledOp::Unit {
             instance: request.instance.clone(),
             kind: request.kind,
@@ -382,9 +422,19 @@ impl Shared {
             Ok(begun) => begun,
             Err(error) => return Ended::not_run(format!("failed to write the journal: {error}")),
         };
-        let (status, output) = self.systemd.act(request.kind, unit, request.timeout).await;
+        let (status, output) = match reaction {
+            Some(how) => self.systemd.renew(unit, *how == OnChange::Reload, request.timeout).await,
+            None => self.systemd.act(request.kind, unit, request.timeout).await,
+        };
         if let Some((entry, _)) = entry {
             entry.done();
+        }
+        let has_roles = request.definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
+        if has_roles
+            && matches!(request.kind, ActionKind::Probe | ActionKind::Monitor)
+            && status == ExecStatus::Exited(0)
+        {
+            return self.role_of_unit(&request.instance.resource, unit, output).await;
         }
         Ended::new(status, output)
     }

@@ -10,7 +10,7 @@
 //! boot without asking the cluster. So a node where the unit is enabled, and does not run, counts as a node where the
 //! unit is not installed. While it runs, the text of its monitor warns.
 //!
-//! Not here: promotion and migration, which units do not have.
+//! Not here: migration, which units do not have, and roles, which they have only by their files (`runner`).
 
 use super::watch::Death;
 use crate::model::{ActionKind, Advice, ExecStatus, InstanceId, Operation};
@@ -111,12 +111,58 @@ impl Systemd {
                 ActionKind::Notify => Ok((ExecStatus::Exited(0), String::new())),
             }
         };
+        self.within(&unit, timeout, work).await
+    }
+
+    /// Makes a running unit read its files again, by a reload or by a restart.
+    pub async fn renew(&self, unit: &str, reload: bool, timeout: Duration) -> Answer {
+        let unit = full_name(unit);
+        let work = async {
+            let bus = self.bus().await?;
+            let (what, method) = if reload { ("reload", "ReloadUnit") } else { ("restart", "RestartUnit") };
+            // Changes of roles must not count towards systemd's limit of starts.
+            reset_failed(&bus, &unit).await;
+            let result = self.job(&bus, method, &unit, "replace").await?;
+            let state = async { State::read(&bus, &load(&bus, &unit).await?).await };
+            Ok(state.await.map_err(Trouble::begun)?.after(what, &unit, &result))
+        };
+        self.within(&unit, timeout, work).await
+    }
+
+    /// The id of the present run of a unit. None: it does not run.
+    pub async fn invocation(&self, unit: &str) -> Result<Option<String>, String> {
+        ask(async {
+            let bus = self.bus().await?;
+            let state = State::read(&bus, &load(&bus, &full_name(unit)).await?).await?;
+            Ok((!matches!(state.active.as_str(), "inactive" | "failed")).then_some(state.invocation))
+        })
+        .await
+    }
+
+    /// Makes systemd read the files of its units again.
+    pub async fn reload_units(&self) -> Result<(), String> {
+        let _one = self.reload.lock().await;
+        ask(self.read_units()).await
+    }
+
+    async fn read_units(&self) -> Result<(), Trouble> {
+        let bus = self.bus().await?;
+        bus.call_method(Some(DESTINATION), MANAGER_PATH, Some(MANAGER), "Reload", &()).await?;
+        Ok(())
+    }
+
+    async fn within(
+        &self,
+        unit: &str,
+        timeout: Duration,
+        work: impl Future<Output = Result<Answer, Trouble>>,
+    ) -> Answer {
         match tokio::time::timeout(timeout, work).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(Trouble::Absent(why))) => (ExecStatus::NotInstalled, why),
             Ok(Err(Trouble::Unasked(why))) => (ExecStatus::NotRun, why),
             Ok(Err(Trouble::Failed(why))) => (ExecStatus::Failed, why),
-            Err(_) => (ExecStatus::TimedOut, self.give_up(&unit, timeout).await),
+            Err(_) => (ExecStatus::TimedOut, self.give_up(unit, timeout).await),
         }
     }
 
@@ -190,11 +236,7 @@ impl Systemd {
         }
         self.put_drop_in(unit).await?;
         let result = self.job(&bus, "StartUnit", unit, "replace").await?;
-        let state = State::read(&bus, &path).await?;
-        Ok(match (result.as_str(), state.active.as_str()) {
-            ("done", "active" | "reloading") => (ExecStatus::Exited(0), String::new()),
-            _ => (ExecStatus::Exited(1), format!("start of {unit}: job {result}, now {state}")),
-        })
+        Ok(State::read(&bus, &path).await.map_err(Trouble::begun)?.after("start", unit, &result))
     }
 
     async fn stop(&self, unit: &str) -> Result<Answer, Trouble> {
@@ -212,7 +254,7 @@ impl Systemd {
         let result = self.job(&bus, "StopUnit", unit, mode).await?;
         // A failed unit stays failed after a stop. Its failure was already reported, so reset it, or it would count as
         // a new one.
-        let _ = bus.call_method(Some(DESTINATION), MANAGER_PATH, Some(MANAGER), "ResetFailedUnit", &(unit,)).await;
+        reset_failed(&bus, unit).await;
         let state = State::read(&bus, &path).await?;
         Ok(match state.active.as_str() {
             "inactive" | "failed" => (ExecStatus::Exited(0), String::new()),
@@ -312,9 +354,7 @@ impl Systemd {
             Ok(Written::New) => {}
             Err(error) => return Err(Trouble::Unasked(format!("failed to write `{}`: {error}", folder.display()))),
         }
-        let bus = self.bus().await?;
-        bus.call_method(Some(DESTINATION), MANAGER_PATH, Some(MANAGER), "Reload", &()).await?;
-        Ok(())
+        self.read_units().await
     }
 
     async fn bus(&self) -> Result<Connection, Trouble> {
@@ -336,11 +376,14 @@ impl Systemd {
 }
 
 /// systemd's description of a unit.
+#[derive(Default)]
 struct State {
     load: String,
     active: String,
     sub: String,
     file: String,
+    wanted_by: Vec<String>,
+    invocation: String,
 }
 
 impl std::fmt::Display for State {
@@ -353,13 +396,25 @@ impl State {
     async fn read(bus: &Connection, path: &OwnedObjectPath) -> Result<Self, Trouble> {
         let reply = bus.call_method(Some(DESTINATION), path, Some(PROPERTIES), "GetAll", &(UNIT,)).await?;
         let mut all: HashMap<String, OwnedVariant> = reply.body().deserialize()?;
+        let wanted_by = all.remove("WantedBy").and_then(|value| Vec::try_from(value).ok()).unwrap_or_default();
+        let id: Vec<u8> = all.remove("InvocationID").and_then(|value| Vec::try_from(value).ok()).unwrap_or_default();
         let mut take = |name: &str| all.remove(name).and_then(|value| String::try_from(value).ok()).unwrap_or_default();
         Ok(Self {
             load: take("LoadState"),
             active: take("ActiveState"),
             sub: take("SubState"),
             file: take("UnitFileState"),
+            wanted_by,
+            invocation: id.iter().map(|byte| format!("{byte:02x}")).collect(),
         })
+    }
+
+    /// The answer after a job that is to leave the unit running.
+    fn after(&self, what: &str, unit: &str, result: &str) -> Answer {
+        match (result, self.active.as_str()) {
+            ("done", "active" | "reloading") => (ExecStatus::Exited(0), String::new()),
+            _ => (ExecStatus::Exited(1), format!("{what} of {unit}: job {result}, now {self}")),
+        }
     }
 
     /// Why the cluster cannot run the unit on this node. None: it can.
@@ -374,7 +429,9 @@ impl State {
 
     /// The message if systemd starts the unit at boot, without asking the cluster.
     fn enabled(&self, unit: &str) -> Option<String> {
-        matches!(self.file.as_str(), "enabled" | "enabled-runtime").then(|| {
+        // The unit of an init script calls itself "generated", whether it is enabled or not.
+        let by_script = self.file == "generated" && self.wanted_by.iter().any(|target| target == "multi-user.target");
+        (by_script || matches!(self.file.as_str(), "enabled" | "enabled-runtime")).then(|| {
             let what = format!("unit {unit} is enabled at boot, so systemd would start it beside the cluster");
             Advice { what: &what, command: Some(&format!("systemctl disable {unit}")) }.to_string()
         })
@@ -391,6 +448,19 @@ impl State {
             _ => self.unfit(unit).or_else(|| Some((ExecStatus::Exited(7), format!("unit {unit} is {self}")))),
         }
     }
+}
+
+/// Waits for an answer of systemd. Without systemd there are no units, and the answer is the default.
+async fn ask<T: Default>(work: impl Future<Output = Result<T, Trouble>>) -> Result<T, String> {
+    match tokio::time::timeout(SETTLE, work).await.map_err(|_| "systemd does not answer")? {
+        Err(Trouble::Absent(_)) => Ok(T::default()),
+        other => other.map_err(Trouble::text),
+    }
+}
+
+async fn reset_failed(bus: &Connection, unit: &str) {
+    // This fails for a unit that is not loaded, which has no failure either.
+    let _ = bus.call_method(Some(DESTINATION), MANAGER_PATH, Some(MANAGER), "ResetFailedUnit", &(unit,)).await;
 }
 
 async fn load(bus: &Connection, unit: &str) -> Result<OwnedObjectPath, Trouble> {
@@ -451,7 +521,7 @@ mod tests {
     use super::*;
 
     fn state(load: &str, active: &str, file: &str) -> State {
-        State { load: load.into(), active: active.into(), sub: "x".into(), file: file.into() }
+        State { load: load.into(), active: active.into(), sub: "x".into(), file: file.into(), ..State::default() }
     }
 
     #[test]

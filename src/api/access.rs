@@ -46,6 +46,7 @@ pub enum Route {
     FollowEvents,
     Why,
     WhyEvent,
+    WhyFile,
     History,
     Plan,
     Diff,
@@ -65,11 +66,12 @@ pub enum Route {
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 20] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 21] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
         (Self::Why, Method::GET, "/v1/why/{resource}", Access::Viewer),
+        (Self::WhyFile, Method::GET, "/v1/files/{path}/why", Access::Viewer),
         (Self::WhyEvent, Method::GET, "/v1/events/{index}/why", Access::Viewer),
         (Self::History, Method::GET, "/v1/history", Access::Viewer),
         (Self::Plan, Method::POST, "/v1/plan", Access::Viewer),

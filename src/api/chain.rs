@@ -116,6 +116,8 @@ impl Before<'_> {
             | EventKind::FenceCheck
             | EventKind::Announced
             | EventKind::Reloaded
+            | EventKind::Files
+            | EventKind::InSync
             | EventKind::Report => false,
         })
     }
@@ -170,6 +172,8 @@ fn cause(events: &[Event], event: &Event) -> Option<(usize, Known)> {
         | EventKind::Alarm
         | EventKind::FenceCheck
         | EventKind::Announced
+        | EventKind::Files
+        | EventKind::InSync
         | EventKind::Report => None,
     }
 }
@@ -195,13 +199,16 @@ fn behind(before: &Before<'_>, reason: &Reason) -> Option<(usize, Known)> {
         Reason::Threshold { node, .. } | Reason::Recover { node } | Reason::Backoff { node, .. } => {
             before.said(|e| e.kind == EventKind::Failed && own(e) && e.node.as_ref() == Some(node))
         }
-        Reason::Changed | Reason::Removed | Reason::TargetRole => before.said(|e| e.kind == EventKind::Target),
+        Reason::Changed | Reason::FilesChanged | Reason::Removed | Reason::TargetRole => {
+            before.said(|e| e.kind == EventKind::Target)
+        }
         Reason::Follows { other } => before.said(|e| {
             let moved = matches!(e.kind, EventKind::Assigned | EventKind::Failed | EventKind::Stopped);
             moved && of(e, other)
         }),
         Reason::MultipleActive | Reason::Drift { .. } => before.said(|e| e.kind == EventKind::Found && own(e)),
-        Reason::InPlace
+        Reason::Rejoins
+        | Reason::InPlace
         | Reason::Placed
         | Reason::BetterNode { .. }
         | Reason::NotProbed { .. }
@@ -254,6 +261,8 @@ fn rule(spec: &Spec, event: &Event) -> Option<RuleView> {
         | EventKind::Leader
         | EventKind::Alarm
         | EventKind::FenceCheck
+        | EventKind::Files
+        | EventKind::InSync
         | EventKind::Report => None,
     }
 }

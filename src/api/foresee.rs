@@ -15,7 +15,7 @@
 use super::error::{ApiError, ErrorCode};
 use super::operate::stopped_by_manifest;
 use super::types::Operation;
-use crate::model::{Colocation, InstanceId, LogIndex, NodeId, Reason, ResourceId, Spec, Strength};
+use crate::model::{Colocation, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role, Spec, Strength};
 use crate::plan::{self, Assignment, Dream, Ground, Obstacle, Verdict};
 use crate::state::{Command, Entry, OverrideKind, Scope, State};
 use std::collections::BTreeSet;
@@ -85,7 +85,7 @@ impl Future<'_> {
         let mut instances = Vec::new();
         let mut astray: Option<ResourceId> = None;
         for member in self.spec.primitives_of(resource) {
-            let mut there = placed(&plan, member).filter(|(_, node)| *node == to).map(|(id, _)| id).peekable();
+            let mut there = self.moved(&plan, member).filter(|(_, node)| *node == to).map(|(id, _)| id).peekable();
             if there.peek().is_none() {
                 astray.get_or_insert_with(|| member.clone());
             }
@@ -95,6 +95,12 @@ impl Future<'_> {
             Some(member) if !force => Err(self.no_move(resource, &member, to, &plan)),
             Some(_) | None => Ok(Outlook { instances, stops: Vec::new() }),
         }
+    }
+
+    /// The instances that a move of a resource is about, with their nodes.
+    fn moved<'p>(&self, plan: &'p Assignment, name: &'p ResourceId) -> impl Iterator<Item = (String, &'p NodeId)> {
+        let only_promoted = self.spec.files.decides_roles(name);
+        placed_as(plan, name, move |role| !only_promoted || role == Role::Promoted)
     }
 
     /// Refuses a move that the manifests would reverse at once. A move without an end time is over when the resource
@@ -110,10 +116,11 @@ impl Future<'_> {
         }
         let scope = Scope::Resource(resource.clone());
         state.overrides.retain(|_, o| !(o.scope == scope && matches!(o.kind, OverrideKind::Move { .. })));
+        crate::whatif::catch_up_copies(state);
         let then = plan::assign(&self.spec, state);
-        let leaves = |member: &&&ResourceId| !placed(&then, member).any(|(_, node)| node == to);
+        let leaves = |member: &&&ResourceId| !self.moved(&then, member).any(|(_, node)| node == to);
         let Some(member) = members.iter().find(leaves) else { return Ok(()) };
-        let back = placed(&then, member).next().map_or("no node".to_owned(), |(_, node)| node.to_string());
+        let back = self.moved(&then, member).next().map_or("no node".to_owned(), |(_, node)| node.to_string());
         let message = format!("{resource} would not stay on {to}: the manifests prefer {back} for {member}");
         Err(unsafe_(message)
             .hint(format!("`hafen move {resource} --to {to} --until 2h` keeps it there for that time"))
@@ -126,6 +133,10 @@ impl Future<'_> {
         if !found.is_empty() {
             return refuse(format!("{resource} cannot go to {to}"), &found);
         }
+        if let Some(why) = self.after.behind(&self.spec, member, to) {
+            return unsafe_(format!("{member} cannot be promoted on {to}: {why}"))
+                .hint(format!("`hafen why {member}`"));
+        }
         let mut all = plan.placements.keys().filter(|id| &id.resource == member);
         let verdict = all.next().and_then(|id| plan.verdicts.get(id));
         let (why, hint) = match verdict {
@@ -133,7 +144,7 @@ impl Future<'_> {
                 (Reason::Unmanaged.to_string(), "`hafen maintenance off` ends a maintenance".to_owned())
             }
             Some(Verdict::Blocked(why) | Verdict::Wait(why)) => (why.to_string(), format!("`hafen why {member}`")),
-            Some(Verdict::Keep | Verdict::Act) | None => match placed(plan, member).next() {
+            Some(Verdict::Keep | Verdict::Act) | None => match self.moved(plan, member).next() {
                 Some((_, node)) => (format!("{node} is still the better node"), format!("`hafen why {member}`")),
                 None => ("it is to be stopped".to_owned(), format!("`hafen why {member}`")),
             },
@@ -271,8 +282,16 @@ impl Future<'_> {
 
 /// The instances of a resource that have a node, with the node.
 fn placed<'a>(plan: &'a Assignment, name: &'a ResourceId) -> impl Iterator<Item = (String, &'a NodeId)> {
+    placed_as(plan, name, |_| true)
+}
+
+fn placed_as<'a>(
+    plan: &'a Assignment,
+    name: &'a ResourceId,
+    counts: impl Fn(Role) -> bool,
+) -> impl Iterator<Item = (String, &'a NodeId)> {
     let mine = plan.placements.iter().filter(move |(id, _)| &id.resource == name);
-    mine.filter_map(|(id, to)| to.as_ref().map(|to| (id.to_string(), &to.node)))
+    mine.filter_map(move |(id, to)| to.as_ref().filter(|to| counts(to.role)).map(|to| (id.to_string(), &to.node)))
 }
 
 fn refuse(what: String, found: &[Obstacle]) -> ApiError {

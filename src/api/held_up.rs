@@ -49,8 +49,10 @@ impl HeldUp {
             | Reason::BetterNode { .. }
             | Reason::Override { .. }
             | Reason::Changed
+            | Reason::FilesChanged
             | Reason::Follows { .. }
             | Reason::Removed
+            | Reason::Rejoins
             | Reason::TargetRole
             | Reason::MultipleActive
             | Reason::After { .. }

@@ -19,6 +19,7 @@ mod differences;
 pub mod error;
 pub mod fence_check;
 pub mod fencing;
+pub mod file_changes;
 mod foresee;
 mod heard;
 mod held_up;
@@ -30,6 +31,7 @@ pub mod socket;
 pub mod types;
 pub mod view;
 pub mod webhook;
+mod why_file;
 pub mod words;
 
 #[cfg(test)]

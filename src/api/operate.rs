@@ -208,7 +208,9 @@ fn named_target(state: &State, named: Option<&str>) -> Result<Revision, ApiError
 
 fn cleanup(state: &State, resource: Option<&str>, node: Option<&str>, by: &str) -> Result<Ready, ApiError> {
     let node = node.map(|node| known_node(state, node)).transpose()?;
-    let resource = resource.map(|resource| known_resource(state, resource)).transpose()?;
+    let has_files = |name: &str| state.fits.keys().any(|set| set.name() == name);
+    let resource =
+        resource.map(|name| if has_files(name) { Ok(name.into()) } else { known_resource(state, name) }).transpose()?;
     let summary = match (&resource, &node) {
         (Some(resource), Some(node)) => format!("failures of {resource} on {node} are forgotten"),
         (Some(resource), None) => format!("failures of {resource} are forgotten"),

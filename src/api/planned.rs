@@ -17,7 +17,10 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let touched: BTreeSet<&ResourceId> =
         actions.iter().filter_map(|action| action.instance.as_ref()).map(|id| &id.resource).collect();
     let (untouched, unchanged) = words.untouched(&touched);
+    let (files, warnings) = super::file_changes::file_changes(spec, state);
     PlanView {
+        files,
+        warnings,
         id: Some(plan_id(spec, state).to_string()),
         from: state.target.as_ref().map(|target| target.revision.to_string()),
         actions: actions.iter().map(|action| words.action(action)).collect(),
@@ -104,7 +107,7 @@ impl Words<'_> {
             let Some(was) = old.resources.get(name) else { continue };
             // Ignore `rank`, the position of the document among the others: a new position is not a change of the
             // resource.
-            let looks_alike = old.depths.get(name) == self.spec.depths.get(name);
+            let looks_alike = old.has_same_extras(self.spec, name);
             if looks_alike && (crate::model::Resource { rank: is.rank, ..was.clone() }) == *is {
                 unchanged += 1;
                 continue;

@@ -8,8 +8,9 @@ use super::error::{ApiError, ErrorCode};
 use super::heard::refuse_if_heard;
 use super::types::{
     ApiVersion, CheckRequest, CheckView, DiffView, EventView, EventWhyView, EventsKind, EventsView, FenceCheckRequest,
-    FenceCheckView, FenceRequest, FenceView, HistoryView, OperateRequest, OperationKind, OperationView, OutputView,
-    PushRequest, PushView, ShimCall, ShimView, ShutdownRequest, StatusView, TokenRequest, TokenView, WhyView,
+    FenceCheckView, FenceRequest, FenceView, FileWhyView, HistoryView, OperateRequest, OperationKind, OperationView,
+    OutputView, PushRequest, PushView, ShimCall, ShimView, ShutdownRequest, StatusView, TokenRequest, TokenView,
+    WhyView,
 };
 use super::webhook::{self, Refused};
 use super::{operate, socket, view};
@@ -59,6 +60,7 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::Events => get(events::<B>),
         Route::FollowEvents => get(follow_events::<B>),
         Route::Why => get(why::<B>),
+        Route::WhyFile => get(why_file::<B>),
         Route::WhyEvent => get(why_event::<B>),
         Route::History => get(history::<B>),
         Route::Plan => post(plan::<B>),
@@ -189,6 +191,13 @@ async fn why<B: Backend>(
     backend.why(ResourceId::new(resource), query.not.map(NodeId::new)).await.map(Json)
 }
 
+async fn why_file<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Path(path): Path<String>,
+) -> Result<Json<FileWhyView>, ApiError> {
+    super::why_file::why_file(&backend.state(), &path).map(Json)
+}
+
 async fn why_event<B: Backend>(
     State(backend): State<Arc<B>>,
     Path(index): Path<String>,
@@ -221,6 +230,7 @@ async fn plan<B: Backend>(
     // The fields are what `diff` shows, and that is for operators.
     for plan in check.plan.iter_mut().filter(|_| caller.access < Access::Operator) {
         plan.changes.iter_mut().for_each(|change| change.fields.clear());
+        plan.files.iter_mut().for_each(|change| change.lines.clear());
     }
     Ok(Json(check))
 }

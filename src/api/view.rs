@@ -100,6 +100,12 @@ pub fn status(input: &Input<'_>) -> StatusView {
         nodes,
         resources,
         fencing,
+        pending_files: state
+            .unsettled_files()
+            .iter()
+            .filter(|files| files.is_behind())
+            .map(ToString::to_string)
+            .collect(),
         devices: devices(input, spec),
         groups: groups(spec),
         overrides: overrides(input, now_ms),

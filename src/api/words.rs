@@ -96,13 +96,25 @@ fn with_remedy(told: VerdictView, remedy: Option<&Remedy>) -> VerdictView {
 
 /// Conditions that degrade the cluster although all services run: untested fencing, or a forge that rejects reports.
 pub fn conditions(state: &State) -> Vec<String> {
-    let mut all = untested(state);
+    let files = state.unsettled_files().into_iter().filter(|files| !files.is_under_way());
+    let mut all: Vec<String> =
+        files.map(|files| files.to_string()).chain(behind(state)).chain(untested(state)).collect();
     if let (Some(failing), Some(to)) = (&state.outbox.failing, state.report_to()) {
         let since = i64::try_from(failing.since_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let since = since.map_or_else(String::new, |at| format!(" since {}", at.strftime("%Y-%m-%dT%H:%M:%SZ")));
         all.push(format!("commits are not reported to {}{since}: {}", to.provider, failing.why));
     }
     all
+}
+
+/// Running copies that could not take over.
+fn behind(state: &State) -> impl Iterator<Item = String> {
+    let copies =
+        state.primaries.keys().flat_map(|resource| state.claims_of(resource)).filter(|(_, claim)| claim.is_running());
+    copies.filter_map(|(key, _)| {
+        let why = state.behind(state.spec()?, &key.instance.resource, &key.node)?;
+        Some(format!("{} on {} could not be promoted: {why}", key.instance.resource, key.node))
+    })
 }
 
 fn untested(state: &State) -> Vec<String> {

@@ -3,7 +3,7 @@
 //! Pure. Every line names the file and line that it is about. For something that was removed this is the old place.
 
 use super::term;
-use crate::api::types::{Change, ChangeKind, FieldChange};
+use crate::api::types::{Change, ChangeKind, FieldChange, FileChange};
 
 /// How much detail to print.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +36,45 @@ pub fn text(changes: &[Change], detail: Detail) -> String {
         }));
     }
     term::table(&rows)
+}
+
+/// How many changed lines of a file are shown without `--verbose`.
+const SHOWN_LINES: usize = 20;
+
+/// The changes of rendered files, each with its nodes and lines.
+pub fn files(changes: &[FileChange], detail: Detail) -> String {
+    let mut text = String::new();
+    for file in changes {
+        text += &format!(
+            "  {} {}  on {}  {}\n",
+            sign(file.change),
+            file.path,
+            file.nodes.join(", "),
+            term::faint(&file.of)
+        );
+        text.extend(file_lines(file, detail).map(|line| format!("      {line}\n")));
+    }
+    text
+}
+
+/// The same in Markdown. Each line begins with a sign, so none can end its block.
+pub fn files_markdown(changes: &[FileChange]) -> String {
+    let mut text = String::new();
+    for file in changes {
+        text += &format!("\n{} {} on {}\n", code(&file.path), kind_word(file.change), code(&file.nodes.join(", ")));
+        if !file.lines.is_empty() {
+            text += &format!("```diff\n{}\n```\n", file_lines(file, Detail::Concise).collect::<Vec<_>>().join("\n"));
+        }
+    }
+    text
+}
+
+fn file_lines(file: &FileChange, detail: Detail) -> impl Iterator<Item = String> {
+    let shown = if detail == Detail::All { usize::MAX } else { SHOWN_LINES };
+    let more = file.lines.len().saturating_sub(shown);
+    let lines =
+        file.lines.iter().take(shown).map(|line| line.replace(|c: char| c.is_control() && c != '\t', "\u{FFFD}"));
+    lines.chain((more > 0).then(|| format!("and {more} more: `hafen plan --verbose`")))
 }
 
 fn sign(change: ChangeKind) -> String {

@@ -79,6 +79,8 @@ pub fn line(event: &EventView) -> String {
         EventKind::Failed | EventKind::Suspected | EventKind::FenceFailed | EventKind::Alarm => term::bad(&padded),
         EventKind::FenceStarted
         | EventKind::FenceCheck
+        | EventKind::Files
+        | EventKind::InSync
         | EventKind::Report
         | EventKind::Found
         | EventKind::Evidence

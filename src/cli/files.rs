@@ -12,6 +12,7 @@
 //! point to; reading names that begin with a dot. Errors: the system's message with the path; a limit was exceeded.
 
 use super::{plan, term};
+use crate::files::MAX_TEMPLATE_BYTES;
 use crate::manifest::{self, SourceFile, Tree};
 use crate::model::Severity;
 use crate::model::files::{
@@ -22,7 +23,7 @@ use std::convert::Infallible;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 
-/// Reads all manifests below `path`, and the bases that their overlays build on.
+/// Reads all manifests below `path`, the bases that their overlays build on, and their templates.
 pub fn find(path: &Path) -> io::Result<Tree> {
     let root = if path.is_dir() { path } else { path.parent().unwrap_or(Path::new("")) };
     let root = if root == Path::new("") { Path::new(".") } else { root };
@@ -46,10 +47,27 @@ pub fn find(path: &Path) -> io::Result<Tree> {
         }
     };
     let files = manifest::with_bases(own, read)?;
+    let files = manifest::with_templates(files, |name| template(root, repository.as_deref(), name))?;
     // A base may be a folder that was read already.
     reader.passed_over.sort();
     reader.passed_over.dedup();
     Ok(Tree { files, passed_over: reader.passed_over })
+}
+
+/// None: a push would not carry it, because it is missing, behind a link or outside of the repository.
+fn template(root: &Path, repository: Option<&Path>, name: &str) -> io::Result<Option<Vec<u8>>> {
+    let path = plain(&std::fs::canonicalize(root)?.join(name));
+    let is_plain = std::fs::canonicalize(&path).is_ok_and(|real| real == path) && path.is_file();
+    if !is_plain
+        || repository
+            .is_some_and(|repository| !path.starts_with(repository) || path.starts_with(repository.join(".git")))
+    {
+        return Ok(None);
+    }
+    let mut bytes = Vec::new();
+    let read =
+        std::fs::File::open(&path).and_then(|file| file.take(MAX_TEMPLATE_BYTES as u64 + 1).read_to_end(&mut bytes));
+    read.map(|_| Some(bytes)).map_err(|error| at(&path, error))
 }
 
 /// Like [`find`], for commands that do not check manifests: names on stderr what looks like a manifest and is not read.

@@ -12,12 +12,13 @@ use super::{Context, changes, diagnostics, plan, term};
 use crate::api::client::{Client, ClientError};
 use crate::api::types::{CheckView, PushAnswer, PushRequest, PushView};
 use crate::manifest::SourceFile;
+use crate::model::files::MAX_FILE_BYTES;
 use crate::model::{Revision, Severity};
+use crate::source::Repo;
 use crate::source::receive::{
     Asked, PLAN_ANSWER, PLAN_READY, PushOptions, Report, asked, check_updates, parse_updates, read_request,
     write_report,
 };
-use crate::source::{ReadLimits, Repo};
 use std::io::Write;
 use std::path::PathBuf;
 
@@ -137,8 +138,10 @@ fn show_findings(check: &CheckView, repo: &Repo, revision: &Revision) {
         return;
     }
     // If the files cannot be read, show the findings without the source lines.
-    let files = repo.read_files(revision, "", ReadLimits::default()).unwrap_or_default();
-    let files: Vec<SourceFile> = files.into_iter().map(|(path, bytes)| SourceFile { path, bytes }).collect();
+    let read = repo.named_files(revision, MAX_FILE_BYTES).ok();
+    let paths: std::collections::BTreeSet<&String> = found.iter().map(|found| &found.file).collect();
+    let file = |path: &String| Some(SourceFile { path: path.clone(), bytes: read.as_ref()?(path).ok()?? });
+    let files: Vec<SourceFile> = paths.into_iter().filter_map(file).collect();
     term::say(diagnostics::render(diagnostics::Format::Text, &found, &[], &files, true).trim_end());
 }
 
@@ -157,7 +160,11 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
                 options: request.options.clone(),
                 quarantine: None,
             };
-            vec![report(&update.name, revision, client.post::<PushView>("/v1/push", &push).await)]
+            let answer = client.post::<PushView>("/v1/push", &push).await;
+            for warning in answer.iter().flat_map(|view| &view.warnings) {
+                term::say(&format!("{}: {warning}", term::warn("warning")));
+            }
+            vec![report(&update.name, revision, answer)]
         }
     };
     write_report(&mut output, &reports).map_err(refused)?;
@@ -205,6 +212,7 @@ mod tests {
 
     fn view(answer: PushAnswer, reason: Option<&str>) -> PushView {
         PushView {
+            warnings: Vec::new(),
             api_version: Default::default(),
             kind: Default::default(),
             revision: "a".repeat(40),

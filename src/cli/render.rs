@@ -3,6 +3,8 @@
 //! Input → output: a path → documents as YAML or JSON on stdout, with `--show-origin` also the origin of every field.
 //! Exit codes: 0 printed; 2 the documents cannot be read or combined, with the findings on stderr.
 
+mod node;
+
 use super::error::{CliError, Exit, Kind};
 use super::{Format, OutputFormat, files, term};
 use crate::api::types::{RenderedDocumentView, RenderedView};
@@ -10,7 +12,7 @@ use crate::manifest::{self, RenderedDocument};
 use crate::model::Severity;
 use std::path::PathBuf;
 
-/// Show the documents of a cluster with its overlay applied
+/// Show the documents of a cluster with its overlay applied, or the files of a node
 #[derive(Debug, clap::Args)]
 #[command(
     long_about = "Show the documents of a cluster as its overlay makes them: bases, patches and the values of variables put together. \
@@ -18,7 +20,8 @@ The printed documents mean the same as the manifests. Fields that are not set ar
     after_help = "Examples:
   hafen render clusters/prod
   hafen render clusters/prod --show-origin
-  hafen render clusters/prod --show-origin -o json"
+  hafen render clusters/prod --show-origin -o json
+  hafen render --node n2 --lost n1 --of ldap"
 )]
 pub struct Args {
     /// A folder of manifests, or one file
@@ -27,6 +30,15 @@ pub struct Args {
     /// Show the origin of every field: file, line and column, and the patch or variable that set it
     #[arg(long)]
     show_origin: bool,
+    /// Show the rendered files of this node instead, without their secrets
+    #[arg(long, conflicts_with = "show_origin")]
+    node: Option<String>,
+    /// With `--node`: as they are after these nodes were lost
+    #[arg(long, value_name = "NODE", value_delimiter = ',', requires = "node")]
+    lost: Vec<String>,
+    /// With `--node`: only those of this Resource or Files document
+    #[arg(long, value_name = "NAME", requires = "node")]
+    of: Option<String>,
     #[command(flatten)]
     format: Format,
 }
@@ -34,6 +46,16 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Exit, CliError> {
     let files =
         files::read_from_here(&args.path).map_err(|error| CliError::new(Kind::CouldNotTell, error.to_string()))?;
+    if let Some(name) = &args.node {
+        let spec = super::offline::valid(&files, &args.path, "no files can be rendered")?;
+        let files = node::of_node(&spec, name, &args.lost, args.of.as_deref())?;
+        match args.format.output {
+            OutputFormat::Text if files.is_empty() => term::say(&format!("{name} gets no such files")),
+            OutputFormat::Text => term::print(&node::text(&files))?,
+            OutputFormat::Json => term::print_json(&RenderedView { files, ..view(Vec::new(), false) })?,
+        }
+        return Ok(Exit::Ok);
+    }
     let rendered = manifest::rendered(&files);
     let errors: Vec<_> = rendered.diagnostics.iter().filter(|found| found.severity == Severity::Error).collect();
     if !errors.is_empty() {
@@ -80,5 +102,6 @@ fn view(documents: Vec<RenderedDocument>, origins: bool) -> RenderedView {
         api_version: Default::default(),
         kind: Default::default(),
         documents: documents.into_iter().map(document).collect(),
+        files: Vec::new(),
     }
 }

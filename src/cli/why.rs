@@ -9,7 +9,9 @@ use super::error::{CliError, Exit};
 use super::offline::{Elsewhere, Lines};
 use super::{Context, Format, OutputFormat, term};
 use crate::api::client::escape;
-use crate::api::types::{ChainLink, EventWhyView, LineCommit, Otherwise, OtherwiseChange, WhyInstance, WhyView};
+use crate::api::types::{
+    ChainLink, EventWhyView, FileWhyView, LineCommit, Otherwise, OtherwiseChange, WhyInstance, WhyView,
+};
 use crate::api::words;
 use crate::model::{NodeId, ResourceId, Score, Spec};
 use crate::plan;
@@ -25,11 +27,12 @@ use std::path::PathBuf;
 #[command(after_help = "Examples:
   hafen why db
   hafen why db --not n2
+  hafen why /etc/ldap/slapd.conf
   hafen why --event 1342
   hafen why db --cib /var/lib/pacemaker/cib/cib.xml
   hafen why db manifests/ --state state.json")]
 pub struct Args {
-    /// The resource, group or clone
+    /// The resource, group or clone, or the absolute path of a rendered file
     #[arg(required_unless_present = "event")]
     resource: Option<String>,
     /// With `--state`: a folder of manifests, or one file
@@ -60,6 +63,7 @@ pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
     let resource = args.resource.as_deref().unwrap_or_default();
     let found: WhyView = match args.elsewhere.read(&args.path, Lines::Told)? {
         Some((spec, state)) => alone(args, resource, &spec, &state)?,
+        None if resource.starts_with('/') => return of_file(args, resource, context).await,
         None => {
             let query: Vec<_> = args.not.iter().map(|node| ("not", node.clone())).collect();
             context.client()?.get(&format!("/v1/why/{}", escape(resource)), &query).await?
@@ -70,6 +74,21 @@ pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
         OutputFormat::Text => term::print(&text(&found))?,
     }
     Ok(if found.as_desired() { Exit::Ok } else { Exit::No })
+}
+
+async fn of_file(args: &Args, path: &str, context: &Context) -> Result<Exit, CliError> {
+    let found: FileWhyView = context.client()?.get(&format!("/v1/files/{}/why", escape(path)), &[]).await?;
+    match args.format.output {
+        OutputFormat::Json => term::print_json(&found)?,
+        OutputFormat::Text => {
+            for owner in &found.owners {
+                let (at, commit) = (owner.at.as_deref().unwrap_or_default(), super::status::short(&found.revision));
+                let head = format!("{} ({at}), from {} of commit {commit}", term::strong(&owner.of), owner.template);
+                term::print(&format!("{head}\n  {}\n", owner.nodes.join("\n  ")))?;
+            }
+        }
+    }
+    Ok(if found.as_desired { Exit::Ok } else { Exit::No })
 }
 
 /// The same answer without a daemon.

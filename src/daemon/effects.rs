@@ -45,6 +45,17 @@ impl Performer {
                     let _ = this.events.send(Event::Finished { op, outcome });
                 });
             }
+            Effect::Files(job) => {
+                let (runner, events) = (self.runner.clone(), self.events.clone());
+                tokio::spawn(async move { events.send(Event::FilesDone(runner.tend(job).await)).ok() });
+            }
+            Effect::AskCopy { resource, command, timeout } => {
+                let (runner, events) = (self.runner.clone(), self.events.clone());
+                tokio::spawn(async move {
+                    let answer = runner.ask_copy(&resource, &command, timeout).await;
+                    let _ = events.send(Event::CopyAnswered { resource, answer });
+                });
+            }
             Effect::Watch { instance, agent } => {
                 let runner = self.runner.clone();
                 tokio::spawn(async move { runner.watch(&instance, &agent).await });

@@ -74,6 +74,7 @@ pub(super) async fn run(
     end: CancellationToken,
 ) -> bool {
     let mut node = Node::new(config, clock::boot_time());
+    let _ = performer.events.send(Event::SetsFound(performer.runner.find_sets()));
     let mut states = log.states();
     let mut standing = log.standing();
     let mut changes = inputs.heartbeats.changes();

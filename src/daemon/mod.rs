@@ -44,6 +44,7 @@ mod shared;
 mod shims;
 mod sync;
 mod transport;
+mod try_files;
 mod why;
 
 pub use addresses::RenumberOptions;

@@ -119,6 +119,7 @@ mod tests {
             peer: None,
             notice: None,
             legacy_reload: false,
+            files: None,
         };
         let outcome = Outcome {
             status: ExecStatus::Exited(code),

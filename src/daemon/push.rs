@@ -141,6 +141,11 @@ fn first_few(names: &[String]) -> String {
 
 /// Refuses a push for reasons that are not errors in the manifests.
 fn refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<String> {
+    if !spec.files.is_empty() && state.feature_level < crate::state::SECTIONS_LEVEL {
+        return Some(
+            "`files` need this version of hafen on every node: an older one would start services without them".into(),
+        );
+    }
     if let Some(old) = state.spec() {
         let removed: Vec<&str> =
             old.resources.keys().filter(|name| !spec.resources.contains_key(*name)).map(|name| name.as_str()).collect();
@@ -298,6 +303,7 @@ pub(super) async fn push(daemon: &Daemon, request: PushRequest, by: Caller) -> R
         answer,
         reason,
         check,
+        warnings: Vec::new(),
     };
     let (judged, revision, options) = judge_revision(daemon, &request).await?;
     let Judged { check, spec, against } = judged;
@@ -327,6 +333,11 @@ pub(super) async fn push(daemon: &Daemon, request: PushRequest, by: Caller) -> R
     if options.dry_run {
         return Ok(answer(PushAnswer::Refused, Some("dry run: nothing was changed".into()), Some(check)));
     }
+    let warnings = match super::try_files::everywhere(daemon, &spec, &state).await {
+        Ok(warnings) => warnings,
+        Err(why) => return Ok(answer(PushAnswer::Refused, Some(why), Some(check))),
+    };
+    let answer = |kind, reason, check| PushView { warnings: warnings.clone(), ..answer(kind, reason, check) };
     let (repo, kept) = (daemon.repo().clone(), revision.clone());
     match tokio::task::spawn_blocking(move || repo.keep(&kept)).await {
         Ok(Ok(())) => {}

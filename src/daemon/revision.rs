@@ -28,6 +28,8 @@ pub fn manifests(repo: &Repo, revision: &Revision, below: &str) -> Result<Tree, 
             result => result,
         },
     })?;
+    let named = repo.named_files(revision, crate::files::MAX_TEMPLATE_BYTES as u64)?;
+    let files = manifest::with_templates(files, named)?;
     // A base may be a folder that was read already.
     passed_over.sort();
     passed_over.dedup();

@@ -2,6 +2,7 @@
 
 use super::shared::Daemon;
 use super::transport::REPLACED;
+use super::try_files;
 use crate::log::{HandleError, RpcKind};
 use crate::model::{NodeId, Revision};
 use crate::net::{PeerCert, belongs_to};
@@ -27,6 +28,10 @@ pub(super) fn node_routes(daemon: Arc<Daemon>) -> Router {
         .route(
             "/node/git/pack",
             get(give_pack).post(take_pack.layer(DefaultBodyLimit::max(crate::source::MAX_PACK_BYTES as usize))),
+        )
+        .route(
+            try_files::ROUTE,
+            post(try_sets.layer(DefaultBodyLimit::max(crate::model::files::MAX_TOTAL_BYTES as usize))),
         )
         .route("/node/source/hint", post(take_hint))
         .route("/node/source/condition", post(take_condition.layer(DefaultBodyLimit::max(CONDITION_LIMIT))))
@@ -164,6 +169,13 @@ async fn take_condition(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Respo
     };
     daemon.set_condition(super::follow::CONDITION, condition);
     StatusCode::NO_CONTENT.into_response()
+}
+
+async fn try_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+    match serde_json::from_slice(&body) {
+        Ok(request) => axum::Json(try_files::here(&daemon, request).await).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
+    }
 }
 
 fn failed(error: &SourceError) -> Response {

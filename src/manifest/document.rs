@@ -35,6 +35,7 @@ pub(super) enum RawSpec {
     Group(raw::RawGroup),
     Clone(raw::RawClone),
     Bundle(raw::RawBundle),
+    Files(raw::RawFiles),
     Order(raw::RawOrder),
     Colocation(raw::RawColocation),
     Location(raw::RawLocation),
@@ -76,6 +77,7 @@ fn space(kind: Kind) -> Space {
         | Kind::Order
         | Kind::Colocation
         | Kind::Location
+        | Kind::Files
         | Kind::Ticket
         | Kind::Scenario
         | Kind::Overlay => Space::Kind(kind),
@@ -113,6 +115,7 @@ impl Tree {
         groups: Group(RawGroup),
         clones: Clone(RawClone),
         bundles: Bundle(RawBundle),
+        files: Files(RawFiles),
         orders: Order(RawOrder),
         colocations: Colocation(RawColocation),
         locations: Location(RawLocation),
@@ -254,6 +257,7 @@ fn deserialize(doc: &mut Doc, report: &mut Report) {
         Kind::Group => part(doc, "spec", report).map(RawSpec::Group),
         Kind::Clone => part(doc, "spec", report).map(RawSpec::Clone),
         Kind::Bundle => part(doc, "spec", report).map(RawSpec::Bundle),
+        Kind::Files => part(doc, "spec", report).map(RawSpec::Files),
         Kind::Order => part(doc, "spec", report).map(RawSpec::Order),
         Kind::Colocation => part(doc, "spec", report).map(RawSpec::Colocation),
         Kind::Location => part(doc, "spec", report).map(RawSpec::Location),

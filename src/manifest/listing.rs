@@ -8,7 +8,7 @@
 use super::check::sealed;
 use super::findings::Report;
 use super::yaml::tree::{Node, Span, Value, YamlDocument};
-use super::{Purpose, SourceFile, armor, in_order, overlay, parse_all, sops};
+use super::{Purpose, SourceFile, armor, in_order, overlay, parse_all, sops, templates};
 use crate::model::sealed::sealed;
 use crate::model::{Digest, Kind, ListedField, ListedObject, Listing, Origin, SopsText, SopsValue};
 use std::collections::BTreeMap;
@@ -22,6 +22,7 @@ pub fn listing(files: &[SourceFile]) -> Listing {
     for (file, document) in overlay::render(&files, documents, &mut report) {
         if let Some((kind, name, mut object)) = object(&files, file, &document) {
             seal(&mut object, &files);
+            list_templates(&mut object, &files, file, &document.root);
             listing.objects.entry(kind).or_default().entry(name).or_insert(object);
         }
     }
@@ -43,6 +44,29 @@ fn object(files: &[&SourceFile], file: usize, document: &YamlDocument) -> Option
     }
     let at = origin(files, file, named.span);
     Some((kind, name, ListedObject { at, fields: walk.fields }))
+}
+
+/// Adds a field with the digest of each template and what it includes, so that a change of these shows.
+fn list_templates(object: &mut ListedObject, files: &[&SourceFile], file: usize, root: &Node) {
+    for entry in entries(root.at(&["spec", "files"])) {
+        let mut open = templates::named_by(files, file, &entry.value);
+        let (mut seen, mut texts) = (Vec::new(), String::new());
+        while let Some(path) = open.pop() {
+            let Some(place) = templates::position(files, &path).filter(|place| !seen.contains(place)) else { continue };
+            let text = files[place].text().unwrap_or_default();
+            open.extend(crate::files::includes(&path, &text));
+            texts += &text;
+            seen.push(place);
+        }
+        if let Some(first) = seen.first() {
+            let value = format!("({} lines, {})", texts.lines().count(), Digest::of(texts.as_bytes()).short());
+            let at = Origin { file: files[*first].path.clone(), line: 1, column: 1 };
+            object.fields.insert(
+                step(&step("files", &entry.key.text), "content"),
+                ListedField { value, name: "content".to_owned(), at },
+            );
+        }
+    }
 }
 
 /// A place in a file that is not a manifest.

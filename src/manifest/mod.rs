@@ -6,7 +6,7 @@
 //! The steps: `yaml` reads a file and records the place of every value → `overlay` combines bases, patches and
 //! variables, if there are any → `document` finds the kind of each document, while `schema` checks the fields and
 //! `findings` reads which findings the files waive → `check` checks names, constraints, nodes, fencing and agents →
-//! `resolve` fills in the defaults.
+//! `resolve` fills in the defaults → `check::templates` renders the files of services.
 //!
 //! Invariants: there is a spec if and only if no finding is an error. The order of the files does not change the
 //! result. No input causes a panic, and every size is limited.
@@ -14,6 +14,7 @@
 //! Deliberately absent: reading folders, and running agents to get their metadata. The caller does both;
 //! [`agents_named`] returns the agents that it needs.
 
+mod address;
 mod armor;
 pub mod bundled;
 mod canonical;
@@ -28,6 +29,7 @@ mod resolve;
 mod scenarios;
 mod schema;
 mod sops;
+mod templates;
 mod yaml;
 
 #[cfg(test)]
@@ -40,6 +42,7 @@ pub use listing::listing;
 pub use overlay::{clusters, with_bases};
 pub use rendered::{FieldOrigin, From, Rendered, RenderedDocument, RenderedField, RenderedLine, rendered};
 pub use schema::json_schema::{API_VERSION, schema};
+pub use templates::with_templates;
 
 use crate::model::files::PassedOver;
 use crate::model::scenario::Scenario;
@@ -135,7 +138,7 @@ fn load_all(purpose: Purpose, files: &[SourceFile], passed_over: &[PassedOver], 
     let documents = parse_all(&files, &mut report);
     let waivers = findings::waivers::find(&files, &documents, &mut report);
     report.waive(waivers);
-    let documents = overlay::render(&files, documents, &mut report);
+    let documents = put_together(&files, documents, &mut report);
     let tree = document::read(documents, &mut report);
     if !resolve::pairs::are_bounded(&tree, &mut report) {
         let (diagnostics, waived) = report.finish();
@@ -156,11 +159,15 @@ fn load_all(purpose: Purpose, files: &[SourceFile], passed_over: &[PassedOver], 
     let secrets = check::sealed::check(&tree, &files, &mut report);
     check::agents::check(&tree, &topology, catalogue, &mut report);
     check::machines::check(&tree, catalogue, &mut report);
-    report.unused_waivers(!(catalogue.installed.is_empty() && catalogue.bundled.is_empty()));
+    check::files::check(&tree, &topology, &files, &mut report);
     let mut spec = if report.has_errors() { None } else { resolve::resolve(&tree, &topology, &files, catalogue) };
     if let Some(spec) = &mut spec {
-        secrets.enter(spec);
+        let of_files = secrets.enter(spec);
+        let gathered = resolve::file_sets::gather(&tree, &files, spec, of_files);
+        spec.files = check::templates::check(gathered, spec, &files, &mut report).into();
     }
+    report.unused_waivers(!(catalogue.installed.is_empty() && catalogue.bundled.is_empty()));
+    let spec = spec.filter(|_| !report.has_errors());
     let scenarios = if spec.is_some() { scenarios::read(&tree, &files) } else { Vec::new() };
     let signers = check::signatures::files(&tree, &files);
     let (diagnostics, waived) = report.finish();
@@ -172,7 +179,7 @@ pub fn agents_named(files: &[SourceFile]) -> BTreeSet<String> {
     let files = in_order(files);
     let mut report = Report::new(Purpose::Run, &files);
     let documents = parse_all(&files, &mut report);
-    let documents = overlay::render(&files, documents, &mut report);
+    let documents = put_together(&files, documents, &mut report);
     let agents = documents.iter().filter_map(|(_, document)| document.root.at(&["spec", "agent"]));
     let wanted = |name: &&str| match name.parse() {
         Ok(crate::model::AgentRef::Ocf { .. }) => true,
@@ -183,6 +190,17 @@ pub fn agents_named(files: &[SourceFile]) -> BTreeSet<String> {
     agents.filter_map(Node::as_str).filter(wanted).map(str::to_owned).collect()
 }
 
+/// The documents of one cluster, with overlays applied and addresses expanded.
+fn put_together(
+    files: &[&SourceFile],
+    documents: Vec<(usize, YamlDocument)>,
+    report: &mut Report,
+) -> Vec<(usize, YamlDocument)> {
+    let mut documents = overlay::render(files, documents, report);
+    documents.extend(address::expand(&documents));
+    documents
+}
+
 fn in_order(files: &[SourceFile]) -> Vec<&SourceFile> {
     let mut files: Vec<&SourceFile> = files.iter().collect();
     files.sort_by(|a, b| (&a.path, &a.bytes).cmp(&(&b.path, &b.bytes)));
@@ -191,7 +209,7 @@ fn in_order(files: &[SourceFile]) -> Vec<&SourceFile> {
 
 fn parse_all(files: &[&SourceFile], report: &mut Report) -> Vec<(usize, YamlDocument)> {
     let mut documents = Vec::new();
-    for (place, file) in files.iter().enumerate() {
+    for (place, file) in files.iter().enumerate().filter(|(_, file)| !templates::is_template(file, files.len())) {
         let own = match sops::is_sops(file) {
             true => in_place::documents(place, file, report),
             false => yaml::tree::parse(place, &file.bytes, report),

@@ -8,7 +8,7 @@
 
 use super::findings::Report;
 use super::listing::{self, entries, is_words, step};
-use super::overlay::{self, How};
+use super::overlay::How;
 use super::schema::structure::to_json;
 use super::yaml::scalar::{Resolved, surprise};
 use super::yaml::tree::{Node, Scalar, Span, Value, YamlDocument};
@@ -94,7 +94,7 @@ pub fn rendered(files: &[SourceFile]) -> Rendered {
     let files = in_order(files);
     let mut report = Report::new(Purpose::Plan, &files);
     let documents = parse_all(&files, &mut report);
-    let documents = overlay::render(&files, documents, &mut report);
+    let documents = super::put_together(&files, documents, &mut report);
     let documents = documents.iter().map(|(file, document)| render(&files, &report, *file, document)).collect();
     Rendered { documents, diagnostics: report.finish().0 }
 }

@@ -1,6 +1,6 @@
 //! A request to run an agent, and its outcome.
 
-use super::{Epoch, InstanceId, NodeId, NoticeView, Resource};
+use super::{Epoch, InstanceId, NodeId, NoticeView, Resource, WithFiles};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -100,6 +100,8 @@ pub struct AgentRequest {
     pub notice: Option<Arc<NoticeView>>,
     /// `Reload` calls the OCF 1.0 action `reload` instead of `reload-agent`.
     pub legacy_reload: bool,
+    /// None: the resource has no files, or this action does not touch them.
+    pub files: Option<WithFiles>,
 }
 
 /// How the run of an agent ended.

@@ -67,7 +67,7 @@ pub fn kind_of<E>(name: &[u8], first_bytes: impl FnOnce(u64) -> Result<Vec<u8>, 
 
 /// Whether a text begins with a manifest. A manual that quotes one does not, and neither does a document that hafen
 /// prints, such as an exported state.
-fn begins_like_one(start: &[u8]) -> bool {
+pub fn begins_like_one(start: &[u8]) -> bool {
     // Without quotes, brackets and spaces JSON reads like YAML, and without NUL UTF-16 reads like UTF-8.
     let plain = |byte: &u8| match byte {
         b',' | b'}' | b'#' | b'\r' => Some('\n'),

@@ -17,6 +17,7 @@ mod depth;
 pub mod diagnostic;
 pub mod duration;
 mod fabric;
+mod file_sets;
 pub mod files;
 mod forge;
 pub mod id;
@@ -53,6 +54,10 @@ pub use constraint::{
 pub use depth::{CHECK_LEVEL, DeepMonitor, Depths, KNOWN_DEPTHS};
 pub use diagnostic::{Diagnostic, Severity};
 pub use fabric::no_power_cut;
+pub use file_sets::{
+    CommandLine, Delimiters, FilePart, FileSet, FileSets, FileSource, Fitness, NodeFacts, OnChange, Placed, Places,
+    ServiceFacts, SetId, WithFiles,
+};
 pub use forge::{CommitState, CommitStatus, Delivery, Provider, ReportTo};
 pub use id::{
     AttemptId, BootId, DeviceId, Digest, Epoch, Incarnation, InstanceId, LogIndex, NodeId, OverrideId, ResourceId,

@@ -47,6 +47,7 @@ impl PlanId {
         if !spec.depths.is_empty() {
             manifests = postcard::to_extend(&spec.depths, manifests).expect("plain data always serialises");
         }
+        manifests.extend(spec.files.sets.values().flat_map(|set| set.stamp.0));
         let part = |bytes: &[u8]| {
             let digest = Digest::of(bytes);
             let mut part = Part::default();

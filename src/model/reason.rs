@@ -66,6 +66,10 @@ pub enum Reason {
     Told { instance: InstanceId },
     /// The instance runs on a node where the cluster did not start it, and `driftPolicy: Report` leaves it there.
     Drift { node: NodeId },
+    /// The instance's files changed.
+    FilesChanged,
+    /// The copy runs, but its `rejoin` has not run since another copy was promoted.
+    Rejoins,
 }
 
 /// Begins the text of [`Reason::without_partner`].
@@ -146,6 +150,8 @@ impl fmt::Display for Reason {
                     "it runs on {node} though nobody asked for it there; `driftPolicy: Report` leaves that to you"
                 )
             }
+            Self::FilesChanged => f.write_str("its files changed"),
+            Self::Rejoins => f.write_str("another copy was promoted, so its `rejoin` must run"),
             Self::Told { instance } => write!(f, "{instance} is notified first"),
         }
     }

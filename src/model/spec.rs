@@ -1,12 +1,13 @@
 //! The complete desired state: the resolved manifests of one commit.
 
 use super::{
-    AgentRef, AgentTraits, Bundle, Clone as CloneSpec, Cluster, Colocation, Depths, DeviceId, FencingDevice, Group,
-    Influence, Location, Node, NodeId, Order, Reload, Resource, ResourceId, Ticket,
+    AgentRef, AgentTraits, Bundle, Clone as CloneSpec, Cluster, Colocation, Depths, DeviceId, FencingDevice, FileSets,
+    Group, Influence, Location, Node, NodeId, Order, Reload, Resource, ResourceId, Ticket,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 /// The complete desired state. Every default is filled in, and every reference resolves.
 ///
@@ -39,6 +40,9 @@ pub struct Spec {
     /// the definition of a claim, so that a change needs no restart. Stored in a section (`state::sections`).
     #[serde(skip)]
     pub depths: BTreeMap<ResourceId, Depths>,
+    /// Stored in a section. No claim pins them: each node remembers what its services have taken over.
+    #[serde(skip)]
+    pub files: Arc<FileSets>,
 }
 
 /// Serialises a map as a list of pairs, because JSON allows only strings as keys. In postcard both forms have the same
@@ -82,6 +86,7 @@ impl Spec {
             origins: BTreeMap::new(),
             agents: BTreeMap::new(),
             depths: BTreeMap::new(),
+            files: Arc::default(),
         }
     }
 
@@ -153,6 +158,12 @@ impl Spec {
             }
     }
 
+    /// Whether two specs agree on what a resource has outside of its definition: depths of monitors, and files.
+    pub fn has_same_extras(&self, other: &Self, resource: &ResourceId) -> bool {
+        let stamp = |spec: &Self| spec.files.of(resource).map(|set| set.stamp);
+        self.depths.get(resource) == other.depths.get(resource) && stamp(self) == stamp(other)
+    }
+
     /// The bundle that contains this resource, as a generated part or as the resource inside.
     pub fn bundle_of(&self, resource: &ResourceId) -> Option<(&ResourceId, &Bundle)> {
         self.bundles.iter().find(|(name, bundle)| bundle.parts(name).iter().any(|(_, part)| part == resource))
@@ -189,10 +200,11 @@ pub enum Kind {
     Scenario,
     /// Adapts a base that several clusters share to one cluster. It is applied first; later steps see only the result.
     Overlay,
+    Files,
 }
 
 impl Kind {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Cluster,
         Self::Node,
         Self::FencingDevice,
@@ -200,6 +212,7 @@ impl Kind {
         Self::Group,
         Self::Clone,
         Self::Bundle,
+        Self::Files,
         Self::Order,
         Self::Colocation,
         Self::Location,
@@ -222,6 +235,7 @@ impl Kind {
             Self::Ticket => "Ticket",
             Self::Scenario => "Scenario",
             Self::Overlay => "Overlay",
+            Self::Files => "Files",
         }
     }
 }

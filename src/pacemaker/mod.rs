@@ -317,6 +317,7 @@ fn spec<'a>(
         clones: services.clones.clone(),
         bundles: services.bundles.clone(),
         depths: services.depths.clone(),
+        files: Default::default(),
         devices: fencers.into_iter().map(|(name, fencer)| (name, fencer.device)).collect(),
         ..Spec::new(cluster(options, quorum_loss))
     }

@@ -17,6 +17,7 @@
 //! - `node`: one step. `ops`: operations under claims. `unrun`: operations that could not be run.
 //! - `migrations`: live migrations. `notices`: notifications of the copies of a clone.
 //! - `probes`: what runs here without a claim. `looks`: repeated probes of whatever keeps a service down.
+//! - `sets`: rendered files. `in_sync`: whether a copy may be promoted.
 //! - `leader`: what only the leader proposes. `rebooted`: boots that are over. `wishes`: moves that are done. `trial`:
 //!   whether a new commit is healthy. `outbox`: statuses of commits for a forge.
 //! - `checks`: scheduled checks of fencing devices. `early`: the power of nodes that have just fallen silent.
@@ -29,6 +30,7 @@ mod burnt;
 mod checks;
 mod contacts;
 mod early;
+mod in_sync;
 mod isolation;
 #[cfg(test)]
 mod isolation_tests;
@@ -54,6 +56,7 @@ mod rebooted;
 mod retired;
 #[cfg(test)]
 mod retired_tests;
+mod sets;
 mod trial;
 mod unrun;
 #[cfg(test)]
@@ -67,9 +70,10 @@ pub use node::Node;
 pub use pace::{Lag, Paces};
 pub use retired::Retirement;
 
+use crate::files::{Done, Job};
 use crate::model::{
-    AgentRef, AgentRequest, AttemptId, BootId, CommitStatus, Delivery, DeviceId, FencingDevice, Incarnation,
-    InstanceId, NodeId, Outcome, ReportTo, WatchdogFacts,
+    AgentRef, AgentRequest, AttemptId, BootId, CommandLine, CommitStatus, Delivery, DeviceId, FencingDevice,
+    Incarnation, InstanceId, NodeId, Outcome, ReportTo, ResourceId, SetId, WatchdogFacts,
 };
 use crate::plan::Graph;
 use crate::state::port::{Applied, Leadership, ProposeError};
@@ -175,6 +179,15 @@ pub enum Event {
         boot: BootId,
         why: String,
     },
+    /// The sets of files that earlier daemons have left on this node.
+    SetsFound(Vec<SetId>),
+    /// The result of [`Effect::Files`].
+    FilesDone(Done),
+    /// The result of [`Effect::AskCopy`]. None: the command could not be run.
+    CopyAnswered {
+        resource: ResourceId,
+        answer: Option<bool>,
+    },
     /// Time has passed.
     Tick,
     /// This daemon must restart. Its resources keep running, the cluster is informed, then [`Effect::Exit`] follows.
@@ -196,6 +209,13 @@ pub enum Effect {
     Run {
         op: OpId,
         request: AgentRequest,
+    },
+    Files(Job),
+    /// Run the `promoteIf` of a resource.
+    AskCopy {
+        resource: ResourceId,
+        command: CommandLine,
+        timeout: Duration,
     },
     /// Watch the processes of this running instance, and send [`Event::Died`] when one ends.
     Watch {

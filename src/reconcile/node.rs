@@ -3,6 +3,7 @@
 use super::burnt::Burnt;
 use super::checks::Checks;
 use super::early::Silences;
+use super::in_sync::Questions;
 use super::isolation::Isolation;
 use super::leader::LeaderDuties;
 use super::lease::Lease;
@@ -13,6 +14,7 @@ use super::pace::Following;
 use super::probes::Probes;
 use super::rebooted::Barred;
 use super::retired::Retired;
+use super::sets::Sets;
 use super::unrun::Unrun;
 use super::{Config, Contacts, Effect, Event, LONGEST_REST, OpId, ProposalId};
 use crate::model::NodeId;
@@ -64,6 +66,8 @@ pub struct Node {
     pub(super) ops: Ops,
     pub(super) unrun: Unrun,
     pub(super) looks: Looks,
+    pub(super) sets: Sets,
+    pub(super) questions: Questions,
     pub(super) probes: Probes,
     pub(super) duties: LeaderDuties,
     pub(super) isolation: Isolation,
@@ -125,6 +129,8 @@ pub(super) enum Tag {
     /// An operation under a claim.
     Op(crate::state::ClaimKey),
     Probe(crate::model::ResourceId),
+    Fit(crate::model::SetId),
+    InSync(crate::model::ResourceId),
     Attempt(crate::model::AttemptId),
     Announce(crate::model::ResourceId, crate::model::ActionKind),
     Withdraw(crate::model::Epoch, crate::state::ClaimKey),
@@ -140,6 +146,8 @@ impl Node {
             ops: Ops::default(),
             unrun: Unrun::default(),
             looks: Looks::default(),
+            sets: Sets::default(),
+            questions: Questions::default(),
             probes: Probes::default(),
             duties: LeaderDuties::default(),
             isolation: Isolation::default(),
@@ -228,8 +236,9 @@ impl Node {
                 self.looks.next_due(),
                 self.probes.next_due(),
                 self.checks.next_due(self.now),
+                self.sets.next_due(self.now),
             ],
-            false => [None; 5],
+            false => [None; 6],
         };
         let leads = self.leadership.is_self && self.restarting.is_none();
         let due = due.into_iter().chain([self.courier.next_due(&self.state, self.now).filter(|_| leads)]);
@@ -295,6 +304,9 @@ impl Node {
             Event::Retired(why) => self.retired.begin(why),
             Event::Reverted { node, boot, why } => self.retired.hear(node, boot, why),
             Event::Paces(paces) => self.following.read(paces, self.now),
+            Event::SetsFound(sets) => self.sets.found(sets),
+            Event::FilesDone(done) => self.sets.ended(done, self.now),
+            Event::CopyAnswered { resource, answer } => self.questions.answered(&resource, answer, self.now),
             Event::Tick => {}
             Event::Restart => {
                 self.restarting.get_or_insert((self.now, false));
@@ -353,6 +365,8 @@ impl Node {
                             | Tag::Leader
                             | Tag::Check(_)
                             | Tag::Watchdog
+                            | Tag::Fit(_)
+                            | Tag::InSync(_)
                             | Tag::Announce(..)
                             | Tag::Withdraw(..),
                             _,
@@ -388,6 +402,8 @@ impl Node {
                         | Tag::Shutdown
                         | Tag::Check(_)
                         | Tag::Watchdog
+                        | Tag::Fit(_)
+                        | Tag::InSync(_)
                         | Tag::Announce(..)
                         | Tag::Withdraw(..) => {}
                     }
@@ -426,8 +442,11 @@ impl Node {
             self.execute_attempts();
             self.look_early();
             self.run_checks();
+            self.follow_sets();
             self.run_probes();
             self.run_steps();
+            self.tend_sets();
+            self.ask_copies();
             self.run_monitors();
             self.look_again();
             self.restart_in_isolation();
@@ -609,6 +628,8 @@ impl Tag {
             | Self::Attempt(_)
             | Self::Check(_)
             | Self::Watchdog
+            | Self::Fit(_)
+            | Self::InSync(_)
             | Self::Announce(..)
             | Self::Leader => None,
         }

@@ -183,6 +183,9 @@ impl Node {
             if builds && (settling || !self.knows_the_newest()) || self.isolation.has_stopped(&key) {
                 continue;
             }
+            if kind != StepKind::Probe && self.waits_for_files(&kind, &key.instance.resource) {
+                continue;
+            }
             let claim = self.own_claim(&key).cloned();
             match (kind, claim) {
                 (StepKind::Start, None) => self.claim(key),
@@ -352,6 +355,7 @@ impl Node {
     ) -> OpId {
         let op = self.next_op();
         let Terms { interval, timeout, depth } = self.terms(key, definition, kind, role);
+        let files = self.with_files(key, kind, definition);
         let request = AgentRequest {
             kind,
             instance: key.instance.clone(),
@@ -363,7 +367,9 @@ impl Node {
             depth,
             peer: self.peer(key, kind),
             notice: self.notice_view(key, kind, round),
-            legacy_reload: self.reloads_by_ocf_1_0(definition),
+            // In OCF 1.1, `reload` makes the service read its files again.
+            legacy_reload: files.is_some() || self.reloads_by_ocf_1_0(definition),
+            files,
         };
         self.effects.push(Effect::Run { op, request });
         op

@@ -144,7 +144,8 @@ impl Node {
         let mut troubles = said
             .filter(|(instance, verdict)| by_hand.why(instance, verdict).is_none())
             .filter_map(|(instance, verdict)| Some(format!("{instance}: {}", trouble(verdict)?)));
-        troubles.next().or_else(|| (!idle).then(|| "something is still to move".to_owned()))
+        let files = || self.state.unsettled_files().iter().find(|files| files.is_behind()).map(ToString::to_string);
+        troubles.next().or_else(files).or_else(|| (!idle).then(|| "something is still to move".to_owned()))
     }
 
     fn outcome_of_telling(&mut self) -> Option<Command> {

@@ -155,7 +155,7 @@ impl Node {
             None => 0,
         };
         // While an operation on this resource is under way here, a probe proves nothing.
-        if room.probes == 0 || !self.ops.is_free(&key) {
+        if room.probes == 0 || !self.ops.is_free(&key) || self.waits_for_files(&StepKind::Probe, resource) {
             return;
         }
         let Some((_, definition)) = self.state.current_definition(resource) else { return };

@@ -11,8 +11,8 @@
 use super::Node;
 use crate::model::{ConfirmedBy, InstanceId, LogIndex, Reason, ResourceId};
 use crate::plan::{self, ByHand, Verdict};
-use crate::state::Command;
 use crate::state::rollout::Trial;
+use crate::state::{Command, Unsettled};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -78,7 +78,14 @@ impl Node {
         let counts = said.filter(|(instance, verdict)| {
             !excused.contains(&instance.resource) && by_hand.why(instance, verdict).is_none()
         });
-        counts.filter_map(|(instance, verdict)| Some((instance.resource.clone(), trouble(verdict)?))).collect()
+        let files = self.state.unsettled_files().into_iter().filter(Unsettled::is_behind);
+        let files = files
+            .map(|files| (ResourceId::from(files.set.name()), files.to_string()))
+            .filter(|(name, _)| !excused.contains(name));
+        counts
+            .filter_map(|(instance, verdict)| Some((instance.resource.clone(), trouble(verdict)?)))
+            .chain(files)
+            .collect()
     }
 }
 

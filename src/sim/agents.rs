@@ -99,6 +99,7 @@ pub struct Doing {
     pub op: OpId,
     pub request: AgentRequest,
     pub mode: Mode,
+    pub laid: Option<crate::files::Laid>,
     /// The agent could not be executed, so the action has no effect and no result.
     unrun: bool,
     /// A probe or monitor may report the state at its beginning. If it does, this is that state.
@@ -149,8 +150,13 @@ impl Sim {
         let thing = thing_at(&request.instance, &request.definition);
         let what = (thing.clone(), request.kind);
         let mode = self.hosts[host].broken.remove(&what).or(self.hosts[host].always.get(&what).copied());
-        let mode = mode.unwrap_or(Mode::Works);
-        let unrun = self.hosts[host].bare_until > self.now;
+        let mut mode = mode.unwrap_or(Mode::Works);
+        let laid =
+            if self.hosts[host].bare_until > self.now { Err(()) } else { self.lay_files(host, &request, &mut mode) };
+        if self.daemon(host, life).is_none() {
+            return;
+        }
+        let (unrun, laid) = (laid.is_err(), laid.unwrap_or_default());
         let ends = matches!(request.kind, ActionKind::Stop | ActionKind::Demote | ActionKind::Probe);
         if (unrun || !mode.works()) && ends {
             self.checks.troubled.insert((host, thing.clone()));
@@ -189,7 +195,7 @@ impl Sim {
         let known = self.hosts[host].daemon.as_ref().map(|daemon| &self.states[daemon.seen]);
         let peer = request.peer.as_ref().filter(|_| request.kind == ActionKind::MigrateTo);
         let peer = peer.and_then(|peer| Some((self.host_of(peer), known?.nodes.get(peer)?.incarnation.boot.clone())));
-        self.hosts[host].ops.insert(serial, Doing { life, op, request, mode, unrun, early, late, peer });
+        self.hosts[host].ops.insert(serial, Doing { life, op, request, mode, laid, unrun, early, late, peer });
         self.at(delay, What::AgentDone { host, boot, serial });
     }
 
@@ -371,6 +377,9 @@ impl Sim {
             self.detail(line)
         } else {
             self.say(line)
+        }
+        if status == ExecStatus::Exited(0) && self.daemon(host, doing.life).is_some() {
+            self.took_files(host, &doing);
         }
         let outcome = Outcome { status, output: String::new(), duration: Duration::from_millis(10) };
         if self.daemon(host, doing.life).is_some() {

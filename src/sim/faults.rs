@@ -16,6 +16,19 @@ use std::sync::Arc;
 /// A fault, or an action of an operator. Times in ms.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
+    /// A commit changes the templates.
+    Edition(String),
+    /// There is no room for files.
+    NoRoom {
+        host: usize,
+        ms: u64,
+    },
+    /// The daemon dies, or the machine, after so many steps of its work with files.
+    DiesWriting {
+        host: usize,
+        steps: u32,
+        power: bool,
+    },
     PowerCut {
         host: usize,
         back: u64,
@@ -174,6 +187,8 @@ impl Fault {
     /// The duration of the fault, ms.
     pub fn lasts(&self) -> u64 {
         match self {
+            Self::NoRoom { ms, .. } => *ms,
+            Self::Edition(_) | Self::DiesWriting { .. } => 0,
             Self::PowerCut { back, .. }
             | Self::AllPowerCut { back }
             | Self::DaemonKilled { back, .. }
@@ -270,6 +285,9 @@ impl fmt::Display for Fault {
             Self::PushMax => write!(f, "git allows one more copy of each clone"),
             Self::PushClone { back } => write!(f, "git makes a clone of web, for {back} ms"),
             Self::Wish { scope, kind, ms: lasts } => write!(f, "{}{}", Wished(scope, kind), ms(lasts)),
+            Self::Edition(text) => write!(f, "the templates say `{text}`"),
+            Self::NoRoom { host, ms } => write!(f, "{} has no room for files for {ms} ms", n(host)),
+            Self::DiesWriting { host, steps, .. } => write!(f, "{} will die after {steps} steps with files", n(host)),
             Self::Move { resource, host } => write!(f, "{resource} is moved to {}", n(host)),
             Self::Cleanup => write!(f, "failures are cleaned up"),
             Self::FenceAsked { host } => write!(f, "somebody asks for {} to be fenced", n(host)),
@@ -445,6 +463,15 @@ impl Sim {
                     self.at(ms, What::Mend(Mend::Lift(scope, kind)));
                 }
             }
+            Fault::Edition(text) => {
+                super::files::edit(&mut self.spec, &text);
+                self.push();
+            }
+            Fault::NoRoom { host, ms } => self.hosts[host].disk.full_until = self.now + ms,
+            Fault::DiesWriting { host, steps, power } => {
+                let disk = &mut self.hosts[host].disk;
+                (disk.memory.steps_left, disk.cuts_power) = (Some(steps), power);
+            }
             Fault::Move { resource, host } => {
                 let (name, to) = (whole(&self.spec, &resource), self.hosts[host].name.clone());
                 _ = self.override_now(Scope::Resource(name), OverrideKind::Move { to });
@@ -573,6 +600,7 @@ impl Sim {
         for resource in self.spec.resources.values_mut() {
             operations_of(resource);
         }
+        super::files::renew(&mut self.spec);
         let (digest, chunks) = spec_to_chunks(&self.spec);
         self.pushed = Some(digest);
         let total = chunks.len() as u32;
@@ -587,7 +615,9 @@ impl Sim {
             return;
         }
         commands.push(Command::SetTarget { revision, parent, spec: digest, by: "ann".into() });
-        _ = self.operator(commands);
+        if self.spec.files.is_empty() || self.newest().feature_level >= crate::state::SECTIONS_LEVEL {
+            _ = self.operator(commands);
+        }
         // The push may get lost with its leader, or another push may replace it. So check again later, and push again
         // if necessary.
         self.at(1_000, What::Push);

@@ -80,6 +80,8 @@ fn is_told(event: &Event) -> bool {
         | EventKind::Leader
         | EventKind::FenceCheck
         | EventKind::Announced
+        | EventKind::Files
+        | EventKind::InSync
         | EventKind::Report => false,
     }
 }

@@ -2,6 +2,7 @@
 
 use super::agents::{Doing, Leftover, Mode, Service, Thing, thing_at};
 use super::check::Invariant;
+use super::files::Disk;
 use super::links::Ear;
 use super::rng::Rng;
 use super::watchdogs::Dog;
@@ -62,6 +63,7 @@ pub struct Host {
     pub applied: usize,
     /// The running services, from the beginning of their start to the end of their stop.
     pub services: BTreeMap<Thing, Service>,
+    pub disk: Disk,
     pub ops: BTreeMap<u64, Doing>,
     /// What remains of interrupted starts.
     pub leftovers: BTreeMap<Thing, Leftover>,
@@ -139,6 +141,7 @@ impl Host {
             daemon: None,
             applied: 0,
             services: BTreeMap::new(),
+            disk: Disk::default(),
             ops: BTreeMap::new(),
             leftovers: BTreeMap::new(),
             bare_until: 0,
@@ -227,6 +230,7 @@ impl Sim {
         machine.up = false;
         machine.daemon = None;
         let lost = std::mem::take(&mut machine.services);
+        machine.disk.memory.lose_power();
         machine.ops.clear();
         machine.leftovers.clear();
         machine.ears.clear();
@@ -256,7 +260,7 @@ impl Sim {
             return Err("no leader with a quorum could be asked".to_owned());
         }
         self.swap_disk(host, usize::MAX);
-        self.hosts[host].machine = number;
+        (self.hosts[host].machine, self.hosts[host].disk) = (number, Disk::default());
         Ok(())
     }
 
@@ -323,7 +327,8 @@ impl Sim {
         self.say(|| format!("the daemon of n{} starts", host + 1));
         // The daemon starts with the state on its own disk, however old it is.
         let (state, graph) = (Arc::clone(&self.states[seen]), self.graph(seen));
-        self.step(host, [Event::CommittedWith { state, graph }]);
+        let sets = self.hosts[host].disk.memory.records.keys().cloned().collect();
+        self.step(host, [Event::SetsFound(sets), Event::CommittedWith { state, graph }]);
         self.at(5, What::Deliver { host, life });
     }
 
@@ -402,6 +407,8 @@ impl Sim {
                 self.propose(host, life, id, commands, term);
             }
             Effect::Run { op, request } => self.run_agent(host, life, op, request),
+            Effect::Files(job) => self.run_job(host, life, &job),
+            Effect::AskCopy { resource, .. } => self.ask_copy(host, life, resource),
             Effect::Watch { instance, .. } => {
                 if let Some(daemon) = self.daemon(host, life) {
                     daemon.watched.insert(instance);

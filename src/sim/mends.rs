@@ -149,6 +149,7 @@ impl Sim {
         self.tcp_cut.clear();
         self.lossy.clear();
         self.forgetful = 0;
+        self.heal_files();
         self.lose_one();
         for host in 0..self.hosts.len() {
             let machine = &mut self.hosts[host];

@@ -7,7 +7,7 @@
 //! cluster must reach the state that its plan wants, and then do nothing.
 //!
 //! Files: `schedule` creates cluster and faults from a seed · `faults` what goes wrong · `mends` what is undone later ·
-//! `world` the queue of events · `machines`, `links`, `log`, `agents`, `devices` the parts of the world · `outcasts`
+//! `world` the queue of events · `machines`, `links`, `log`, `agents`, `devices`, `files` the parts of the world · `outcasts`
 //! hosts that are excluded from the cluster · `check/` one file per invariant · `shrink` finds fewer faults that cause
 //! the same violation · `mutants` deliberate errors in the code, and the checkers that must find them · `script/`
 //! scenarios written as sentences.
@@ -19,6 +19,7 @@ pub mod build;
 mod check;
 mod devices;
 mod faults;
+mod files;
 mod forge;
 mod links;
 mod log;

@@ -60,6 +60,9 @@ pub const FOUND_BY: &[(Planted, &[Invariant])] = &[
     (Planted::FailuresOutliveChange, &[I::Fixpoint]),
     (Planted::OldReadingsCount, &[I::Fixpoint]),
     (Planted::OldGenerationGoesOn, &[I::Fixpoint]),
+    (Planted::FilesUnchecked, &[I::Files]),
+    (Planted::TakenTooEarly, &[I::Fixpoint]),
+    (Planted::OldPrimaryStaysFit, &[I::Files]),
 ];
 
 /// The result of a search.

@@ -18,6 +18,8 @@ pub const FIRST: u64 = 3_500;
 const EARLY: u64 = 8;
 /// The number of different clusters. Each is started only once, and all its schedules continue from there.
 pub const CLUSTERS: u64 = 128;
+/// One in so many seeds has services with files.
+const WITH_FILES: u64 = 8;
 /// The limits for the number of faults in a schedule. Several faults can overlap.
 const FEWEST: u64 = 1;
 const MOST: u64 = 9;
@@ -57,7 +59,15 @@ impl Schedule {
     pub fn of(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let kind = rng.range(0, CLUSTERS);
-        Self::about(seed, kind, rng)
+        let schedule = Self::about(seed, kind, rng);
+        if seed.is_multiple_of(WITH_FILES) && schedule.levels.is_empty() { schedule.with_files() } else { schedule }
+    }
+
+    /// The same, with services that have files, and faults of these.
+    fn with_files(mut self) -> Self {
+        let last = self.faults.iter().map(|planned| planned.at).max().unwrap_or(0).max(FIRST);
+        self.faults.extend(super::files::faults(self.spec.nodes.len(), (FIRST, last + GAP), &mut Rng::new(!self.seed)));
+        Self { spec: super::files::add(self.spec), cluster: self.cluster + CLUSTERS, ..self }
     }
 
     fn about(seed: u64, kind: u64, mut rng: Rng) -> Self {

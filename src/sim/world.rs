@@ -53,6 +53,7 @@ pub enum What {
     AgentDone { host: usize, boot: u64, serial: u64 },
     ComesUp { host: usize, boot: u64, thing: Thing },
     Died { host: usize, life: u64, instance: InstanceId },
+    Tell { host: usize, life: u64, event: Box<Event> },
     PowerOff { target: usize },
     FenceDone { host: usize, life: u64, attempt: AttemptId, target: usize, answer: Answer },
     PowerOn { host: usize, life: u64, attempt: AttemptId, target: usize },
@@ -80,6 +81,7 @@ impl What {
             | Self::AgentDone { host, .. }
             | Self::ComesUp { host, .. }
             | Self::Died { host, .. }
+            | Self::Tell { host, .. }
             | Self::FenceDone { host, .. }
             | Self::Stored { host, .. }
             | Self::Armed { host, .. }
@@ -402,6 +404,11 @@ impl Sim {
             What::Died { host, life, instance } => {
                 if self.daemon(host, life).is_some() {
                     self.step(host, [Event::Died { instance }]);
+                }
+            }
+            What::Tell { host, life, event } => {
+                if self.daemon(host, life).is_some() {
+                    self.step(host, [*event]);
                 }
             }
             What::PowerOff { target } => self.power_off(target),

@@ -109,6 +109,35 @@ impl Repo {
         reader.finish()
     }
 
+    /// A function that reads one file of a revision, of at most `limit` bytes. It returns None if there is no plain file at
+    /// the path.
+    pub fn named_files(
+        &self,
+        revision: &Revision,
+        limit: u64,
+    ) -> Result<impl Fn(&str) -> Result<Option<Vec<u8>>, SourceError>, SourceError> {
+        let failed = |error| self.git_error("reading a revision's files", error);
+        let git = self.git()?;
+        let root = self.commit(&git, revision)?.tree_id();
+        Ok(move |path: &str| {
+            let entry = git.find_tree(root).map_err(failed)?.get_path(path.as_ref()).ok();
+            let is_plain = |entry: &git2::TreeEntry<'_>| {
+                entry.kind() == Some(ObjectType::Blob) && entry.filemode() != SYMLINK_MODE
+            };
+            let Some(id) = entry.filter(is_plain).map(|entry| entry.id()) else { return Ok(None) };
+            let unusable = |kind| SourceError::Unusable {
+                revision: revision.clone(),
+                problems: vec![FileProblem { path: path.to_owned(), kind }],
+            };
+            let bytes = git.odb().and_then(|odb| odb.read_header(id)).map_err(failed)?.0 as u64;
+            if bytes > limit {
+                return Err(unusable(ProblemKind::TooLarge { bytes, limit }));
+            }
+            let content = git.find_blob(id).map_err(failed)?.content().to_vec();
+            if content.starts_with(LFS_POINTER) { Err(unusable(ProblemKind::LfsPointer)) } else { Ok(Some(content)) }
+        })
+    }
+
     /// The author, subject and time of a commit.
     pub fn commit_info(&self, revision: &Revision) -> Result<CommitInfo, SourceError> {
         let git = self.git()?;

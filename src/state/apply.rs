@@ -56,6 +56,9 @@ impl State {
             if answer.is_ok() {
                 self.follow_reloads();
                 self.follow_notices();
+                if let Command::Admit { node, .. } | Command::Drop { node } | Command::Condemn { node, .. } = command {
+                    self.forget_disk(node);
+                }
             }
             answers.push(answer);
         }
@@ -174,6 +177,8 @@ impl State {
             Command::JudgeDevice { node, incarnation, device, verdict } => {
                 self.apply_judge_device(ctx, node, incarnation, device, verdict)
             }
+            Command::Fits(report) => self.apply_fit(ctx, report),
+            Command::InSync { resource, node, began, is } => self.apply_in_sync(ctx, resource, node, *began, *is),
             Command::Acknowledge { alarms, by, reason } => self.apply_acknowledge(ctx, alarms, by, reason),
         }
     }

@@ -226,6 +226,9 @@ impl State {
                 if !planted(Planted::PromotedPastLimit) {
                     self.check_facts(&assigned.to.after_promote)?;
                 }
+                if let Some(why) = self.spec().and_then(|spec| self.behind(spec, &key.instance.resource, &key.node)) {
+                    return Err(Refusal::NotAllowed { why: format!("{key} is not promoted: {why}") });
+                }
                 self.check_told(ActionKind::Promote, key)?;
             }
             Phase::Starting | Phase::Running | Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated => {

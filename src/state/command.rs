@@ -1,6 +1,6 @@
 //! The commands of the log, and the reasons for refusing them.
 
-use super::{Announcement, ClaimKey, NoticeAnswer, OverrideKind, Phase, Scope, Token, WatchdogReport};
+use super::{Announcement, ClaimKey, FitReport, NoticeAnswer, OverrideKind, Phase, Scope, Token, WatchdogReport};
 use crate::model::{
     ActionKind, AttemptId, BootId, CommitState, Delivery, DeviceId, Digest, Epoch, ExecStatus, FencingAction,
     Incarnation, InstanceId, LogIndex, NodeId, OverrideId, Reading, Reason, ResourceId, Revision, Role,
@@ -355,6 +355,15 @@ pub enum Command {
         name: String,
         value: Option<String>,
     },
+    /// How a set of files stands on a node.
+    Fits(FitReport),
+    /// Whether the copy on this node has all that the promoted copy has, as found out after the entry `began`.
+    InSync {
+        resource: ResourceId,
+        node: NodeId,
+        began: LogIndex,
+        is: bool,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -389,6 +398,8 @@ impl Command {
                     | Acknowledge { .. }
                     | Vacate { .. }
                     | SetClusterAttribute { .. }
+                    | Self::Fits(_)
+                    | Self::InSync { .. }
             );
         if newest {
             return 3;

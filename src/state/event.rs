@@ -53,4 +53,8 @@ pub enum EventKind {
     Reloaded,
     // Statuses of commits cannot be sent to the forge, or can be sent again.
     Report,
+    // A node reports on a set of files.
+    Files,
+    // A copy has caught up with the promoted one, or has fallen behind.
+    InSync,
 }

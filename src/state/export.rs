@@ -12,16 +12,19 @@
 
 use super::query::definition_of;
 use super::target::spec_to_chunks;
-use super::{DocumentError, State, StateDocument, Target};
+use super::{DocumentError, Fits, Primary, State, StateDocument, Target};
 use crate::model::secret::{HIDDEN, Secrets};
-use crate::model::{AgentRef, AgentTraits, Definition, Depths, Listing, LogIndex, ResourceId, Revision, Spec};
+use crate::model::{
+    AgentRef, AgentTraits, Definition, Depths, FileSets, Listing, LogIndex, ResourceId, Revision, Spec,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Names of fields with text from people or agents. Such text may repeat a secret.
-const WORDS: [&str; 8] = ["text", "reason", "why", "lastFailure", "last_failure", "Failed", "Unknown", "by"];
+const WORDS: [&str; 10] =
+    ["Unfit", "Refused", "text", "reason", "why", "lastFailure", "last_failure", "Failed", "Unknown", "by"];
 
 /// The target that a cluster follows, with its manifests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +42,15 @@ pub struct TargetEntry {
     /// How deeply monitors look.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub depths: BTreeMap<ResourceId, Depths>,
+    /// The sets of files, without their texts.
+    #[serde(default, skip_serializing_if = "FileSets::is_empty")]
+    pub files: FileSets,
+    /// How these stand on each node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fits: Fits,
+    /// Which copies have the data.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub primaries: BTreeMap<ResourceId, Primary>,
     /// The documents of the manifests as they are written, with their file positions.
     #[serde(default)]
     pub documents: Listing,
@@ -47,7 +59,13 @@ pub struct TargetEntry {
 impl TargetEntry {
     /// Makes this the target of a state.
     pub(super) fn enter(&self, state: &mut State) -> Spec {
-        let spec = Spec { agents: self.agents.clone(), depths: self.depths.clone(), ..self.spec.clone() };
+        let spec = Spec {
+            agents: self.agents.clone(),
+            depths: self.depths.clone(),
+            files: Arc::new(self.files.clone()),
+            ..self.spec.clone()
+        };
+        (state.fits, state.primaries) = (self.fits.clone(), self.primaries.clone());
         for name in spec.resources.keys() {
             if let Some(definition) = definition_of(&spec, name) {
                 let digest = state.define(definition);
@@ -83,6 +101,9 @@ impl StateDocument {
             spec: Spec::clone(spec),
             agents: spec.agents.clone(),
             depths: spec.depths.clone(),
+            files: spec.files.outline(),
+            fits: state.fits.clone(),
+            primaries: state.primaries.clone(),
             documents: documents.redacted(),
         });
         let params = state.definitions.values().flat_map(|definition| &definition.resource.params);

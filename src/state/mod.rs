@@ -17,7 +17,7 @@
 //! Files:
 //! - `command` has the commands, `apply` applies one entry.
 //! - `claims`, `members`, `fencing`, `target`, `overrides`, `notices`, `reload`, `halt`, `durations`, `watchdog`,
-//!   `migration`, `rollout`, `outbox`, `alarms` and `reports` have one topic each.
+//!   `migration`, `rollout`, `outbox`, `alarms`, `fits`, `primaries` and `reports` have one topic each.
 //! - `event` has the events for people.
 //! - `snapshot` and `sections` turn states into bytes.
 //! - `document` turns states into text for people and for plans made outside the cluster, `export` removes the secrets.
@@ -33,6 +33,7 @@ mod durations;
 pub mod event;
 mod export;
 mod fencing;
+mod fits;
 mod halt;
 #[cfg(test)]
 mod life_tests;
@@ -42,6 +43,7 @@ mod notices;
 mod outbox;
 mod overrides;
 pub mod port;
+mod primaries;
 pub mod query;
 mod reload;
 mod reports;
@@ -63,8 +65,10 @@ pub use durations::Durations;
 pub use event::{Event, EventKind};
 pub use export::TargetEntry;
 pub use fencing::PAUSE_BETWEEN_CYCLES_MS;
+pub use fits::{Fit, FitRecord, FitReport, Fits, Unsettled, Voided, places_of};
 pub use notices::{Announcement, Member, Notice, NoticeAnswer, NoticeStage};
 pub use outbox::{Failing, LONGEST_WORD, OUTBOX_LEVEL, Outbox, Sent, Word};
+pub use primaries::Primary;
 pub use reload::RELOAD_LEVEL;
 pub use rollout::Rollout;
 pub use sections::{SECTIONS_LEVEL, clear_newer};
@@ -81,8 +85,8 @@ use std::sync::Arc;
 /// The highest feature level that this build can apply.
 ///
 /// - 2 adds notices of clones, reload in place, reports of commits and live migration.
-/// - 3 adds format 3, operations that were not run, condemned boots, distrusted devices, fence requests that name a boot
-///   and alarms that can be acknowledged.
+/// - 3 adds format 3, operations that were not run, condemned boots, distrusted devices, fence requests that name a boot,
+///   alarms that can be acknowledged, and files.
 pub const FEATURE_LEVEL: u32 = 3;
 
 /// Everything that the cluster has agreed on. All replicas that applied the same entries have equal states.
@@ -176,6 +180,12 @@ pub struct State {
     /// See [`State::node_number`]. Part of format 3.
     #[serde(skip)]
     pub node_numbers: BTreeMap<NodeId, u32>,
+    /// How each set of files stands on each node. Part of format 3.
+    #[serde(skip)]
+    pub fits: Fits,
+    /// For promotable resources that have a set. Part of format 3.
+    #[serde(skip)]
+    pub primaries: BTreeMap<ResourceId, Primary>,
     /// The online nodes of this state are no majority. Only a state that was read from a document can say so: this
     /// cluster agrees on nothing without a quorum, so its own state never does. Never stored.
     #[serde(skip)]

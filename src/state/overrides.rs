@@ -154,6 +154,7 @@ impl State {
                 unblocked += 1;
             }
         }
+        self.void_fits(super::Voided::Cleanup, |set, at| meant(&set.name().into(), at));
         // Probe again: the operator may have repaired the service.
         self.probes.retain(|key, _| !meant(&key.resource, &key.node));
         let what = resource.map_or("everything".to_owned(), ToString::to_string);

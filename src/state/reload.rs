@@ -1,10 +1,10 @@
-//! Reload: an agent applies changed parameters to a running instance.
+//! Reload: an agent applies changed parameters to a running instance, or a service reads changed files.
 //!
 //! `Advance` to `Reloading` stores the new definition in `State::reloads` → the agent runs with the new definition,
 //! while the claim still pins the old one → a successful report makes the claim pin the new one. Any other result is a
 //! failure: the claim is settled with the old definition, and the next start uses the new one.
 
-use super::{Claim, ClaimKey, Phase, Refusal, State};
+use super::{Claim, ClaimKey, Phase, Refusal, State, Voided};
 use crate::model::{Definition, Digest, Reload};
 use std::sync::Arc;
 
@@ -33,10 +33,14 @@ impl State {
         let assigned = self.assignment.get(&key.instance).is_some_and(|assigned| assigned.to.node == key.node);
         let incarnation = claim.incarnation.clone();
         self.check_online(&key.node, &incarnation)?;
-        match self.reload_of(key, claim).filter(|_| assigned) {
-            Some((digest, _)) => _ = self.reloads.insert(key.clone(), digest),
+        let resource = &key.instance.resource;
+        let of_files =
+            || self.files_turn(self.spec()?, resource).filter(|node| *node == key.node).map(|_| claim.definition);
+        match self.reload_of(key, claim).map(|(digest, _)| digest).or_else(of_files).filter(|_| assigned) {
+            Some(digest) => _ = self.reloads.insert(key.clone(), digest),
             None => return Err(Refusal::NotAllowed { why: format!("{key} has nothing to take over in place") }),
         }
+        self.void_fits(Voided::Reload, |set, node| set.resource() == Some(resource) && *node == key.node);
         Ok(())
     }
 

@@ -66,6 +66,11 @@ impl State {
             None => self.succeed(ctx, report),
             Some(kind) => self.fail(ctx, report, kind),
         }
+        // A promotion whose failure is ignored takes writes too.
+        let counts = failed.is_none() || report.action == ActionKind::Promote && self.runs_as_told(&key.instance);
+        if let Some(spec) = self.spec().filter(|_| counts).cloned() {
+            self.follow_role(&spec, key, report.action);
+        }
         self.heed_moves(ctx, report, &was, failed);
         Ok(())
     }

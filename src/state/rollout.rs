@@ -135,7 +135,13 @@ impl State {
             !failed && self.claims_of(name).next().is_some()
         };
         let wanted = spec.resources.iter().filter(|(_, resource)| resource.target_role != TargetRole::Stopped);
-        wanted.map(|(name, _)| name).filter(|name| !runs(name)).cloned().collect()
+        let files = self.unsettled_files().into_iter().filter(|files| files.is_behind() && !files.is_under_way());
+        wanted
+            .map(|(name, _)| name)
+            .filter(|name| !runs(name))
+            .cloned()
+            .chain(files.map(|files| files.set.name().into()))
+            .collect()
     }
 
     /// Called before the target is replaced: keeps it as the last good one if it is good. Returns the resources that do

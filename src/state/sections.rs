@@ -5,7 +5,7 @@
 //! the data that it cannot read. A section whose fields all have their defaults is not written.
 
 use super::snapshot::SnapshotError;
-use super::{Cause, Condemned, FEATURE_LEVEL, State};
+use super::{Cause, Condemned, FEATURE_LEVEL, Fits, Primary, State};
 use crate::model::{Depths, DeviceId, Digest, LogIndex, NodeId, ResourceId, Scoring, Spec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -49,6 +49,14 @@ struct Agents {
 struct Alarms {
     causes: BTreeMap<usize, Cause>,
     acknowledged: BTreeMap<usize, String>,
+}
+
+/// The section `files` of a state.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Files {
+    fits: Fits,
+    primaries: BTreeMap<ResourceId, Primary>,
 }
 
 /// The section `cluster` of a spec.
@@ -124,6 +132,7 @@ impl Sections {
             acknowledged: alarms().filter_map(|(at, alarm)| Some((at, alarm.acknowledged.clone()?))).collect(),
         };
         sections.put("alarms", SECTIONS_LEVEL, &alarms);
+        sections.put("files", SECTIONS_LEVEL, &Files { fits: state.fits.clone(), primaries: state.primaries.clone() });
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::of_spec(spec)));
         let specs = Specs { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
         sections.put("specs", SECTIONS_LEVEL, &specs);
@@ -141,6 +150,8 @@ impl Sections {
         for (at, alarm) in state.alarms.iter_mut().enumerate() {
             (alarm.cause, alarm.acknowledged) = (alarms.causes.remove(&at), alarms.acknowledged.remove(&at));
         }
+        let files: Files = self.take("files")?;
+        (state.fits, state.primaries) = (files.fits, files.primaries);
         let specs: Specs = self.take("specs")?;
         for (digest, sections) in specs.sections {
             if let Some(spec) = state.specs.get_mut(&digest) {
@@ -155,6 +166,7 @@ impl Sections {
         let mut sections = Self::default();
         sections.put("cluster", SECTIONS_LEVEL, &ClusterSettings { scoring: spec.cluster.scoring });
         sections.put("monitors", SECTIONS_LEVEL, &Monitors { depths: spec.depths.clone() });
+        sections.put("files", SECTIONS_LEVEL, &spec.files);
         sections
     }
 
@@ -164,6 +176,7 @@ impl Sections {
         spec.cluster.scoring = settings.scoring;
         let monitors: Monitors = self.take("monitors")?;
         spec.depths = monitors.depths;
+        spec.files = self.take("files")?;
         self.check_rest()
     }
 }

@@ -8,7 +8,7 @@ use super::{
     AssignChange, Assignment, ClaimKey, EventKind, NodeDocument, OverrideKind, Phase, Refusal, State, Target, Upload,
 };
 use crate::model::planted::{Planted, planted};
-use crate::model::{Definition, Depths, Digest, Incarnation, LogIndex, ResourceId, Revision, Spec};
+use crate::model::{Definition, Digest, Incarnation, LogIndex, ResourceId, Revision, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
@@ -165,9 +165,9 @@ impl State {
         self.look_again_at_managed(&spec);
         self.abandon(ctx, &spec);
         let ailing = self.before_trial();
-        let depths = self.spec().map(|old| old.depths.clone()).unwrap_or_default();
+        let old = self.spec().cloned();
         self.target = Some(Target { revision, spec: digest, accepted_at: ctx.index, accepted_ms: ctx.at_ms, by });
-        self.follow(&spec, &depths);
+        self.follow(&spec, old.as_deref().unwrap_or(&spec));
         self.begin_trial(ctx, &spec, ailing, returned);
         self.specs.insert(digest, spec);
         self.forget_unreferenced();
@@ -199,8 +199,8 @@ impl State {
         }
     }
 
-    /// Takes the definitions of resources and the `Node` documents from a spec. `depths`: those of the spec before.
-    fn follow(&mut self, spec: &Spec, depths: &BTreeMap<ResourceId, Depths>) {
+    /// Takes the definitions of resources and the `Node` documents from a spec. `old`: the spec before.
+    fn follow(&mut self, spec: &Spec, old: &Spec) {
         let before = std::mem::take(&mut self.current);
         for resource in spec.resources.keys() {
             let Some(definition) = definition_of(spec, resource) else { continue };
@@ -209,8 +209,9 @@ impl State {
             self.definitions.entry(digest).or_insert_with(|| Arc::new(definition));
             self.current.insert(resource.clone(), digest);
         }
-        self.begin_anew(&before, |resource| depths.get(resource) != spec.depths.get(resource));
+        self.begin_anew(&before, |resource| !old.has_same_extras(spec, resource));
         self.take_settings();
+        self.primaries.retain(|resource, _| spec.files.of(resource).is_some_and(|set| set.promotable));
         for (name, node) in &mut self.nodes {
             node.listed = spec.nodes.contains_key(name);
             if let Some(document) = document_of(spec, name) {
@@ -220,14 +221,14 @@ impl State {
     }
 
     /// Forgets the failures of resources whose definition changes: they say nothing about the new definition.
-    fn begin_anew(&mut self, before: &BTreeMap<ResourceId, Digest>, looks_otherwise: impl Fn(&ResourceId) -> bool) {
+    fn begin_anew(&mut self, before: &BTreeMap<ResourceId, Digest>, extras_differ: impl Fn(&ResourceId) -> bool) {
         if self.feature_level < SECTIONS_LEVEL || planted(Planted::FailuresOutliveChange) {
             return;
         }
         let resource = |digest: &Digest| self.definitions.get(digest).map(|definition| &definition.resource);
         let changed = |(name, now): &(&ResourceId, &Digest)| {
             let old = before.get(*name).and_then(resource);
-            old.zip(resource(now)).is_some_and(|(old, new)| !old.is_run_the_same(new) || looks_otherwise(name))
+            old.zip(resource(now)).is_some_and(|(old, new)| !old.is_run_the_same(new) || extras_differ(name))
         };
         let changed: BTreeSet<ResourceId> = self.current.iter().filter(changed).map(|(name, _)| name.clone()).collect();
         self.history.retain(|key, _| !changed.contains(&key.instance.resource));

@@ -62,6 +62,16 @@ pub(super) fn catch_up(spec: &Spec, state: &mut State) {
     for copy in copies(spec, state) {
         score(state, &copy, CAUGHT_UP);
     }
+    catch_up_copies(state);
+}
+
+/// Lets the `promoteIf` of all running copies say yes.
+pub fn catch_up_copies(state: &mut State) {
+    let served: Vec<_> = state.primaries.keys().filter(|resource| state.serving(resource).is_some()).cloned().collect();
+    for resource in served {
+        let running = state.claims_of(&resource).map(|(key, _)| key.node.clone()).collect();
+        state.primaries.entry(resource).or_default().in_sync = running;
+    }
 }
 
 fn copies(spec: &Spec, state: &State) -> BTreeSet<Copy> {

@@ -32,6 +32,7 @@ mod play;
 mod scenario;
 mod survey;
 
+pub use agents::catch_up_copies;
 pub use findings::findings;
 pub use healthy::healthy;
 pub use homes::{Bar, Homeless, Homes, Lack};

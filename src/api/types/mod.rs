@@ -28,10 +28,10 @@ pub use diff::{Change, ChangeKind, DiffView, FieldChange};
 pub use fmt::{FormattedFile, FormattedResult, FormattedView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
 pub use plan::{
-    CheckView, Contribution, EstimateBasis, EstimateView, FailOn, Impact, Otherwise, OtherwiseChange, OutageView,
-    PlanView, PlannedAction, Unplaced, Untouched, WhyInstance, WhyView,
+    CheckView, Contribution, EstimateBasis, EstimateView, FailOn, FileChange, Impact, Otherwise, OtherwiseChange,
+    OutageView, PlanView, PlannedAction, Unplaced, Untouched, WhyInstance, WhyView,
 };
-pub use render::{RenderedDocumentView, RenderedView};
+pub use render::{RenderedDocumentView, RenderedFileView, RenderedView};
 pub use request::{
     CheckRequest, DeviceAnswerState, DeviceAnswerView, FenceCheckRequest, FenceCheckView, FenceKind, FenceRequest,
     FenceView, FileText, KeyView, OperateRequest, Operation, OperationView, OutputView, Progress, PushAnswer,
@@ -47,7 +47,7 @@ pub use whatif::{
     BarView, HomeView, HomelessView, LackView, LossView, OutagesView, QuorumView, ScenarioView, SimulationView,
     StoryLine, StoryWord, SuiteView, SurvivalView, WorstOutageView, WorstView,
 };
-pub use why::{ChainLink, EventWhyView, LineCommit, RuleView};
+pub use why::{ChainLink, EventWhyView, FileOwner, FileWhyView, LineCommit, RuleView};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -81,6 +81,7 @@ kinds!(
     CheckKind = Check,
     WhyKind = Why,
     EventWhyKind = EventWhy,
+    FileWhyKind = FileWhy,
     HistoryKind = History,
     OperationKind = Operation,
     FenceKindMarker = Fence,
@@ -110,6 +111,7 @@ pub fn schemas() -> Vec<(&'static str, schemars::Schema)> {
         ("history", schemars::schema_for!(HistoryView)),
         ("why", schemars::schema_for!(WhyView)),
         ("why-event", schemars::schema_for!(EventWhyView)),
+        ("why-file", schemars::schema_for!(FileWhyView)),
         ("operation", schemars::schema_for!(OperationView)),
         ("fence", schemars::schema_for!(FenceView)),
         ("fence-check", schemars::schema_for!(FenceCheckView)),

@@ -1,6 +1,8 @@
 //! Planned actions and their reasons: `hafen plan`, `hafen why`, the answer to a push.
 
-use super::{ApiVersion, ChainLink, Change, CheckKind, LineCommit, PlanKind, Verdict, VerdictView, WhyKind};
+use super::{
+    ApiVersion, ChainLink, Change, ChangeKind, CheckKind, LineCommit, PlanKind, Verdict, VerdictView, WhyKind,
+};
 use crate::model::{Diagnostic, Role, Severity};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -24,6 +26,9 @@ pub struct PlanView {
     pub changes: Vec<Change>,
     /// The actions, in a possible order.
     pub actions: Vec<PlannedAction>,
+    /// How the rendered files change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<FileChange>,
     /// Instances that do not run, or are not promoted, for a time or permanently.
     pub outages: Vec<OutageView>,
     /// Resources that are changed in the manifests, but need no action.
@@ -71,6 +76,19 @@ pub struct PlannedAction {
     /// Positions (from 0) of the actions in this list that must come before this one.
     #[serde(default)]
     pub after: Vec<u32>,
+}
+
+/// A change of a rendered file that is the same on some nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FileChange {
+    pub change: ChangeKind,
+    pub path: String,
+    /// The owner, such as `Resource/ldap`.
+    pub of: String,
+    pub nodes: Vec<String>,
+    /// The lines that go (`- `) and come (`+ `), and a new owner or mode (`~ `), with secrets hidden. Empty for viewers.
+    pub lines: Vec<String>,
 }
 
 /// An estimated duration.
@@ -168,7 +186,7 @@ pub enum FailOn {
 impl PlanView {
     /// Whether there are neither differences nor actions.
     pub fn is_empty(&self) -> bool {
-        self.changes.is_empty() && self.actions.is_empty()
+        self.changes.is_empty() && self.actions.is_empty() && self.files.is_empty()
     }
 
     /// Whether the plan contains what `--fail-on` looks for.
@@ -179,7 +197,7 @@ impl PlanView {
             FailOn::Move => any(&[Impact::Move, Impact::Migrate]),
             FailOn::Outage => !self.outages.is_empty(),
             FailOn::Fence => any(&[Impact::Fence]),
-            FailOn::Any => !self.actions.is_empty(),
+            FailOn::Any => !self.actions.is_empty() || !self.files.is_empty(),
         }
     }
 }

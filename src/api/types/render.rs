@@ -12,6 +12,23 @@ pub struct RenderedView {
     pub api_version: ApiVersion,
     pub kind: RenderedKind,
     pub documents: Vec<RenderedDocumentView>,
+    /// Only with `--node`, in place of the documents.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<RenderedFileView>,
+}
+
+/// One file of a node, without its secrets.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RenderedFileView {
+    pub path: String,
+    /// The owner, such as `Resource/ldap`.
+    pub of: String,
+    /// Only for promotable resources.
+    pub role: Option<crate::model::Role>,
+    /// User, group and mode: `root:openldap 0640`.
+    pub access: String,
+    pub text: String,
 }
 
 /// One document.

@@ -51,6 +51,9 @@ pub struct PushView {
     /// Why the push was refused, or what is unknown about it.
     pub reason: Option<String>,
     pub check: Option<CheckView>,
+    /// What nodes found when they tried the changed files, if it did not refuse the push.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -41,6 +41,9 @@ pub struct StatusView {
     pub resources: Vec<ResourceView>,
     /// The latest fencing attempts, the newest first.
     pub fencing: Vec<FencingView>,
+    /// Rendered files with which the target has not taken effect yet, each in a sentence.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending_files: Vec<String>,
     /// Fencing devices and their scheduled checks, by name.
     #[serde(default)]
     pub devices: Vec<DeviceView>,

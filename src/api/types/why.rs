@@ -1,6 +1,6 @@
 //! The causes of events (`hafen why --event`), and the lines and commits behind the answers of `hafen why`.
 
-use super::{ApiVersion, EventView, EventWhyKind};
+use super::{ApiVersion, EventView, EventWhyKind, FileWhyKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -60,4 +60,35 @@ pub struct LineCommit {
     pub subject: String,
     /// Time of the change in seconds since 1970, by the clock of its author.
     pub time: i64,
+}
+
+/// Where a rendered file comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FileWhyView {
+    #[serde(default)]
+    pub api_version: ApiVersion,
+    #[serde(default)]
+    pub kind: FileWhyKind,
+    pub path: String,
+    /// The target.
+    pub revision: String,
+    /// Whether all nodes that get the file report that it is as the target says.
+    pub as_desired: bool,
+    /// More than one only if they have no node in common.
+    pub owners: Vec<FileOwner>,
+}
+
+/// The set that a file belongs to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FileOwner {
+    /// Such as `Resource/ldap`.
+    pub of: String,
+    /// `file:line:column` of that document.
+    pub at: Option<String>,
+    /// The template, or the manifest that holds its text.
+    pub template: String,
+    /// How the set stands on each of its nodes, in a sentence.
+    pub nodes: Vec<String>,
 }

@@ -32,6 +32,7 @@ pub fn text(plan: &PlanView, detail: Detail) -> String {
     let rows: Vec<Vec<String>> =
         plan.actions.iter().enumerate().map(|(place, a)| action_row(place, a, detail)).collect();
     section("actions", term::table(&rows));
+    section("files", changes::files(&plan.files, detail));
     section("down for a while", term::table(&plan.outages.iter().map(outage_row).collect::<Vec<_>>()));
     section("left alone", term::table(&untouched(plan)));
     if !(plan.unplaced.is_empty() && plan.dangers.is_empty() && plan.warnings.is_empty()) {
@@ -169,6 +170,7 @@ pub fn markdown(plan: &PlanView) -> String {
         });
         table(&mut text, &["down", "for", "", "at"], rows.collect());
     }
+    text += &changes::files_markdown(&plan.files);
     if !plan.actions.is_empty() {
         let rows = plan.actions.iter().enumerate().map(|(place, action)| {
             vec![

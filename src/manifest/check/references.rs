@@ -23,6 +23,7 @@ pub fn check(tree: &Tree, report: &mut Report) {
     checker.clones();
     checker.connections();
     checker.bundles();
+    checker.files();
     checker.constraints();
     checker.scenarios();
 }
@@ -76,6 +77,7 @@ impl<'a> Checker<'a, '_> {
             | Kind::Order
             | Kind::Colocation
             | Kind::Location
+            | Kind::Files
             | Kind::Ticket
             | Kind::Scenario
             | Kind::Overlay => "document",
@@ -96,6 +98,28 @@ impl<'a> Checker<'a, '_> {
         for (doc, device) in self.tree.devices() {
             for node in device.targets.iter().flat_map(BTreeMap::keys) {
                 self.resolve(doc, || doc.key_span(&["targets", node]), Kind::Node, node);
+            }
+        }
+    }
+
+    fn files(&mut self) {
+        for (doc, files) in self.tree.files() {
+            if let Some(RawSelector::Names(names)) = &files.nodes {
+                for (place, node) in names.iter().enumerate() {
+                    self.resolve(doc, || doc.span(&["nodes", &place.to_string()]), Kind::Node, &node.0);
+                }
+            }
+            let span = || doc.span(&["resource"]);
+            let found = files.resource.as_ref().and_then(|name| self.resolve(doc, span, Kind::Resource, &name.0));
+            if let Some(found) = found.filter(|found| found.kind != Kind::Resource) {
+                let message = format!("`{}` is a {}; files belong to a Resource", found.name, found.kind);
+                self.report.add(
+                    Code::WrongReference,
+                    doc.file,
+                    span(),
+                    message,
+                    Some("name the Resource in it".into()),
+                );
             }
         }
     }

@@ -20,7 +20,10 @@ pub fn check(tree: &Tree, topology: &Topology, report: &mut Report) {
             ("params", resource.params.as_ref().is_some_and(|params| !params.is_empty())),
             ("secrets", resource.secrets.as_ref().is_some_and(|secrets| !secrets.is_empty())),
         ];
-        for (section, _) in given.into_iter().filter(|(_, given)| *given && resource.agent.starts_with("systemd:")) {
+        for (section, _) in given
+            .into_iter()
+            .filter(|(_, given)| *given && resource.agent.starts_with("systemd:") && !resource.has_set())
+        {
             let help = format!("remove `{section}`; configure the unit with a drop-in");
             let span = doc.key_span(&[section]);
             report.add(Code::NoEffect, doc.file, span, "systemd units take no parameters", Some(help));

@@ -27,11 +27,12 @@ const START: Span = Span { line: 1, column: 1, end_line: 1, end_column: 2, file:
 pub struct Secrets {
     resources: BTreeMap<ResourceId, SecretRefs>,
     devices: BTreeMap<DeviceId, SecretRefs>,
+    files: BTreeMap<String, SecretRefs>,
 }
 
 impl Secrets {
-    /// Adds the secrets to their resources and devices in the spec.
-    pub fn enter(self, spec: &mut Spec) {
+    /// Adds the secrets to their resources and devices in the spec. Returns those of the Files documents.
+    pub fn enter(self, spec: &mut Spec) -> BTreeMap<String, SecretRefs> {
         for (name, secrets) in self.resources {
             if let Some(resource) = spec.resources.get_mut(&name) {
                 resource.secrets = secrets;
@@ -42,6 +43,7 @@ impl Secrets {
                 device.secrets = secrets;
             }
         }
+        self.files
     }
 }
 
@@ -67,6 +69,9 @@ pub fn check(tree: &Tree, files: &[&SourceFile], report: &mut Report) -> Secrets
                 report.add(Code::ContradictingFields, doc.file, span, message, Some("keep the secret".into()));
             }
         }
+    }
+    for (doc, raw) in tree.files() {
+        found.files.insert(doc.name.clone(), sealed.all(doc, raw.secrets.as_ref(), report));
     }
     for (doc, raw) in tree.devices() {
         let secrets = sealed.all(doc, raw.secrets.as_ref(), report);

@@ -1,8 +1,8 @@
 //! All codes of findings, each with its severity and explanation: `hafen explain CODE`.
 //!
 //! Codes are stable: the code of a removed finding is never used for another one. Groups: 01 syntax (from 0190 on: which
-//! files are read), 02 structure, 03 values, 04 references and names, 05 meaning, 06 agents, 07 promises, 09 the list of
-//! findings itself. A new finding takes the number after the last of its group.
+//! files are read), 02 structure, 03 values, 04 references and names, 05 meaning, 06 agents, 07 promises, 08 files of
+//! services, 09 the list of findings itself. A new finding takes the number after the last of its group.
 
 use super::examples::{self, Which};
 use crate::model::Severity;
@@ -279,6 +279,27 @@ codes! {
         "`paths` are patterns from the root of the repository, of names with `*` and `?`, and `**` for any folders. `signers.ssh` are lines of an `allowed_signers` file: whose key it is, then the public key (`ada@example.org ssh-ed25519 AAAA…`, as `ssh-keygen -Y verify` reads them), `signers.gpg` are armored public keys (`gpg --armor --export ada@example.org`), and `signers.files` are files of the repository with either."
     UnprotectedRules = 712 Warning "rules about signatures that anybody may change"
         "No rule covers the file in which the rules, or their signers, are written: whoever may push could name other signers. A push of it is refused. Add the file to the `paths` of the rule whose signers may change the rules. Paths count from the root of the repository: where you check a part of it, waive this."
+
+    NoTemplate = 801 Error "a template that cannot be read"
+        "A template is a text file of the same repository, named relative to the manifest. Links are not followed. A name that ends in `.yaml` is read as a manifest: use `.yaml.j2`."
+    BadTemplate = 802 Error "a template that cannot be rendered"
+        "Each template is rendered for each node and role. A name that is not defined is an error, also in `if`; `is defined` and `default()` work. So is a value with a line break, unless it went through `safe` or an escaping filter. docs/services.md lists the names and the limits."
+    TwoOwners = 803 Error "one path with two owners"
+        "The files of a service lie on every node that may run it. Two sets that can meet on a node would overwrite each other."
+    RefusedPath = 804 Error "a path at which no file is written"
+        "Paths are absolute, without `.` and `..`. Nothing is written below /proc, /sys, /dev, /boot or hafen's own folders."
+    RolesWithoutEffect = 805 Warning "roles that cannot work"
+        "A unit learns its role from its files, so they must differ by `promoted`. With `promoteIf`, only a copy that has caught up with a promoted one is promoted, so a Location must name the first."
+    ExposedSecret = 806 Error "a secret in a file that everybody may read"
+        "A file whose template reads `secrets` has the mode 0600 unless it sets another. Give it to the user or group of the service."
+    StartsAtBoot = 807 Error "a container that starts at boot"
+        "The files of a service lie on every node that may run it. With a section `[Install]`, podman starts the container on each of them at the next boot."
+    UnsignedTemplate = 808 Error "a template that needs fewer signatures than its document"
+        "Whoever may change a template decides what is written as root. Every rule about signatures that covers a document must cover its templates."
+    RestartsByMoves = 810 Warning "a restart whenever something moves"
+        "The template names the node of a service, and `onChange` is Restart. So each failover of that service interrupts this one too."
+    BelowMount = 811 Error "a file on a file system that may not be mounted"
+        "Such a file is written just before its service starts, so an Order or a group must mount the file system first. It needs `adopt: true`, and stays when its document goes."
 
     MoreErrors = 901 Error "more findings than shown"
         "The list is bounded. Correct what is shown and check again."

@@ -122,7 +122,7 @@ sops:
         }
         let named = |line: &[u8]| -> Option<String> {
             let path = std::str::from_utf8(line).ok()?.strip_prefix("# ")?.trim_end().strip_suffix(':')?;
-            [".yaml", ".yaml.txt"].iter().any(|ending| path.ends_with(ending)).then(|| path.to_owned())
+            [".yaml", ".yaml.txt", ".j2"].iter().any(|ending| path.ends_with(ending)).then(|| path.to_owned())
         };
         let mut files = vec![SourceFile { path: "example.yaml".into(), bytes: Vec::new() }];
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {

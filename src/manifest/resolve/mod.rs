@@ -6,6 +6,7 @@
 //!
 //! Deliberately absent: checks. This code runs only on trees without errors.
 
+pub mod file_sets;
 pub mod pairs;
 pub mod rules;
 pub mod topology;
@@ -71,6 +72,8 @@ pub fn resolve(tree: &Tree, topology: &Topology, files: &[&SourceFile], catalogu
         cluster,
         agents: agents(tree, catalogue),
         depths: depths(tree, topology),
+        // `file_sets` fills them in, because they need the secrets.
+        files: Default::default(),
     };
     for (doc, raw) in tree.bundles() {
         let chain = Chain::of_bundle(tree, raw);

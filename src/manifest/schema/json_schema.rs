@@ -43,6 +43,7 @@ impl Schemas {
                 Kind::Colocation => generator.subschema_for::<raw::RawColocation>(),
                 Kind::Location => generator.subschema_for::<raw::RawLocation>(),
                 Kind::Ticket => generator.subschema_for::<raw::RawTicket>(),
+                Kind::Files => generator.subschema_for::<raw::RawFiles>(),
                 Kind::Scenario => generator.subschema_for::<raw::RawScenario>(),
                 Kind::Overlay => generator.subschema_for::<overlay::RawOverlay>(),
             };

@@ -15,6 +15,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
+pub use super::files::{RawFile, RawFiles, RawOnChange};
 pub use super::rule::{RawCalendar, RawRule};
 pub use super::scenario::{FailingOperation, RawExpectation, RawScenario, RawScenarioStep};
 pub use super::source::RawSource;
@@ -121,6 +122,21 @@ inheritable! {
         params: Option<BTreeMap<String, Param>>,
         /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
         secrets: Option<BTreeMap<String, RawSecret>>,
+        /// An address that follows the service, such as `192.0.2.10/24`: up before it starts, or with its promoted copy.
+        /// It stands for a resource `NAME-address`, which `hafen render` shows.
+        address: Option<String>,
+        /// Files that are rendered on each node that may run the service, by absolute path. Their templates see `params`
+        /// and `secrets`.
+        files: Option<BTreeMap<String, RawFile>>,
+        /// A command that must succeed within 10s, with the new files in place for it alone.
+        check: Option<Vec<Param>>,
+        /// What makes the running service read changed files, and how a systemd unit changes its role: Restart
+        /// (default), Reload, Ignore, or a command.
+        on_change: Option<RawOnChange>,
+        /// A command that succeeds if this copy has all that the promoted one has. Only such a copy is promoted.
+        promote_if: Option<Vec<Param>>,
+        /// A command that runs before a copy starts, if another one was promoted since it last ran.
+        rejoin: Option<Vec<Param>>,
         /// How much of a node's capacity the resource needs.
         utilization: Option<BTreeMap<String, Quantity>>,
         /// The resource (a virtual machine or a container) inside which this one runs. This one runs on the same node
@@ -612,6 +628,15 @@ pub enum RawSelector {
 pub enum Profile {
     Default,
     Fast,
+}
+
+impl RawResource {
+    /// Whether the document describes a set of files, even an empty one.
+    pub fn has_set(&self) -> bool {
+        self.files.is_some()
+            || self.on_change.is_some()
+            || [&self.check, &self.promote_if, &self.rejoin].iter().any(|command| command.is_some())
+    }
 }
 
 impl RawOperations {

@@ -10,6 +10,7 @@ pub mod nowhere;
 pub mod obstacles;
 pub mod otherwise;
 pub mod predict;
+mod reports;
 pub mod situation;
 pub mod timeline;
 
@@ -218,6 +219,9 @@ pub fn word(what: &What<'_>) -> String {
         What::Moved => "failed (onFail: Move)".into(),
         What::NotInstalled("") => "lacks what the agent needs".into(),
         What::NotInstalled(why) => format!("cannot run it: {why}"),
+        What::FilesUnfit(why) => format!("its files cannot be used there: {why}"),
+        What::AwaitsPrimary => "its copy is behind, and its `rejoin` needs a promoted one".into(),
+        What::HasData => "has the data".into(),
         What::Capacity => "has no room".into(),
         What::With(Some(name)) => format!("Colocation {name}"),
         What::With(None) => "the member before it in its group".into(),
@@ -244,7 +248,9 @@ pub fn origin<'a>(spec: &'a Spec, resource: &ResourceId, what: &What<'_>) -> Opt
         What::Stickiness | What::Threshold(_) | What::Capacity | What::Moved | What::StartFailed { .. } => {
             spec.origin(Kind::Resource, resource.as_str())
         }
-        What::NotPromoted(_) => spec.origin(Kind::Resource, resource.as_str()),
+        What::NotPromoted(_) | What::FilesUnfit(_) | What::AwaitsPrimary | What::HasData => {
+            spec.origin(Kind::Resource, resource.as_str())
+        }
         What::Unfit(_) | What::Override(_) | What::NotInstalled(_) | What::Promotion(_) => None,
     }
 }

@@ -209,6 +209,9 @@ fn obstacle(world: &World<'_>, member: usize, node: usize, what: &What<'_>, of: 
             format!("{name} cannot run {resource}: {text}"),
             format!("install it there, then `hafen cleanup {resource}`"),
         ),
+        What::AwaitsPrimary => {
+            (format!("{resource} is behind on {name}, and no copy is promoted"), format!("`hafen why {resource}`"))
+        }
         What::Capacity => (format!("{name} has no room for {resource}"), in_git()),
         What::With(Some(colocation)) | What::Dependant(Some(colocation)) => (
             format!("Colocation {colocation} keeps {resource} off {name}"),
@@ -217,7 +220,7 @@ fn obstacle(world: &World<'_>, member: usize, node: usize, what: &What<'_>, of: 
         What::Promotion(_) | What::NotPromoted(_) => {
             (format!("{resource} is not to be promoted on {name}"), format!("`hafen why {resource}` tells more"))
         }
-        What::With(None) | What::Dependant(None) | What::Stickiness => (
+        What::With(None) | What::Dependant(None) | What::FilesUnfit(_) | What::HasData | What::Stickiness => (
             format!("{resource} goes where the rest of its group can run"),
             format!("`hafen why {resource} --not {name}` tells more"),
         ),

@@ -7,9 +7,10 @@
 //! Bounded by [`ROUNDS_PER_RESOURCE`]. Two things cannot be known and are left out: what a probe will find, and
 //! promotion scores that agents set only once they run.
 
+use super::reports;
 use super::timeline::{Estimate, Mark, Outage, Timeline, takes};
 use crate::model::{
-    Clone as CloneSpec, Definition, Epoch, InstanceId, NodeId, Reading, Reason, ResourceId, Role, Spec,
+    ActionKind, Clone as CloneSpec, Definition, Epoch, InstanceId, NodeId, Reading, Reason, ResourceId, Role, Spec,
 };
 use crate::plan::order::graph::{Step, StepKind};
 use crate::plan::place::instances::identity;
@@ -116,6 +117,7 @@ impl<'a> Dream<'a> {
                 node.document = Some(Arc::new(NodeDocument { node: document.clone(), devices }));
             }
         }
+        reports::foresee(spec, &mut dream.state);
         dream
     }
 
@@ -232,7 +234,9 @@ impl<'a> Dream<'a> {
             failure: None,
         };
         self.state.last_epoch = claim.epoch;
-        self.state.claims.insert(key, claim);
+        self.state.claims.insert(key.clone(), claim);
+        reports::taken_over(self.spec, &mut self.state, &key);
+        self.state.follow_role(self.spec, &key, ActionKind::Start);
     }
 
     fn definition(&self, resource: &ResourceId) -> Option<Definition> {
@@ -246,6 +250,7 @@ impl<'a> Dream<'a> {
         if let Some(claim) = self.state.claims.get_mut(key) {
             (claim.definition, claim.phase) = (digest, Phase::Running);
         }
+        reports::taken_over(self.spec, &mut self.state, key);
     }
 
     fn leave(&mut self, key: &ClaimKey) {
@@ -279,6 +284,8 @@ impl<'a> Dream<'a> {
             claim.role = role;
             claim.phase = Phase::Running;
         }
+        let action = if role == Role::Promoted { ActionKind::Promote } else { ActionKind::Demote };
+        self.state.follow_role(self.spec, key, action);
     }
 }
 

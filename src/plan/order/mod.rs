@@ -25,7 +25,7 @@ use super::place::instances::{Live, World};
 use super::place::links::links;
 use super::place::nodes::{Ability, Class};
 use super::place::score::{What, parts};
-use crate::model::{ActionKind, InstanceId, MultipleActive, OrderStrength, Reason, Role, Spec};
+use crate::model::{ActionKind, AgentRef, InstanceId, MultipleActive, OrderStrength, Reason, Role, Spec};
 use crate::plan::order::graph::{At, Bond, Graph, Step, StepKind, Vertex};
 use crate::plan::order::want::{Fate, Inst, Wants, wants};
 use crate::state::{ClaimKey, Phase, SECTIONS_LEVEL, State};
@@ -142,8 +142,13 @@ impl Builder<'_, '_> {
         // The definition changed, but the agent can take the change over with a reload. Plan nothing else until that is
         // done.
         let changed = want.place.is_some_and(|place| !self.world.same_definition(place, live.claim));
-        if phase == Phase::Reloading || (phase == Phase::Running && changed) {
-            return self.add(StepKind::Reload, inst, live.node, Reason::Changed, phase == Phase::Reloading);
+        // Changed files wait for a change of the role, which may be a failover.
+        let files =
+            promoted == want.wants_promoted() && want.place.is_some_and(|place| self.world.reloads_files(place, live));
+        if phase == Phase::Reloading || (phase == Phase::Running && (changed || files)) {
+            let has_set = want.place.is_some_and(|place| self.world.res[place].set.is_some());
+            let why = if has_set && !changed { Reason::FilesChanged } else { Reason::Changed };
+            return self.add(StepKind::Reload, inst, live.node, why, phase == Phase::Reloading);
         }
         let demote_why = want.demote.clone().unwrap_or_else(|| why.clone());
         if phase == Phase::Starting {
@@ -174,6 +179,10 @@ impl Builder<'_, '_> {
         let demotable = claim.failure.as_ref().is_none_or(|failure| {
             failure.action == crate::model::ActionKind::Monitor && failure.kind != crate::state::FailureKind::Died
         });
+        // The demotion of a unit would be a restart, just before its stop.
+        let pinned = self.world.state.definitions.get(&claim.definition).filter(|_| !self.world.outline);
+        let demotable =
+            demotable && !pinned.is_some_and(|pinned| matches!(pinned.resource.agent, AgentRef::Systemd { .. }));
         let promoted = claim.role == Role::Promoted || claim.phase == Phase::Promoting;
         match claim.phase {
             Phase::Stopping => {

@@ -320,7 +320,7 @@ fn fate<'a>(world: &World<'a>, links: &[Link], inst: &Inst<'a>, live: &Live<'a>,
     if claim.phase == Phase::Stopping {
         return Fate::Stop(inst.assigned.map_or(Reason::Removed, |(_, assigned)| assigned.reason.clone()));
     }
-    Fate::Stay
+    world.restarts_for_set(place, live).map_or(Fate::Stay, Fate::Stop)
 }
 
 /// Whether the source of a failed migration is about to report if the instance still runs there.

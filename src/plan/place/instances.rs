@@ -10,10 +10,11 @@
 //! Deliberately absent: scores and decisions. Everything here is linear in the size of its input.
 
 use super::nodes::{Class, NodeInfo, classify, doom, in_force, remembered};
+use super::sets::files_are_to_come;
 use crate::model::{
-    AgentRef, Bundle, BundlePart, Clone as CloneSpec, Definition, Digest, DriftPolicy, InstanceId, Location, LogIndex,
-    MOST_COPIES, NodeId, OrderAction, QuorumLoss, Reading, Reason, Requires, Resource, ResourceId, Score, Scoring,
-    Spec, TargetRole,
+    AgentRef, Bundle, BundlePart, Clone as CloneSpec, Definition, Digest, DriftPolicy, FileSet, InstanceId, Location,
+    LogIndex, MOST_COPIES, NodeId, OrderAction, QuorumLoss, Reading, Reason, Requires, Resource, ResourceId, Score,
+    Scoring, Spec, TargetRole,
 };
 use crate::plan::pacemaker::remote::connect;
 use crate::state::{
@@ -80,6 +81,9 @@ pub struct Res<'a> {
     pub not_installed: Vec<(usize, &'a Probe)>,
     /// The nodes where the manifests alone let the resource run. Computed only when needed, which is rare.
     pub homes: OnceCell<Vec<usize>>,
+    pub set: Option<&'a FileSet>,
+    /// [`State::files_turn`], computed when needed.
+    pub files_turn: OnceCell<Option<NodeId>>,
     pub history: Vec<(usize, &'a OpRecord)>,
     pub locations: Vec<(&'a str, &'a Location)>,
     pub overrides: Vec<&'a Override>,
@@ -195,6 +199,8 @@ impl<'a> World<'a> {
                 unprobed: Vec::new(),
                 not_installed: Vec::new(),
                 homes: OnceCell::new(),
+                set: self.spec.files.of(id),
+                files_turn: OnceCell::new(),
                 history: Vec::new(),
                 locations: Vec::new(),
                 overrides: Vec::new(),
@@ -291,7 +297,9 @@ impl<'a> World<'a> {
                 let current = *identity.get_or_insert_with(|| self::identity(res.spec));
                 if boots[node] == Some(&probe.incarnation.boot) && probe.identity == current {
                     known[node] = probe.reading.proves_stopped();
-                    if probe.reading == Reading::NotInstalled {
+                    if probe.reading == Reading::NotInstalled
+                        && !files_are_to_come(self.spec, self.state, res.id, &key.node)
+                    {
                         res.not_installed.push((node, probe));
                     }
                 }

@@ -19,4 +19,5 @@ pub mod reasons;
 pub mod roles;
 pub mod room;
 pub mod score;
+mod sets;
 pub mod ties;

@@ -84,6 +84,9 @@ pub fn why_leaves(world: &World<'_>, place: usize, from: usize) -> Reason {
             | What::Location(_)
             | What::Stickiness
             | What::NotInstalled(_)
+            | What::FilesUnfit(_)
+            | What::AwaitsPrimary
+            | What::HasData
             | What::Capacity
             | What::With(_)
             | What::Dependant(_)

@@ -39,7 +39,7 @@ impl<'a> Placer<'_, 'a> {
             self.promotion_parts(unit, clone, copy, node, &mut |part, what| {
                 score += part;
                 let judges = match &what {
-                    What::Promotion(_) | What::NotPromoted(_) => true,
+                    What::Promotion(_) | What::HasData | What::NotPromoted(_) => true,
                     What::Location(_) => part >= Score::ZERO || !self.world.admits(part),
                     What::With(_) => part.is_never() || self.world.spec.cluster.scoring == Scoring::Pacemaker,
                     // The wishes of others, and whatever else ranks the copies.
@@ -76,6 +76,9 @@ impl<'a> Placer<'_, 'a> {
     /// The sum of the members' promotion attributes on a node; None: no member has one.
     pub fn promotion_attribute(&self, clone: usize, node: usize, number: Option<u32>) -> Option<Score> {
         let scores = self.world.clones[clone].members.iter().filter_map(|member| {
+            if self.world.spec.files.decides_roles(self.world.res[*member].id) {
+                return self.world.own_promotion_score(*member, node);
+            }
             let name = format!("master-{}", self.world.res[*member].id);
             let info = &self.world.clones[clone];
             let of_host = info.bundle.is_some_and(|(_, bundle)| bundle.scores == ScoresOf::Host);
@@ -104,7 +107,12 @@ impl<'a> Placer<'_, 'a> {
             return sink(Score::NEVER, What::NotPromoted(why));
         }
         let set = self.promotion_attribute(clone, node, copy.number);
+        let own = self.world.clones[clone]
+            .members
+            .iter()
+            .all(|member| self.world.spec.files.decides_roles(self.world.res[*member].id));
         match set {
+            Some(score) if own => sink(score, What::HasData),
             Some(score) => sink(score, What::Promotion(Some(self.promotion_attribute_names(clone)))),
             None => sink(Score::new(-1), What::Promotion(None)),
         }
@@ -153,7 +161,9 @@ impl<'a> Placer<'_, 'a> {
             () if lost => Some("the quorum is lost (quorumLoss: Demote)"),
             () if self.world.clones[clone].ticketless => Some("its ticket is not held"),
             () if copy.running < members.len() => Some("not all of its members run there"),
-            () => None,
+            () => members.iter().find_map(|member| {
+                self.world.state.behind(self.world.spec, self.world.res[*member].id, self.world.nodes[node].id)
+            }),
         }
     }
 

@@ -29,6 +29,12 @@ pub enum What<'a> {
     Moved,
     /// The message of the probe.
     NotInstalled(&'a str),
+    /// The node's report on the files of the resource.
+    FilesUnfit(&'a str),
+    /// The copy must run `rejoin`, and no copy is promoted.
+    AwaitsPrimary,
+    /// The promotion score that hafen gives.
+    HasData,
     Capacity,
     /// The effect of a primary, by the name of the colocation; None: of the member before it in its group.
     With(Option<&'a str>),
@@ -85,6 +91,7 @@ pub fn parts<'a>(world: &World<'a>, place: usize, sink: &mut impl FnMut(usize, S
     location_parts(world, place, sink);
     override_parts(world, place, sink);
     failure_parts(world, place, sink);
+    world.set_parts(place, sink);
     if let Some(node) = sticky_node(world, place) {
         let stickiness = Score::new(i64::from(world.res[place].spec.stickiness));
         if stickiness != Score::ZERO {

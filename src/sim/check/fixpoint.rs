@@ -83,7 +83,7 @@ impl Sim {
         if !changes.is_empty() || !fence.is_empty() {
             return Some(format!("to be committed: {changes:?} {fence:?}"));
         }
-        if let Some(wrong) = self.wrong_copies(&state) {
+        if let Some(wrong) = self.wrong_copies(&state).or_else(|| self.unsettled_files()) {
             return Some(wrong);
         }
         let unique = |resource: &ResourceId| spec.clone_of(resource).is_some_and(|(_, clone)| clone.globally_unique);
@@ -100,7 +100,11 @@ impl Sim {
                 (!service.is_nobodys() || places.contains_key(&host.name)).then_some((&host.name, service.promoted))
             });
             let runs: BTreeMap<&NodeId, bool> = runs.collect();
-            if places.is_empty() {
+            // Without a host that has the data, it is right that no copy runs.
+            let is_there = |node: &NodeId| state.nodes[node].membership == Membership::Online;
+            if places.is_empty()
+                && state.primaries.get(resource).is_none_or(|primary| primary.joined.iter().any(is_there))
+            {
                 return Some(format!("{resource} is assigned nowhere: {:?}", plan.verdicts));
             }
             if places != runs {

@@ -66,6 +66,8 @@ pub enum Invariant {
     Suspicion,
     /// A healthy host is never fenced only because an action or a query could not be carried out.
     Harmless,
+    /// No unchecked file lies on a disk, and no copy is promoted before it has caught up.
+    Files,
     /// Without a quorum, a node begins nothing new, and stops in time the services that need a quorum.
     Quorum,
     /// The cluster returns from a bad commit to a good one.

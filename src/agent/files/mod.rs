@@ -1,0 +1,10 @@
+//! The real machine behind `files`: `disk` writes files, `view` shows them to a check alone, `store` keeps the records,
+//! and `machine` connects these.
+
+mod disk;
+mod machine;
+mod store;
+mod view;
+
+pub(super) use machine::{ThisMachine, failure, program};
+pub(super) use store::Store;

@@ -1,0 +1,39 @@
+//! Rendered files: what they say, and how they get onto a node and off it again.
+//!
+//! `facts`: what templates see of a commit. `render` and `engine`: templates → texts. `survey`: all sets of a commit,
+//! rendered once. `ledger`: what a node remembers. `keeper`: when files are checked, written and taken over. `install`:
+//! how they are written. `memory`: a machine for tests and the simulator.
+//!
+//! Invariants, also if the daemon or the machine dies between any two steps:
+//! - no file is put in place before its whole set has passed the check;
+//! - a file is replaced only after a copy of it is safe;
+//! - a service counts as having its files only after it has read them.
+//!
+//! Deliberately absent: IO, which a [`Machine`] does, and restarts and reloads of services, which the plan orders.
+
+mod engine;
+mod facts;
+mod install;
+mod keeper;
+mod ledger;
+mod machine;
+pub mod memory;
+mod render;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub use engine::{beside, includes};
+pub use facts::facts;
+pub use keeper::{Done, Job, Keeper, Laid, Tried, Usage, try_sets};
+pub use ledger::{Entry, Ledger, Progress, Records};
+pub use machine::{Changes, Machine};
+pub use render::{Fault, Reads, Rendered, RenderedFile, Renderer, Sight, stand_ins};
+pub use survey::{Surveyed, sample_places, survey};
+
+/// The largest template. Configuration files have a few KiB, and every node holds all templates in memory.
+pub const MAX_TEMPLATE_BYTES: usize = 256 << 10;
+/// The largest sum of the templates of a commit: a quarter of the largest target.
+pub const MAX_TEMPLATES_BYTES: usize = 16 << 20;
+/// The most files in a set. A start compares them all.
+pub const MAX_SET_FILES: usize = 1_000;

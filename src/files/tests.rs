@@ -1,0 +1,222 @@
+//! Templates, and the work on a machine that dies between any two steps.
+
+use super::memory::{FAILS_CHECK, FAILS_READER, Memory};
+use super::*;
+use crate::model::*;
+use proptest::prelude::*;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A set on n1 whose templates are named like their paths.
+fn sets(id: &SetId, files: &[(&str, &str)]) -> FileSets {
+    let source = |path: &str| FileSource { template: path.into(), adopt: true, ..FileSource::default() };
+    let part = FilePart {
+        params: [("suffix", "it's <a>"), ("lines", "a\nb")].map(|(name, text)| (name.into(), text.into())).into(),
+        secrets: [("admin".into(), SecretRef::File { file: "/hush".into() })].into(),
+        files: files.iter().map(|(path, _)| ((*path).into(), source(path))).collect(),
+        check: Some(vec!["/etc/".into()]),
+    };
+    let (homes, on_change) = ([("n1".into(), Vec::new())].into(), OnChange::Command(vec!["/etc/".into()]));
+    let db = ServiceFacts {
+        resource: "db".into(),
+        address: Some("192.0.2.9".into()),
+        homes: vec!["n1".into()],
+        ..Default::default()
+    };
+    FileSets {
+        sets: [(
+            id.clone(),
+            FileSet { parts: vec![part], homes, on_change, service: Some("db".into()), ..FileSet::default() },
+        )]
+        .into(),
+        templates: files.iter().map(|(path, text)| ((*path).into(), (*text).into())).collect(),
+        nodes: [("n1".into(), NodeFacts { addresses: vec!["10.0.0.1".into()], labels: BTreeMap::new() })].into(),
+        services: [("db".into(), db)].into(),
+    }
+}
+
+fn db() -> SetId {
+    SetId::Resource("db".into())
+}
+
+fn render(text: &str) -> Result<RenderedFile, Fault> {
+    let mut all = sets(&db(), &[("/etc/a", text)]);
+    all.templates.insert("/lib/part".into(), "\n{{ nothing }}".into());
+    let (secrets, places) = (stand_ins(&all.sets[&db()]), sample_places(&all, Places::new()));
+    let sight = Sight { node: &"n1".into(), role: Role::Started, places: &places, secrets: &secrets };
+    Renderer::new(&Arc::new(all)).render(&db(), sight).map(|files| files["/etc/a"].clone())
+}
+
+#[test]
+fn templates_escape_only_by_hand_and_keep_their_last_newline() {
+    for (template, text) in [
+        ("{{ params.suffix }}\n", "it's <a>\n"),
+        ("{{ params.suffix | quote }} {{ params.suffix | sql }}", r"'it'\''s <a>' it''s <a>"),
+        (
+            "{{ params.suffix | xml }} {{ 'a' | b64encode }} {{ params.lines | tojson }}",
+            r#"it&apos;s &lt;a&gt; YQ== "a\nb""#,
+        ),
+        (
+            "{% for home in service().homes %}\n{{ home.address }}{{ ',' if not loop.last }}\n{% endfor %}\n",
+            "10.0.0.1\n",
+        ),
+        ("{% macro two() %}a\nb{% endmacro %}{{ two() }} {{ params.lines | safe }}", "a\nb a\nb"),
+        ("{{ params.port | default(80) }}{% if params.port is defined %}!{% endif %}", "80"),
+    ] {
+        assert_eq!(render(template).map(|file| (file.text, file.mode)), Ok((text.to_owned(), 0o644)), "{template}");
+    }
+    assert_eq!(render("{{ secrets.admin }}").unwrap().mode, 0o600);
+}
+
+#[test]
+fn a_mistake_is_told_with_its_line() {
+    for (template, words) in [
+        ("{{ params.sufix }}", "`sufix` is not defined"),
+        ("{{ params.sufix | quote }}", "`sufix` is not defined"),
+        ("{% if primary %}{% endif %}", "`primary` is not defined"),
+        ("{{ service('dbb').name }}", "did you mean `db`"),
+        ("{{ params.lines }}", "line break"),
+        ("{{ none }}", "`none`"),
+        ("{{ debug() }}", "debug"),
+        ("{% if %}", "unexpected"),
+        ("{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}", "steps"),
+        ("{% include 'a' %}", "recursion"),
+        ("{% include '../lib/part' %}", "/lib/part:2: `nothing`"),
+    ] {
+        let fault = render(&format!("\n{template}")).expect_err(template);
+        assert!(fault.line == 2 && fault.to_string().contains(words), "{template}: {fault}");
+    }
+    assert_eq!(render("{{ params.sufix }}").unwrap_err().help.unwrap(), "did you mean `suffix`?");
+    assert!(render("{{ 'a' * 2000000 }}").unwrap_err().words.contains("1 MiB"));
+}
+
+#[test]
+fn the_manual_names_all_that_a_template_sees() {
+    let rows =
+        include_str!("../../docs/services.md").split("## Templates").nth(1).unwrap().split("\n## ").next().unwrap();
+    let mut documented: Vec<&str> = rows.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
+    let names = |of: &str| {
+        let help = render(&format!("{{{{ {of}zzzzzzzzzz }}}}")).unwrap_err().help.unwrap();
+        help.strip_prefix("there are: ").unwrap().split(", ").map(|name| format!("{of}{name}")).collect::<Vec<_>>()
+    };
+    let mut real = ["", "node.", "service()."].map(names).concat();
+    documented.sort_unstable();
+    real.sort();
+    assert_eq!(documented, real);
+}
+
+fn file(text: &str) -> Entry {
+    Entry { bytes: text.into(), is_link: false, owner: 7, group: 8, mode: 0o640 }
+}
+
+/// A machine with a file and a link of its admin.
+fn machine() -> Memory {
+    let mut memory = Memory::default();
+    memory.folders.insert("/etc".into());
+    memory.files.extend([("/etc/a".into(), file("mine")), ("/etc/b".into(), Entry { is_link: true, ..file("a") })]);
+    memory
+}
+
+fn job(id: &SetId, sets: FileSets) -> Job {
+    Job {
+        set: id.clone(),
+        sets: Arc::new(sets),
+        node: "n1".into(),
+        places: Arc::default(),
+        usage: Usage::Idle,
+        cleanup: false,
+    }
+}
+
+#[test]
+fn nothing_of_an_admin_is_overwritten_in_silence() {
+    let (mut memory, mut shy) = (machine(), sets(&db(), &[("/etc/a", "ours")]));
+    let ours = job(&db(), shy.clone());
+    shy.sets.get_mut(&db()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().adopt = false;
+    assert!(matches!(job(&db(), shy).run(&mut memory).is, Fitness::Unfit(why) if why.contains("`adopt: true`")));
+    assert_eq!(memory.files, machine().files);
+
+    assert_eq!(ours.run(&mut memory).is, Fitness::Ready);
+    memory.files.insert("/etc/a".into(), file("edit"));
+    assert_eq!((ours.run(&mut memory).is, memory.read("/etc/a")), (Fitness::Edited("/etc/a".into()), "edit".into()));
+    let done = Job { cleanup: true, ..ours }.run(&mut memory);
+    assert_eq!((done.is, memory.read("/etc/a"), memory.kept), (Fitness::Ready, "ours".into(), vec![file("edit")]));
+    assert!(done.note.contains("kept as"));
+}
+
+#[test]
+fn a_path_that_changes_its_owner_keeps_its_original() {
+    let (mut memory, other) = (machine(), SetId::Files("other".into()));
+    for (id, text) in [(&db(), "one"), (&other, "two")] {
+        assert_eq!(job(id, sets(id, &[("/etc/a", text), ("/etc/new/c", text)])).run(&mut memory).is, Fitness::Ready);
+    }
+    job(&db(), FileSets::default()).run(&mut memory);
+    assert_eq!(memory.read("/etc/a"), "two");
+    job(&other, FileSets::default()).run(&mut memory);
+    assert_eq!((memory.files, memory.folders, memory.kept), (machine().files, machine().folders, Vec::new()));
+}
+
+#[test]
+fn the_words_of_a_check_show_no_secret() {
+    let done = job(&db(), sets(&db(), &[("/etc/c", "\nmisspelt {{ secrets.admin }}")])).run(&mut machine());
+    assert_eq!(done.is, Fitness::Unfit("the check `/etc/` fails: misspelt (hidden)".into()));
+}
+
+/// Runs a job, and then a reload as the plan would order it.
+fn converge(memory: &mut Memory, job: &Job) -> Result<Fitness, String> {
+    if job.run(memory).is == Fitness::Outdated {
+        let with = WithFiles { role: Role::Started, reaction: Some(OnChange::Reload), rejoin: None };
+        for _ in 0..2 {
+            let laid = Keeper::open(memory, db())?.lay(ActionKind::Reload, None, &with)?;
+            match memory.react(&db(), &["/etc/".into()]) {
+                Ok(()) => Keeper::open(memory, db())?.took_over(laid, Role::Started)?,
+                Err(why) if Keeper::open(memory, db())?.fall_back(&why)? => continue,
+                Err(why) => return Err(why),
+            }
+            break;
+        }
+    }
+    Ok(job.run(memory).is)
+}
+
+fn commits() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
+    let path = prop::sample::select(vec!["/etc/a", "/etc/b", "/etc/c", "/etc/new/d", "/etc/new/systemd/e"]);
+    let text = prop::sample::select(vec!["1", "1", "1", "2", "2", "2", "3", FAILS_CHECK, FAILS_READER]);
+    prop::collection::btree_map(path, text, 0..4).prop_map(|files| files.into_iter().collect())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 1_500, rng_seed: prop::test_runner::RngSeed::Fixed(17), ..ProptestConfig::default() })]
+
+    /// Each commit is interrupted after some steps, by a kill, a power cut or a full disk. An empty one removes the set.
+    #[test]
+    fn files_and_their_reader_agree_in_the_end(of_service: bool, story in prop::collection::vec((commits(), 1..30_u32, 0..4), 1..6)) {
+        let id = if of_service { db() } else { SetId::Files("hosts".into()) };
+        let usage = if of_service { Usage::Runs(Role::Started) } else { Usage::Idle };
+        let commit = |files: &[_]| Job { usage, ..job(&id, if files.is_empty() { FileSets::default() } else { sets(&id, files) }) };
+        let mut memory = machine();
+        for (files, steps, fault) in &story {
+            (memory.steps_left, memory.is_full) = (Some(*steps), *fault == 0);
+            let _interrupted = converge(&mut memory, &commit(files));
+            if *fault == 1 {
+                memory.lose_power();
+            }
+            prop_assert!(!memory.read("/").contains(FAILS_CHECK));
+        }
+        (memory.steps_left, memory.is_full) = (None, false);
+
+        let mut good = story.iter().rev().map(|(files, ..)| files);
+        if let Some(last) = good.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1)) {
+            prop_assert_eq!(converge(&mut memory, &commit(last)), Ok(Fitness::Ready));
+            let mut wanted = machine();
+            wanted.files.extend(last.iter().map(|(path, text)| ((*path).into(), file(text))));
+            prop_assert_eq!(memory.read("/"), wanted.read("/"));
+            prop_assert_eq!(memory.reacted[&id].clone(), wanted.read("/"));
+            prop_assert!(memory.staged.is_empty());
+        }
+        prop_assert_eq!(commit(&[]).run(&mut memory).is, Fitness::Removed);
+        memory.lose_power();
+        prop_assert_eq!((memory.files, memory.folders), (machine().files, machine().folders));
+        prop_assert!(memory.staged.is_empty() && memory.records.is_empty() && memory.kept.is_empty());
+    }
+}

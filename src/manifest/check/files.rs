@@ -1,0 +1,199 @@
+//! Checks the fields about files, roles and addresses of each document. `templates` checks whole sets.
+
+use crate::files::{MAX_TEMPLATE_BYTES, MAX_TEMPLATES_BYTES};
+use crate::manifest::document::{Doc, Tree};
+use crate::manifest::findings::{Code, Report};
+use crate::manifest::listing::entries;
+use crate::manifest::resolve::file_sets::mode;
+use crate::manifest::resolve::topology::Topology;
+use crate::manifest::schema::files::Reaction;
+use crate::manifest::schema::raw::{RawFiles, RawOnChange, RawResource, RawSelector};
+use crate::manifest::templates::{is_template, position, template_of};
+use crate::manifest::yaml::tree::{Entry, Node, Span, Value};
+use crate::manifest::{SourceFile, address};
+use crate::model::files::is_manifest;
+
+/// Folders of the kernel, of the boot loader and of hafen itself.
+const REFUSED: [&str; 7] = ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/lib/hafen"];
+/// The longest name in a path: the usual 255 bytes, less what the name of a staged file adds.
+const MAX_NAME: usize = 240;
+
+pub fn check(tree: &Tree, topology: &Topology, sources: &[&SourceFile], report: &mut Report) {
+    for (doc, raw) in tree.resources().filter(|(_, raw)| raw.has_set() || raw.address.is_some()) {
+        Checker { doc, sources, report }.resource(raw, topology);
+    }
+    for (doc, raw) in tree.files() {
+        Checker { doc, sources, report }.of_nodes(raw);
+    }
+    let mut bytes = 0;
+    for (place, file) in sources.iter().enumerate().filter(|(_, file)| is_template(file, sources.len())) {
+        bytes += file.bytes.len();
+        let message = match () {
+            () if file.bytes.len() > MAX_TEMPLATE_BYTES => {
+                format!("a template may have {} KiB", MAX_TEMPLATE_BYTES >> 10)
+            }
+            () if bytes > MAX_TEMPLATES_BYTES => {
+                format!("all templates together may have {} MiB", MAX_TEMPLATES_BYTES >> 20)
+            }
+            () if file.text().is_none() => "this template is no text in UTF-8".to_owned(),
+            () => continue,
+        };
+        report.add(
+            Code::NoTemplate,
+            place,
+            Span::default(),
+            message,
+            Some("install such a file with a package".into()),
+        );
+    }
+}
+
+struct Checker<'a, 'r> {
+    doc: &'a Doc,
+    sources: &'a [&'a SourceFile],
+    report: &'a mut Report<'r>,
+}
+
+impl Checker<'_, '_> {
+    fn add(&mut self, code: Code, span: Span, message: impl Into<String>, help: &str) {
+        self.report.add(code, self.doc.file, span, message, Some(help.to_owned()));
+    }
+
+    fn resource(&mut self, raw: &RawResource, topology: &Topology) {
+        self.files_and_commands();
+        let (doc, name) = (self.doc, &self.doc.name);
+        if let Some(text) = &raw.address {
+            if address::parse(text).is_none() {
+                self.add(
+                    Code::WrongType,
+                    doc.span(&["address"]),
+                    format!("`{text}` is no address"),
+                    "write one such as `192.0.2.10/24`",
+                );
+            }
+            if let Some(group) = topology.group_of(name) {
+                let help = "add a Resource with `ocf:heartbeat:IPaddr2` to the group";
+                self.add(
+                    Code::ContradictingFields,
+                    doc.key_span(&["address"]),
+                    format!("a member of the group `{group}` has no `address`"),
+                    help,
+                );
+            }
+        }
+        for (field, command) in [("promoteIf", &raw.promote_if), ("rejoin", &raw.rejoin)] {
+            if command.is_some() && !topology.is_promotable(name) {
+                let message = format!("`{name}` is not promotable, so `{field}` has no effect");
+                self.add(Code::NoEffect, doc.key_span(&[field]), message, "make it a Clone with `promotable`");
+            }
+        }
+        let has_roles = raw.agent.starts_with("systemd:") && topology.is_promotable(name);
+        if has_roles && raw.on_change == Some(RawOnChange::Word(Reaction::Ignore)) {
+            let message = "a unit changes its role by `onChange`, so it cannot ignore its files";
+            self.add(Code::ContradictingFields, doc.span(&["onChange"]), message, "write Restart, Reload or a command");
+        }
+    }
+
+    fn of_nodes(&mut self, raw: &RawFiles) {
+        self.files_and_commands();
+        let doc = self.doc;
+        if raw.nodes.is_some() && raw.resource.is_some() {
+            self.add(
+                Code::ContradictingFields,
+                doc.key_span(&["nodes"]),
+                "the files of a resource lie where it may run",
+                "keep one of `nodes` and `resource`",
+            );
+        }
+        if matches!(&raw.nodes, Some(RawSelector::Nodes(nodes)) if nodes.rule.is_some() || nodes.match_labels.is_none())
+        {
+            self.add(
+                Code::ContradictingFields,
+                doc.key_span(&["nodes"]),
+                "only a commit decides which nodes get files",
+                "write names or `matchLabels`",
+            );
+        }
+        if let Some(RawOnChange::Word(word @ (Reaction::Restart | Reaction::Reload))) = raw.on_change {
+            let help = "write a command, or set `onChange` in the Resource that these files belong to";
+            self.add(
+                Code::ContradictingFields,
+                doc.span(&["onChange"]),
+                format!("only a Resource can have `{word:?}`"),
+                help,
+            );
+        }
+    }
+
+    fn files_and_commands(&mut self) {
+        let doc = self.doc;
+        entries(doc.root.at(&["spec", "files"])).iter().for_each(|entry| self.file(entry));
+        for field in ["check", "onChange", "promoteIf", "rejoin"] {
+            let Some(Node { value: Value::List(words), .. }) = doc.root.at(&["spec", field]) else { continue };
+            if words.first().and_then(Node::as_str).is_none_or(|program| program.is_empty() || program.contains(' ')) {
+                let help = "write the program and each argument as an item: `[nginx, -t]`";
+                self.add(Code::WrongType, doc.span(&[field]), format!("`{field}` does not begin with a program"), help);
+            }
+        }
+    }
+
+    fn file(&mut self, Entry { key, key_span, value }: &Entry) {
+        if let Some(why) = refused(&key.text) {
+            self.add(Code::RefusedPath, *key_span, why, "write an absolute path such as `/etc/app/app.conf`");
+        }
+        if let Some(written) = value.get("mode").filter(|written| written.as_str().and_then(mode).is_none()) {
+            self.add(
+                Code::WrongType,
+                written.span,
+                "this is no mode",
+                "write three or four octal digits in quotes: \"0640\"",
+            );
+        }
+        let named = match (value.get("template"), value.get("text")) {
+            (None, None) => {
+                return self.add(Code::MissingField, *key_span, "this file has no content", "add `template` or `text`");
+            }
+            (Some(_), Some(_)) => {
+                return self.add(
+                    Code::ContradictingFields,
+                    *key_span,
+                    "this file has two contents",
+                    "keep one of `template` and `text`",
+                );
+            }
+            (None, Some(_)) => return,
+            (Some(named), None) => named,
+        };
+        match template_of(self.sources, self.doc.file, value) {
+            Some((path, _)) if is_manifest(path.as_bytes()) => {
+                self.add(
+                    Code::NoTemplate,
+                    named.span,
+                    format!("`{path}` is read as a manifest"),
+                    "add `.j2` to its name",
+                );
+            }
+            Some((path, _)) if position(self.sources, &path).is_some() => {}
+            _ => {
+                let message = format!("there is no template `{}`", named.as_str().unwrap_or_default());
+                self.add(
+                    Code::NoTemplate,
+                    named.span,
+                    message,
+                    "commit it as a plain file, and name it relative to this manifest",
+                );
+            }
+        }
+    }
+}
+
+/// Why no file is written at this path.
+fn refused(path: &str) -> Option<String> {
+    let is_name =
+        |name: &str| !matches!(name, "" | "." | "..") && name.len() <= MAX_NAME && !name.contains(char::is_control);
+    if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name)) {
+        return Some(format!("{path:?} is no plain absolute path of a file"));
+    }
+    let folder = REFUSED.iter().find(|folder| std::path::Path::new(path).starts_with(folder))?;
+    Some(format!("no file is written below {folder}"))
+}

@@ -1,0 +1,171 @@
+//! Rendered files in the simulated world. Each host has a disk in memory, on which the real `files::Keeper` works.
+
+mod manifests;
+#[cfg(test)]
+mod tests;
+
+pub use manifests::{add, edit, faults, renew};
+
+use super::agents::{Doing, Mode, thing_at, thing_of};
+use super::check::Invariant;
+use super::faults::Fault;
+use super::world::{Sim, What};
+use crate::files::memory::{FAILS_CHECK, FAILS_READER, Memory};
+use crate::files::{Job, Keeper, Laid};
+use crate::model::{ActionKind, AgentRequest, LogIndex, ResourceId, SetId};
+use crate::reconcile::Event;
+use std::collections::BTreeMap;
+
+/// The files of a host.
+#[derive(Debug, Clone, Default)]
+pub struct Disk {
+    pub memory: Memory,
+    pub full_until: u64,
+    /// When the steps of `memory` are used up, the machine dies, and not only its daemon.
+    pub cuts_power: bool,
+    /// What each service read last.
+    pub read: BTreeMap<ResourceId, String>,
+    /// The promotion with which the data of each copy has caught up.
+    caught_up: BTreeMap<ResourceId, LogIndex>,
+}
+
+/// The folder of the files of a set.
+pub fn folder(set: &SetId) -> String {
+    format!("/etc/{}/", set.name())
+}
+
+impl Sim {
+    /// None: the daemon died during this work.
+    fn on_disk<T>(&mut self, host: usize, work: impl FnOnce(&mut Memory) -> T) -> Option<T> {
+        let disk = &mut self.hosts[host].disk;
+        disk.memory.is_full = disk.full_until > self.now;
+        let result = work(&mut disk.memory);
+        let (died, cuts_power) = (disk.memory.steps_left.take_if(|left| *left == 0).is_some(), disk.cuts_power);
+        if disk.memory.read("/").contains(FAILS_CHECK) {
+            self.violated(Invariant::Files, format!("a file that fails its check lies on n{}", host + 1));
+        }
+        if died {
+            let back = self.rng.range(200, 900);
+            self.now_happens(if cuts_power {
+                Fault::PowerCut { host, back }
+            } else {
+                Fault::DaemonKilled { host, back }
+            });
+        }
+        (!died).then_some(result)
+    }
+
+    pub fn run_job(&mut self, host: usize, life: u64, job: &Job) {
+        let Some(done) = self.on_disk(host, |memory| job.run(memory)) else { return };
+        self.detail(|| format!("n{} tends {} ({:?}): {:?}", host + 1, job.set, job.usage, done.is));
+        let delay = self.rng.range(1, 60);
+        self.at(delay, What::Tell { host, life, event: Box::new(Event::FilesDone(done)) });
+    }
+
+    /// Does what the runner does before an action. The error: the files could not be put in place.
+    pub fn lay_files(&mut self, host: usize, request: &AgentRequest, mode: &mut Mode) -> Result<Option<Laid>, ()> {
+        let Some(with) = &request.files else { return Ok(None) };
+        let (resource, id) = (&request.instance.resource, SetId::from(&request.instance.resource));
+        self.check_caught_up(host, request);
+        let runs = self.hosts[host].services.contains_key(&thing_at(&request.instance, &request.definition));
+        let reads = request.kind != ActionKind::Start || !runs;
+        let laid = self.on_disk(host, |memory| {
+            let laid = Keeper::open(memory, id.clone())?.lay(request.kind, request.epoch, with)?;
+            let refuses = reads && memory.read(&folder(&id)).contains(FAILS_READER);
+            let mut keeper = Keeper::open(memory, id.clone())?;
+            if refuses && keeper.fall_back(FAILS_READER)? {
+                keeper.lay(request.kind, request.epoch, with)
+            } else {
+                Ok(laid)
+            }
+        });
+        let laid = laid.ok_or(())?.map_err(drop)?;
+        let disk = &mut self.hosts[host].disk;
+        let text = disk.memory.read(&folder(&id));
+        if reads {
+            *mode = if text.contains(FAILS_READER) { Mode::Fails } else { *mode };
+            disk.read.insert(resource.clone(), text);
+        }
+        Ok(Some(laid))
+    }
+
+    /// Does what the runner does after an action has succeeded.
+    pub fn took_files(&mut self, host: usize, doing: &Doing) {
+        let (Some(laid), Some(with)) = (doing.laid, &doing.request.files) else { return };
+        let id = SetId::from(&doing.request.instance.resource);
+        self.on_disk(host, |memory| Keeper::open(memory, id)?.took_over(laid, with.role));
+    }
+
+    /// A copy catches up whenever it can reach the promoted one.
+    pub fn ask_copy(&mut self, host: usize, life: u64, resource: ResourceId) {
+        let state = self.newest();
+        let thing =
+            state.current_definition(&resource).map(|(_, definition)| thing_of(&resource, &definition.resource));
+        let reached = state.primaries.get(&resource).filter(|primary| {
+            let (Some(other), Some(thing)) = (primary.node.as_ref().map(|node| self.host_of(node)), &thing) else {
+                return false;
+            };
+            self.hosts[other].services.get(thing).is_some_and(|service| service.promoted) && self.linked(other, host)
+        });
+        let since = reached.map(|primary| primary.since);
+        self.hosts[host].disk.caught_up.extend(since.map(|since| (resource.clone(), since)));
+        let delay = self.rng.range(10, 1_200);
+        self.at(
+            delay,
+            What::Tell { host, life, event: Box::new(Event::CopyAnswered { resource, answer: Some(since.is_some()) }) },
+        );
+    }
+
+    fn check_caught_up(&mut self, host: usize, request: &AgentRequest) {
+        let (resource, machine) = (&request.instance.resource, &self.hosts[host]);
+        let Some(primary) = self.newest().primaries.get(resource) else { return };
+        let has_data = primary.node.as_ref() == Some(&machine.name)
+            || machine.disk.caught_up.get(resource) == Some(&primary.since);
+        if request.kind == ActionKind::Promote && !has_data && !machine.is_excused() {
+            self.violated(
+                Invariant::Files,
+                format!("{resource} is promoted on n{}, which has not caught up", host + 1),
+            );
+        }
+    }
+
+    /// Ends the faults of all disks, and mends a bad template.
+    pub fn heal_files(&mut self) {
+        for host in &mut self.hosts {
+            (host.disk.full_until, host.disk.memory.steps_left) = (0, None);
+        }
+        if manifests::is_bad(&self.spec) {
+            edit(&mut self.spec, "mended");
+            self.push();
+        }
+    }
+
+    /// Why a disk or a service does not have the files of the target. None: all have them.
+    pub fn unsettled_files(&self) -> Option<String> {
+        let state = self.newest();
+        let spec = state.spec().filter(|spec| !spec.files.is_empty() && !manifests::is_bad(spec))?;
+        let waits =
+            |is: Option<&_>| matches!(is, Some(crate::model::Fitness::Waiting(name)) if state.serving(name).is_none());
+        if let Some(files) = state.unsettled_files().iter().find(|files| !waits(files.is)) {
+            return Some(files.to_string());
+        }
+        for host in self.hosts.iter().filter(|host| host.up && host.outcast.is_none()) {
+            for id in manifests::sets() {
+                let (disk, claim) = (&host.disk, state.user_of(&id, &host.name).map(|(_, claim)| claim));
+                let Some(wanted) = manifests::expected(spec, state, &id, &host.name) else { continue };
+                let read = match id.resource() {
+                    None => disk.memory.reacted.get(&id),
+                    Some(resource) => claim.filter(|claim| !claim.found).and_then(|_| disk.read.get(resource)),
+                };
+                let there = disk.memory.read(&folder(&id));
+                if there != wanted || read.is_some_and(|read| *read != wanted) {
+                    return Some(format!(
+                        "{id} on {} is {there:?}, was read as {read:?}, and should be {wanted:?}",
+                        host.name
+                    ));
+                }
+            }
+        }
+        None
+    }
+}
