@@ -15,7 +15,7 @@
 use super::error::{ApiError, ErrorCode};
 use super::operate::stopped_by_manifest;
 use super::types::Operation;
-use crate::model::{Colocation, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role, Spec, Strength};
+use crate::model::{Colocation, Fitness, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role, Spec, Strength};
 use crate::plan::{self, Assignment, Dream, Ground, Obstacle, Verdict};
 use crate::state::{Command, Entry, OverrideKind, Scope, State};
 use std::collections::BTreeSet;
@@ -44,6 +44,9 @@ pub fn foresee(state: &State, operation: &Operation, commands: &[Command], force
     let lasts = |command: &Command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. });
     let lasts = commands.iter().any(lasts);
     let outlook = Future { before: state, after: &after, spec };
+    if !force && matches!(operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. }) {
+        outlook.finds_its_files()?;
+    }
     match operation {
         Operation::Move { resource, to } => {
             let (resource, to) = (ResourceId::new(resource.as_str()), NodeId::new(to.as_str()));
@@ -80,6 +83,23 @@ struct Future<'a> {
 }
 
 impl Future<'_> {
+    /// Refuses to send a running service to a node that cannot use its files.
+    fn finds_its_files(&self) -> Result<(), ApiError> {
+        if self.spec.files.is_empty() {
+            return Ok(());
+        }
+        for (InstanceId { resource, .. }, to) in &plan::assign(&self.spec, self.after).placements {
+            let Some(node) = to.as_ref().map(|to| &to.node) else { continue };
+            let set = resource.into();
+            let arrives = self.before.claims_of(resource).next().is_some() && self.before.user_of(&set, node).is_none();
+            if let (Some(Fitness::Unfit(why)), true) = (self.before.last_fitness(&self.spec, &set, node), arrives) {
+                return Err(unsafe_(format!("{resource} would go to {node}, where its files cannot be used: {why}"))
+                    .hint("`--force` sends it there"));
+            }
+        }
+        Ok(())
+    }
+
     fn of_move(&self, resource: &ResourceId, to: &NodeId, force: bool) -> Result<Outlook, ApiError> {
         let plan = plan::assign(&self.spec, self.after);
         let mut instances = Vec::new();

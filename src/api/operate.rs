@@ -36,7 +36,9 @@ pub fn prepare(state: &State, request: &OperateRequest, by: &str) -> Result<Read
     let outlook = foresee(state, &request.operation, &ready.commands, request.force)?;
     match &mut ready.wait_for {
         // For a clone, only one copy moves to the node, so wait only for that copy.
-        WaitFor::RunsOn { instances, .. } if !outlook.instances.is_empty() => *instances = outlook.instances,
+        WaitFor::RunsOn { instances, .. } | WaitFor::PromotedOn { instances, .. } if !outlook.instances.is_empty() => {
+            *instances = outlook.instances
+        }
         WaitFor::Started { instances } => *instances = outlook.instances,
         _ => {}
     }
@@ -76,9 +78,14 @@ fn commands(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, 
                     .hint("`hafen status` shows which nodes are"));
             }
             let instances = instances_of(state, &name);
+            let moves_role = |member: &ResourceId| state.spec().is_some_and(|spec| spec.files.decides_roles(member));
+            let wait_for = match primitives(state, &name).iter().all(moves_role) {
+                true => WaitFor::PromotedOn { instances, node: to.clone() },
+                false => WaitFor::RunsOn { instances, node: to.clone() },
+            };
             one(
                 set(Scope::Resource(name), OverrideKind::Move { to: node }),
-                WaitFor::RunsOn { instances, node: to.clone() },
+                wait_for,
                 format!("moving {resource} to {to}"),
             )
         }
@@ -217,6 +224,8 @@ fn cleanup(state: &State, resource: Option<&str>, node: Option<&str>, by: &str) 
         (None, Some(node)) => format!("failures on {node} are forgotten"),
         (None, None) => "all failures are forgotten".to_owned(),
     };
+    let files = resource.as_ref().is_some_and(|name| has_files(name.as_str()));
+    let summary = if files { summary + ", and its files are brought up to date" } else { summary };
     let resources: Vec<Option<ResourceId>> = match &resource {
         None => vec![None],
         Some(name) => primitives(state, name).into_iter().map(Some).collect(),
@@ -384,7 +393,15 @@ pub fn known_resource(state: &State, name: &str) -> Result<ResourceId, ApiError>
     if let Some(spec) = target_spec(state) {
         names.extend(spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys()).map(ResourceId::as_str));
     }
-    if names.contains(name) { Ok(ResourceId::new(name)) } else { Err(unknown("resource", name, names)) }
+    let file = || state.spec()?.files.sets.get(&crate::model::SetId::Files(name.into()))?.files().next();
+    match (names.contains(name), file()) {
+        (true, _) => Ok(ResourceId::new(name)),
+        (false, None) => Err(unknown("resource", name, names)),
+        (false, Some((path, _))) => {
+            Err(ApiError::new(ErrorCode::NoSuchObject, format!("`{name}` is a Files document, and no resource"))
+                .hint(format!("`hafen why {path}`")))
+        }
+    }
 }
 
 fn unknown(kind: &str, name: &str, names: BTreeSet<&str>) -> ApiError {

@@ -116,6 +116,13 @@ impl Words<'_> {
             let reason = match () {
                 () if !runs => "it does not run",
                 () if !is.managed || is.maintenance => "it is left alone: unmanaged or in maintenance",
+                () if self
+                    .state
+                    .claims_of(name)
+                    .any(|(key, _)| self.state.leaves_files_alone(self.spec, &name.into(), &key.node)) =>
+                {
+                    "it is in maintenance: the change takes effect when that ends"
+                }
                 () if !was.is_told_the_same(is) => "`hafen why` shows why it is not restarted",
                 () => "the change does not concern its agent",
             };

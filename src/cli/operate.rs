@@ -138,7 +138,10 @@ impl Wished {
 
     /// The error for a move that failed: why, and where the resource runs instead.
     fn failure(&self, what: &WaitFor, status: &StatusView, events: &EventsView) -> CliError {
-        let (WaitFor::RunsOn { instances, .. } | WaitFor::GoneFrom { instances, .. }) = what else {
+        let (WaitFor::RunsOn { instances, .. }
+        | WaitFor::PromotedOn { instances, .. }
+        | WaitFor::GoneFrom { instances, .. }) = what
+        else {
             return CliError::new(Kind::Failed, format!("{}: {} was withdrawn", self.resource, self.what));
         };
         let is_meant = |instance: Option<&str>| instance.is_some_and(|name| instances.iter().any(|one| one == name));

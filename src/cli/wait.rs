@@ -139,7 +139,7 @@ fn missing(status: &StatusView, wanted: &[Wanted], revision: Option<&str>) -> Op
                 .iter()
                 .filter(|row| row.verdict.verdict != Verdict::Keep)
                 .map(|row| format!("{} ({})", row.instance, row.verdict.reason))
-                .chain(status.pending_files.iter().cloned())
+                .chain(status.pending_files.first().cloned())
                 .collect();
             (!busy.is_empty()).then(|| busy.join(", "))
         }

@@ -160,9 +160,8 @@ impl Backend for Daemon {
     }
 
     async fn predict(&self, commands: Vec<Command>) -> Answer<PlanView> {
-        let mut state = State::clone(&self.log().state());
-        // A rollback changes the target, and the plan is against the present one.
-        let from = state.target.as_ref().map(|target| target.revision.to_string());
+        let before = self.log().state();
+        let mut state = State::clone(&before);
         let index = LogIndex(state.index.0 + 1);
         let commands = operate::in_agreed_time(commands, self.agreed_ms(), self.wall_ms());
         let (answers, _) = state.apply(index, &crate::state::Entry { at_ms: self.wall_ms(), commands });
@@ -170,7 +169,8 @@ impl Backend for Daemon {
             return Err(refusal.into());
         }
         Ok(match state.spec() {
-            Some(spec) => PlanView { from, ..plan_view(spec, &state) },
+            // A rollback changes the target, and is planned like a push.
+            Some(spec) => plan_view(spec, if state.target == before.target { &state } else { &before }),
             None => PlanView::default(),
         })
     }

@@ -32,13 +32,16 @@ pub(super) async fn here(daemon: &Daemon, request: Request) -> Option<Vec<Tried>
 
 /// Returns warnings, or why the push is refused. A set that fails on a standby is only a warning.
 pub(super) async fn everywhere(daemon: &Daemon, spec: &Spec, state: &State) -> Result<Vec<String>, String> {
-    let mut sets = FileSets::clone(&spec.files);
-    sets.sets
-        .retain(|id, set| state.spec().and_then(|old| old.files.sets.get(id)).is_none_or(|old| old.stamp != set.stamp));
-    if sets.is_empty() {
+    if spec.files.is_empty() {
         return Ok(Vec::new());
     }
-    let planned = planned_places(spec, state);
+    let (mut sets, planned, placed) = (FileSets::clone(&spec.files), planned_places(spec, state), state.places());
+    let moves = |name| planned.get(name).map(|to| &to.nodes) != placed.get(name).map(|from| &from.nodes);
+    let moving: BTreeSet<_> = spec.files.sets.keys().filter(|id| id.resource().is_some_and(moves)).collect();
+    sets.sets.retain(|id, set| {
+        moving.contains(id)
+            || state.spec().and_then(|old| old.files.sets.get(id)).is_none_or(|old| old.stamp != set.stamp)
+    });
     let request = Request { places: sample_places(&sets, planned.clone()), sets: Arc::new(sets) };
     let homes: BTreeSet<&NodeId> = request.sets.sets.values().flat_map(|set| set.homes.keys()).collect();
     let answers = futures_util::future::join_all(homes.iter().map(|node| ask(daemon, state, node, &request))).await;

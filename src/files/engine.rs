@@ -3,7 +3,8 @@
 use crate::model::{Delimiters, FileSets};
 use base64::Engine as _;
 use minijinja::syntax::SyntaxConfig;
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
+use minijinja::value::{Kwargs, StringInput, ValueKind};
+use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, Value, filters};
 use std::sync::Arc;
 
 /// The most steps for one file. A loop over all pairs of 64 nodes takes a tenth of them. They bound the memory too.
@@ -37,12 +38,45 @@ pub(super) fn engine(sets: &Arc<FileSets>, delimiters: Delimiters) -> Environmen
     for name in ["xml", "escape", "e"] {
         engine.add_filter(name, escaping(|text| quick_xml::escape::escape(text).into_owned()));
     }
+    engine.add_filter(
+        "join",
+        |state: &mut State, list: &Value, joiner: Option<StringInput<'_>>, field: Option<&str>, named: Kwargs| {
+            if let Some(field) = field.or(named.peek("attribute")?) {
+                let by_field = Kwargs::from_iter([("attribute", Value::from(field))]);
+                all_defined(&state.apply_filter("map", &[list.clone(), by_field.into()])?)?;
+            }
+            filters::join(state, all_defined(list)?, joiner, field, named)
+        },
+    );
+    engine.add_filter("tojson", |value: &Value, indent: Option<Value>, named: Kwargs| {
+        filters::tojson(all_defined(value)?, indent, named)
+    });
     engine
+}
+
+/// The engine's own filters would write an undefined item as nothing, or as `null`.
+fn all_defined(value: &Value) -> Result<&Value, Error> {
+    let (mut open, mut steps) = (vec![value.clone()], 0);
+    while let Some(next) = open.pop() {
+        let before = open.len();
+        match next.kind() {
+            ValueKind::Undefined => return Err(ErrorKind::UndefinedError.into()),
+            ValueKind::Seq | ValueKind::Iterable => open.extend(next.try_iter()?.take(MAX_STEPS as usize)),
+            ValueKind::Map => open.extend(next.try_iter()?.filter_map(|key| next.get_item(&key).ok())),
+            _ => {}
+        }
+        steps += (open.len() - before) as u64;
+        if steps >= MAX_STEPS {
+            return Err(ErrorKind::OutOfFuel.into());
+        }
+    }
+    Ok(value)
 }
 
 /// Refuses line breaks, so that no parameter adds a line to a file by accident.
 fn printed(value: &Value) -> Result<String, Error> {
-    let text = value.to_string();
+    // `a if false` is undefined too, and is written as nothing.
+    let text = if value.is_undefined() { String::new() } else { all_defined(value)?.to_string() };
     let why = if value.is_none() {
         "this is `none`, which cannot be written"
     } else if !value.is_safe() && text.contains(|c: char| c.is_control() && c != '\t') {

@@ -4,8 +4,8 @@ use super::ledger::{Entries, Held, Version};
 use super::machine::Step;
 use super::survey::digest;
 use super::{Changes, Keeper, Ledger, Machine, Progress};
-use crate::model::Role;
 use crate::model::planted::{Planted, planted};
+use crate::model::{FileSet, FileSets, NodeId, Role};
 use std::sync::Arc;
 
 impl<M: Machine> Keeper<'_, M> {
@@ -32,6 +32,22 @@ impl<M: Machine> Keeper<'_, M> {
     /// A commit can move a path from one set to another. For a while both hold it.
     fn held_elsewhere(&self, path: &str) -> Option<Held> {
         self.machine.other_ledgers(&self.id).iter().find_map(|ledger| ledger.held.get(path).cloned())
+    }
+
+    /// Lets the new owner of a path hold it first, so that the file never vanishes in between.
+    pub(super) fn hand_over(&mut self, sets: &FileSets, node: &NodeId) -> Step {
+        let has = |set: &FileSet, path: &str| {
+            set.homes.contains_key(node) && set.parts.iter().any(|part| part.files.contains_key(path))
+        };
+        let (ledger, own) = (Arc::clone(&self.ledger), sets.sets.get(&self.id));
+        for (path, held) in ledger.held.iter().filter(|(path, _)| own.is_none_or(|own| !has(own, path))) {
+            let Some((heir, _)) = sets.sets.iter().find(|(_, set)| has(set, path)) else { continue };
+            Keeper::open(self.machine, heir.clone())?.save(|other| {
+                other.held.entry(path.clone()).or_insert_with(|| held.clone());
+                other.folders.extend(folders_of(path).filter_map(|folder| ledger.folders.get(folder).cloned()));
+            })?;
+        }
+        Ok(())
     }
 
     /// A path of this version at which a file of somebody else lies, in words.
@@ -134,6 +150,7 @@ impl<M: Machine> Keeper<'_, M> {
         if !changes.is_empty() {
             self.note(|progress| {
                 (progress.laid, progress.taken) = (None, planted(Planted::TakenTooEarly).then(|| digest(files)));
+                progress.trying = false;
                 progress.units_changed |= changes.keys().any(|path| path.contains("/systemd/"));
             })?;
         }

@@ -38,6 +38,12 @@ pub struct Ledger {
     pub(super) checked: bool,
     /// Why the service did not take `newest`.
     pub(super) refused: Option<String>,
+    /// Another node has refused `newest`, so it is no version to return to.
+    pub(super) doubted: bool,
+    /// The stamp of the set from which `newest` comes.
+    stamp: Digest,
+    /// `newest` differs from `former` only because a service has moved.
+    only_moved: bool,
     /// The version to return to, until the service has taken `newest`.
     pub(super) former: Option<Version>,
     pub(super) held: BTreeMap<String, Held>,
@@ -87,6 +93,8 @@ pub struct Progress {
     pub(super) taken: Option<Digest>,
     /// The claim whose start has begun.
     pub(super) started: Option<Epoch>,
+    /// The service has just taken new files. If it fails now, they are to blame.
+    pub(super) trying: bool,
     /// systemd has yet to read changed units.
     pub(super) units_changed: bool,
     /// systemd's id of the run of the unit that was promoted.
@@ -97,6 +105,38 @@ impl Ledger {
     /// The version that may be put in place.
     pub(super) fn usable(&self) -> Option<&Version> {
         self.newest.as_ref().filter(|_| self.checked && self.refused.is_none()).or(self.former.as_ref())
+    }
+
+    /// Whether there are former files to return to if the service does not take the newest.
+    pub fn is_on_trial(&self) -> bool {
+        self.checked && self.refused.is_none() && self.former.is_some()
+    }
+
+    pub(super) fn end_trial(&mut self) {
+        if self.is_on_trial() {
+            self.former = None;
+        }
+    }
+
+    pub(super) fn receive(&mut self, version: Version, stamp: Digest, in_place: Option<Digest>) {
+        let same_commit = std::mem::replace(&mut self.stamp, stamp) == stamp;
+        if self.newest.as_ref() == Some(&version) {
+            return;
+        }
+        let same_secrets = self.newest.as_ref().is_some_and(|newest| newest.secrets == version.secrets);
+        self.only_moved = same_commit && same_secrets && (self.former.is_none() || self.only_moved);
+        // The former version stays if the service has yet to leave it.
+        if self.former.as_ref().is_none_or(|former| !self.doubted && in_place != Some(digest(former))) {
+            self.former = self.usable().cloned();
+        }
+        self.checked = self.former.take_if(|former| *former == version).is_some();
+        (self.newest, self.refused, self.doubted) = (Some(version), None, false);
+    }
+
+    /// Files that name a node which their service has left are nothing to return to.
+    pub(super) fn pass_check(&mut self) {
+        self.checked = true;
+        self.former.take_if(|_| self.only_moved);
     }
 
     pub(super) fn versions(&self) -> impl Iterator<Item = &Version> {

@@ -1,8 +1,9 @@
 //! Rendered files: what they say, and how they get onto a node and off it again.
 //!
 //! `facts`: what templates see of a commit. `render` and `engine`: templates → texts. `survey`: all sets of a commit,
-//! rendered once. `ledger`: what a node remembers. `keeper`: when files are checked, written and taken over. `install`:
-//! how they are written. `memory`: a machine for tests and the simulator.
+//! rendered once. `ledger`: what a node remembers. `job`: when files are checked. `keeper`: how a service takes them
+//! over. `install`: how they are written. `attempt`: the check of a push.
+//! `memory`: a machine for tests and the simulator.
 //!
 //! Invariants, also if the daemon or the machine dies between any two steps:
 //! - no file is put in place before its whole set has passed the check;
@@ -11,9 +12,11 @@
 //!
 //! Deliberately absent: IO, which a [`Machine`] does, and restarts and reloads of services, which the plan orders.
 
+mod attempt;
 mod engine;
 mod facts;
 mod install;
+mod job;
 mod keeper;
 mod ledger;
 mod machine;
@@ -23,9 +26,11 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
+pub use attempt::{Tried, try_sets};
 pub use engine::{beside, includes};
 pub use facts::facts;
-pub use keeper::{Done, Job, Keeper, Laid, Tried, Usage, try_sets};
+pub use job::{Done, Errand, Job, Usage};
+pub use keeper::{DIED_ON_TRIAL, Keeper, Laid};
 pub use ledger::{Entry, Ledger, Progress, Records};
 pub use machine::{Changes, Machine};
 pub use render::{Fault, Reads, Rendered, RenderedFile, Renderer, Sight, stand_ins};

@@ -193,9 +193,11 @@ impl Renderer {
             (ErrorKind::SyntaxError, _) => {
                 (said, Some("if the file has such braces itself, set `delimiters`".to_owned()))
             }
+            (ErrorKind::UnknownMethod, _) => (said, Some("use a filter, such as `| items` or `| upper`".to_owned())),
             _ => (said, None),
         };
-        let (line, column) = (error.line().unwrap_or(1) as u32, before.chars().count() as u32 + 1);
+        let (line, column) =
+            (error.line().unwrap_or(1).clamp(1, text.lines().count().max(1)) as u32, before.chars().count() as u32 + 1);
         Fault { path: path.to_owned(), template, line, column, width: marked.chars().count() as u32, words, help }
     }
 }

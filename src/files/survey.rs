@@ -52,14 +52,17 @@ impl Surveyor<'_> {
         let (mut found, mut services) = (Surveyed::default(), BTreeSet::new());
         let mut everywhere: Option<Vec<Digest>> = None;
         self.renderer.take_reads();
-        for (node, samples) in &mut set.homes {
+        for (earlier, (node, samples)) in set.homes.iter_mut().enumerate() {
             *samples = everywhere.clone().unwrap_or_default();
             if everywhere.is_some() {
                 continue;
             }
             let sight = |role| Sight { node, role, places: &self.places, secrets: &secrets };
             for role in roles {
-                let files = self.renderer.render(id, sight(*role))?;
+                let files = self.renderer.render(id, sight(*role)).map_err(|fault| match earlier {
+                    0 => fault,
+                    _ => Fault { words: format!("{} on {node}", fault.words), ..fault },
+                })?;
                 samples.push(digest(&files));
                 for (path, file) in files {
                     if path.starts_with("/etc/containers/systemd/")

@@ -26,7 +26,14 @@ fn sets(id: &SetId, files: &[(&str, &str)]) -> FileSets {
     FileSets {
         sets: [(
             id.clone(),
-            FileSet { parts: vec![part], homes, on_change, service: Some("db".into()), ..FileSet::default() },
+            FileSet {
+                stamp: survey::digest(&files),
+                parts: vec![part],
+                homes,
+                on_change,
+                service: Some("db".into()),
+                ..FileSet::default()
+            },
         )]
         .into(),
         templates: files.iter().map(|(path, text)| ((*path).into(), (*text).into())).collect(),
@@ -61,6 +68,7 @@ fn templates_escape_only_by_hand_and_keep_their_last_newline() {
             "10.0.0.1\n",
         ),
         ("{% macro two() %}a\nb{% endmacro %}{{ two() }} {{ params.lines | safe }}", "a\nb a\nb"),
+        ("{{ nodes | map(attribute='name') | join(',') }} {{ nodes | join(attribute='name') }}", "n1 n1"),
         ("{{ params.port | default(80) }}{% if params.port is defined %}!{% endif %}", "80"),
     ] {
         assert_eq!(render(template).map(|file| (file.text, file.mode)), Ok((text.to_owned(), 0o644)), "{template}");
@@ -73,6 +81,11 @@ fn a_mistake_is_told_with_its_line() {
     for (template, words) in [
         ("{{ params.sufix }}", "`sufix` is not defined"),
         ("{{ params.sufix | quote }}", "`sufix` is not defined"),
+        ("{{ nodes | map(attribute='adress') | join(',') }}", "`adress` is not defined"),
+        ("{{ nodes | join(',', attribute='adress') }}", "`adress` is not defined"),
+        ("{{ {'a': [node.typo]} | tojson }}", "`typo` is not defined"),
+        ("{{ [node.typo] }}", "`typo` is not defined"),
+        ("echo ${#a[@]}\n", "comment"),
         ("{% if primary %}{% endif %}", "`primary` is not defined"),
         ("{{ service('dbb').name }}", "did you mean `db`"),
         ("{{ params.lines }}", "line break"),
@@ -124,7 +137,8 @@ fn job(id: &SetId, sets: FileSets) -> Job {
         node: "n1".into(),
         places: Arc::default(),
         usage: Usage::Idle,
-        cleanup: false,
+        errand: Errand::Look,
+        doubted: false,
     }
 }
 
@@ -139,7 +153,7 @@ fn nothing_of_an_admin_is_overwritten_in_silence() {
     assert_eq!(ours.run(&mut memory).is, Fitness::Ready);
     memory.files.insert("/etc/a".into(), file("edit"));
     assert_eq!((ours.run(&mut memory).is, memory.read("/etc/a")), (Fitness::Edited("/etc/a".into()), "edit".into()));
-    let done = Job { cleanup: true, ..ours }.run(&mut memory);
+    let done = Job { errand: Errand::Cleanup, ..ours }.run(&mut memory);
     assert_eq!((done.is, memory.read("/etc/a"), memory.kept), (Fitness::Ready, "ours".into(), vec![file("edit")]));
     assert!(done.note.contains("kept as"));
 }
@@ -157,6 +171,51 @@ fn a_path_that_changes_its_owner_keeps_its_original() {
 }
 
 #[test]
+fn a_path_never_vanishes_between_two_owners() {
+    let (mut memory, other) = (machine(), SetId::Files("other".into()));
+    job(&db(), sets(&db(), &[("/etc/a", "one")])).run(&mut memory);
+    job(&db(), sets(&other, &[("/etc/a", "one")])).run(&mut memory);
+    assert_eq!(memory.read("/etc/a"), "one");
+    job(&other, FileSets::default()).run(&mut memory);
+    assert_eq!(memory.files, machine().files);
+}
+
+#[test]
+fn a_service_that_runs_on_without_hafen_keeps_its_files() {
+    let mut memory = machine();
+    job(&db(), sets(&db(), &[("/etc/a", "one")])).run(&mut memory);
+    Job { errand: Errand::Abandon, ..job(&db(), FileSets::default()) }.run(&mut memory);
+    assert_eq!((memory.read("/etc/a"), memory.records.len(), memory.kept), ("one".into(), 0, vec![file("mine")]));
+}
+
+#[test]
+fn a_service_that_dies_on_trial_gets_files_back_that_no_node_has_refused() {
+    let mut memory = machine();
+    for (text, doubted) in [("good", false), ("bad", true), ("worse", false)] {
+        Job { doubted, ..job(&db(), sets(&db(), &[("/etc/a", text)])) }.run(&mut memory);
+    }
+    for (epoch, died, text) in [(1, false, "worse"), (2, true, "good")] {
+        let mut keeper = Keeper::open(&mut memory, db()).unwrap();
+        let with = WithFiles { role: Role::Started, reaction: None, rejoin: None, died };
+        let laid = keeper.lay(ActionKind::Start, Some(Epoch(epoch)), &with).unwrap();
+        keeper.took_over(laid, Role::Started).unwrap();
+        assert_eq!(memory.read("/etc/a"), text);
+    }
+}
+
+#[test]
+fn a_failing_command_does_not_bring_the_name_of_a_lost_primary_back() {
+    let (mut memory, id) = (machine(), SetId::Files("hosts".into()));
+    let mut all = sets(&id, &[("/etc/a", "{{ service().node.name }}")]);
+    all.nodes.insert(FAILS_READER.into(), NodeFacts::default());
+    for node in ["n1", FAILS_READER] {
+        let places = Arc::new([("db".into(), Placed { nodes: Vec::new(), node: Some(node.into()) })].into());
+        Job { places, ..job(&id, all.clone()) }.run(&mut memory);
+        assert_eq!(memory.read("/etc/a"), node);
+    }
+}
+
+#[test]
 fn the_words_of_a_check_show_no_secret() {
     let done = job(&db(), sets(&db(), &[("/etc/c", "\nmisspelt {{ secrets.admin }}")])).run(&mut machine());
     assert_eq!(done.is, Fitness::Unfit("the check `/etc/` fails: misspelt (hidden)".into()));
@@ -165,7 +224,7 @@ fn the_words_of_a_check_show_no_secret() {
 /// Runs a job, and then a reload as the plan would order it.
 fn converge(memory: &mut Memory, job: &Job) -> Result<Fitness, String> {
     if job.run(memory).is == Fitness::Outdated {
-        let with = WithFiles { role: Role::Started, reaction: Some(OnChange::Reload), rejoin: None };
+        let with = WithFiles { role: Role::Started, reaction: Some(OnChange::Reload), rejoin: None, died: false };
         for _ in 0..2 {
             let laid = Keeper::open(memory, db())?.lay(ActionKind::Reload, None, &with)?;
             match memory.react(&db(), &["/etc/".into()]) {
@@ -176,7 +235,7 @@ fn converge(memory: &mut Memory, job: &Job) -> Result<Fitness, String> {
             break;
         }
     }
-    Ok(job.run(memory).is)
+    Ok(Job { errand: Errand::EndTrial, ..job.clone() }.run(memory).is)
 }
 
 fn commits() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {

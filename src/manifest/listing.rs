@@ -59,7 +59,7 @@ fn list_templates(object: &mut ListedObject, files: &[&SourceFile], file: usize,
             seen.push(place);
         }
         if let Some(first) = seen.first() {
-            let value = format!("({} lines, {})", texts.lines().count(), Digest::of(texts.as_bytes()).short());
+            let value = format!("(template {})", Digest::of(texts.as_bytes()).short());
             let at = Origin { file: files[*first].path.clone(), line: 1, column: 1 };
             object.fields.insert(
                 step(&step("files", &entry.key.text), "content"),

@@ -249,6 +249,8 @@ pub enum Fitness {
     Edited(String),
     /// The files are gone, and what they replaced is back.
     Removed,
+    /// The service has just taken new files over, and has yet to show that it stays up.
+    OnTrial,
 }
 
 /// What an action does about the files of its resource.
@@ -258,6 +260,8 @@ pub struct WithFiles {
     pub role: Role,
     /// Runs in place of the agent's action.
     pub reaction: Option<OnChange>,
+    /// The last run of the service on this node ended in a failure, a moment ago.
+    pub died: bool,
     /// Runs before a start.
     pub rejoin: Option<CommandLine>,
 }

@@ -8,13 +8,13 @@
 
 use super::node::Tag;
 use super::{Effect, Node};
-use crate::files::{Done, Job, Usage};
+use crate::files::{Done, Errand, Job, Usage};
 use crate::model::{
     ActionKind, AgentRef, Definition, Digest, Epoch, Fitness, LogIndex, OnChange, Places, ResourceId, Role, SetId,
     WithFiles,
 };
 use crate::plan::StepKind;
-use crate::state::{ClaimKey, Command, Fit, FitReport, Phase, Voided};
+use crate::state::{ClaimKey, Command, Fit, FitRecord, FitReport, Phase, Voided};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,10 @@ const QUIET: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The commands of many nodes are spread over this time, so that they do not all ask the new primary at once.
 const SPREAD: Duration = Duration::from_secs(5);
+/// A service must stay up this long with new files. Many start well, and exit when they have read them.
+const TRIAL: Duration = Duration::from_secs(3);
+/// A start this soon after a failure is the answer to that failure.
+const RECOVERY_MS: u64 = 60_000;
 /// The longest text in a report.
 const MAX_TEXT: usize = 600;
 
@@ -50,6 +54,7 @@ struct Basis {
     usage: Usage,
     /// The epoch of the claim, and its last change.
     claim: Option<(Epoch, LogIndex)>,
+    doubted: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -82,6 +87,7 @@ impl Sets {
             cut(why);
         }
         let pause = PAUSE.max(PAUSE_FOR_EACH * self.all.len() as u32).max((now - begun.at) * PAUSE_TO_WORK);
+        let pause = if done.is == Fitness::OnTrial { TRIAL } else { pause };
         self.all.insert(id, Some(Looked { begun, done, due: now + pause, moved: None }));
     }
 
@@ -109,6 +115,10 @@ impl Node {
             let earlier = set.homes.keys().position(|home| home == me).filter(|_| spreads).unwrap_or(0);
             let latest = *looked.moved.get_or_insert(self.now) + PATIENCE;
             looked.due = latest.min(self.now + QUIET) + SPREAD * earlier as u32 / set.homes.len().max(1) as u32;
+            // A service that does not run here is not disturbed, and its start waits for these files.
+            if id.resource().is_some() && state.user_of(id, me).is_none_or(|(_, claim)| !claim.is_running()) {
+                looked.due = self.now;
+            }
         }
     }
 
@@ -130,7 +140,10 @@ impl Node {
             None if stamp.is_none() || id.resource().is_none_or(probed) => Usage::Idle,
             None => Usage::Unknown,
         };
+        let refuses =
+            |record: &FitRecord| matches!(record.fit.is, Fitness::Refused(_)) && Some(record.fit.stamp) == stamp;
         Some(Basis {
+            doubted: usage == Usage::Idle && state.fits.get(id).is_some_and(|nodes| nodes.values().any(refuses)),
             stamp: stamp.unwrap_or_default(),
             usage,
             claim: claim.map(|claim| (claim.epoch, claim.changed_at)),
@@ -153,7 +166,10 @@ impl Node {
             StepKind::Probe | StepKind::MigrateFrom => unseen(),
             StepKind::Start => {
                 let looked = self.sets.all.get(&own).and_then(Option::as_ref);
-                in_work || unseen() || looked.is_some_and(|looked| matches!(looked.done.is, Fitness::Waiting(_)))
+                let is_behind = |Looked { done, moved, .. }: &Looked| {
+                    moved.is_some() || !done.has_files && matches!(done.is, Fitness::Waiting(_))
+                };
+                in_work || unseen() || looked.is_some_and(is_behind) && self.basis(&own).is_some()
             }
             StepKind::Promote | StepKind::Demote | StepKind::Reload => in_work,
             StepKind::Stop | StepKind::MigrateTo | StepKind::Fence { .. } | StepKind::Notify { .. } => false,
@@ -186,11 +202,18 @@ impl Node {
             }
             let acts = |(key, _): (&ClaimKey, _)| !self.ops.is_free(key) || self.is_proposed(&Tag::Op(key.clone()));
             if valid.is_none_or(|looked| looked.due <= self.now) && !self.state.user_of(id, me).is_some_and(acts) {
-                let cleanup = record.is_some_and(|record| record.voided == Some(Voided::Cleanup)) && valid.is_none();
+                let errand = match (record.and_then(|record| record.voided), valid) {
+                    (Some(Voided::Abandoned), _) => Errand::Abandon,
+                    (Some(Voided::Cleanup), None) => Errand::Cleanup,
+                    (_, Some(last)) if last.done.is == Fitness::OnTrial && last.begun.basis == basis => {
+                        Errand::EndTrial
+                    }
+                    _ => Errand::Look,
+                };
                 let standby = id
                     .resource()
                     .is_some_and(|name| self.sets.places.get(name).is_none_or(|placed| !placed.nodes.contains(me)));
-                jobs.push(((known.is_some(), valid.map(|looked| looked.due), standby), id.clone(), basis, cleanup));
+                jobs.push(((known.is_some(), valid.map(|looked| looked.due), standby), id.clone(), basis, errand));
             }
         }
         removed.iter().for_each(|id| _ = self.sets.all.remove(id));
@@ -198,11 +221,19 @@ impl Node {
             self.propose_once(Tag::Fit(report.set.clone()), Command::Fits(report));
         }
         let next = jobs.into_iter().min_by_key(|(urgency, ..)| *urgency).filter(|_| self.sets.running.is_none());
-        let (Some((_, set, basis, cleanup)), Some(spec)) = (next, self.state.spec()) else { return };
+        let (Some((_, set, basis, errand)), Some(spec)) = (next, self.state.spec()) else { return };
         let (sets, places, node) = (Arc::clone(&spec.files), Arc::clone(&self.sets.places), self.config.node.clone());
         self.sets.running =
             Some((set.clone(), Begun { basis, index: self.state.index, at: self.now, places: Arc::clone(&places) }));
-        self.effects.push(Effect::Files(Job { set, sets, node, places, usage: basis.usage, cleanup }));
+        self.effects.push(Effect::Files(Job {
+            set,
+            sets,
+            node,
+            places,
+            usage: basis.usage,
+            errand,
+            doubted: basis.doubted,
+        }));
     }
 
     /// What an action that begins now does about files.
@@ -219,7 +250,10 @@ impl Node {
             _ => return None,
         };
         let rejoins = claim.phase == Phase::Starting && self.state.owes_rejoin(set, resource, &key.node);
+        let failed_ms =
+            self.state.history.get(key).filter(|record| record.fail_count > 0).map(|record| record.last_failure_ms);
         Some(WithFiles {
+            died: failed_ms.is_some_and(|at| at + RECOVERY_MS >= self.state.now_ms),
             role,
             reaction: reacts.then(|| set.on_change.clone()),
             rejoin: set.rejoin.clone().filter(|_| rejoins),

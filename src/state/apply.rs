@@ -107,9 +107,13 @@ impl State {
                 self.check_rested_on(key, *to, *seen)?;
                 self.apply_advance(ctx, key, *epoch, incarnation, *to)
             }
-            Command::Release { key, epoch, incarnation } => self.apply_release(ctx, key, *epoch, incarnation),
-            Command::Report(report) => self.apply_report(ctx, report),
-            Command::Probe(report) => self.apply_probe(ctx, report),
+            Command::Release { key, epoch, incarnation } => {
+                self.apply_release(ctx, key, *epoch, incarnation).map(|()| self.find_primary(&key.instance.resource))
+            }
+            Command::Report(report) => {
+                self.apply_report(ctx, report).map(|()| self.find_primary(&report.key.instance.resource))
+            }
+            Command::Probe(report) => self.apply_probe(ctx, report).map(|()| self.find_primary(&report.resource)),
             Command::FenceStart { .. } => self.apply_fence_start(ctx, command),
             Command::FenceResult { attempt, executor, outcome } => {
                 self.apply_fence_result(ctx, *attempt, executor, outcome)

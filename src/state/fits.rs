@@ -46,6 +46,8 @@ pub struct FitRecord {
 pub enum Voided {
     Reload,
     Cleanup,
+    /// The resource has left git while it was unmanaged.
+    Abandoned,
 }
 
 /// A set that is not as the target says, on one node.
@@ -62,7 +64,7 @@ pub struct Unsettled<'a> {
 impl Unsettled<'_> {
     /// Whether it passes without anybody's help.
     pub fn is_under_way(&self) -> bool {
-        matches!(self.is, None | Some(Fitness::Outdated))
+        matches!(self.is, None | Some(Fitness::Outdated | Fitness::OnTrial))
     }
 
     /// Whether the target has not taken effect because of it.
@@ -81,7 +83,8 @@ impl std::fmt::Display for Unsettled<'_> {
             Some(Fitness::Ready) => write!(f, "are in place"),
             Some(Fitness::Deferred) => write!(f, "change when it starts or stops there"),
             Some(Fitness::Removed) => write!(f, "are removed"),
-            Some(Fitness::Outdated) => write!(f, "are checked, and wait for their turn"),
+            Some(Fitness::Outdated) => write!(f, "change when it is their turn"),
+            Some(Fitness::OnTrial) => write!(f, "are new, and on trial for a moment"),
             Some(Fitness::Waiting(other)) => write!(f, "wait until {other} runs; `hafen why {other}`"),
             Some(Fitness::Unfit(why)) => write!(f, "cannot be used: {why}"),
             Some(Fitness::Refused(why)) => {
@@ -104,7 +107,7 @@ impl State {
         }
         let old = old.map(|old| old.fit.clone());
         let is_news = old.as_ref().is_none_or(|old| (&old.is, old.stamp) != (&fit.is, fit.stamp));
-        if is_news && !matches!(fit.is, Fitness::Ready | Fitness::Deferred) {
+        if is_news && !matches!(fit.is, Fitness::Ready | Fitness::Deferred | Fitness::OnTrial) {
             let told = Unsettled { set, node, is: Some(&fit.is), in_use: true };
             ctx.event(EventKind::Files, Some(node), None, told.to_string());
         }
@@ -118,7 +121,7 @@ impl State {
         if is_news && self.probes.get(&key).is_some_and(|probe| probe.reading == Reading::NotInstalled) {
             self.probes.remove(&key);
         }
-        self.find_primary(resource, node);
+        self.find_primary(resource);
         Ok(())
     }
 
@@ -135,7 +138,9 @@ impl State {
 
     pub(super) fn void_fits(&mut self, why: Voided, meant: impl Fn(&SetId, &NodeId) -> bool) {
         for (set, nodes) in &mut self.fits {
-            for (_, record) in nodes.iter_mut().filter(|(node, _)| meant(set, node)) {
+            for (_, record) in
+                nodes.iter_mut().filter(|(node, record)| record.voided != Some(Voided::Abandoned) && meant(set, node))
+            {
                 (record.since, record.voided) = (self.index, Some(why));
             }
         }
@@ -173,6 +178,12 @@ impl State {
         }
     }
 
+    /// The last report of a node about this very set, under whatever claim.
+    pub fn last_fitness(&self, spec: &Spec, id: &SetId, node: &NodeId) -> Option<&Fitness> {
+        let fit = &self.fit_record(id, node)?.fit;
+        (fit.stamp == spec.files.sets.get(id)?.stamp).then_some(&fit.is)
+    }
+
     /// The node whose copy takes changed files over now. Copies do so one after the other, the promoted one last, and
     /// none follows one that failed.
     pub fn files_turn(&self, spec: &Spec, resource: &ResourceId) -> Option<NodeId> {
@@ -193,7 +204,9 @@ impl State {
             let runs = self
                 .user_of(&id, node)
                 .is_some_and(|(_, claim)| claim.phase == Phase::Running && claim.failure.is_none());
-            runs && is(node).is_some()
+            // A copy that cannot rejoin may need this very change on the primary.
+            let is_out = spec.files.of(resource).is_some_and(|set| self.owes_rejoin(set, resource, node));
+            is_out || runs && is(node).is_some_and(|is| *is != Fitness::OnTrial)
         };
         let refused = |node| matches!(is(node), Some(Fitness::Refused(_)));
         let first = ClaimKey { instance: InstanceId::numbered(resource.clone(), 0), node: NodeId::default() };
@@ -207,11 +220,12 @@ impl State {
 
     /// Whether a maintenance forbids to touch a set on a node.
     pub fn leaves_files_alone(&self, spec: &Spec, id: &SetId, node: &NodeId) -> bool {
-        let resource = id.resource().and_then(|resource| spec.resources.get(resource));
+        let service = id.resource().or_else(|| spec.files.sets.get(id)?.service.as_ref());
+        let resource = service.and_then(|resource| spec.resources.get(resource));
         let covers = |scope: &Scope| match scope {
             Scope::Cluster => true,
             Scope::Node(other) => other == node,
-            Scope::Resource(name) => id.resource().is_some_and(|own| spec.primitives_of(name).contains(&own)),
+            Scope::Resource(name) => service.is_some_and(|own| spec.primitives_of(name).contains(&own)),
         };
         resource.is_some_and(|resource| !resource.managed || resource.maintenance)
             || self.overrides.values().any(|o| o.kind == OverrideKind::Maintenance && covers(&o.scope))
@@ -226,6 +240,9 @@ impl State {
             reported.filter(|(id, node)| spec.files.sets.get(id).is_none_or(|set| !set.homes.contains_key(*node)));
         let unsettled = wanted.chain(left).filter_map(|(set, node)| {
             let (is, user) = (self.fitness(spec, set, node), self.user_of(set, node));
+            let starts = user.is_some_and(|(_, claim)| claim.phase == Phase::Starting);
+            let is = is
+                .or_else(|| self.last_fitness(spec, set, node).filter(|is| starts && matches!(is, Fitness::Unfit(_))));
             let settled = matches!(is, Some(Fitness::Ready | Fitness::Deferred));
             let online = || self.nodes.get(node).is_some_and(|node| node.membership == Membership::Online);
             let failed = user.is_some_and(|(_, claim)| claim.failure.is_some());

@@ -95,12 +95,17 @@ impl State {
         self.primaries.insert(resource.clone(), new);
     }
 
-    /// Notes a copy that was promoted before its resource had a set.
-    pub(super) fn find_primary(&mut self, resource: &ResourceId, node: &NodeId) {
-        let has_roles = self.spec().and_then(|spec| spec.files.of(resource)).is_some_and(|set| set.promotable);
-        let serves = self.serving(resource).is_some_and(|(key, _)| key.node == *node);
-        if has_roles && serves && !self.primaries.contains_key(resource) {
-            self.begin_primary(resource, node);
+    /// Notes a promotion that hafen did not make: by hand in a maintenance, or before the resource had a set.
+    pub(super) fn find_primary(&mut self, resource: &ResourceId) {
+        let Some(spec) = self.spec().filter(|spec| spec.files.of(resource).is_some_and(|set| set.promotable)) else {
+            return;
+        };
+        let Some(node) = self.serving(resource).map(|(key, _)| key.node.clone()) else { return };
+        let alone = self.claims_of(resource).all(|(key, claim)| key.node == node || claim.role != Role::Promoted);
+        let succeeds =
+            |old: &Primary| alone && old.node.as_ref() != Some(&node) && self.behind(spec, resource, &node).is_none();
+        if self.primaries.get(resource).is_none_or(succeeds) {
+            self.begin_primary(resource, &node);
         }
     }
 

@@ -194,6 +194,9 @@ impl State {
             running.filter(|key| gone(key) && unmanaged(&key.instance.resource)).cloned().collect();
         for key in ended {
             self.claims.remove(&key);
+            self.void_fits(super::Voided::Abandoned, |set, node| {
+                set.resource() == Some(&key.instance.resource) && *node == key.node
+            });
             let text = format!("{key} is left as it is: it was unmanaged, and is not in git any more");
             ctx.event(EventKind::Target, Some(&key.node), Some(&key.instance), text);
         }
@@ -211,7 +214,10 @@ impl State {
         }
         self.begin_anew(&before, |resource| !old.has_same_extras(spec, resource));
         self.take_settings();
-        self.primaries.retain(|resource, _| spec.files.of(resource).is_some_and(|set| set.promotable));
+        // A resource that has left git may return, with its data.
+        self.primaries.retain(|resource, _| {
+            !spec.resources.contains_key(resource) || spec.files.of(resource).is_some_and(|set| set.promotable)
+        });
         for (name, node) in &mut self.nodes {
             node.listed = spec.nodes.contains_key(name);
             if let Some(document) = document_of(spec, name) {

@@ -85,8 +85,10 @@ impl Shared {
             let (kind, epoch, role, wanted) = (request.kind, request.epoch, with.role, with.clone());
             let laid = match self.keeper(request, move |mut keeper| keeper.lay(kind, epoch, &wanted)).await {
                 Ok(laid) => laid,
-                // A failed demotion ends in a stop, which needs no files.
-                Err(why) if has_begun || kind == ActionKind::Demote => break Ended::new(ExecStatus::Exited(1), why),
+                // A failed change of role ends in a stop, which needs no files.
+                Err(why) if has_begun || matches!(kind, ActionKind::Promote | ActionKind::Demote) => {
+                    break Ended::new(ExecStatus::Exited(1), why);
+                }
                 Err(why) => break Ended::not_run(why),
             };
             if let Some(failed) = self.rejoin(request, with.rejoin.take()).await {

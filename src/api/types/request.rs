@@ -181,6 +181,8 @@ pub enum WaitFor {
     NodeEmpty { node: String },
     /// All these instances run on the node, and nowhere else.
     RunsOn { instances: Vec<String>, node: String },
+    /// All these instances are promoted on the node.
+    PromotedOn { instances: Vec<String>, node: String },
     /// None of these instances runs on the node.
     GoneFrom { instances: Vec<String>, node: String },
     /// No instance of these resources is left.
@@ -209,6 +211,7 @@ impl WaitFor {
         let (instances, is_wrong): (_, &dyn Fn(&str) -> bool) = match self {
             Self::RunsOn { instances, node } => (instances, &move |at| at != node),
             Self::GoneFrom { instances, node } => (instances, &move |at| at == node),
+            Self::PromotedOn { .. } => return self.progress(status) != Progress::Reached,
             Self::Nothing
             | Self::NodeEmpty { .. }
             | Self::Stopped { .. }
@@ -273,10 +276,11 @@ impl WaitFor {
                     other => other,
                 }
             }
-            Self::RunsOn { instances, node } => {
+            Self::RunsOn { instances, node } | Self::PromotedOn { instances, node } => {
                 let elsewhere = status.resources.iter().filter(|r| {
                     let there = r.node.as_deref() == Some(node) && r.phase.as_deref() == Some("Running");
-                    instances.contains(&r.instance) && !there
+                    let has_role = matches!(self, Self::RunsOn { .. }) || r.role == Some(crate::model::Role::Promoted);
+                    instances.contains(&r.instance) && !(there && has_role)
                 });
                 let unseen: Vec<&str> = instances
                     .iter()

@@ -75,7 +75,7 @@ fn ending(view: &SimulationView) -> String {
     if stayed > 0 {
         text += &format!(
             "\n{}\n",
-            term::faint(&format!("{} where they were", term::count(stayed, "resource stays", "resources stay")))
+            term::faint(&term::count(stayed, "resource stays where it was", "resources stay where they were"))
         );
     }
     if !view.quorum.kept {

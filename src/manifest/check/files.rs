@@ -87,6 +87,15 @@ impl Checker<'_, '_> {
                 self.add(Code::NoEffect, doc.key_span(&[field]), message, "make it a Clone with `promotable`");
             }
         }
+        if raw.rejoin.is_some() && raw.promote_if.is_none() {
+            let message = "without `promoteIf`, a copy could be promoted right after `rejoin` has emptied it";
+            self.add(
+                Code::ContradictingFields,
+                doc.key_span(&["rejoin"]),
+                message,
+                "add a `promoteIf` that says when a copy has caught up",
+            );
+        }
         let has_roles = raw.agent.starts_with("systemd:") && topology.is_promotable(name);
         if has_roles && raw.on_change == Some(RawOnChange::Word(Reaction::Ignore)) {
             let message = "a unit changes its role by `onChange`, so it cannot ignore its files";

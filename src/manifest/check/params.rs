@@ -50,6 +50,12 @@ impl Params<'_> {
         let help = match suggest::nearest(key, names.iter().copied()) {
             _ if key == CHECK_LEVEL => DEPTH_HELP.to_owned(),
             Some(word) => format!("did you mean `{word}`?"),
+            None if self.doc.root.at(&["spec", "files"]).is_some() => {
+                format!(
+                    "if only a template reads it, move both into a Files document with `resource: {}`",
+                    self.doc.name
+                )
+            }
             None if names.len() <= FEW => format!("its parameters are {}", names.join(", ")),
             None => "remove it; agents ignore what they do not know".to_owned(),
         };

@@ -65,7 +65,9 @@ impl<'a> World<'a> {
     /// Passes to the sink what speaks against starting a resource on each node.
     pub fn set_parts(&self, place: usize, sink: &mut impl FnMut(usize, Score, What<'a>)) {
         let res = &self.res[place];
-        let Some(set) = res.set else { return };
+        if res.set.is_none() {
+            return;
+        }
         for (node, info) in self.nodes.iter().enumerate() {
             let claim = res.claims.iter().find(|live| live.node == node).map(|live| live.claim);
             // `rejoin` may throw data away, so it never runs without a primary to get them from.
@@ -75,15 +77,9 @@ impl<'a> World<'a> {
             {
                 sink(node, Score::NEVER, What::AwaitsPrimary);
             }
-            let fit = self
-                .state
-                .fit_record(&res.id.into(), info.id)
-                .map(|record| &record.fit)
-                .filter(|fit| fit.stamp == set.stamp);
+            let is = self.state.last_fitness(self.spec, &res.id.into(), info.id);
             // With Pacemaker's scoring a negative sum would bar the node.
-            if let (Some(Fitness::Unfit(why)), None, Scoring::Plain) =
-                (fit.map(|fit| &fit.is), claim, self.spec.cluster.scoring)
-            {
+            if let (Some(Fitness::Unfit(why)), None, Scoring::Plain) = (is, claim, self.spec.cluster.scoring) {
                 sink(node, Score::new(UNFIT), What::FilesUnfit(why));
             }
         }

@@ -11,9 +11,10 @@ use super::check::Invariant;
 use super::faults::Fault;
 use super::world::{Sim, What};
 use crate::files::memory::{FAILS_CHECK, FAILS_READER, Memory};
-use crate::files::{Job, Keeper, Laid};
+use crate::files::{DIED_ON_TRIAL, Job, Keeper, Laid};
 use crate::model::{ActionKind, AgentRequest, LogIndex, ResourceId, SetId};
 use crate::reconcile::Event;
+use crate::state::FitRecord;
 use std::collections::BTreeMap;
 
 /// The files of a host.
@@ -144,6 +145,11 @@ impl Sim {
     pub fn unsettled_files(&self) -> Option<String> {
         let state = self.newest();
         let spec = state.spec().filter(|spec| !spec.files.is_empty() && !manifests::is_bad(spec))?;
+        // A crash during a trial is blamed on the files, and only an operator or a commit ends that.
+        let blames = |record: &FitRecord| record.fit.is == crate::model::Fitness::Refused(DIED_ON_TRIAL.into());
+        if state.fits.values().flat_map(BTreeMap::values).any(blames) {
+            return None;
+        }
         let waits =
             |is: Option<&_>| matches!(is, Some(crate::model::Fitness::Waiting(name)) if state.serving(name).is_none());
         if let Some(files) = state.unsettled_files().iter().find(|files| !waits(files.is)) {

@@ -97,3 +97,36 @@ fn a_second_failover_waits_for_the_copy_that_has_the_data() {
     sim.power_on(new);
     until(&mut sim, |sim| host_with(sim, Role::Promoted) == Some(new));
 }
+
+#[test]
+fn a_copy_that_dies_right_after_a_change_holds_the_primary_back() {
+    let mut sim = cluster(3);
+    let (primary, secondary) = (host_with(&sim, Role::Promoted).unwrap(), host_with(&sim, Role::Unpromoted).unwrap());
+    sim.now_happens(Fault::Edition("second".into()));
+    until(&mut sim, |sim| {
+        sim.hosts[secondary].disk.read["dir"].starts_with("second") && host_with(sim, Role::Unpromoted).is_some()
+    });
+    sim.run_until(sim.now + 200).unwrap();
+    sim.hosts[secondary].services.remove("/run/dir");
+    sim.run_until(sim.now + 30_000).unwrap();
+    assert_eq!(
+        [primary, secondary].map(|host| &sim.hosts[host].disk.read["dir"]),
+        ["first\nprimary\n", "first\nsecondary\n"]
+    );
+}
+
+#[test]
+fn a_resource_that_returns_to_git_is_promoted_where_its_data_is() {
+    let mut sim = cluster(3);
+    let (old, new) = (host_with(&sim, Role::Promoted).unwrap(), host_with(&sim, Role::Unpromoted).unwrap());
+    sim.power_off(old);
+    until(&mut sim, |sim| host_with(sim, Role::Promoted) == Some(new) && sim.unsettled().is_none());
+    let whole = sim.spec.clone();
+    (sim.spec.resources, sim.spec.clones, sim.spec.locations, sim.spec.files) = Default::default();
+    sim.push();
+    until(&mut sim, |sim| sim.newest().claims.is_empty());
+    sim.spec = whole;
+    sim.push();
+    until(&mut sim, |sim| host_with(sim, Role::Promoted).is_some());
+    assert_eq!(host_with(&sim, Role::Promoted), Some(new));
+}
