@@ -37,6 +37,8 @@ ldap-utils:/usr/bin/ldapsearch
 chrony:/usr/sbin/chronyd
 haproxy:/usr/sbin/haproxy
 postgresql:/usr/share/doc/postgresql
+chromium:/usr/bin/chromium|/usr/bin/chromium-browser
+chromium-driver:/usr/bin/chromedriver
 "
 # `make db-test` needs more.
 [ "${1:-}" != databases ] || NEEDED="$NEEDED
@@ -130,6 +132,18 @@ if [ ! -e "$schemas/node_modules/yaml-language-server" ] && command -v npm >/dev
     mkdir -p "$schemas"
     if ! npm install --prefix "$schemas" --silent --no-audit --no-fund 'yaml-language-server@1.25.0' >&2; then
         echo "that failed: the test \`yaml_language_server_agrees_about_form\` will say that it is missing" >&2
+    fi
+fi
+
+# axe, which checks in the browser that the console is accessible.
+axe=$(dirname "$0")/../target/axe.min.js
+if [ ! -s "$axe" ]; then
+    echo "fetching axe-core into target" >&2
+    mkdir -p "$(dirname "$axe")"
+    curl -sSf https://registry.npmjs.org/axe-core/-/axe-core-4.14.1.tgz | tar xzO package/axe.min.js >"$axe" || true
+    if ! echo "29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c  $axe" | sha256sum --check --status; then
+        echo "that failed: the tests of the console will say that it is missing" >&2
+        rm -f "$axe"
     fi
 fi
 

@@ -9,7 +9,7 @@ use crate::services_test::{deploy, edit};
 /// Differences of a few ms need more runs than outages do.
 const FAILOVERS: usize = 15;
 
-fn document(kind: &str, name: &str, spec: &str) -> String {
+pub fn document(kind: &str, name: &str, spec: &str) -> String {
     format!("---\napiVersion: hafen/v1alpha1\nkind: {kind}\nmetadata: {{ name: {name} }}\nspec: {{ {spec} }}\n")
 }
 

@@ -8,6 +8,7 @@ mod chaos;
 mod chaos_test;
 mod clone_test;
 mod cluster;
+mod console;
 mod db_test;
 mod disk_test;
 mod errors_test;

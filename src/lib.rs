@@ -5,6 +5,7 @@
 pub mod agent;
 pub mod api;
 pub mod cli;
+pub mod console;
 pub mod daemon;
 pub mod files;
 pub mod forge;

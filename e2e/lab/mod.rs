@@ -246,6 +246,18 @@ impl Lab {
         bound.expect("the client's network is this lab's own")
     }
 
+    /// Connects to a port of the client itself.
+    pub fn client_connect(&self, port: u16) -> std::io::Result<std::net::TcpStream> {
+        self.world.switch.in_client(|| std::net::TcpStream::connect(("127.0.0.1", port)))
+    }
+
+    /// Starts a program on the client. All that it starts ends with it, and it ends with this thread.
+    pub fn client_spawn(&self, program: &str) -> std::process::Child {
+        let command =
+            format!("exec setpriv --pdeathsig KILL unshare --pid --mount-proc --kill-child {program} >/dev/null 2>&1");
+        client_command(&self.world.name(), &command).spawn().expect("nsenter is installed")
+    }
+
     /// Runs a shell command on the client host, which has the files of the real host and the network of the client.
     pub fn client_sh(&self, command: &str) -> Output {
         node::run(client_command(&self.world.name(), command), &self.world.dir, node::SH_TIMEOUT)

@@ -62,11 +62,19 @@ pub enum Route {
     Shutdown,
     Join,
     Webhook,
+    Overview,
+    FollowStatus,
+    Losses,
+    Text,
+    Edit,
+    Login,
+    Sessions,
+    EndSession,
 }
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 21] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 29] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
@@ -85,13 +93,22 @@ impl Route {
         (Self::Token, Method::POST, "/v1/token", Access::Local),
         (Self::Check, Method::POST, "/v1/check", Access::Local),
         (Self::Push, Method::POST, "/v1/push", Access::Local),
-        (Self::Output, Method::GET, "/v1/output/{instance}", Access::Local),
+        (Self::Output, Method::GET, "/v1/output/{instance}", Access::Operator),
         (Self::Shim, Method::POST, "/v1/shim", Access::Local),
         (Self::Shutdown, Method::POST, "/v1/shutdown", Access::Local),
         (Self::Join, Method::POST, "/v1/join", Access::Anyone),
         // A webhook is only a hint to fetch `source.url`, and the daemon acts on at most one per second. The Cluster
         // document (`webhook`) decides whether it must be signed.
         (Self::Webhook, Method::POST, "/v1/webhook", Access::Anyone),
+        (Self::Overview, Method::GET, "/v1/overview", Access::Viewer),
+        (Self::FollowStatus, Method::GET, "/v1/status/follow", Access::Viewer),
+        (Self::Losses, Method::GET, "/v1/losses", Access::Viewer),
+        (Self::Text, Method::GET, "/v1/text/{path}", Access::Operator),
+        // Whoever may commit is root on every node. An operator's token does not give that.
+        (Self::Edit, Method::POST, "/v1/edit", Access::Local),
+        (Self::Login, Method::POST, "/v1/login", Access::Local),
+        (Self::Sessions, Method::GET, "/v1/sessions", Access::Operator),
+        (Self::EndSession, Method::POST, "/v1/sessions/{id}/end", Access::Operator),
     ];
 }
 

@@ -7,22 +7,37 @@
 use super::access::Caller;
 use super::error::ApiError;
 use super::types::{
-    CheckRequest, CheckView, DiffView, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest, FenceView,
-    HistoryView, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall, ShimView, ShutdownKind,
-    SignatureView, TokenRequest, TokenView, VerdictView, WhyView,
+    CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
+    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall,
+    ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use super::view::Alone;
 use super::webhook::Webhooks;
-use crate::model::{DeviceId, InstanceId, LogIndex, NodeId, ResourceId, Revision};
+use crate::model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use crate::net::Contacts;
 use crate::reconcile::Checked;
 use crate::state::port::{Applied, Leadership, ProposeError};
 use crate::state::{Command, Event, State};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 type Answer<T> = Result<T, ApiError>;
+
+/// What a node keeps in memory for its API.
+#[derive(Default)]
+pub struct Kept {
+    /// Counts up when the status may have changed.
+    pub changes: tokio::sync::watch::Sender<u64>,
+    pub past: Mutex<super::past::Past>,
+    pub(super) sessions: Mutex<crate::state::Sessions>,
+    pub(super) losses: tokio::sync::Mutex<super::losses::Losses>,
+    pub(super) present: tokio::sync::Mutex<Option<Arc<super::present::Present>>>,
+}
+
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// The daemon, as the API sees it.
 pub trait Backend: Send + Sync + 'static {
@@ -37,6 +52,11 @@ pub trait Backend: Send + Sync + 'static {
     fn contacts(&self) -> Contacts;
     /// This node's clock, in ms since 1970.
     fn wall_ms(&self) -> u64;
+    /// The present agreed time. Tokens and sessions end by it.
+    fn agreed_ms(&self) -> u64;
+    fn kept(&self) -> &Kept;
+    /// The first address of this node, and the digest of its certificate.
+    fn listens_at(&self) -> Answer<(std::net::SocketAddr, Digest)>;
     /// The planner's verdict for each instance of the newest state.
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView>;
     /// Conditions that degrade the cluster and are not in the state, such as untested fencing levels or an unreadable
@@ -65,6 +85,11 @@ pub trait Backend: Send + Sync + 'static {
     fn check_push(&self, request: PushRequest) -> impl Future<Output = Answer<CheckView>> + Send;
     /// Makes a revision of the local repository the target.
     fn push(&self, request: PushRequest, by: Caller) -> impl Future<Output = Answer<PushView>> + Send;
+    fn text(&self, revision: Revision, path: String) -> impl Future<Output = Answer<TextView>> + Send;
+    /// The commits that last changed these `file:line:column` of the target, as far as they are found in time.
+    fn commits(&self, places: BTreeSet<String>) -> impl Future<Output = Vec<LineCommit>> + Send;
+    /// Commits a changed file, and checks that like a push. With the id of a plan it also delivers the commit.
+    fn edit(&self, request: EditRequest, by: Caller) -> impl Future<Output = Answer<EditView>> + Send;
     /// The signature of a revision, if this node has already checked it. Never waits.
     fn signature(&self, revision: &Revision) -> Option<SignatureView>;
     /// The target and the commits before it, newest first. At most `limit` commits.
@@ -95,8 +120,8 @@ pub trait Backend: Send + Sync + 'static {
     /// Answers a call of one of Pacemaker's tools by an agent. Unknown tools and arguments get an exit code, as the
     /// real tool would give.
     fn shim(&self, call: ShimCall) -> impl Future<Output = Answer<ShimView>> + Send;
-    /// The last output of the instance's agent on this node.
-    fn output(&self, instance: InstanceId) -> impl Future<Output = Answer<OutputView>> + Send;
+    /// The last output of the instance's agent on a node. None: on this one.
+    fn output(&self, instance: InstanceId, node: Option<NodeId>) -> impl Future<Output = Answer<OutputView>> + Send;
     /// Begins to drain and stop this daemon. Returns at once.
     fn shutdown(&self, what: ShutdownKind) -> impl Future<Output = Answer<()>> + Send;
 }

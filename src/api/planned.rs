@@ -7,11 +7,14 @@
 use super::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView, PlannedAction, Unplaced, Untouched};
 use crate::model::{InstanceId, Kind, PlanId, Reason, ResourceId, Role, Spec};
 use crate::plan::{self, Assignment, Basis, Estimate, Outage, PredictedAction, PredictedKind};
-use crate::state::State;
+use crate::state::{Command, Entry, Refusal, State};
 use std::collections::BTreeSet;
 
 /// The actions and the outages that a spec would cause.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
+    let (id, mut anew) = (plan_id(spec, state), state.clone());
+    anew.foresee_new_beginning(spec);
+    let state = &anew;
     let words = Words { spec, state };
     let plan::Prediction { actions, outages } = plan::foretell(spec, state);
     let touched: BTreeSet<&ResourceId> =
@@ -21,7 +24,7 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     PlanView {
         files,
         warnings,
-        id: Some(plan_id(spec, state).to_string()),
+        id: Some(id.to_string()),
         from: state.target.as_ref().map(|target| target.revision.to_string()),
         actions: actions.iter().map(|action| words.action(action)).collect(),
         outages: outages.iter().map(|outage| words.outage(outage)).collect(),
@@ -30,6 +33,16 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
         unplaced: words.unplaced(),
         ..PlanView::default()
     }
+}
+
+/// The plan that follows from commands.
+pub fn predict(before: &State, commands: Vec<Command>, at_ms: u64) -> Result<PlanView, Refusal> {
+    let mut state = before.clone();
+    let (answers, _) = state.apply(crate::model::LogIndex(before.index.0 + 1), &Entry { at_ms, commands });
+    answers.into_iter().try_for_each(|answer| answer.map(drop))?;
+    // A rollback changes the target, and is planned like a push.
+    let from = if state.target == before.target { &state } else { before };
+    Ok(state.spec().map(|spec| plan_view(spec, from)).unwrap_or_default())
 }
 
 /// The id of the plan for this spec and state.
@@ -165,7 +178,7 @@ pub fn unplaced(
     plan::without_node(assigned).into_iter().map(view).chain(unpromoted).collect()
 }
 
-fn estimate(estimate: Estimate) -> EstimateView {
+pub(super) fn estimate(estimate: Estimate) -> EstimateView {
     let basis = match estimate.basis {
         Basis::Measured => EstimateBasis::Measured,
         Basis::TimeOut => EstimateBasis::TimeOut,

@@ -2,6 +2,8 @@
 //!
 //! [`access`](super::access) defines who may call each route. This module enforces it for all routes in one place.
 
+mod console;
+
 use super::access::{Access, Caller, Door, Route, allowed, refusal};
 use super::backend::Backend;
 use super::error::{ApiError, ErrorCode};
@@ -77,6 +79,14 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::Shutdown => post(shutdown::<B>),
         Route::Join => post(join::<B>),
         Route::Webhook => post(take_webhook::<B>),
+        Route::Overview => get(console::overview::<B>),
+        Route::FollowStatus => get(console::follow_status::<B>),
+        Route::Losses => get(console::losses::<B>),
+        Route::Text => get(console::text::<B>),
+        Route::Edit => post(console::edit::<B>),
+        Route::Login => post(console::login::<B>),
+        Route::Sessions => get(console::list_sessions::<B>),
+        Route::EndSession => post(console::end_session::<B>),
     }
 }
 
@@ -256,8 +266,17 @@ async fn export<B: Backend>(State(backend): State<Arc<B>>) -> Result<Vec<u8>, Ap
 async fn operate_<B: Backend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
-    Json(mut request): Json<OperateRequest>,
+    Json(request): Json<OperateRequest>,
 ) -> Result<Json<OperationView>, ApiError> {
+    carry_out(&*backend, request, &caller).await.map(Json)
+}
+
+/// Commits an operation, or predicts it.
+pub async fn carry_out(
+    backend: &impl Backend,
+    mut request: OperateRequest,
+    caller: &Caller,
+) -> Result<OperationView, ApiError> {
     let state = backend.state();
     if let Some(lasts) = request.lasts_ms {
         request.expires_ms = Some(backend.wall_ms().saturating_add(lasts));
@@ -281,17 +300,17 @@ async fn operate_<B: Backend>(
     };
     if request.dry_run {
         view.plan = Some(backend.predict(ready.commands).await?);
-        return Ok(Json(view));
+        return Ok(view);
     }
     if ready.commands.is_empty() {
-        return Ok(Json(view));
+        return Ok(view);
     }
     let applied = backend.propose(ready.commands).await?;
     for answer in applied.answers {
         answer?;
     }
     view.index = Some(applied.index.0);
-    Ok(Json(view))
+    Ok(view)
 }
 
 async fn fence<B: Backend>(
@@ -325,14 +344,20 @@ async fn push<B: Backend>(
     backend.push(request, caller).await.map(Json)
 }
 
+#[derive(Deserialize)]
+struct OutputQuery {
+    node: Option<NodeId>,
+}
+
 async fn output<B: Backend>(
     State(backend): State<Arc<B>>,
     Path(instance): Path<String>,
+    Query(query): Query<OutputQuery>,
 ) -> Result<Json<OutputView>, ApiError> {
     let parsed: InstanceId = instance.parse().map_err(|_| {
         ApiError::new(ErrorCode::Usage, format!("`{instance}` is not a resource or a copy like `web:0`"))
     })?;
-    backend.output(parsed).await.map(Json)
+    backend.output(parsed, query.node).await.map(Json)
 }
 
 async fn shim<B: Backend>(

@@ -109,3 +109,13 @@ fn alarms_are_acknowledged_by_the_names_in_them() {
     assert_eq!(meant(&w, Some("n3")).unwrap(), [0_u64; 0]);
     assert_eq!(meant(&w, Some("n9")).expect_err("unknown").message, "no node or resource `n9`");
 }
+
+#[test]
+fn a_stopped_clone_is_as_desired_too() {
+    let mut w = group_and_web();
+    w.resources(&["cache"]).cloned("caches", "cache");
+    w.probe_all().over(Scope::Resource("caches".into()), OverrideKind::Stop);
+    let state = state(&w);
+    let told = &words::verdicts(&w.spec, &state, &plan::order(&w.spec, &state))[&"cache".parse().unwrap()];
+    assert_eq!((told.verdict, told.next.as_deref()), (Verdict::Keep, Some("`hafen start caches`")));
+}

@@ -28,6 +28,7 @@ struct StandIn {
     hints: std::sync::atomic::AtomicU64,
     contacts: crate::net::Contacts,
     webhooks: super::Webhooks,
+    kept: super::backend::Kept,
     secret: Result<Option<Vec<u8>>, String>,
 }
 
@@ -46,6 +47,7 @@ impl StandIn {
                 ..super::heard::tests::contacts(&[])
             },
             webhooks: Default::default(),
+            kept: Default::default(),
             secret: Ok(None),
         }
     }
@@ -73,6 +75,24 @@ impl Backend for StandIn {
     }
     fn wall_ms(&self) -> u64 {
         1000
+    }
+    fn agreed_ms(&self) -> u64 {
+        1000
+    }
+    fn kept(&self) -> &super::backend::Kept {
+        &self.kept
+    }
+    fn listens_at(&self) -> Result<(std::net::SocketAddr, crate::model::Digest), ApiError> {
+        nothing()
+    }
+    async fn text(&self, _: crate::model::Revision, _: String) -> Result<super::types::TextView, ApiError> {
+        nothing()
+    }
+    async fn commits(&self, _: std::collections::BTreeSet<String>) -> Vec<super::types::LineCommit> {
+        Vec::new()
+    }
+    async fn edit(&self, _: super::types::EditRequest, _: Caller) -> Result<super::types::EditView, ApiError> {
+        nothing()
     }
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         BTreeMap::new()
@@ -172,7 +192,7 @@ impl Backend for StandIn {
     async fn shim(&self, _call: ShimCall) -> Result<ShimView, ApiError> {
         nothing()
     }
-    async fn output(&self, _instance: InstanceId) -> Result<OutputView, ApiError> {
+    async fn output(&self, _instance: InstanceId, _: Option<NodeId>) -> Result<OutputView, ApiError> {
         nothing()
     }
     async fn shutdown(&self, _what: ShutdownKind) -> Result<(), ApiError> {

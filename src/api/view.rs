@@ -6,7 +6,7 @@
 //! Invariants: failures come first. Every reason why the cluster is not healthy is in `problems`, the worst first, and
 //! the summary names the first one. This module shows the planner's verdicts as they are, and makes none of its own.
 
-mod causes;
+pub(super) mod causes;
 
 use super::held_up::{self, HeldUp};
 use super::operate::agreed_now;
@@ -79,7 +79,8 @@ pub fn status(input: &Input<'_>) -> StatusView {
     let resources = resources(input, spec, &nodes);
     let fencing: Vec<_> = state.attempts.iter().rev().take(ATTEMPTS_SHOWN).map(|(id, a)| attempt(*id, a)).collect();
     let alarms = alarms(state);
-    let problems = problems(input, &nodes, &resources, &fencing, now_ms);
+    let causes = causes::find(input, &nodes, &resources, &fencing);
+    let problems = problems(input, &causes, &nodes, &resources, &fencing, now_ms);
     let health = health(input, &problems, &resources, &fencing);
     StatusView {
         api_version: ApiVersion::default(),
@@ -89,6 +90,7 @@ pub fn status(input: &Input<'_>) -> StatusView {
         health,
         summary: summary(health, &problems, &nodes, &resources, state),
         problems,
+        causes,
         target: state.target.as_ref().map(|now| TargetView { signature: input.signature.cloned(), ..target(now) }),
         last_good: state.last_good.as_ref().map(target),
         generation: state.generation,
@@ -517,12 +519,13 @@ fn devices(input: &Input<'_>, spec: Option<&Arc<Spec>>) -> Vec<DeviceView> {
 /// All problems, the worst first.
 fn problems(
     input: &Input<'_>,
+    causes: &[super::types::ProblemView],
     nodes: &[NodeView],
     resources: &[ResourceView],
     fencing: &[FencingView],
     now_ms: u64,
 ) -> Vec<String> {
-    let mut found = causes::lines(input, nodes, resources, fencing);
+    let mut found: Vec<String> = causes.iter().map(causes::line).collect();
     let booted = nodes.iter().filter(|node| has_rebooted(input, &node.name));
     found.extend(booted.map(|node| format!("{} has booted anew, and has not joined yet", node.name)));
     found.extend(unpromoted(input.state));

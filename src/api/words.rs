@@ -28,6 +28,15 @@ pub fn verdicts(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<InstanceI
         .map(|(instance, _)| instance.clone())
         .collect();
     let by_hand = plan::stopped_by_hand(spec, state, &all);
+    // A stopped clone has no copies, and so no verdicts.
+    for name in spec.clones_by_resource().into_keys() {
+        let id = InstanceId::plain(name.clone());
+        let by_manifest = super::operate::stopped_by_manifest(spec, [name]).is_some();
+        let has_copies = all.range(&id..).next().is_some_and(|(copy, _)| copy.resource == *name);
+        if !has_copies && (by_manifest || by_hand.why(&id, &Verdict::Keep).is_some()) {
+            all.insert(id, Verdict::Keep);
+        }
+    }
     let stopped = |instance: &InstanceId, verdict: &Verdict| {
         by_hand.why(instance, verdict).filter(|_| !state.claims.keys().any(|key| &key.instance == instance))
     };

@@ -13,6 +13,8 @@ const GROUPS: [(&str, &[&str]); 4] = [
         "Every day",
         &[
             "status",
+            "overview",
+            "login",
             "why",
             "events",
             "history",
@@ -31,7 +33,20 @@ const GROUPS: [(&str, &[&str]); 4] = [
     ("When it burns", &["cleanup", "ack", "fence", "rollback", "suspend", "resume", "recover"]),
     (
         "Rarely",
-        &["import", "init", "token", "join", "leave", "renumber", "keygen", "agent", "schema", "completion", "man"],
+        &[
+            "import",
+            "init",
+            "token",
+            "sessions",
+            "join",
+            "leave",
+            "renumber",
+            "keygen",
+            "agent",
+            "schema",
+            "completion",
+            "man",
+        ],
     ),
 ];
 

@@ -31,6 +31,7 @@ mod init;
 mod join;
 mod keygen;
 mod leave;
+mod login;
 mod maintenance;
 mod man;
 mod move_;
@@ -38,6 +39,7 @@ mod names;
 mod offline;
 mod operate;
 mod output;
+mod overview;
 mod plan;
 mod recover;
 mod render;
@@ -137,6 +139,9 @@ enum Command {
     Start(stop::StartArgs),
     Restart(restart::Args),
     Ack(ack::Args),
+    Overview(overview::Args),
+    Login(login::LoginArgs),
+    Sessions(login::SessionsArgs),
 }
 
 /// The option `-o`, for commands that print a document.
@@ -236,6 +241,9 @@ fn dispatch(cli: Cli) -> u8 {
         Command::Import(args) => import::run(args),
         Command::Init(args) => init::run(args, &context),
         Command::Token(args) => wait_for(token::run(args, &context)),
+        Command::Overview(args) => wait_for(overview::run(args, &context)),
+        Command::Login(args) => wait_for(login::login(args, &context)),
+        Command::Sessions(args) => wait_for(login::sessions(args, &context)),
         Command::Keygen(args) => keygen::run(args),
         Command::Join(args) => join::run(args, &context),
         Command::Leave(args) => wait_for(leave::run(args, &context)),

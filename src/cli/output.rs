@@ -7,8 +7,8 @@ use crate::api::types::OutputView;
 
 /// Show what a resource's agent printed last on this node
 ///
-/// Only the node that ran the agent has its output, so run this command there. Of a group or clone it shows the member
-/// or copy that failed last.
+/// Only the node that ran the agent has its output. Of a group or clone it shows the member or copy
+/// that failed last.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen output db
@@ -17,13 +17,17 @@ use crate::api::types::OutputView;
 pub struct Args {
     /// The resource, group or clone, or one copy of a clone, such as `web:1`
     resource: String,
+    /// Ask this node instead
+    #[arg(long)]
+    node: Option<String>,
     #[command(flatten)]
     format: Format,
 }
 
 pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
     let path = format!("/v1/output/{}", escape(&args.resource));
-    let found: OutputView = context.client()?.get(&path, &[]).await?;
+    let node = args.node.clone().map(|node| ("node", node));
+    let found: OutputView = context.client()?.get(&path, node.as_slice()).await?;
     match args.format.output {
         OutputFormat::Json => term::print_json(&found)?,
         OutputFormat::Text => {

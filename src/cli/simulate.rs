@@ -15,13 +15,13 @@ mod survive;
 #[cfg(test)]
 mod tests;
 mod text;
-mod view;
 
 pub use survive::on_all_cores;
 
 use super::error::{CliError, Exit};
 use super::offline::{Elsewhere, Lines};
 use super::term;
+use crate::api::simulation as view;
 use crate::model::Spec;
 use crate::state::State;
 use crate::whatif::{self, Play};

@@ -4,25 +4,25 @@
 use super::admit::Place;
 use super::shared::{Daemon, lock};
 use super::{DaemonError, outputs, push, secrets, shims};
-use crate::api::planned::plan_view;
+use crate::api::planned::predict;
 use crate::api::types::{
-    CheckRequest, CheckView, DiffView, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest, FenceView,
-    HistoryView, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall, ShimView, ShutdownKind,
-    SignatureView, TokenRequest, TokenRoleName, TokenView, VerdictView, WhyView,
+    CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
+    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall,
+    ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenRoleName, TokenView, VerdictView, WhyView,
 };
 use crate::api::{
     Access, Alone, ApiError, Backend, Caller, Door, ErrorCode, Webhooks, fence_check, fencing, operate, router, socket,
     words,
 };
 use crate::manifest::{SourceFile, Tree};
-use crate::model::{DeviceId, ExecStatus, InstanceId, LogIndex, NodeId, ResourceId, Revision, duration};
+use crate::model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use crate::net::{self, JoinGrant, JoinRequest, JoinToken, TokenRole, token};
 use crate::reconcile;
 use crate::source::receive::PushOptions;
 use crate::state::port::{Applied, Leadership, Log, ProposeError};
 use crate::state::{Command, Event, State, StateDocument, Token, TokenFor};
 use axum::Router;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -38,9 +38,9 @@ const LONGEST_CHECK: Duration = Duration::from_secs(50);
 
 type Answer<T> = Result<T, ApiError>;
 
-/// The routes on the cluster's port that need a token.
+/// The routes on the cluster's port that need a token or a session.
 pub(super) fn remote_routes(daemon: Arc<Daemon>) -> Router {
-    router(daemon, Door::Network)
+    router(Arc::clone(&daemon), Door::Network).merge(crate::console::router(daemon))
 }
 
 /// Opens the local socket and serves it in the background.
@@ -160,19 +160,8 @@ impl Backend for Daemon {
     }
 
     async fn predict(&self, commands: Vec<Command>) -> Answer<PlanView> {
-        let before = self.log().state();
-        let mut state = State::clone(&before);
-        let index = LogIndex(state.index.0 + 1);
         let commands = operate::in_agreed_time(commands, self.agreed_ms(), self.wall_ms());
-        let (answers, _) = state.apply(index, &crate::state::Entry { at_ms: self.wall_ms(), commands });
-        if let Some(refusal) = answers.into_iter().find_map(Result::err) {
-            return Err(refusal.into());
-        }
-        Ok(match state.spec() {
-            // A rollback changes the target, and is planned like a push.
-            Some(spec) => plan_view(spec, if state.target == before.target { &state } else { &before }),
-            None => PlanView::default(),
-        })
+        Ok(predict(&self.log().state(), commands, self.wall_ms())?)
     }
 
     async fn check(&self, request: CheckRequest) -> Answer<CheckView> {
@@ -368,34 +357,41 @@ impl Backend for Daemon {
         Ok(shims::answer(self, call).await)
     }
 
-    async fn output(&self, instance: InstanceId) -> Answer<OutputView> {
-        let state = self.log().state();
-        let members = match state.spec() {
-            Some(spec) => spec.primitives_of(&instance.resource),
-            None => vec![&instance.resource],
-        };
-        let Some((run, others)) = self.parts.outputs.of(&instance, &members) else {
-            return Err(outputs::nothing(&state, &instance, &members, &self.facts().name));
-        };
-        let status = match run.outcome.status {
-            ExecStatus::Exited(code) => format!("exit status {code}"),
-            ExecStatus::TimedOut => format!("timed out after {}", duration::format(run.request.timeout)),
-            ExecStatus::NotInstalled => "not installed".into(),
-            ExecStatus::Failed => "killed".into(),
-            ExecStatus::NotRun => "not run".into(),
-            ExecStatus::Lingering => "processes of an earlier operation live on".into(),
-        };
-        Ok(OutputView {
-            api_version: Default::default(),
-            kind: Default::default(),
-            instance: run.request.instance.to_string(),
-            others: others.iter().map(ToString::to_string).collect(),
-            node: self.facts().name.to_string(),
-            action: run.request.kind.to_string(),
-            at_ms: run.at_ms,
-            status,
-            output: run.outcome.output,
-        })
+    async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> Answer<OutputView> {
+        match node.filter(|node| *node != self.facts().name) {
+            Some(node) => outputs::of_other(self, &instance, &node).await,
+            None => outputs::here(self, instance),
+        }
+    }
+
+    fn agreed_ms(&self) -> u64 {
+        Daemon::agreed_ms(self)
+    }
+
+    fn kept(&self) -> &crate::api::backend::Kept {
+        &self.kept
+    }
+
+    fn listens_at(&self) -> Answer<(SocketAddr, Digest)> {
+        let mut members = super::members::peers_of(&self.log().state(), &NodeId::default(), &self.facts().moved);
+        let own = members.remove(&self.facts().name).unwrap_or_else(|| self.own_address());
+        let address = own
+            .addresses
+            .first()
+            .ok_or_else(|| ApiError::new(ErrorCode::Refused, "this node listens on no address"))?;
+        Ok((SocketAddr::new(*address, own.port), self.parts.identity.fingerprint().map_err(ApiError::internal)?))
+    }
+
+    async fn text(&self, revision: Revision, path: String) -> Answer<TextView> {
+        super::edit::text(self, revision, path).await
+    }
+
+    async fn commits(&self, places: BTreeSet<String>) -> Vec<LineCommit> {
+        super::why::commits_of(self, places).await
+    }
+
+    async fn edit(&self, request: EditRequest, by: Caller) -> Answer<EditView> {
+        super::edit::edit(self, request, by).await
     }
 
     async fn shutdown(&self, what: ShutdownKind) -> Answer<()> {

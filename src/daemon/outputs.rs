@@ -1,19 +1,25 @@
 //! Keeps what agents printed on this node, for `hafen output`.
 //!
-//! Deliberately absent: the output of other nodes. It is never sent anywhere, because it may tell more than the log
-//! should.
+//! It may tell more than the log should, so it stays out of the log. Another node gets it only when an operator asks.
 
+use super::shared::Daemon;
+use crate::api::types::OutputView;
 use crate::api::{ApiError, ErrorCode, operate};
+use crate::model::duration;
 use crate::model::{ActionKind, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, Outcome, ResourceId};
 use crate::state::State;
+use crate::state::port::Log;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+pub(super) const ROUTE: &str = "/node/output/{instance}";
+/// A page waits for the answer, and the node that failed may be dead.
+const ASK_TIME: std::time::Duration = std::time::Duration::from_millis(500);
 /// For how many instances the last output is kept.
 const MAX_OUTPUTS: usize = 2_000;
 
 /// The output of each instance's agent on this node that matters most, without secrets: of the last failure, until the
-/// instance runs again, else of the last action. Only operators on this node can read it.
+/// instance runs again, else of the last action.
 #[derive(Clone, Default)]
 pub(super) struct Outputs(Arc<Mutex<BTreeMap<InstanceId, LastRun>>>);
 
@@ -78,6 +84,45 @@ impl Outputs {
             }
         }
     }
+}
+
+pub(super) fn here(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
+    let state = daemon.log().state();
+    let members = match state.spec() {
+        Some(spec) => spec.primitives_of(&instance.resource),
+        None => vec![&instance.resource],
+    };
+    let Some((run, others)) = daemon.parts.outputs.of(&instance, &members) else {
+        return Err(nothing(&state, &instance, &members, &daemon.facts().name));
+    };
+    let status = match run.outcome.status {
+        ExecStatus::Exited(code) => format!("exit status {code}"),
+        ExecStatus::TimedOut => format!("timed out after {}", duration::format(run.request.timeout)),
+        ExecStatus::NotInstalled => "not installed".into(),
+        ExecStatus::Failed => "killed".into(),
+        ExecStatus::NotRun => "not run".into(),
+        ExecStatus::Lingering => "processes of an earlier operation live on".into(),
+    };
+    Ok(OutputView {
+        api_version: Default::default(),
+        kind: Default::default(),
+        instance: run.request.instance.to_string(),
+        others: others.iter().map(ToString::to_string).collect(),
+        node: daemon.facts().name.to_string(),
+        action: run.request.kind.to_string(),
+        at_ms: run.at_ms,
+        status,
+        output: run.outcome.output,
+    })
+}
+
+pub(super) async fn of_other(daemon: &Daemon, instance: &InstanceId, node: &NodeId) -> Result<OutputView, ApiError> {
+    let path = ROUTE.replace("{instance}", &crate::api::client::escape(&instance.to_string()));
+    let answer = daemon.peers().get(node, &path, ASK_TIME).await;
+    let answer =
+        answer.map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("{node} could not be asked: {error}")))?;
+    let found: Result<OutputView, String> = serde_json::from_slice(&answer).map_err(ApiError::internal)?;
+    found.map_err(|why| ApiError::new(ErrorCode::NoSuchObject, why))
 }
 
 /// The error if there is no output on the node `me`. It names the node that has some.

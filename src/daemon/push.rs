@@ -254,7 +254,12 @@ pub(super) async fn judge_revision(
 
 /// Why the rules about signatures refuse a revision. None if they accept it. If the signatures cannot be checked, this
 /// is an error, and the push fails.
-async fn unsigned(repo: Repo, state: &State, tip: &Revision, next: &Spec) -> Result<Option<String>, ApiError> {
+pub(super) async fn unsigned(
+    repo: Repo,
+    state: &State,
+    tip: &Revision,
+    next: &Spec,
+) -> Result<Option<String>, ApiError> {
     let now = state.spec().cloned();
     if next.cluster.signatures.is_empty() && now.as_ref().is_none_or(|now| now.cluster.signatures.is_empty()) {
         return Ok(None);

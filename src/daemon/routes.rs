@@ -2,7 +2,7 @@
 
 use super::shared::Daemon;
 use super::transport::REPLACED;
-use super::try_files;
+use super::{outputs, try_files};
 use crate::log::{HandleError, RpcKind};
 use crate::model::{NodeId, Revision};
 use crate::net::{PeerCert, belongs_to};
@@ -33,6 +33,7 @@ pub(super) fn node_routes(daemon: Arc<Daemon>) -> Router {
             try_files::ROUTE,
             post(try_sets.layer(DefaultBodyLimit::max(crate::model::files::MAX_TOTAL_BYTES as usize))),
         )
+        .route(outputs::ROUTE, get(give_output))
         .route("/node/source/hint", post(take_hint))
         .route("/node/source/condition", post(take_condition.layer(DefaultBodyLimit::max(CONDITION_LIMIT))))
         // Check the certificate before any body is read, so that strangers cannot fill the memory.
@@ -176,6 +177,11 @@ async fn try_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
         Ok(request) => axum::Json(try_files::here(&daemon, request).await).into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
+}
+
+async fn give_output(State(daemon): State<Arc<Daemon>>, Path(instance): Path<String>) -> Response {
+    let Ok(instance) = instance.parse() else { return StatusCode::BAD_REQUEST.into_response() };
+    axum::Json(outputs::here(&daemon, instance).map_err(|error| error.message)).into_response()
 }
 
 fn failed(error: &SourceError) -> Response {

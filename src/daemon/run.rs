@@ -123,6 +123,8 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
     tokio::spawn(addresses::follow(backend.clone(), data_dir.clone(), bound, serve));
     backend::serve_socket(backend.clone(), &socket, end.clone()).await?;
     tokio::spawn(shared::keep_events(backend.clone()));
+    tokio::spawn(super::journal::keep(backend.clone(), data_dir.clone()));
+    tokio::spawn(super::changes::count(backend.clone()));
     // Admit no node to the log before the recovery of this node is committed.
     let (to_follow, to_recover) = (log.clone(), backend.clone());
     let (me, peers_to_set) = ((facts.name.clone(), facts.moved.clone()), peers.clone());

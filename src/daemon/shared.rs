@@ -8,6 +8,8 @@ use super::setup::NodeFacts;
 use super::transport::PeerTransport;
 use crate::agent::Runner;
 use crate::agent::shim::Dampening;
+use crate::api::backend::Kept;
+pub(super) use crate::api::backend::lock;
 use crate::api::{ApiError, Webhooks, operate};
 use crate::log::RaftLog;
 use crate::model::{BootId, LogIndex, causes};
@@ -18,13 +20,13 @@ use crate::state::port::{Applied, Log};
 use crate::state::{Command, Event};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 /// How many events are kept in memory. This covers days of a quiet cluster, and all events of a bad night.
-const MAX_EVENTS: usize = 10_000;
+pub(super) const MAX_EVENTS: usize = 10_000;
 
 pub(super) struct Parts {
     pub facts: NodeFacts,
@@ -52,6 +54,7 @@ pub(super) struct Daemon {
     blamed: tokio::sync::Mutex<Blamed>,
     pub(super) signatures: Mutex<Signatures>,
     pub(super) webhooks: Webhooks,
+    pub(super) kept: Kept,
     pub(super) dampening: Arc<Mutex<Dampening>>,
     /// Whether an operator asked this node to leave the cluster permanently.
     pub(super) gone_for_good: AtomicBool,
@@ -69,6 +72,7 @@ impl Daemon {
             blamed: tokio::sync::Mutex::default(),
             signatures: Mutex::default(),
             webhooks: Webhooks::default(),
+            kept: Kept::default(),
             dampening: Arc::default(),
             gone_for_good: AtomicBool::new(false),
         }
@@ -167,10 +171,6 @@ impl Daemon {
     }
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Runs work with git on a thread of its own. The error is a text for people.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SourceError> + Send + 'static,
@@ -195,7 +195,9 @@ pub(super) async fn keep_events(daemon: Arc<Daemon>) {
                     tracing::info!(index = event.index.0, kind = ?event.kind, "{}", event.text);
                 }
                 let mut history = lock(&daemon.history);
-                history.extend(batch.events.iter().cloned());
+                // After a start, the log applies entries again whose events are remembered.
+                let known = history.back().map(|event| event.index);
+                history.extend(batch.events.iter().filter(|event| Some(event.index) > known).cloned());
                 let surplus = history.len().saturating_sub(MAX_EVENTS);
                 history.drain(..surplus);
                 drop(history);

@@ -11,6 +11,7 @@
 
 use super::cache::Blamed;
 use super::shared::{Daemon, blocking};
+use crate::api::sentences::line_of;
 use crate::api::types::{ChainLink, EventWhyView, LineCommit, WhyView};
 use crate::api::{ApiError, Backend, ErrorCode, chain, words};
 use crate::model::{LogIndex, NodeId, ResourceId, Revision};
@@ -83,12 +84,17 @@ pub(super) async fn why_event(daemon: &Daemon, index: LogIndex) -> Answer<EventW
 fn unknown(events: &[Event], index: LogIndex, newest: LogIndex, node: &NodeId) -> ApiError {
     let missing = ApiError::new(ErrorCode::NoSuchObject, format!("{node} knows of no event with index {index}"));
     match events.first().map(|event| event.index) {
-        Some(first) if index < first => missing.hint(format!(
-            "the oldest that {node} remembers is {first}: it forgets with each start of its daemon; ask another node"
-        )),
+        Some(first) if index < first => {
+            missing.hint(format!("the oldest that {node} remembers is {first}; ask another node"))
+        }
         _ if index > newest => missing.hint(format!("the log ends at {newest}")),
         Some(_) | None => missing.hint("not every entry of the log makes an event; `hafen events` lists those that do"),
     }
+}
+
+pub(super) async fn commits_of(daemon: &Daemon, places: BTreeSet<String>) -> Vec<LineCommit> {
+    let Ok(mut blamed) = turn(daemon).await else { return Vec::new() };
+    commits(daemon, &mut blamed, places).await
 }
 
 async fn turn(daemon: &Daemon) -> Answer<tokio::sync::MutexGuard<'_, Blamed>> {
@@ -169,14 +175,6 @@ fn look_up(
             Err(error) => tracing::info!(file, %error, "who wrote these lines is not known"),
         }
     }
-}
-
-/// Splits `file:line:column` into file and line.
-fn line_of(at: &str) -> Option<(&str, u32)> {
-    let mut parts = at.rsplitn(3, ':');
-    let (column, line, file) = (parts.next()?, parts.next()?, parts.next()?);
-    column.parse::<u32>().ok()?;
-    Some((file, line.parse().ok()?))
 }
 
 fn line_commit(at: &str, commit: CommitInfo) -> LineCommit {

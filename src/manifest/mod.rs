@@ -20,6 +20,7 @@ pub mod bundled;
 mod canonical;
 mod check;
 mod document;
+pub mod excerpt;
 mod findings;
 mod in_place;
 mod listing;

@@ -150,6 +150,11 @@ impl Identity {
         Ok(crate::model::Digest::of(&self.ca_der()?))
     }
 
+    /// SHA-256 of this node's certificate, as browsers show it.
+    pub fn fingerprint(&self) -> Result<crate::model::Digest, NetError> {
+        Ok(self.chain_der()?.first().map(|own| crate::model::Digest::of(own)).unwrap_or_default())
+    }
+
     pub(super) fn ca_der(&self) -> Result<CertificateDer<'static>, NetError> {
         CertificateDer::from_pem_slice(self.ca_certificate_pem.as_bytes()).map_err(bad_pem)
     }

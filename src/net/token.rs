@@ -90,6 +90,11 @@ pub fn create(
     Ok((JoinToken { addresses, ca_fingerprint, id, secret }, record))
 }
 
+/// 256 random bits, as text that fits into a link and a cookie.
+pub fn new_secret() -> Result<String, NetError> {
+    random::<32>().map(|bytes| URL_SAFE_NO_PAD.encode(bytes))
+}
+
 /// Checks whether a token gives its holder the role `wanted`. `record` is the record with the token's id, if there is
 /// one.
 pub fn check(

@@ -193,7 +193,8 @@ impl Sim {
         if synced {
             log.synced[host] = log.synced[host].max(upto);
         }
-        if log.behind[host] && log.stored[host] >= log.committed {
+        // An acknowledgement may be older than the return of its machine to a snapshot.
+        if log.behind[host] && log.stored[host] >= log.committed && self.hosts[host].outcast.is_none() {
             log.behind[host] = false;
         }
         self.advance();

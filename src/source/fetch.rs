@@ -21,11 +21,15 @@ impl Repo {
     /// does not move. Only one fetch runs at a time, and the timeout counts from its start. After a timeout, git and
     /// its child processes are killed.
     pub fn fetch(&self, url: &str, branch: &str, timeout: Duration) -> Result<Revision, SourceError> {
+        self.fetch_with(url, branch, timeout, self.ssh_command(timeout))
+    }
+
+    pub(super) fn ssh_command(&self, timeout: Duration) -> Option<&'static str> {
         let (git_dir, args) = (self.path(), &["config", "--get", "core.sshCommand"]);
         let setting = GitCall { name: "config", doing: "reading settings", git_dir, args, env: &[], timeout };
         let has_own = ["GIT_SSH_COMMAND", "GIT_SSH"].iter().any(|name| std::env::var_os(name).is_some())
             || process::run(&setting).is_ok();
-        self.fetch_with(url, branch, timeout, (!has_own).then_some(SSH_COMMAND))
+        (!has_own).then_some(SSH_COMMAND)
     }
 
     pub(super) fn fetch_with(

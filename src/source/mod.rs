@@ -20,6 +20,7 @@
 
 mod blame;
 mod connectivity;
+mod edit;
 mod error;
 mod fetch;
 mod hooks;
@@ -34,6 +35,7 @@ mod repo;
 mod signatures;
 mod watch;
 
+pub use edit::Edit;
 pub use error::{FileProblem, ProblemKind, SourceError};
 pub use local::{Place, is_ignored};
 pub use pack::MAX_PACK_BYTES;

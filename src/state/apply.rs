@@ -182,6 +182,7 @@ impl State {
                 self.apply_judge_device(ctx, node, incarnation, device, verdict)
             }
             Command::Fits(report) => self.apply_fit(ctx, report),
+            Command::Session(change) => self.sessions.apply(change, self.now_ms),
             Command::InSync { resource, node, began, is } => self.apply_in_sync(ctx, resource, node, *began, *is),
             Command::Acknowledge { alarms, by, reason } => self.apply_acknowledge(ctx, alarms, by, reason),
         }

@@ -364,6 +364,7 @@ pub enum Command {
         began: LogIndex,
         is: bool,
     },
+    Session(super::SessionChange),
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -399,6 +400,7 @@ impl Command {
                     | Vacate { .. }
                     | SetClusterAttribute { .. }
                     | Self::Fits(_)
+                    | Self::Session(_)
                     | Self::InSync { .. }
             );
         if newest {

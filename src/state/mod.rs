@@ -17,7 +17,7 @@
 //! Files:
 //! - `command` has the commands, `apply` applies one entry.
 //! - `claims`, `members`, `fencing`, `target`, `overrides`, `notices`, `reload`, `halt`, `durations`, `watchdog`,
-//!   `migration`, `rollout`, `outbox`, `alarms`, `fits`, `primaries` and `reports` have one topic each.
+//!   `migration`, `rollout`, `outbox`, `alarms`, `fits`, `primaries`, `sessions` and `reports` have one topic each.
 //! - `event` has the events for people.
 //! - `snapshot` and `sections` turn states into bytes.
 //! - `document` turns states into text for people and for plans made outside the cluster, `export` removes the secrets.
@@ -49,6 +49,7 @@ mod reload;
 mod reports;
 pub mod rollout;
 mod sections;
+mod sessions;
 pub mod snapshot;
 pub mod target;
 #[cfg(test)]
@@ -72,6 +73,7 @@ pub use primaries::Primary;
 pub use reload::RELOAD_LEVEL;
 pub use rollout::Rollout;
 pub use sections::{SECTIONS_LEVEL, clear_newer};
+pub use sessions::{Session, SessionChange, Sessions};
 
 use crate::model::{
     ActionKind, AttemptId, BootId, Definition, DeviceId, Digest, Epoch, ExecStatus, FencingAction, FencingDevice,
@@ -186,6 +188,9 @@ pub struct State {
     /// For promotable resources that have a set. Part of format 3.
     #[serde(skip)]
     pub primaries: BTreeMap<ResourceId, Primary>,
+    /// Part of format 3.
+    #[serde(skip)]
+    pub sessions: Sessions,
     /// The online nodes of this state are no majority. Only a state that was read from a document can say so: this
     /// cluster agrees on nothing without a quorum, so its own state never does. Never stored.
     #[serde(skip)]

@@ -133,6 +133,7 @@ impl Sections {
         };
         sections.put("alarms", SECTIONS_LEVEL, &alarms);
         sections.put("files", SECTIONS_LEVEL, &Files { fits: state.fits.clone(), primaries: state.primaries.clone() });
+        sections.put("sessions", SECTIONS_LEVEL, &state.sessions);
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::of_spec(spec)));
         let specs = Specs { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
         sections.put("specs", SECTIONS_LEVEL, &specs);
@@ -152,6 +153,7 @@ impl Sections {
         }
         let files: Files = self.take("files")?;
         (state.fits, state.primaries) = (files.fits, files.primaries);
+        state.sessions = self.take("sessions")?;
         let specs: Specs = self.take("specs")?;
         for (digest, sections) in specs.sections {
             if let Some(spec) = state.specs.get_mut(&digest) {

@@ -237,6 +237,22 @@ impl State {
             old.zip(resource(now)).is_some_and(|(old, new)| !old.is_run_the_same(new) || extras_differ(name))
         };
         let changed: BTreeSet<ResourceId> = self.current.iter().filter(changed).map(|(name, _)| name.clone()).collect();
+        self.forget_failures_of(&changed);
+    }
+
+    /// Forgets the failures that a push of this spec would end. For predictions.
+    pub fn foresee_new_beginning(&mut self, next: &Spec) {
+        let Some(old) = self.spec().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return };
+        let failed =
+            self.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| &key.instance.resource);
+        let changed = failed.filter(|name| {
+            let both = old.resources.get(*name).zip(next.resources.get(*name));
+            both.is_some_and(|(was, is)| !was.is_run_the_same(is) || !old.has_same_extras(next, name))
+        });
+        self.forget_failures_of(&changed.cloned().collect());
+    }
+
+    fn forget_failures_of(&mut self, changed: &BTreeSet<ResourceId>) {
         self.history.retain(|key, _| !changed.contains(&key.instance.resource));
         for (_, claim) in self.claims.iter_mut().filter(|(key, _)| changed.contains(&key.instance.resource)) {
             if let Some(failure) = &mut claim.failure {

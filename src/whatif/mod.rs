@@ -40,4 +40,6 @@ pub use links::{Broken, Reach, reach};
 pub use outage::{Outage, Sum, Worst, outages};
 pub use play::{Ending, Happened, Play, StoryEvent};
 pub use scenario::{Tried, try_scenario};
-pub use survey::{Among, Found, MOST_LOSSES, Part, Runner, Survival, Terms, TooMany, one_by_one, survey};
+pub use survey::{
+    Among, Found, MOST_LOSSES, Part, Runner, Survival, Terms, TooMany, one_by_one, single_losses, survey,
+};

@@ -140,8 +140,14 @@ impl Play {
         &self.state
     }
 
-    /// Lets these faults happen at the same time. Then the cluster carries out its plans until nothing is left to do.
-    pub fn step(&mut self, faults: &[Fault]) -> Vec<StoryEvent> {
+    /// The outages that these faults would cause, from the moment at which they are noticed.
+    pub fn outages(mut self, faults: &[Fault]) -> Vec<crate::plan::Outage> {
+        self.happen(faults);
+        crate::plan::foretell(&self.spec, &self.state).outages
+    }
+
+    /// Returns the events so far, and the operations that are still to fail.
+    fn happen(&mut self, faults: &[Fault]) -> (Vec<StoryEvent>, Vec<(FailedOperation, u32)>) {
         let mut told = Vec::new();
         let mut armed: Vec<(FailedOperation, u32)> = Vec::new();
         for fault in faults {
@@ -154,6 +160,12 @@ impl Play {
         for fault in faults {
             self.fail_now(fault, &mut told);
         }
+        (told, armed)
+    }
+
+    /// Lets these faults happen at the same time. Then the cluster carries out its plans until nothing is left to do.
+    pub fn step(&mut self, faults: &[Fault]) -> Vec<StoryEvent> {
+        let (mut told, mut armed) = self.happen(faults);
         self.run(&mut armed, &mut told);
         for (failed, times) in armed {
             if times == 0 {

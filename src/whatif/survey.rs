@@ -18,6 +18,7 @@ use super::equal::{Classes, Effect};
 use super::homes::{Homeless, Homes, Lack};
 use super::inquiry::Inquiry;
 use super::links::{Broken, Reach, reach, working_levels};
+use crate::model::scenario::Fault;
 use crate::model::{DeviceId, FenceWhen, NodeId, NodeRole, Reading, ResourceId, Spec};
 use crate::plan;
 use crate::state::{Membership, State, Suspicion};
@@ -196,12 +197,7 @@ impl<'a> Survey<'a> {
         let members = || spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote);
         let there = |name: &NodeId| state.nodes.get(name).is_some_and(|node| node.membership == Membership::Online);
         let gone = members().map(|(name, _)| name).filter(|name| !there(name)).cloned().collect();
-        let mut racks: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
-        for (name, node) in members() {
-            if let Some(rack) = node.labels.get(&terms.rack_label) {
-                racks.entry(rack.clone()).or_default().insert(name.clone());
-            }
-        }
+        let racks = racks(spec, terms);
         let parts = parts(spec, terms, &racks);
         let count = (1..=terms.losses.min(parts.len())).try_fold(0_u64, |sum, size| {
             sum.checked_add(choose(parts.len() as u64, size as u64)?).filter(|sum| *sum <= MOST_LOSSES)
@@ -360,6 +356,29 @@ impl<'a> Survey<'a> {
 }
 
 /// The parts that can be lost, in order: nodes, racks, links, devices.
+/// Each part that can be lost, with the faults that its loss is.
+pub fn single_losses(spec: &Spec) -> Vec<(Part, Vec<Fault>)> {
+    let terms = Terms::any(1);
+    let racks = racks(spec, &terms);
+    let faults = |part: &Part| match part {
+        Part::Node(node) => vec![Fault::NodeDown(node.clone())],
+        Part::Rack(rack) => racks[rack].iter().cloned().map(Fault::NodeDown).collect(),
+        Part::Link(link) => vec![Fault::LinkDown(*link)],
+        Part::Device(device) => vec![Fault::DeviceDown(device.clone())],
+    };
+    parts(spec, &terms, &racks).iter().map(|part| (part.clone(), faults(part))).collect()
+}
+
+fn racks(spec: &Spec, terms: &Terms) -> BTreeMap<String, BTreeSet<NodeId>> {
+    let mut racks: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
+    for (name, node) in spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote) {
+        if let Some(rack) = node.labels.get(&terms.rack_label) {
+            racks.entry(rack.clone()).or_default().insert(name.clone());
+        }
+    }
+    racks
+}
+
 fn parts(spec: &Spec, terms: &Terms, racks: &BTreeMap<String, BTreeSet<NodeId>>) -> Vec<Part> {
     let mut parts = Vec::new();
     let members = || spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote);

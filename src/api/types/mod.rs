@@ -12,11 +12,14 @@
 
 mod comment;
 mod diff;
+mod edit;
 mod fmt;
 mod history;
+mod overview;
 mod plan;
 mod render;
 mod request;
+mod sessions;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -25,8 +28,13 @@ mod why;
 
 pub use comment::{CommentOutcome, CommentView};
 pub use diff::{Change, ChangeKind, DiffView, FieldChange};
+pub use edit::{EditRequest, EditView, TextView};
 pub use fmt::{FormattedFile, FormattedResult, FormattedView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
+pub use overview::{
+    CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemView, StepView,
+    TimedAction,
+};
 pub use plan::{
     CheckView, Contribution, EstimateBasis, EstimateView, FailOn, FileChange, Impact, Otherwise, OtherwiseChange,
     OutageView, PlanView, PlannedAction, Unplaced, Untouched, WhyInstance, WhyView,
@@ -38,6 +46,7 @@ pub use request::{
     PushRequest, PushView, ShimCall, ShimView, ShutdownKind, ShutdownRequest, TokenRequest, TokenRoleName, TokenView,
     WaitFor,
 };
+pub use sessions::{LoginRequest, LoginView, SessionView, SessionsView};
 pub use status::{
     AlarmView, AttemptOutcome, DeviceFault, DeviceView, EventView, EventsView, FencingView, GroupView, Health,
     HeldView, LevelView, LinkView, MembershipView, NodeView, OverrideView, ResourceView, RolloutView, StatusView,
@@ -98,6 +107,12 @@ kinds!(
     KeyKind = Key,
     RenderedKind = Rendered,
     FormattedKind = Formatted,
+    OverviewKind = Overview,
+    LossesKind = Losses,
+    LoginKind = Login,
+    SessionsKind = Sessions,
+    TextKind = Text,
+    EditKind = Edit,
 );
 
 /// The name and the schema of every document, for `schemas/output-NAME.json` and `hafen schema`.
@@ -126,6 +141,12 @@ pub fn schemas() -> Vec<(&'static str, schemars::Schema)> {
         ("rendered", schemars::schema_for!(RenderedView)),
         ("suite", schemars::schema_for!(SuiteView)),
         ("outages", schemars::schema_for!(OutagesView)),
+        ("overview", schemars::schema_for!(OverviewView)),
+        ("losses", schemars::schema_for!(LossesView)),
+        ("login", schemars::schema_for!(LoginView)),
+        ("sessions", schemars::schema_for!(SessionsView)),
+        ("text", schemars::schema_for!(TextView)),
+        ("edit", schemars::schema_for!(EditView)),
         ("error", schemars::schema_for!(super::error::ErrorView)),
     ]
 }

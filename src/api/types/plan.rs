@@ -92,7 +92,7 @@ pub struct FileChange {
 }
 
 /// An estimated duration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EstimateView {
     pub ms: u64,
@@ -100,9 +100,10 @@ pub struct EstimateView {
 }
 
 /// The basis of an estimate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum EstimateBasis {
     /// The slowest of the recent runs on this cluster.
+    #[default]
     Measured,
     /// Time-outs, at least for a part that was never measured. The real duration is not longer.
     TimeOut,

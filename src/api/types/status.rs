@@ -24,6 +24,9 @@ pub struct StatusView {
     pub summary: String,
     /// The reasons why the cluster is not healthy, the worst first.
     pub problems: Vec<String>,
+    /// The first of these as data. It is not sent: `GET /v1/overview` has it.
+    #[serde(skip)]
+    pub causes: Vec<super::ProblemView>,
     pub target: Option<TargetView>,
     /// The last target that was good.
     pub last_good: Option<TargetView>,

@@ -7,13 +7,11 @@
 
 use super::Input;
 use crate::api::held_up::HeldUp;
-use crate::api::types::{AttemptOutcome, FencingView, MembershipView, NodeView, ResourceView, Verdict};
+use crate::api::sentences::{clause, list, resource_of};
+use crate::api::types::{AttemptOutcome, FencingView, MembershipView, NodeView, ProblemView, ResourceView, Verdict};
 use crate::model::{InstanceId, NodeId, duration};
 use crate::state::{ClaimKey, OpRecord};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// How many of the services that wait for a cause are named.
-const WAITING_NAMED: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause<'a> {
@@ -32,13 +30,13 @@ struct Causes<'a> {
     fencing: &'a [FencingView],
 }
 
-/// One line for each cause, the worst first.
-pub fn lines<'a>(
+/// The causes, the worst first.
+pub fn find<'a>(
     input: &'a Input<'a>,
     nodes: &'a [NodeView],
     resources: &'a [ResourceView],
     fencing: &'a [FencingView],
-) -> Vec<String> {
+) -> Vec<ProblemView> {
     let lost: BTreeMap<&str, &NodeView> =
         nodes.iter().filter(|node| is_lost(node)).map(|node| (node.name.as_str(), node)).collect();
     let rows: Vec<&ResourceView> = resources.iter().filter(|row| is_held_up(row, &lost)).collect();
@@ -56,8 +54,13 @@ pub fn lines<'a>(
     found.extend(causes.lost.keys().copied().map(Cause::Node));
     let mut told = BTreeSet::new();
     found.retain(|cause| told.insert(*cause));
-    let line = |cause: Cause<'a>| causes.line(cause, rows_of.get(&cause).map(Vec::as_slice).unwrap_or_default());
-    found.into_iter().map(line).collect()
+    let problem = |cause: Cause<'a>| causes.problem(cause, rows_of.get(&cause).map(Vec::as_slice).unwrap_or_default());
+    found.into_iter().map(problem).collect()
+}
+
+pub fn line(ProblemView { what, affects, next, .. }: &ProblemView) -> String {
+    let wait = clause(affects, "waits for it", "wait for it").map(|wait| format!("; {wait}"));
+    format!("{what}{}. Next: {}", wait.unwrap_or_default(), next.as_deref().unwrap_or_default())
 }
 
 /// Whether a node that should be there is not, or is about to be fenced.
@@ -101,7 +104,7 @@ fn is_held_up(row: &ResourceView, lost: &BTreeMap<&str, &NodeView>) -> bool {
 }
 
 fn resource(row: &ResourceView) -> &str {
-    row.instance.split(':').next().unwrap_or_default()
+    resource_of(&row.instance)
 }
 
 impl<'a> Causes<'a> {
@@ -123,22 +126,32 @@ impl<'a> Causes<'a> {
         lost.map_or(Cause::Instance(&last.instance), |(name, _)| Cause::Node(name))
     }
 
-    fn line(&self, cause: Cause<'a>, rows: &[&'a ResourceView]) -> String {
+    fn problem(&self, cause: Cause<'a>, rows: &[&'a ResourceView]) -> ProblemView {
         let waiting: BTreeSet<&str> =
             rows.iter().map(|row| row.instance.as_str()).filter(|name| cause != Cause::Instance(name)).collect();
         let (what, next) = match cause {
             Cause::Node(name) => self.node(name, rows),
             Cause::Instance(name) => self.instance(name),
         };
-        let more = waiting.len().saturating_sub(WAITING_NAMED);
-        let more = (more > 0).then(|| format!("{more} more"));
-        let named: Vec<&str> = waiting.iter().copied().take(WAITING_NAMED).chain(more.as_deref()).collect();
-        let wait = match named.as_slice() {
-            [] => String::new(),
-            [only] => format!("; {only} waits for it"),
-            several => format!("; {} wait for it", list(several)),
-        };
-        format!("{}{wait}. Next: {next}", what.trim_end_matches('.'))
+        let (what, affects) = (what.trim_end_matches('.').to_owned(), waiting.into_iter().map(str::to_owned).collect());
+        let problem = ProblemView { what, affects, next: Some(next), ..ProblemView::default() };
+        match cause {
+            Cause::Node(name) => {
+                let since_ms = self.lost.get(name).and_then(|node| node.last_known_ms.or(node.since_ms));
+                ProblemView { node: Some(name.to_owned()), since_ms, ..problem }
+            }
+            Cause::Instance(name) => {
+                let failed = self.held_up.get(name).map(|row| self.failures(row)).unwrap_or_default();
+                let last = failed.iter().max_by_key(|(_, record)| record.last_failure_ms);
+                let since_ms = failed.iter().map(|(_, record)| record.last_failure_ms).min();
+                ProblemView {
+                    instance: Some(name.to_owned()),
+                    failed_on: last.map(|(key, _)| key.node.to_string()),
+                    since_ms,
+                    ..problem
+                }
+            }
+        }
     }
 
     /// The problem of a lost node, and the next command.
@@ -197,16 +210,22 @@ impl<'a> Causes<'a> {
         (failure.unwrap_or_else(|| format!("{name} {word}: {reason}")), next)
     }
 
-    /// What the agent said when this instance last failed, and on which nodes it failed so, if that holds it up.
-    fn failure(&self, row: &ResourceView) -> Option<String> {
-        let HeldUp::Failure(_) = row.verdict.held_up else { return None };
-        let instance: InstanceId = row.instance.parse().ok()?;
+    /// The failures that hold this instance up.
+    fn failures(&self, row: &ResourceView) -> Vec<(ClaimKey, &OpRecord)> {
+        let (HeldUp::Failure(_), Ok(instance)) = (&row.verdict.held_up, row.instance.parse::<InstanceId>()) else {
+            return Vec::new();
+        };
         let record = |node: &NodeId| -> Option<(ClaimKey, &OpRecord)> {
             let key = ClaimKey { instance: instance.clone(), node: node.clone() };
             let record = self.input.state.history.get(&key)?;
             (record.fail_count > 0 && !record.last_failure.is_empty()).then_some((key, record))
         };
-        let failed: Vec<(ClaimKey, &OpRecord)> = self.input.state.nodes.keys().filter_map(record).collect();
+        self.input.state.nodes.keys().filter_map(record).collect()
+    }
+
+    /// What the agent said when this instance last failed, and on which nodes it failed so, if that holds it up.
+    fn failure(&self, row: &ResourceView) -> Option<String> {
+        let (instance, failed) = (&row.instance, self.failures(row));
         let (key, last) = failed.iter().max_by_key(|(_, record)| record.last_failure_ms)?;
         let Some((action, words)) = split_failure(&last.last_failure, key) else {
             return Some(format!("{instance} failed on {}: {}", key.node, last.last_failure));
@@ -224,13 +243,4 @@ impl<'a> Causes<'a> {
 pub(super) fn split_failure<'a>(text: &'a str, key: &ClaimKey) -> Option<(&'a str, &'a str)> {
     let (action, words) = text.split_once(&format!(" of {key} "))?;
     Some((action, words.trim_end_matches([' ', ':'])))
-}
-
-/// `db`, `db and ip`, `db, ip and web`.
-fn list(names: &[&str]) -> String {
-    match names {
-        [] => String::new(),
-        [only] => (*only).to_owned(),
-        [first @ .., last] => format!("{} and {last}", first.join(", ")),
-    }
 }

@@ -72,6 +72,7 @@ fn resource(instance: &str, on: Option<&str>, phase: Option<&str>, verdict: Verd
 
 pub fn healthy() -> StatusView {
     StatusView {
+        causes: Vec::new(),
         pending_files: Vec::new(),
         api_version: Default::default(),
         kind: Default::default(),
