@@ -95,8 +95,9 @@ impl<'a> Browser<'a> {
         });
     }
 
-    /// `to` may be relative to the present page.
+    /// `to` may be relative to the present page. A draft is dropped without a question.
     pub fn open(&self, to: &str) {
+        self.run("addEventListener('beforeunload', event => event.stopImmediatePropagation(), true)");
         self.call("/url", json!({ "url": self.run(&format!("return new URL({to:?}, location).href")) }));
     }
 

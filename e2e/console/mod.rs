@@ -69,7 +69,7 @@ fn an_operator_sees_acts_and_looks_back() {
     browser.shows(".chain", "queuemail");
     browser.inspect("service");
     browser.open("/what-if");
-    browser.shows("h1", "away for");
+    browser.shows("h1", "down for");
     browser.inspect("what-if");
     has(&cluster.hafen("n2", "overview --losses").ok(), "nothing stops");
     loses_a_node_and_then_the_quorum(&cluster, &browser);
@@ -108,7 +108,7 @@ fn moves_by_keys_and_by_drag(cluster: &Cluster, browser: &Browser<'_>) {
     let from = cluster.runs_on("n1", "mail").expect("it runs");
     let to = if from == "n1" { "n2" } else { "n1" };
     browser.press("[data-moves=mail] th a", &format!("m{ENTER}"));
-    browser.shows("dialog .sum", "mail is away for");
+    browser.shows("dialog .sum", "mail is down for");
     browser.shows("dialog .cmd", &format!("hafen move mail --to {to}"));
     browser.inspect("move");
     agree(browser, "Move mail");
@@ -149,7 +149,7 @@ fn loses_a_node_and_then_the_quorum(cluster: &Cluster, browser: &Browser<'_>) {
     browser.shows("#act", "cannot be undone");
     browser.shows(".sum", "web-ip");
     agree(browser, "Switch n2 off");
-    browser.shows("h1", "n2 is lost. Nothing waits");
+    browser.shows("h1", "n2 is lost. No service is down");
     browser.inspect("lost");
     browser.press("#when", LEFT);
     browser.shows("h1", "As it was");
@@ -159,7 +159,7 @@ fn loses_a_node_and_then_the_quorum(cluster: &Cluster, browser: &Browser<'_>) {
     cluster.lab.node("n1").start_daemon();
     until(cluster, "n1", &format!("hafen overview --at {before} | grep 'web-server.*runs on n2'"));
     browser.open(&format!("/?at={before}"));
-    browser.shows("#stamp", "leads");
+    browser.shows("#stamp", "leader");
     browser.inspect("earlier");
 
     browser.open("/");
@@ -190,7 +190,7 @@ fn a_change_in_the_console_is_a_commit() {
     change(&browser, "params", "parms");
     browser.shows("#plan", "shop.yaml:16:3");
     change(&browser, STATE, "/rnu/queue.state");
-    browser.shows(".sum", "mail and queue are away");
+    browser.shows(".sum", "mail and queue are down");
     browser.inspect("edit");
     cluster.hafen("n1", "stop db").ok();
     browser.click("#apply");

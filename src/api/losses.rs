@@ -6,15 +6,15 @@ use super::sentences::{about, clause};
 use super::simulation::homeless_view;
 use super::types::{EstimateView, LackView, LossAnswer, LossesView, Mark, Marks};
 use crate::model::scenario::Fault;
-use crate::model::{Digest, Spec};
+use crate::model::{Digest, Reading, Spec};
 use crate::state::State;
 use crate::whatif::{Play, single_losses};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct Losses {
-    /// The digests of the target and of the situation.
-    of: Option<(Digest, Digest)>,
+    /// The digests of the target, of the situation, and of what else a takeover depends on.
+    of: Option<[Digest; 3]>,
     answers: BTreeMap<String, LossAnswer>,
 }
 
@@ -23,7 +23,14 @@ impl Losses {
     pub fn view(&mut self, state: &State, wanted: Option<&str>, has_time: impl Fn() -> bool) -> LossesView {
         let mut view = LossesView::default();
         let Some((spec, target)) = state.spec().zip(state.target.as_ref()) else { return view };
-        let of = Some((target.spec, Digest::of(&crate::plan::situation(state))));
+        let nodes: Vec<_> = state
+            .nodes
+            .values()
+            .map(|node| (&node.attributes, &node.permanent_attributes, &node.bad_devices))
+            .collect();
+        let lacking: Vec<_> = state.probes.iter().filter(|(_, probe)| probe.reading == Reading::NotInstalled).collect();
+        let rest = format!("{:?}", (nodes, lacking, &state.primaries, &state.fits, &state.durations));
+        let of = Some([target.spec, Digest::of(&crate::plan::situation(state)), Digest::of(rest.as_bytes())]);
         if self.of != of {
             *self = Self { of, answers: BTreeMap::new() };
         }
@@ -79,7 +86,7 @@ fn in_words(loss: &LossAnswer) -> String {
         .or_else(|| lack(LackView::Nowhere, "stays off", "stay off"))
         .or_else(|| lack(LackView::NotPromoted, "is promoted nowhere", "are promoted nowhere"))
         .or_else(|| lack(LackView::TooFewCopies, "has too few copies", "have too few copies"))
-        .or_else(|| clause(loss.outages.keys(), "is", "are").map(|who| format!("{who} away for {long}")))
+        .or_else(|| clause(loss.outages.keys(), "is", "are").map(|who| format!("{who} down for {long}")))
         .unwrap_or_else(|| "nothing stops".to_owned())
 }
 

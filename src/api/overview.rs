@@ -3,13 +3,13 @@
 use super::planned::{plan_view, predict};
 use super::sentences::{about, clause, named, resource_of, result, timed};
 use super::types::{
-    Health, Impact, MapRow, MapView, OperateRequest, Operation, OverviewView, PlanView, ProblemView, StatusView, StepView, TrialView,
-    Verdict,
+    Health, Impact, MapRow, MapView, OperateRequest, Operation, OverviewView, PlanView, ProblemView, StatusView,
+    StepView, TrialView, Verdict,
 };
 use super::{map, operate};
 use crate::model::Kind;
-use std::collections::BTreeSet;
 use crate::state::{Override, OverrideKind, Scope, State};
+use std::collections::BTreeSet;
 
 /// How many overrides are tried as the cause of a problem. Each costs a plan.
 const OVERRIDES_TRIED: usize = 3;
@@ -32,8 +32,12 @@ pub fn overview(state: &State, status: &StatusView) -> OverviewView {
         map: map::map(state, status),
         ..Default::default()
     };
-    view.problems.splice(0..0, retried(state, &view.map).filter(|_| status.causes.iter().all(|cause| cause.failed_on.is_none())));
-    let causes: BTreeSet<&str> = view.problems.iter().filter_map(|problem| problem.instance.as_deref()).map(resource_of).collect();
+    view.problems.splice(
+        0..0,
+        retried(state, &view.map).filter(|_| status.causes.iter().all(|cause| cause.failed_on.is_none())),
+    );
+    let causes: BTreeSet<&str> =
+        view.problems.iter().filter_map(|problem| problem.instance.as_deref()).map(resource_of).collect();
     view.map.rows.iter_mut().for_each(|row| row.wrong = causes.contains(row.name.as_str()));
     // A plan takes it for granted that a fencing succeeds.
     if !view.problems.iter().any(needs_statement) {
@@ -85,8 +89,9 @@ fn verdict(view: &OverviewView, status: &StatusView, plan: &PlanView) -> String 
     let coming =
         || view.under_way.iter().zip(&plan.actions).filter(|(_, action)| comes(action.impact)).map(|(timed, _)| timed);
     let soon = about(coming().map(|action| action.ends).max().unwrap_or_default());
-    let back =
-        clause(coming().map(|action| resource_of(&action.object)), "runs", "run").map(|who| format!("{who} in {soon}"));
+    let off = clause(plan.unplaced.iter().map(|one| &one.instance), "stays off; ", "stay off; ").unwrap_or_default();
+    let back = clause(coming().map(|action| resource_of(&action.object)), "runs", "run")
+        .map(|who| format!("{off}{who} in {soon}"));
     let Some(problem) = first else {
         return back.unwrap_or_else(|| {
             if status.health == Health::Healthy { "All is well" } else { "A change is under way" }.to_owned()
@@ -97,7 +102,7 @@ fn verdict(view: &OverviewView, status: &StatusView, plan: &PlanView) -> String 
     let is_busy = status.resources.iter().any(|row| row.verdict.verdict != Verdict::Keep);
     match (&problem.node, &problem.instance, back) {
         (Some(node), _, Some(back)) => format!("{node} is lost. {back}"),
-        (Some(node), _, None) if !is_busy => format!("{node} is lost. Nothing waits for it"),
+        (Some(node), _, None) if !is_busy => format!("{node} is lost. No service is down because of it"),
         (Some(node), _, None) => format!("{node} is lost{wait}"),
         (None, Some(name), _) => match problem.failed_on.as_ref().and(problem.what.split(' ').next()) {
             Some(action @ ("start" | "stop")) => format!("{name} does not {action}{wait}"),
@@ -173,7 +178,7 @@ impl Adviser<'_> {
         let ends = self.state.overrides.values().filter_map(end_of).take(OVERRIDES_TRIED).filter(|_| !has_failed);
         let mut steps: Vec<_> = ends.map(|end| self.step(end, Some(name), "")).collect();
         let mend = self.state.spec().and_then(|spec| spec.origin(Kind::Resource, name)).map(|at| StepView {
-            label: "Mend its lines".into(),
+            label: format!("Edit {name}"),
             result: format!("Opens {}. You see the plan before it counts", at.file),
             command: "git push".into(),
             operation: None,

@@ -2,8 +2,8 @@
 //! callers share the result.
 
 use super::backend::lock;
-use super::sentences::resource_of;
 use super::routes::status_of;
+use super::sentences::resource_of;
 use super::types::{LossesView, OverviewView, StatusView};
 use super::{ApiError, Backend, overview};
 use crate::state::State;
@@ -33,7 +33,8 @@ pub async fn present<B: Backend>(backend: &Arc<B>) -> Result<Arc<Present>, ApiEr
         let mut overview = overview::overview(&state, &status);
         // The state knows only the last failure, and each retry is a new one.
         for problem in overview.problems.iter_mut().take(DATED) {
-            let away = problem.instance.as_ref().and_then(|name| lock(&backend.kept().past).away_since_ms(resource_of(name)));
+            let away =
+                problem.instance.as_ref().and_then(|name| lock(&backend.kept().past).away_since_ms(resource_of(name)));
             problem.since_ms = away.or(problem.since_ms);
         }
         Present { change, overview, state, status }
@@ -47,6 +48,8 @@ pub async fn losses<B: Backend>(
     wanted: Option<String>,
     time: Duration,
 ) -> Result<LossesView, ApiError> {
+    // Without a quorum, the state says that lost nodes are online.
+    backend.leadership().leader.ok_or(crate::state::port::ProposeError::NoLeader)?;
     let until = Instant::now() + time;
     aside(backend, move |backend| {
         backend.kept().losses.blocking_lock().view(&backend.state(), wanted.as_deref(), || Instant::now() < until)

@@ -84,14 +84,16 @@ pub fn result(plan: &PlanView) -> String {
     let starts = timed(plan).into_iter().zip(&plan.actions).filter(|(_, action)| action.impact == Impact::Start);
     let starts: Vec<TimedAction> = starts.map(|(timed, _)| timed).collect();
     let soon = about(starts.iter().map(|start| start.ends).max().unwrap_or_default());
+    let fenced = plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object);
     let parts = [
+        clause(fenced, "is switched off", "are switched off"),
         clause(lacking(None), "stays off", "stay off"),
         clause(
             lacking(Some(Role::Promoted)).map(|name| resource_of(name)),
             "is promoted nowhere",
             "are promoted nowhere",
         ),
-        clause(away().map(|outage| &outage.object), "is", "are").map(|who| format!("{who} away for {long}")),
+        clause(away().map(|outage| &outage.object), "is", "are").map(|who| format!("{who} down for {long}")),
         clause(starts.iter().map(|start| &start.object), "runs", "run").map(|who| format!("{who} in {soon}")),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();

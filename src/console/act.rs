@@ -3,7 +3,9 @@
 use super::pages::act::{Act, Outlook, Wish, page};
 use super::pages::frame::Said;
 use super::{Answer, Console, The, Who, caller, read};
-use crate::api::types::{FenceKind, FenceRequest, OperateRequest, Operation, PushAnswer, PushRequest, SessionView};
+use crate::api::types::{
+    FenceKind, FenceRequest, Impact, OperateRequest, Operation, PushAnswer, PushRequest, SessionView,
+};
 use crate::api::{self, ApiError, Backend, ErrorCode, fencing};
 use crate::model::{Digest, duration};
 use axum::Extension;
@@ -61,8 +63,24 @@ impl<'a, B: Backend> Asked<'a, B> {
         let (plan, stops) = match &self.act {
             Act::Operate(operation) => {
                 let mut view = api::carry_out(backend, self.operation(operation, true)?, &by).await?;
-                // The plan does not name the commits.
-                view.stops.extend((*operation == Operation::Rollback).then_some(view.summary));
+                // What no plan says.
+                match operation {
+                    Operation::Rollback => view.stops.push(view.summary),
+                    Operation::Maintenance { .. } => {
+                        view.stops.push("Until it ends, nothing that fails there is recovered.".into())
+                    }
+                    Operation::Acknowledge { .. } => {
+                        let now = self.console.now().await?;
+                        view.stops.extend(
+                            now.status
+                                .alarms
+                                .iter()
+                                .filter(|alarm| alarm.over.is_none())
+                                .map(|alarm| alarm.text.clone()),
+                        );
+                    }
+                    _ => {}
+                }
                 (view.plan.unwrap_or_default(), view.stops)
             }
             Act::Fence { fence } => (
@@ -79,9 +97,15 @@ impl<'a, B: Backend> Asked<'a, B> {
             .outages
             .iter()
             .filter(|outage| self.serves(&outage.object))
-            .map(|outage| (&outage.object, outage.returns))
+            .map(|outage| {
+                (&outage.object, outage.role, outage.lasts.map(|lasts| (lasts.basis, lasts.ms.max(1_000).ilog2())))
+            })
             .collect();
-        let id = Digest::of(format!("{:?}", (self.act.link(), &plan.from, harms, &self.boot)).as_bytes()).short();
+        let fenced: Vec<_> =
+            plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object).collect();
+        let id =
+            Digest::of(format!("{:?}", (self.act.link(), &plan.from, harms, fenced, &stops, &self.boot)).as_bytes())
+                .short();
         Ok(Outlook { plan, stops, id })
     }
 
@@ -99,6 +123,9 @@ impl<'a, B: Backend> Asked<'a, B> {
             Act::Fence { fence } => Ok(backend.fence(self.fence(fence), by).await?.summary),
             Act::Retry { retry } => match backend.push(push(retry), by).await? {
                 view if view.answer == PushAnswer::Accepted => Ok(format!("the cluster follows {retry:.8} again")),
+                view if view.answer == PushAnswer::Unknown => {
+                    Err(crate::state::port::ProposeError::Unknown(view.reason.unwrap_or_default()).into())
+                }
                 view => Err(refused(view.reason)),
             },
         }

@@ -76,7 +76,7 @@ impl<B: Backend> Console<B> {
             None => None,
         };
         let losses = match cluster::shows_losses(now) {
-            true => Some(losses(&self.backend, None, LOSSES_TIME_OF_MAP).await?),
+            true => losses(&self.backend, None, LOSSES_TIME_OF_MAP).await.ok(),
             false => None,
         };
         Ok(cluster::page(

@@ -8,7 +8,8 @@ use super::shared::{Daemon, blocking};
 use crate::api::types::{EditRequest, EditView, PushAnswer, PushRequest, TextView};
 use crate::api::{ApiError, Backend, Caller, ErrorCode, sessions};
 use crate::model::{Revision, Spec};
-use crate::source::Edit;
+use crate::source::{Edit, SourceError};
+use crate::state::port::ProposeError;
 use std::time::Duration;
 
 /// The largest file that is shown: as large as all manifests together may be.
@@ -28,6 +29,8 @@ pub(super) async fn text(daemon: &Daemon, revision: Revision, path: String) -> A
 }
 
 pub(super) async fn edit(daemon: &Daemon, request: EditRequest, by: Caller) -> Answer<EditView> {
+    // A node that is cut off does not learn that a session has ended, and may still reach the forge.
+    daemon.leadership().leader.ok_or(ProposeError::NoLeader)?;
     let state = daemon.state();
     let tip = state.tip().ok_or_else(|| ApiError::new(ErrorCode::NoSuchObject, "no manifests were pushed yet"))?;
     let revision = commit(daemon, &request, tip).await?;
@@ -38,8 +41,12 @@ pub(super) async fn edit(daemon: &Daemon, request: EditRequest, by: Caller) -> A
     let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
     let forge = source.and_then(|source| source.url.clone());
     let mut view = EditView { revision: revision.to_string(), check: judged.check, forge, ..EditView::default() };
-    if let Some(plan) = view.check.plan.as_mut().filter(|_| state.rollout.tip.is_some()) {
-        plan.dangers.push(format!("this builds on {}, from which the cluster has returned: all of that counts again", tip.short()));
+    if state.rollout.tip.is_some() && !pushed.options.iter().any(|option| option == "allow-held") {
+        let why = format!(
+            "this also applies {}, from which the cluster has returned; if that is meant: -o allow-held",
+            tip.short()
+        );
+        view.check.refusal.get_or_insert(why);
     }
     let Some(spec) = judged.spec else { return Ok(view) };
     view.needs_signature = push::unsigned(daemon.repo().clone(), &state, &revision, &spec).await?.is_some();
@@ -85,7 +92,7 @@ async fn to_forge(daemon: &Daemon, view: &mut EditView, spec: &Spec, branch: &st
         Err(why) => view.check.refusal = Some(why),
         Ok(warnings) => {
             view.warnings = warnings;
-            view.applied = send(daemon, view, branch.to_owned()).await;
+            view.applied = send(daemon, view, branch.to_owned()).await?;
             if view.applied { daemon.hint_to_fetch() } else { propose(daemon, view).await? }
         }
     }
@@ -95,15 +102,21 @@ async fn to_forge(daemon: &Daemon, view: &mut EditView, spec: &Spec, branch: &st
 async fn propose(daemon: &Daemon, view: &mut EditView) -> Answer<()> {
     let (repo, revision) = (daemon.repo().clone(), Revision::from(view.revision.as_str()));
     let branch = format!("proposed/{}", revision.short());
-    view.branch = send(daemon, view, branch.clone()).await.then_some(branch);
+    view.branch = send(daemon, view, branch.clone()).await?.then_some(branch);
     view.patch = Some(blocking(move || repo.patch(&revision)).await.map_err(ApiError::internal)?);
     Ok(())
 }
 
 /// Whether the forge has taken the commit on this branch.
-async fn send(daemon: &Daemon, view: &mut EditView, branch: String) -> bool {
-    let Some(url) = view.forge.clone() else { return false };
+async fn send(daemon: &Daemon, view: &mut EditView, branch: String) -> Answer<bool> {
+    let Some(url) = view.forge.clone() else { return Ok(false) };
     let (repo, revision, name) = (daemon.repo().clone(), Revision::from(view.revision.as_str()), branch.clone());
-    let sent = blocking(move || repo.send(&url, &revision, &name, SEND_TIME)).await;
-    sent.map_err(|why| view.warnings.push(format!("the forge did not confirm the push to {branch}: {why}"))).is_ok()
+    match blocking(move || Ok(repo.send(&url, &revision, &name, SEND_TIME))).await.map_err(ApiError::internal)? {
+        Err(late @ SourceError::TimedOut { .. }) => {
+            daemon.hint_to_fetch();
+            Err(ApiError::new(ErrorCode::Unknown, late.to_string())
+                .hint(format!("it may have arrived: look at {branch} on the forge")))
+        }
+        sent => Ok(sent.map_err(|why| view.warnings.push(format!("the push to {branch} failed: {why}"))).is_ok()),
+    }
 }

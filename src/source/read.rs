@@ -57,6 +57,8 @@ pub struct CommitInfo {
     pub time: i64,
 }
 
+type Content = Result<Option<Vec<u8>>, SourceError>;
+
 impl Repo {
     /// The manifests below `subdir` (empty for all), sorted by path. Paths are relative to the root of the repository.
     ///
@@ -111,11 +113,7 @@ impl Repo {
 
     /// A function that reads one file of a revision, of at most `limit` bytes. It returns None if there is no plain file at
     /// the path.
-    pub fn named_files(
-        &self,
-        revision: &Revision,
-        limit: u64,
-    ) -> Result<impl Fn(&str) -> Result<Option<Vec<u8>>, SourceError>, SourceError> {
+    pub fn named_files(&self, revision: &Revision, limit: u64) -> Result<impl Fn(&str) -> Content, SourceError> {
         let failed = |error| self.git_error("reading a revision's files", error);
         let git = self.git()?;
         let root = self.commit(&git, revision)?.tree_id();

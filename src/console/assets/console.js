@@ -60,7 +60,12 @@ function listen() {
   stream = new EventSource('/live?' + new URLSearchParams({ page: location.pathname + location.search }))
   stream.addEventListener('main', event => show(parse(event.data)))
   stream.addEventListener('stamp', event => { heard = Date.now(); take(parse(event.data), '#stamp') })
-  stream.addEventListener('end', () => { stream.close(); one('#edit') ? say('Your session has ended') : location.assign('/login') })
+  stream.addEventListener('end', () => {
+    stream.close()
+    if (!one('#edit')) return location.assign('/login')
+    one('#apply').disabled = true
+    say('Your session has ended. Sign in again in another tab')
+  })
 }
 document.addEventListener('visibilitychange', listen)
 listen()
@@ -161,6 +166,8 @@ on('keydown', '#when', event => {
 
 // ---- Edit: difference and plan follow the last key. Apply is off until the plan belongs to the text.
 let typing
+addEventListener('beforeunload', event => { if (typing) event.preventDefault() })
+on('submit', '#edit', () => { typing = null })
 on('input', '#edit :is(textarea, input:not([name=message]))', (_, field) => {
   one('#plan').ariaBusy = one('#apply').disabled = true
   requests++

@@ -63,7 +63,7 @@ impl Act {
             },
             Operation::Ban { resource, .. } => Operation::Unmove { resource },
             Operation::Stop { resource } => Operation::Start { resource },
-            Operation::Start { resource } => Operation::Stop { resource },
+            Operation::Start { resource } => is_stopped(now, &resource).then_some(Operation::Stop { resource })?,
             Operation::Maintenance { node, resource } => Operation::EndMaintenance { node, resource },
             Operation::EndMaintenance { node, resource } => Operation::Maintenance { node, resource },
             Operation::Suspend => Operation::Resume,
@@ -76,6 +76,15 @@ impl Act {
             | Operation::Acknowledge { .. } => return None,
         }))
     }
+}
+
+/// Whether an operator has stopped this very resource, group or clone.
+pub fn is_stopped(now: &Present, name: &str) -> bool {
+    now.state
+        .overrides
+        .values()
+        .filter_map(crate::api::overview::end_of)
+        .any(|end| end == Operation::Start { resource: name.to_owned() })
 }
 
 fn row_of<'a>(map: &'a MapView, name: &str) -> Option<&'a MapRow> {
@@ -140,7 +149,7 @@ pub fn page(now: &Present, act: &Act, wish: &Wish, outlook: &Result<Outlook, Api
                 label {
                     "How long "
                     select name="until" {
-                        option value="" { @if let Act::Operate(Move { .. }) = act { "while nothing speaks against it" } @else { "until somebody ends it" } }
+                        option value="" { @if let Act::Operate(Move { .. }) = act { "until a failure or a rule moves it" } @else { "until somebody ends it" } }
                         @for (value, words) in ENDS { option value=(value) selected[wish.until == value] { "for " (words) } }
                     }
                 }

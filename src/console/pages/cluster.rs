@@ -4,7 +4,7 @@ use super::act::Act;
 use super::days;
 use super::evidence::Evidence;
 use super::frame::Page;
-use super::map::{MOST_COLUMNS, MOST_ROWS, Map};
+use super::map::{Answer, MOST_COLUMNS, MOST_ROWS, Map};
 use super::parts::{SHOWN, Sight, clock, edit_link, more, prose, section, sign, verdict};
 use crate::api::ApiError;
 use crate::api::overview::end_of;
@@ -48,7 +48,7 @@ pub fn page(
         }
     };
     let is_of = |row: &MapRow, instance: &String| resource_of(instance) == row.name;
-    let (question, answer): (_, &dyn Fn(&MapRow) -> Option<String>) = match losses {
+    let (question, answer): (_, Answer<'_>) = match losses {
         _ if is_alone => ("", &|_| None),
         Some(losses) => ("Back after a loss", &move |row| after_loss(losses, row)),
         None if !has_failed && !overview.under_way.is_empty() => ("Done in", &|row| {
@@ -61,8 +61,11 @@ pub fn page(
                 .map(about)
         }),
         None if !is_down(overview) => ("", &|_| None),
-        None => ("Away since", &|row| {
-            let cause = overview.problems.iter().find(|cause| cause.instance.iter().chain(&cause.affects).any(|name| is_of(row, name)));
+        None => ("Down since", &|row| {
+            let cause = overview
+                .problems
+                .iter()
+                .find(|cause| cause.instance.iter().chain(&cause.affects).any(|name| is_of(row, name)));
             Some(clock(cause?.since_ms?, status.now_ms))
         }),
     };
@@ -181,10 +184,12 @@ fn alone(sight: Sight<'_>) -> Markup {
     let others = || status.nodes.iter().filter(|node| node.name != status.node && status.voters.contains(&node.name));
     let heard =
         status.nodes.iter().filter(|node| status.voters.contains(&node.name) && node.is_heard(&status.node)).count();
-    let silent = others().filter(|node| node.membership == MembershipView::Online && !node.is_heard(&status.node)).find_map(|node| {
-        let member = state.nodes.get(node.name.as_str())?;
-        Some((&node.name, std::net::SocketAddr::new(*member.addresses.first()?, member.port)))
-    });
+    let silent = others()
+        .filter(|node| node.membership == MembershipView::Online && !node.is_heard(&status.node))
+        .find_map(|node| {
+            let member = state.nodes.get(node.name.as_str())?;
+            Some((&node.name, std::net::SocketAddr::new(*member.addresses.first()?, member.port)))
+        });
     let links = html! {
         table.facts {
             @for node in others() {
@@ -208,7 +213,7 @@ fn alone(sight: Sight<'_>) -> Markup {
                 }
                 li {
                     b { "All gone for good?" }
-                    p { "One node can go on alone. A mistake destroys data, so it is no button." small { code.cmd { "hafen recover --help" } } }
+                    p { "One node can go on alone. That can destroy data, so only the command line does it." small { code.cmd { "hafen recover --help" } } }
                 }
             }
             (section(&format!("{} hears {heard} of {} votes", status.node, status.voters.len()), html! { (status.voters.len() / 2 + 1) " are needed" }, links))

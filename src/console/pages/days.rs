@@ -99,7 +99,7 @@ pub fn strip(sight: Sight<'_>, past: &Past, place: Option<usize>) -> Markup {
                 aria-label="The time that the page shows" aria-valuetext=(clock(shown_ms, axis.to_ms));
         }
     };
-    html! { .below { (section("The last 30 days", ways, line)) } }
+    html! { .below { (section("History, up to 30 days", ways, line)) } }
 }
 
 /// Where a resource ran, with one lane for each node.
@@ -130,7 +130,7 @@ pub fn lanes(sight: Sight<'_>, past: &Past, name: &str) -> Markup {
             (axis.ends(lanes.len() * LANE + 16))
         }
     };
-    section("The last 30 days", html! {}, picture)
+    section("History, up to 30 days", html! {}, picture)
 }
 
 /// What the cluster has yet to do. Time goes to the right.
@@ -149,5 +149,5 @@ pub fn under_way(actions: &[TimedAction]) -> Markup {
         }
         (more(actions.len(), SHOWN))
     };
-    section("Nothing to do: this goes on by itself", html! {}, list)
+    section("This goes on by itself", html! {}, list)
 }

@@ -19,7 +19,7 @@ pub const COMMITS_SHOWN: usize = 20;
 pub const OPTIONS: [(&str, &str); 4] = [
     ("allow-removals", "Remove that many services"),
     ("abandon", "Let go of the unmanaged service"),
-    ("allow-held", "Try these manifests again"),
+    ("allow-held", "Also apply what was rolled back"),
     ("outside-window", "It cannot wait for a change window"),
 ];
 

@@ -86,7 +86,7 @@ impl Evidence {
             @if let Some(commit) = suspect.and_then(|(hot, _)| document.commit(hot)) { "“" (commit.subject) "” " (by(commit)) }
             @else { "Edit " (sight.place(Some(&document.at))) }
         };
-        section(if suspect.is_some() { "The same word in git" } else { "Its lines in git" }, beside, table)
+        section(if suspect.is_some() { "Where that is written" } else { "Its lines in git" }, beside, table)
     }
 }
 

@@ -79,9 +79,9 @@ pub fn stamp(status: &StatusView, is_live: bool) -> Markup {
             i {}
             span {
                 span #age { @if is_live { "live" } @else { "as of " (time(status.now_ms, status.now_ms)) } }
-                " · " (status.node) " answers, "
-                @if let Some(leader) = &status.leader { (leader) " leads" } @else { "no quorum" }
-                " · entry " (status.index)
+                " from " (status.node) " · "
+                @if let Some(leader) = &status.leader { "leader " (leader) } @else { "no quorum" }
+                " · log " (status.index)
             }
         }
     }

@@ -23,9 +23,10 @@ pub struct Map<'a> {
     pub sight: Option<Sight<'a>>,
     /// The question of the last column, and its answer for a row.
     pub question: &'a str,
-    pub answer: &'a dyn Fn(&MapRow) -> Option<String>,
+    pub answer: Answer<'a>,
 }
 
+pub type Answer<'a> = &'a dyn Fn(&MapRow) -> Option<String>;
 type Column<'a> = Vec<&'a MapNode>;
 
 pub fn sign_of(mark: Mark) -> &'static str {

@@ -1,6 +1,6 @@
 //! One service: where it runs and why, its order of start, its lines in git, and its past.
 
-use super::act::move_link;
+use super::act::{Act, is_stopped, move_link};
 use super::days;
 use super::evidence::Evidence;
 use super::frame::Page;
@@ -27,7 +27,7 @@ pub fn page(sight: Sight<'_>, why: &WhyView, evidence: Option<&Evidence>, past: 
     };
     let told = why.instances.iter().map(|one| &one.verdict).min_by_key(|told| told.verdict == Verdict::Keep);
     let rest = html! {
-        p { (row.what) @if let Some(told) = told { ": " (prose(&told.reason)) } "." }
+        p { (row.what) @if let Some(told) = told.filter(|told| told.reason != "as desired") { ": " (prose(&told.reason)) } }
         @if sight.may_act { .row { (buttons(sight, row)) } }
     };
     let events = past.moments().iter().flat_map(|moment| &moment.events).rev();
@@ -49,11 +49,13 @@ pub fn page(sight: Sight<'_>, why: &WhyView, evidence: Option<&Evidence>, past: 
 
 fn buttons(sight: Sight<'_>, row: &MapRow) -> Markup {
     let resource = || row.name.clone();
-    let button = |label: &str, operation| html! { a.b href=(super::act::Act::Operate(operation).link()) { (label) } };
+    let button = |label: &str, operation| html! { a.b href=(Act::Operate(operation).link()) { (label) } };
     html! {
         @if row.marks.values().any(|mark| *mark == Mark::Failed) { (button("Forget its failures…", Operation::Cleanup { resource: Some(resource()), node: None })) }
         @if let Some(to) = move_link(&sight.now.overview.map, row) { a.b href=(to) { "Move…" } }
-        @if row.marks.is_empty() { (button("Start…", Operation::Start { resource: resource() })) }
+        @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| is_stopped(sight.now, name)) {
+            (button("Start…", Operation::Start { resource: name.clone() }))
+        }
         @else { (button("Stop…", Operation::Stop { resource: resource() })) }
         (button("Maintenance…", Operation::Maintenance { node: None, resource: Some(resource()) }))
     }

@@ -34,7 +34,7 @@ pub fn page(sight: Sight<'_>, view: &LossesView) -> Page {
                         }
                     }
                 }
-                (Map { view: &after(sight.now.overview.map.clone(), loss), look: sight.look, sight: None, question: "Away for", answer: &answer }.html())
+                (Map { view: &after(sight.now.overview.map.clone(), loss), look: sight.look, sight: None, question: "Down for", answer: &answer }.html())
             }
         }
     };
