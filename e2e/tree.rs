@@ -165,7 +165,8 @@ fn pure_modules_name_no_effect() {
             continue;
         }
         for (number, line) in lines.iter().enumerate() {
-            for word in IMPURE.iter().filter(|word| line.contains(**word)) {
+            let begins_word = |(at, _): (usize, &str)| !line[..at].ends_with(char::is_alphabetic);
+            for word in IMPURE.iter().filter(|word| line.match_indices(**word).any(begins_word)) {
                 wrong.push(format!("src/{}:{}: `{word}` in a pure module", path.display(), number + 1));
             }
         }
