@@ -101,7 +101,10 @@ impl State {
             return;
         };
         let Some(node) = self.serving(resource).map(|(key, _)| key.node.clone()) else { return };
-        let alone = self.claims_of(resource).all(|(key, claim)| key.node == node || claim.role != Role::Promoted);
+        // A primary that somebody stopped or demoted in a maintenance keeps its claim, with a failure.
+        let alone = self
+            .claims_of(resource)
+            .all(|(key, claim)| key.node == node || claim.role != Role::Promoted || claim.failure.is_some());
         let succeeds =
             |old: &Primary| alone && old.node.as_ref() != Some(&node) && self.behind(spec, resource, &node).is_none();
         if self.primaries.get(resource).is_none_or(succeeds) {
