@@ -4,6 +4,7 @@ mod bench;
 mod browser;
 
 use crate::cluster::{Cluster, Manifests, SOON, quickstart};
+use crate::files_bench_test::document;
 use crate::services_test::{deploy, edit, has, until};
 use browser::{Browser, ENTER, LEFT};
 
@@ -64,6 +65,7 @@ fn an_operator_sees_acts_and_looks_back() {
     strangers_and_viewers_change_nothing(&cluster, &link);
     moves_by_keys_and_by_drag(&cluster, &browser);
     drains_without_the_script(&cluster, &browser);
+    holds_still_in_a_maintenance(&cluster, &browser);
     browser.open("/s/queue");
     browser.shows(".lines", "# a <b>comment</b>");
     browser.shows(".chain", "queuemail");
@@ -139,6 +141,23 @@ fn drains_without_the_script(cluster: &Cluster, browser: &Browser<'_>) {
     browser.click(".said a");
     agree(browser, "End the drain of n3");
     browser.set_script(true);
+}
+
+fn holds_still_in_a_maintenance(cluster: &Cluster, browser: &Browser<'_>) {
+    // The node cannot store its past, as on a full disk.
+    cluster.lab.node("n1").sh("ln -sf /dev/full /var/lib/hafen/past.jsonl").ok();
+    browser.open("/");
+    browser.click("p.key a[href*=maintenance]");
+    browser.shows("#act", "nothing that fails there is recovered");
+    agree(browser, "aintenance");
+    browser.shows(".notes", "maintenance");
+    browser.inspect("maintenance");
+    browser.click(".said a");
+    agree(browser, "End");
+    browser.open("/act?operation=cleanup&resource=queue");
+    agree(browser, "queue");
+    browser.shows(".said", "failures of queue are forgotten");
+    until(cluster, "n1", "test -f /var/lib/hafen/past.jsonl");
 }
 
 fn loses_a_node_and_then_the_quorum(cluster: &Cluster, browser: &Browser<'_>) {
@@ -221,6 +240,8 @@ fn a_change_in_the_console_is_a_commit() {
         browser.inspect(&format!("list-{page}"));
     }
 
+    confirms_a_commit_and_folds_the_map(&cluster, &browser, manifests.clone());
+
     node.sh("git init -q --bare -b main /srv/shared/forge.git; ssh-keygen -q -t ed25519 -N '' -f /root/ada").ok();
     let signers =
         format!("signers: {{ ssh: [\"ada@example.org {}\"] }}", node.sh("cut -d' ' -f1,2 /root/ada.pub").ok());
@@ -230,8 +251,24 @@ fn a_change_in_the_console_is_a_commit() {
     edit(&mut manifests, "cluster.yaml", "spec: {}", &rules);
     cluster.commit(node, &manifests);
     node.sh("cd /root/manifests && git config gpg.format ssh && git config user.signingKey /root/ada && git commit -q --amend -S --no-edit \
-             && git push -qu /srv/shared/forge.git main && git push -q /var/lib/hafen/repo.git main && hafen wait --for synced").ok();
+             && git push -qu /srv/shared/forge.git main && git push -q -o allow-removals /var/lib/hafen/repo.git main && hafen wait --for synced").ok();
     goes_to_the_forge_and_is_never_signed(&cluster, &browser);
+}
+
+fn confirms_a_commit_and_folds_the_map(cluster: &Cluster, browser: &Browser<'_>, mut manifests: Manifests) {
+    let idle = |n| document("Resource", &format!("idle{n:02}"), "agent: \"ocf:heartbeat:Dummy\", targetRole: Stopped");
+    manifests.insert("idle.yaml".into(), (0..61).map(idle).collect());
+    let slow = "agent: \"ocf:heartbeat:Delay\", params: { startdelay: \"12\", stopdelay: \"0\", mondelay: \"0\" }";
+    manifests.insert("slow.yaml".into(), document("Resource", "slow", slow));
+    edit(&mut manifests, "cluster.yaml", "spec: {}", "spec: { confirmation: { by: Operator, deadline: 10m } }");
+    cluster.push("n1", &manifests, "-o allow-held").ok();
+    browser.open("/");
+    browser.shows("#map", "▸");
+    browser.shows("#map .note", "start");
+    browser.inspect("folded");
+    browser.click(".notes a[href*=confirm]");
+    agree(browser, "");
+    browser.shows(".said", "is confirmed");
 }
 
 fn goes_to_the_forge_and_is_never_signed(cluster: &Cluster, browser: &Browser<'_>) {

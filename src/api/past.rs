@@ -17,7 +17,7 @@ pub struct Moment {
     pub index: u64,
     pub at_ms: u64,
     pub events: Vec<Event>,
-    /// By resource. The oldest moment has all of them.
+    /// The marks that have changed, by resource. The oldest moment has all marks.
     pub marks: BTreeMap<String, Marks>,
 }
 
@@ -25,7 +25,7 @@ pub struct Moment {
 pub struct Past {
     moments: VecDeque<Moment>,
     newest: BTreeMap<String, Marks>,
-    /// Of all moments but the oldest.
+    /// The weight of all moments but the oldest.
     weight: usize,
 }
 
@@ -46,7 +46,7 @@ impl Moment {
 }
 
 impl Past {
-    /// The oldest first.
+    /// All moments, the oldest first.
     pub fn moments(&self) -> &VecDeque<Moment> {
         &self.moments
     }

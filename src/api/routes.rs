@@ -27,9 +27,10 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
+use futures_util::StreamExt;
 use serde::Deserialize;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The largest request, which is a tree of manifests. As JSON they are a little longer.
 const BODY_LIMIT: usize = (MAX_TOTAL_BYTES + MAX_TOTAL_BYTES / 4) as usize;
@@ -41,6 +42,8 @@ const EVENTS_LIMIT: usize = 10_000;
 const EVENTS_DEFAULT: usize = 100;
 /// The number of commits in a history if the request sets no limit.
 const HISTORY_DEFAULT: usize = 20;
+/// How often an endless answer checks that its token is still valid.
+const TOKEN_CHECK: Duration = Duration::from_secs(1);
 
 /// All routes, for one door.
 pub fn router<B: Backend>(backend: Arc<B>, door: Door) -> Router {
@@ -103,13 +106,14 @@ impl<B> Clone for Guard<B> {
 }
 
 async fn check_access<B: Backend>(State(guard): State<Guard<B>>, mut request: Request, next: Next) -> Response {
+    let token = bearer(request.headers()).filter(|_| guard.door == Door::Network);
     let caller = match guard.door {
         Door::Local => {
             let peer = request.extensions().get::<ConnectInfo<socket::Peer>>().map(|info| info.0.clone());
             Ok(socket::caller(peer.as_ref(), request.headers()))
         }
-        Door::Network => match bearer(request.headers()) {
-            Some(token) => guard.backend.bearer(&token).await,
+        Door::Network => match &token {
+            Some(token) => guard.backend.bearer(token).await,
             None => Err("no token was shown".to_owned()),
         },
     };
@@ -119,7 +123,14 @@ async fn check_access<B: Backend>(State(guard): State<Guard<B>>, mut request: Re
     }
     let caller = caller.unwrap_or(Caller { name: "unknown".into(), access: Access::Anyone });
     request.extensions_mut().insert(caller);
-    next.run(request).await
+    let answer = next.run(request).await;
+    let Some(token) = token.filter(|_| answer.extensions().get::<Endless>().is_some()) else { return answer };
+    let expired = async move {
+        while guard.backend.bearer(&token).await.is_ok() {
+            tokio::time::sleep(TOKEN_CHECK).await;
+        }
+    };
+    answer.map(|body| Body::from_stream(body.into_data_stream().take_until(expired)))
 }
 
 fn bearer(headers: &HeaderMap) -> Option<String> {

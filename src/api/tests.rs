@@ -173,6 +173,8 @@ impl Backend for StandIn {
         let access = match token {
             "viewer" => Access::Viewer,
             "operator" => Access::Operator,
+            // It is good for one request.
+            "brief" if self.hints.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 0 => Access::Viewer,
             _ => return Err("the token is unknown".into()),
         };
         Ok(Caller { name: token.to_owned(), access })
@@ -476,6 +478,7 @@ async fn on_the_network_the_token_decides_and_the_reason_is_told() {
     assert_eq!(ask("GET", "/v1/status", Some("viewer")).await.0, StatusCode::OK);
     assert_eq!(ask("POST", "/v1/operate", Some("operator")).await.0, StatusCode::OK);
     assert_eq!(ask("POST", "/v1/join", None).await.0, StatusCode::OK);
+    assert_eq!(ask("GET", "/v1/events/follow", Some("brief")).await.0, StatusCode::OK, "a stream ends with its token");
 }
 
 #[tokio::test]

@@ -14,7 +14,8 @@
 //! of a revision · `compare` differences from the target · `sync` git objects · `follow` `source.url` · `report`
 //! results of commits, sent to a forge · `backend` requests of people, hooks and agents · `shims` Pacemaker's tools ·
 //! `why` causes, with commits · `history` the followed commits and their signatures · `disk` free space · `secrets` the
-//! daemon's own secrets.
+//! daemon's own secrets · `try_files` the checks of a push on the nodes · `edit` commits of the console · `changes` wakes
+//! open pages · `journal` stores the last 30 days.
 
 mod addresses;
 mod admit;

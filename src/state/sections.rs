@@ -222,6 +222,23 @@ mod tests {
     }
 
     #[test]
+    fn stored_sessions_and_files_are_read_back() {
+        let digest = serde_json::to_string(&Digest::default()).unwrap();
+        let session = r#"{"user":"ann","node":"n1","author":"Ann <a@b>","may_act":true,"made_ms":1,"link_ends_ms":null,"ends_ms":9}"#;
+        let fit = format!(r#"{{"fit":{{"stamp":{digest},"epoch":3,"is":"Ready","note":""}},"since":4,"voided":null}}"#);
+        let primary = r#"{"node":"n2","since":5,"demoted":false,"in_sync":["n1"],"joined":[]}"#;
+        let stored = [
+            ("sessions", format!(r#"{{"all":{{{digest}:{session}}}}}"#)),
+            ("files", format!(r#"{{"fits":{{"Resource/db":{{"n1":{fit}}}}},"primaries":{{"db":{primary}}}}}"#)),
+        ];
+        let section = |(name, json): (&str, String)| (name.to_owned(), Section { level: 3, json: json.into() });
+        let (sections, mut state) = (Sections(stored.map(section).into()), State::default());
+        sections.clone().enter_state(&mut state).unwrap();
+        assert!(state.sessions.get(&Digest::default(), 8).is_some_and(|session| session.may_act));
+        assert_eq!(Sections::of_state(&state), sections);
+    }
+
+    #[test]
     fn a_spec_keeps_the_fields_of_its_sections() {
         let mut spec = crate::plan::testing::World::new(&["n1"]).spec;
         assert!(Sections::of_spec(&spec).is_empty(), "older programs can read a spec without newer settings");

@@ -7,7 +7,8 @@
 //! Files: `status` the present state · `diff` differences between manifests · `plan` planned actions and their reasons
 //! · `history` the followed commits and their signatures · `why` the causes of events · `whatif` the effects of
 //! simulated faults · `render` the documents after the overlays · `fmt` the results of formatting · `comment` the
-//! result of a comment on a merge request · `request` the requests and the answers to them. The schemas are
+//! result of a comment on a merge request · `overview` what is wrong, and the map · `edit` a change of one file ·
+//! `sessions` who is signed in · `request` the requests and the answers to them. The schemas are
 //! `schemas/output-*.json`; a test compares them with these types.
 
 mod comment;
