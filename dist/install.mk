@@ -41,7 +41,7 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 	$(BIN) completion bash > $(DESTDIR)$(BASHDIR)/hafen
 	$(BIN) completion zsh > $(DESTDIR)$(ZSHDIR)/_hafen
 	$(BIN) completion fish > $(DESTDIR)$(FISHDIR)/hafen.fish
-	if [ -d manifests ]; then (cd manifests && find . -type f \( -name '*.yaml' -o -name '*.md' \)) | \
+	if [ -d manifests ]; then (cd manifests && find . -type f) | \
 	  while read -r file; do $(INSTALL) -D -m 0644 "manifests/$$file" "$(DESTDIR)$(EXAMPLEDIR)/$$file" || exit 1; done; fi
 	(cd docs && find . -type f) | \
 	  while read -r file; do $(INSTALL) -D -m 0644 "docs/$$file" "$(DESTDIR)$(DOCDIR)/$$file" || exit 1; done

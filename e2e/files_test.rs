@@ -50,7 +50,7 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     }
     assert_eq!(etc(node), before);
 
-    deploy(&cluster, "n1", &manifests("first"));
+    has(&deploy(&cluster, "n1", &manifests("first")), "~ a file that lies there is replaced, and kept");
     agree(&cluster, "sesame");
     assert_eq!(node.sh("stat -c '%U %a' /mnt/small/b /etc/app").ok(), "nobody 600\nroot 755");
     has(&node.sh("ip address").ok(), "10.77.0.105/24");

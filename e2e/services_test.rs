@@ -187,6 +187,7 @@ fn a_balancer_a_time_server_and_a_database_move_with_all_that_is_theirs() {
     let answer = deploy(&cluster, "n3", &manifests);
     ["reload", "+   http-response set-header By hafen"].iter().for_each(|part| has(&answer, part));
     until(&cluster, "n3", &format!("{web} -I | grep -qi 'by: hafen'"));
+    has(&n3.sh("hafen rollback --dry-run").ok(), "-   http-response set-header By hafen");
 
     let written = || n3.sh("stat -c '%i %y' /etc/haproxy/haproxy.cfg").ok();
     let (file, index) = (written(), cluster.status("n3").expect("a status")["index"].clone());

@@ -103,8 +103,12 @@ pub fn file_changes(spec: &Spec, state: &State) -> (Vec<FileChange>, Vec<String>
             } else {
                 ChangeKind::Changed
             };
+            let adopts = both[1].is_some_and(|set| set.files().any(|(own, file)| *own == path && file.adopt));
+            let adopted =
+                (adopts && was.is_none()).then(|| "~ a file that lies there is replaced, and kept".to_owned());
+            let changed = is.map(|is| lines(was.as_ref(), &is)).unwrap_or_default();
             let lines: Vec<String> =
-                is.map(|is| lines(was.as_ref(), &is)).iter().flatten().map(|line| secrets.shown("", line)).collect();
+                adopted.into_iter().chain(changed.iter().map(|line| secrets.shown("", line))).collect();
             let same = |other: &&mut FileChange| (&other.path, other.change, &other.lines) == (&path, change, &lines);
             match changes[first..].iter_mut().find(same) {
                 Some(other) => {

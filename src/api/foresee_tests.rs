@@ -4,9 +4,9 @@ use super::error::ErrorCode;
 use super::operate::{Ready, prepare};
 use super::types::{OperateRequest, Operation, WaitFor};
 use super::*;
-use crate::model::{Digest, Reading, Revision, Strength};
+use crate::model::{Digest, FileSet, FileSets, Fitness, Reading, Revision, SetId, Strength};
 use crate::plan::testing::World;
-use crate::state::{Membership, OverrideKind, Scope, State, Target};
+use crate::state::{Fit, Membership, OverrideKind, Scope, State, Target};
 use std::sync::Arc;
 
 /// A state in which the spec of this world is the target.
@@ -47,6 +47,18 @@ pub fn group_on_n1() -> World {
 fn a_move_to_a_node_that_may_run_it_is_accepted_and_waits_for_all_members() {
     let ready = move_to(&group_on_n1(), "g", "n2").expect("nothing is in the way");
     assert_eq!(ready.wait_for, WaitFor::RunsOn { instances: vec!["ip".into(), "db".into()], node: "n2".into() });
+}
+
+#[test]
+fn a_move_to_a_node_that_cannot_use_the_files_is_refused() {
+    let (mut w, id) = (group_on_n1(), SetId::Resource("db".into()));
+    let set =
+        FileSet { homes: w.spec.nodes.keys().map(|node| (node.clone(), Vec::new())).collect(), ..FileSet::default() };
+    w.spec.files = Arc::new(FileSets { sets: [(id.clone(), set)].into(), ..FileSets::default() });
+    let fit = Fit { stamp: Digest::default(), epoch: None, is: Fitness::Unfit("no key".into()), note: String::new() };
+    w.state.put_fit(&id, &"n2".into(), fit, w.state.index);
+    assert!(refused(move_to(&w, "g", "n2")).starts_with("db would go to n2, where its files cannot be used: no key"));
+    assert!(move_to(&w, "g", "n3").is_ok());
 }
 
 #[test]

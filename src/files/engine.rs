@@ -11,6 +11,8 @@ use std::sync::Arc;
 pub(super) const MAX_STEPS: u64 = 1_000_000;
 /// Allows ten levels of includes: the engine counts ten for each, and one for each loop.
 const MAX_DEPTH: usize = 120;
+/// How the text begins that stands for a secret where no key opens it.
+pub(super) const STAND_IN: &str = "(secret ";
 
 pub(super) fn engine(sets: &Arc<FileSets>, delimiters: Delimiters) -> Environment<'static> {
     let mut syntax = SyntaxConfig::builder();
@@ -48,6 +50,11 @@ pub(super) fn engine(sets: &Arc<FileSets>, delimiters: Delimiters) -> Environmen
             filters::join(state, all_defined(list)?, joiner, field, named)
         },
     );
+    // Only the node knows whether a secret is a number.
+    engine.add_filter("int", |state: &State, value: &Value, default, base, named| match value.as_str() {
+        Some(text) if text.starts_with(STAND_IN) => Ok(value.clone()),
+        _ => filters::int(state, value, default, base, named),
+    });
     engine.add_filter("tojson", |value: &Value, indent: Option<Value>, named: Kwargs| {
         filters::tojson(all_defined(value)?, indent, named)
     });

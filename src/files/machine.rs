@@ -1,4 +1,4 @@
-//! The steps on a machine from which all work with files is made.
+//! All work with files is made of these steps on a machine.
 
 use super::{Entry, Ledger, Progress, Records};
 use crate::model::{SecretRefs, SetId};
@@ -28,7 +28,7 @@ pub trait Machine {
     /// Removes the staged file, if there is one.
     fn discard(&mut self, path: &str) -> Step;
     fn remove(&mut self, path: &str) -> Step;
-    /// Leaves a folder that is not empty.
+    /// Removes a folder, unless something lies in it.
     fn remove_folder(&mut self, path: &str) -> Step;
     /// Keeps a copy of an edited file for good. Returns where.
     fn keep(&mut self, path: &str, entry: &Entry) -> Step<String>;

@@ -1,6 +1,6 @@
 //! Renders a set for one node and role, and notes what its templates read.
 
-use super::engine::{MAX_STEPS, engine};
+use super::engine::{MAX_STEPS, STAND_IN, engine};
 use crate::model::{
     Delimiters, FileSet, FileSets, FileSource, NodeId, Places, ResourceId, Role, SecretRef, SetId, suggest,
 };
@@ -86,7 +86,7 @@ impl fmt::Display for Fault {
 /// Texts in place of the secrets of a set. Each changes when its secret changes in git.
 pub fn stand_ins(set: &FileSet) -> Vec<BTreeMap<String, String>> {
     let text = |(name, secret): (&String, &SecretRef)| {
-        (name.clone(), format!("(secret {name}, {})", secret.comparable().trim_matches(['(', ')'])))
+        (name.clone(), format!("{STAND_IN}{name}, {})", secret.comparable().trim_matches(['(', ')'])))
     };
     set.parts.iter().map(|part| part.secrets.iter().map(text).collect()).collect()
 }

@@ -74,6 +74,7 @@ fn templates_escape_only_by_hand_and_keep_their_last_newline() {
         assert_eq!(render(template).map(|file| (file.text, file.mode)), Ok((text.to_owned(), 0o644)), "{template}");
     }
     assert_eq!(render("{{ secrets.admin }}").unwrap().mode, 0o600);
+    assert_eq!(render("{{ secrets.admin | int }}"), render("{{ secrets.admin }}"));
 }
 
 #[test]

@@ -94,9 +94,21 @@ pub fn rendered(files: &[SourceFile]) -> Rendered {
     let files = in_order(files);
     let mut report = Report::new(Purpose::Plan, &files);
     let documents = parse_all(&files, &mut report);
-    let documents = super::put_together(&files, documents, &mut report);
+    let mut documents = super::put_together(&files, documents, &mut report);
+    documents.iter_mut().for_each(|(file, document)| name_templates_from_the_root(&files, *file, &mut document.root));
     let documents = documents.iter().map(|(file, document)| render(&files, &report, *file, document)).collect();
     Rendered { documents, diagnostics: report.finish().0 }
+}
+
+/// A printed document lies in no folder, so the path of a template begins at the root of the manifests.
+fn name_templates_from_the_root(files: &[&SourceFile], file: usize, root: &mut Node) {
+    let Some(Value::Map(entries)) = root.at_mut(&["spec", "files"]).map(|all| &mut all.value) else { return };
+    for entry in entries {
+        let Some((path, None)) = super::templates::template_of(files, file, &entry.value) else { continue };
+        if let Some(template) = entry.value.at_mut(&["template"]) {
+            template.value = Value::Scalar(Scalar { text: path, plain: false });
+        }
+    }
 }
 
 fn render(files: &[&SourceFile], report: &Report, file: usize, document: &YamlDocument) -> RenderedDocument {

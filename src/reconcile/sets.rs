@@ -33,6 +33,10 @@ const SPREAD: Duration = Duration::from_secs(5);
 const TRIAL: Duration = Duration::from_secs(3);
 /// A start this soon after a failure is the answer to that failure.
 const RECOVERY_MS: u64 = 60_000;
+/// While sets wait for their first look, reports gather for this long. Each entry of the log costs every node a plan.
+const GATHER: Duration = Duration::from_millis(500);
+/// Fewer waiting sets than this are done in a moment, so nothing gathers for them.
+const MANY: usize = 16;
 /// The longest text in a report.
 const MAX_TEXT: usize = 600;
 
@@ -44,6 +48,8 @@ pub(super) struct Sets {
     /// The state from which `places` and the keys of `all` come.
     seen: LogIndex,
     places: Arc<Places>,
+    /// When reports were last proposed.
+    reported: Duration,
 }
 
 /// What the result of a job depends on.
@@ -217,8 +223,12 @@ impl Node {
             }
         }
         removed.iter().for_each(|id| _ = self.sets.all.remove(id));
-        for report in reports {
-            self.propose_once(Tag::Fit(report.set.clone()), Command::Fits(report));
+        let unseen = jobs.iter().filter(|((is_known, ..), ..)| !is_known).count();
+        if unseen < MANY || self.now >= self.sets.reported + GATHER {
+            self.sets.reported = self.now;
+            for report in reports {
+                self.propose_once(Tag::Fit(report.set.clone()), Command::Fits(report));
+            }
         }
         let next = jobs.into_iter().min_by_key(|(urgency, ..)| *urgency).filter(|_| self.sets.running.is_none());
         let (Some((_, set, basis, errand)), Some(spec)) = (next, self.state.spec()) else { return };

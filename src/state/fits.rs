@@ -19,7 +19,7 @@ pub struct Fit {
     /// The claim under which the service ran there.
     pub epoch: Option<Epoch>,
     pub is: Fitness,
-    /// Becomes an event when it changes.
+    /// A text for people. A new one becomes an event.
     pub note: String,
 }
 

@@ -87,7 +87,7 @@ pub struct FileChange {
     /// The owner, such as `Resource/ldap`.
     pub of: String,
     pub nodes: Vec<String>,
-    /// The lines that go (`- `) and come (`+ `), and a new owner or mode (`~ `), with secrets hidden. Empty for viewers.
+    /// The lines that go (`- `) and come (`+ `), and a new owner, a new mode or an adoption (`~ `), with secrets hidden. Empty for viewers.
     pub lines: Vec<String>,
 }
 

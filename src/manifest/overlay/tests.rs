@@ -97,6 +97,17 @@ fn what_is_rendered_reads_as_the_same_cluster_and_has_an_origin_for_every_field(
 }
 
 #[test]
+fn a_rendered_document_names_its_template_from_the_root() {
+    let mut files = example("prod");
+    let motd = "apiVersion: hafen/v1alpha1\nkind: Files\nmetadata: { name: motd }\n\
+                spec: { files: { /etc/motd: { template: motd.j2 } } }";
+    files.extend([file("base/motd.yaml", motd), file("base/motd.j2", "hello")]);
+    let documents = rendered(&files).documents;
+    let motd = documents.iter().find(|document| document.value["kind"] == "Files").unwrap();
+    assert_eq!(motd.value["spec"]["files"]["/etc/motd"]["template"], "base/motd.j2");
+}
+
+#[test]
 fn origins_say_who_says_a_field() {
     let output = rendered(&example("prod"));
     let field = |name: &str, path: &str| {

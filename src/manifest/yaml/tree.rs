@@ -103,6 +103,15 @@ impl Scalar {
 }
 
 impl Node {
+    pub fn at_mut(&mut self, path: &[&str]) -> Option<&mut Self> {
+        path.iter().try_fold(self, |node, key| match &mut node.value {
+            Value::Map(entries) => {
+                entries.iter_mut().find(|entry| entry.key.text == *key).map(|entry| &mut entry.value)
+            }
+            Value::List(_) | Value::Scalar(_) => None,
+        })
+    }
+
     pub fn entry(&self, key: &str) -> Option<&Entry> {
         match &self.value {
             Value::Map(entries) => entries.iter().find(|entry| entry.key.text == key),
