@@ -1,7 +1,7 @@
 //! The console, in a real browser against a real cluster.
 
 mod bench;
-mod browser;
+pub mod browser;
 
 use crate::cluster::{Cluster, Manifests, SOON, quickstart};
 use crate::files_bench_test::document;
@@ -20,18 +20,18 @@ fn shop() -> Option<(Cluster, Manifests)> {
     Some((cluster, manifests))
 }
 
-fn login(cluster: &Cluster, node: &str, options: &str) -> String {
+pub fn login(cluster: &Cluster, node: &str, options: &str) -> String {
     cluster.lab.node(node).sh(&format!("hafen login {options} 2>/dev/null")).ok()
 }
 
-fn sign_in(browser: &Browser<'_>, link: &str) {
+pub fn sign_in(browser: &Browser<'_>, link: &str) {
     browser.open(link);
     browser.click("button.main");
     browser.shows("#age", "live");
 }
 
 /// Signs in without a browser. Returns a command that lacks only the path.
-fn curl(cluster: &Cluster, link: &str) -> String {
+pub fn curl(cluster: &Cluster, link: &str) -> String {
     let (origin, secret) = link.split_once("/login/").expect("a link");
     let jar = cluster.lab.dir().join(secret);
     cluster.lab.client_sh(&format!("curl -skf --noproxy '*' -c {jar:?} -H 'Origin: {origin}' -d '' {link}")).ok();
@@ -40,7 +40,7 @@ fn curl(cluster: &Cluster, link: &str) -> String {
 
 /// Gives the reason in the open form, and sends it.
 #[track_caller]
-fn agree(browser: &Browser<'_>, title: &str) {
+pub fn agree(browser: &Browser<'_>, title: &str) {
     browser.shows("#act h1", title);
     browser.press("#act [name=reason]", &format!("<i>why</i>{ENTER}"));
     browser.shows(".said[role=status]", "");
@@ -162,6 +162,8 @@ fn holds_still_in_a_maintenance(cluster: &Cluster, browser: &Browser<'_>) {
 
 fn loses_a_node_and_then_the_quorum(cluster: &Cluster, browser: &Browser<'_>) {
     cluster.hafen("n1", "move web --to n2").ok();
+    // A node gathers changes for a moment before it stores them.
+    until(cluster, "n1", "hafen overview --at 999999 | grep 'web-server.*runs on n2'");
     let before = cluster.status("n1").expect("it answers")["index"].clone();
     cluster.lab.node("n2").set_stack("sleep infinity");
     browser.open("/act?fence=n2");
@@ -264,7 +266,7 @@ fn confirms_a_commit_and_folds_the_map(cluster: &Cluster, browser: &Browser<'_>,
     cluster.push("n1", &manifests, "-o allow-held").ok();
     browser.open("/");
     browser.shows("#map", "▸");
-    browser.shows("#map .note", "start");
+    browser.shows("#map", "slow");
     browser.inspect("folded");
     browser.click(".notes a[href*=confirm]");
     agree(browser, "");

@@ -502,7 +502,9 @@ impl Node {
     fn waits_for_joins(&self, spec: &Spec) -> bool {
         let within = self.suspect_after();
         let joined = |name: &NodeId| {
-            let node = self.state.nodes.get(name).filter(|node| node.membership == Membership::Online);
+            // A boot that has just been lost was heard a moment ago, but will not join.
+            let has_joined = |is| matches!(is, Membership::Online | Membership::Suspect | Membership::Fenced);
+            let node = self.state.nodes.get(name).filter(|node| has_joined(node.membership));
             node.is_some_and(|node| {
                 let boot = &node.incarnation.boot;
                 let here = name == &self.config.node && boot == &self.config.incarnation.boot;
