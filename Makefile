@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 CARGO ?= cargo
 
-.PHONY: help deps build dist verify fix agents test demo db-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build dist verify fix agents test demo db-test guest-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
 
@@ -40,6 +40,12 @@ demo: deps ## three nodes, one push, one power cut; without root too
 db-test: ## ten power cuts each for replicated PostgreSQL, MariaDB, Galera and Redis (DB=redis, ROUNDS=10; as root, minutes)
 	@./e2e/deps.sh databases
 	$(CARGO) test --locked --test e2e db_test::replicated_$(DB) -- --ignored --nocapture --test-threads=1
+
+guest-test: deps ## guests of libvirt: each step of a live move is cut, answers get lost, a drain is timed (as root, minutes)
+	$(CARGO) test --locked --test e2e guests::ordeals -- --ignored --nocapture --test-threads=1
+
+drbd-test: build ## a guest on DRBD in virtual machines: power cuts, moves and cut links (ROUNDS=10; as root, half an hour)
+	@./e2e/vm/drbd.sh
 
 vm-test: deb ## the package on three Debian machines with systemd, DRBD and MariaDB (as root, minutes; apt installs qemu)
 	@./e2e/vm/systemd.sh

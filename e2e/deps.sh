@@ -39,17 +39,20 @@ haproxy:/usr/sbin/haproxy
 postgresql:/usr/share/doc/postgresql
 chromium:/usr/bin/chromium|/usr/bin/chromium-browser
 chromium-driver:/usr/bin/chromedriver
+libvirt-daemon-system:/etc/libvirt/qemu.conf
+libvirt-clients:/usr/bin/virsh
+libxml2-utils:/usr/bin/xmllint
+qemu-system-x86:/usr/bin/qemu-system-x86_64
+qemu-utils:/usr/bin/qemu-img
+xorriso:/usr/bin/xorrisofs
 "
 # `make db-test` needs more.
 [ "${1:-}" != databases ] || NEEDED="$NEEDED
 bc:/usr/bin/bc
-libxml2-utils:/usr/bin/xmllint
 redis-server:/usr/bin/redis-server
 "
 # So do the virtual machines.
 [ "${1:-}" != machines ] || NEEDED="$NEEDED
-qemu-system-x86:/usr/bin/qemu-system-x86_64
-qemu-utils:/usr/bin/qemu-img
 mmdebstrap:/usr/bin/mmdebstrap
 cpio:/bin/cpio
 kmod:/sbin/modprobe
@@ -96,6 +99,8 @@ if [ -n "$missing" ]; then
         done
         # shellcheck disable=SC2086 # a list of package names
         apt-get install -qq -y --no-install-recommends $missing
+        # QEMU removes the tools of another version of itself.
+        [ -e /usr/bin/qemu-img ] || apt-get install -qq -y --no-install-recommends qemu-utils
     fi
 fi
 

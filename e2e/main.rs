@@ -17,6 +17,7 @@ mod files_bench_test;
 mod files_test;
 mod forge_test;
 mod gate_test;
+mod guests;
 mod lab;
 mod lab_test;
 mod life_test;

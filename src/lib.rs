@@ -11,6 +11,7 @@ pub mod files;
 pub mod forge;
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod guest;
 pub mod log;
 pub mod manifest;
 pub mod model;

@@ -6,7 +6,7 @@
 set -eu
 HERE=$(dirname "$(readlink -f "$0")") DIR=${VM_DIR:-/var/tmp/hafen-vm}
 PACKAGES=systemd-sysv,libpam-systemd,dbus,udev,kmod,e2fsprogs,iproute2,iputils-ping,iputils-arping,procps,psmisc
-PACKAGES=$PACKAGES,busybox-static,socat,git,resource-agents,drbd-utils,mariadb-server
+PACKAGES=$PACKAGES,busybox-static,socat,git,drbd-utils,${VM_PACKAGES:-resource-agents,mariadb-server}
 ROOT=$DIR/root-$(echo $PACKAGES | cksum | cut -d' ' -f1)
 case $DIR in /tmp | /tmp/* | / | '') echo "VM_DIR=$DIR: use a folder that nobody clears" >&2; exit 64 ;; esac
 [ "$(id -u)" = 0 ] || { echo "virtual machines need root, to install packages and to make their network" >&2; exit 1; }

@@ -9,7 +9,7 @@
 //! on disk), `leftovers` (ends what interrupted operations leave behind), `presence` (which agents have run on this
 //! node), `cgroup` and `watch` (detect the end of a service at once), `ocf` (environment of an agent), `systemd`,
 //! `fence` and `redfish`, `catalogue` (which agents are installed), `shim` (Pacemaker's tools as agents call them),
-//! `files` (rendered files on this disk), `runner` (connects all of these).
+//! `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD), `runner` (connects all of these).
 //!
 //! Invariants: every action except a monitor is recorded on disk before its program runs. A time-out ends the whole
 //! process group and gives [`ExecStatus::TimedOut`](crate::model::ExecStatus), never a guess. No output contains a
@@ -22,6 +22,7 @@ pub mod catalogue;
 mod cgroup;
 pub mod fence;
 mod files;
+pub mod guest;
 mod journal;
 mod leftovers;
 #[doc(hidden)]

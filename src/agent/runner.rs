@@ -7,6 +7,7 @@
 //!
 //! Invariants: an action that has begun runs to its end or its time-out, even if the caller stops waiting for it.
 
+mod guests;
 mod with_files;
 
 use super::AgentError;
@@ -97,6 +98,7 @@ struct Shared {
     leftovers: Leftovers,
     presence: Presence,
     machine: ThisMachine,
+    guests: guests::Guests,
     /// One piece of work at a time for each set of files.
     turns: std::sync::Mutex<BTreeMap<SetId, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -145,6 +147,7 @@ impl Runner {
                 key_file: config.key_file.clone(),
             },
             turns: Default::default(),
+            guests: Default::default(),
             leftovers,
             presence,
             cgroups: Cgroups::find(config.cgroup.clone(), &config.data_dir),
@@ -245,6 +248,7 @@ impl Shared {
             (_, Some(OnChange::Command(command))) => {
                 self.run_program(&request, true, files::program(command, request.timeout)).await
             }
+            _ if agent.is_guest() => self.run_guest(&request).await,
             (AgentRef::Ocf { provider, name }, _) => match self.open_secrets(&request).await {
                 Ok((secrets, without)) => {
                     hidden = secrets::hidden(&secrets);
@@ -461,6 +465,7 @@ impl Shared {
     fn watch(&self, instance: &InstanceId, agent: &AgentRef) {
         match agent {
             AgentRef::Foreign { .. } => {}
+            _ if agent.is_guest() => self.watch_guest(instance),
             AgentRef::Ocf { .. } => {
                 if let Some(folder) = self.cgroups.run_folder(instance) {
                     self.watches.arm(instance, folder);

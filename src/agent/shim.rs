@@ -211,7 +211,9 @@ pub fn install_shims(shim_dir: &Path, hafen_binary: &Path) -> Result<(), AgentEr
         let first = if tool == "crm_node" { name } else { "" };
         (tool, format!("#!/bin/sh\n{first}exec '{binary}' shim {tool} \"$@\"\n"))
     };
-    for (tool, text) in TOOLS.into_iter().map(script).chain([("pacemakerd", PACEMAKERD.to_owned())]) {
+    let others =
+        [("pacemakerd", PACEMAKERD.to_owned()), (super::guest::HANDLER, super::guest::handler_script(&binary))];
+    for (tool, text) in TOOLS.into_iter().map(script).chain(others) {
         let path = shim_dir.join(tool);
         // Write a new file and rename it, because an agent may be running the old one.
         let new = shim_dir.join(format!(".{tool}.new"));

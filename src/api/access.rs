@@ -70,11 +70,13 @@ pub enum Route {
     Login,
     Sessions,
     EndSession,
+    OpenConsole,
+    SendKeys,
 }
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 29] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 31] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
@@ -109,6 +111,8 @@ impl Route {
         (Self::Login, Method::POST, "/v1/login", Access::Local),
         (Self::Sessions, Method::GET, "/v1/sessions", Access::Operator),
         (Self::EndSession, Method::POST, "/v1/sessions/{id}/end", Access::Operator),
+        (Self::OpenConsole, Method::POST, "/v1/guests/{guest}/console", Access::Operator),
+        (Self::SendKeys, Method::POST, "/v1/consoles/{id}", Access::Operator),
     ];
 }
 

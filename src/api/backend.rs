@@ -6,6 +6,7 @@
 
 use super::access::Caller;
 use super::error::ApiError;
+use super::guests::OpenConsole;
 use super::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
     FenceRequest, FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall,
@@ -18,6 +19,7 @@ use crate::net::Contacts;
 use crate::reconcile::Checked;
 use crate::state::port::{Applied, Leadership, ProposeError};
 use crate::state::{Command, Event, State};
+use axum::body::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -124,4 +126,12 @@ pub trait Backend: Send + Sync + 'static {
     fn output(&self, instance: InstanceId, node: Option<NodeId>) -> impl Future<Output = Answer<OutputView>> + Send;
     /// Begins to drain and stop this daemon. Returns at once.
     fn shutdown(&self, what: ShutdownKind) -> impl Future<Output = Answer<()>> + Send;
+    /// Opens the screen or the serial line of a guest, on whichever node it runs.
+    fn open_console(
+        &self,
+        guest: ResourceId,
+        screen: bool,
+        by: Caller,
+    ) -> impl Future<Output = Answer<OpenConsole>> + Send;
+    fn send_keys(&self, console: String, keys: Bytes) -> impl Future<Output = Answer<()>> + Send;
 }

@@ -118,6 +118,8 @@ impl Before<'_> {
             | EventKind::Reloaded
             | EventKind::Files
             | EventKind::InSync
+            | EventKind::Disk
+            | EventKind::Console
             | EventKind::Report => false,
         })
     }
@@ -174,6 +176,8 @@ fn cause(events: &[Event], event: &Event) -> Option<(usize, Known)> {
         | EventKind::Announced
         | EventKind::Files
         | EventKind::InSync
+        | EventKind::Disk
+        | EventKind::Console
         | EventKind::Report => None,
     }
 }
@@ -263,6 +267,8 @@ fn rule(spec: &Spec, event: &Event) -> Option<RuleView> {
         | EventKind::FenceCheck
         | EventKind::Files
         | EventKind::InSync
+        | EventKind::Disk
+        | EventKind::Console
         | EventKind::Report => None,
     }
 }

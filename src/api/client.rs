@@ -90,6 +90,18 @@ impl Client {
         }
     }
 
+    /// Posts nothing, and returns the answer as soon as it begins.
+    pub async fn open(&self, path: &str) -> Result<reqwest::Response, ClientError> {
+        match tokio::time::timeout(WRITE_TIMEOUT, self.request(self.http.post(address(path, &[]))).send()).await {
+            Ok(sent) => accepted(sent.map_err(|error| self.failed(error, WRITE_TIMEOUT))?).await,
+            Err(_) => Err(ClientError::TimedOut { after: WRITE_TIMEOUT }),
+        }
+    }
+
+    pub async fn send_bytes(&self, path: &str, bytes: Vec<u8>) -> Result<(), ClientError> {
+        self.send(self.http.post(address(path, &[])).body(bytes), WRITE_TIMEOUT).await.map(drop)
+    }
+
     fn request(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
         match std::env::var("SUDO_USER") {
             Ok(user) => request.header(socket::ON_BEHALF, user),

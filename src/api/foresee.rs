@@ -63,6 +63,9 @@ pub fn foresee(state: &State, operation: &Operation, commands: &[Command], force
         Operation::Stop { resource } => outlook.of_stop(&ResourceId::new(resource.as_str()), force),
         Operation::Start { resource } => Ok(outlook.of_start(&ResourceId::new(resource.as_str()))),
         Operation::Acknowledge { .. }
+        | Operation::DestroyDisk { .. }
+        | Operation::AcceptDisk { .. }
+        | Operation::AdoptDisk { .. }
         | Operation::Undrain { .. }
         | Operation::Unmove { .. }
         | Operation::Maintenance { .. }

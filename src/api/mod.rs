@@ -22,6 +22,7 @@ pub mod fence_check;
 pub mod fencing;
 pub mod file_changes;
 mod foresee;
+pub mod guests;
 mod heard;
 mod held_up;
 mod losses;

@@ -9,7 +9,7 @@ use super::error::{ApiError, ErrorCode};
 use super::foresee::foresee;
 use super::types::{OperateRequest, Operation, WaitFor};
 use crate::model::{InstanceId, Kind, LogIndex, NodeId, ResourceId, Revision, Spec, TargetRole, suggest};
-use crate::state::{Command, Membership, Override, OverrideKind, SECTIONS_LEVEL, Scope, State};
+use crate::state::{Command, DiskOrder, Membership, Override, OverrideKind, SECTIONS_LEVEL, Scope, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,11 @@ fn commands(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, 
         expires_ms: request.expires_ms,
     };
     let one = |command, wait_for, summary| Ok(Ready { commands: vec![command], wait_for, summary, stops: Vec::new() });
+    let order = |disk, order| super::guests::order(state, disk, order, by, request.dry_run);
     match &request.operation {
+        Operation::DestroyDisk { disk } => order(disk, DiskOrder::Destroy),
+        Operation::AcceptDisk { disk, node } => order(disk, DiskOrder::Accept(known_node(state, node)?)),
+        Operation::AdoptDisk { disk } => order(disk, DiskOrder::Adopt),
         Operation::Drain { node } => {
             let name = known_node(state, node)?;
             if !request.force {

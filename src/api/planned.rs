@@ -20,7 +20,8 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let touched: BTreeSet<&ResourceId> =
         actions.iter().filter_map(|action| action.instance.as_ref()).map(|id| &id.resource).collect();
     let (untouched, unchanged) = words.untouched(&touched);
-    let (files, warnings) = super::file_changes::file_changes(spec, state);
+    let (files, mut warnings) = super::file_changes::file_changes(spec, state);
+    warnings.extend(super::guests::notes(spec, state));
     PlanView {
         files,
         warnings,

@@ -90,6 +90,8 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::Login => post(console::login::<B>),
         Route::Sessions => get(console::list_sessions::<B>),
         Route::EndSession => post(console::end_session::<B>),
+        Route::OpenConsole => post(console::open_console::<B>),
+        Route::SendKeys => post(console::send_keys::<B>),
     }
 }
 

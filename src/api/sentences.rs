@@ -140,6 +140,11 @@ pub fn named(operation: &Operation) -> (String, String) {
         Operation::ConfirmOff { node, .. } => {
             (format!("State that {node} is off"), format!("fence confirm {node} --reason 'unplugged it'"))
         }
+        Operation::DestroyDisk { disk } => (format!("Destroy {disk}"), format!("vm disk destroy {disk}")),
+        Operation::AcceptDisk { disk, node } => {
+            (format!("Accept the copy of {disk} on {node}"), format!("vm disk accept {disk} --on {node}"))
+        }
+        Operation::AdoptDisk { disk } => (format!("Adopt {disk}"), format!("vm disk adopt {disk}")),
         Operation::Acknowledge { about } => {
             ("Mark the alarms as seen".into(), format!("ack {}", about.as_deref().unwrap_or("--all")))
         }

@@ -194,6 +194,12 @@ impl Backend for StandIn {
     async fn shim(&self, _call: ShimCall) -> Result<ShimView, ApiError> {
         nothing()
     }
+    async fn open_console(&self, _: ResourceId, _: bool, _: Caller) -> Result<super::guests::OpenConsole, ApiError> {
+        nothing()
+    }
+    async fn send_keys(&self, _: String, _: axum::body::Bytes) -> Result<(), ApiError> {
+        nothing()
+    }
     async fn output(&self, _instance: InstanceId, _: Option<NodeId>) -> Result<OutputView, ApiError> {
         nothing()
     }

@@ -80,7 +80,9 @@ pub fn status(input: &Input<'_>) -> StatusView {
     let fencing: Vec<_> = state.attempts.iter().rev().take(ATTEMPTS_SHOWN).map(|(id, a)| attempt(*id, a)).collect();
     let alarms = alarms(state);
     let causes = causes::find(input, &nodes, &resources, &fencing);
-    let problems = problems(input, &causes, &nodes, &resources, &fencing, now_ms);
+    let (mut problems, disks) =
+        (problems(input, &causes, &nodes, &resources, &fencing, now_ms), super::guests::disks(state));
+    problems.extend(disks.iter().filter_map(super::types::DiskView::problem));
     let health = health(input, &problems, &resources, &fencing);
     StatusView {
         api_version: ApiVersion::default(),
@@ -108,6 +110,8 @@ pub fn status(input: &Input<'_>) -> StatusView {
             .filter(|files| files.is_behind())
             .map(ToString::to_string)
             .collect(),
+        guests: super::guests::guests(state),
+        disks,
         devices: devices(input, spec),
         groups: groups(spec),
         overrides: overrides(input, now_ms),

@@ -4,8 +4,7 @@
 
 use super::error::{CliError, Kind};
 use super::term;
-use crate::manifest::{self, Loaded, Purpose, SourceFile};
-use crate::model::{AgentCatalogue, Spec, text};
+use crate::model::{Spec, text};
 use crate::pacemaker::{self, Import, ImportError, MAX_BYTES, manifests};
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
@@ -69,15 +68,6 @@ pub fn tell_losses(import: &Import) {
         let word = if loss.changes_plan { term::warn("lost") } else { term::faint("left out") };
         term::say(&format!("{word}: {loss}"));
     }
-}
-
-/// Writes an import as manifests and loads them again. Returns the files and what loading them for a plan found.
-pub fn read_back(import: &Import) -> (Vec<SourceFile>, Loaded) {
-    let files = manifests::write(&import.lasting_spec(), &import.sets).into_iter();
-    let files: Vec<SourceFile> =
-        files.map(|(path, text)| SourceFile { path: path.to_owned(), bytes: text.into_bytes() }).collect();
-    let loaded = manifest::load_for(Purpose::Plan, &files, &AgentCatalogue::default());
-    (files, loaded)
 }
 
 /// The spec of an import, with the line numbers that its objects have in the written manifests.

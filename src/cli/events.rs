@@ -81,6 +81,8 @@ pub fn line(event: &EventView) -> String {
         | EventKind::FenceCheck
         | EventKind::Files
         | EventKind::InSync
+        | EventKind::Disk
+        | EventKind::Console
         | EventKind::Report
         | EventKind::Found
         | EventKind::Evidence

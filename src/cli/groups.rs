@@ -27,6 +27,7 @@ const GROUPS: [(&str, &[&str]); 4] = [
             "undrain",
             "move",
             "maintenance",
+            "vm",
             "confirm",
         ],
     ),

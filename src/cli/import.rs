@@ -7,7 +7,9 @@
 use super::error::{CliError, Exit, Kind};
 use super::{cib, term};
 use crate::manifest::codes::Code;
+use crate::manifest::{self, Loaded, Purpose, SourceFile};
 use crate::model::Severity;
+use crate::pacemaker::{Import, manifests};
 use crate::state::StateDocument;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -49,7 +51,13 @@ struct Pacemaker {
 pub fn run(args: &Args) -> Result<Exit, CliError> {
     let From::Pacemaker(args) = &args.from;
     let import = cib::read(&args.cib, args.now)?;
-    let (files, loaded) = cib::read_back(&import);
+    let read = |path: &str| match args.out {
+        Some(_) => {
+            std::fs::read_to_string(path).map_err(|error| format!("`{path}`: {error}; import on one of its hosts"))
+        }
+        None => Err("its domain becomes a file of its own, so it needs `--out`".to_owned()),
+    };
+    let (files, loaded, notes) = convert(&import, &read);
     let could_not = |path: &Path, error: std::io::Error| {
         CliError::new(Kind::CouldNotTell, format!("failed to write `{}`: {error}", path.display()))
     };
@@ -71,11 +79,21 @@ pub fn run(args: &Args) -> Result<Exit, CliError> {
         }
     }
     cib::tell_losses(&import);
+    notes.iter().for_each(|note| term::say(note));
     // The user must change these by hand.
     let odd = Code::OddCharacter.to_string();
     let to_change = loaded.diagnostics.iter().filter(|found| found.severity == Severity::Error || found.code == odd);
     to_change.for_each(|found| term::say(&super::plan::diagnostic(found)));
     Ok(if !import.is_lossy() && loaded.spec.is_some() { Exit::Ok } else { Exit::No })
+}
+
+/// The files of an import, what reading them finds, and why guests stay resources. `read` returns a file of this machine.
+fn convert(import: &Import, read: &dyn Fn(&str) -> Result<String, String>) -> (Vec<SourceFile>, Loaded, Vec<String>) {
+    let (files, converted) = manifests::write_with_guests(&import.lasting_spec(), &import.sets, &read);
+    let files = files.into_iter().map(|(path, text)| (path.to_owned(), text)).chain(converted.templates);
+    let files: Vec<_> = files.map(|(path, text)| SourceFile { path, bytes: text.into_bytes() }).collect();
+    let loaded = manifest::load_for(Purpose::Plan, &files, &Default::default());
+    (files, loaded, converted.notes)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ fn imported(text: &str) -> Import {
 
 /// The spec of an import, after it was written as manifests and loaded again.
 fn loaded(import: &Import) -> Spec {
-    let (_, loaded) = super::cib::read_back(import);
+    let (_, loaded, _) = super::convert(import, &|_| Err(String::new()));
     let spec = loaded.spec.unwrap_or_else(|| panic!("{:#?}", loaded.diagnostics));
     Spec { origins: BTreeMap::new(), ..spec }
 }
@@ -69,7 +69,7 @@ fn what_is_written_loads_as_what_was_imported() {
 #[test]
 fn line_numbers_are_those_of_the_written_manifests() {
     let import = imported(CIB);
-    let (_, loaded) = super::cib::read_back(&import);
+    let (_, loaded, _) = super::convert(&import, &|_| Err(String::new()));
     assert_eq!(super::cib::written(&import), loaded.spec.unwrap());
 }
 

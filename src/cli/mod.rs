@@ -56,6 +56,7 @@ mod suspend;
 mod term;
 mod token;
 mod validate;
+mod vm;
 mod wait;
 mod why;
 
@@ -111,6 +112,7 @@ enum Command {
     Undrain(drain::UndrainArgs),
     Move(move_::Args),
     Maintenance(maintenance::Args),
+    Vm(vm::Args),
     Cleanup(cleanup::Args),
     Confirm(rollout::ConfirmArgs),
     Rollback(rollout::RollbackArgs),
@@ -229,6 +231,7 @@ fn dispatch(cli: Cli) -> u8 {
         Command::Output(args) => wait_for(output::run(args, &context)),
         Command::Wait(args) => wait_for(wait::run(args, &context)),
         Command::Drain(args) => wait_for(drain::drain(args, &context)),
+        Command::Vm(args) => wait_for(vm::run(args, &context)),
         Command::Undrain(args) => wait_for(drain::undrain(args, &context)),
         Command::Move(args) => wait_for(move_::run(args, &context)),
         Command::Maintenance(args) => wait_for(maintenance::run(args, &context)),

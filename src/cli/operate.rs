@@ -102,7 +102,8 @@ pub async fn operate(
 fn dry_run(operation: &Operation, summary: &str, planned: &PlanView) -> String {
     let mut text = match operation {
         // The plan does not name the commits.
-        Operation::Rollback => format!("{summary}; nothing was changed\n"),
+        Operation::DestroyDisk { .. } | Operation::AdoptDisk { .. } => return format!("{summary}\n"),
+        Operation::Rollback | Operation::AcceptDisk { .. } => format!("{summary}; nothing was changed\n"),
         _ => String::new(),
     };
     if planned.actions.is_empty() {

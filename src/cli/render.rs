@@ -21,6 +21,7 @@ The printed documents mean the same as the manifests. Fields that are not set ar
   hafen render clusters/prod
   hafen render clusters/prod --show-origin
   hafen render clusters/prod --show-origin -o json
+  hafen render --of shop
   hafen render --node n2 --lost n1 --of ldap"
 )]
 pub struct Args {
@@ -36,8 +37,8 @@ pub struct Args {
     /// With `--node`: as they are after these nodes were lost
     #[arg(long, value_name = "NODE", value_delimiter = ',', requires = "node")]
     lost: Vec<String>,
-    /// With `--node`: only those of this Resource or Files document
-    #[arg(long, value_name = "NAME", requires = "node")]
+    /// Only this document with what it expands to; with `--node`, only the files of this Resource or Files document
+    #[arg(long, value_name = "NAME")]
     of: Option<String>,
     #[command(flatten)]
     format: Format,
@@ -56,12 +57,21 @@ pub fn run(args: &Args) -> Result<Exit, CliError> {
         }
         return Ok(Exit::Ok);
     }
-    let rendered = manifest::rendered(&files);
+    let mut rendered = manifest::rendered(&files);
     let errors: Vec<_> = rendered.diagnostics.iter().filter(|found| found.severity == Severity::Error).collect();
     if !errors.is_empty() {
         errors.iter().for_each(|found| term::say(&super::plan::diagnostic(found)));
         return Err(CliError::new(Kind::CouldNotTell, "the manifests cannot be put together")
             .hint("`hafen explain CODE` says more about a finding"));
+    }
+    if let Some(name) = &args.of {
+        let named = rendered.documents.iter().filter(|document| document.value["metadata"]["name"] == **name);
+        let places: Vec<_> = named.map(|document| document.at.clone()).collect();
+        if places.is_empty() {
+            return Err(CliError::usage(format!("no document is called `{name}`")).hint("`hafen render` shows all"));
+        }
+        let address = format!("{name}-address");
+        rendered.documents.retain(|it| places.contains(&it.at) || it.value["metadata"]["name"] == *address);
     }
     match args.format.output {
         OutputFormat::Text => term::print(&text(&rendered.documents, args.show_origin))?,

@@ -128,6 +128,7 @@ pub fn text(status: &StatusView) -> String {
     section(&mut text, "last fencing", status.fencing.iter().take(1).map(|a| fencing_row(a, status.now_ms)).collect());
     section(&mut text, "fencing levels", levels(status));
     section(&mut text, "fencing devices", devices(status));
+    section(&mut text, "guests", super::vm::notes(status).map(|note| vec![note]).collect());
     section(&mut text, "overrides", overrides(status));
     let open = status.alarms.iter().filter(|alarm| alarm.over.is_none());
     let alarms = open.map(|a| vec![format!("{} ago", term::age(status.now_ms, a.at_ms)), a.text.clone()]);

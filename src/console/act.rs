@@ -65,7 +65,10 @@ impl<'a, B: Backend> Asked<'a, B> {
                 let mut view = api::carry_out(backend, self.operation(operation, true)?, &by).await?;
                 // What no plan says.
                 match operation {
-                    Operation::Rollback => view.stops.push(view.summary),
+                    Operation::Rollback
+                    | Operation::DestroyDisk { .. }
+                    | Operation::AcceptDisk { .. }
+                    | Operation::AdoptDisk { .. } => view.stops.push(view.summary),
                     Operation::Maintenance { .. } => {
                         view.stops.push("Until it ends, nothing that fails there is recovered.".into())
                     }

@@ -12,7 +12,7 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 
 const COOKIE: &str = "__Host-hafen=";
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
-                      form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+                      frame-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// Refuses a POST from another site, which may be another port of this machine.
 pub async fn protect(request: Request, next: Next) -> Response {
@@ -28,8 +28,8 @@ pub async fn protect(request: Request, next: Next) -> Response {
         false => Failed(ApiError::new(ErrorCode::Forbidden, "this request does not come from a page of the console"))
             .into_response(),
     };
+    answer.headers_mut().entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(POLICY));
     let headers = [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "same-origin"),
         (header::CACHE_CONTROL, "no-store"),

@@ -39,12 +39,16 @@ pub async fn send<B: Backend>(
     form: String,
 ) -> Answer {
     let typed: BTreeMap<String, String> = read(&form)?;
-    let file = console.backend.text(typed.get("base").map_or("", String::as_str).into(), path).await?;
+    let revision = typed.get("base").cloned().unwrap_or_default();
+    let file = match place.new {
+        Some(true) => TextView { path, revision, ..TextView::default() },
+        Some(false) | None => console.backend.text(revision.into(), path).await?,
+    };
     console.work_on(&who, file, place, typed).await
 }
 
 impl<B: Backend> Console<B> {
-    async fn work_on(
+    pub(super) async fn work_on(
         &self,
         who: &SessionView,
         file: TextView,
@@ -72,6 +76,7 @@ impl<B: Backend> Console<B> {
                 .map(|(name, _)| (*name).to_owned())
                 .collect(),
             plan: typed.get("apply").cloned(),
+            new: place.new == Some(true),
         };
         let outcome = if text == file.text { None } else { Some(self.backend.edit(request, caller(who)).await) };
         let page = match &outcome {
@@ -81,11 +86,11 @@ impl<B: Backend> Console<B> {
                     view.revision,
                     if view.forge.is_some() { "on the forge" } else { "applied" }
                 );
-                let undo = Place { from: Some(file.revision), ..Place::default() }.link(&file.path);
-                return self.say(
-                    who,
-                    Said { text: [&[done], view.warnings.as_slice()].concat().join("; "), undo: Some(undo) },
-                );
+                let undo = place
+                    .new
+                    .is_none()
+                    .then(|| Place { from: Some(file.revision), ..Place::default() }.link(&file.path));
+                return self.say(who, Said { text: [&[done], view.warnings.as_slice()].concat().join("; "), undo });
             }
             Some(Ok(view)) if view.patch.is_some() => edit::proposed(view),
             _ => edit::page(&Draft {

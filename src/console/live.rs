@@ -3,12 +3,12 @@
 use super::pages::evidence::{Evidence, Lines};
 use super::pages::frame::{self, Page};
 use super::pages::parts::{Look, Sight, link};
-use super::pages::{cluster, door as errors, service, what_if};
+use super::pages::{cluster, door as errors, guests, service, what_if};
 use super::{Answer, Console, The, Who, door, read};
 use crate::api::backend::lock;
 use crate::api::present::{Present, losses};
 use crate::api::sentences::resource_of;
-use crate::api::{ApiError, Backend, operate};
+use crate::api::{ApiError, Backend, ErrorCode, operate};
 use crate::manifest::excerpt::Excerpt;
 use crate::model::{InstanceId, Kind};
 use crate::net::Endless;
@@ -64,6 +64,12 @@ impl<B: Backend> Console<B> {
             let (why, evidence) =
                 (self.backend.why(name.clone(), None).await?, self.evidence(sight, name.as_str()).await);
             return Ok(service::page(sight, &why, evidence.as_ref(), &lock(past)));
+        }
+        if let Some(name) = uri.path().strip_prefix(guests::TAB) {
+            let Some(name) = name.strip_prefix('/') else { return Ok(guests::list(sight)) };
+            let guest = now.status.guests.iter().find(|guest| guest.name == name);
+            let unknown = || ApiError::new(ErrorCode::NoSuchObject, format!("there is no guest `{name}`"));
+            return Ok(guests::one(sight, guest.ok_or_else(unknown)?));
         }
         if uri.path() == "/what-if" {
             return Ok(what_if::page(sight, &losses(&self.backend, look.lost.clone(), LOSSES_TIME).await?));
@@ -148,8 +154,9 @@ pub async fn stream<B: Backend>(
     headers: HeaderMap,
     Query(Followed { page }): Query<Followed>,
 ) -> Response {
-    let uri =
-        page.parse().ok().filter(|uri: &Uri| matches!(uri.path(), "/" | "/what-if") || uri.path().starts_with("/s/"));
+    let uri = page.parse().ok().filter(|uri: &Uri| {
+        matches!(uri.path(), "/" | "/what-if") || ["/s/", guests::TAB].iter().any(|it| uri.path().starts_with(it))
+    });
     let mut changes = console.backend.kept().changes.subscribe();
     changes.mark_changed();
     let follower = Follower { console, headers, uri, changes, sent: None, pause: Duration::ZERO };

@@ -11,6 +11,7 @@
 mod act;
 mod door;
 mod edit;
+mod guests;
 mod live;
 mod pages;
 
@@ -61,13 +62,20 @@ pub fn router<B: Backend>(backend: Arc<B>) -> Router {
     let console = Arc::new(Console { backend, shared: live::Shared::default(), said: Mutex::default() });
     let asset =
         |kind: &'static str, text: &'static str| get(move || async move { ([(header::CONTENT_TYPE, kind)], text) });
+    let (css, script) = ("text/css; charset=utf-8", "text/javascript; charset=utf-8");
     Router::new()
         .route("/act", get(act::ask::<B>).post(act::carry_out::<B>))
         .route("/edit", get(edit::list::<B>))
         .route("/edit/{*path}", get(edit::open::<B>).post(edit::send::<B>).layer(DefaultBodyLimit::max(BODY_LIMIT)))
         .route("/sessions", get(door::list::<B>))
         .route("/sessions/{id}/end", post(door::end::<B>))
+        .route("/new-machine", get(guests::new::<B>))
+        .route("/machines/{name}/frame", get(guests::frame))
+        .route("/machines/{name}/console", post(guests::open::<B>))
+        .route("/keys/{id}", post(guests::keys::<B>))
         .route_layer(from_fn(door::only_operators))
+        .route("/machines", get(live::page::<B>))
+        .route("/machines/{name}", get(live::page::<B>))
         .route("/", get(live::page::<B>))
         .route("/s/{name}", get(live::page::<B>))
         .route("/what-if", get(live::page::<B>))
@@ -77,8 +85,12 @@ pub fn router<B: Backend>(backend: Arc<B>) -> Router {
         .route_layer(from_fn_with_state(Arc::clone(&console), door::only_signed_in::<B>))
         .route("/login", get(door::how::<B>))
         .route("/login/{link}", get(door::greet::<B>).post(door::sign_in::<B>))
-        .route("/console.css", asset("text/css; charset=utf-8", include_str!("assets/console.css")))
-        .route("/console.js", asset("text/javascript; charset=utf-8", include_str!("assets/console.js")))
+        .route("/console.css", asset(css, include_str!("assets/console.css")))
+        .route("/console.js", asset(script, include_str!("assets/console.js")))
+        .route("/screen.js", asset(script, include_str!("assets/screen.js")))
+        .route("/vendor/novnc.js", asset(script, include_str!("assets/vendor/novnc.js")))
+        .route("/vendor/xterm.js", asset(script, include_str!("assets/vendor/xterm.js")))
+        .route("/vendor/xterm.css", asset(css, include_str!("assets/vendor/xterm.css")))
         .route("/icon.svg", asset("image/svg+xml", include_str!("assets/icon.svg")))
         .route_layer(from_fn(door::protect))
         .with_state(console)

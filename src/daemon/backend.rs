@@ -4,6 +4,7 @@
 use super::admit::Place;
 use super::shared::{Daemon, lock};
 use super::{DaemonError, outputs, push, secrets, shims};
+use crate::api::guests::OpenConsole;
 use crate::api::planned::predict;
 use crate::api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
@@ -355,6 +356,14 @@ impl Backend for Daemon {
 
     async fn shim(&self, call: ShimCall) -> Answer<ShimView> {
         Ok(shims::answer(self, call).await)
+    }
+
+    async fn open_console(&self, guest: ResourceId, screen: bool, by: Caller) -> Answer<OpenConsole> {
+        super::consoles::open(self, guest, screen, by).await
+    }
+
+    async fn send_keys(&self, console: String, keys: axum::body::Bytes) -> Answer<()> {
+        super::consoles::send_keys(self, &console, keys).await
     }
 
     async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> Answer<OutputView> {

@@ -72,8 +72,9 @@ pub(super) async fn edit(daemon: &Daemon, request: EditRequest, by: Caller) -> A
 async fn commit(daemon: &Daemon, request: &EditRequest, tip: &Revision) -> Answer<Revision> {
     let EditRequest { path, base, text: new, author, message, .. } = request.clone();
     sessions::check_author(&author)?;
-    if text(daemon, base.as_str().into(), path.clone()).await?.text
-        != text(daemon, tip.clone(), path.clone()).await?.text
+    if !request.new
+        && text(daemon, base.as_str().into(), path.clone()).await?.text
+            != text(daemon, tip.clone(), path.clone()).await?.text
     {
         let why = format!("somebody has changed {path} since you opened it");
         return Err(ApiError::new(ErrorCode::Refused, why).hint("copy your change, and open the file anew"));
@@ -82,8 +83,10 @@ async fn commit(daemon: &Daemon, request: &EditRequest, tip: &Revision) -> Answe
         .filter(|text| !text.trim().is_empty())
         .unwrap_or_else(|| format!("Change {path}"));
     let (committer, time) = (format!("hafen <hafen@{}>", daemon.node()), daemon.wall_ms() / 1_000);
-    let (repo, edit) =
-        (daemon.repo().clone(), Edit { parent: tip.clone(), path, text: new, author, committer, time, message });
+    let (repo, edit) = (
+        daemon.repo().clone(),
+        Edit { parent: tip.clone(), path, is_new: request.new, text: new, author, committer, time, message },
+    );
     blocking(move || repo.commit_edit(&edit)).await.map_err(|why| ApiError::new(ErrorCode::Refused, why))
 }
 

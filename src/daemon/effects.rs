@@ -49,6 +49,13 @@ impl Performer {
                 let (runner, events) = (self.runner.clone(), self.events.clone());
                 tokio::spawn(async move { events.send(Event::FilesDone(runner.tend(job).await)).ok() });
             }
+            Effect::Keep { guest } => {
+                let (runner, events) = (self.runner.clone(), self.events.clone());
+                tokio::spawn(async move {
+                    let pause = runner.keep_guest(&guest).await;
+                    let _ = events.send(Event::Kept { guest, pause });
+                });
+            }
             Effect::AskCopy { resource, command, timeout } => {
                 let (runner, events) = (self.runner.clone(), self.events.clone());
                 tokio::spawn(async move {

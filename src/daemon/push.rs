@@ -143,8 +143,11 @@ fn first_few(names: &[String]) -> String {
 fn refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<String> {
     if !spec.files.is_empty() && state.feature_level < crate::state::SECTIONS_LEVEL {
         return Some(
-            "`files` need this version of hafen on every node: an older one would start services without them".into(),
+            "`files` and guests need this version of hafen on every node: an older one would start services without them".into(),
         );
+    }
+    if let Some(harm) = state.harm_to_guests(spec) {
+        return Some(harm);
     }
     if let Some(old) = state.spec() {
         let removed: Vec<&str> =

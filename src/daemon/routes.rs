@@ -2,7 +2,7 @@
 
 use super::shared::Daemon;
 use super::transport::REPLACED;
-use super::{outputs, try_files};
+use super::{consoles, guests, outputs, try_files};
 use crate::log::{HandleError, RpcKind};
 use crate::model::{NodeId, Revision};
 use crate::net::{PeerCert, belongs_to};
@@ -33,6 +33,9 @@ pub(super) fn node_routes(daemon: Arc<Daemon>) -> Router {
             try_files::ROUTE,
             post(try_sets.layer(DefaultBodyLimit::max(crate::model::files::MAX_TOTAL_BYTES as usize))),
         )
+        .route(guests::ROUTE, post(answer_about_guest))
+        .route(consoles::OPEN_ROUTE, post(open_console))
+        .route(consoles::KEYS_ROUTE, post(take_keys))
         .route(outputs::ROUTE, get(give_output))
         .route("/node/source/hint", post(take_hint))
         .route("/node/source/condition", post(take_condition.layer(DefaultBodyLimit::max(CONDITION_LIMIT))))
@@ -177,6 +180,22 @@ async fn try_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
         Ok(request) => axum::Json(try_files::here(&daemon, request).await).into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
+}
+
+async fn answer_about_guest(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+    match serde_json::from_slice::<guests::Request>(&body) {
+        Ok(asked) => axum::Json(daemon.runner().answer_about(&asked.guest, asked.question).await).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
+    }
+}
+
+async fn open_console(State(daemon): State<Arc<Daemon>>, Path((guest, screen)): Path<(String, bool)>) -> Response {
+    let opened = consoles::open_here(&daemon, &guest.into(), screen).await;
+    opened.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
+}
+
+async fn take_keys(State(daemon): State<Arc<Daemon>>, Path(id): Path<String>, keys: Bytes) -> Response {
+    consoles::send_keys(&daemon, &id, keys).await.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
 }
 
 async fn give_output(State(daemon): State<Arc<Daemon>>, Path(instance): Path<String>) -> Response {

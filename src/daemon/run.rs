@@ -113,6 +113,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
         events: events_in.clone(),
         end: end.clone(),
     }));
+    runner.host_guests_of(Arc::new(super::guests::ThisCluster::of(&backend)), identity.cluster_id.clone());
     let tls = net::tls::server_config(&identity)?;
     let router = routes::node_routes(backend.clone()).merge(backend::remote_routes(backend.clone()));
     let ends = end.clone();
@@ -173,6 +174,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
     if clean {
         // The node has left and runs nothing, so its watchdog must not reset it.
         watchdog.disarm();
+        super::guests::leave(&backend).await;
     }
     let left_behind = retired::is_left_behind(&backend);
     if clean && left_behind {

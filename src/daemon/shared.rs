@@ -55,6 +55,7 @@ pub(super) struct Daemon {
     pub(super) signatures: Mutex<Signatures>,
     pub(super) webhooks: Webhooks,
     pub(super) kept: Kept,
+    pub(super) consoles: super::consoles::Consoles,
     pub(super) dampening: Arc<Mutex<Dampening>>,
     /// Whether an operator asked this node to leave the cluster permanently.
     pub(super) gone_for_good: AtomicBool,
@@ -73,6 +74,7 @@ impl Daemon {
             signatures: Mutex::default(),
             webhooks: Webhooks::default(),
             kept: Kept::default(),
+            consoles: Default::default(),
             dampening: Arc::default(),
             gone_for_good: AtomicBool::new(false),
         }

@@ -16,6 +16,9 @@ use std::time::Duration;
 const APPLIED: Duration = Duration::from_secs(2);
 
 pub(super) async fn answer(daemon: &Daemon, request: Request) -> ShimView {
+    if let (crate::agent::guest::HANDLER, [disk]) = (request.name.as_str(), request.arguments.as_slice()) {
+        return super::guests::fence_peer(daemon, disk.as_str().into()).await;
+    }
     let instance = request.environment.get("OCF_RESOURCE_INSTANCE").map(String::as_str);
     let call = shim::parse(&request.name, &request.arguments, instance);
     let answer = act(daemon, call.clone()).await.unwrap_or_else(ShimAnswer::Failed);

@@ -73,11 +73,12 @@ fn of_resource(resource: &Node, clone: Option<&Node>) -> Option<[Node; 3]> {
     Some(specs.map(|spec| node(&document(spec), written.span)))
 }
 
-fn node(json: &Json, span: Span) -> Node {
+pub(super) fn node(json: &Json, span: Span) -> Node {
     let quoted = |text: &str| Scalar { text: text.to_owned(), plain: false };
     let entry = |(key, value): (&String, &Json)| Entry { key: quoted(key), key_span: span, value: node(value, span) };
     let value = match json {
         Json::Object(fields) => Value::Map(fields.iter().map(entry).collect()),
+        Json::Array(items) => Value::List(items.iter().map(|item| node(item, span)).collect()),
         Json::String(text) => Value::Scalar(quoted(text)),
         other => Value::Scalar(Scalar { text: other.to_string(), plain: true }),
     };

@@ -36,6 +36,7 @@ pub(super) enum RawSpec {
     Clone(raw::RawClone),
     Bundle(raw::RawBundle),
     Files(raw::RawFiles),
+    VirtualMachine(raw::RawVirtualMachine),
     Order(raw::RawOrder),
     Colocation(raw::RawColocation),
     Location(raw::RawLocation),
@@ -78,6 +79,7 @@ fn space(kind: Kind) -> Space {
         | Kind::Colocation
         | Kind::Location
         | Kind::Files
+        | Kind::VirtualMachine
         | Kind::Ticket
         | Kind::Scenario
         | Kind::Overlay => Space::Kind(kind),
@@ -116,6 +118,7 @@ impl Tree {
         clones: Clone(RawClone),
         bundles: Bundle(RawBundle),
         files: Files(RawFiles),
+        guests: VirtualMachine(RawVirtualMachine),
         orders: Order(RawOrder),
         colocations: Colocation(RawColocation),
         locations: Location(RawLocation),
@@ -258,6 +261,7 @@ fn deserialize(doc: &mut Doc, report: &mut Report) {
         Kind::Clone => part(doc, "spec", report).map(RawSpec::Clone),
         Kind::Bundle => part(doc, "spec", report).map(RawSpec::Bundle),
         Kind::Files => part(doc, "spec", report).map(RawSpec::Files),
+        Kind::VirtualMachine => part(doc, "spec", report).map(RawSpec::VirtualMachine),
         Kind::Order => part(doc, "spec", report).map(RawSpec::Order),
         Kind::Colocation => part(doc, "spec", report).map(RawSpec::Colocation),
         Kind::Location => part(doc, "spec", report).map(RawSpec::Location),

@@ -22,6 +22,7 @@ mod check;
 mod document;
 pub mod excerpt;
 mod findings;
+mod guests;
 mod in_place;
 mod listing;
 mod overlay;
@@ -161,11 +162,13 @@ fn load_all(purpose: Purpose, files: &[SourceFile], passed_over: &[PassedOver], 
     check::agents::check(&tree, &topology, catalogue, &mut report);
     check::machines::check(&tree, catalogue, &mut report);
     check::files::check(&tree, &topology, &files, &mut report);
+    guests::check::check(&tree, &topology, &mut report);
     let mut spec = if report.has_errors() { None } else { resolve::resolve(&tree, &topology, &files, catalogue) };
     if let Some(spec) = &mut spec {
         let of_files = secrets.enter(spec);
         let gathered = resolve::file_sets::gather(&tree, &files, spec, of_files);
         spec.files = check::templates::check(gathered, spec, &files, &mut report).into();
+        spec.guests = guests::resolve(&tree, &spec.files);
     }
     report.unused_waivers(!(catalogue.installed.is_empty() && catalogue.bundled.is_empty()));
     let spec = spec.filter(|_| !report.has_errors());
@@ -191,7 +194,7 @@ pub fn agents_named(files: &[SourceFile]) -> BTreeSet<String> {
     agents.filter_map(Node::as_str).filter(wanted).map(str::to_owned).collect()
 }
 
-/// The documents of one cluster, with overlays applied and addresses expanded.
+/// The documents of one cluster, with overlays applied and addresses and guests expanded.
 fn put_together(
     files: &[&SourceFile],
     documents: Vec<(usize, YamlDocument)>,
@@ -199,6 +202,7 @@ fn put_together(
 ) -> Vec<(usize, YamlDocument)> {
     let mut documents = overlay::render(files, documents, report);
     documents.extend(address::expand(&documents));
+    documents.extend(guests::expand::expand(&documents));
     documents
 }
 

@@ -3,7 +3,7 @@
 use super::findings::Report;
 use super::listing::entries;
 use super::yaml::tree::Node;
-use super::{Purpose, SourceFile, in_order, overlay, parse_all};
+use super::{Purpose, SourceFile, in_order, parse_all, put_together};
 use crate::files::{MAX_TEMPLATES_BYTES, beside, includes};
 use crate::model::Digest;
 use crate::model::files::{LOOKED_AT, begins_like_one, is_manifest};
@@ -33,12 +33,13 @@ pub fn with_templates<E>(
 
 fn named(files: &[SourceFile]) -> Vec<String> {
     // Most trees have no templates, and need not be parsed for this.
-    if !files.iter().filter_map(SourceFile::text).any(|text| text.contains("files")) {
+    if !files.iter().filter_map(SourceFile::text).any(|text| text.contains("files") || text.contains("VirtualMachine"))
+    {
         return Vec::new();
     }
     let files = in_order(files);
     let mut report = Report::new(Purpose::Plan, &files);
-    let documents = overlay::render(&files, parse_all(&files, &mut report), &mut report);
+    let documents = put_together(&files, parse_all(&files, &mut report), &mut report);
     let mut paths = Vec::new();
     for (file, document) in &documents {
         for entry in entries(document.root.at(&["spec", "files"])) {

@@ -57,6 +57,10 @@ string_id!(
     DeviceId
 );
 string_id!(
+    /// The name of a guest's disk in the cluster: `GUEST-NAME`, of the guest for which it was made.
+    DiskId
+);
+string_id!(
     /// One boot of a machine: the kernel's random boot id (`/proc/sys/kernel/random/boot_id`), and the number of the
     /// machine.
     BootId

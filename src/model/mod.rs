@@ -20,6 +20,7 @@ mod fabric;
 mod file_sets;
 pub mod files;
 mod forge;
+pub mod guest;
 pub mod id;
 pub mod known_agents;
 mod listing;
@@ -60,8 +61,8 @@ pub use file_sets::{
 };
 pub use forge::{CommitState, CommitStatus, Delivery, Provider, ReportTo};
 pub use id::{
-    AttemptId, BootId, DeviceId, Digest, Epoch, Incarnation, InstanceId, LogIndex, NodeId, OverrideId, ResourceId,
-    Revision,
+    AttemptId, BootId, DeviceId, Digest, DiskId, Epoch, Incarnation, InstanceId, LogIndex, NodeId, OverrideId,
+    ResourceId, Revision,
 };
 pub use listing::{ListedField, ListedObject, Listing};
 pub use metadata::{ActionMeta, AgentCatalogue, AgentMetadata, AgentTraits, ParameterKind, ParameterMeta, Reload};

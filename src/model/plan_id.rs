@@ -48,6 +48,9 @@ impl PlanId {
             manifests = postcard::to_extend(&spec.depths, manifests).expect("plain data always serialises");
         }
         manifests.extend(spec.files.sets.values().flat_map(|set| set.stamp.0));
+        if !spec.guests.all.is_empty() {
+            manifests = postcard::to_extend(&spec.guests, manifests).expect("plain data always serialises");
+        }
         let part = |bytes: &[u8]| {
             let digest = Digest::of(bytes);
             let mut part = Part::default();

@@ -120,6 +120,16 @@ faults! {
     OldLimitsCount,
     /// Failures under an earlier definition of a resource still count after the definition changed.
     FailuresOutliveChange,
+    /// A guest goes on at the target of a move as soon as it has arrived.
+    ResumedEarly,
+    /// A guest counts as moved because its process has left the source, however `virsh` ended.
+    MigratedByMissingProcess,
+    /// DRBD goes on allowing two primaries after a move.
+    TwoPrimariesLeft,
+    /// The log does not keep the note that a copy of a disk is behind.
+    BehindForgotten,
+    /// A disk that has gone missing is made anew.
+    MissingDiskMadeAnew,
 }
 
 /// Whether this fault is switched on in this thread.

@@ -1,5 +1,6 @@
 //! The complete desired state: the resolved manifests of one commit.
 
+use super::guest::Guests;
 use super::{
     AgentRef, AgentTraits, Bundle, Clone as CloneSpec, Cluster, Colocation, Depths, DeviceId, FencingDevice, FileSets,
     Group, Influence, Location, Node, NodeId, Order, Reload, Resource, ResourceId, Ticket,
@@ -43,6 +44,9 @@ pub struct Spec {
     /// Stored in a section. No claim pins them: each node remembers what its services have taken over.
     #[serde(skip)]
     pub files: Arc<FileSets>,
+    /// Stored in a section. The state remembers what each guest was started with.
+    #[serde(skip)]
+    pub guests: Guests,
 }
 
 /// Serialises a map as a list of pairs, because JSON allows only strings as keys. In postcard both forms have the same
@@ -87,6 +91,7 @@ impl Spec {
             agents: BTreeMap::new(),
             depths: BTreeMap::new(),
             files: Arc::default(),
+            guests: Guests::default(),
         }
     }
 
@@ -158,10 +163,12 @@ impl Spec {
             }
     }
 
-    /// Whether two specs agree on what a resource has outside of its definition: depths of monitors, and files.
+    /// Whether two specs agree on what a resource has outside of its definition: depths of monitors, files, a guest.
     pub fn has_same_extras(&self, other: &Self, resource: &ResourceId) -> bool {
         let stamp = |spec: &Self| spec.files.of(resource).map(|set| set.stamp);
-        self.depths.get(resource) == other.depths.get(resource) && stamp(self) == stamp(other)
+        self.depths.get(resource) == other.depths.get(resource)
+            && stamp(self) == stamp(other)
+            && self.guests.all.get(resource) == other.guests.all.get(resource)
     }
 
     /// The bundle that contains this resource, as a generated part or as the resource inside.
@@ -201,10 +208,11 @@ pub enum Kind {
     /// Adapts a base that several clusters share to one cluster. It is applied first; later steps see only the result.
     Overlay,
     Files,
+    VirtualMachine,
 }
 
 impl Kind {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Cluster,
         Self::Node,
         Self::FencingDevice,
@@ -212,6 +220,7 @@ impl Kind {
         Self::Group,
         Self::Clone,
         Self::Bundle,
+        Self::VirtualMachine,
         Self::Files,
         Self::Order,
         Self::Colocation,
@@ -236,6 +245,7 @@ impl Kind {
             Self::Scenario => "Scenario",
             Self::Overlay => "Overlay",
             Self::Files => "Files",
+            Self::VirtualMachine => "VirtualMachine",
         }
     }
 }

@@ -176,6 +176,22 @@ impl Peers {
         self.send(node, Method::GET, path, Bytes::new(), timeout, Repeat::Harmless).await
     }
 
+    /// Posts nothing over the best link, and returns the answer as soon as it begins.
+    pub async fn stream(&self, node: &NodeId, path: &str, timeout: Duration) -> Result<reqwest::Response, NetError> {
+        let failed = |reason: String| NetError::NotSent { node: node.clone(), reason };
+        let (port, links) = self.in_order_of_trust(node).unwrap_or_default();
+        let (_, client) = links.first().ok_or_else(|| failed("it is not a known peer".into()))?;
+        let request = client.post(format!("https://{}:{port}{path}", certificate::server_name(node))).send();
+        let answer = tokio::time::timeout(timeout, request).await.map_err(|late| failed(late.to_string()))?;
+        let answer = answer.map_err(|error| failed(error.to_string()))?;
+        match answer.status() {
+            status if status.is_success() => Ok(answer),
+            status => {
+                Err(NetError::Status { code: status.as_u16(), body: answer.bytes().await.unwrap_or_default().into() })
+            }
+        }
+    }
+
     async fn send(
         &self,
         node: &NodeId,

@@ -10,6 +10,7 @@
 //! Deliberately absent: writing files, and the state.
 
 use super::Sets;
+use super::guests::Converted;
 use super::yaml::yaml;
 use crate::model::{
     Bundle, BundlePart, Clone as CloneSpec, Cluster, Colocation, ColocationSet, ColocationSets, Depths, Detection,
@@ -30,13 +31,32 @@ const USUAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The manifests, with the names of their files. Files without documents are left out.
 pub fn write(spec: &Spec, sets: &Sets) -> Vec<(&'static str, String)> {
     let usual = Usual::of(spec);
+    files(spec, sets, cluster(&spec.cluster, &usual), services(spec, &usual))
+}
+
+/// Like [`write`], with a VirtualMachine for each `VirtualDomain` whose domain `read` returns.
+pub fn write_with_guests(
+    spec: &Spec,
+    sets: &Sets,
+    read: &dyn Fn(&str) -> Result<String, String>,
+) -> (Vec<(&'static str, String)>, Converted) {
+    let (usual, mut converted) = (Usual::of(spec), Converted::default());
+    let (mut cluster, mut services) = (cluster(&spec.cluster, &usual), services(spec, &usual));
+    services.iter_mut().for_each(|document| converted.take(spec, document, read));
+    if let Some(connect) = converted.connect {
+        cluster["hosts"] = json!({ "connect": connect });
+    }
+    (files(spec, sets, cluster, services), converted)
+}
+
+fn files(spec: &Spec, sets: &Sets, cluster: Value, services: Vec<Value>) -> Vec<(&'static str, String)> {
     let devices = spec.devices.iter().map(|(name, d)| document("FencingDevice", name.as_str(), device(d)));
     let nodes = spec.nodes.iter().map(|(name, node)| node_document(name.as_str(), node));
     let files = [
-        ("cluster.yaml", vec![document("Cluster", &spec.cluster.name, cluster(&spec.cluster, &usual))]),
+        ("cluster.yaml", vec![document("Cluster", &spec.cluster.name, cluster)]),
         ("fencing.yaml", devices.collect()),
         ("nodes.yaml", nodes.collect()),
-        ("resources.yaml", services(spec, &usual)),
+        ("resources.yaml", services),
         ("constraints.yaml", constraints(spec, sets)),
     ];
     let text = |documents: Vec<Value>| -> String { documents.iter().map(yaml).collect::<Vec<String>>().join("---\n") };

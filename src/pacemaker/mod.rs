@@ -20,6 +20,7 @@ mod bundles;
 mod by_hand;
 mod constraints;
 mod fencers;
+mod guests;
 mod history;
 mod inside;
 mod location;

@@ -12,7 +12,7 @@
 
 use super::Node;
 use super::node::Tag;
-use crate::model::{ActionKind, NodeId};
+use crate::model::{ActionKind, InstanceId, NodeId, ResourceId};
 use crate::state::{Claim, ClaimKey, Command, Phase};
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ use std::time::Duration;
 const UNHEARD: Duration = Duration::from_secs(10);
 /// The pause between two probes of the source.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
+/// How many guests leave a node at once. They share one link, and a busy guest that gets too little of it never arrives.
+const GUESTS_AT_ONCE: usize = 2;
 
 impl Node {
     /// First commits the claims of both ends, then runs the agent that sends the instance.
@@ -50,6 +52,7 @@ impl Node {
                 let text = format!("{} is not heard", assignment.to.node);
                 self.fail_unbegun(key, claim, ActionKind::MigrateTo, text);
             }
+            Phase::Running if self.must_queue(&key) => {}
             Phase::Running => {
                 let command = Command::Migrate {
                     key: key.clone(),
@@ -69,6 +72,20 @@ impl Node {
             | Phase::Reloading
             | Phase::Migrated => {}
         }
+    }
+
+    /// Whether a guest must wait because enough others are leaving this node.
+    fn must_queue(&self, key: &ClaimKey) -> bool {
+        let leaves = |name: &&ResourceId| {
+            let its = ClaimKey { instance: InstanceId::plain((*name).clone()), node: key.node.clone() };
+            let sends = |claim: &Claim| match claim.phase {
+                Phase::Running => self.is_proposed(&Tag::Op(its.clone())),
+                phase => phase == Phase::MigratingTo && claim.failure.is_none(),
+            };
+            self.state.claims.get(&its).is_some_and(sends)
+        };
+        let guests = &self.state.started;
+        guests.contains_key(&key.instance.resource) && guests.keys().filter(leaves).count() >= GUESTS_AT_ONCE
     }
 
     /// Probes whether the instance still runs here after its migration failed.

@@ -17,7 +17,7 @@
 //! - `node`: one step. `ops`: operations under claims. `unrun`: operations that could not be run.
 //! - `migrations`: live migrations. `notices`: notifications of the copies of a clone.
 //! - `probes`: what runs here without a claim. `looks`: repeated probes of whatever keeps a service down.
-//! - `sets`: rendered files. `in_sync`: whether a copy may be promoted.
+//! - `sets`: rendered files. `in_sync`: whether a copy may be promoted. `guests`: the upkeep of guests.
 //! - `leader`: what only the leader proposes. `rebooted`: boots that are over. `wishes`: moves that are done. `trial`:
 //!   whether a new commit is healthy. `outbox`: statuses of commits for a forge.
 //! - `checks`: scheduled checks of fencing devices. `early`: the power of nodes that have just fallen silent.
@@ -30,6 +30,7 @@ mod burnt;
 mod checks;
 mod contacts;
 mod early;
+mod guests;
 mod in_sync;
 mod isolation;
 #[cfg(test)]
@@ -188,6 +189,11 @@ pub enum Event {
         resource: ResourceId,
         answer: Option<bool>,
     },
+    /// The result of [`Effect::Keep`]: the pause until the next round, if one is needed.
+    Kept {
+        guest: ResourceId,
+        pause: Option<Duration>,
+    },
     /// Time has passed.
     Tick,
     /// This daemon must restart. Its resources keep running, the cluster is informed, then [`Effect::Exit`] follows.
@@ -211,6 +217,10 @@ pub enum Effect {
         request: AgentRequest,
     },
     Files(Job),
+    /// Run a round of the upkeep of a guest and its disks.
+    Keep {
+        guest: ResourceId,
+    },
     /// Run the `promoteIf` of a resource.
     AskCopy {
         resource: ResourceId,

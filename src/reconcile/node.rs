@@ -3,6 +3,7 @@
 use super::burnt::Burnt;
 use super::checks::Checks;
 use super::early::Silences;
+use super::guests::Upkeep;
 use super::in_sync::Questions;
 use super::isolation::Isolation;
 use super::leader::LeaderDuties;
@@ -68,6 +69,7 @@ pub struct Node {
     pub(super) looks: Looks,
     pub(super) sets: Sets,
     pub(super) questions: Questions,
+    pub(super) upkeep: Upkeep,
     pub(super) probes: Probes,
     pub(super) duties: LeaderDuties,
     pub(super) isolation: Isolation,
@@ -148,6 +150,7 @@ impl Node {
             looks: Looks::default(),
             sets: Sets::default(),
             questions: Questions::default(),
+            upkeep: Upkeep::default(),
             probes: Probes::default(),
             duties: LeaderDuties::default(),
             isolation: Isolation::default(),
@@ -237,8 +240,9 @@ impl Node {
                 self.probes.next_due(),
                 self.checks.next_due(self.now),
                 self.sets.next_due(self.now),
+                self.upkeep.next_due(),
             ],
-            false => [None; 6],
+            false => [None; 7],
         };
         let leads = self.leadership.is_self && self.restarting.is_none();
         let due = due.into_iter().chain([self.courier.next_due(&self.state, self.now).filter(|_| leads)]);
@@ -307,6 +311,7 @@ impl Node {
             Event::SetsFound(sets) => self.sets.found(sets),
             Event::FilesDone(done) => self.sets.ended(done, self.now),
             Event::CopyAnswered { resource, answer } => self.questions.answered(&resource, answer, self.now),
+            Event::Kept { guest, pause } => self.upkeep.ended(&guest, pause, self.now),
             Event::Tick => {}
             Event::Restart => {
                 self.restarting.get_or_insert((self.now, false));
@@ -447,6 +452,7 @@ impl Node {
             self.run_steps();
             self.tend_sets();
             self.ask_copies();
+            self.keep_guests();
             self.run_monitors();
             self.look_again();
             self.restart_in_isolation();

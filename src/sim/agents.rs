@@ -147,6 +147,9 @@ impl Sim {
             self.say(line)
         }
         self.check_run(host, &request);
+        if request.definition.resource.agent.is_guest() {
+            return self.run_guest(host, op, request);
+        }
         let thing = thing_at(&request.instance, &request.definition);
         let what = (thing.clone(), request.kind);
         let mode = self.hosts[host].broken.remove(&what).or(self.hosts[host].always.get(&what).copied());

@@ -1,6 +1,7 @@
 //! The faults of the simulated world, and the actions of operators.
 
 use super::agents::{Mode, Service, Thing, thing_of};
+use super::guests::GuestFault;
 use super::mends::Mend;
 use super::schedule::operations_of;
 use super::world::{Sim, What};
@@ -16,6 +17,7 @@ use std::sync::Arc;
 /// A fault, or an action of an operator. Times in ms.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
+    Guest(GuestFault),
     /// A commit changes the templates.
     Edition(String),
     /// There is no room for files.
@@ -187,8 +189,9 @@ impl Fault {
     /// The duration of the fault, ms.
     pub fn lasts(&self) -> u64 {
         match self {
-            Self::NoRoom { ms, .. } => *ms,
-            Self::Edition(_) | Self::DiesWriting { .. } => 0,
+            Self::NoRoom { ms, .. }
+            | Self::Guest(GuestFault::LibvirtHangs { ms, .. } | GuestFault::Unmounted { ms, .. }) => *ms,
+            Self::Guest(_) | Self::Edition(_) | Self::DiesWriting { .. } => 0,
             Self::PowerCut { back, .. }
             | Self::AllPowerCut { back }
             | Self::DaemonKilled { back, .. }
@@ -285,6 +288,7 @@ impl fmt::Display for Fault {
             Self::PushMax => write!(f, "git allows one more copy of each clone"),
             Self::PushClone { back } => write!(f, "git makes a clone of web, for {back} ms"),
             Self::Wish { scope, kind, ms: lasts } => write!(f, "{}{}", Wished(scope, kind), ms(lasts)),
+            Self::Guest(fault) => write!(f, "the guest meets {fault:?}"),
             Self::Edition(text) => write!(f, "the templates say `{text}`"),
             Self::NoRoom { host, ms } => write!(f, "{} has no room for files for {ms} ms", n(host)),
             Self::DiesWriting { host, steps, .. } => write!(f, "{} will die after {steps} steps with files", n(host)),
@@ -463,6 +467,7 @@ impl Sim {
                     self.at(ms, What::Mend(Mend::Lift(scope, kind)));
                 }
             }
+            Fault::Guest(fault) => self.hit_guest(fault),
             Fault::Edition(text) => {
                 super::files::edit(&mut self.spec, &text);
                 self.push();

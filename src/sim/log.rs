@@ -82,6 +82,8 @@ fn is_told(event: &Event) -> bool {
         | EventKind::Announced
         | EventKind::Files
         | EventKind::InSync
+        | EventKind::Disk
+        | EventKind::Console
         | EventKind::Report => false,
     }
 }

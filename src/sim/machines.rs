@@ -3,6 +3,7 @@
 use super::agents::{Doing, Leftover, Mode, Service, Thing, thing_at};
 use super::check::Invariant;
 use super::files::Disk;
+use super::guests::Hypervisor;
 use super::links::Ear;
 use super::rng::Rng;
 use super::watchdogs::Dog;
@@ -64,6 +65,7 @@ pub struct Host {
     /// The running services, from the beginning of their start to the end of their stop.
     pub services: BTreeMap<Thing, Service>,
     pub disk: Disk,
+    pub hypervisor: Hypervisor,
     pub ops: BTreeMap<u64, Doing>,
     /// What remains of interrupted starts.
     pub leftovers: BTreeMap<Thing, Leftover>,
@@ -142,6 +144,7 @@ impl Host {
             applied: 0,
             services: BTreeMap::new(),
             disk: Disk::default(),
+            hypervisor: Hypervisor::default(),
             ops: BTreeMap::new(),
             leftovers: BTreeMap::new(),
             bare_until: 0,
@@ -236,6 +239,7 @@ impl Sim {
         machine.ears.clear();
         machine.watchdog = None;
         (machine.paused_until, machine.stalled_until) = (0, 0);
+        self.crash_hypervisor(host);
         self.forget_unsynced(host);
         self.checks.forget(host);
         self.checks.crashed(host);
@@ -408,6 +412,7 @@ impl Sim {
             }
             Effect::Run { op, request } => self.run_agent(host, life, op, request),
             Effect::Files(job) => self.run_job(host, life, &job),
+            Effect::Keep { .. } => self.keep_guest(host),
             Effect::AskCopy { resource, .. } => self.ask_copy(host, life, resource),
             Effect::Watch { instance, .. } => {
                 if let Some(daemon) = self.daemon(host, life) {

@@ -107,7 +107,7 @@ impl Sim {
             return;
         }
         let host = self.rng.below(self.hosts.len());
-        if self.can_be_missed(host) {
+        if self.can_be_missed(host) && !self.has_a_copy(host) {
             self.told(|| format!("-- n{} is lost for good", host + 1));
             self.hosts[host].stays_off = true;
             if self.hosts[host].up {

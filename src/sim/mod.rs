@@ -21,6 +21,7 @@ mod devices;
 mod faults;
 mod files;
 mod forge;
+mod guests;
 mod links;
 mod log;
 mod machines;

@@ -63,6 +63,11 @@ pub const FOUND_BY: &[(Planted, &[Invariant])] = &[
     (Planted::FilesUnchecked, &[I::Files]),
     (Planted::TakenTooEarly, &[I::Fixpoint]),
     (Planted::OldPrimaryStaysFit, &[I::Files]),
+    (Planted::ResumedEarly, &[I::Guests]),
+    (Planted::MigratedByMissingProcess, &[I::Guests]),
+    (Planted::TwoPrimariesLeft, &[I::Fixpoint, I::Guests]),
+    (Planted::BehindForgotten, &[I::Guests, I::Fixpoint]),
+    (Planted::MissingDiskMadeAnew, &[I::Guests]),
 ];
 
 /// The result of a search.

@@ -20,6 +20,8 @@ const EARLY: u64 = 8;
 pub const CLUSTERS: u64 = 128;
 /// One in so many seeds has services with files.
 const WITH_FILES: u64 = 8;
+/// One seed in so many has a cluster with a guest.
+const WITH_GUEST: u64 = 12;
 /// The limits for the number of faults in a schedule. Several faults can overlap.
 const FEWEST: u64 = 1;
 const MOST: u64 = 9;
@@ -57,6 +59,9 @@ pub struct Schedule {
 
 impl Schedule {
     pub fn of(seed: u64) -> Self {
+        if seed % WITH_GUEST == 7 {
+            return super::guests::schedule(seed);
+        }
         let mut rng = Rng::new(seed);
         let kind = rng.range(0, CLUSTERS);
         let schedule = Self::about(seed, kind, rng);

@@ -45,28 +45,116 @@ const IDLE_ENTRIES: usize = 8;
 pub enum What {
     Beat,
     Look,
-    Deliver { host: usize, life: u64 },
-    Wake { host: usize, life: u64 },
-    Arrive { to: usize, commands: Vec<Command>, term: Option<u64>, proposer: Option<Proposer> },
-    Stored { host: usize, upto: usize, term: u64, synced: bool },
-    Answer { host: usize, life: u64, id: ProposalId, result: Result<Applied, ProposeError> },
-    AgentDone { host: usize, boot: u64, serial: u64 },
-    ComesUp { host: usize, boot: u64, thing: Thing },
-    Died { host: usize, life: u64, instance: InstanceId },
-    Tell { host: usize, life: u64, event: Box<Event> },
-    PowerOff { target: usize },
-    FenceDone { host: usize, life: u64, attempt: AttemptId, target: usize, answer: Answer },
-    PowerOn { host: usize, life: u64, attempt: AttemptId, target: usize },
-    Checked { host: usize, life: u64, device: DeviceId, error: Option<String> },
-    Report { host: usize, life: u64, number: u64, status: CommitStatus },
-    Reported { host: usize, life: u64, number: u64, status: CommitStatus, delivery: Delivery },
-    Armed { host: usize, life: u64, facts: WatchdogFacts },
-    Fires { host: usize, boot: u64, word: u64 },
-    Boot { host: usize, boot: u64 },
-    Outcast { host: usize, boot: u64 },
-    DaemonStart { host: usize, boot: u64 },
+    Deliver {
+        host: usize,
+        life: u64,
+    },
+    Wake {
+        host: usize,
+        life: u64,
+    },
+    Arrive {
+        to: usize,
+        commands: Vec<Command>,
+        term: Option<u64>,
+        proposer: Option<Proposer>,
+    },
+    Stored {
+        host: usize,
+        upto: usize,
+        term: u64,
+        synced: bool,
+    },
+    Answer {
+        host: usize,
+        life: u64,
+        id: ProposalId,
+        result: Result<Applied, ProposeError>,
+    },
+    AgentDone {
+        host: usize,
+        boot: u64,
+        serial: u64,
+    },
+    ComesUp {
+        host: usize,
+        boot: u64,
+        thing: Thing,
+    },
+    Died {
+        host: usize,
+        life: u64,
+        instance: InstanceId,
+    },
+    Tell {
+        host: usize,
+        life: u64,
+        event: Box<Event>,
+    },
+    PowerOff {
+        target: usize,
+    },
+    FenceDone {
+        host: usize,
+        life: u64,
+        attempt: AttemptId,
+        target: usize,
+        answer: Answer,
+    },
+    PowerOn {
+        host: usize,
+        life: u64,
+        attempt: AttemptId,
+        target: usize,
+    },
+    Checked {
+        host: usize,
+        life: u64,
+        device: DeviceId,
+        error: Option<String>,
+    },
+    Report {
+        host: usize,
+        life: u64,
+        number: u64,
+        status: CommitStatus,
+    },
+    Reported {
+        host: usize,
+        life: u64,
+        number: u64,
+        status: CommitStatus,
+        delivery: Delivery,
+    },
+    Armed {
+        host: usize,
+        life: u64,
+        facts: WatchdogFacts,
+    },
+    Fires {
+        host: usize,
+        boot: u64,
+        word: u64,
+    },
+    Boot {
+        host: usize,
+        boot: u64,
+    },
+    Outcast {
+        host: usize,
+        boot: u64,
+    },
+    DaemonStart {
+        host: usize,
+        boot: u64,
+    },
     Fault(usize),
     Mend(Mend),
+    /// The next step of work on a guest.
+    Guest {
+        host: usize,
+        task: u64,
+    },
     Push,
     Heal,
 }
@@ -82,6 +170,7 @@ impl What {
             | Self::ComesUp { host, .. }
             | Self::Died { host, .. }
             | Self::Tell { host, .. }
+            | Self::Guest { host, .. }
             | Self::FenceDone { host, .. }
             | Self::Stored { host, .. }
             | Self::Armed { host, .. }
@@ -145,6 +234,7 @@ pub struct Sim {
     pub forgetful: u32,
     pub log: Log,
     pub forge: Forge,
+    pub guests: super::guests::World,
     /// The spec of the next push. `pushed` is the digest of the last one.
     pub spec: Spec,
     pub(super) pushed: Option<Digest>,
@@ -215,6 +305,7 @@ impl Sim {
             forgetful: 0,
             watched: schedule.spec.devices.values().any(FencingDevice::is_watchdog),
             forge: Forge::default(),
+            guests: Default::default(),
             spec: schedule.spec.clone(),
             pushed: None,
             states: vec![Arc::new(first)],
@@ -387,14 +478,18 @@ impl Sim {
             }
         }
         match what {
-            What::Beat => self.beat(),
+            What::Beat => {
+                self.beat();
+                self.tick_guests();
+            }
+            What::Guest { task, .. } => self.step_task(task),
             What::Look => self.look(),
             What::Deliver { host, life } => self.deliver(host, life),
             What::Wake { host, life } => self.wake(host, life),
             What::Arrive { to, commands, term, proposer } => self.arrive(to, commands, term, proposer),
             What::Stored { host, upto, term, synced } => self.stored(host, upto, term, synced),
             What::Answer { host, life, id, result } => {
-                if self.daemon(host, life).is_some() {
+                if !self.answer_task(id, &result) && self.daemon(host, life).is_some() {
                     self.checks.answered(host, id, &result);
                     self.step(host, [Event::Answered { id, result }]);
                 }

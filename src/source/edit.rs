@@ -16,8 +16,9 @@ static EDITING: Mutex<()> = Mutex::new(());
 
 pub struct Edit {
     pub parent: Revision,
-    /// A file of the parent.
     pub path: String,
+    /// The parent must have nothing at this path. Otherwise it must have a file there.
+    pub is_new: bool,
     pub text: String,
     /// Both are `NAME <MAIL>`, in one line.
     pub author: String,
@@ -27,15 +28,33 @@ pub struct Edit {
     pub message: String,
 }
 
+/// Refuses a path at which a new manifest would not be read, or would replace something.
+fn check_free(tree: &git2::Tree<'_>, path: &str) -> Result<(), git2::Error> {
+    let is_plain =
+        path.split('/').all(|name| !name.is_empty() && !name.starts_with('.') && !name.contains(char::is_control));
+    let is_file =
+        |above: &std::path::Path| tree.get_path(above).is_ok_and(|entry| entry.kind() != Some(git2::ObjectType::Tree));
+    if !is_plain || !crate::model::files::is_manifest(path.as_bytes()) {
+        Err(git2::Error::from_str(&format!("`{path}` is no name for a manifest")))
+    } else if tree.get_path(path.as_ref()).is_ok() || std::path::Path::new(path).ancestors().any(is_file) {
+        Err(git2::Error::from_str(&format!("git has `{path}` already")))
+    } else {
+        Ok(())
+    }
+}
+
 impl Repo {
     /// `main` does not move.
     pub fn commit_edit(
         &self,
-        Edit { parent, path, text, author, committer, time, message }: &Edit,
+        Edit { parent, path, is_new, text, author, committer, time, message }: &Edit,
     ) -> Result<Revision, SourceError> {
         let (git, doing) = (self.git()?, "committing an edit");
-        let entry = self.commit(&git, parent)?.tree().and_then(|tree| tree.get_path(path.as_ref()));
-        let mode = entry.map_err(|error| self.git_error(doing, error))?.filemode();
+        let mode = self.commit(&git, parent)?.tree().and_then(|tree| match is_new {
+            true => check_free(&tree, path).map(|()| git2::FileMode::Blob.into()),
+            false => tree.get_path(path.as_ref()).map(|entry| entry.filemode()),
+        });
+        let mode: i32 = mode.map_err(|error| self.git_error(doing, error))?;
         let data = |text: &str| format!("data {}\n{text}\n", text.len());
         let quoted: String = path.bytes().map(|byte| format!("\\{byte:03o}")).collect();
         let script = [

@@ -58,6 +58,7 @@ impl State {
                 self.follow_notices();
                 if let Command::Admit { node, .. } | Command::Drop { node } | Command::Condemn { node, .. } = command {
                     self.forget_disk(node);
+                    self.doubt_copies(&ctx, node);
                 }
             }
             answers.push(answer);
@@ -183,6 +184,12 @@ impl State {
             }
             Command::Fits(report) => self.apply_fit(ctx, report),
             Command::Session(change) => self.sessions.apply(change, self.now_ms),
+            Command::Disk(command) => self.apply_disk(ctx, command),
+            Command::ConsoleOpened { guest, screen, by } => {
+                let text = format!("{by} opened the {} of {guest}", if *screen { "screen" } else { "serial console" });
+                ctx.event(EventKind::Console, None, Some(&InstanceId::plain(guest.clone())), text);
+                Ok(())
+            }
             Command::InSync { resource, node, began, is } => self.apply_in_sync(ctx, resource, node, *began, *is),
             Command::Acknowledge { alarms, by, reason } => self.apply_acknowledge(ctx, alarms, by, reason),
         }

@@ -51,6 +51,7 @@ impl State {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
         }
         self.check_room(key)?;
+        self.check_disks(key)?;
         self.check_facts(&assigned.after)?;
         self.check_told(ActionKind::Start, key)?;
 
@@ -78,6 +79,7 @@ impl State {
             return Err(Refusal::LimitReached { resource: resource.clone(), limit });
         }
         ctx.event(EventKind::Claimed, Some(&key.node), Some(&key.instance), format!("{key} granted, epoch {epoch}"));
+        self.note_guest(ctx, key, false);
         Ok(())
     }
 

@@ -365,6 +365,14 @@ pub enum Command {
         is: bool,
     },
     Session(super::SessionChange),
+    /// A node reports on a disk of a guest, or an operator decides about it.
+    Disk(super::DiskCommand),
+    /// An operator opens the console of a guest. Only the events keep this.
+    ConsoleOpened {
+        guest: ResourceId,
+        screen: bool,
+        by: String,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -401,6 +409,8 @@ impl Command {
                     | SetClusterAttribute { .. }
                     | Self::Fits(_)
                     | Self::Session(_)
+                    | Self::Disk(_)
+                    | Self::ConsoleOpened { .. }
                     | Self::InSync { .. }
             );
         if newest {

@@ -57,4 +57,8 @@ pub enum EventKind {
     Files,
     // A copy has caught up with the promoted one, or has fallen behind.
     InSync,
+    // A disk of a guest is made, kept or destroyed, or one of its copies changes.
+    Disk,
+    // An operator opened the console of a guest.
+    Console,
 }

@@ -12,10 +12,11 @@
 
 use super::query::definition_of;
 use super::target::spec_to_chunks;
-use super::{DocumentError, Fits, Primary, State, StateDocument, Target};
+use super::{DiskRecord, DocumentError, Fits, Primary, State, StateDocument, Target};
+use crate::model::guest::{Guest, Guests};
 use crate::model::secret::{HIDDEN, Secrets};
 use crate::model::{
-    AgentRef, AgentTraits, Definition, Depths, FileSets, Listing, LogIndex, ResourceId, Revision, Spec,
+    AgentRef, AgentTraits, Definition, Depths, DiskId, FileSets, Listing, LogIndex, ResourceId, Revision, Spec,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -51,6 +52,15 @@ pub struct TargetEntry {
     /// Which copies have the data.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub primaries: BTreeMap<ResourceId, Primary>,
+    /// What VirtualMachines say beyond their Resources.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub guests: BTreeMap<ResourceId, Arc<Guest>>,
+    /// What each guest was started with.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub started: BTreeMap<ResourceId, Arc<Guest>>,
+    /// The disks of guests.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub disks: BTreeMap<DiskId, DiskRecord>,
     /// The documents of the manifests as they are written, with their file positions.
     #[serde(default)]
     pub documents: Listing,
@@ -63,9 +73,11 @@ impl TargetEntry {
             agents: self.agents.clone(),
             depths: self.depths.clone(),
             files: Arc::new(self.files.clone()),
+            guests: Guests { all: self.guests.clone(), ..Guests::default() },
             ..self.spec.clone()
         };
         (state.fits, state.primaries) = (self.fits.clone(), self.primaries.clone());
+        (state.started, state.disks) = (self.started.clone(), self.disks.clone());
         for name in spec.resources.keys() {
             if let Some(definition) = definition_of(&spec, name) {
                 let digest = state.define(definition);
@@ -104,6 +116,9 @@ impl StateDocument {
             files: spec.files.outline(),
             fits: state.fits.clone(),
             primaries: state.primaries.clone(),
+            guests: spec.guests.all.clone(),
+            started: state.started.clone(),
+            disks: state.disks.clone(),
             documents: documents.redacted(),
         });
         let params = state.definitions.values().flat_map(|definition| &definition.resource.params);

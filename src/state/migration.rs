@@ -104,6 +104,10 @@ impl State {
             let why = format!("{node} is fenced by its watchdog alone: what runs there is stopped and started");
             return Err(Refusal::NotAllowed { why });
         }
+        if definition.resource.agent.is_guest() && [&key.node, to].iter().any(|node| self.is_hands_off(resource, node))
+        {
+            return Err(Refusal::NotAllowed { why: format!("{} is in maintenance", key.instance) });
+        }
         self.check_place(&target, definition)?;
         if let Some(node) = self.unprobed(resource) {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });

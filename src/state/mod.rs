@@ -28,12 +28,14 @@ mod apply;
 mod attributes;
 mod claims;
 pub mod command;
+mod disks;
 pub mod document;
 mod durations;
 pub mod event;
 mod export;
 mod fencing;
 mod fits;
+mod guests;
 mod halt;
 #[cfg(test)]
 mod life_tests;
@@ -61,6 +63,7 @@ pub use command::{
     AssignChange, Assigned, Command, DeviceVerdict, Entry, Fact, FactPhase, FailureKind, FenceOutcome, JoinFacts,
     OpReport, ProbeReport, Refusal, SEEN_LEVEL,
 };
+pub use disks::{Behind, CopyIs, CopyRecord, DiskCommand, DiskOrder, DiskRecord, DiskReport};
 pub use document::{DocumentError, StateDocument};
 pub use durations::Durations;
 pub use event::{Event, EventKind};
@@ -75,10 +78,11 @@ pub use rollout::Rollout;
 pub use sections::{SECTIONS_LEVEL, clear_newer};
 pub use sessions::{Session, SessionChange, Sessions};
 
+use crate::model::guest::Guest;
 use crate::model::{
-    ActionKind, AttemptId, BootId, Definition, DeviceId, Digest, Epoch, ExecStatus, FencingAction, FencingDevice,
-    Incarnation, InstanceId, LeaseTiming, LogIndex, Node, NodeId, OverrideId, Reading, ResourceId, Revision, Role,
-    Spec, WatchdogFacts,
+    ActionKind, AttemptId, BootId, Definition, DeviceId, Digest, DiskId, Epoch, ExecStatus, FencingAction,
+    FencingDevice, Incarnation, InstanceId, LeaseTiming, LogIndex, Node, NodeId, OverrideId, Reading, ResourceId,
+    Revision, Role, Spec, WatchdogFacts,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -191,6 +195,12 @@ pub struct State {
     /// Part of format 3.
     #[serde(skip)]
     pub sessions: Sessions,
+    /// The disks of guests. Part of format 3.
+    #[serde(skip)]
+    pub disks: BTreeMap<DiskId, DiskRecord>,
+    /// What each guest was last started with. Part of format 3.
+    #[serde(skip)]
+    pub started: BTreeMap<ResourceId, Arc<Guest>>,
     /// The online nodes of this state are no majority. Only a state that was read from a document can say so: this
     /// cluster agrees on nothing without a quorum, so its own state never does. Never stored.
     #[serde(skip)]

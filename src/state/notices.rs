@@ -16,7 +16,7 @@
 //! and only for copies on nodes that are online.
 
 use super::apply::Ctx;
-use super::{Claim, ClaimKey, EventKind, Membership, OverrideKind, Phase, Refusal, SECTIONS_LEVEL, Scope, State};
+use super::{Claim, ClaimKey, EventKind, Membership, Phase, Refusal, SECTIONS_LEVEL, State};
 use crate::model::planted::{Planted, planted};
 use crate::model::{
     ActionKind, Copies, CopyAt, Epoch, ExecStatus, Incarnation, InstanceId, Moment, NodeId, ResourceId, Role,
@@ -345,17 +345,8 @@ impl State {
         self.nodes.get(node).is_some_and(|node| node.membership == Membership::Online)
     }
 
-    /// Whether the instance is unmanaged or in maintenance, so that no agent changes it.
     fn is_left_alone(&self, key: &ClaimKey) -> bool {
-        let resource = &key.instance.resource;
-        let current = self.current_definition(resource).map(|(_, definition)| &definition.resource);
-        let covers = |scope: &Scope| match scope {
-            Scope::Cluster => true,
-            Scope::Node(node) => node == &key.node,
-            Scope::Resource(name) => self.spec().is_some_and(|spec| spec.primitives_of(name).contains(&resource)),
-        };
-        current.is_some_and(|resource| !resource.managed || resource.maintenance)
-            || self.overrides.values().any(|o| matches!(o.kind, OverrideKind::Maintenance) && covers(&o.scope))
+        self.is_hands_off(&key.instance.resource, &key.node)
     }
 
     /// The lists of copies and nodes that agents receive with a notification.

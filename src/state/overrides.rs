@@ -41,6 +41,9 @@ impl State {
         if self.overrides.len() >= MAX_OVERRIDES {
             return Err(Refusal::TooLarge { what: "the number of overrides".into() });
         }
+        if *kind == OverrideKind::Maintenance {
+            self.check_no_guest_moves(scope)?;
+        }
         if let (OverrideKind::Disarm, Scope::Node(node)) = (kind, scope) {
             if let Some((key, _)) = self.claims_on(node).next() {
                 let why = format!("{node} still holds the claim on {key}: `hafen drain {node}` first");

@@ -45,7 +45,8 @@ impl State {
         if !expected {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
-        let (failed, was) = (failure_of(report, claim), claim.clone());
+        let lost = report.action == ActionKind::MigrateTo && self.moves_to_old_copy(&key.instance.resource);
+        let (failed, was) = (failure_of(report, claim).or(lost.then_some(FailureKind::Failed)), claim.clone());
         // A migration that could not be run is handled like one that failed (`migration`).
         let moves = matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom);
         if report.status == ExecStatus::NotRun && !moves && !planted(Planted::NotRunFails) {
@@ -322,7 +323,8 @@ impl State {
             found: true,
             failure,
         };
-        self.claims.insert(key, claim);
+        self.claims.insert(key.clone(), claim);
+        self.note_guest(ctx, &key, true);
         self.halt_if_several(ctx, &report.resource);
         Ok(())
     }

@@ -5,11 +5,13 @@
 //! the data that it cannot read. A section whose fields all have their defaults is not written.
 
 use super::snapshot::SnapshotError;
-use super::{Cause, Condemned, FEATURE_LEVEL, Fits, Primary, State};
-use crate::model::{Depths, DeviceId, Digest, LogIndex, NodeId, ResourceId, Scoring, Spec};
+use super::{Cause, Condemned, DiskRecord, FEATURE_LEVEL, Fits, Primary, State};
+use crate::model::guest::{Guest, Guests};
+use crate::model::{Depths, DeviceId, Digest, DiskId, LogIndex, NodeId, ResourceId, Scoring, Spec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Programs of this feature level can read format 3.
 pub const SECTIONS_LEVEL: u32 = 3;
@@ -57,6 +59,14 @@ struct Alarms {
 struct Files {
     fits: Fits,
     primaries: BTreeMap<ResourceId, Primary>,
+}
+
+/// The section `guests` of a state.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Hosted {
+    disks: BTreeMap<DiskId, DiskRecord>,
+    started: BTreeMap<ResourceId, Arc<Guest>>,
 }
 
 /// The section `cluster` of a spec.
@@ -134,6 +144,7 @@ impl Sections {
         sections.put("alarms", SECTIONS_LEVEL, &alarms);
         sections.put("files", SECTIONS_LEVEL, &Files { fits: state.fits.clone(), primaries: state.primaries.clone() });
         sections.put("sessions", SECTIONS_LEVEL, &state.sessions);
+        sections.put("guests", SECTIONS_LEVEL, &Hosted { disks: state.disks.clone(), started: state.started.clone() });
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::of_spec(spec)));
         let specs = Specs { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
         sections.put("specs", SECTIONS_LEVEL, &specs);
@@ -154,10 +165,12 @@ impl Sections {
         let files: Files = self.take("files")?;
         (state.fits, state.primaries) = (files.fits, files.primaries);
         state.sessions = self.take("sessions")?;
+        let hosted: Hosted = self.take("guests")?;
+        (state.disks, state.started) = (hosted.disks, hosted.started);
         let specs: Specs = self.take("specs")?;
         for (digest, sections) in specs.sections {
             if let Some(spec) = state.specs.get_mut(&digest) {
-                sections.enter_spec(std::sync::Arc::make_mut(spec))?;
+                sections.enter_spec(Arc::make_mut(spec))?;
             }
         }
         self.check_rest()
@@ -169,6 +182,7 @@ impl Sections {
         sections.put("cluster", SECTIONS_LEVEL, &ClusterSettings { scoring: spec.cluster.scoring });
         sections.put("monitors", SECTIONS_LEVEL, &Monitors { depths: spec.depths.clone() });
         sections.put("files", SECTIONS_LEVEL, &spec.files);
+        sections.put("guests", SECTIONS_LEVEL, &spec.guests);
         sections
     }
 
@@ -179,6 +193,7 @@ impl Sections {
         let monitors: Monitors = self.take("monitors")?;
         spec.depths = monitors.depths;
         spec.files = self.take("files")?;
+        spec.guests = self.take("guests")?;
         self.check_rest()
     }
 }
@@ -189,6 +204,7 @@ pub fn clear_newer(spec: &mut Spec, feature_level: u32) {
     if feature_level < SECTIONS_LEVEL {
         spec.cluster.scoring = Scoring::default();
         spec.depths.clear();
+        spec.guests = Guests::default();
     }
 }
 

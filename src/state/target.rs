@@ -143,6 +143,9 @@ impl State {
         if let Some(held) = self.rollout.hold_on(&spec) {
             return Err(Refusal::Held { revision: held.revision.clone(), why: held.why.clone() });
         }
+        if let Some(why) = self.harm_to_guests(&spec) {
+            return Err(Refusal::NotAllowed { why });
+        }
         self.uploads.remove(&digest);
         let before = self.target.as_ref().map(|target| target.revision.clone());
         let accepted = Accepted { revision: revision.clone(), digest, by: by.to_owned(), returned: false };
@@ -168,6 +171,7 @@ impl State {
         let old = self.spec().cloned();
         self.target = Some(Target { revision, spec: digest, accepted_at: ctx.index, accepted_ms: ctx.at_ms, by });
         self.follow(&spec, old.as_deref().unwrap_or(&spec));
+        self.follow_disks(ctx, &spec);
         self.begin_trial(ctx, &spec, ailing, returned);
         self.specs.insert(digest, spec);
         self.forget_unreferenced();
@@ -290,6 +294,8 @@ impl State {
         let (current, claims) = (&self.current, &self.claims);
         self.probes.retain(|key, _| current.contains_key(&key.resource));
         self.asked_anew.retain(|resource, _| current.contains_key(resource));
+        let has_claim = |name: &ResourceId| claims.keys().any(|key| key.instance.resource == *name);
+        self.started.retain(|name, _| current.contains_key(name) || has_claim(name));
         self.halted.retain(|resource| current.contains_key(resource));
         self.history.retain(|key, _| current.contains_key(&key.instance.resource) || claims.contains_key(key));
     }

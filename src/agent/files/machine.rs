@@ -58,7 +58,7 @@ pub fn failure(status: ExecStatus, output: &str) -> String {
 }
 
 /// Waits for work on the daemon's runtime.
-fn wait<T: Send + 'static>(work: impl Future<Output = Result<T, String>> + Send + 'static) -> Result<T, String> {
+pub fn wait<T: Send + 'static>(work: impl Future<Output = Result<T, String>> + Send + 'static) -> Result<T, String> {
     let runtime = tokio::runtime::Handle::current();
     match runtime.block_on(runtime.spawn(work)) {
         Ok(result) => result,

@@ -6,5 +6,6 @@ mod machine;
 mod store;
 mod view;
 
-pub(super) use machine::{ThisMachine, failure, program};
+pub(super) use disk::if_there;
+pub(super) use machine::{ThisMachine, failure, program, wait};
 pub(super) use store::Store;

@@ -1,13 +1,14 @@
 //! The handlers that give programs what the console shows to people.
 
 use crate::api::backend::lock;
+use crate::api::guests::OpenConsole;
 use crate::api::types::{
     EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, SessionsView, TextView,
 };
 use crate::api::{ApiError, Backend, Caller, ErrorCode, present, sessions};
 use crate::net::Endless;
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -90,4 +91,27 @@ pub async fn list_sessions<B: Backend>(State(backend): State<Arc<B>>) -> Json<Se
 
 pub async fn end_session<B: Backend>(State(backend): State<Arc<B>>, Path(id): Path<String>) -> Answer<SessionsView> {
     sessions::end(&*backend, &id).await.map(|()| Json(sessions::list(&*backend)))
+}
+
+#[derive(Deserialize)]
+pub struct Wanted {
+    #[serde(default)]
+    screen: bool,
+}
+
+pub async fn open_console<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Extension(caller): Extension<Caller>,
+    Path(guest): Path<String>,
+    Query(Wanted { screen }): Query<Wanted>,
+) -> Result<OpenConsole, ApiError> {
+    backend.open_console(guest.into(), screen, caller).await
+}
+
+pub async fn send_keys<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Path(id): Path<String>,
+    keys: Bytes,
+) -> Result<(), ApiError> {
+    backend.send_keys(id, keys).await
 }

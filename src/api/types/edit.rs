@@ -31,6 +31,9 @@ pub struct EditRequest {
     pub options: Vec<String>,
     /// The id of the plan that was shown. None: only check and plan.
     pub plan: Option<String>,
+    /// The file is a manifest that git does not have yet.
+    #[serde(default)]
+    pub new: bool,
 }
 
 /// The commit of an edit, and what became of it.

@@ -15,6 +15,7 @@ mod comment;
 mod diff;
 mod edit;
 mod fmt;
+mod guests;
 mod history;
 mod overview;
 mod plan;
@@ -31,6 +32,7 @@ pub use comment::{CommentOutcome, CommentView};
 pub use diff::{Change, ChangeKind, DiffView, FieldChange};
 pub use edit::{EditRequest, EditView, TextView};
 pub use fmt::{FormattedFile, FormattedResult, FormattedView};
+pub use guests::{DiskView, GuestView, GuestsView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
 pub use overview::{
     CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemView, StepView,
@@ -112,6 +114,7 @@ kinds!(
     LossesKind = Losses,
     LoginKind = Login,
     SessionsKind = Sessions,
+    GuestsKind = Guests,
     TextKind = Text,
     EditKind = Edit,
 );
@@ -146,6 +149,7 @@ pub fn schemas() -> Vec<(&'static str, schemars::Schema)> {
         ("losses", schemars::schema_for!(LossesView)),
         ("login", schemars::schema_for!(LoginView)),
         ("sessions", schemars::schema_for!(SessionsView)),
+        ("guests", schemars::schema_for!(GuestsView)),
         ("text", schemars::schema_for!(TextView)),
         ("edit", schemars::schema_for!(EditView)),
         ("error", schemars::schema_for!(super::error::ErrorView)),

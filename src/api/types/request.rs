@@ -131,6 +131,19 @@ pub enum Operation {
     Acknowledge {
         about: Option<String>,
     },
+    /// Destroy a disk that no document names.
+    DestroyDisk {
+        disk: String,
+    },
+    /// Let the copy on this node count, although the other one may be newer.
+    AcceptDisk {
+        disk: String,
+        node: String,
+    },
+    /// Use what lies at the place of a disk, although this cluster did not make it.
+    AdoptDisk {
+        disk: String,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -47,6 +47,12 @@ pub struct StatusView {
     /// Rendered files with which the target has not taken effect yet, each in a sentence.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending_files: Vec<String>,
+    /// The virtual machines.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guests: Vec<super::GuestView>,
+    /// Their disks, and those that are kept.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<super::DiskView>,
     /// Fencing devices and their scheduled checks, by name.
     #[serde(default)]
     pub devices: Vec<DeviceView>,

@@ -74,6 +74,8 @@ pub fn healthy() -> StatusView {
     StatusView {
         causes: Vec::new(),
         pending_files: Vec::new(),
+        guests: Vec::new(),
+        disks: Vec::new(),
         api_version: Default::default(),
         kind: Default::default(),
         cluster: Some("prod".into()),

@@ -73,6 +73,9 @@ impl Act {
             | Operation::Cleanup { .. }
             | Operation::Confirm { .. }
             | Operation::ConfirmOff { .. }
+            | Operation::DestroyDisk { .. }
+            | Operation::AcceptDisk { .. }
+            | Operation::AdoptDisk { .. }
             | Operation::Acknowledge { .. } => return None,
         }))
     }

@@ -31,6 +31,8 @@ pub struct Place {
     pub form: Option<bool>,
     /// Begins with the text of this revision.
     pub from: Option<String>,
+    /// The file is not in git yet.
+    pub new: Option<bool>,
 }
 
 impl Place {
@@ -106,7 +108,7 @@ pub fn page(draft @ Draft { file, place, typed, text, .. }: &Draft<'_>) -> Page 
             @if place.at.is_some() {
                 small {
                     "From line " (excerpt.first_line()) ". "
-                    a href=(Place { at: place.at, form: Some(!is_form), from: None }.link(&file.path)) { @if is_form { "As text" } @else { "As a form" } }
+                    a href=(Place { at: place.at, form: Some(!is_form), ..Place::default() }.link(&file.path)) { @if is_form { "As text" } @else { "As a form" } }
                     " · " a href=(Place::default().link(&file.path)) { "The whole file" }
                 }
             }

@@ -40,8 +40,9 @@ pub fn bare(page: &Page) -> Markup {
 
 pub fn whole(now: &Present, who: &SessionView, page: &Page, said: Option<Said>) -> Markup {
     let (cluster, map) = (now.status.cluster.as_deref().unwrap_or("hafen"), &now.overview.map);
-    let tabs =
-        [("/", "Cluster"), ("/what-if", "What if")].into_iter().chain(who.may_act.then_some(("/edit", "Manifests")));
+    let tabs = [("/", "Cluster"), (super::guests::TAB, "Machines"), ("/what-if", "What if")]
+        .into_iter()
+        .chain(who.may_act.then_some(("/edit", "Manifests")));
     let names = map.nodes.iter().map(|node| &node.name).chain(map.rows.iter().map(|row| &row.name));
     let body = html! {
         a.skip href="#main" { "To the content" }

@@ -9,6 +9,7 @@ pub mod door;
 pub mod edit;
 pub mod evidence;
 pub mod frame;
+pub mod guests;
 mod map;
 pub mod parts;
 pub mod service;

@@ -25,6 +25,8 @@ pub struct Look {
     /// The row and the column whose folds are open.
     pub row: Option<String>,
     pub node: Option<String>,
+    /// The console of a guest: `screen` or `serial`.
+    pub show: Option<String>,
 }
 
 #[derive(Clone, Copy)]

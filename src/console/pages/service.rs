@@ -52,6 +52,7 @@ fn buttons(sight: Sight<'_>, row: &MapRow) -> Markup {
     let button = |label: &str, operation| html! { a.b href=(Act::Operate(operation).link()) { (label) } };
     html! {
         @if row.marks.values().any(|mark| *mark == Mark::Failed) { (button("Forget its failures…", Operation::Cleanup { resource: Some(resource()), node: None })) }
+        @if sight.now.status.guests.iter().any(|guest| guest.name == row.name) { a.b href={ "/machines/" (row.name) "?show=screen" } { "Screen" } }
         @if let Some(to) = move_link(&sight.now.overview.map, row) { a.b href=(to) { "Move…" } }
         @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| is_stopped(sight.now, name)) {
             (button("Start…", Operation::Start { resource: name.clone() }))

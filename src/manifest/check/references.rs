@@ -78,6 +78,7 @@ impl<'a> Checker<'a, '_> {
             | Kind::Colocation
             | Kind::Location
             | Kind::Files
+            | Kind::VirtualMachine
             | Kind::Ticket
             | Kind::Scenario
             | Kind::Overlay => "document",

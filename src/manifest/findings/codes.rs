@@ -2,7 +2,7 @@
 //!
 //! Codes are stable: the code of a removed finding is never used for another one. Groups: 01 syntax (from 0190 on: which
 //! files are read), 02 structure, 03 values, 04 references and names, 05 meaning, 06 agents, 07 promises, 08 files of
-//! services, 09 the list of findings itself. A new finding takes the number after the last of its group.
+//! services, 09 the list of findings itself, 10 virtual machines. A new finding takes the number after the last of its group.
 
 use super::examples::{self, Which};
 use crate::model::Severity;
@@ -24,7 +24,7 @@ macro_rules! codes {
             /// Whether manifests with such a finding cannot even be planned. Findings about meaning or agents prevent a
             /// cluster from running the manifests, but the wanted state is still clear enough for a plan.
             pub fn hinders_planning(self) -> bool {
-                !matches!(self as u16, 500..800)
+                !matches!(self as u16, 500..800 | 1007)
             }
             /// Whether the finding is about missing agents or their parameters.
             pub fn is_about_agents(self) -> bool {
@@ -36,7 +36,7 @@ macro_rules! codes {
             pub fn can_be_waived(self) -> bool {
                 match self.severity() {
                     Severity::Error => self.is_about_agents(),
-                    Severity::Warning | Severity::Note => (self as u16) < 900,
+                    Severity::Warning | Severity::Note => !matches!(self as u16, 900..1000),
                 }
             }
             /// A title of one line, in lower case.
@@ -80,7 +80,7 @@ codes! {
     UnknownApiVersion = 202 Error "an unknown apiVersion"
         "This version of hafen reads `hafen/v1alpha1`."
     UnknownKind = 203 Error "an unknown kind"
-        "The kinds are Cluster, Node, FencingDevice, Resource, Group, Clone, Bundle, Order, Colocation, Location, Ticket, Scenario and Overlay."
+        "The kinds are Cluster, Node, FencingDevice, Resource, Group, Clone, Bundle, VirtualMachine, Files, Order, Colocation, Location, Ticket, Scenario and Overlay."
     UnknownField = 204 Error "an unknown field"
         "A misspelt field would be a setting that silently does nothing, so unknown fields are refused. `hafen schema` prints all fields."
     MissingField = 205 Error "a required field is missing"
@@ -311,6 +311,20 @@ codes! {
         "Whoever reads it next cannot tell whether it still holds, so it has no effect. Write the reason behind the bracket."
     BadWaiver = 905 Warning "a waiver that cannot be read, or not be granted"
         "The form is `# hafen: ignore[CODE] reason`, with several codes as `ignore[HA0518, HA0605]`. Warnings and notes can be waived, and errors about what agents say of themselves (HA06…). Other errors cannot: what they are about cannot be read, or is not safe."
+    NoImage = 1001 Error "an image that the Cluster does not name"
+        "Disks are filled only from the `images` of the Cluster, so that its signers decide which there are and `sha256` says what they hold."
+    NoPlace = 1002 Error "a disk without one place"
+        "A disk lies in a `folder`, in a `volume` on one or two `nodes`, in an `rbd` pool or on a `device`. A guest runs only on nodes that have all its volumes."
+    BadSize = 1003 Error "not a size"
+        "Sizes are whole numbers with their unit: `512MiB`, `20GiB`, `2TiB`."
+    UncountedMemory = 1004 Warning "guests on nodes without `capacity.memory`"
+        "The memory of guests counts against `capacity.memory` of the nodes, in MiB. Without it, hafen can give a host more guests than fit, and `survive` cannot tell whether the loss of a host leaves room for all."
+    TpmWithoutFolder = 1005 Error "a TPM without a shared folder"
+        "The state of a TPM is a set of files. It lies beside the guest's first disk in a `folder`, because no other place holds files for all nodes."
+    UsedTwice = 1006 Error "a MAC, UUID or disk that is used twice"
+        "Two guests with one MAC disturb each other's network, two with one UUID are taken for each other, and two with one disk destroy it."
+    PairWithoutFencing = 1007 Error "a disk on two nodes without fencing"
+        "A copy is promoted without its peer only after the peer's node was proven off, and a live move has two primaries for a moment. Both need fencing."
 }
 
 impl fmt::Display for Code {

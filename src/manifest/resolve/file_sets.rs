@@ -25,7 +25,7 @@ pub fn mode(text: &str) -> Option<u32> {
 }
 
 /// `secrets`: those of the Files documents. The parameters and secrets of a unit move from the spec into its set, so that
-/// a change of them disturbs the unit only if a file changes.
+/// a change of them disturbs the unit only if a file changes. So do the secrets of a guest.
 pub fn gather<'a>(
     tree: &'a Tree,
     sources: &[&SourceFile],
@@ -51,6 +51,8 @@ pub fn gather<'a>(
         let (params, secrets) = (resource.params.clone(), resource.secrets.clone());
         if set.unit.is_some() {
             (resource.params, resource.secrets) = Default::default();
+        } else if resource.agent.is_guest() {
+            resource.secrets.clear();
         }
         let files = found.sources(sources, doc, raw.files.iter().flatten());
         found.add(

@@ -74,6 +74,7 @@ pub fn resolve(tree: &Tree, topology: &Topology, files: &[&SourceFile], catalogu
         depths: depths(tree, topology),
         // `file_sets` fills them in, because they need the secrets.
         files: Default::default(),
+        guests: Default::default(),
     };
     for (doc, raw) in tree.bundles() {
         let chain = Chain::of_bundle(tree, raw);

@@ -16,11 +16,13 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 
 pub use super::files::{RawFile, RawFiles, RawOnChange};
+pub use super::guest::RawVirtualMachine;
+use super::guest::{RawHosts, RawImage};
 pub use super::rule::{RawCalendar, RawRule};
 pub use super::scenario::{FailingOperation, RawExpectation, RawScenario, RawScenarioStep};
 pub use super::source::RawSource;
 pub use super::values::{
-    Address, NAME_PATTERN, Name, Param, Quantity, Range, Time, Time1970, TimeOfDay, TimeZoneName, Weight,
+    Address, Amount, NAME_PATTERN, Name, Param, Quantity, Range, Time, Time1970, TimeOfDay, TimeZoneName, Weight,
 };
 
 macro_rules! documents {
@@ -90,6 +92,7 @@ macro_rules! inheritable {
         }
     )* };
 }
+pub(super) use inheritable;
 
 /// The inheritable fields, as set in one document: a Resource, its Group, its Clone or the Cluster's defaults.
 #[derive(Debug, Clone, Copy, Default)]
@@ -246,6 +249,10 @@ documents! {
         /// any time.
         #[schemars(length(max = 50))]
         change_windows: Option<Vec<RawChangeWindow>>,
+        /// What the disks of guests are filled with, and their CD-ROMs, by name.
+        images: Option<BTreeMap<String, RawImage>>,
+        /// How the hosts of guests reach each other for DRBD and live moves.
+        hosts: Option<RawHosts>,
         /// Default settings for all resources.
         defaults: Option<RawDefaults>,
     }

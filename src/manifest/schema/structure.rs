@@ -15,6 +15,7 @@ use crate::manifest::findings::Code;
 use crate::manifest::findings::Report;
 use crate::manifest::yaml::scalar::{Resolved, surprise};
 use crate::manifest::yaml::tree::{Entry, Node, Scalar, Span, Value};
+use crate::model::guest::Size;
 use crate::model::text::{self, Odd};
 use crate::model::{AgentRef, Instant, Kind, Span as Span_, duration, suggest, window};
 use serde_json::Value as Json;
@@ -404,6 +405,10 @@ fn formatted(format: &str, text: &str) -> Result<(), Fault> {
         "hafen-moment" => text.parse::<Instant>().map(drop).map_err(|error| {
             let (message, help) = error.split_once(": ").unwrap_or((&error, ""));
             (Code::BadDuration, message.to_owned(), Some(help.to_owned()))
+        }),
+        "hafen-size" => text.parse::<Size>().map(drop).map_err(|error| {
+            let (message, help) = error.rsplit_once(": ").unwrap_or((&error, ""));
+            (Code::BadSize, message.to_owned(), Some(help.to_owned()))
         }),
         "hafen-range" => text.parse::<Span_>().map(drop).map_err(|error| {
             let (message, help) = error.split_once(": ").unwrap_or((&error, ""));

@@ -5,6 +5,7 @@
 //!
 //! Deliberately absent: the documents that contain these values (`raw`).
 
+use crate::model::guest::Size;
 use crate::model::{Instant, Score, Span, duration, window};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
@@ -49,6 +50,13 @@ formatted!(
     "hafen-duration",
     "^([0-9]+(ms|s|m|h|d))+$",
     duration::parse
+);
+formatted!(
+    #[derive(Copy)]
+    Amount(Size),
+    "hafen-size",
+    "^[0-9]+(MiB|GiB|TiB)$",
+    str::parse
 );
 formatted!(Name(String), "hafen-name", NAME_PATTERN, |text| Ok(text.to_owned()));
 formatted!(Address(IpAddr), "hafen-address", "^[0-9A-Fa-f:.]+$", |text| {

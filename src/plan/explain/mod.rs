@@ -221,6 +221,7 @@ pub fn word(what: &What<'_>) -> String {
         What::NotInstalled(why) => format!("cannot run it: {why}"),
         What::FilesUnfit(why) => format!("its files cannot be used there: {why}"),
         What::AwaitsPrimary => "its copy is behind, and its `rejoin` needs a promoted one".into(),
+        What::CopyLacks(disk, lack) => format!("its copy of {disk} {lack}"),
         What::HasData => "has the data".into(),
         What::Capacity => "has no room".into(),
         What::With(Some(name)) => format!("Colocation {name}"),
@@ -248,7 +249,7 @@ pub fn origin<'a>(spec: &'a Spec, resource: &ResourceId, what: &What<'_>) -> Opt
         What::Stickiness | What::Threshold(_) | What::Capacity | What::Moved | What::StartFailed { .. } => {
             spec.origin(Kind::Resource, resource.as_str())
         }
-        What::NotPromoted(_) | What::FilesUnfit(_) | What::AwaitsPrimary | What::HasData => {
+        What::NotPromoted(_) | What::FilesUnfit(_) | What::AwaitsPrimary | What::CopyLacks(..) | What::HasData => {
             spec.origin(Kind::Resource, resource.as_str())
         }
         What::Unfit(_) | What::Override(_) | What::NotInstalled(_) | What::Promotion(_) => None,

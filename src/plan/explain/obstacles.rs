@@ -212,6 +212,7 @@ fn obstacle(world: &World<'_>, member: usize, node: usize, what: &What<'_>, of: 
         What::AwaitsPrimary => {
             (format!("{resource} is behind on {name}, and no copy is promoted"), format!("`hafen why {resource}`"))
         }
+        What::CopyLacks(disk, lack) => (format!("the copy of {disk} on {name} {lack}"), "`hafen vm disk list`".into()),
         What::Capacity => (format!("{name} has no room for {resource}"), in_git()),
         What::With(Some(colocation)) | What::Dependant(Some(colocation)) => (
             format!("Colocation {colocation} keeps {resource} off {name}"),

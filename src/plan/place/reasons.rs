@@ -86,6 +86,7 @@ pub fn why_leaves(world: &World<'_>, place: usize, from: usize) -> Reason {
             | What::NotInstalled(_)
             | What::FilesUnfit(_)
             | What::AwaitsPrimary
+            | What::CopyLacks(..)
             | What::HasData
             | What::Capacity
             | What::With(_)

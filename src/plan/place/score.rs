@@ -10,7 +10,7 @@
 
 use super::instances::World;
 use super::nodes::Unfit;
-use crate::model::{Discovery, Role, Score, Scoring, Strength};
+use crate::model::{Discovery, DiskId, Role, Score, Scoring, Strength};
 use crate::state::{Override, OverrideKind};
 
 /// One contribution to a score.
@@ -33,6 +33,8 @@ pub enum What<'a> {
     FilesUnfit(&'a str),
     /// The copy must run `rejoin`, and no copy is promoted.
     AwaitsPrimary,
+    /// The copy of this disk of a guest cannot be used, and why.
+    CopyLacks(&'a DiskId, &'static str),
     /// The promotion score that hafen gives.
     HasData,
     Capacity,

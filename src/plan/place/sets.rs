@@ -1,4 +1,4 @@
-//! What files, `promoteIf` and `rejoin` mean for the plan.
+//! What files, `promoteIf`, `rejoin` and the disks of guests mean for the plan.
 
 use super::instances::{Live, World};
 use super::score::What;
@@ -76,6 +76,11 @@ impl<'a> World<'a> {
                 && self.state.serving(res.id).is_none()
             {
                 sink(node, Score::NEVER, What::AwaitsPrimary);
+            }
+            let pairs =
+                self.spec.guests.all.get(res.id).filter(|_| claim.is_none()).into_iter().flat_map(|it| it.pairs());
+            for (disk, lack) in pairs.filter_map(|disk| Some((disk, self.state.disks.get(disk)?.lack(info.id)?))) {
+                sink(node, Score::NEVER, What::CopyLacks(disk, lack));
             }
             let is = self.state.last_fitness(self.spec, &res.id.into(), info.id);
             // With Pacemaker's scoring a negative sum would bar the node.

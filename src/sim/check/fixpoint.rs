@@ -83,7 +83,9 @@ impl Sim {
         if !changes.is_empty() || !fence.is_empty() {
             return Some(format!("to be committed: {changes:?} {fence:?}"));
         }
-        if let Some(wrong) = self.wrong_copies(&state).or_else(|| self.unsettled_files()) {
+        if let Some(wrong) =
+            self.wrong_copies(&state).or_else(|| self.unsettled_files()).or_else(|| self.unsettled_guests())
+        {
             return Some(wrong);
         }
         let unique = |resource: &ResourceId| spec.clone_of(resource).is_some_and(|(_, clone)| clone.globally_unique);

@@ -68,6 +68,8 @@ pub enum Invariant {
     Harmless,
     /// No unchecked file lies on a disk, and no copy is promoted before it has caught up.
     Files,
+    /// A guest runs once, with all acknowledged writes, on a disk that was made once. DRBD has two primaries only in a move.
+    Guests,
     /// Without a quorum, a node begins nothing new, and stops in time the services that need a quorum.
     Quorum,
     /// The cluster returns from a bad commit to a good one.

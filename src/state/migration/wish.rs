@@ -91,7 +91,12 @@ impl State {
 
     /// Whether an instance that is being stopped may have been moved away by hand, and no probe has looked yet.
     pub fn may_have_left(&self, key: &ClaimKey, claim: &Claim) -> bool {
-        let looked = self.history.get(key).is_some_and(|record| record.last_action == ActionKind::Probe);
+        // The cluster's own migration is no failure of the source.
+        let was_sent = |record: &OpRecord| {
+            (record.last_action, record.last_status) == (ActionKind::MigrateTo, ExecStatus::Exited(0))
+        };
+        let looked =
+            self.history.get(key).is_some_and(|it| it.last_action == ActionKind::Probe || was_sent(it) && !claim.found);
         let unseen = claim.phase == Phase::Stopping && claim.failure.is_none() && !looked;
         self.feature_level >= SECTIONS_LEVEL && unseen && self.may_be_elsewhere(claim)
     }

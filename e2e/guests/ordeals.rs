@@ -1,0 +1,206 @@
+//! What takes too long for every run: `make guest-test`.
+
+use super::{Hosts, by_hand, guest, unlocked};
+use crate::cluster::SOON;
+use crate::lab::Link;
+use crate::services_test::{has, until};
+use std::time::{Duration, Instant};
+
+/// With this rate the memory of the writer takes some seconds.
+const SLOW_KBIT: u32 = 4_000;
+const IS_ARRIVING: &str =
+    "ss -Htn state established '( sport >= 49152 and sport <= 49215 and dst 10.78.0.0/24 )' | grep -v ':7443'";
+
+/// The target's libvirtd has the whole guest, and its answer is lost, as with a wrong MTU.
+fn loses_the_answer(hosts: &Hosts, command: &str) -> String {
+    let lab = &hosts.cluster.lab;
+    ["n1", "n2"].iter().for_each(|node| lab.set_rate(node, Link::Eth1, Some(SLOW_KBIT)));
+    let said = std::thread::scope(|scope| {
+        let moving = scope.spawn(|| hosts.sh("n1", &format!("! {command}")));
+        until(&hosts.cluster, "n2", IS_ARRIVING);
+        hosts.sh("n2", "nft 'add table ip lab; add chain ip lab out { type filter hook output priority 0; }; add rule ip lab out tcp sport 16509 meta length > 200 drop'");
+        moving.join().expect("the move fails")
+    });
+    hosts.sh("n2", "nft delete table ip lab");
+    said
+}
+
+#[test]
+#[ignore = "make guest-test"]
+fn lost_answers_start_two_copies_with_virsh_and_never_with_hafen() {
+    let Some(mut hosts) = Hosts::new("") else { return };
+    let document = unlocked(&mut hosts, "shop");
+    hosts.deploy("shop.yaml", &document);
+    let boot = hosts.boot_of("shop");
+    for _ in 0..4 {
+        has(&loses_the_answer(&hosts, "hafen cleanup shop && hafen move shop --to n2"), "was not moved");
+        assert_eq!((hosts.host_of("shop"), hosts.boot_of("shop"), hosts.fenced()), ("n1".into(), boot, 0));
+    }
+    loses_the_answer(&hosts, &by_hand("shop", "n2"));
+    hosts.cluster.lab.wait_until(SOON, "both copies write", || hosts.read("shop").1);
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
+enum Step {
+    Prepare,
+    Begin,
+    Transfer,
+    End,
+    Resume,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum End {
+    Source,
+    Target,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cut {
+    Daemon(End),
+    Libvirt(End),
+    Power(End),
+    BothHosts,
+    Link,
+}
+
+impl Cut {
+    /// Whether the guest's memory is lost with the host that has it.
+    fn reboots(self, step: Step) -> bool {
+        match self {
+            Self::BothHosts => true,
+            Self::Power(End::Source) => step < Step::Resume,
+            Self::Power(End::Target) => step >= Step::End,
+            Self::Daemon(_) | Self::Libvirt(_) | Self::Link => false,
+        }
+    }
+}
+
+fn cut_a_move(hosts: &Hosts, step: Step, cut: Cut) {
+    let (cluster, lab) = (&hosts.cluster, &hosts.cluster.lab);
+    let (source, boot, fenced) = (hosts.host_of("shop"), hosts.boot_of("shop"), hosts.fenced());
+    let target = cluster.other_than(&source);
+    let at = |end| if end == End::Source { source.as_str() } else { target.as_str() };
+    let (holder, hold) = match step {
+        Step::Prepare => (&target, "before uri"),
+        Step::Begin => (&source, "before migrate"),
+        Step::Transfer => (&target, "never"),
+        Step::End => (&source, "after migrate"),
+        Step::Resume => (&target, "before resume"),
+    };
+    [&source, &target]
+        .iter()
+        .for_each(|node| lab.set_rate(node, Link::Eth1, (step == Step::Transfer).then_some(SLOW_KBIT)));
+    hosts.sh(
+        holder,
+        &format!(
+            "rm -f /run/held; echo {hold} >/run/hold; hafen cleanup shop; hafen move shop --to {target} --no-wait"
+        ),
+    );
+    until(cluster, holder, if step == Step::Transfer { IS_ARRIVING } else { "test -e /run/held" });
+    match cut {
+        Cut::Daemon(end) => lab.node(at(end)).kill_daemon(),
+        Cut::Libvirt(end) => hosts.kill_libvirt(at(end)),
+        Cut::Power(end) => lab.node(at(end)).off(),
+        Cut::BothHosts => [&source, &target].iter().for_each(|node| lab.node(node).off()),
+        Cut::Link => lab.cut_link(&source, &target, Link::Eth1),
+    }
+    if lab.node(holder).is_up() {
+        hosts.sh(holder, "rm -f /run/hold");
+    }
+    std::thread::sleep(Duration::from_millis(if cut == Cut::Link { 8_000 } else { 500 }));
+    match cut {
+        Cut::Daemon(end) => lab.node(at(end)).start_daemon(),
+        Cut::Libvirt(end) => hosts.start_libvirt(at(end)),
+        // Fencing switches it on again.
+        Cut::Power(_) => {}
+        Cut::BothHosts => [&source, &target].iter().for_each(|node| lab.node(node).on()),
+        Cut::Link => lab.heal(),
+    }
+    let rebooted = hosts.boot_of("shop") != boot;
+    let host = hosts.host_of("shop");
+    eprintln!("{step:?}, {cut:?}: from {source} to {target}; it runs on {host}, rebooted: {rebooted}");
+    assert_eq!((rebooted, hosts.boot_of("shop") != boot), (cut.reboots(step), cut.reboots(step)), "{step:?}, {cut:?}");
+    assert!(matches!(cut, Cut::Power(_) | Cut::BothHosts) || hosts.fenced() == fenced, "a host was fenced");
+    lab.nodes().into_iter().filter(|node| !node.is_on()).for_each(|node| node.on());
+    lab.wait_until(SOON, "all are back", || cluster.online(&host).len() == 3);
+    ["n1", "n2", "n3"].iter().for_each(|node| until(cluster, node, "virsh list"));
+}
+
+#[test]
+#[ignore = "make guest-test"]
+fn each_step_of_a_move_is_cut() {
+    // A daemon that is back within this time is not fenced.
+    let Some(mut hosts) = Hosts::new(", detection: { heartbeat: 100ms, suspectAfter: 3s }") else { return };
+    ["n1", "n2", "n3"].iter().for_each(|node| _ = hosts.sh(node, "cp /srv/shared/virsh /usr/local/bin/"));
+    let document = unlocked(&mut hosts, "shop");
+    hosts.deploy("shop.yaml", &document);
+    let of_ends = [End::Source, End::Target].map(|end| [Cut::Daemon(end), Cut::Libvirt(end), Cut::Power(end)]);
+    for cut in of_ends.concat().into_iter().chain([Cut::BothHosts, Cut::Link]) {
+        for step in [Step::Prepare, Step::Begin, Step::Transfer, Step::End, Step::Resume] {
+            cut_a_move(&hosts, step, cut);
+        }
+    }
+}
+
+fn median(mut times: Vec<Duration>) -> Duration {
+    times.sort_unstable();
+    times[times.len() / 2]
+}
+
+#[test]
+#[ignore = "make guest-test"]
+fn bench_ten_guests_are_drained() {
+    let Some(mut hosts) = Hosts::new(", detection: { heartbeat: 500ms, suspectAfter: 20s }") else { return };
+    let names: Vec<String> = (0..10).map(|number| format!("g{number}")).collect();
+    let all: String = names.iter().map(|name| guest(name, "")).collect();
+    hosts.deploy("empty.yaml", "");
+    hosts.sh("n1", "hafen drain n2 && hafen drain n3");
+    hosts.deploy("guests.yaml", &all);
+    names.iter().for_each(|name| _ = hosts.boot_of(name));
+    hosts.sh("n1", "hafen undrain n2");
+    let timed = |node: &str, command: &str| {
+        let began = Instant::now();
+        hosts.sh(node, command);
+        began.elapsed()
+    };
+    let (mut drains, mut plain) = (Vec::new(), [Vec::new(), Vec::new()]);
+    for _ in 0..3 {
+        drains.push(timed("n1", "hafen drain n1"));
+        hosts.sh("n1", "hafen undrain n1; hafen maintenance on");
+        for (at_once, from, to) in [(2, "n2", "n1"), (1, "n1", "n2")] {
+            let command = format!("printf '%s\\n' {} | xargs -P{at_once} -I@ {}", names.join(" "), by_hand("@", to));
+            plain[at_once - 1].push(timed(from, &command));
+        }
+        hosts.sh("n1", "hafen maintenance off; hafen wait --for synced; hafen drain n2; hafen undrain n2");
+    }
+    let [single, double] = plain.map(median);
+    eprintln!(
+        "ten guests: hafen drain {:?}; virsh migrate {single:?} one by one, {double:?} two at a time",
+        median(drains)
+    );
+}
+
+#[test]
+#[ignore = "make guest-test"]
+fn bench_a_guest_runs_again_after_a_power_cut() {
+    for settings in ["", ", detection: { profile: Fast }"] {
+        let Some(mut hosts) = Hosts::new(settings) else { return };
+        hosts.deploy("shop.yaml", &guest("shop", ""));
+        let cut = |_| {
+            let (host, lab) = (hosts.host_of("shop"), &hosts.cluster.lab);
+            let other = hosts.cluster.other_than(&host);
+            let index = hosts.cluster.status(&other).and_then(|status| status["index"].as_u64()).expect("it answers");
+            let began = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("it is after 1970");
+            lab.node(&host).off();
+            hosts.boot_of("shop");
+            lab.wait_until(SOON, "it is back", || hosts.cluster.online(&other).len() == 3);
+            until(&hosts.cluster, &host, "virsh capabilities");
+            let started =
+                hosts.cluster.events_after(&other, index).into_iter().find(|event| event["kind"] == "Started");
+            Duration::from_millis(started.and_then(|event| event["atMs"].as_u64()).expect("it has started")) - began
+        };
+        let times: Vec<Duration> = (0..5).map(cut).collect();
+        eprintln!("from a power cut until QEMU runs{settings}: median {:?} of {times:?}", median(times.clone()));
+    }
+}

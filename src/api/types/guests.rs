@@ -1,0 +1,54 @@
+//! Guests and their disks, in the status.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A VirtualMachine. `resources` has its phase and its failures.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GuestView {
+    pub name: String,
+    /// `running`, `starting`, `stopping`, `moving`, `failed` or `stopped`.
+    pub state: String,
+    pub node: Option<String>,
+    /// As it runs, or else as it will start.
+    pub cpus: u32,
+    pub memory_mib: u64,
+    /// Names among `disks`, or paths of devices.
+    pub disks: Vec<String>,
+    /// What it gets at its next start.
+    pub awaits: Option<String>,
+}
+
+/// A disk that hafen makes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskView {
+    pub name: String,
+    /// The guest that uses it, or used it last.
+    pub guest: String,
+    /// In words: `in vg0 on n1 and n2`.
+    pub place: String,
+    /// None: nobody has begun to make it.
+    pub size_mib: Option<u64>,
+    /// How far its image is written, in percent. None: it is made, or not begun.
+    pub filled: Option<u8>,
+    /// Since when no document names it, in ms since 1970.
+    pub kept_since_ms: Option<u64>,
+    /// The nodes that have yet to destroy it.
+    pub destroying: Vec<String>,
+    /// The copies that no guest can start from, and what nodes could not do, in words.
+    pub troubles: Vec<String>,
+}
+
+/// The answer of `hafen vm list` and `hafen vm disk list`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GuestsView {
+    #[serde(default)]
+    pub api_version: super::ApiVersion,
+    #[serde(default)]
+    pub kind: super::GuestsKind,
+    pub guests: Vec<GuestView>,
+    pub disks: Vec<DiskView>,
+}

@@ -1,0 +1,110 @@
+//! Guests: what one node does to start, stop and move a virtual machine, and to keep its disks.
+//!
+//! Input → output: an action under a claim, a question of another node, or a round of upkeep → calls of a [`Host`] and
+//! reports to the [`Cluster`]. The daemon and the simulator each bring their own pair of those.
+//!
+//! Invariants:
+//! - libvirt may carry out a request long after its caller has given up. So every new process begins standing still,
+//!   with a mark that says so, and goes on only under a claim that allows it;
+//! - until the log says `Migrated`, the source's process is the guest; from then on the target's is. The source says
+//!   so only after `virsh migrate` has ended with 0 and its process is gone;
+//! - a guest runs if its process does. Monitors and forced stops need no libvirt.
+//!
+//! The caller runs one piece of work for a guest at a time, apart from monitors and claimless probes.
+//!
+//! Files: `host` (what this module needs), `life` (start, stop, probe), `moves`, `disks` (make, grow, destroy), `pairs`
+//! (DRBD), `upkeep` (what is put right between actions).
+
+mod disks;
+mod host;
+mod life;
+mod moves;
+mod pairs;
+mod upkeep;
+
+pub use host::{Cluster, Copy, Done, Drbd, Found, Host, Libvirt, Move, Question, Replica, Stage, Unheard, Volume};
+pub use pairs::Verdict;
+
+use crate::model::guest::Guest;
+use crate::model::{ActionKind, AgentRequest, DiskId, ExecStatus, NodeId, ResourceId};
+use crate::state::DiskReport;
+use std::time::Duration;
+
+/// The pause between two looks at something that is about to happen. A guest stands still during some of these.
+const GLANCE: Duration = Duration::from_millis(20);
+/// The pause before a program is run again.
+const RETRY: Duration = Duration::from_millis(250);
+/// How long a process may take to go, or DRBD to notice that it has gone.
+const SETTLE: Duration = Duration::from_secs(10);
+
+/// One guest on one node.
+pub struct Work<'a> {
+    pub host: &'a dyn Host,
+    pub cluster: &'a dyn Cluster,
+    pub name: &'a ResourceId,
+    pub node: &'a NodeId,
+}
+
+impl Work<'_> {
+    /// Whether an action must wait for other work on its guest.
+    pub fn takes_turns(request: &AgentRequest) -> bool {
+        request.epoch.is_some() && request.kind != ActionKind::Monitor
+    }
+
+    /// Runs an action, and returns its result as an OCF agent would.
+    pub fn act(&self, request: &AgentRequest) -> (ExecStatus, String) {
+        let (kind, claimed, timeout) = (request.kind, request.epoch.is_some(), request.timeout);
+        // A boot that was proven off stops guests that the log has forgotten.
+        let uuid = request.definition.resource.params.get("uuid").cloned().unwrap_or_default();
+        let guest = self.cluster.state().guest(self.name).filter(|guest| guest.uuid == uuid).cloned();
+        let guest = guest.unwrap_or_else(|| Guest { uuid, ..Guest::default() }.into());
+        let done = match kind {
+            ActionKind::Monitor | ActionKind::Probe => {
+                return match self.look(&guest, kind, claimed) {
+                    Ok(life::Seen::Running) => (ExecStatus::Exited(0), String::new()),
+                    Ok(life::Seen::Stopped) => (ExecStatus::Exited(7), "its process is gone".into()),
+                    Ok(life::Seen::Remains(what)) => (ExecStatus::Exited(1), what),
+                    Err(why) => (ExecStatus::NotRun, why),
+                };
+            }
+            ActionKind::Start => self.start(&guest, timeout),
+            ActionKind::Stop => self.stop(&guest, timeout),
+            ActionKind::MigrateTo => self.send(&guest, timeout),
+            ActionKind::MigrateFrom => self.go_on(&guest, timeout),
+            ActionKind::Promote | ActionKind::Demote | ActionKind::Notify | ActionKind::Reload => {
+                Err(format!("a guest has no action `{kind}`"))
+            }
+        };
+        done.map_or_else(|why| (ExecStatus::Exited(1), why), |()| (ExecStatus::Exited(0), String::new()))
+    }
+
+    /// Repeats `attempt` until it succeeds. After `limit`, the reason that it gave last is the error. An outer error
+    /// ends the wait at once.
+    fn until<T>(
+        &self,
+        (limit, pause): (Duration, Duration),
+        mut attempt: impl FnMut() -> Result<Result<T, String>, String>,
+    ) -> Result<T, String> {
+        let end = self.host.now() + limit;
+        loop {
+            match attempt()? {
+                Err(_) if self.host.now() < end => self.host.pause(pause)?,
+                last => return last,
+            }
+        }
+    }
+
+    fn report(&self, disk: &DiskId, report: DiskReport) -> Done {
+        self.cluster.report(disk, report).map_err(|unheard| unheard.to_string())
+    }
+
+    /// A disk as the newest state has it.
+    fn volume(&self, id: &DiskId) -> Result<Volume, String> {
+        let record = self.cluster.state().disks.get(id).cloned();
+        Ok(Volume { id: id.clone(), record: record.ok_or_else(|| format!("there is no disk `{id}`"))? })
+    }
+}
+
+fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Done {
+    if holds { Ok(()) } else { Err(otherwise()) }
+}

@@ -1,0 +1,99 @@
+//! The domain XML of a guest, from the fields of its document.
+
+use super::Written;
+use crate::manifest::schema::guest::{Driver, Firmware, Hardware};
+use crate::model::guest::{Place, seed_path};
+use quick_xml::escape::escape;
+
+/// The most disks of a guest: their drives have the letters that CD-ROMs leave.
+pub(super) const MOST_DISKS: usize = 20;
+
+pub(super) fn xml(guest: &Written<'_>) -> String {
+    let raw = guest.raw;
+    let driver = if raw.driver == Some(Driver::Emulated) { "qemu" } else { "kvm" };
+    let uefi = raw.firmware == Some(Firmware::Uefi);
+    let mut lines = vec![
+        format!("<domain type='{driver}'>"),
+        format!("  <name>{}</name>", escape(guest.name)),
+        format!("  <uuid>{}</uuid>", escape(guest.uuid())),
+        format!("  <memory unit='MiB'>{}</memory>", raw.memory.0.0),
+        format!("  <vcpu>{}</vcpu>", raw.cpus.unwrap_or(1)),
+        format!("  <os{}>", if uefi { " firmware='efi'" } else { "" }),
+        "    <type arch='x86_64' machine='q35'>hvm</type>".into(),
+    ];
+    if let Some(folder) = guest.folder().filter(|_| uefi) {
+        lines.push(format!("    <nvram>{}</nvram>", escape(format!("{folder}/{}.nvram", guest.name))));
+    }
+    let cpu = raw.cpu.as_ref().map_or("Westmere", |cpu| &cpu.0);
+    lines.extend([
+        "  </os>".into(),
+        "  <features><acpi/><apic/></features>".into(),
+        format!("  <cpu mode='custom' match='exact'><model fallback='forbid'>{}</model></cpu>", escape(cpu)),
+        "  <on_poweroff>destroy</on_poweroff><on_reboot>restart</on_reboot><on_crash>destroy</on_crash>".into(),
+        "  <pm><suspend-to-mem enabled='no'/><suspend-to-disk enabled='no'/></pm>".into(),
+        "  <devices>".into(),
+    ]);
+    lines.extend(drives(guest).into_iter().chain(other_devices(guest)).map(|device| format!("    {device}")));
+    lines.extend(["  </devices>".into(), "</domain>\n".into()]);
+    lines.join("\n")
+}
+
+fn drives(guest: &Written<'_>) -> Vec<String> {
+    let (prefix, bus) = if guest.raw.hardware == Some(Hardware::Standard) { ("sd", "sata") } else { ("vd", "virtio") };
+    let boot = |boots: bool, order: u8| if boots { format!("<boot order='{order}'/>") } else { String::new() };
+    let mut drives = Vec::new();
+    for ((name, id, disk), letter) in guest.disks().into_iter().zip('a'..) {
+        let path = escape(disk.place.source(&id)).into_owned();
+        let (kind, source) = match disk.place {
+            Place::Rbd(_) => (
+                "network",
+                format!("<source protocol='rbd' name='{path}'><config file='/etc/ceph/ceph.conf'/></source>"),
+            ),
+            _ if path.starts_with("/dev/") => ("block", format!("<source dev='{path}'/>")),
+            _ => ("file", format!("<source file='{path}'/>")),
+        };
+        // Always raw: a guest could write the header of another format, and name a file of the host in it.
+        drives.push(format!(
+            "<disk type='{kind}' device='disk'><driver name='qemu' type='raw' cache='none' error_policy='report'/>\
+             {source}<target dev='{prefix}{letter}' bus='{bus}'/><serial>{}</serial>{}</disk>",
+            escape(name),
+            boot(name == "root", 1),
+        ));
+    }
+    let seed = guest.raw.cloud_init.as_ref().map(|_| seed_path(guest.name));
+    let media = guest.cdroms().into_iter().map(|image| image.path()).chain(seed);
+    for (path, letter) in media.zip('u'..) {
+        drives.push(format!(
+            "<disk type='file' device='cdrom'><driver name='qemu' type='raw'/><source file='{}'/>\
+             <target dev='sd{letter}' bus='sata'/><readonly/>{}</disk>",
+            escape(path),
+            boot(letter == 'u', 2),
+        ));
+    }
+    drives
+}
+
+fn other_devices(guest: &Written<'_>) -> Vec<String> {
+    let model = if guest.raw.hardware == Some(Hardware::Standard) { "e1000e" } else { "virtio" };
+    let cards = guest.networks().map(|(card, mac)| {
+        let vlan = card.vlan.map(|id| format!("<vlan><tag id='{id}'/></vlan>")).unwrap_or_default();
+        format!(
+            "<interface type='bridge'><source bridge='{}'/><mac address='{}'/>{vlan}<model type='{model}'/></interface>",
+            escape(&card.bridge.0),
+            escape(mac),
+        )
+    });
+    let tpm = "<tpm model='tpm-crb'><backend type='emulator' version='2.0' persistent_state='yes'/></tpm>";
+    let always = [
+        "<serial type='pty'/>",
+        // A port would ask for no password.
+        "<graphics type='vnc'><listen type='socket'/></graphics>",
+        "<video><model type='vga'/></video>",
+        "<input type='tablet' bus='usb'/>",
+        "<channel type='unix'><target type='virtio' name='org.qemu.guest_agent.0'/></channel>",
+        "<rng model='virtio'><backend model='random'>/dev/urandom</backend></rng>",
+        "<panic model='isa'/>",
+        "<memballoon model='none'/>",
+    ];
+    cards.chain(always.into_iter().chain((guest.raw.tpm == Some(true)).then_some(tpm)).map(str::to_owned)).collect()
+}

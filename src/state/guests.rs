@@ -1,0 +1,153 @@
+//! Guests: what each one was started with, and the rules that they add to claims, commits and maintenance.
+
+use super::apply::Ctx;
+use super::{Claim, ClaimKey, OverrideKind, Phase, Refusal, Scope, State};
+use crate::model::guest::Guest;
+use crate::model::{NodeId, ResourceId, Spec};
+use std::sync::Arc;
+
+impl State {
+    /// A guest as it was started, or as it will be if it has no claim.
+    pub fn guest(&self, name: &ResourceId) -> Option<&Arc<Guest>> {
+        let started = self.started.get(name).filter(|_| self.claims_of(name).next().is_some());
+        started.or_else(|| self.spec()?.guests.all.get(name))
+    }
+
+    /// What a running guest gets from this spec only at its next start.
+    pub fn awaited(&self, spec: &Spec, name: &ResourceId) -> Option<String> {
+        self.claims_of(name).next()?;
+        spec.guests.all.get(name)?.awaits(self.started.get(name)?)
+    }
+
+    pub fn claim_on<'a>(&'a self, resource: &'a ResourceId, node: &NodeId) -> Option<&'a Claim> {
+        self.claims_of(resource).find(|(key, _)| key.node == *node).map(|(_, claim)| claim)
+    }
+
+    pub fn is_moving(&self, resource: &ResourceId) -> bool {
+        self.claims_of(resource).any(|(_, claim)| claim.phase.migrates())
+    }
+
+    /// Whether hafen keeps its hands off a resource on this node.
+    pub fn is_hands_off(&self, resource: &ResourceId, node: &NodeId) -> bool {
+        let Some(spec) = self.spec() else { return true };
+        let mut maintenances = self.overrides.values().filter(|o| o.kind == OverrideKind::Maintenance);
+        is_unmanaged(spec, resource) || maintenances.any(|o| covers(spec, &o.scope, resource, node))
+    }
+
+    /// Whether the copy of one of a guest's disks is behind on this node.
+    pub fn is_behind(&self, name: &ResourceId, node: &NodeId) -> bool {
+        let is_behind = |disk| self.disks.get(disk).is_some_and(|record| record.behind.contains_key(node));
+        self.guest(name).is_some_and(|guest| guest.pairs().any(is_behind))
+    }
+
+    /// Whether the target of a guest's move has missed writes, so that the guest must not go on there.
+    pub fn moves_to_old_copy(&self, name: &ResourceId) -> bool {
+        self.claims_of(name).any(|(key, claim)| claim.phase == Phase::MigratingFrom && self.is_behind(name, &key.node))
+    }
+
+    /// Refuses a node that has no claim on a guest, or has the end of a move at which the guest stands still.
+    pub(super) fn check_writer(&self, guest: &ResourceId, node: &NodeId) -> Result<(), Refusal> {
+        let rank = |claim: &Claim| match claim.phase {
+            Phase::Migrated => 0,
+            Phase::Stopping => 1,
+            Phase::MigratingFrom => 2,
+            _ => 3,
+        };
+        let Some((key, own)) = self.claims_of(guest).find(|(key, _)| key.node == *node) else {
+            return Err(Refusal::NotAllowed { why: format!("{node} has no claim on {guest}") });
+        };
+        match self.claims_of(guest).any(|(_, other)| rank(other) > rank(own)) {
+            true => Err(Refusal::WrongPhase { key: key.clone() }),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses a claim on a guest whose disks cannot be used on that node now.
+    pub(super) fn check_disks(&self, key: &ClaimKey) -> Result<(), Refusal> {
+        let name = &key.instance.resource;
+        let Some(guest) = self.spec().and_then(|spec| spec.guests.all.get(name)) else { return Ok(()) };
+        let shares = |(other, its): &(&ResourceId, &Arc<Guest>)| {
+            *other != name && its.shares_a_disk(guest) && self.claims_of(other).next().is_some()
+        };
+        let doomed = guest.disks.keys().find(|disk| self.disks.get(*disk).is_some_and(|it| !it.doomed.is_empty()));
+        let why = match (self.started.iter().find(shares), doomed) {
+            (Some((other, _)), _) => format!("{other} still uses a disk of {name}"),
+            (None, Some(disk)) => format!("{disk} is being destroyed"),
+            (None, None) if self.is_behind(name, &key.node) => format!("a copy of {name} on {} is behind", key.node),
+            (None, None) => return Ok(()),
+        };
+        Err(Refusal::NotAllowed { why })
+    }
+
+    /// Notes what a guest with a new claim runs with. `found`: a probe found it, so it keeps what is known.
+    pub(super) fn note_guest(&mut self, ctx: &mut Ctx<'_>, key: &ClaimKey, found: bool) {
+        let name = &key.instance.resource;
+        let Some(guest) = self.spec().and_then(|spec| spec.guests.all.get(name)).cloned() else { return };
+        if !found {
+            for disk in guest.disks.keys() {
+                self.disks.entry(disk.clone()).and_modify(|record| {
+                    (record.guest, record.last_node) = (name.clone(), Some(key.node.clone()));
+                });
+            }
+            self.started.remove(name);
+        }
+        self.started.entry(name.clone()).or_insert(guest);
+        let running: Vec<_> =
+            self.claims_of(name).filter(|(_, claim)| claim.is_running()).map(|(key, _)| key).collect();
+        if let [one, other, ..] = running[..] {
+            let text = format!("{name} runs on {} and on {}; both may have written to its disks", one.node, other.node);
+            self.alarm(ctx, text);
+        }
+    }
+
+    /// Why a commit is refused: it would restart a guest, leave one standing in a move, or lose sight of a disk.
+    pub fn harm_to_guests(&self, next: &Spec) -> Option<String> {
+        next.guests.all.iter().find_map(|(name, guest)| {
+            let mut running = self.claims_of(name).filter_map(|(_, claim)| self.definitions.get(&claim.definition));
+            let differs = running.find(|old| next.resources.get(name).is_some_and(|new| !old.resource.is_told_the_same(new)));
+            if let Some(old) = differs {
+                return Some(match old.resource.params.get("uuid").filter(|_| old.resource.agent.is_guest()) {
+                    Some(uuid) => format!("{name} runs with another UUID; write `uuid: {uuid}`, or stop it first"),
+                    None => format!(
+                        "{name} runs with `{}`, and would be restarted; push it with `managed: false`, push without it, \
+                         then push the VirtualMachine",
+                        old.resource.agent
+                    ),
+                });
+            }
+            if self.is_moving(name) && is_unmanaged(next, name) {
+                return Some(format!("{name} is moving; push again when it has arrived"));
+            }
+            guest.disks.iter().find_map(|(id, disk)| {
+                let record = self.disks.get(id).filter(|record| record.size.is_some() && record.place != disk.place)?;
+                Some(format!("the disk {id} lies {}, and a commit does not move it; give a new disk another name", record.place))
+            })
+        })
+    }
+
+    /// Refuses a maintenance that would leave a guest standing still in the middle of its move.
+    pub(super) fn check_no_guest_moves(&self, scope: &Scope) -> Result<(), Refusal> {
+        let Some(spec) = self.spec() else { return Ok(()) };
+        let mut claims = self.started.keys().flat_map(|name| self.claims_of(name));
+        match claims
+            .find(|(key, claim)| claim.phase.migrates() && covers(spec, scope, &key.instance.resource, &key.node))
+        {
+            Some((key, _)) => {
+                Err(Refusal::NotAllowed { why: format!("{} is moving; `hafen wait`, then try again", key.instance) })
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn is_unmanaged(spec: &Spec, resource: &ResourceId) -> bool {
+    spec.resources.get(resource).is_some_and(|resource| resource.maintenance || !resource.managed)
+}
+
+fn covers(spec: &Spec, scope: &Scope, resource: &ResourceId, node: &NodeId) -> bool {
+    match scope {
+        Scope::Cluster => true,
+        Scope::Node(name) => name == node,
+        Scope::Resource(name) => spec.primitives_of(name).contains(&resource),
+    }
+}
