@@ -2,8 +2,10 @@
 
 use super::{Hosts, by_hand, guest, unlocked};
 use crate::cluster::SOON;
+use crate::files_bench_test::document;
 use crate::lab::Link;
 use crate::services_test::{has, until};
+use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
 /// With this rate the memory of the writer takes some seconds.
@@ -16,7 +18,7 @@ fn loses_the_answer(hosts: &Hosts, command: &str) -> String {
     let lab = &hosts.cluster.lab;
     ["n1", "n2"].iter().for_each(|node| lab.set_rate(node, Link::Eth1, Some(SLOW_KBIT)));
     let said = std::thread::scope(|scope| {
-        let moving = scope.spawn(|| hosts.sh("n1", &format!("! {command}")));
+        let moving = scope.spawn(|| hosts.sh("n1", &format!("! {{ {command}; }}")));
         until(&hosts.cluster, "n2", IS_ARRIVING);
         hosts.sh("n2", "nft 'add table ip lab; add chain ip lab out { type filter hook output priority 0; }; add rule ip lab out tcp sport 16509 meta length > 200 drop'");
         moving.join().expect("the move fails")
@@ -29,8 +31,8 @@ fn loses_the_answer(hosts: &Hosts, command: &str) -> String {
 #[ignore = "make guest-test"]
 fn lost_answers_start_two_copies_with_virsh_and_never_with_hafen() {
     let Some(mut hosts) = Hosts::new("") else { return };
-    let document = unlocked(&mut hosts, "shop");
-    hosts.deploy("shop.yaml", &document);
+    let shop = unlocked(&mut hosts, "shop");
+    hosts.deploy("shop.yaml", &shop);
     let boot = hosts.boot_of("shop");
     for _ in 0..4 {
         has(&loses_the_answer(&hosts, "hafen cleanup shop && hafen move shop --to n2"), "was not moved");
@@ -133,14 +135,60 @@ fn each_step_of_a_move_is_cut() {
     // A daemon that is back within this time is not fenced.
     let Some(mut hosts) = Hosts::new(", detection: { heartbeat: 100ms, suspectAfter: 3s }") else { return };
     ["n1", "n2", "n3"].iter().for_each(|node| _ = hosts.sh(node, "cp /srv/shared/virsh /usr/local/bin/"));
-    let document = unlocked(&mut hosts, "shop");
-    hosts.deploy("shop.yaml", &document);
+    let shop = unlocked(&mut hosts, "shop");
+    hosts.deploy("shop.yaml", &shop);
     let of_ends = [End::Source, End::Target].map(|end| [Cut::Daemon(end), Cut::Libvirt(end), Cut::Power(end)]);
     for cut in of_ends.concat().into_iter().chain([Cut::BothHosts, Cut::Link]) {
         for step in [Step::Prepare, Step::Begin, Step::Transfer, Step::End, Step::Resume] {
             cut_a_move(&hosts, step, cut);
         }
     }
+}
+
+#[test]
+#[ignore = "make guest-test"]
+fn a_client_keeps_its_connection_over_twenty_moves() {
+    let Some(mut hosts) = Hosts::new(", detection: { heartbeat: 200ms, suspectAfter: 5s }") else { return };
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/guests/linux.sh");
+    assert!(std::process::Command::new(script).arg(hosts.cluster.lab.shared()).status().is_ok_and(|it| it.success()));
+    for node in hosts.cluster.lab.nodes() {
+        let address = node.address(Link::Eth0);
+        node.sh(&format!(
+            "ip link set eth0 master br0 && ip address flush eth0 && ip address add {address}/24 dev br0"
+        ))
+        .ok();
+    }
+    hosts.manifests.insert("echo.xml.j2".into(), include_str!("linux.xml.j2").into());
+    hosts.deploy("echo.yaml", &document("VirtualMachine", "echo", "memory: 128MiB, domain: echo.xml.j2"));
+    let (lab, mut connection) = (&hosts.cluster.lab, None);
+    lab.wait_until(2 * SOON, "the guest echoes", || {
+        connection = lab.client_dial("10.77.0.200:7").ok();
+        connection.is_some()
+    });
+    let mut connection = connection.expect("it was made");
+    connection.set_read_timeout(Some(SOON)).expect("it is a socket");
+    let longest = std::thread::scope(|scope| {
+        let moves = scope.spawn(|| {
+            for _ in 0..20 {
+                let to = hosts.cluster.other_than(&hosts.host_of("echo"));
+                hosts.sh("n3", &format!("hafen move echo --to {to}"));
+            }
+        });
+        let mut longest = Duration::ZERO;
+        for number in (0_u32..).take_while(|_| !moves.is_finished()) {
+            let (began, mut answer) = (Instant::now(), [0; 4]);
+            connection
+                .write_all(&number.to_le_bytes())
+                .and_then(|()| connection.read_exact(&mut answer))
+                .expect("it echoes");
+            assert_eq!(answer, number.to_le_bytes());
+            longest = longest.max(began.elapsed());
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        longest
+    });
+    eprintln!("twenty moves: the longest wait for an echo was {longest:?}");
+    assert!(!hosts.cluster.events("n1").contains("Failed"));
 }
 
 fn median(mut times: Vec<Duration>) -> Duration {

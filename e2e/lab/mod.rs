@@ -246,9 +246,14 @@ impl Lab {
         bound.expect("the client's network is this lab's own")
     }
 
+    /// Connects from the client to an address of the lab.
+    pub fn client_dial(&self, address: &str) -> std::io::Result<std::net::TcpStream> {
+        self.world.switch.in_client(|| std::net::TcpStream::connect(address))
+    }
+
     /// Connects to a port of the client itself.
     pub fn client_connect(&self, port: u16) -> std::io::Result<std::net::TcpStream> {
-        self.world.switch.in_client(|| std::net::TcpStream::connect(("127.0.0.1", port)))
+        self.client_dial(&format!("127.0.0.1:{port}"))
     }
 
     /// Starts a program on the client. All that it starts ends with it, and it ends with this thread.

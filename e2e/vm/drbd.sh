@@ -41,13 +41,13 @@ push() { # MESSAGE
     git -C "$RUN/m" push -q -o allow-removals "$RUN/witness/repo.git" main 2>"$RUN/pushed" || fail "$(cat "$RUN/pushed")"
 }
 
-last() { awk -v field="$1" '$1 == "W" && NF == 3 && length($3) == 8 { value = $field } END { print value }' "$SAID"; }
+last() { awk -v RS='\r\n' -v field="$1" '$1 == "W" && NF == 3 && length($3) == 8 { value = $field } END { print value }' "$SAID"; }
 writes_after() { [ "$(last 3)" != "$1" ]; }
 writes() { wait_for "the guest writes" writes_after "$(last 3)"; }
 
 # Fails if the guest has found a bad block, or has booted without a write that was acknowledged. Numbers are 8 hex digits.
 check_writes() {
-    awk '$1 == "X" { print "a bad block: " $0; exit 1 }
+    awk -v RS='\r\n' '$1 == "X" { print "a bad block: " $0; exit 1 }
          $1 == "W" && length($3) == 8 { acked = $3 "" }
          $1 == "B" && length($3) == 8 && $3 "" < acked { print "it boots with write " $3 ", and " acked " was acknowledged"; exit 1 }' "$SAID" ||
         fail "writes are lost"
@@ -84,13 +84,14 @@ case_install() {
     for i in 1 2; do
         vm_wait $i
         wait_for "libvirt answers on n$i" on $i 'virsh capabilities'
-        on $i "hafen join $(hafen token 2>/dev/null) --name n$i --addresses $NET.$i; sync; setsid hafen agent >>/var/log/hafen.log 2>&1 &" >/dev/null
+        on $i "hafen join $(hafen token 2>/dev/null) --name n$i --addresses $NET.$i; touch /etc/joined; sync" >/dev/null
     done
     wait_for "all are online" eval '[ "$(hafen status | grep -c Online)" = 3 ]'
     git init -q -b main "$RUN/m"
     sed "s/SHA256/$(sha256sum <"$RUN/writer.img" | cut -c-64)/" drbd/cluster.yaml >"$RUN/m/cluster.yaml"
     cp drbd/shop.* "$RUN/m"
     push "Add a guest"
+    for i in 1 2; do hafen fence trust n$i --reason "the test switches it" >/dev/null 2>&1; done
     writes
     on_each "1 2" sync
 }
@@ -105,7 +106,13 @@ case_moves() {
 case_grow() {
     sed -i 's/size: 8MiB/size: 16MiB/' "$RUN/m/shop.yaml"
     push "Grow the disk"
-    wait_for "the guest has it" on "$ACTIVE" 'virsh qemu-monitor-command shop "{\"execute\":\"query-block\"}" | grep -q "size\":16777216"'
+    # shellcheck disable=SC2016 # for the machine's shell
+    wait_for "the guest has it" on "$ACTIVE" '[ $(virsh qemu-monitor-command shop query-block | grep -o "virtual-size.:[0-9]*" | cut -d: -f2) -ge $((16 << 20)) ]'
+    # A host that dies between `lvextend` and `drbdadm resize` must find DRBD's metadata again.
+    on "$OTHER" 'lvextend --size +4m vg0/hafen-shop-root; sync' >/dev/null
+    vm_off "$OTHER"
+    wait_for "the other copy is behind" is_behind "$OTHER"
+    vm_lives "$OTHER" || vm_start "$OTHER" ''
 }
 
 link() { local i; for i in 1 2; do ip netns exec "$NS" bridge link set dev "n$i" isolated "$1"; done; }

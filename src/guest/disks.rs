@@ -111,10 +111,13 @@ impl Work<'_> {
     /// Grows a disk that this node has open. `running`: the guest that must be told.
     pub(super) fn grow(&self, volume: &Volume, running: Option<&Guest>) -> Done {
         let Some(size) = self.larger_size(volume) else { return Ok(()) };
-        self.host.extend(volume, size)?;
-        if volume.record.place.is_pair() {
+        let is_pair = volume.record.place.is_pair();
+        if is_pair {
             let in_sync = self.host.replica(volume)?.is_some_and(|replica| replica.is_in_sync());
             require(in_sync, || format!("it grows to {size} when both copies are in sync"))?;
+        }
+        self.host.extend(volume, size)?;
+        if is_pair {
             self.host.drbd(volume, Drbd::Resize(size))?;
         }
         if let Some(guest) = running {
@@ -126,7 +129,9 @@ impl Work<'_> {
     pub(super) fn destroy(&self, volume: &Volume) -> Done {
         self.report(&volume.id, DiskReport::Destroys)?;
         self.take_down(volume)?;
-        if self.host.find(volume)?.is_some_and(|found| found.stage.is_some()) {
+        // A disk that was never made may name a place that does not exist.
+        let found = self.host.find(volume).or_else(|why| if volume.record.made { Err(why) } else { Ok(None) })?;
+        if found.is_some_and(|found| found.stage.is_some()) {
             self.host.remove(volume)?;
         }
         self.report(&volume.id, DiskReport::Destroyed)

@@ -37,7 +37,7 @@ impl Work<'_> {
     }
 
     /// Whether the process here never went on. Its memory does not match the disks any more.
-    pub(super) fn is_leftover(&self, guest: &Guest) -> Result<bool, String> {
+    fn is_leftover(&self, guest: &Guest) -> Result<bool, String> {
         Ok(self.host.is_marked()? && self.host.stands_still(guest) != Ok(false))
     }
 

@@ -4,7 +4,7 @@ use super::{Cluster, Copy, Done, Drbd, RETRY, Replica, SETTLE, Stage, Unheard, V
 use crate::model::guest::Disk;
 use crate::model::planted::{Planted, planted};
 use crate::model::{DiskId, NodeId};
-use crate::state::{DiskReport, Refusal};
+use crate::state::{CopyIs, DiskReport, Refusal};
 use std::time::Duration;
 
 /// The answer to DRBD's handler, which runs when a primary has lost its peer. Writes wait for it.
@@ -64,9 +64,6 @@ impl Work<'_> {
         })?;
         let volume = self.volume(id)?;
         let Some(size) = volume.record.size.filter(|_| !volume.record.made) else { return Ok(()) };
-        if self.own(&volume)?.is_some_and(|(stage, _)| stage == Stage::Made) {
-            return self.report(id, DiskReport::Made(size));
-        }
         // A peer with a volume that was made has said so before it connected, and then this is refused.
         self.report(id, DiskReport::Fills { size, percent: 0 })?;
         self.host.extend(&volume, size)?;
@@ -81,9 +78,10 @@ impl Work<'_> {
             return Ok(Ok(()));
         }
         if !record.made {
-            if replica.peer.is_none() {
-                let trouble = record.copies.get(peer).map(|copy| copy.trouble.as_str()).unwrap_or_default();
-                return Ok(Err(format!("a new disk needs {peer} too, which does not connect. {trouble}")));
+            // The peer has looked at its own volume before it says so. DRBD may have it from an earlier cluster.
+            let (is, trouble) = record.copies.get(peer).map_or((CopyIs::Down, ""), |copy| (copy.is, &copy.trouble));
+            if replica.peer.is_none() || is == CopyIs::Down {
+                return Ok(Err(format!("a new disk needs {peer} too, which is not ready. {trouble}")));
             }
             self.report(&volume.id, DiskReport::Fills { size: record.size.unwrap_or_default(), percent: 0 })?;
             self.note_peer_behind(volume)?;
@@ -115,6 +113,11 @@ impl Work<'_> {
     /// Brings this node's copy up, and lets it connect.
     pub(super) fn keep_up(&self, volume: &Volume) -> Result<Replica, String> {
         let record = &volume.record;
+        if !record.made
+            && let Some((Stage::Made, size)) = self.own(volume)?
+        {
+            self.report(&volume.id, DiskReport::Made(size))?;
+        }
         let doubt = record.behind.get(self.node).filter(|behind| behind.doubted).map(|behind| behind.note);
         let replica = match self.host.replica(volume)? {
             Some(replica) if replica.primary || doubt.is_none() && replica.copy != Copy::Diskless => replica,
@@ -149,7 +152,6 @@ impl Work<'_> {
             require(has_data, || format!("this copy is missing; it is made anew when {peer} has the data"))?;
         }
         match found {
-            Some((Stage::Made, size)) if !record.made => self.report(id, DiskReport::Made(size))?,
             Some((Stage::Formatted, _)) if record.made => self.host.set_stage(volume, Stage::Made)?,
             Some((Stage::Made | Stage::Formatted, _)) => {}
             Some((Stage::Begun, _)) | None => {

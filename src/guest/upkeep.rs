@@ -27,7 +27,7 @@ impl Work<'_> {
             if !self.host.is_marked()? {
                 return Ok(None);
             }
-            if self.host.runs(guest)? && self.is_leftover(guest)? {
+            if self.host.runs(guest)? && self.host.stands_still(guest)? {
                 self.end(guest)?;
             }
             return Ok(Some(LATER));
@@ -47,12 +47,16 @@ impl Work<'_> {
             }
             self.host.forget_move()?;
         }
+        // Somebody has moved it here by hand, after an arrival had failed.
+        if self.host.is_marked()? && !self.host.stands_still(guest)? {
+            self.host.mark(false)?;
+        }
         self.host.libvirt(guest, Libvirt::Undefine).map(|()| None)
     }
 
     fn keep_disk(&self, state: &State, volume: &Volume) -> Option<Duration> {
         let (id, record) = (&volume.id, &volume.record);
-        let has_copy = record.place.peer_of(self.node).is_some() && record.size.is_some();
+        let has_copy = record.place.peer_of(self.node).is_some() && (record.size.is_some() || record.adopted);
         let is_wanted = record.kept_since_ms.is_none() || state.is_in_use(id);
         let (mut is, mut pause) = (CopyIs::Down, None);
         let done = if record.doomed.contains(self.node) {
@@ -97,7 +101,9 @@ impl Work<'_> {
         // Both are tried, because either may be what the other waits for.
         let two = if replica.allows_two { self.forbid_two(volume) } else { Ok(()) };
         self.compare_copies(volume, replica).and(two)?;
-        if let Some(size) = self.larger_size(volume).or(record.size.filter(|_| !record.made)) {
+        // DRBD's metadata lies at the end of the volume, and only the guest's node moves it.
+        let grows = replica.is_in_sync() && state.is_in_use(&volume.id);
+        if let Some(size) = self.larger_size(volume).filter(|_| grows).or(record.size.filter(|_| !record.made)) {
             self.host.extend(volume, size)?;
         }
         self.grow_under_guest(state, volume)

@@ -158,6 +158,10 @@ impl Place {
         }
     }
 
+    pub fn is_reached_by(&self, node: &NodeId) -> bool {
+        self.nodes().is_empty() || self.nodes().contains(node)
+    }
+
     pub fn is_pair(&self) -> bool {
         self.nodes().len() == 2
     }

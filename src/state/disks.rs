@@ -137,6 +137,11 @@ impl DiskRecord {
         }
     }
 
+    /// Whether something lies at its place that must not be forgotten. Until then a commit may correct the place.
+    pub(super) fn is_settled(&self) -> bool {
+        self.made || self.copies.values().any(|copy| copy.is != CopyIs::Down)
+    }
+
     pub fn is_peer_behind(&self, node: &NodeId) -> bool {
         self.place.peer_of(node).is_some_and(|peer| self.behind.contains_key(peer))
     }
@@ -190,8 +195,10 @@ impl State {
             .filter(|(_, (_, disk))| !matches!(disk.place, Place::Device(_)))
             .map(|(name, (id, disk))| (id, (name, &disk.place)))
             .collect();
-        let stays = |id: &DiskId, record: &DiskRecord| named.get(id).is_some_and(|(_, place)| **place == record.place);
-        self.disks.retain(|id, record| record.size.is_some() || stays(id, record));
+        self.disks.retain(|id, record| match named.get(id) {
+            Some((_, place)) => **place == record.place || record.is_settled(),
+            None => record.size.is_some(),
+        });
         let taken: BTreeSet<u16> = self.disks.values().map(|record| record.port).collect();
         let mut ports = (spec.guests.network.first_port..=u16::MAX).filter(|port| !taken.contains(port));
         for (id, (guest, place)) in &named {
@@ -261,12 +268,13 @@ impl State {
             DiskReport::Fills { .. } if record.made => return refuse(format!("{disk} is made already")),
             DiskReport::Fills { size, percent } => {
                 self.check_writer(&record.guest, me)?;
-                (record.size, record.filled) = (record.size.max(Some(*size)), *percent);
+                (record.size, record.filled) = (Some(*size), *percent);
                 None
             }
             DiskReport::Made(size) => {
-                let done = if std::mem::replace(&mut record.made, true) { "has grown" } else { "is made" };
-                record.size = record.size.max(Some(*size));
+                let was_made = std::mem::replace(&mut record.made, true);
+                record.size = record.size.filter(|_| was_made).max(Some(*size));
+                let done = if was_made { "has grown" } else { "is made" };
                 Some(format!("the disk {disk} {done}: {size} {}", record.place))
             }
             DiskReport::Copy { is, trouble } => {

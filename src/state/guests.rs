@@ -2,8 +2,8 @@
 
 use super::apply::Ctx;
 use super::{Claim, ClaimKey, OverrideKind, Phase, Refusal, Scope, State};
-use crate::model::guest::Guest;
-use crate::model::{NodeId, ResourceId, Spec};
+use crate::model::guest::{Disk, Guest};
+use crate::model::{DiskId, NodeId, ResourceId, Spec};
 use std::sync::Arc;
 
 impl State {
@@ -35,7 +35,7 @@ impl State {
     }
 
     /// Whether the copy of one of a guest's disks is behind on this node.
-    pub fn is_behind(&self, name: &ResourceId, node: &NodeId) -> bool {
+    fn is_behind(&self, name: &ResourceId, node: &NodeId) -> bool {
         let is_behind = |disk| self.disks.get(disk).is_some_and(|record| record.behind.contains_key(node));
         self.guest(name).is_some_and(|guest| guest.pairs().any(is_behind))
     }
@@ -102,27 +102,38 @@ impl State {
 
     /// Why a commit is refused: it would restart a guest, leave one standing in a move, or lose sight of a disk.
     pub fn harm_to_guests(&self, next: &Spec) -> Option<String> {
-        next.guests.all.iter().find_map(|(name, guest)| {
-            let mut running = self.claims_of(name).filter_map(|(_, claim)| self.definitions.get(&claim.definition));
-            let differs = running.find(|old| next.resources.get(name).is_some_and(|new| !old.resource.is_told_the_same(new)));
-            if let Some(old) = differs {
-                return Some(match old.resource.params.get("uuid").filter(|_| old.resource.agent.is_guest()) {
-                    Some(uuid) => format!("{name} runs with another UUID; write `uuid: {uuid}`, or stop it first"),
-                    None => format!(
-                        "{name} runs with `{}`, and would be restarted; push it with `managed: false`, push without it, \
-                         then push the VirtualMachine",
-                        old.resource.agent
-                    ),
-                });
-            }
-            if self.is_moving(name) && is_unmanaged(next, name) {
-                return Some(format!("{name} is moving; push again when it has arrived"));
-            }
-            guest.disks.iter().find_map(|(id, disk)| {
-                let record = self.disks.get(id).filter(|record| record.size.is_some() && record.place != disk.place)?;
-                Some(format!("the disk {id} lies {}, and a commit does not move it; give a new disk another name", record.place))
-            })
-        })
+        let moved = |(id, disk): (&DiskId, &Disk)| {
+            let record = self.disks.get(id).filter(|record| record.place != disk.place)?;
+            let why = format!("the disk {id} lies {}, and a commit does not move it", record.place);
+            (record.is_settled() || self.is_in_use(id)).then(|| why + "; give a new disk another name")
+        };
+        let mut guests = next.guests.all.keys().chain(self.started.keys());
+        let running =
+            guests.find_map(|name| self.claims_of(name).find_map(|(key, claim)| self.harm_to(key, claim, next)));
+        running.or_else(|| next.guests.all.values().flat_map(|guest| &guest.disks).find_map(moved))
+    }
+
+    fn harm_to(&self, key: &ClaimKey, claim: &Claim, next: &Spec) -> Option<String> {
+        let (name, node) = (&key.instance.resource, &key.node);
+        let (old, new) = (&self.definitions.get(&claim.definition)?.resource, next.resources.get(name)?);
+        let is_elsewhere = |(_, disk): &(&DiskId, &Disk)| !disk.place.is_reached_by(node);
+        if old.agent != new.agent {
+            let steps = "push it with `managed: false`, push without it (`-o abandon`), then push the new document";
+            Some(format!("{name} runs with `{}`, and would be restarted; {steps}", old.agent))
+        } else if let Some(uuid) = old.params.get("uuid").filter(|_| !old.is_told_the_same(new)) {
+            Some(format!("{name} runs with another UUID; write `uuid: {uuid}`, or stop it first"))
+        } else if claim.phase.migrates() && is_unmanaged(next, name) {
+            Some(format!("{name} is moving; push again when it has arrived"))
+        } else {
+            let (id, disk) = next.guests.all.get(name)?.disks.iter().find(is_elsewhere)?;
+            Some(format!("{name} runs on {node}, and its disk {id} would lie {}; move or stop it first", disk.place))
+        }
+    }
+
+    /// Whether the disks with which a guest runs let it move live between these nodes.
+    pub fn lets_move(&self, name: &ResourceId, from: &NodeId, to: &NodeId) -> bool {
+        let reaches = |guest: &Arc<Guest>| guest.disks.values().all(|disk| disk.place.is_reached_by(to));
+        self.guest(name).is_none_or(reaches) && !self.is_behind(name, from)
     }
 
     /// Refuses a maintenance that would leave a guest standing still in the middle of its move.

@@ -241,6 +241,10 @@ impl State {
         reason: &str,
     ) -> Result<(), Refusal> {
         self.check_target(from)?;
+        let good = self.last_good.as_ref().and_then(|good| self.specs.get(&good.spec));
+        if let Some(why) = good.and_then(|spec| self.harm_to_guests(spec)) {
+            return Err(Refusal::NotAllowed { why });
+        }
         self.go_back(ctx, reason, by)
     }
 

@@ -238,12 +238,20 @@ mod tests {
     }
 
     #[test]
-    fn stored_sessions_and_files_are_read_back() {
+    fn stored_sessions_files_and_guests_are_read_back() {
         let digest = serde_json::to_string(&Digest::default()).unwrap();
         let session = r#"{"user":"ann","node":"n1","author":"Ann <a@b>","may_act":true,"made_ms":1,"link_ends_ms":null,"ends_ms":9}"#;
         let fit = format!(r#"{{"fit":{{"stamp":{digest},"epoch":3,"is":"Ready","note":""}},"since":4,"voided":null}}"#);
         let primary = r#"{"node":"n2","since":5,"demoted":false,"in_sync":["n1"],"joined":[]}"#;
+        let place = r#"{"Volume":{"group":"vg0","nodes":["n1","n2"]}}"#;
+        let disk = format!(
+            r#"{{"guest":"vm","place":{place},"port":7900,"size":8,"made":true,"filled":0,"adopted":false,"kept_since_ms":null,"doomed":[],"last_node":"n1","behind":{{"n2":{{"note":7,"since_ms":1,"doubted":false}}}},"copies":{{"n1":{{"boot":"b","is":"Current","trouble":""}}}},"changed_at":7}}"#
+        );
+        let guest = format!(
+            r#"{{"uuid":"u","memory":64,"cpus":1,"disks":{{"root":{{"place":{place},"size":8,"image":{{"from":"/i","sha256":"5b"}}}}}},"bridges":[],"cdroms":[],"cloud_init":false,"tpm":null,"own_domain":false,"shutdown_timeout":{{"secs":9,"nanos":0}},"domain":{digest}}}"#
+        );
         let stored = [
+            ("guests", format!(r#"{{"disks":{{"root":{disk}}},"started":{{"vm":{guest}}}}}"#)),
             ("sessions", format!(r#"{{"all":{{{digest}:{session}}}}}"#)),
             ("files", format!(r#"{{"fits":{{"Resource/db":{{"n1":{fit}}}}},"primaries":{{"db":{primary}}}}}"#)),
         ];

@@ -1,7 +1,7 @@
 //! What DRBD is told and asked. Each pair is a resource in a file of its own, because one bad file in `/etc/drbd.d`
 //! stops `drbdadm` for all resources of a host.
 
-use super::{ThisHost, ask, at, read, remove, volumes};
+use super::{ThisHost, ask, at, open_folder, read, remove, volumes};
 use crate::guest::{Copy, Done, Drbd, Replica, Verdict, Volume};
 use crate::model::guest::Place;
 use std::net::{IpAddr, SocketAddr};
@@ -78,9 +78,10 @@ impl ThisHost {
         match request {
             Drbd::Format => adm(&["create-md", "--force"]),
             Drbd::Up => {
-                let made = std::fs::create_dir_all(Path::new(&link).parent().unwrap_or(Path::new("/dev")));
-                at(&link, made).and_then(|()| remove(&link))?;
+                Path::new(&link).parent().into_iter().try_for_each(open_folder).and_then(|()| remove(&link))?;
                 at(&link, std::os::unix::fs::symlink(format!("/dev/drbd{minor}"), &link))?;
+                // Finds the metadata of a volume that has grown since. If none has, this fails.
+                adm(&["check-resize"]).ok();
                 adm(&["up"])
             }
             // These need no file, so they work for a node that has left git too.

@@ -1,6 +1,6 @@
 //! Images and CD-ROMs: fetches and checks them, and writes them to disks.
 
-use super::{IMAGE_TIME, ThisHost, ask_json, at, command, output, read, remove, wait};
+use super::{IMAGE_TIME, ThisHost, ask_json, at, command, open_folder, output, read, remove, wait};
 use crate::guest::{Done, Volume};
 use crate::model::guest::{GUEST_MEDIA, Guest, Image, Place, Size, seed_path, user_data_path};
 use nix::fcntl::{Flock, FlockArg};
@@ -64,8 +64,8 @@ impl ThisHost {
         if Path::new(&path).exists() {
             return Ok(());
         }
-        let lock =
-            at(GUEST_MEDIA, fs::create_dir_all(GUEST_MEDIA).and_then(|()| File::create(path.clone() + ".lock")))?;
+        open_folder(GUEST_MEDIA)?;
+        let lock = at(GUEST_MEDIA, File::create(path.clone() + ".lock"))?;
         let _turn = Flock::lock(lock, FlockArg::LockExclusive).map_err(|(_, error)| format!("{path}.lock: {error}"))?;
         if Path::new(&path).exists() {
             return Ok(());
@@ -109,7 +109,7 @@ impl ThisHost {
         }
         let Some(folder) = &guest.tpm else { return Ok(()) };
         let (state, link) = (format!("{folder}/{}.tpm", self.name()), format!("{TPM_STATES}/{}", guest.uuid));
-        at(&state, fs::create_dir_all(&state).and_then(|()| fs::create_dir_all(TPM_STATES)))?;
+        at(&state, fs::create_dir_all(&state)).and_then(|()| open_folder(TPM_STATES))?;
         remove(&link).and_then(|()| at(&link, symlink(&state, &link)))
     }
 
@@ -120,7 +120,7 @@ impl ThisHost {
         self.write("meta-data", &format!("instance-id: {}\nlocal-hostname: \"{}\"\n", guest.uuid, self.name()))?;
         let meta_data = format!("meta-data={}", self.file("meta-data").display());
         let user_data = user_data.map(|path| format!("user-data={path}"));
-        at(GUEST_MEDIA, fs::create_dir_all(GUEST_MEDIA))?;
+        open_folder(GUEST_MEDIA)?;
         // It can hold secrets. libvirt opens it for the guest.
         let mut words = vec!["sh", "-c", r#"umask 077; exec "$@""#, "sh", "xorrisofs", "-quiet", "-V", "cidata"];
         words.extend(["-J", "-r", "-o", &seed, "-graft-points", &meta_data].into_iter().chain(user_data.as_deref()));

@@ -59,6 +59,12 @@ fn remove(path: impl AsRef<Path>) -> Done {
     at(&path, super::files::if_there(std::fs::remove_file(&path))).map(drop)
 }
 
+/// Makes a folder that QEMU can enter, whatever its user and the daemon's umask are.
+fn open_folder(path: impl AsRef<Path>) -> Done {
+    let open = || std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755));
+    at(&path, std::fs::create_dir_all(&path).and_then(|()| open()))
+}
+
 fn command(words: &[&str], timeout: Duration) -> Program {
     program(&words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>(), timeout)
 }
@@ -149,9 +155,12 @@ impl Host for ThisHost {
 
     fn kill(&self, guest: &Guest) -> Done {
         let all = processes::of(&guest.uuid)?;
-        if !all.is_empty() {
-            self.write("killed", &all.iter().map(|qemu| qemu.stamp() + "\n").collect::<String>())?;
-            all.iter().for_each(processes::Qemu::kill);
+        let stamps: String = all.iter().map(|qemu| qemu.stamp() + "\n").collect();
+        all.iter().for_each(processes::Qemu::kill);
+        if !all.is_empty()
+            && let Err(why) = self.write("killed", &stamps)
+        {
+            tracing::warn!(guest = self.name(), why, "its threads are not watched while they end");
         }
         Ok(())
     }

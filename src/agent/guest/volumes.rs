@@ -207,6 +207,7 @@ impl Storage for InPool<'_> {
     }
 
     fn remove(&self) -> Done {
-        super::wait(self.host.begin(&["rbd", "remove", "--no-progress", &self.image], super::IMAGE_TIME))
+        // If this takes too long, the next round goes on with it.
+        self.host.change(&["rbd", "remove", "--no-progress", &self.image])
     }
 }

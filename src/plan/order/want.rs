@@ -218,7 +218,7 @@ fn may_migrate(world: &World<'_>, inst: &Inst<'_>) -> bool {
         && to != live.node
         && clean(to)
         && clean(live.node)
-        && !world.state.is_behind(res.id, world.nodes[live.node].id)
+        && world.state.lets_move(res.id, world.nodes[live.node].id, world.nodes[to].id)
 }
 
 /// Whether the resource that an instance is ordered after allows it to migrate live. That resource must not move in

@@ -50,7 +50,8 @@ fn guests_keep_their_promises_under_faults() {
 fn no_failed_move_reboots_the_guest_or_fences_its_source() {
     let faults = [
         Fault::Guest(GuestFault::LibvirtHangs { host: 0, ms: 5_000 }),
-        Fault::Guest(GuestFault::LibvirtHangs { host: 1, ms: 5_000 }),
+        // Less than the time-out of the arrival, after which the guest boots elsewhere.
+        Fault::Guest(GuestFault::LibvirtHangs { host: 1, ms: 2_000 }),
         Fault::DaemonKilled { host: 0, back: 300 },
         Fault::DaemonKilled { host: 1, back: 300 },
         Fault::LostReplies { count: 3 },

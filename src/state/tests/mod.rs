@@ -7,6 +7,7 @@ mod attributes;
 mod claims;
 mod fencing;
 mod golden;
+mod guests;
 mod members;
 mod migration;
 mod notices;
