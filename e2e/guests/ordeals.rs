@@ -162,7 +162,7 @@ fn a_client_keeps_its_connection_over_twenty_moves() {
     hosts.deploy("echo.yaml", &document("VirtualMachine", "echo", "memory: 128MiB, domain: echo.xml.j2"));
     let (lab, mut connection) = (&hosts.cluster.lab, None);
     lab.wait_until(2 * SOON, "the guest echoes", || {
-        connection = lab.client_dial("10.77.0.200:7").ok();
+        connection = lab.client_dial("10.77.0.150:7").ok();
         connection.is_some()
     });
     let mut connection = connection.expect("it was made");

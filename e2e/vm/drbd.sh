@@ -109,7 +109,7 @@ case_grow() {
     # shellcheck disable=SC2016 # for the machine's shell
     wait_for "the guest has it" on "$ACTIVE" '[ $(virsh qemu-monitor-command shop query-block | grep -o "virtual-size.:[0-9]*" | cut -d: -f2) -ge $((16 << 20)) ]'
     # A host that dies between `lvextend` and `drbdadm resize` must find DRBD's metadata again.
-    on "$OTHER" 'lvextend --size +4m vg0/hafen-shop-root; sync' >/dev/null
+    on "$OTHER" 'drbdsetup check-resize 7900; lvextend --size +4m vg0/hafen-shop-root; sync' >/dev/null
     vm_off "$OTHER"
     wait_for "the other copy is behind" is_behind "$OTHER"
     vm_lives "$OTHER" || vm_start "$OTHER" ''

@@ -113,6 +113,16 @@ impl ThisHost {
         }
     }
 
+    /// Lets DRBD write down where its metadata lies, before the end of the volume moves away from it. If the host dies
+    /// before the pair has grown, `check-resize` finds the metadata by that.
+    pub(super) fn note_metadata(&self, volume: &Volume) -> Done {
+        if !volume.record.place.is_pair() || replica(volume)?.is_none() {
+            return Ok(());
+        }
+        self.change(&["drbdsetup", "check-resize", &volume.record.port.to_string()])?;
+        self.change(&["sync", "--file-system", "/var/lib/drbd"])
+    }
+
     /// Writes the file of a pair, and returns its path.
     fn write_resource(&self, volume: &Volume) -> Result<String, String> {
         let Place::Volume { group, nodes } = &volume.record.place else { return Err("it is no pair".into()) };

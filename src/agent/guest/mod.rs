@@ -213,7 +213,11 @@ impl Host for ThisHost {
     fn extend(&self, volume: &Volume, size: Size) -> Done {
         let storage = self.storage(volume)?;
         let found = storage.find()?.ok_or_else(|| format!("it is not {}", volume.record.place))?;
-        if found.size < size { storage.extend(size) } else { Ok(()) }
+        if found.size >= size {
+            return Ok(());
+        }
+        self.note_metadata(volume)?;
+        storage.extend(size)
     }
 
     fn remove(&self, volume: &Volume) -> Done {
