@@ -4,7 +4,7 @@ use super::{Hosts, by_hand, guest, unlocked};
 use crate::cluster::SOON;
 use crate::console::browser::Browser;
 use crate::console::{agree, curl, login, sign_in};
-use crate::services_test::{has, until};
+use crate::services_test::{edit, has, until};
 
 const MORE: &str = ", networks: [{ bridge: br0 }], cloudInit: init.j2, cdrom: [writer]";
 
@@ -49,9 +49,15 @@ fn moves_and_changes_without_a_restart(hosts: &mut Hosts) {
         ("/srv/shared", "/srv", "does not move it"),
     ] {
         let mut changed = hosts.manifests.clone();
-        crate::services_test::edit(&mut changed, "shop.yaml", from, to);
+        edit(&mut changed, "shop.yaml", from, to);
         has(&hosts.cluster.push("n1", &changed, "").stdout, refusal);
     }
+
+    let mut crowded = hosts.manifests.clone();
+    crowded.insert("big.yaml".into(), ["a", "b", "c"].map(|name| guest(name, "").replace("32MiB", "1200MiB")).concat());
+    edit(&mut crowded, "cluster.yaml", "hosts:", "survive: 1, hosts:");
+    let refused = hosts.cluster.push("n1", &crowded, "");
+    assert!(!refused.success() && refused.stdout.contains("room"), "{refused:?}");
 
     hosts.sh("n1", "hafen move shop --to n2");
     hosts.sh("n2", &by_hand("shop", "n1"));

@@ -40,6 +40,9 @@ fn lost_answers_start_two_copies_with_virsh_and_never_with_hafen() {
     }
     loses_the_answer(&hosts, &by_hand("shop", "n2"));
     hosts.cluster.lab.wait_until(SOON, "both copies write", || hosts.read("shop").1);
+    hosts.sh("n1", "hafen cleanup shop");
+    hosts.cluster.lab.wait_until(SOON, "one copy is killed", || hosts.hosts_of("shop") == ["n1"]);
+    has(&hosts.cluster.events("n1"), "both may have written");
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
@@ -61,6 +64,7 @@ enum End {
 enum Cut {
     Daemon(End),
     Libvirt(End),
+    LibvirtHangs(End),
     Power(End),
     BothHosts,
     Link,
@@ -73,7 +77,7 @@ impl Cut {
             Self::BothHosts => true,
             Self::Power(End::Source) => step < Step::Resume,
             Self::Power(End::Target) => step >= Step::End,
-            Self::Daemon(_) | Self::Libvirt(_) | Self::Link => false,
+            Self::Daemon(_) | Self::Libvirt(_) | Self::LibvirtHangs(_) | Self::Link => false,
         }
     }
 }
@@ -103,6 +107,7 @@ fn cut_a_move(hosts: &Hosts, step: Step, cut: Cut) {
     match cut {
         Cut::Daemon(end) => lab.node(at(end)).kill_daemon(),
         Cut::Libvirt(end) => hosts.kill_libvirt(at(end)),
+        Cut::LibvirtHangs(end) => _ = hosts.sh(at(end), "kill -STOP $(cat /run/libvirtd.pid)"),
         Cut::Power(end) => lab.node(at(end)).off(),
         Cut::BothHosts => [&source, &target].iter().for_each(|node| lab.node(node).off()),
         Cut::Link => lab.cut_link(&source, &target, Link::Eth1),
@@ -110,10 +115,13 @@ fn cut_a_move(hosts: &Hosts, step: Step, cut: Cut) {
     if lab.node(holder).is_up() {
         hosts.sh(holder, "rm -f /run/hold");
     }
-    std::thread::sleep(Duration::from_millis(if cut == Cut::Link { 8_000 } else { 500 }));
+    // Longer than hafen and libvirt wait for an answer.
+    let is_silent = matches!(cut, Cut::Link | Cut::LibvirtHangs(_));
+    std::thread::sleep(Duration::from_millis(if is_silent { 12_000 } else { 500 }));
     match cut {
         Cut::Daemon(end) => lab.node(at(end)).start_daemon(),
         Cut::Libvirt(end) => hosts.start_libvirt(at(end)),
+        Cut::LibvirtHangs(end) => _ = hosts.sh(at(end), "kill -CONT $(cat /run/libvirtd.pid)"),
         // Fencing switches it on again.
         Cut::Power(_) => {}
         Cut::BothHosts => [&source, &target].iter().for_each(|node| lab.node(node).on()),
@@ -137,7 +145,8 @@ fn each_step_of_a_move_is_cut() {
     ["n1", "n2", "n3"].iter().for_each(|node| _ = hosts.sh(node, "cp /srv/shared/virsh /usr/local/bin/"));
     let shop = unlocked(&mut hosts, "shop");
     hosts.deploy("shop.yaml", &shop);
-    let of_ends = [End::Source, End::Target].map(|end| [Cut::Daemon(end), Cut::Libvirt(end), Cut::Power(end)]);
+    let of_ends = [End::Source, End::Target]
+        .map(|end| [Cut::LibvirtHangs(end), Cut::Daemon(end), Cut::Libvirt(end), Cut::Power(end)]);
     for cut in of_ends.concat().into_iter().chain([Cut::BothHosts, Cut::Link]) {
         for step in [Step::Prepare, Step::Begin, Step::Transfer, Step::End, Step::Resume] {
             cut_a_move(&hosts, step, cut);

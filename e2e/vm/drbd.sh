@@ -91,7 +91,7 @@ case_install() {
     sed "s/SHA256/$(sha256sum <"$RUN/writer.img" | cut -c-64)/" drbd/cluster.yaml >"$RUN/m/cluster.yaml"
     cp drbd/shop.* "$RUN/m"
     push "Add a guest"
-    for i in 1 2; do hafen fence trust n$i --reason "the test switches it" >/dev/null 2>&1; done
+    for i in 1 2; do wait_for "n$i is trusted" hafen fence trust n$i --reason "the test switches it"; done
     writes
     on_each "1 2" sync
 }

@@ -33,7 +33,7 @@ impl Work<'_> {
             self.host.libvirt(guest, Libvirt::AbortMove).ok();
             self.await_move(SETTLE, false).ok().filter(Result::is_ok).ok_or(why)
         })?;
-        if !(planted(Planted::MigratedByMissingProcess) && !self.host.runs(guest)?) {
+        if !planted(Planted::MigratedByMissingProcess) || self.host.runs(guest)? {
             ended?;
         }
         self.until((SETTLE, GLANCE), || Ok(require(!self.host.runs(guest)?, || "its process is still here".into())))?;

@@ -23,6 +23,9 @@ impl Verdict {
         let Some(peer) = state.disks.get(disk).and_then(|record| record.place.peer_of(node)) else {
             return Self::NotYet;
         };
+        if planted(Planted::BehindForgotten) {
+            return Self::GoOn;
+        }
         match cluster.report(disk, DiskReport::Behind(peer.clone())) {
             Ok(()) => Self::GoOn,
             // The guest stands still here, and the move may yet succeed.

@@ -126,7 +126,7 @@ faults! {
     MigratedByMissingProcess,
     /// DRBD goes on allowing two primaries after a move.
     TwoPrimariesLeft,
-    /// The log does not keep the note that a copy of a disk is behind.
+    /// Writes go on without the note that the other copy of a disk is behind.
     BehindForgotten,
     /// A disk that has gone missing is made anew.
     MissingDiskMadeAnew,

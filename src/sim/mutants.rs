@@ -66,7 +66,7 @@ pub const FOUND_BY: &[(Planted, &[Invariant])] = &[
     (Planted::ResumedEarly, &[I::Guests]),
     (Planted::MigratedByMissingProcess, &[I::Guests]),
     (Planted::TwoPrimariesLeft, &[I::Fixpoint, I::Guests]),
-    (Planted::BehindForgotten, &[I::Guests, I::Fixpoint]),
+    (Planted::BehindForgotten, &[I::Guests]),
     (Planted::MissingDiskMadeAnew, &[I::Guests]),
 ];
 

@@ -9,7 +9,6 @@
 use super::apply::Ctx;
 use super::{EventKind, Membership, Refusal, State};
 use crate::model::guest::{Place, Size};
-use crate::model::planted::{Planted, planted};
 use crate::model::{BootId, DiskId, InstanceId, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -293,9 +292,7 @@ impl State {
                     self.check_writer(&record.guest, me)?;
                 }
                 let is_news = !record.behind.contains_key(node);
-                if !planted(Planted::BehindForgotten) {
-                    record.note_behind(ctx, node);
-                }
+                record.note_behind(ctx, node);
                 is_news.then(|| format!("the copy of {disk} on {node} is behind"))
             }
             DiskReport::CaughtUp { node, note } => {

@@ -32,7 +32,7 @@ pub(super) struct Attached {
     pub primary: bool,
     pub allows_two: bool,
     pub suspended: bool,
-    is_detached: bool,
+    pub is_detached: bool,
     /// What it last heard from its peer, and when.
     peer: Option<(bool, Copy)>,
     heard: u64,

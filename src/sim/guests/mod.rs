@@ -16,6 +16,7 @@ pub use tasks::Task;
 
 use super::agents::{Service, Thing};
 use super::check::Invariant;
+use super::machines::Host;
 use super::world::Sim;
 use crate::guest::Move;
 use crate::model::{DiskId, LogIndex, ResourceId};
@@ -154,7 +155,9 @@ impl Sim {
 
     /// Why the guest's hosts are not at rest. None: they are.
     pub fn unsettled_guests(&self) -> Option<String> {
-        let whole = self.hosts.iter().all(|host| !host.stays_off);
+        // A disk that broke under its guest is attached again when the guest has left.
+        let is_broken = |host: &Host| host.hypervisor.replica.is_some_and(|it| it.is_detached && it.primary);
+        let whole = self.hosts.iter().all(|host| !host.stays_off && !is_broken(host));
         if let Some(record) = self.newest().disks.values().find(|record| whole && !record.behind.is_empty()) {
             return Some(format!("a copy stays behind: {:?}", record.behind));
         }

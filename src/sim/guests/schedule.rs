@@ -61,6 +61,12 @@ pub fn schedule(seed: u64) -> Schedule {
         for _ in 0..rng.range(0, 3) {
             faults.push(Planned { at: at + rng.range(0, 1_800), fault: fault(pair, &mut rng) });
         }
+        // One host writes alone for a while, and is lost then.
+        if pair && rng.one_in(6) {
+            at += 3_000;
+            faults.push(Planned { at, fault: Fault::Cut { host: 0, other: 1, both: true, ms: 9_000 } });
+            faults.push(Planned { at: at + rng.range(1_000, 7_000), fault: Fault::PowerCut { host: to, back: 9_000 } });
+        }
         at += rng.range(1_500, 12_000);
     }
     let cluster = 2 * CLUSTERS + u64::from(pair) + 2 * u64::from(freezes);

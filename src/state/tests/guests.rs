@@ -21,13 +21,17 @@ fn remove(spec: &mut Spec, name: &str) {
     spec.guests.all.remove(name);
 }
 
+fn probe(case: &mut Case, guest: &str) {
+    ["n1", "n2", "n3"].iter().for_each(|node| case.ok(case.probe_command(guest, node, Reading::Stopped)));
+}
+
 /// `vm` runs on n1, with the pair `root`.
 fn running() -> Case {
     let mut case = Case::new();
     case.state.feature_level = FEATURE_LEVEL;
     describe(&mut case.world.spec, "vm", pair("vg0"));
     case.push("2");
-    case.probe_all();
+    probe(&mut case, "vm");
     case.run("vm@n1");
     case
 }
@@ -79,7 +83,7 @@ fn a_disk_is_filled_once_and_outlives_its_document() {
     remove(&mut case.world.spec, "vm");
     describe(&mut case.world.spec, "renamed", pair("vg0"));
     case.push("3");
-    case.probe_all();
+    probe(&mut case, "renamed");
     case.assign("renamed@n2", Role::Started);
     assert_eq!(case.claim("renamed@n2").unwrap_err().to_string(), "vm still uses a disk of renamed");
     remove(&mut case.world.spec, "renamed");
