@@ -6,11 +6,15 @@ use crate::console::browser::Browser;
 use crate::console::{agree, curl, login, sign_in};
 use crate::services_test::{edit, has, until};
 
-const MORE: &str = ", networks: [{ bridge: br0 }], cloudInit: init.j2, cdrom: [writer]";
+const MORE: &str = ", networks: [{ bridge: br0 }], cloudInit: init.j2, cdrom: [web]";
 
 #[test]
 fn a_guest_lives_by_one_document() {
     let Some(mut hosts) = Hosts::new("") else { return };
+    for node in ["n1", "n2", "n3"] {
+        hosts.sh(node, "setsid python3 -m http.server -b 127.0.0.1 -d /srv/shared 8080 </dev/null >/dev/null 2>&1 &");
+        until(&hosts.cluster, node, "curl -fsI http://127.0.0.1:8080/writer.img");
+    }
     hosts.manifests.insert("init.j2".into(), "#cloud-config\nhostname: {{ 6 * 7 }}".into());
     hosts.deploy("shop.yaml", &guest("shop", MORE));
     let boot = hosts.boot_of("shop");
@@ -78,6 +82,9 @@ fn needs_no_libvirt_to_go_on_or_to_stop(hosts: &Hosts) {
     ["n1", "n2"].iter().for_each(|node| hosts.start_libvirt(node));
     hosts.sh("n3", "hafen cleanup shop && hafen vm start shop");
     has(&hosts.sh("n3", "hafen vm list"), "1 CPU  48MiB");
+    let boot = hosts.boot_of("shop");
+    hosts.sh("n3", "hafen vm reboot shop");
+    assert_ne!(hosts.boot_of("shop"), boot);
 }
 
 fn boots_again_after_a_crash_and_a_power_cut(hosts: &Hosts) {

@@ -48,7 +48,12 @@ impl Hosts {
         lab.set_stack(&format!("sh -c '/srv/shared/host.sh; exec {STACK}'"));
         let (cluster, mut manifests) = (Cluster::found_in(lab), example("quickstart"));
         manifests.remove("web.yaml");
-        let images = format!("images: {{ writer: {{ file: /srv/shared/writer.img, sha256: \"{sha256}\" }} }}");
+        let image = |from: &str| format!("{{ {from}/writer.img, sha256: \"{sha256}\" }}");
+        let images = format!(
+            "images: {{ writer: {}, web: {} }}",
+            image("file: /srv/shared"),
+            image("url: http://127.0.0.1:8080")
+        );
         let hosts = "hosts: { link: 1, connect: Tcp }, fencing: { maxFences: 100 }";
         edit(&mut manifests, "cluster.yaml", "spec: {}", &format!("spec: {{ {images}, {hosts}{settings} }}"));
         edit(&mut manifests, "nodes.yaml", "  fencing:", "  capacity: { memory: 2048 }\n  fencing:");
