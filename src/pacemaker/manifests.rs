@@ -34,7 +34,7 @@ pub fn write(spec: &Spec, sets: &Sets) -> Vec<(&'static str, String)> {
     files(spec, sets, cluster(&spec.cluster, &usual), services(spec, &usual))
 }
 
-/// Like [`write`], with a VirtualMachine for each `VirtualDomain` whose domain `read` returns.
+/// Like [`write()`], with a VirtualMachine for each `VirtualDomain` whose domain `read` returns.
 pub fn write_with_guests(
     spec: &Spec,
     sets: &Sets,
