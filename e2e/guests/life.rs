@@ -6,7 +6,7 @@ use crate::console::browser::Browser;
 use crate::console::{agree, curl, login, sign_in};
 use crate::services_test::{edit, has, until};
 
-const MORE: &str = ", networks: [{ bridge: br0 }], cloudInit: init.j2, cdrom: [web]";
+const MORE: &str = ", networks: [{ bridge: br0 }], cloudInit: init.j2, cdrom: [www]";
 
 #[test]
 fn a_guest_lives_by_one_document() {

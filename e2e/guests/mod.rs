@@ -50,7 +50,7 @@ impl Hosts {
         manifests.remove("web.yaml");
         let image = |from: &str| format!("{{ {from}/writer.img, sha256: \"{sha256}\" }}");
         let images = format!(
-            "images: {{ writer: {}, web: {} }}",
+            "images: {{ writer: {}, www: {} }}",
             image("file: /srv/shared"),
             image("url: http://127.0.0.1:8080")
         );
