@@ -46,10 +46,11 @@ writes_after() { [ "$(last 3)" != "$1" ]; }
 writes() { wait_for "the guest writes" writes_after "$(last 3)"; }
 
 # Fails if the guest has found a bad block, or has booted without a write that was acknowledged. Numbers are 8 hex digits.
+# A power cut can end a line in its middle, so the fields are counted from the end.
 check_writes() {
-    awk -v RS='\r\n' '$1 == "X" { print "a bad block: " $0; exit 1 }
-         $1 == "W" && length($3) == 8 { acked = $3 "" }
-         $1 == "B" && length($3) == 8 && $3 "" < acked { print "it boots with write " $3 ", and " acked " was acknowledged"; exit 1 }' "$SAID" ||
+    awk -v RS='\r\n' '/X / { print "a bad block: " $0; exit 1 }
+         $1 == "W" && NF == 3 && length($3) == 8 { acked = $3 "" }
+         NF >= 3 && $(NF - 2) ~ /B$/ && $NF "" < acked { print "it boots with write " $NF ", and " acked " was acknowledged"; exit 1 }' "$SAID" ||
         fail "writes are lost"
 }
 
@@ -188,6 +189,6 @@ for case in "$@"; do
     : >"$RUN/fenced"
     "case_$case"
     [ "$case" = destroy ] || { settle; compare; }
-    say "$case: passed in $((SECONDS - began)) s; $(grep -c '^W' "$SAID") writes and $(grep -c '^B' "$SAID") boots so far"
+    say "$case: passed in $((SECONDS - began)) s; $(grep -c '^W' "$SAID") writes and $(grep -c 'B [0-9A-F]\{8\} [0-9A-F]\{8\}' "$SAID") boots so far"
 done
 say "all passed in $SECONDS s"
