@@ -180,8 +180,10 @@ impl Sim {
             };
         let source = [is_newer(one, other), is_newer(other, one)].iter().position(|is| *is);
         let is_split = source.is_none() && one.1.is_ahead && other.1.is_ahead;
-        let overwrites =
-            source.is_some_and(|at| [other, one][at].0.primary && [other, one][at].1.copy != Copy::Inconsistent);
+        // A primary without a disk has no copy that a sync could overwrite.
+        let overwrites = source.map(|at| [other, one][at]).is_some_and(|(replica, volume)| {
+            replica.primary && !replica.is_detached && volume.copy != Copy::Inconsistent
+        });
         let refused = is_split
             || overwrites
             || one.0.allows_two != other.0.allows_two

@@ -41,7 +41,8 @@ fn bring_back(sim: &mut Sim, host: usize) {
 
 #[test]
 fn guests_keep_their_promises_under_faults() {
-    for seed in (7..).step_by(12).take(40) {
+    // In the last one the primary loses its disk, and then the link to the other copy.
+    for seed in (7..).step_by(12).take(40).chain([652_473_007]) {
         assert_eq!(run(&Schedule::of(seed)).err(), None, "seed {seed}");
     }
 }
