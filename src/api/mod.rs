@@ -2,7 +2,7 @@
 //!
 //! Answers: which routes exist and who may call them ([`access`]), what requests and answers contain ([`types`]), how
 //! the agreed state becomes a status ([`view`]), and which commands an operator's request becomes ([`operate`]). It
-//! also has the client that the command line uses ([`client`]). For the console it says what is wrong and what helps
+//! also has the client that the command line uses ([`client`]). For the console, the API lists problems and remedies
 //! ([`overview`], [`map`], `losses`), keeps the last 30 days ([`past`]), and knows who is signed in ([`sessions`]).
 //!
 //! Input → output: a [`Backend`] (the daemon) → an axum router, served on the local socket and on the cluster's port.

@@ -13,7 +13,7 @@
 //! The caller runs one piece of work for a guest at a time, apart from monitors and claimless probes.
 //!
 //! Files: `host` (what this module needs), `life` (start, stop, probe), `moves`, `disks` (make, grow, destroy), `pairs`
-//! (DRBD), `upkeep` (what is put right between actions).
+//! (DRBD), `upkeep` (repairs between actions).
 
 mod disks;
 mod host;

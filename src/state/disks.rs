@@ -24,7 +24,7 @@ pub struct DiskRecord {
     pub place: Place,
     /// Of a pair: its port, which is also its minor number.
     pub port: u16,
-    /// None: nobody has begun to make it.
+    /// None: no node has begun to make the disk.
     pub size: Option<Size>,
     pub made: bool,
     /// How far the image is written, in percent.

@@ -79,7 +79,7 @@ impl State {
         Err(Refusal::NotAllowed { why })
     }
 
-    /// Notes what a guest with a new claim runs with. `found`: a probe found it, so it keeps what is known.
+    /// Records the settings of a guest with a new claim. A guest that a probe `found` keeps its recorded settings.
     pub(super) fn note_guest(&mut self, ctx: &mut Ctx<'_>, key: &ClaimKey, found: bool) {
         let name = &key.instance.resource;
         let Some(guest) = self.spec().and_then(|spec| spec.guests.all.get(name)).cloned() else { return };

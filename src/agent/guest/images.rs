@@ -87,7 +87,7 @@ impl ThisHost {
         let (place, said) = (&volume.record.place, self.file("progress").to_string_lossy().into_owned());
         let to = format!("{}{}", if matches!(place, Place::Rbd(_)) { "rbd:" } else { "" }, place.source(&volume.id));
         let mut words = vec!["sh", "-c", r#"exec "$@" >"$0""#, &said, "qemu-img", "convert", "-p", "-n"];
-        // A logical volume holds what was there before, so its zeros must be written.
+        // A new logical volume may hold old data, so qemu-img must write the image's zeros too.
         words.extend(place.nodes().is_empty().then_some("--target-is-zero"));
         words.extend(["-t", "writeback", "-f", &format, "-O", "raw", &from, &to]);
         self.write("progress", "")?;

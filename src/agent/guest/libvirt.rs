@@ -1,4 +1,4 @@
-//! What `virsh` is told and asked.
+//! The calls of `virsh`.
 
 use super::{CHANGE_TIME, ThisHost, ask, at, command, output, processes, read, remove, wait};
 use crate::agent::files::if_there;

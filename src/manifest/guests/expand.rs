@@ -148,7 +148,7 @@ fn of_guest(root: &Node, guest: &Written<'_>, around: &Around) -> Vec<Node> {
     [resource].into_iter().chain(location).collect()
 }
 
-/// Puts what is written over what is made, field by field.
+/// Overrides the generated fields with those that the admin wrote.
 fn merge(made: &mut Node, written: &Node) {
     let (Value::Map(fields), Value::Map(others)) = (&mut made.value, &written.value) else {
         return made.clone_from(written);

@@ -33,7 +33,7 @@ pub(super) struct Attached {
     pub allows_two: bool,
     pub suspended: bool,
     pub is_detached: bool,
-    /// What it last heard from its peer, and when.
+    /// Whether the peer is primary, and its copy, as last reported at the time `heard`.
     peer: Option<(bool, Copy)>,
     heard: u64,
     stands_alone: bool,
