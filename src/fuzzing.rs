@@ -223,7 +223,7 @@ mod tests {
 
     /// Runs a fuzz target's function on every file of its stored corpus.
     fn replay(target: &str, run: fn(&[u8])) {
-        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
+        let folder = crate::model::testing::repository_path("fuzz/corpus").join(target);
         let mut paths: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
         paths.sort();
         assert!(paths.len() > 3, "{}: the corpus is lost", folder.display());

@@ -12,6 +12,7 @@ pub mod forge;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod guest;
+pub mod heartbeat;
 pub mod log;
 pub mod manifest;
 pub mod model;

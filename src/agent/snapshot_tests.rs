@@ -52,7 +52,7 @@ async fn the_snapshot_of_agents_is_what_the_packages_of_its_version_say() {
         .into_iter()
         .map(|(name, metadata)| (name.clone(), (packages[&file_of(&name)].clone(), metadata)))
         .collect();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/manifest/agents.txt");
+    let path = crate::model::testing::repository_path("src/manifest/agents.txt");
     if update {
         assert!(
             said.len() > 200,

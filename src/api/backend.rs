@@ -16,7 +16,7 @@ use super::view::Alone;
 use super::webhook::Webhooks;
 use crate::model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use crate::net::Contacts;
-use crate::reconcile::Checked;
+use crate::state::local::Checked;
 use crate::state::port::{Applied, Leadership, ProposeError};
 use crate::state::{Command, Event, State};
 use axum::body::Bytes;

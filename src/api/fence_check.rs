@@ -8,7 +8,7 @@ use super::error::{ApiError, ErrorCode};
 use super::operate::{known_node, target_spec};
 use super::types::{DeviceAnswerState, DeviceAnswerView, FenceCheckRequest};
 use crate::model::{DeviceId, NodeId};
-use crate::reconcile::DeviceAnswers;
+use crate::state::local::DeviceAnswers;
 use crate::state::{DeviceVerdict, State};
 use std::collections::BTreeSet;
 
@@ -81,9 +81,9 @@ pub fn find(
 mod tests {
     use super::*;
     use crate::model::{Digest, Revision};
-    use crate::plan::testing::World;
-    use crate::reconcile::DeviceAnswer;
     use crate::state::Target;
+    use crate::state::local::DeviceAnswer;
+    use crate::state::testing::World;
     use std::sync::Arc;
     use std::time::Duration;
 

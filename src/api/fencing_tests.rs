@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::model::{Digest, Revision};
-use crate::plan::testing::World;
 use crate::state::Target;
+use crate::state::testing::World;
 use std::sync::Arc;
 
 fn world() -> World {

@@ -5,7 +5,7 @@ use super::operate::{Ready, prepare};
 use super::types::{OperateRequest, Operation, WaitFor};
 use super::*;
 use crate::model::{Digest, FileSet, FileSets, Fitness, Reading, Revision, SetId, Strength};
-use crate::plan::testing::World;
+use crate::state::testing::World;
 use crate::state::{Fit, Membership, OverrideKind, Scope, State, Target};
 use std::sync::Arc;
 

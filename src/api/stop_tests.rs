@@ -7,7 +7,7 @@ use super::types::{Operation, Verdict, WaitFor};
 use super::*;
 use crate::model::{LogIndex, TargetRole};
 use crate::plan;
-use crate::plan::testing::World;
+use crate::state::testing::World;
 use crate::state::{Alarm, Command, OverrideKind, SECTIONS_LEVEL, Scope};
 
 fn stop(world: &World, resource: &str, force: bool) -> Result<Ready, ApiError> {

@@ -97,7 +97,7 @@ impl Backend for StandIn {
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         BTreeMap::new()
     }
-    fn checked(&self) -> Arc<BTreeMap<crate::model::DeviceId, crate::reconcile::Checked>> {
+    fn checked(&self) -> Arc<BTreeMap<crate::model::DeviceId, crate::state::local::Checked>> {
         Arc::default()
     }
     fn alone(&self) -> super::view::Alone {

@@ -18,7 +18,7 @@ use super::types::{
 };
 use crate::model::{Advice, AgentRef, AttemptId, BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
 use crate::plan;
-use crate::reconcile::{Checked, Uncommitted};
+use crate::state::local::{Checked, Uncommitted};
 use crate::state::port::Leadership;
 use crate::state::{
     Alarm, Attempt, Claim, ClaimKey, FenceOutcome, Membership, NodeState, OverrideKind, Phase, SECTIONS_LEVEL, Scope,

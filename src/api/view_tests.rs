@@ -7,7 +7,7 @@ use crate::model::{
     Role, Strength,
 };
 use crate::plan::Verdict::{Act, Blocked, Keep, Wait};
-use crate::plan::testing::World;
+use crate::state::testing::World;
 use crate::state::{Alarm, Failure, FailureKind, NodeState, Override, SwitchOn};
 
 const NOW_MS: u64 = 100 * 3600 * 1000;
@@ -162,7 +162,7 @@ fn without_a_leader_a_node_tells_of_itself_what_it_knows_and_of_others_since_whe
 
 #[test]
 fn a_spare_node_that_lacks_the_agent_is_told_with_the_next_command() {
-    let mut w = crate::plan::testing::World::new(&["n1", "n2", "n3"]);
+    let mut w = crate::state::testing::World::new(&["n1", "n2", "n3"]);
     w.resources(&["db", "web"]).runs(&["db@n1", "web@n1"]).probe_all();
     for (resource, node) in [("db", "n2"), ("web", "n3")] {
         w.probe(resource, node, crate::model::Reading::NotInstalled);
@@ -183,7 +183,7 @@ fn a_spare_node_that_lacks_the_agent_is_told_with_the_next_command() {
 
 #[test]
 fn copies_that_run_and_are_promoted_nowhere_are_a_problem_after_a_minute() {
-    let mut w = crate::plan::testing::World::new(&["n1", "n2"]);
+    let mut w = crate::state::testing::World::new(&["n1", "n2"]);
     w.resources(&["db"]).cloned("dbs", "db").promotable = Some(crate::model::Promotable { max: 1, per_node: 1 });
     w.runs(&["db:0@n1", "db:1@n2"]);
     let mut state = State { target: self::state().target, now_ms: 59_000, ..w.state.clone() };
@@ -521,7 +521,7 @@ fn the_agent_of_a_claim_is_the_one_it_pins() {
 
 #[test]
 fn a_device_that_a_node_cannot_use_degrades_and_its_age_is_told() {
-    let mut w = crate::plan::testing::World::new(&["n1", "n2"]);
+    let mut w = crate::state::testing::World::new(&["n1", "n2"]);
     let bad = crate::state::BadDevice { since_ms: NOW_MS - 5_000, why: "no answer".into() };
     w.state.nodes.get_mut("n2").unwrap().bad_devices.insert("pdu-n1".into(), bad);
     w.state.specs.insert(Digest::default(), Arc::new(w.spec.clone()));
@@ -537,7 +537,7 @@ fn a_device_that_a_node_cannot_use_degrades_and_its_age_is_told() {
 
 #[test]
 fn each_level_tells_who_trusts_it_and_a_node_that_stays_off_says_why() {
-    let mut w = crate::plan::testing::World::new(&["n1", "n2"]);
+    let mut w = crate::state::testing::World::new(&["n1", "n2"]);
     w.document("n2");
     let mut state = w.state.clone();
     let spec = Digest::default();

@@ -76,7 +76,7 @@ mod tests {
         }
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(run(&Args { kind: None, out: Some(folder.path().join("schemas")) }), 0);
-        let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("schemas");
+        let stored = crate::model::testing::repository_path("schemas");
         for name in manifest::schema().keys() {
             let written = std::fs::read(folder.path().join("schemas").join(name)).unwrap();
             assert!(written == std::fs::read(stored.join(name)).unwrap(), "{name}");

@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn the_exit_code_tells_findings_from_not_knowing() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let root = crate::model::testing::repository_path("");
         assert_eq!(run(&args(root.join("manifests/quickstart"), true)), 0);
         assert_eq!(run(&args(root.join("manifests/nowhere"), false)), 2);
         let folder = tempfile::tempdir().unwrap();
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn the_catalogue_is_asked_for_the_agents_that_are_named() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let root = crate::model::testing::repository_path("");
         let mut asked = BTreeSet::new();
         run_with(&args(root.join("manifests/quickstart"), false), |names| {
             asked = names.clone();

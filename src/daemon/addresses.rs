@@ -208,7 +208,7 @@ fn in_words(facts: &NodeFacts, state: &State, missing: &[String]) -> Option<Stri
 mod tests {
     use super::*;
     use crate::model::{Digest, LogIndex};
-    use crate::plan::testing::World;
+    use crate::state::testing::World;
     use crate::state::{Admitted, Target};
 
     fn ip(last: u8) -> Vec<IpAddr> {

@@ -99,7 +99,7 @@ fn not_proven(state: &State, name: &NodeId, here: &NodeId) -> ApiError {
 mod tests {
     use super::*;
     use crate::model::{AttemptId, FencingAction, Incarnation};
-    use crate::plan::testing::World;
+    use crate::state::testing::World;
     use crate::state::{Attempt, NodeState, SwitchOn};
 
     fn with(membership: Membership) -> State {

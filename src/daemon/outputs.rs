@@ -147,7 +147,7 @@ pub(super) fn nothing(state: &State, name: &InstanceId, members: &[&ResourceId],
 mod tests {
     use super::*;
     use crate::model::{Definition, Epoch, Resource};
-    use crate::plan::testing::World;
+    use crate::state::testing::World;
     use std::time::Duration;
 
     fn ran(outputs: &Outputs, instance: &str, kind: ActionKind, code: i32) {

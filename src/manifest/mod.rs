@@ -32,6 +32,8 @@ mod scenarios;
 mod schema;
 mod sops;
 mod templates;
+#[doc(hidden)]
+pub mod testing;
 mod yaml;
 
 #[cfg(test)]
@@ -39,7 +41,7 @@ mod tests;
 
 pub use canonical::{Unformatted, canonical};
 pub use check::signatures::SignersFile;
-pub use findings::codes;
+pub use findings::{codes, examples};
 pub use listing::listing;
 pub use overlay::{clusters, with_bases};
 pub use rendered::{FieldOrigin, From, Rendered, RenderedDocument, RenderedField, RenderedLine, rendered};

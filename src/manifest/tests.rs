@@ -1,41 +1,25 @@
 //! Tests `manifest` with cases (`cases/*.txt`), the examples of the repository, generated input and limits.
 
+use super::testing::tree;
 use super::*;
-use crate::model::files::{FileKind, Why, kind_of};
 use crate::model::{
     ActionMeta, AgentMetadata, DeepMonitor, Depths, Kind, ObjectRef, OnFail, OpName, ParameterMeta, QuorumLoss,
     Requires, Resource, Severity,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 fn file(path: &str, text: impl Into<Vec<u8>>) -> SourceFile {
     SourceFile { path: path.into(), bytes: text.into() }
 }
 fn folder(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
+    crate::model::testing::repository_path(name)
 }
 fn load_text(text: &str) -> Loaded {
     load(&[file("a.yaml", text)], &AgentCatalogue::default())
-}
-
-/// Sorts files like a reader of folders. A file `a.yaml -> b.yaml` stands for a link.
-pub(super) fn tree(all: Vec<SourceFile>) -> Tree {
-    let mut tree = Tree::default();
-    for file in all {
-        let Ok::<_, Infallible>(kind) = kind_of(file.path.as_bytes(), |_| Ok(file.bytes.clone()));
-        let passed = |path: &str, why| PassedOver { path: path.to_owned(), why };
-        match (file.path.split_once(" -> "), kind) {
-            (Some((path, _)), _) => tree.passed_over.push(passed(path, Why::Link)),
-            (None, FileKind::LooksLikeOne) => tree.passed_over.push(passed(&file.path, Why::Name)),
-            (None, FileKind::Manifest | FileKind::Other) => tree.files.push(file),
-        }
-    }
-    tree
 }
 
 /// Three voters with fencing, so that each story contains only the documents for its own rule.

@@ -41,6 +41,8 @@ pub mod sets;
 pub mod signing;
 pub mod spec;
 pub mod suggest;
+#[doc(hidden)]
+pub mod testing;
 pub mod text;
 mod ticket;
 pub mod watchdog;

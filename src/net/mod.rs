@@ -9,14 +9,12 @@
 //! committed members. Durations are measured with [`clock::boot_time`] (monotonic, counts sleep), never with the wall
 //! clock. Certificates are valid at any wall time. The caller passes the time that decides whether a token has expired.
 //!
-//! Deliberately absent: HTTP routes, the store of tokens, decisions about suspicion. Imports only `model`. Errors: one
-//! enum, [`NetError`].
+//! Deliberately absent: HTTP routes, the store of tokens, decisions about suspicion. Errors: one enum,
+//! [`NetError`].
 
 pub mod boot;
 pub mod certificate;
 pub mod clock;
-pub mod contacts;
-pub mod datagram;
 pub mod error;
 pub mod heartbeat;
 pub mod identity;
@@ -31,6 +29,7 @@ mod tests;
 #[cfg(test)]
 mod trust_tests;
 
+pub use crate::heartbeat::{contacts, datagram};
 pub use certificate::{belongs_to, server_name};
 pub use contacts::{BootContact, Contact, Contacts, LinkContact, LinkState, OwnPace, Report};
 pub use error::NetError;

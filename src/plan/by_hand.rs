@@ -81,7 +81,7 @@ fn awaited(verdict: &Verdict) -> Option<ResourceId> {
 mod tests {
     use super::*;
     use crate::model::Strength;
-    use crate::plan::testing::World;
+    use crate::plan::testing::{Planning, World};
 
     #[test]
     fn what_needs_a_stopped_service_is_stopped_by_hand_too() {

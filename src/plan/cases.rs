@@ -17,7 +17,7 @@ use std::path::Path;
 
 #[test]
 fn every_case_has_the_plan_it_shows() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/plan/cases");
+    let folder = crate::model::testing::repository_path("src/plan/cases");
     let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     assert!(!files.is_empty());

@@ -29,7 +29,7 @@ mod properties;
 #[cfg(test)]
 mod stories;
 #[cfg(test)]
-pub(crate) mod testing;
+mod testing;
 
 pub use by_hand::{ByHand, Stopped, stopped_by_hand};
 pub use explain::nowhere::{Unpromoted, unpromoted, without_node};

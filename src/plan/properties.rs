@@ -11,7 +11,7 @@
 //! - The contributions that `why` lists add up to the score that decides.
 
 use super::explain::predict::Dream;
-use super::testing::{World, id, key, show};
+use super::testing::{Planning, World, id, key, show};
 use super::{StepKind, assign, order};
 use crate::model::*;
 use crate::state::{FailureKind, Membership, OverrideKind, Phase, Scope, State};

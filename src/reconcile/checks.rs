@@ -21,6 +21,7 @@
 use super::node::Tag;
 use super::{Contacts, Effect, Node};
 use crate::model::{BootId, DeviceId, Digest, FencingDevice, NodeId};
+use crate::state::local::{Checked, DeviceAnswer, DeviceAnswers};
 use crate::state::{Command, DeviceVerdict, Membership, SECTIONS_LEVEL, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,41 +33,6 @@ const MAX_AT_ONCE: usize = 2;
 const FIRST_WITHIN: Duration = Duration::from_secs(10);
 /// A device that failed its check is asked again after this time at the latest, because somebody may be repairing it.
 const AGAIN: Duration = Duration::from_secs(60);
-/// A check that reads "off" begins its error with this text. [`super::Event::Checked`] has only one field for readings
-/// of "off" and for failures.
-const OFF: &str = "it reads off";
-
-/// The result of the last check of a device.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Checked {
-    /// The wall clock of this node, in ms since 1970.
-    pub at_ms: u64,
-    /// None: the device could be used.
-    pub error: Option<String>,
-}
-
-/// What a device answered when it was last asked about one node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DeviceAnswer {
-    /// When the check began, by the wall clock of this node, in ms since 1970.
-    pub began_ms: u64,
-    pub verdict: DeviceVerdict,
-}
-
-/// The last answer of each device about each node that it can switch.
-pub type DeviceAnswers = BTreeMap<(DeviceId, NodeId), DeviceAnswer>;
-
-impl Checked {
-    /// The error of a check in which the device answered and read "off".
-    pub fn reads_off() -> String {
-        OFF.to_owned()
-    }
-
-    /// Whether the error of a check is a reading of "off".
-    pub fn is_off(error: &str) -> bool {
-        error.starts_with(OFF)
-    }
-}
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Checks {
@@ -198,7 +164,8 @@ impl Scheduled {
             self.take_off(asked, now, wall_ms);
         } else if contacts.answered(&asked.target, &boot, seq) {
             self.doubt = None;
-            let why = format!("{OFF}, but {} is running: what it says proves no node off", asked.target);
+            let why =
+                format!("{}, but {} is running: what it says proves no node off", Checked::reads_off(), asked.target);
             self.take(asked, DeviceVerdict::Distrusted(why), now, wall_ms);
         } else {
             return false;
@@ -469,7 +436,7 @@ impl Node {
 mod tests {
     use super::super::{Config, Contact, Effect, Event, Node};
     use super::*;
-    use crate::plan::testing::{World, incarnation};
+    use crate::state::testing::{World, incarnation};
     use crate::state::{BadDevice, JoinFacts, State, Target};
     use std::sync::Arc;
 

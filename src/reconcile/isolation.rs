@@ -10,22 +10,10 @@ use super::{Effect, Node};
 use crate::model::planted::{Planted, planted};
 use crate::model::{Epoch, OnFail, OpName, QuorumLoss, Role};
 use crate::plan::{self, StepKind};
+use crate::state::local::Uncommitted;
 use crate::state::{Claim, ClaimKey, Membership, NodeState, OverrideKind, Phase, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// What this node knows of an instance of its own while the log does not.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Uncommitted {
-    Stopping,
-    /// A probe has seen it stopped.
-    Stopped,
-    StopFailed,
-    /// Started again in place.
-    Starting,
-    /// A monitor has found it failed.
-    Failed,
-}
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Isolation {

@@ -3,8 +3,8 @@
 use super::life_tests::facts;
 use super::*;
 use crate::model::{ActionKind, BootId, Digest, ExecStatus, LogIndex, OpName, QuorumLoss, Revision, Role};
-use crate::plan::testing::{self, World, key};
 use crate::state::port::ProposeError;
+use crate::state::testing::{self, World, key};
 use crate::state::{Membership, Phase, Target};
 
 const BEGAN: Duration = Duration::from_secs(1000);

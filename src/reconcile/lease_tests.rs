@@ -3,8 +3,8 @@
 use super::Node;
 use super::*;
 use crate::model::*;
-use crate::plan::testing::{World, key};
 use crate::state::target::spec_to_chunks;
+use crate::state::testing::{World, key};
 use crate::state::{
     Admitted, AssignChange, Assigned, Entry, FEATURE_LEVEL, Membership, ProbeReport, Refusal, WatchdogReport,
 };

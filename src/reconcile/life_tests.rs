@@ -353,7 +353,7 @@ fn a_joiner_that_is_kept_out_by_its_old_boot_says_so_after_a_while() {
 
 #[test]
 fn a_daemon_that_starts_on_a_burnt_boot_looks_around_and_names_what_it_may_not_touch() {
-    let mut w = crate::plan::testing::World::new(&["n1", "n2"]);
+    let mut w = crate::state::testing::World::new(&["n1", "n2"]);
     w.resources(&["db", "web"]);
     let (digest, chunks) = crate::state::target::spec_to_chunks(&w.spec);
     let mut state = three_nodes();
@@ -397,8 +397,8 @@ fn a_daemon_that_starts_on_a_burnt_boot_looks_around_and_names_what_it_may_not_t
 #[test]
 fn a_start_that_an_earlier_daemon_began_waits_for_what_it_rests_on() {
     use crate::model::{ActionKind, Digest, Role};
-    use crate::plan::testing::{self, World, id, key};
     use crate::state::Phase;
+    use crate::state::testing::{self, World, id, key};
     let mut w = World::new(&["n1", "n2"]);
     w.resources(&["a", "b"]).runs(&["a@n1"]).order("a", "b");
     w.claim("b@n2", Phase::Starting, Role::Started).after = vec![id("a")];
@@ -452,7 +452,7 @@ fn a_voter_that_was_just_added_costs_no_quorum_before_it_could_be_heard() {
 
 #[test]
 fn an_attempt_of_which_git_took_a_device_away_fails_and_switches_nothing() {
-    use crate::plan::testing::{self, World};
+    use crate::state::testing::{self, World};
     let fenced = |more: &[&str]| {
         let mut w = World::new(&["n1", "n2", "n3"]);
         w.suspect("n2");

@@ -63,9 +63,8 @@ mod unrun;
 #[cfg(test)]
 mod unrun_tests;
 mod wishes;
-pub use checks::{Checked, DeviceAnswer, DeviceAnswers};
+pub use crate::state::local::{Checked, DeviceAnswer, DeviceAnswers, Uncommitted};
 pub use contacts::{Contact, Contacts};
-pub use isolation::Uncommitted;
 pub use leader::desired_voters;
 pub use node::Node;
 pub use pace::{Lag, Paces};

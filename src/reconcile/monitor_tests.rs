@@ -3,7 +3,7 @@
 use super::Event;
 use super::unrun_tests::{Case, works};
 use crate::model::{ActionKind, AgentRequest, DeepMonitor, Depths, ExecStatus, OpName};
-use crate::plan::testing::{World, key};
+use crate::state::testing::{World, key};
 use std::cell::RefCell;
 use std::time::Duration;
 

@@ -17,11 +17,11 @@
 //! voters have reached.
 
 use super::{Effect, Event, Node};
+use crate::heartbeat::contacts as kept;
+use crate::heartbeat::contacts::OwnPace;
+use crate::heartbeat::datagram::Pace;
 use crate::model::planted::{Planted, planted};
 use crate::model::{BootId, NodeId};
-use crate::net::contacts as kept;
-use crate::net::contacts::OwnPace;
-use crate::net::datagram::Pace;
 use crate::state::port::ProposeError;
 use crate::state::{Membership, NodeState, SECTIONS_LEVEL};
 use std::collections::BTreeMap;

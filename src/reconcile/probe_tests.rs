@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::model::{ActionKind, BootId, ExecStatus, LogIndex, Revision};
-use crate::plan::testing::World;
 use crate::state::port::Leadership;
 use crate::state::target::spec_to_chunks;
+use crate::state::testing::World;
 use crate::state::{Entry, FEATURE_LEVEL};
 
 const NOW: Duration = Duration::from_secs(1000);

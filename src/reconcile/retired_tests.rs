@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::model::{ActionKind, ExecStatus, LogIndex};
-use crate::plan::testing::{World, incarnation};
 use crate::state::target::spec_to_chunks;
+use crate::state::testing::{World, incarnation};
 use crate::state::{Entry, FEATURE_LEVEL, Membership};
 use std::collections::BTreeSet;
 

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::model::{ActionKind, ExecStatus, LogIndex, OnFail, OpName, Outcome, Reading, Role};
-use crate::plan::testing::{World, incarnation, key};
+use crate::state::testing::{World, incarnation, key};
 use crate::state::{Admitted, AssignChange, Assigned, Entry, FEATURE_LEVEL, FailureKind, Phase, ProbeReport, Refusal};
 
 /// One node that runs `db`, with time-outs of 20 s, and the state to which its commands are applied.

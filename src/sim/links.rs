@@ -4,9 +4,9 @@
 //! them, and the real [`Table`] evaluates them. A simplified table would hide the errors of the real one.
 
 use super::world::{BEAT, Sim, What};
+use crate::heartbeat::contacts::Table;
+use crate::heartbeat::datagram::Beat;
 use crate::model::{BootId, Detection, NodeId};
-use crate::net::contacts::Table;
-use crate::net::datagram::Beat;
 use crate::reconcile::{Contacts, Event, Paces, Retirement};
 use std::collections::BTreeMap;
 use std::sync::Arc;

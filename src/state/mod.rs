@@ -22,6 +22,7 @@
 //! - `snapshot` and `sections` turn states into bytes.
 //! - `document` turns states into text for people and for plans made outside the cluster, `export` removes the secrets.
 //! - `query` answers questions that several modules ask.
+//! - `local` has the types of what only one node knows.
 
 mod alarms;
 mod apply;
@@ -39,6 +40,7 @@ mod guests;
 mod halt;
 #[cfg(test)]
 mod life_tests;
+pub mod local;
 mod members;
 pub mod migration;
 mod notices;
@@ -54,6 +56,8 @@ mod sections;
 mod sessions;
 pub mod snapshot;
 pub mod target;
+#[doc(hidden)]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod watchdog;

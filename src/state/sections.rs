@@ -225,7 +225,7 @@ mod tests {
         let newer = section(FEATURE_LEVEL + 1).enter_state(&mut state);
         assert_eq!(newer, Err(SnapshotError::NewerSection { name: "evidence".into(), level: FEATURE_LEVEL + 1 }));
         assert_eq!(state, State::default());
-        let mut spec = crate::plan::testing::World::new(&["n1"]).spec;
+        let mut spec = crate::state::testing::World::new(&["n1"]).spec;
         assert!(section(FEATURE_LEVEL + 1).enter_spec(&mut spec).is_err());
     }
 
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn a_spec_keeps_the_fields_of_its_sections() {
-        let mut spec = crate::plan::testing::World::new(&["n1"]).spec;
+        let mut spec = crate::state::testing::World::new(&["n1"]).spec;
         assert!(Sections::of_spec(&spec).is_empty(), "older programs can read a spec without newer settings");
         spec.cluster.scoring = Scoring::Pacemaker;
         let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };

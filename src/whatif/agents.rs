@@ -206,7 +206,7 @@ mod tests {
     use crate::model::{
         Comparison, Location, NodeSelector, OpName, Operator, Promotable, Resource, Role, Rule, Strength,
     };
-    use crate::plan::testing::World;
+    use crate::state::testing::World;
     use crate::whatif::{Play, healthy};
 
     /// Five nodes with this many copies of `db`, one of them promoted.

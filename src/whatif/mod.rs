@@ -22,6 +22,8 @@
 
 mod agents;
 mod equal;
+#[cfg(test)]
+mod example_tests;
 mod findings;
 mod healthy;
 mod homes;

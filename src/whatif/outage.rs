@@ -381,7 +381,7 @@ impl<'a> Chains<'a> {
 mod tests {
     use super::*;
     use crate::model::{DeepMonitor, Depths};
-    use crate::plan::testing::World;
+    use crate::state::testing::World;
 
     fn worst(w: &World, name: &str) -> [String; 2] {
         let outage = outages(&w.spec).into_iter().find(|outage| outage.resource.as_str() == name).unwrap();

@@ -195,7 +195,7 @@ fn tools_in(script: &str) -> Vec<(&str, Vec<&str>)> {
 /// `make deps` installs `resource-agents`, and unpacks the agents of DRBD and Pacemaker.
 #[test]
 fn every_tool_that_an_agent_calls_is_answered_or_the_agent_is_refused() {
-    let unpacked = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/agent-lab/usr/lib/ocf/resource.d");
+    let unpacked = crate::model::testing::repository_path("target/agent-lab/usr/lib/ocf/resource.d");
     let folders = [
         ("heartbeat", "/usr/lib/ocf/resource.d/heartbeat".into()),
         ("heartbeat", "/usr/lib/ocf/lib/heartbeat".into()),

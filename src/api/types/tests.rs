@@ -1,11 +1,10 @@
 //! Tests that the schemas in the repository match the types.
 
 use super::*;
-use std::path::Path;
 
 #[test]
 fn the_schemas_of_the_outputs_are_current() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("schemas");
+    let folder = crate::model::testing::repository_path("schemas");
     for (name, schema) in schemas() {
         let path = folder.join(format!("output-{name}.json"));
         let text = serde_json::to_string_pretty(&schema).unwrap() + "\n";

@@ -7,7 +7,7 @@ use crate::model::AgentCatalogue;
 
 /// The spec of an example folder in `manifests/`.
 pub fn example(name: &str) -> Spec {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("manifests").join(name);
+    let root = crate::model::testing::repository_path("manifests").join(name);
     manifests::read(&root).unwrap()
 }
 
@@ -147,7 +147,7 @@ fn promises_that_do_not_hold_are_findings() {
 
 #[test]
 fn scenarios_end_as_expected_or_are_told() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("manifests/mariadb");
+    let root = crate::model::testing::repository_path("manifests/mariadb");
     let (mariadb, scenarios) = suite::read(&root, &root.join("scenarios.yaml")).unwrap();
     let view = suite::play(&mariadb, &whatif::healthy(&mariadb), &scenarios);
     assert_eq!((view.passed, view.failed), (5, 0), "{}", suite::picture(&view));

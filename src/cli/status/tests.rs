@@ -9,7 +9,7 @@ const NOW_MS: u64 = 1_777_636_800_000;
 /// Compares a text, without its styles, with a golden file.
 pub fn expect(name: &str, text: &str) {
     let plain = anstream::adapter::strip_str(text).to_string();
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/cli/golden").join(name);
+    let path = crate::model::testing::repository_path("src/cli/golden").join(name);
     if std::env::var_os("UPDATE_EXPECT").is_some() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, plain).unwrap();

@@ -4,7 +4,7 @@ use super::*;
 use crate::manifest::load;
 use crate::model::AgentCatalogue;
 use proptest::prelude::*;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 fn file(text: &str) -> SourceFile {
     SourceFile { path: "a.yaml".into(), bytes: text.into() }
@@ -118,7 +118,7 @@ fn texts() -> Vec<(PathBuf, String)> {
     let mut texts = Vec::new();
     let mut folders: Vec<PathBuf> =
         ["manifests", "src/manifest/cases", "src/manifest/examples.txt", "src/plan/cases", "e2e/mistakes"]
-            .map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).join(name))
+            .map(|name| crate::model::testing::repository_path(name))
             .into();
     while let Some(path) = folders.pop() {
         if path.is_dir() {

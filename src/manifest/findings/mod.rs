@@ -1,7 +1,7 @@
 //! Findings: the codes with explanations and examples, the list of findings, and the comments that waive a finding.
 
 pub mod codes;
-mod examples;
+pub mod examples;
 pub mod report;
 pub mod waivers;
 

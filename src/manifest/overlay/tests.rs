@@ -4,7 +4,7 @@
 use crate::manifest::{From, Purpose, SourceFile, agents_named, bundled, listing, load, load_for, rendered};
 use crate::model::{AgentCatalogue, Kind, Spec};
 use proptest::prelude::*;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 fn file(path: &str, text: impl Into<Vec<u8>>) -> SourceFile {
@@ -13,7 +13,7 @@ fn file(path: &str, text: impl Into<Vec<u8>>) -> SourceFile {
 
 /// The example with two clusters, as the given cluster reads it.
 fn example(cluster: &str) -> Vec<SourceFile> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("manifests/clusters");
+    let root = crate::model::testing::repository_path("manifests/clusters");
     let mut files = Vec::new();
     for folder in ["base", cluster] {
         let mut paths: Vec<PathBuf> =

@@ -80,7 +80,7 @@ pub fn without_node(assignment: &Assignment) -> BTreeMap<&InstanceId, &Reason> {
 mod tests {
     use super::*;
     use crate::model::{Promotable, Strength};
-    use crate::plan::testing::World;
+    use crate::plan::testing::{Planning, World};
 
     #[test]
     fn copies_that_run_and_are_not_promoted_are_told() {

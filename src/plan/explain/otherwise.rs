@@ -228,7 +228,7 @@ impl<'a> Question<'a> {
 mod tests {
     use super::*;
     use crate::model::Strength;
-    use crate::plan::testing::World;
+    use crate::plan::testing::{Planning, World};
 
     fn told(world: &World, resource: &str, node: &str) -> Vec<String> {
         let (found, _) = otherwise(&world.spec, &world.state, &resource.into(), &node.into(), &|| true);

@@ -239,6 +239,38 @@ fn with_notify_a_step_waits_until_it_is_announced_and_every_copy_has_answered() 
 }
 
 #[test]
+fn a_start_and_a_promotion_wait_for_whichever_was_announced_first() {
+    let (promotion, start) = (key("db:0@n1"), key("db:1@n2"));
+    for (operation, key, epoch) in
+        [(ActionKind::Promote, &promotion, Some(Epoch(1))), (ActionKind::Start, &start, None)]
+    {
+        let mut w = two();
+        promotable(&mut w);
+        w.spec.clones.get_mut("c").unwrap().notify = true;
+        w.state.feature_level = 2;
+        w.runs(&["db:0@n1"]).assigned("db:0@n1", Role::Promoted).assigned("db:1@n2", Role::Unpromoted);
+        let definition = crate::state::query::definition_of(&w.spec, &"db".into()).unwrap();
+        w.state.current.insert("db".into(), Digest::default());
+        w.state.definitions.insert(Digest::default(), definition.into());
+        let nobody_announces =
+            |w: &World| ["n1", "n2"].iter().all(|node| w.graph().to_announce(&(*node).into()).is_empty());
+        assert!(!nobody_announces(&w));
+
+        let notice = Notice {
+            resource: "db".into(),
+            operation,
+            stage: NoticeStage::Doing,
+            members: [(key.clone(), Member::Pending(epoch))].into(),
+            owed: Default::default(),
+            copies: Copies::default(),
+        };
+        w.state.notices.insert(Epoch(9), notice);
+        assert!(w.graph().has(ActionKind::Start, &start) && w.graph().has(ActionKind::Promote, &promotion));
+        assert!(nobody_announces(&w), "{operation}");
+    }
+}
+
+#[test]
 fn no_copy_starts_while_the_resource_still_runs_as_no_clone() {
     let mut w = two();
     w.resources(&["a"]).runs(&["a@n1"]).cloned("c", "a");

@@ -10,7 +10,7 @@ mod pacemaker;
 mod placement;
 mod upkeep;
 
-use super::testing::{World, id, key, show};
+use super::testing::{Planning, World, id, key, show};
 use super::{StepKind, Verdict};
 use crate::model::*;
 use crate::state::{FailureKind, FenceOutcome, Membership, OverrideKind, Phase, Scope};

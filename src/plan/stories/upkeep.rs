@@ -451,3 +451,10 @@ fn a_test_of_one_level_uses_that_level_alone() {
     w.state.overrides.clear();
     assert!(w.assign().fence.is_empty(), "and when it is over nobody wants it off");
 }
+
+#[test]
+fn a_halted_resource_is_not_placed() {
+    let mut w = two();
+    w.resources(&["a", "b"]).state.halted.insert("a".into());
+    assert_eq!(w.placed(), "b@n1");
+}

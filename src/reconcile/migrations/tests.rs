@@ -1,10 +1,10 @@
 //! A migration that fails, played by real nodes over one state: what they ask of the agents, and which claims are left.
 
 use crate::model::{ActionKind, Digest, ExecStatus, LogIndex, NodeId, OverrideId, Revision};
-use crate::plan::testing::{World, incarnation, key};
 use crate::reconcile::life_tests::facts;
 use crate::reconcile::{Config, Contact, Contacts, Effect, Event, Node, OpId};
 use crate::state::port::{Applied, Leadership};
+use crate::state::testing::{World, incarnation, key};
 use crate::state::{Entry, FEATURE_LEVEL, OverrideKind, Phase, Scope, State, Target};
 use std::sync::Arc;
 use std::time::Duration;

@@ -382,8 +382,6 @@ fn what_ran_twice_under_stop_only_stays_stopped_until_a_cleanup() {
     };
     case.ok(here(Some("n1")));
     assert!(case.state.halted.contains("db"), "it ran elsewhere too");
-    let planned = crate::plan::assign(case.state.spec().unwrap(), &case.state);
-    assert!(planned.placements.get(&id("db")).is_none_or(|to| to.is_none()), "{:?}", planned.placements);
     case.ok(here(None));
     assert!(case.state.halted.is_empty());
 }

@@ -79,7 +79,7 @@ fn sample_2() -> (Entry, State) {
 const CHANGED: &str = "a stored type changed: undo that, and put the new field into state/sections.rs";
 
 fn check(format: u8, (entry, state): (Entry, State), stored: &str) {
-    let path = format!("{}/src/state/tests/format{format}.hex", env!("CARGO_MANIFEST_DIR"));
+    let path = crate::model::testing::repository_path(&format!("src/state/tests/format{format}.hex"));
     // Released versions stored these bytes, so they are written once and never changed.
     if stored.is_empty() && std::env::var_os("UPDATE_EXPECT").is_some() {
         std::fs::write(path, format!("{}\n{}\n", hex(&encode_entry(&entry)), hex(&encode(&state)))).unwrap();

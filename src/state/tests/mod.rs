@@ -21,7 +21,7 @@ mod watchdog;
 use super::target::spec_to_chunks;
 use super::*;
 use crate::model::*;
-use crate::plan::testing::{World, id, key};
+use crate::state::testing::{World, id, key};
 
 /// Three nodes that have joined and were probed, a leader, and a commit with `db`, `web` and the promotable clone `ms`
 /// of `drbd` (two copies, one promoted).

@@ -232,20 +232,6 @@ fn a_primary_that_is_fenced_counts_as_demoted_and_stopped() {
 }
 
 #[test]
-fn a_start_and_a_promotion_wait_for_whichever_was_announced_first() {
-    for (operation, text) in [(ActionKind::Promote, "drbd:0@n1"), (ActionKind::Start, "drbd:1@n2")] {
-        let mut case = notifying();
-        case.stop("drbd:1@n2");
-        case.assign("drbd:0@n1", Role::Promoted);
-        case.announce(operation, &[text]);
-        case.told("drbd:0@n1");
-        let graph = crate::plan::order(&case.world.spec, &case.state);
-        assert!(graph.has(ActionKind::Start, &key("drbd:1@n2")) && graph.has(ActionKind::Promote, &key("drbd:0@n1")));
-        assert!(["n1", "n2"].iter().all(|node| graph.to_announce(&(*node).into()).is_empty()), "{operation}");
-    }
-}
-
-#[test]
 fn a_maintenance_does_not_stand_in_for_the_notice_before_a_start() {
     let mut case = notifying();
     case.state.feature_level = SECTIONS_LEVEL;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::model::scenario::Fault;
 use crate::model::*;
-use crate::plan::testing::World;
+use crate::state::testing::World;
 use crate::whatif::{Play, healthy};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

@@ -8,7 +8,7 @@
 //! pace to send, which happens as soon as every member can read version 3.
 //!
 //! Invariants: a datagram is never longer than [`MAX_DATAGRAM`], so it is never fragmented; no part of a payload is
-//! decoded before its HMAC is verified. [`crate::net::contacts`] detects replays, because it knows the earlier beats.
+//! decoded before its HMAC is verified. [`super::contacts`] detects replays, because it knows the earlier beats.
 
 use crate::model::{BootId, Incarnation, NodeId};
 use ring::hmac;

@@ -138,7 +138,7 @@ impl Contacts {
     }
 
     /// Whether a boot of a peer echoed the number `seq` of this daemon, or a later one. If so, it was alive after that
-    /// beat was sent. To get a number for this check, call [`crate::net::Heartbeats::nonce`].
+    /// beat was sent. To get a number for this check, call `net::Heartbeats::nonce`.
     pub fn answered(&self, node: &NodeId, boot: &BootId, seq: u64) -> bool {
         let echoed = self.peers.get(node).and_then(|contact| contact.boot(boot)).and_then(|boot| boot.echoed);
         echoed.is_some_and(|echoed| echoed >= seq)

@@ -1,0 +1,107 @@
+//! Checks the examples of `hafen explain CODE`. This test is here because some findings need a simulation.
+
+use crate::manifest::codes::Code;
+use crate::manifest::examples::{Example, Which, find};
+use crate::manifest::testing::tree;
+use crate::manifest::{SourceFile, agents_named, bundled, load_tree};
+use crate::model::{AgentCatalogue, Diagnostic};
+
+/// Three voters with fencing. They have no findings of their own.
+const AROUND: &str = "\
+apiVersion: hafen/v1alpha1
+kind: Cluster
+metadata: { name: prod }
+spec: {}
+---
+apiVersion: hafen/v1alpha1
+kind: Node
+metadata: { name: n1, labels: { rack: a } }
+spec: { addresses: [192.0.2.1], fencing: [[pdu]] }
+---
+apiVersion: hafen/v1alpha1
+kind: Node
+metadata: { name: n2, labels: { rack: b } }
+spec: { addresses: [192.0.2.2], fencing: [[pdu]] }
+---
+apiVersion: hafen/v1alpha1
+kind: Node
+metadata: { name: n3, labels: { rack: b } }
+spec: { addresses: [192.0.2.3], fencing: [[pdu]] }
+---
+apiVersion: hafen/v1alpha1
+kind: FencingDevice
+metadata: { name: pdu }
+spec:
+  agent: fence_apc
+  params: { ip: 192.0.2.100, username: admin }
+  secrets: { password: { file: /etc/hafen/secrets/pdu } }
+";
+
+/// A SOPS file for the examples. No test has its key.
+const SEALED: &str = "\
+pdu:
+    user_unencrypted: admin
+    password: ENC[AES256_GCM,data:bcdflqWiRMkm8jc3TQ==,iv:AA==,tag:AA==,type:str]
+sops:
+    age:
+        - recipient: age1frq62f25t6wargvat2n6q8a99tmlcnt47qmmehu2vt7stmt0peuqtqrm4k
+          enc: nobody's
+    lastmodified: \"2026-11-23T01:38:22Z\"
+    mac: ENC[AES256_GCM,data:AA==,iv:AA==,tag:AA==,type:str]
+    version: 3.11.0
+";
+
+fn findings(example: Example) -> Vec<Diagnostic> {
+    let times: usize = example.option("times").map_or(1, |times| times.parse().unwrap());
+    let text = example.text.replace("\\t", "\t");
+    let copy = |number: usize| match number {
+        0 => format!("{text}\n"),
+        _ => format!("---\n{}\n", text.replace("name: web", &format!("name: web{number}"))),
+    };
+    let mut bytes: Vec<u8> = (0..times).map(copy).collect::<String>().into_bytes();
+    if let Some(place) = bytes.windows(4).position(|four| four == b"\\xe9") {
+        bytes.splice(place..place + 4, [0xe9]);
+    }
+    let named = |line: &[u8]| -> Option<String> {
+        let path = std::str::from_utf8(line).ok()?.strip_prefix("# ")?.trim_end().strip_suffix(':')?;
+        [".yaml", ".yaml.txt", ".j2"].iter().any(|ending| path.ends_with(ending)).then(|| path.to_owned())
+    };
+    let mut files = vec![SourceFile { path: "example.yaml".into(), bytes: Vec::new() }];
+    for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+        match named(line) {
+            Some(path) => files.push(SourceFile { path, bytes: Vec::new() }),
+            None => files.last_mut().unwrap().bytes.extend(line),
+        }
+    }
+    if example.option("alone").is_none() {
+        files.push(SourceFile { path: "around.yaml".into(), bytes: AROUND.into() });
+        files.push(SourceFile { path: "secrets.enc.yaml".into(), bytes: SEALED.into() });
+    }
+    let installed = example.option("here").map(str::to_owned).into_iter().collect();
+    let here = AgentCatalogue { installed, ..AgentCatalogue::default() };
+    let catalogue = bundled::complete(here, &agents_named(&files));
+    let loaded = load_tree(&tree(files), &catalogue);
+    let mut found = loaded.diagnostics;
+    let promised = |spec: &crate::model::Spec| crate::whatif::findings(spec, &crate::whatif::one_by_one);
+    found.extend(loaded.spec.iter().flat_map(promised));
+    found
+}
+
+#[test]
+fn every_code_has_a_wrong_example_that_yields_it_and_a_right_one_without_findings() {
+    let mut faults = String::new();
+    for code in Code::ALL {
+        let (Some(wrong), Some(right)) = (find(*code, Which::Wrong), find(*code, Which::Right)) else {
+            faults += &format!("{code} has no examples\n");
+            continue;
+        };
+        let (wrong, right) = (findings(wrong), findings(right));
+        if !wrong.iter().any(|found| found.code == code.to_string()) {
+            faults += &format!("{code}: the wrong example yields {wrong:#?}\n");
+        }
+        if !right.is_empty() {
+            faults += &format!("{code}: the right example yields {right:#?}\n");
+        }
+    }
+    assert!(faults.is_empty(), "{faults}");
+}
