@@ -16,23 +16,23 @@ dist: deps ## build what is to be installed (release, slow): target/dist/hafen
 	$(CARGO) build --locked --profile dist --bin hafen
 
 verify: ## only looks: format, lints, docs, licences, generated schemas, import rule
-	$(CARGO) fmt --check
-	$(CARGO) clippy --locked --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" $(CARGO) doc --locked --no-deps --document-private-items --quiet
+	$(CARGO) fmt --all --check
+	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items --quiet
 	PATH="$(CURDIR)/target/deny-lab/bin:$$PATH" $(CARGO) deny --locked check licenses sources bans
 	$(CARGO) test --locked --quiet --test tree
-	$(CARGO) test --locked --quiet --lib schema
+	$(CARGO) test --locked --quiet --workspace --lib schema
 
 fix: ## may write: format, lints, schemas and the tables of the manual
-	$(CARGO) fmt
-	$(CARGO) clippy --fix --allow-dirty --allow-staged --all-targets
-	UPDATE_EXPECT=1 $(CARGO) test --quiet --lib schema
+	$(CARGO) fmt --all
+	$(CARGO) clippy --workspace --fix --allow-dirty --allow-staged --all-targets
+	UPDATE_EXPECT=1 $(CARGO) test --quiet --workspace --lib schema
 
 agents: deps ## make the snapshot of agents' metadata anew, from the packages installed here: src/manifest/agents.txt
-	UPDATE_EXPECT=1 $(CARGO) test --quiet --lib snapshot_of_agents
+	UPDATE_EXPECT=1 $(CARGO) test --quiet --workspace --lib snapshot_of_agents
 
 test: deps ## all tests; as root the e2e tests too
-	$(CARGO) test --locked
+	$(CARGO) test --locked --workspace
 
 demo: deps ## three nodes, one push, one power cut; without root too
 	@./e2e/demo.sh

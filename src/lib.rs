@@ -1,26 +1,27 @@
-//! hafen: a declarative, git-driven high-availability reconciler.
+//! hafen: a declarative, git-driven high-availability cluster manager.
 //!
-//! ARCHITECTURE.md has the code map: what each module answers, and which modules it may import.
+//! Each directory of `src` is a crate, and this package exports them all. ARCHITECTURE.md says what each one answers.
 
-pub mod agent;
-pub mod api;
-pub mod cli;
-pub mod console;
-pub mod daemon;
-pub mod files;
-pub mod forge;
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod guest;
-pub mod heartbeat;
-pub mod log;
-pub mod manifest;
-pub mod model;
-pub mod net;
-pub mod pacemaker;
-pub mod plan;
-pub mod reconcile;
-pub mod sim;
-pub mod source;
-pub mod state;
-pub mod whatif;
+
+pub use hafen_agent as agent;
+pub use hafen_api as api;
+pub use hafen_cli as cli;
+pub use hafen_console as console;
+pub use hafen_daemon as daemon;
+pub use hafen_files as files;
+pub use hafen_forge as forge;
+pub use hafen_guest as guest;
+pub use hafen_heartbeat as heartbeat;
+pub use hafen_log as log;
+pub use hafen_manifest as manifest;
+pub use hafen_model as model;
+pub use hafen_net as net;
+pub use hafen_pacemaker as pacemaker;
+pub use hafen_plan as plan;
+pub use hafen_reconcile as reconcile;
+pub use hafen_sim as sim;
+pub use hafen_source as source;
+pub use hafen_state as state;
+pub use hafen_whatif as whatif;

@@ -4,6 +4,8 @@
 //! of the host, so a lock becomes free the moment its holder ends. There are two violations: a copy found no free lock,
 //! so too many copies ran; or a service started with a lower epoch than an earlier start, so an old claim was used.
 
+#![allow(unsafe_code, reason = "nix has no safe form of these calls")]
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};

@@ -3,6 +3,8 @@
 //! A connection succeeds when the first bytes of the answer arrive: the body of an HTTP response, or the greeting of a
 //! database. The gap is what a user would call the outage: the longest time between two answers.
 
+#![allow(unsafe_code, reason = "socket2 receives into uninitialised memory")]
+
 use std::io::{Read, Write};
 use std::mem::MaybeUninit;
 use std::net::{SocketAddr, TcpStream};

@@ -5,6 +5,8 @@
 //! frames can overtake each other. The relay ends when its handle is dropped or when the node loses its power. The next
 //! boot of the node is then connected directly.
 
+#![allow(unsafe_code, reason = "packet sockets have no safe interface")]
+
 use std::collections::BinaryHeap;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::PathBuf;

@@ -8,8 +8,8 @@
 use super::metadata;
 use super::ocf;
 use super::process::{self, Capture, Program};
-use crate::model::{AgentCatalogue, AgentMetadata, AgentRef, ExecStatus};
 use futures_util::StreamExt;
+use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, ExecStatus};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

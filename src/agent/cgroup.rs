@@ -18,7 +18,7 @@
 //! died. The log says so once.
 
 use super::journal::Process;
-use crate::model::{ActionKind, Digest, InstanceId};
+use hafen_model::{ActionKind, Digest, InstanceId};
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io;

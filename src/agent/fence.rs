@@ -19,7 +19,7 @@ use super::ocf::{SEARCH_PATH, inherited, scrub, secret_values};
 use super::process::{self, Capture, Finished, Program};
 use super::redfish;
 use super::secrets::{self, Opened};
-use crate::model::{AgentMetadata, DeviceId, ExecStatus, FencingDevice, NodeId, no_power_cut};
+use hafen_model::{AgentMetadata, DeviceId, ExecStatus, FencingDevice, NodeId, no_power_cut};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -451,7 +451,7 @@ fn log(request: &FenceRequest, reading: &FenceReading, began: Instant) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::SecretRef;
+    use hafen_model::SecretRef;
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
     use std::path::Path;

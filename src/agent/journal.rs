@@ -14,7 +14,7 @@
 
 use super::leftovers::{Leftovers, family_of};
 use super::process::pidfd_open;
-use crate::model::{ActionKind, DeviceId, Epoch, InstanceId, NodeId};
+use hafen_model::{ActionKind, DeviceId, Epoch, InstanceId, NodeId};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
@@ -51,7 +51,7 @@ pub enum JournalledOp {
     },
     /// The `onChange` of a Files document.
     Reaction {
-        set: crate::model::SetId,
+        set: hafen_model::SetId,
     },
 }
 
@@ -304,7 +304,7 @@ mod tests {
         }
         let next = Journal::open(folder.path().into()).unwrap();
         assert_eq!(next.settle(&leftovers).await, [JournalEntry { op: op(), fate: Fate::Killed }]);
-        assert_eq!(left.await.unwrap().status, crate::model::ExecStatus::Failed);
+        assert_eq!(left.await.unwrap().status, hafen_model::ExecStatus::Failed);
         assert_eq!(next.settle(&leftovers).await, []);
     }
 

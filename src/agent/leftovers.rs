@@ -12,7 +12,7 @@
 
 use super::cgroup;
 use super::journal::Process;
-use crate::model::InstanceId;
+use hafen_model::InstanceId;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,7 @@
 //! OCF 1.0, OCF 1.1 and fence agents share one format. Missing or unusual parts are left out and are not an error, as
 //! long as the XML itself is valid, because agents come from many authors.
 
-use crate::model::{ActionMeta, AgentMetadata, ParameterKind, ParameterMeta};
+use hafen_model::{ActionMeta, AgentMetadata, ParameterKind, ParameterMeta};
 use roxmltree::{Document, Node, ParsingOptions};
 use std::time::Duration;
 

@@ -9,7 +9,7 @@
 
 use super::process::CUT;
 use super::secrets::Opened;
-use crate::model::{ActionKind, AgentRequest, CHECK_LEVEL, CloneMeta, Moment, NoticeView};
+use hafen_model::{ActionKind, AgentRequest, CHECK_LEVEL, CloneMeta, Moment, NoticeView};
 use std::collections::BTreeMap;
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -258,7 +258,7 @@ const SECRET_LENGTH_MIN: usize = 3;
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::model::*;
+    use hafen_model::*;
     use std::sync::Arc;
     use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! a moment, the service may well run. Both cases look the same: the file is missing. So this module records, for each
 //! boot, which agents have run.
 
-use crate::model::{ActionKind, AgentRequest, ExecStatus};
+use hafen_model::{ActionKind, AgentRequest, ExecStatus};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -67,7 +67,7 @@ fn judge(request: &AgentRequest, has_run: bool, missing_for: Duration) -> ExecSt
 mod tests {
     use super::super::ocf::tests::{request, resource};
     use super::*;
-    use crate::model::{Epoch, InstanceId};
+    use hafen_model::{Epoch, InstanceId};
 
     #[test]
     fn a_missing_agent_proves_a_stop_only_where_it_never_ran_or_stays_away() {

@@ -10,10 +10,12 @@
 //!
 //! Not here: what the exit code means, secrets, environment.
 
+#![allow(unsafe_code, reason = "std has no safe form of these system calls")]
+
 use super::cgroup::Place;
 use super::journal::Process;
 use super::leftovers::family_of;
-use crate::model::ExecStatus;
+use hafen_model::ExecStatus;
 use nix::libc;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;

@@ -16,7 +16,7 @@ use super::fence::{FenceReading, FenceRequest, Verb};
 use super::ocf::scrub;
 use super::redfish_tls;
 use super::secrets::{Opened, hidden};
-use crate::model::{FencingDevice, NodeId};
+use hafen_model::{FencingDevice, NodeId};
 use reqwest::{Client, Method, StatusCode, Url};
 use serde_json::Value;
 use std::fmt::Write;

@@ -23,7 +23,7 @@ use super::process::{self, Capture, Program};
 use super::secrets::{self, Opened};
 use super::systemd::Systemd;
 use super::watch::{Death, Watches};
-use crate::model::{ActionKind, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, OnChange, Outcome, SetId};
+use hafen_model::{ActionKind, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, OnChange, Outcome, SetId};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::fs;

@@ -10,10 +10,10 @@
 //! Not here: SOPS files (`sops`); removing secrets from the output of agents (`ocf::scrub`).
 
 use super::sops;
-use crate::model::sealed::MAX_SECRET_BYTES;
-use crate::model::{AgeSecret, SecretRef, SecretRefs};
 use age::secrecy::ExposeSecret;
 use age::x25519::Identity;
+use hafen_model::sealed::MAX_SECRET_BYTES;
+use hafen_model::{AgeSecret, SecretRef, SecretRefs};
 use nix::unistd::Uid;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};

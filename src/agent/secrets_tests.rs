@@ -1,8 +1,8 @@
 //! Opens secrets that the real `age` and `sops` encrypted (`sealed/README.md`), also after changes to the files.
 
 use super::*;
-use crate::manifest::{SourceFile, load};
-use crate::model::{AgentCatalogue, SopsDocument, SopsSecret, SopsText};
+use hafen_manifest::{SourceFile, load};
+use hafen_model::{AgentCatalogue, SopsDocument, SopsSecret, SopsText};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ pub use dampening::{Dampening, Write as Dampened};
 pub use status::{ClusterStatus, Query, ShimCopy};
 
 use super::AgentError;
-use crate::model::{NodeId, ResourceId};
+use hafen_model::{NodeId, ResourceId};
 use options::{Parsed, has, options, options_of, value};
 use std::collections::BTreeMap;
 use std::fs;

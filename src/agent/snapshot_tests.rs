@@ -5,8 +5,8 @@
 //! nothing to compare.
 
 use super::catalogue::catalogue;
-use crate::manifest::bundled;
-use crate::model::AgentMetadata;
+use hafen_manifest::bundled;
+use hafen_model::AgentMetadata;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
@@ -52,7 +52,7 @@ async fn the_snapshot_of_agents_is_what_the_packages_of_its_version_say() {
         .into_iter()
         .map(|(name, metadata)| (name.clone(), (packages[&file_of(&name)].clone(), metadata)))
         .collect();
-    let path = crate::model::testing::repository_path("src/manifest/agents.txt");
+    let path = hafen_model::testing::repository_path("src/manifest/agents.txt");
     if update {
         assert!(
             said.len() > 200,

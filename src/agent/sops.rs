@@ -8,13 +8,13 @@
 //! Invariant: if the authentication code does not match, no value of the file is returned.
 
 use super::secrets::Keys;
-use crate::model::{SopsDocument, SopsText};
 use aes_gcm::aead::consts::U32;
 use aes_gcm::aead::{AeadInPlace, KeyInit};
 use aes_gcm::aes::Aes256;
 use aes_gcm::{AesGcm, Nonce, Tag};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hafen_model::{SopsDocument, SopsText};
 use sha2::{Digest as _, Sha256, Sha512};
 use std::fmt::Write;
 use zeroize::Zeroizing;

@@ -13,8 +13,8 @@
 //! Not here: migration, which units do not have, and roles, which they have only by their files (`runner`).
 
 use super::watch::Death;
-use crate::model::{ActionKind, Advice, ExecStatus, InstanceId, Operation};
 use futures_util::StreamExt;
+use hafen_model::{ActionKind, Advice, ExecStatus, InstanceId, Operation};
 use std::collections::HashMap;
 use std::fs;
 use std::io;

@@ -2,7 +2,7 @@
 
 use super::ocf::tests::{promotable, request, resource};
 use super::*;
-use crate::model::{ActionKind, AgentRequest, ExecStatus, InstanceId, Outcome, Reading, Resource};
+use hafen_model::{ActionKind, AgentRequest, ExecStatus, InstanceId, Outcome, Reading, Resource};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
@@ -244,13 +244,13 @@ async fn an_agent_gets_its_secrets_and_what_it_says_of_them_is_covered() {
          case $1 in start) touch $D/up;; stop) rm -f $D/up;; monitor) [ -e $D/up ] || exit 7;; esac",
     );
     let mut leaky = resource("ocf:test:leaky", &[]);
-    let sealed = crate::model::AgeSecret {
-        at: crate::model::Origin { file: "db.yaml".into(), line: 7, column: 3 },
-        seal: crate::model::Digest::of(b""),
+    let sealed = hafen_model::AgeSecret {
+        at: hafen_model::Origin { file: "db.yaml".into(), line: 7, column: 3 },
+        seal: hafen_model::Digest::of(b""),
         recipients: vec!["X25519".into(), "X25519".into()],
         armor: include_str!("sealed/for-node.age").into(),
     };
-    leaky.secrets.insert("passwd".into(), crate::model::SecretRef::Age(sealed));
+    leaky.secrets.insert("passwd".into(), hafen_model::SecretRef::Age(sealed));
     let instance = InstanceId::plain("l");
     // Without a key, a probe and a stop still run. All other actions fail.
     let outcome = bench.run(ActionKind::Probe, &instance, &leaky).await;

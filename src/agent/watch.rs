@@ -10,10 +10,12 @@
 //! reported at once, then at most every [`QUIET`], and is never lost. If process 1 reaps slowly, an end is reported
 //! twice: at once, and when the process id is free.
 
+#![allow(unsafe_code, reason = "tokio trusts the caller to keep a file open")]
+
 use super::cgroup::{main_processes, processes};
 use super::journal::Process;
 use super::process::pidfd_open;
-use crate::model::InstanceId;
+use hafen_model::InstanceId;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -227,8 +229,8 @@ async fn gone_within(pid: Option<i32>, patience: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::cgroup::Cgroups;
-    use crate::model::ActionKind;
+    use crate::cgroup::Cgroups;
+    use hafen_model::ActionKind;
     use std::io::Write;
     use std::process::Command;
 

@@ -19,7 +19,7 @@
 
 mod kernel;
 
-use crate::model::{BootId, LeaseTiming, WatchdogFacts, WatchdogKind};
+use hafen_model::{BootId, LeaseTiming, WatchdogFacts, WatchdogKind};
 use kernel::{Kernel, Linux, MAGIC_CLOSE};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

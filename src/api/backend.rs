@@ -14,12 +14,12 @@ use super::types::{
 };
 use super::view::Alone;
 use super::webhook::Webhooks;
-use crate::model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
-use crate::net::Contacts;
-use crate::state::local::Checked;
-use crate::state::port::{Applied, Leadership, ProposeError};
-use crate::state::{Command, Event, State};
 use axum::body::Bytes;
+use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
+use hafen_net::Contacts;
+use hafen_state::local::Checked;
+use hafen_state::port::{Applied, Leadership, ProposeError};
+use hafen_state::{Command, Event, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,7 +32,7 @@ pub struct Kept {
     /// Counts up when the status may have changed.
     pub changes: tokio::sync::watch::Sender<u64>,
     pub past: Mutex<super::past::Past>,
-    pub(super) sessions: Mutex<crate::state::Sessions>,
+    pub(super) sessions: Mutex<hafen_state::Sessions>,
     pub(super) losses: tokio::sync::Mutex<super::losses::Losses>,
     pub(super) present: tokio::sync::Mutex<Option<Arc<super::present::Present>>>,
 }

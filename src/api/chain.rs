@@ -8,8 +8,8 @@
 //! marked `likely`.
 
 use super::types::{ChainLink, EventView, RuleView};
-use crate::model::{Kind, NodeId, Reason, ResourceId, Spec};
-use crate::state::{Event, EventKind};
+use hafen_model::{Kind, NodeId, Reason, ResourceId, Spec};
+use hafen_state::{Event, EventKind};
 
 /// The longest chain. From a start back to a lost node there are five links; nobody reads a much longer chain.
 const MAX_LINKS: usize = 12;

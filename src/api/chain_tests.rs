@@ -1,7 +1,7 @@
 //! Tests how causes are found among events.
 
 use super::*;
-use crate::model::{InstanceId, LogIndex};
+use hafen_model::{InstanceId, LogIndex};
 
 struct Log(Vec<Event>);
 

@@ -5,7 +5,7 @@
 
 use super::error::{ApiError, ErrorView};
 use super::socket;
-use crate::model::causes;
+use hafen_model::causes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};

@@ -6,8 +6,8 @@
 //! not compared, and not as equal. Deliberately absent: the effects of a difference (`plan`).
 
 use super::types::{Change, ChangeKind, DiffView, FieldChange};
-use crate::model::secret::HIDDEN;
-use crate::model::{ListedField, ListedObject, Listing};
+use hafen_model::secret::HIDDEN;
+use hafen_model::{ListedField, ListedObject, Listing};
 use std::collections::BTreeMap;
 
 /// The changes from `old` to `new`. The caller fills in `from` and `to` of the view.
@@ -15,7 +15,7 @@ pub fn differences(old: &Listing, new: &Listing) -> DiffView {
     let mut view = DiffView::default();
     let (old_shown, new_shown) = (old.redacted(), new.redacted());
     let nothing = BTreeMap::new();
-    for kind in crate::model::Kind::ALL {
+    for kind in hafen_model::Kind::ALL {
         let (was, is) = (old.objects.get(&kind).unwrap_or(&nothing), new.objects.get(&kind).unwrap_or(&nothing));
         let mut names: Vec<&String> = was.keys().chain(is.keys()).collect();
         names.sort_unstable();
@@ -88,7 +88,7 @@ fn fields(old: Side<'_>, new: Side<'_>, object: &str, not_compared: &mut Vec<Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest::{SourceFile, listing};
+    use hafen_manifest::{SourceFile, listing};
 
     fn read(text: &str) -> Listing {
         listing(&[SourceFile { path: "a.yaml".into(), bytes: text.as_bytes().to_vec() }])

@@ -66,9 +66,9 @@ impl ApiError {
     }
 }
 
-impl From<crate::state::port::ProposeError> for ApiError {
-    fn from(error: crate::state::port::ProposeError) -> Self {
-        use crate::state::port::ProposeError;
+impl From<hafen_state::port::ProposeError> for ApiError {
+    fn from(error: hafen_state::port::ProposeError) -> Self {
+        use hafen_state::port::ProposeError;
         match &error {
             ProposeError::NoLeader => Self::new(ErrorCode::NoQuorum, "no quorum: no leader could be reached")
                 .hint("`hafen status` on the other nodes shows which of them are up"),
@@ -79,9 +79,9 @@ impl From<crate::state::port::ProposeError> for ApiError {
     }
 }
 
-impl From<crate::state::Refusal> for ApiError {
-    fn from(refusal: crate::state::Refusal) -> Self {
-        use crate::state::Refusal as R;
+impl From<hafen_state::Refusal> for ApiError {
+    fn from(refusal: hafen_state::Refusal) -> Self {
+        use hafen_state::Refusal as R;
         let code = match &refusal {
             R::UnknownNode { .. } | R::UnknownResource { .. } | R::NoClaim { .. } | R::NoAttempt { .. } => {
                 ErrorCode::NoSuchObject

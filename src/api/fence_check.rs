@@ -7,9 +7,9 @@
 use super::error::{ApiError, ErrorCode};
 use super::operate::{known_node, target_spec};
 use super::types::{DeviceAnswerState, DeviceAnswerView, FenceCheckRequest};
-use crate::model::{DeviceId, NodeId};
-use crate::state::local::DeviceAnswers;
-use crate::state::{DeviceVerdict, State};
+use hafen_model::{DeviceId, NodeId};
+use hafen_state::local::DeviceAnswers;
+use hafen_state::{DeviceVerdict, State};
 use std::collections::BTreeSet;
 
 /// The answers of the devices.
@@ -80,10 +80,10 @@ pub fn find(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Digest, Revision};
-    use crate::state::Target;
-    use crate::state::local::DeviceAnswer;
-    use crate::state::testing::World;
+    use hafen_model::{Digest, Revision};
+    use hafen_state::Target;
+    use hafen_state::local::DeviceAnswer;
+    use hafen_state::testing::World;
     use std::sync::Arc;
     use std::time::Duration;
 

@@ -7,8 +7,8 @@
 use super::error::{ApiError, ErrorCode};
 use super::operate::{known_node, refuse_loss_of_quorum, target_spec};
 use super::types::{FenceKind, FenceRequest};
-use crate::model::{DeviceId, NodeId};
-use crate::state::{Command, Membership, NodeState, OverrideKind, SECTIONS_LEVEL, Scope, State};
+use hafen_model::{DeviceId, NodeId};
+use hafen_state::{Command, Membership, NodeState, OverrideKind, SECTIONS_LEVEL, Scope, State};
 
 /// The fence agent for a node's own watchdog. Other nodes cannot trigger it.
 const WATCHDOG: &str = "watchdog";

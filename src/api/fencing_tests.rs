@@ -1,9 +1,9 @@
 //! Tests what `hafen fence` accepts, and the text of each refusal.
 
 use super::*;
-use crate::model::{Digest, Revision};
-use crate::state::Target;
-use crate::state::testing::World;
+use hafen_model::{Digest, Revision};
+use hafen_state::Target;
+use hafen_state::testing::World;
 use std::sync::Arc;
 
 fn world() -> World {

@@ -1,11 +1,11 @@
 //! How a spec would change the rendered files on each node. No secret is opened for this.
 
 use super::types::{ChangeKind, FileChange};
-use crate::files::{Rendered, RenderedFile, Renderer, Sight, sample_places, stand_ins};
-use crate::model::secret::Secrets;
-use crate::model::{FileSets, NodeId, Places, Role, SetId, Spec};
-use crate::plan;
-use crate::state::State;
+use hafen_files::{Rendered, RenderedFile, Renderer, Sight, sample_places, stand_ins};
+use hafen_model::secret::Secrets;
+use hafen_model::{FileSets, NodeId, Places, Role, SetId, Spec};
+use hafen_plan as plan;
+use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const DIFF_TIME: Duration = Duration::from_millis(200);
 pub fn planned_places(spec: &Spec, state: &State) -> Places {
     let assignment = plan::assign(spec, state);
     let placed = assignment.placements.iter().filter_map(|(instance, to)| Some((instance, to.as_ref()?)));
-    crate::state::places_of(placed, |_, _| true)
+    hafen_state::places_of(placed, |_, _| true)
 }
 
 /// Renders the sets of a spec for people.
@@ -34,7 +34,7 @@ impl<'a> Preview<'a> {
     }
 
     /// The files of a set on a node, and the role that they are for. None: the node does not get them.
-    pub fn files(&self, id: &SetId, node: &NodeId) -> Option<(Role, Result<Rendered, crate::files::Fault>)> {
+    pub fn files(&self, id: &SetId, node: &NodeId) -> Option<(Role, Result<Rendered, hafen_files::Fault>)> {
         let set = self.sets.sets.get(id).filter(|set| set.homes.contains_key(node))?;
         let primary = id.resource().and_then(|resource| self.promoted.get(resource)?.node.as_ref());
         let role = if set.promotable && primary == Some(node) { Role::Promoted } else { set.roles()[0] };
@@ -49,7 +49,7 @@ pub fn file_changes(spec: &Spec, state: &State) -> (Vec<FileChange>, Vec<String>
         return Default::default();
     }
     let assigned = state.assignment.iter().map(|(instance, assignment)| (instance, &assignment.to));
-    let (before, after) = (crate::state::places_of(assigned, |_, _| true), planned_places(spec, state));
+    let (before, after) = (hafen_state::places_of(assigned, |_, _| true), planned_places(spec, state));
     let moves = before != after;
     let (before, after) = (Preview::new(old, before), Preview::new(new, after));
     let (mut changes, mut warnings) = (Vec::new(), BTreeSet::new());

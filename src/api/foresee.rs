@@ -15,9 +15,9 @@
 use super::error::{ApiError, ErrorCode};
 use super::operate::stopped_by_manifest;
 use super::types::Operation;
-use crate::model::{Colocation, Fitness, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role, Spec, Strength};
-use crate::plan::{self, Assignment, Dream, Ground, Obstacle, Verdict};
-use crate::state::{Command, Entry, OverrideKind, Scope, State};
+use hafen_model::{Colocation, Fitness, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role, Spec, Strength};
+use hafen_plan::{self as plan, Assignment, Dream, Ground, Obstacle, Verdict};
+use hafen_state::{Command, Entry, OverrideKind, Scope, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -139,7 +139,7 @@ impl Future<'_> {
         }
         let scope = Scope::Resource(resource.clone());
         state.overrides.retain(|_, o| !(o.scope == scope && matches!(o.kind, OverrideKind::Move { .. })));
-        crate::whatif::catch_up_copies(state);
+        hafen_whatif::catch_up_copies(state);
         let then = plan::assign(&self.spec, state);
         let leaves = |member: &&&ResourceId| !self.moved(&then, member).any(|(_, node)| node == to);
         let Some(member) = members.iter().find(leaves) else { return Ok(()) };

@@ -4,15 +4,15 @@ use super::error::ErrorCode;
 use super::operate::{Ready, prepare};
 use super::types::{OperateRequest, Operation, WaitFor};
 use super::*;
-use crate::model::{Digest, FileSet, FileSets, Fitness, Reading, Revision, SetId, Strength};
-use crate::state::testing::World;
-use crate::state::{Fit, Membership, OverrideKind, Scope, State, Target};
+use hafen_model::{Digest, FileSet, FileSets, Fitness, Reading, Revision, SetId, Strength};
+use hafen_state::testing::World;
+use hafen_state::{Fit, Membership, OverrideKind, Scope, State, Target};
 use std::sync::Arc;
 
 /// A state in which the spec of this world is the target.
 pub fn state(world: &World) -> State {
     let mut state = world.state.clone();
-    state.last_override = crate::model::OverrideId(100);
+    state.last_override = hafen_model::OverrideId(100);
     state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
     let revision = Revision::new("a".repeat(40));
     let by = "anna".to_owned();
@@ -77,8 +77,8 @@ fn a_move_to_a_node_banned_by_failures_names_them_and_cleanup() {
 fn a_move_against_a_location_names_its_line() {
     let mut w = group_on_n1();
     w.locate("g", "n2", Strength::Forbidden, 0);
-    let line = crate::model::Origin { file: "rules.yaml".into(), line: 4, column: 1 };
-    let object = crate::model::ObjectRef { kind: crate::model::Kind::Location, name: "g-n2-0".into() };
+    let line = hafen_model::Origin { file: "rules.yaml".into(), line: 4, column: 1 };
+    let object = hafen_model::ObjectRef { kind: hafen_model::Kind::Location, name: "g-n2-0".into() };
     w.spec.origins.insert(object, line);
     let told = refused(move_to(&w, "g", "n2"));
     assert!(told.contains("Location g-n2-0 keeps ip off n2 (rules.yaml:4:1)"), "{told}");
@@ -118,7 +118,7 @@ fn a_move_to_a_node_that_gets_nothing_says_why_and_how_to_end_it() {
 fn what_is_to_be_stopped_cannot_be_moved() {
     let mut w = group_on_n1();
     for name in ["ip", "db"] {
-        w.resource(name).target_role = crate::model::TargetRole::Stopped;
+        w.resource(name).target_role = hafen_model::TargetRole::Stopped;
     }
     assert!(refused(move_to(&w, "g", "n2")).contains("it is to be stopped"));
 }

@@ -3,11 +3,11 @@
 use super::operate::Ready;
 use super::types::{DiskView, GuestView, WaitFor};
 use super::{ApiError, ErrorCode};
-use crate::model::guest::{Place, Size};
-use crate::model::{DiskId, LogIndex, NodeId, ResourceId, Spec, duration, suggest};
-use crate::state::{Command, DiskCommand, DiskOrder, DiskRecord, Entry, Phase, State};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
+use hafen_model::guest::{Place, Size};
+use hafen_model::{DiskId, LogIndex, NodeId, ResourceId, Spec, duration, suggest};
+use hafen_state::{Command, DiskCommand, DiskOrder, DiskRecord, Entry, Phase, State};
 use std::time::Duration;
 
 /// The header that names an open console.
@@ -22,7 +22,7 @@ pub struct OpenConsole {
 impl IntoResponse for OpenConsole {
     fn into_response(self) -> Response {
         let headers = [(CONSOLE_HEADER, self.id), ("content-type", "application/octet-stream".to_owned())];
-        (axum::Extension(crate::net::Endless), headers, self.output).into_response()
+        (axum::Extension(hafen_net::Endless), headers, self.output).into_response()
     }
 }
 

@@ -9,8 +9,8 @@
 //! no recent report of the leader has arrived.
 
 use super::error::{ApiError, ErrorCode};
-use crate::model::{BootId, NodeId, duration};
-use crate::net::Contacts;
+use hafen_model::{BootId, NodeId, duration};
+use hafen_net::Contacts;
 use std::time::Duration;
 
 /// Refuses the statement that `boot` of `node` is off, unless no node heard it for `within`.
@@ -61,9 +61,9 @@ fn last_heard<'a>(contacts: &'a Contacts, node: &NodeId, boot: &BootId) -> Optio
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::model::Incarnation;
-    use crate::net::contacts::Table;
-    use crate::net::datagram::{Beat, Heard};
+    use hafen_model::Incarnation;
+    use hafen_net::contacts::Table;
+    use hafen_net::datagram::{Beat, Heard};
 
     const WITHIN: Duration = Duration::from_millis(1500);
     /// The present time in these tests, in ms. The daemon began to listen at 0.

@@ -4,9 +4,9 @@
 //! without a node. Pure. To find a remedy, the planner is asked what it would do without the failures, and without the
 //! drains.
 
-use crate::model::{InstanceId, NodeId, Reason, Spec};
-use crate::plan::{self, Verdict};
-use crate::state::{OverrideKind, Scope, State};
+use hafen_model::{InstanceId, NodeId, Reason, Spec};
+use hafen_plan::{self as plan, Verdict};
+use hafen_state::{OverrideKind, Scope, State};
 use std::collections::BTreeMap;
 
 /// What holds an instance up.

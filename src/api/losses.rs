@@ -5,10 +5,10 @@ use super::planned::estimate;
 use super::sentences::{about, clause};
 use super::simulation::homeless_view;
 use super::types::{EstimateView, LackView, LossAnswer, LossesView, Mark, Marks};
-use crate::model::scenario::Fault;
-use crate::model::{Digest, Reading, Spec};
-use crate::state::State;
-use crate::whatif::{Play, single_losses};
+use hafen_model::scenario::Fault;
+use hafen_model::{Digest, Reading, Spec};
+use hafen_state::State;
+use hafen_whatif::{Play, single_losses};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -30,7 +30,7 @@ impl Losses {
             .collect();
         let lacking: Vec<_> = state.probes.iter().filter(|(_, probe)| probe.reading == Reading::NotInstalled).collect();
         let rest = format!("{:?}", (nodes, lacking, &state.primaries, &state.fits, &state.durations));
-        let of = Some([target.spec, Digest::of(&crate::plan::situation(state)), Digest::of(rest.as_bytes())]);
+        let of = Some([target.spec, Digest::of(&hafen_plan::situation(state)), Digest::of(rest.as_bytes())]);
         if self.of != of {
             *self = Self { of, answers: BTreeMap::new() };
         }

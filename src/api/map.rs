@@ -4,8 +4,8 @@ use super::held_up::HeldUp;
 use super::sentences::resource_of;
 use super::types::{CapacityView, MapNode, MapRow, MapView, Mark, Marks, ResourceView, StatusView, Verdict};
 use super::view::causes::is_lost;
-use crate::model::{AgentRef, NodeId, Resource, ResourceId, Role, Spec};
-use crate::state::{Membership, Phase, State};
+use hafen_model::{AgentRef, NodeId, Resource, ResourceId, Role, Spec};
+use hafen_state::{Membership, Phase, State};
 use petgraph::graph::DiGraph;
 use petgraph::visit::DfsPostOrder;
 use std::collections::BTreeMap;
@@ -122,7 +122,7 @@ fn rows(spec: &Spec) -> Vec<MapRow> {
             graph.add_edge(*from, *to, ());
         }
     }
-    let (facts, nodes) = (crate::files::facts(spec, &BTreeMap::new()), spec.resource_nodes().count());
+    let (facts, nodes) = (hafen_files::facts(spec, &BTreeMap::new()), spec.resource_nodes().count());
     let (mut rows, mut walk) = (Vec::new(), DfsPostOrder::empty(&graph));
     for start in graph.node_indices() {
         walk.move_to(start);

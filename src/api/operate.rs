@@ -8,8 +8,8 @@
 use super::error::{ApiError, ErrorCode};
 use super::foresee::foresee;
 use super::types::{OperateRequest, Operation, WaitFor};
-use crate::model::{InstanceId, Kind, LogIndex, NodeId, ResourceId, Revision, Spec, TargetRole, suggest};
-use crate::state::{Command, DiskOrder, Membership, Override, OverrideKind, SECTIONS_LEVEL, Scope, State};
+use hafen_model::{InstanceId, Kind, LogIndex, NodeId, ResourceId, Revision, Spec, TargetRole, suggest};
+use hafen_state::{Command, DiskOrder, Membership, Override, OverrideKind, SECTIONS_LEVEL, Scope, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -348,7 +348,7 @@ fn refuse_last_node(state: &State, node: &NodeId) -> Result<(), ApiError> {
         let scope = Scope::Node(name.clone());
         state.overrides.values().any(|o| o.scope == scope && o.kind == OverrideKind::Drain)
     };
-    let runs = |name: &NodeId, member: &crate::state::NodeState| match target_spec(state) {
+    let runs = |name: &NodeId, member: &hafen_state::NodeState| match target_spec(state) {
         Some(spec) => spec.nodes.get(name).is_some_and(|n| n.role.runs_resources()),
         None => member.listed,
     };
@@ -397,7 +397,7 @@ pub fn known_resource(state: &State, name: &str) -> Result<ResourceId, ApiError>
     if let Some(spec) = target_spec(state) {
         names.extend(spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys()).map(ResourceId::as_str));
     }
-    let file = || state.spec()?.files.sets.get(&crate::model::SetId::Files(name.into()))?.files().next();
+    let file = || state.spec()?.files.sets.get(&hafen_model::SetId::Files(name.into()))?.files().next();
     match (names.contains(name), file()) {
         (true, _) => Ok(ResourceId::new(name)),
         (false, None) => Err(unknown("resource", name, names)),

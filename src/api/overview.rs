@@ -7,8 +7,8 @@ use super::types::{
     StepView, TrialView, Verdict,
 };
 use super::{map, operate};
-use crate::model::Kind;
-use crate::state::{Override, OverrideKind, Scope, State};
+use hafen_model::Kind;
+use hafen_state::{Override, OverrideKind, Scope, State};
 use std::collections::BTreeSet;
 
 /// How many overrides are tried as the cause of a problem. Each costs a plan.

@@ -2,7 +2,7 @@
 
 use super::types::{MapView, Marks, OverviewView};
 use super::{ApiError, ErrorCode};
-use crate::state::Event;
+use hafen_state::Event;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -108,7 +108,7 @@ impl Past {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::types::Mark;
+    use crate::types::Mark;
 
     #[test]
     fn what_ran_before_the_thirty_days_still_shows_in_them() {

@@ -5,9 +5,9 @@
 //! commands use it for a given spec and state.
 
 use super::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView, PlannedAction, Unplaced, Untouched};
-use crate::model::{InstanceId, Kind, PlanId, Reason, ResourceId, Role, Spec};
-use crate::plan::{self, Assignment, Basis, Estimate, Outage, PredictedAction, PredictedKind};
-use crate::state::{Command, Entry, Refusal, State};
+use hafen_model::{InstanceId, Kind, PlanId, Reason, ResourceId, Role, Spec};
+use hafen_plan::{self as plan, Assignment, Basis, Estimate, Outage, PredictedAction, PredictedKind};
+use hafen_state::{Command, Entry, Refusal, State};
 use std::collections::BTreeSet;
 
 /// The actions and the outages that a spec would cause.
@@ -39,7 +39,7 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
 /// The plan that follows from commands.
 pub fn predict(before: &State, commands: Vec<Command>, at_ms: u64) -> Result<PlanView, Refusal> {
     let mut state = before.clone();
-    let (answers, _) = state.apply(crate::model::LogIndex(before.index.0 + 1), &Entry { at_ms, commands });
+    let (answers, _) = state.apply(hafen_model::LogIndex(before.index.0 + 1), &Entry { at_ms, commands });
     answers.into_iter().try_for_each(|answer| answer.map(drop))?;
     // A rollback changes the target, and is planned like a push.
     let from = if state.target == before.target { &state } else { before };
@@ -122,7 +122,7 @@ impl Words<'_> {
             // Ignore `rank`, the position of the document among the others: a new position is not a change of the
             // resource.
             let looks_alike = old.has_same_extras(self.spec, name);
-            if looks_alike && (crate::model::Resource { rank: is.rank, ..was.clone() }) == *is {
+            if looks_alike && (hafen_model::Resource { rank: is.rank, ..was.clone() }) == *is {
                 unchanged += 1;
                 continue;
             }

@@ -6,7 +6,7 @@ use super::routes::status_of;
 use super::sentences::resource_of;
 use super::types::{LossesView, OverviewView, StatusView};
 use super::{ApiError, Backend, overview};
-use crate::state::State;
+use hafen_state::State;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -49,7 +49,7 @@ pub async fn losses<B: Backend>(
     time: Duration,
 ) -> Result<LossesView, ApiError> {
     // Without a quorum, the state says that lost nodes are online.
-    backend.leadership().leader.ok_or(crate::state::port::ProposeError::NoLeader)?;
+    backend.leadership().leader.ok_or(hafen_state::port::ProposeError::NoLeader)?;
     let until = Instant::now() + time;
     aside(backend, move |backend| {
         backend.kept().losses.blocking_lock().view(&backend.state(), wanted.as_deref(), || Instant::now() < until)

@@ -1,8 +1,8 @@
 //! The state of the target's trial, and the revisions from which the cluster returned, for `status`. Pure.
 
 use super::types::{HeldView, RolloutView, TrialView};
-use crate::state::State;
-use crate::state::rollout::{Held, Trial};
+use hafen_state::State;
+use hafen_state::rollout::{Held, Trial};
 
 /// The part of a status that concerns the trial of the target.
 pub fn view(state: &State) -> RolloutView {

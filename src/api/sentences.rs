@@ -1,7 +1,7 @@
 //! Plans, durations and operations in plain words.
 
 use super::types::{EstimateBasis, EstimateView, Impact, Operation, PlanView, PlannedAction, TimedAction};
-use crate::model::Role;
+use hafen_model::Role;
 use std::collections::BTreeSet;
 
 /// How many names a clause has. It counts the others.

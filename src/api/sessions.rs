@@ -6,8 +6,8 @@
 use super::backend::lock;
 use super::types::{LoginRequest, LoginView, SessionView, SessionsView};
 use super::{ApiError, Backend, ErrorCode};
-use crate::model::Digest;
-use crate::state::{Command, SECTIONS_LEVEL, Session, SessionChange};
+use hafen_model::Digest;
+use hafen_state::{Command, SECTIONS_LEVEL, Session, SessionChange};
 
 /// Enough to copy a link, and to get past the browser's warning about the certificate.
 const LINK_MS: u64 = 5 * 60_000;
@@ -92,7 +92,7 @@ async fn change(backend: &impl Backend, change: SessionChange, local: bool) -> A
 }
 
 fn new_secret() -> Answer<(String, Digest)> {
-    let secret = crate::net::token::new_secret().map_err(ApiError::internal)?;
+    let secret = hafen_net::token::new_secret().map_err(ApiError::internal)?;
     let digest = Digest::of(secret.as_bytes());
     Ok((secret, digest))
 }

@@ -1,9 +1,9 @@
 //! Converts the results of `whatif` to the documents of `-o json`.
 
-use crate::api::types::{BarView, HomeView, HomelessView, LackView, QuorumView, SimulationView, StoryLine, StoryWord};
-use crate::model::{Kind, Reason, Spec};
-use crate::plan::StepKind;
-use crate::whatif::{Ending, Happened, Homeless, Homes, Lack, StoryEvent};
+use crate::types::{BarView, HomeView, HomelessView, LackView, QuorumView, SimulationView, StoryLine, StoryWord};
+use hafen_model::{Kind, Reason, Spec};
+use hafen_plan::StepKind;
+use hafen_whatif::{Ending, Happened, Homeless, Homes, Lack, StoryEvent};
 
 /// What happens, step by step, and how it ends.
 pub fn simulation(spec: &Spec, steps: &[Vec<StoryEvent>], before: &Homes, end: &Ending) -> SimulationView {

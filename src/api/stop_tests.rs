@@ -5,10 +5,10 @@ use super::foresee_tests::{ask, group_on_n1, refused, state};
 use super::operate::Ready;
 use super::types::{Operation, Verdict, WaitFor};
 use super::*;
-use crate::model::{LogIndex, TargetRole};
-use crate::plan;
-use crate::state::testing::World;
-use crate::state::{Alarm, Command, OverrideKind, SECTIONS_LEVEL, Scope};
+use hafen_model::{LogIndex, TargetRole};
+use hafen_plan as plan;
+use hafen_state::testing::World;
+use hafen_state::{Alarm, Command, OverrideKind, SECTIONS_LEVEL, Scope};
 
 fn stop(world: &World, resource: &str, force: bool) -> Result<Ready, ApiError> {
     ask(world, Operation::Stop { resource: resource.into() }, force)

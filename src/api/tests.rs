@@ -5,15 +5,15 @@ use super::client::{Client, ClientError};
 use super::error::{ApiError, ErrorCode};
 use super::types::*;
 use super::{Access, Caller, Door, router, socket};
-use crate::model::{
+use axum::http::{Request, StatusCode};
+use hafen_model::{
     BootId, Digest, Epoch, Incarnation, InstanceId, LogIndex, NodeId, OverrideId, ResourceId, Revision, Role,
 };
-use crate::state::port::{Applied, Leadership, ProposeError};
-use crate::state::{
+use hafen_state::port::{Applied, Leadership, ProposeError};
+use hafen_state::{
     Claim, ClaimKey, Command, Event, EventKind, Membership, NodeState, Override, OverrideKind, Phase, Refusal, Scope,
     State, Target,
 };
-use axum::http::{Request, StatusCode};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tower::ServiceExt;
@@ -26,7 +26,7 @@ struct StandIn {
     proposed: Mutex<Vec<Command>>,
     refuse: Option<Refusal>,
     hints: std::sync::atomic::AtomicU64,
-    contacts: crate::net::Contacts,
+    contacts: hafen_net::Contacts,
     webhooks: super::Webhooks,
     kept: super::backend::Kept,
     secret: Result<Option<Vec<u8>>, String>,
@@ -42,7 +42,7 @@ impl StandIn {
             proposed,
             refuse: None,
             hints: Default::default(),
-            contacts: crate::net::Contacts {
+            contacts: hafen_net::Contacts {
                 incarnation: Incarnation { boot: BootId::new("b"), counter: 1 },
                 ..super::heard::tests::contacts(&[])
             },
@@ -70,7 +70,7 @@ impl Backend for StandIn {
     fn links(&self) -> Vec<LinkView> {
         vec![]
     }
-    fn contacts(&self) -> crate::net::Contacts {
+    fn contacts(&self) -> hafen_net::Contacts {
         self.contacts.clone()
     }
     fn wall_ms(&self) -> u64 {
@@ -82,10 +82,10 @@ impl Backend for StandIn {
     fn kept(&self) -> &super::backend::Kept {
         &self.kept
     }
-    fn listens_at(&self) -> Result<(std::net::SocketAddr, crate::model::Digest), ApiError> {
+    fn listens_at(&self) -> Result<(std::net::SocketAddr, hafen_model::Digest), ApiError> {
         nothing()
     }
-    async fn text(&self, _: crate::model::Revision, _: String) -> Result<super::types::TextView, ApiError> {
+    async fn text(&self, _: hafen_model::Revision, _: String) -> Result<super::types::TextView, ApiError> {
         nothing()
     }
     async fn commits(&self, _: std::collections::BTreeSet<String>) -> Vec<super::types::LineCommit> {
@@ -97,7 +97,7 @@ impl Backend for StandIn {
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         BTreeMap::new()
     }
-    fn checked(&self) -> Arc<BTreeMap<crate::model::DeviceId, crate::state::local::Checked>> {
+    fn checked(&self) -> Arc<BTreeMap<hafen_model::DeviceId, hafen_state::local::Checked>> {
         Arc::default()
     }
     fn alone(&self) -> super::view::Alone {
@@ -398,8 +398,8 @@ fn a_node_is_not_switched_off_when_too_few_voters_would_be_up_to_record_it() {
     });
     let text =
         format!("apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: {{ name: c }}\nspec: {{}}\n{}", nodes.concat());
-    let file = crate::manifest::SourceFile { path: "a.yaml".into(), bytes: text.into_bytes() };
-    let spec = crate::manifest::load(&[file], &Default::default()).spec.expect("valid");
+    let file = hafen_manifest::SourceFile { path: "a.yaml".into(), bytes: text.into_bytes() };
+    let spec = hafen_manifest::load(&[file], &Default::default()).spec.expect("valid");
     let with = |third| {
         let mut state = state(Membership::Online);
         state.nodes.insert("n3".into(), member(third));

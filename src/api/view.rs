@@ -16,11 +16,11 @@ use super::types::{
     LinkView, MembershipView, NodeView, OverrideView, ResourceView, SignatureView, StatusKind, StatusView, TargetView,
     TrustView, Verdict, VerdictView,
 };
-use crate::model::{Advice, AgentRef, AttemptId, BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
-use crate::plan;
-use crate::state::local::{Checked, Uncommitted};
-use crate::state::port::Leadership;
-use crate::state::{
+use hafen_model::{Advice, AgentRef, AttemptId, BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
+use hafen_plan as plan;
+use hafen_state::local::{Checked, Uncommitted};
+use hafen_state::port::Leadership;
+use hafen_state::{
     Alarm, Attempt, Claim, ClaimKey, FenceOutcome, Membership, NodeState, OverrideKind, Phase, SECTIONS_LEVEL, Scope,
     State, Target, TrustKey,
 };
@@ -435,7 +435,7 @@ pub fn attempt(id: AttemptId, attempt: &Attempt) -> FencingView {
 fn overrides(input: &Input<'_>, now_ms: u64) -> Vec<OverrideView> {
     let state = input.state;
     let late = now_ms.saturating_sub(agreed_now(state.now_ms, input.wall_ms));
-    let view = |(id, found): (&crate::model::OverrideId, &crate::state::Override)| OverrideView {
+    let view = |(id, found): (&hafen_model::OverrideId, &hafen_state::Override)| OverrideView {
         id: id.0,
         what: override_words(&found.kind),
         scope: found.scope.to_string(),
@@ -546,7 +546,7 @@ fn problems(
     }
     let spec = spec_of(input.state);
     let is_needed = |device: &DeviceView| {
-        let uses = |node: &crate::model::Node| node.fencing.iter().flatten().any(|used| used.as_str() == device.name);
+        let uses = |node: &hafen_model::Node| node.fencing.iter().flatten().any(|used| used.as_str() == device.name);
         let mut nodes = spec.into_iter().flat_map(|spec| &spec.nodes);
         nodes.any(|(name, node)| !lost.contains(name.as_str()) && uses(node))
     };
@@ -577,7 +577,7 @@ fn problems(
 fn unpromoted(state: &State) -> Vec<String> {
     let Some(spec) = spec_of(state) else { return Vec::new() };
     let promoted =
-        |name: &ResourceId| state.claims_of(name).any(|(_, claim)| claim.role == crate::model::Role::Promoted);
+        |name: &ResourceId| state.claims_of(name).any(|(_, claim)| claim.role == hafen_model::Role::Promoted);
     let mut clones = spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some());
     // Only then is it worth a plan.
     if clones.all(|(name, _)| spec.primitives_of(name).into_iter().all(promoted)) {

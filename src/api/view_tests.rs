@@ -1,14 +1,14 @@
 //! Tests statuses of constructed states.
 
 use super::*;
-use crate::api::words;
-use crate::model::{
+use crate::words;
+use hafen_model::{
     ActionKind, BootId, Definition, Digest, Epoch, ExecStatus, FencingAction, Incarnation, LogIndex, Reason, Revision,
     Role, Strength,
 };
-use crate::plan::Verdict::{Act, Blocked, Keep, Wait};
-use crate::state::testing::World;
-use crate::state::{Alarm, Failure, FailureKind, NodeState, Override, SwitchOn};
+use hafen_plan::Verdict::{Act, Blocked, Keep, Wait};
+use hafen_state::testing::World;
+use hafen_state::{Alarm, Failure, FailureKind, NodeState, Override, SwitchOn};
 
 const NOW_MS: u64 = 100 * 3600 * 1000;
 
@@ -162,15 +162,15 @@ fn without_a_leader_a_node_tells_of_itself_what_it_knows_and_of_others_since_whe
 
 #[test]
 fn a_spare_node_that_lacks_the_agent_is_told_with_the_next_command() {
-    let mut w = crate::state::testing::World::new(&["n1", "n2", "n3"]);
+    let mut w = hafen_state::testing::World::new(&["n1", "n2", "n3"]);
     w.resources(&["db", "web"]).runs(&["db@n1", "web@n1"]).probe_all();
     for (resource, node) in [("db", "n2"), ("web", "n3")] {
-        w.probe(resource, node, crate::model::Reading::NotInstalled);
+        w.probe(resource, node, hafen_model::Reading::NotInstalled);
     }
     let mut said =
         ["agent `pgsql` is not on this node", "unit web is enabled at boot: run `systemctl disable web` on this node"]
             .into_iter();
-    for probe in w.state.probes.values_mut().filter(|probe| probe.reading == crate::model::Reading::NotInstalled) {
+    for probe in w.state.probes.values_mut().filter(|probe| probe.reading == hafen_model::Reading::NotInstalled) {
         probe.text = said.next().unwrap().into();
     }
     let mut state = State { target: self::state().target, ..w.state.clone() };
@@ -183,8 +183,8 @@ fn a_spare_node_that_lacks_the_agent_is_told_with_the_next_command() {
 
 #[test]
 fn copies_that_run_and_are_promoted_nowhere_are_a_problem_after_a_minute() {
-    let mut w = crate::state::testing::World::new(&["n1", "n2"]);
-    w.resources(&["db"]).cloned("dbs", "db").promotable = Some(crate::model::Promotable { max: 1, per_node: 1 });
+    let mut w = hafen_state::testing::World::new(&["n1", "n2"]);
+    w.resources(&["db"]).cloned("dbs", "db").promotable = Some(hafen_model::Promotable { max: 1, per_node: 1 });
     w.runs(&["db:0@n1", "db:1@n2"]);
     let mut state = State { target: self::state().target, now_ms: 59_000, ..w.state.clone() };
     state.specs.insert(Digest::default(), Arc::new(w.spec.clone()));
@@ -245,7 +245,7 @@ fn the_stored_text_of_a_failure_is_understood() {
     let mut w = World::new(&["n1"]);
     w.resources(&["db"]).claim("db@n1", Phase::Starting, Role::Started);
     let claim = &w.state.claims[&key("db", "n1")];
-    let report = crate::state::OpReport {
+    let report = hafen_state::OpReport {
         key: key("db", "n1"),
         epoch: claim.epoch,
         incarnation: claim.incarnation.clone(),
@@ -256,7 +256,7 @@ fn the_stored_text_of_a_failure_is_understood() {
         duration_ms: 5,
         text: "no such device".into(),
     };
-    let entry = crate::state::Entry { at_ms: 0, commands: vec![crate::state::Command::Report(report)] };
+    let entry = hafen_state::Entry { at_ms: 0, commands: vec![hafen_state::Command::Report(report)] };
     let (answers, _) = w.state.apply(LogIndex(w.state.index.0 + 1), &entry);
     assert!(answers.iter().all(Result::is_ok), "{answers:?}");
     let text = &w.state.history[&key("db", "n1")].last_failure;
@@ -305,7 +305,7 @@ fn a_dead_node_is_one_line_whatever_it_ran() {
 fn a_node_that_a_recovery_left_behind_is_not_shown_as_heard() {
     let mut alone = state();
     for node in ["n1", "n2"] {
-        alone.admitted.insert(node.into(), crate::state::Admitted { addresses: Vec::new(), port: 7443 });
+        alone.admitted.insert(node.into(), hafen_state::Admitted { addresses: Vec::new(), port: 7443 });
     }
     alone.generation = 1;
     assert_eq!(view(&alone, QUIET).health, Health::Healthy, "n2 has joined since");
@@ -440,7 +440,7 @@ fn overrides_are_shown_as_drift_at_the_node_and_in_the_verdict() {
         since_ms: 5,
         expires_ms: Some(9),
     };
-    drained.overrides.insert(crate::model::OverrideId(3), drain);
+    drained.overrides.insert(hafen_model::OverrideId(3), drain);
     let found = view(&drained, QUIET);
     assert_eq!(found.nodes[1].notes, ["drained"]);
     assert_eq!((found.health, found.overrides[0].expires_ms), (Health::Healthy, Some(9)));
@@ -459,7 +459,7 @@ fn the_end_of_an_override_is_told_by_the_clock_of_who_looks() {
         since_ms: 5,
         expires_ms: Some(1_600_000),
     };
-    state.overrides.insert(crate::model::OverrideId(3), drain);
+    state.overrides.insert(hafen_model::OverrideId(3), drain);
     let left = |wall_ms| {
         let (leadership, node) = (Leadership { leader: Some("n1".into()), ..Leadership::default() }, "n1".into());
         let (verdicts, checked) = (BTreeMap::new(), BTreeMap::new());
@@ -488,7 +488,7 @@ fn a_suspect_that_is_heard_is_not_called_silent() {
     let mut lost = state();
     let mut suspect = member(Membership::Suspect);
     let (boot, reason) = (BootId::new("b"), "its port is closed".to_owned());
-    suspect.suspicion = Some(crate::state::Suspicion { number: 1, boot, since_ms: 0, reason });
+    suspect.suspicion = Some(hafen_state::Suspicion { number: 1, boot, since_ms: 0, reason });
     lost.nodes.insert("n2".into(), suspect);
     let link = |up| LinkView { node: "n2".into(), link: 0, address: "192.0.2.2".into(), up, last_heard_ms: Some(9) };
     let first = |up| view(&lost, Around { links: vec![link(up)], ..QUIET }).problems[0].clone();
@@ -499,15 +499,15 @@ fn a_suspect_that_is_heard_is_not_called_silent() {
 #[test]
 fn the_agent_of_a_claim_is_the_one_it_pins() {
     let mut pinned = state();
-    let spec = crate::manifest::load(
-        &[crate::manifest::SourceFile {
+    let spec = hafen_manifest::load(
+        &[hafen_manifest::SourceFile {
             path: "a.yaml".into(),
             bytes: b"apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: c }\nspec: {}\n---\n\
                 apiVersion: hafen/v1alpha1\nkind: Node\nmetadata: { name: n1 }\nspec: { addresses: [192.0.2.1] }\n---\n\
                 apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: db }\nspec: { agent: ocf:heartbeat:Dummy }\n"
                 .to_vec(),
         }],
-        &crate::model::AgentCatalogue::default(),
+        &hafen_model::AgentCatalogue::default(),
     );
     let spec = spec.spec.unwrap_or_else(|| panic!("{:?}", spec.diagnostics));
     let resource = spec.resources.values().next().unwrap().clone();
@@ -521,8 +521,8 @@ fn the_agent_of_a_claim_is_the_one_it_pins() {
 
 #[test]
 fn a_device_that_a_node_cannot_use_degrades_and_its_age_is_told() {
-    let mut w = crate::state::testing::World::new(&["n1", "n2"]);
-    let bad = crate::state::BadDevice { since_ms: NOW_MS - 5_000, why: "no answer".into() };
+    let mut w = hafen_state::testing::World::new(&["n1", "n2"]);
+    let bad = hafen_state::BadDevice { since_ms: NOW_MS - 5_000, why: "no answer".into() };
     w.state.nodes.get_mut("n2").unwrap().bad_devices.insert("pdu-n1".into(), bad);
     w.state.specs.insert(Digest::default(), Arc::new(w.spec.clone()));
     let state = State { target: state().target, now_ms: NOW_MS, ..w.state };
@@ -537,7 +537,7 @@ fn a_device_that_a_node_cannot_use_degrades_and_its_age_is_told() {
 
 #[test]
 fn each_level_tells_who_trusts_it_and_a_node_that_stays_off_says_why() {
-    let mut w = crate::state::testing::World::new(&["n1", "n2"]);
+    let mut w = hafen_state::testing::World::new(&["n1", "n2"]);
     w.document("n2");
     let mut state = w.state.clone();
     let spec = Digest::default();
@@ -548,7 +548,7 @@ fn each_level_tells_who_trusts_it_and_a_node_that_stays_off_says_why() {
     let untested = LevelView { level: 1, devices: vec!["pdu-n2".into()], trust: None };
     assert_eq!(level(&state), [untested]);
     let digest = State::level_digest(&state.nodes["n2"], 0).unwrap();
-    let trust = crate::state::Trust { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
+    let trust = hafen_state::Trust { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
     state.trust.insert(TrustKey { node: "n2".into(), level: 0, digest }, trust);
     let told = TrustView { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
     assert_eq!(level(&state)[0].trust, Some(told));

@@ -2,8 +2,8 @@
 
 use super::types::{FileOwner, FileWhyView};
 use super::{ApiError, ErrorCode};
-use crate::model::{Fitness, Kind, NodeId, suggest};
-use crate::state::{Membership, State, Unsettled};
+use hafen_model::{Fitness, Kind, NodeId, suggest};
+use hafen_state::{Membership, State, Unsettled};
 
 pub fn why_file(state: &State, path: &str) -> Result<FileWhyView, ApiError> {
     let missing = ApiError::new(ErrorCode::NoSuchObject, format!("hafen does not write {path}"));

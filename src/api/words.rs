@@ -6,9 +6,9 @@
 use super::error::{ApiError, ErrorCode};
 use super::held_up::{self, HeldUp, Remedy};
 use super::types::{Contribution, Otherwise, OtherwiseChange, Verdict as Word, VerdictView, WhyInstance, WhyView};
-use crate::model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Spec};
-use crate::plan::{self, Graph, Verdict};
-use crate::state::{Membership, State, TrustKey};
+use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Spec};
+use hafen_plan::{self as plan, Graph, Verdict};
+use hafen_state::{Membership, State, TrustKey};
 use std::collections::BTreeMap;
 
 /// The verdict for each instance. It comes from the action graph, and for instances without an action from the
@@ -191,7 +191,7 @@ pub fn why(
         }
         let known = spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys());
         let error = ApiError::new(ErrorCode::NoSuchObject, format!("no resource `{resource}`"));
-        return Err(match crate::model::suggest::nearest(resource.as_str(), known.map(ResourceId::as_str)) {
+        return Err(match hafen_model::suggest::nearest(resource.as_str(), known.map(ResourceId::as_str)) {
             Some(near) => error.hint(format!("did you mean `{near}`?")),
             None => error,
         });

@@ -3,7 +3,7 @@
 use super::Context;
 use super::error::{CliError, Exit};
 use super::operate::{Remark, operate};
-use crate::api::types::Operation;
+use hafen_api::types::Operation;
 
 /// Acknowledge alarms, so that they no longer degrade the status
 ///

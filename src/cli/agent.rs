@@ -2,8 +2,8 @@
 
 use super::error::{CliError, Exit};
 use super::{Context, leave, term, wait_for};
-use crate::api::types::ShutdownKind;
-use crate::daemon::{self, Ended, RunOptions};
+use hafen_api::types::ShutdownKind;
+use hafen_daemon::{self as daemon, Ended, RunOptions};
 use std::time::Duration;
 
 /// Run the daemon in the foreground
@@ -49,8 +49,13 @@ enum LogFormat {
     Json,
 }
 
+/// Users name a module as `hafen::daemon`, but the target of its messages is the name of its crate, `hafen_daemon`.
+fn with_crate_names(filter: &str) -> String {
+    filter.replace("hafen::", "hafen_")
+}
+
 fn start_logging(format: LogFormat, filter: &str) -> Result<(), CliError> {
-    let filter = tracing_subscriber::EnvFilter::try_new(filter)
+    let filter = tracing_subscriber::EnvFilter::try_new(with_crate_names(filter))
         .map_err(|error| CliError::usage(format!("`--log {filter}` is no filter: {error}")))?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(false);
     match format {
@@ -70,5 +75,24 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
         // With its own exit code, the unit's `Restart=always` restarts the daemon after a stray SIGTERM, but not after
         // a requested stop.
         Ended::Terminated => Ok(Exit::Terminated),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tracing::Level;
+
+    fn logs_debug_messages_of_this_module(filter: &str) -> bool {
+        let subscriber = tracing_subscriber::fmt().with_env_filter(with_crate_names(filter)).finish();
+        tracing::subscriber::with_default(subscriber, || tracing::enabled!(Level::DEBUG))
+    }
+
+    #[test]
+    fn a_filter_names_modules_by_their_paths_in_hafen() {
+        for filter in ["hafen=debug", "info,hafen::cli=debug", "hafen::cli::agent=debug"] {
+            assert!(logs_debug_messages_of_this_module(filter), "{filter}");
+        }
+        assert!(!logs_debug_messages_of_this_module("info,hafen::daemon=debug"));
     }
 }

@@ -3,7 +3,7 @@
 //! Pure. Every line names the file and line that it is about. For something that was removed this is the old place.
 
 use super::term;
-use crate::api::types::{Change, ChangeKind, FieldChange, FileChange};
+use hafen_api::types::{Change, ChangeKind, FieldChange, FileChange};
 
 /// How much detail to print.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,8 @@
 
 use super::error::{CliError, Kind};
 use super::term;
-use crate::model::{Spec, text};
-use crate::pacemaker::{self, Import, ImportError, MAX_BYTES, manifests};
+use hafen_model::{Spec, text};
+use hafen_pacemaker::{self as pacemaker, Import, ImportError, MAX_BYTES, manifests};
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 

@@ -3,7 +3,7 @@
 use super::Context;
 use super::error::{CliError, Exit};
 use super::operate::{Remark, operate};
-use crate::api::types::Operation;
+use hafen_api::types::Operation;
 
 /// Forget failures, so that the cluster tries again what they ban or block
 #[derive(Debug, clap::Args)]

@@ -9,9 +9,9 @@
 
 use super::error::{CliError, Exit, Kind};
 use super::{Context, Format, OutputFormat, term};
-use crate::api::types::{CommentOutcome, CommentView};
-use crate::forge::{Commented, Forge, ForgeError, Token};
-use crate::model::Provider;
+use hafen_api::types::{CommentOutcome, CommentView};
+use hafen_forge::{Commented, Forge, ForgeError, Token};
+use hafen_model::Provider;
 use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -408,7 +408,7 @@ mod tests {
         let words = ["comment", "--provider", "gitea", "--url", url, "--project", "ops/cluster", "--mr", "12"];
         let words = words.iter().copied().chain(["--token-file", &token, "--file", &plan, "--context", "prod"]);
         let line = Line::try_parse_from(words).unwrap();
-        crate::cli::wait_for(run(&line.args, &Context { data_dir: PathBuf::new() }))
+        crate::wait_for(run(&line.args, &Context { data_dir: PathBuf::new() }))
     }
 
     #[test]

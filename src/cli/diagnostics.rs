@@ -7,10 +7,10 @@
 //!
 //! Deliberately absent: printing, and the decision whether findings are a failure (`validate`).
 
-use crate::manifest::codes;
-use crate::manifest::{API_VERSION, SourceFile, Waived};
-use crate::model::{Diagnostic, Digest, Severity};
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet, normalize_untrusted_str};
+use hafen_manifest::codes;
+use hafen_manifest::{API_VERSION, SourceFile, Waived};
+use hafen_model::{Diagnostic, Digest, Severity};
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -285,8 +285,8 @@ fn xml(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest;
-    use crate::model::AgentCatalogue;
+    use hafen_manifest as manifest;
+    use hafen_model::AgentCatalogue;
 
     /// Findings about a misspelt field behind a non-ASCII character, a warning, and a finding about the whole tree.
     fn findings() -> (Vec<Diagnostic>, Vec<SourceFile>) {
@@ -440,7 +440,7 @@ error[HA0204]: unknown field `agnet` in `spec`
     #[test]
     fn sarif_for_github_has_a_place_for_every_finding_and_no_waived_one() {
         let files = [SourceFile { path: "empty.yaml".into(), bytes: Vec::new() }];
-        let mut found = crate::manifest::load(&files, &Default::default()).diagnostics;
+        let mut found = hafen_manifest::load(&files, &Default::default()).diagnostics;
         found.retain(|found| found.file.is_empty());
         let waived = [Waived { diagnostic: found[0].clone(), reason: "known".into() }];
         let value: Value = serde_json::from_str(&render(Format::SarifGithub, &found, &waived, &files, false)).unwrap();

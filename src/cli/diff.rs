@@ -9,12 +9,12 @@
 use super::changes::{self, Detail};
 use super::error::{CliError, Exit, Kind};
 use super::{Context, files, term};
-use crate::api::differences;
-use crate::api::types::{CheckRequest, DiffView, FileText};
-use crate::manifest::{self, SourceFile, Tree};
-use crate::model::files::is_manifest;
-use crate::model::{Listing, Revision};
-use crate::source::Place;
+use hafen_api::differences;
+use hafen_api::types::{CheckRequest, DiffView, FileText};
+use hafen_manifest::{self as manifest, SourceFile, Tree};
+use hafen_model::files::is_manifest;
+use hafen_model::{Listing, Revision};
+use hafen_source::Place;
 use std::path::{Path, PathBuf};
 
 /// Show how these manifests differ from those that the cluster follows
@@ -107,8 +107,8 @@ fn could_not(error: impl std::fmt::Display) -> CliError {
     CliError::new(Kind::CouldNotTell, error.to_string())
 }
 
-fn unread(error: crate::source::SourceError) -> CliError {
-    could_not(crate::model::causes::in_words(&error))
+fn unread(error: hafen_source::SourceError) -> CliError {
+    could_not(hafen_model::causes::in_words(&error))
 }
 
 /// The current manifests. Fails if one cannot be read, because the diff would show its documents as removed.
@@ -131,7 +131,7 @@ fn committed(place: &Place, name: &str) -> Result<(Revision, Tree), CliError> {
         false => place.path.clone(),
     };
     let mut tree =
-        crate::daemon::manifests(&place.repo, &revision, &folder).map_err(|error| unread(place.repo.explain(error)))?;
+        hafen_daemon::manifests(&place.repo, &revision, &folder).map_err(|error| unread(place.repo.explain(error)))?;
     if alone {
         // The path is a single file, so drop the other files of its folder. Keep files outside the folder: an overlay
         // in this file may build on them.

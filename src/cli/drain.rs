@@ -3,8 +3,8 @@
 use super::error::{CliError, Exit};
 use super::operate::{Remark, Waiting, Wish, operate};
 use super::{Context, term};
-use crate::api::types::{EventsView, Operation, StatusView};
-use crate::state::EventKind;
+use hafen_api::types::{EventsView, Operation, StatusView};
+use hafen_state::EventKind;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 //! All errors are printed here in one form on stderr: `error: …`, an empty line, `hint: …`. One enum holds all exit
 //! codes.
 
-use crate::api::client::ClientError;
-use crate::api::{ApiError, ErrorCode};
+use hafen_api::client::ClientError;
+use hafen_api::{ApiError, ErrorCode};
 use std::io::Write;
 
 /// Every exit code of `hafen`, documented in `hafen --help`.

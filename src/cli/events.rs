@@ -2,8 +2,8 @@
 
 use super::error::{CliError, Exit, Kind};
 use super::{Context, Format, OutputFormat, term};
-use crate::api::types::{EventView, EventsView};
-use crate::state::EventKind;
+use hafen_api::types::{EventView, EventsView};
+use hafen_state::EventKind;
 
 /// The longest line accepted in a followed stream, in bytes. No event is longer.
 const LINE_LIMIT: usize = 1024 * 1024;
@@ -46,7 +46,7 @@ pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
     let query: Vec<_> = last.map(|after| ("after", after.to_string())).into_iter().collect();
     let mut stream = client.stream("/v1/events/follow", &query).await?;
     let mut rest: Vec<u8> = Vec::new();
-    while let Some(chunk) = stream.chunk().await.map_err(crate::api::client::ClientError::Broken)? {
+    while let Some(chunk) = stream.chunk().await.map_err(hafen_api::client::ClientError::Broken)? {
         rest.extend_from_slice(&chunk);
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = rest.drain(..=end).collect();

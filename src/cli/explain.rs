@@ -12,7 +12,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> Result<Exit, CliError> {
-    match crate::manifest::codes::explain(&args.code) {
+    match hafen_manifest::codes::explain(&args.code) {
         Some(text) => super::term::print(&text)?,
         None => return Err(CliError::usage(format!("no finding has the code `{}`", args.code))),
     }

@@ -2,11 +2,11 @@
 //! secret.
 
 use super::offline::{self, Other};
-use crate::api::differences;
-use crate::api::types::{DiffView, Impact};
-use crate::manifest::{self, Purpose, SourceFile};
-use crate::model::{AgentCatalogue, Listing, Spec};
-use crate::state::{State, StateDocument};
+use hafen_api::differences;
+use hafen_api::types::{DiffView, Impact};
+use hafen_manifest::{self as manifest, Purpose, SourceFile};
+use hafen_model::{AgentCatalogue, Listing, Spec};
+use hafen_state::{State, StateDocument};
 
 const CLUSTER: &str = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: c }\nspec: { fencing: { enabled: false } }\n---\n\
 apiVersion: hafen/v1alpha1\nkind: Node\nmetadata: { name: n1 }\nspec: { addresses: [192.0.2.1], labels: { rack: a } }\n---\n\
@@ -62,9 +62,9 @@ fn running(spec: &Spec, documents: &Listing) -> State {
 
 /// A state that has a target and nothing else.
 fn following(spec: &Spec) -> State {
-    let (digest, _) = crate::state::target::spec_to_chunks(spec);
-    let target = crate::state::Target {
-        revision: crate::model::Revision::new("a".repeat(40)),
+    let (digest, _) = hafen_state::target::spec_to_chunks(spec);
+    let target = hafen_state::Target {
+        revision: hafen_model::Revision::new("a".repeat(40)),
         spec: digest,
         accepted_at: Default::default(),
         accepted_ms: 7,
@@ -114,12 +114,12 @@ fn an_export_that_was_saved_as_utf_16_is_read() {
     assert_eq!(read.text(), StateDocument::parse(&text).unwrap().text());
 }
 
-fn plan(params: &str) -> crate::api::types::PlanView {
+fn plan(params: &str) -> hafen_api::types::PlanView {
     planned(&export().1, read(params))
 }
 
 /// The plan for these manifests on the cluster of an export.
-fn planned(text: &str, (spec, documents): (Spec, Listing)) -> crate::api::types::PlanView {
+fn planned(text: &str, (spec, documents): (Spec, Listing)) -> hafen_api::types::PlanView {
     let document = StateDocument::parse(text).unwrap();
     let target = document.target.as_ref().unwrap();
     let diff = DiffView { from: Some(target.revision.to_string()), ..differences(&target.documents, &documents) };

@@ -4,13 +4,13 @@
 use super::error::{CliError, Exit};
 use super::operate::{Waiting, wait_for};
 use super::{Context, Format, OutputFormat, term};
-use crate::api::Client;
-use crate::api::types::{
+use clap::Subcommand;
+use hafen_api::Client;
+use hafen_api::types::{
     DeviceAnswerState, DeviceAnswerView, FenceCheckRequest, FenceCheckView, FenceKind, FenceRequest, FenceView,
     MembershipView, NodeView, OperateRequest, Operation, OperationView, StatusView, WaitFor,
 };
-use crate::model::FencingAction;
-use clap::Subcommand;
+use hafen_model::FencingAction;
 use std::io::{BufRead, IsTerminal};
 use std::time::{Duration, Instant};
 
@@ -292,7 +292,7 @@ fn shown(boot: Option<&String>) -> String {
 }
 
 fn runs(status: &StatusView, node: &str) -> String {
-    let mine = |row: &&crate::api::types::ResourceView| row.phase.is_some() && row.node.as_deref() == Some(node);
+    let mine = |row: &&hafen_api::types::ResourceView| row.phase.is_some() && row.node.as_deref() == Some(node);
     let names: Vec<&str> = status.resources.iter().filter(mine).map(|row| row.instance.as_str()).collect();
     if names.is_empty() { "it runs nothing".to_owned() } else { format!("it may run {}", names.join(", ")) }
 }

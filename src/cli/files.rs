@@ -12,13 +12,13 @@
 //! point to; reading names that begin with a dot. Errors: the system's message with the path; a limit was exceeded.
 
 use super::{plan, term};
-use crate::files::MAX_TEMPLATE_BYTES;
-use crate::manifest::{self, SourceFile, Tree};
-use crate::model::Severity;
-use crate::model::files::{
+use hafen_files::MAX_TEMPLATE_BYTES;
+use hafen_manifest::{self as manifest, SourceFile, Tree};
+use hafen_model::Severity;
+use hafen_model::files::{
     self, FileKind, LOOKED_AT, MAX_DEPTH, MAX_ENTRIES, MAX_FILES, MAX_LOOKED_INTO, MAX_TOTAL_BYTES, PassedOver, Why,
 };
-use crate::source::is_ignored;
+use hafen_source::is_ignored;
 use std::convert::Infallible;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};

@@ -9,16 +9,16 @@
 
 use super::error::{CliError, Exit, Kind};
 use super::{Format, OutputFormat, files, term};
-use crate::api::types::{FormattedFile, FormattedResult, FormattedView};
-use crate::manifest::{self, SourceFile, Unformatted};
-use crate::model::Severity;
+use hafen_api::types::{FormattedFile, FormattedResult, FormattedView};
+use hafen_manifest::{self as manifest, SourceFile, Unformatted};
+use hafen_model::Severity;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The largest standard input: the same limit as for a file.
-const MAX_INPUT_BYTES: u64 = crate::model::files::MAX_FILE_BYTES;
+const MAX_INPUT_BYTES: u64 = hafen_model::files::MAX_FILE_BYTES;
 
 /// Write manifests in their canonical form
 #[derive(Debug, clap::Args)]

@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn every_visible_command_is_in_exactly_one_group() {
-        let command = crate::cli::Cli::command();
+        let command = crate::Cli::command();
         let visible: BTreeSet<&str> =
             command.get_subcommands().filter(|sub| !sub.is_hide_set()).map(Command::get_name).collect();
         let listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn the_help_has_the_groups_and_all_that_it_had_before() {
-        let help = arrange(crate::cli::Cli::command()).render_long_help().to_string();
+        let help = arrange(crate::Cli::command()).render_long_help().to_string();
         let places: Vec<Option<usize>> =
             ["Usage: hafen", "Before a push:\n  validate     Check", "Every day:\n  status", "Options:", "Exit codes:"]
                 .map(|text| help.find(text))

@@ -1,5 +1,7 @@
 //! Prepares the heap of a short command for a large input. Page faults would take a fifth of its time.
 
+#![allow(unsafe_code, reason = "it gives advice to the allocator and the kernel")]
+
 use nix::libc;
 
 /// The size of a huge page. A smaller input gains nothing.

@@ -2,7 +2,7 @@
 
 use super::error::{CliError, Exit};
 use super::{Context, Format, OutputFormat, status, term};
-use crate::api::types::{HistoryCommit, HistoryView, SignatureState, Standing};
+use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, Standing};
 
 /// Show the commits that led to the target, and who signed them
 ///
@@ -62,7 +62,7 @@ fn row(commit: &HistoryCommit) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::types::SignatureView;
+    use hafen_api::types::SignatureView;
 
     #[test]
     fn a_commit_is_a_line_with_its_author_and_its_signer() {

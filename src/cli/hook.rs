@@ -9,13 +9,13 @@
 
 use super::error::{CliError, Exit, Kind};
 use super::{Context, changes, diagnostics, plan, term};
-use crate::api::client::{Client, ClientError};
-use crate::api::types::{CheckView, PushAnswer, PushRequest, PushView};
-use crate::manifest::SourceFile;
-use crate::model::files::MAX_FILE_BYTES;
-use crate::model::{Revision, Severity};
-use crate::source::Repo;
-use crate::source::receive::{
+use hafen_api::client::{Client, ClientError};
+use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView};
+use hafen_manifest::SourceFile;
+use hafen_model::files::MAX_FILE_BYTES;
+use hafen_model::{Revision, Severity};
+use hafen_source::Repo;
+use hafen_source::receive::{
     Asked, PLAN_ANSWER, PLAN_READY, PushOptions, Report, asked, check_updates, parse_updates, read_request,
     write_report,
 };
@@ -184,7 +184,7 @@ fn report(name: &str, revision: &Revision, answer: Result<PushView, ClientError>
         Ok(PushView { answer: PushAnswer::Unknown, reason, .. }) => {
             unknown(reason.as_deref().unwrap_or("no answer from the cluster"))
         }
-        Err(ClientError::Refused(error)) if error.code != crate::api::ErrorCode::Unknown => error.message,
+        Err(ClientError::Refused(error)) if error.code != hafen_api::ErrorCode::Unknown => error.message,
         Err(error @ (ClientError::Unreachable { .. } | ClientError::Denied { .. })) => {
             format!("{error}: start it with `systemctl start hafen`")
         }
@@ -201,7 +201,7 @@ fn report(name: &str, revision: &Revision, answer: Result<PushView, ClientError>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{ApiError, ErrorCode};
+    use hafen_api::{ApiError, ErrorCode};
 
     fn told(answer: Result<PushView, ClientError>) -> Result<(), String> {
         match report("refs/heads/main", &Revision::new("a".repeat(40)), answer) {

@@ -6,11 +6,11 @@
 
 use super::error::{CliError, Exit, Kind};
 use super::{cib, term};
-use crate::manifest::codes::Code;
-use crate::manifest::{self, Loaded, Purpose, SourceFile};
-use crate::model::Severity;
-use crate::pacemaker::{Import, manifests};
-use crate::state::StateDocument;
+use hafen_manifest::codes::Code;
+use hafen_manifest::{self as manifest, Loaded, Purpose, SourceFile};
+use hafen_model::Severity;
+use hafen_pacemaker::{Import, manifests};
+use hafen_state::StateDocument;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 

@@ -1,9 +1,9 @@
 //! Tests that an import, written as manifests and loaded again, is the same cluster.
 
-use crate::model::Spec;
-use crate::pacemaker::{Import, import, manifests};
-use crate::plan::transition;
-use crate::state::StateDocument;
+use hafen_model::Spec;
+use hafen_pacemaker::{Import, import, manifests};
+use hafen_plan::transition;
+use hafen_state::StateDocument;
 use std::collections::BTreeMap;
 
 /// A CIB that uses every feature that the import supports.

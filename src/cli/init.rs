@@ -2,7 +2,7 @@
 
 use super::error::{CliError, Exit};
 use super::{Context, term};
-use crate::daemon::{self, InitOptions};
+use hafen_daemon::{self as daemon, InitOptions};
 use std::net::IpAddr;
 
 /// Parses the name of a node, by the same rules as manifests.

@@ -3,7 +3,7 @@
 use super::error::{CliError, Exit};
 use super::init::{parse_name, warn_of_hostname};
 use super::{Context, term};
-use crate::daemon::{self, JoinOptions};
+use hafen_daemon::{self as daemon, JoinOptions};
 use std::net::IpAddr;
 
 /// Make this machine a node of an existing cluster

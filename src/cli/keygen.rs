@@ -2,8 +2,8 @@
 
 use super::error::{CliError, Exit, Kind};
 use super::{Format, OutputFormat, term};
-use crate::agent::secrets::{self, Keys};
-use crate::api::types::KeyView;
+use hafen_agent::secrets::{self, Keys};
+use hafen_api::types::KeyView;
 use std::path::PathBuf;
 
 /// Create this node's key for secrets in git, and print its recipient

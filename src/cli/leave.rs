@@ -3,9 +3,9 @@
 use super::error::{CliError, Exit, Kind};
 use super::operate::POLL;
 use super::{Context, term};
-use crate::api::client::ClientError;
-use crate::api::types::{Progress, ShutdownKind, ShutdownRequest, StatusView, WaitFor};
-use crate::log;
+use hafen_api::client::ClientError;
+use hafen_api::types::{Progress, ShutdownKind, ShutdownRequest, StatusView, WaitFor};
+use hafen_log as log;
 use std::time::{Duration, Instant};
 
 /// Take this node out of the cluster for good
@@ -54,7 +54,7 @@ pub async fn shut_down(context: &Context, what: ShutdownKind, timeout: Duration)
             said.clone_from(&missing);
         }
         if Instant::now() >= deadline {
-            let waited = crate::model::duration::format(timeout);
+            let waited = hafen_model::duration::format(timeout);
             return Err(CliError::new(Kind::TimedOut, format!("the daemon still runs after {waited}: {missing}")));
         }
         tokio::time::sleep(POLL).await;

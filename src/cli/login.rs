@@ -2,8 +2,8 @@
 
 use super::error::{CliError, Exit};
 use super::{Context, Format, OutputFormat, term};
-use crate::api::client::escape;
-use crate::api::types::{LoginRequest, LoginView, SessionView, SessionsView};
+use hafen_api::client::escape;
+use hafen_api::types::{LoginRequest, LoginView, SessionView, SessionsView};
 use qrcode::render::unicode::Dense1x2;
 use std::time::Duration;
 

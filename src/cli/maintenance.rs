@@ -3,7 +3,7 @@
 use super::Context;
 use super::error::{CliError, Exit};
 use super::operate::{Wish, operate};
-use crate::api::types::Operation;
+use hafen_api::types::Operation;
 
 /// Start, stop and move nothing, while people work on the cluster
 ///

@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn the_first_page_lists_every_command_once_under_its_group() {
-        let mut command = crate::cli::command();
+        let mut command = crate::command();
         command.build();
         let page = String::from_utf8(overview(&command).unwrap()).unwrap().replace('\\', "");
         let (everyday, burning) = (page.find("EVERY DAY").unwrap(), page.find("WHEN IT BURNS").unwrap());

@@ -5,12 +5,12 @@
 //! there are no names, and no error.
 
 use super::{DATA_DIR, files};
-use crate::api::Client;
-use crate::api::types::StatusView;
-use crate::manifest::{self, SourceFile};
-use crate::model::Kind;
 use clap::{Arg, Command};
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
+use hafen_api::Client;
+use hafen_api::types::StatusView;
+use hafen_manifest::{self as manifest, SourceFile};
+use hafen_model::Kind;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -110,7 +110,7 @@ fn of_files(files: &[SourceFile]) -> Names {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::types::GroupView;
+    use hafen_api::types::GroupView;
 
     fn names(nodes: &[&str], resources: &[&str], devices: &[&str]) -> Names {
         let set = |names: &[&str]| names.iter().map(ToString::to_string).collect();
@@ -121,7 +121,7 @@ mod tests {
         let source = || names(&["n1", "n2", "$(reboot)"], &["db", "web"], &["pdu"]);
         let words: Vec<OsString> = line.split(' ').map(Into::into).collect();
         let last = words.len() - 1;
-        let mut command = attach(crate::cli::command(), source);
+        let mut command = attach(crate::command(), source);
         let found = clap_complete::engine::complete(&mut command, words, last, None).unwrap();
         let found = found.iter().map(|candidate| candidate.get_value().to_string_lossy().into_owned());
         found.filter(|word| !word.starts_with('-')).collect()

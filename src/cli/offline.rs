@@ -7,12 +7,12 @@
 
 use super::error::{CliError, Exit, Kind};
 use super::{cib, files, term};
-use crate::api::types::{DiffView, Impact, OutageView, PlanView, PlannedAction};
-use crate::api::{differences, planned};
-use crate::manifest::{self, Purpose, SourceFile};
-use crate::model::{self, AgentCatalogue, NodeId, Reason, Severity, Spec, text};
-use crate::plan::{self, Action, Op, Turn, Verdict};
-use crate::state::{State, StateDocument};
+use hafen_api::types::{DiffView, Impact, OutageView, PlanView, PlannedAction};
+use hafen_api::{differences, planned};
+use hafen_manifest::{self as manifest, Purpose, SourceFile};
+use hafen_model::{self as model, AgentCatalogue, NodeId, Reason, Severity, Spec, text};
+use hafen_plan::{self as plan, Action, Op, Turn, Verdict};
+use hafen_state::{State, StateDocument};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 

@@ -5,12 +5,12 @@
 
 use super::error::{CliError, Exit, Kind};
 use super::{Context, plan, term};
-use crate::api::Client;
-use crate::api::client::ClientError;
-use crate::api::types::{
+use hafen_api::Client;
+use hafen_api::client::ClientError;
+use hafen_api::types::{
     EventsView, OperateRequest, Operation, OperationView, PlanView, Progress, ResourceView, StatusView, WaitFor,
 };
-use crate::state::EventKind;
+use hafen_state::EventKind;
 use std::time::{Duration, Instant};
 
 /// How often to ask for the status. This is cheap: the daemon answers from memory over a local socket.
@@ -214,7 +214,7 @@ async fn wait_until(
 }
 
 pub fn timed_out(timeout: Duration, missing: &str) -> CliError {
-    let waited = crate::model::duration::format(timeout);
+    let waited = hafen_model::duration::format(timeout);
     CliError::new(Kind::TimedOut, format!("not done after {waited}: {missing}"))
         .hint("it goes on by itself; `hafen status -w` shows how far it is")
 }
@@ -227,8 +227,8 @@ async fn poll(client: &Client) -> Result<StatusView, ClientError> {
 mod tests {
     use super::super::status::tests::healthy;
     use super::*;
-    use crate::model::{Digest, LogIndex, Revision};
-    use crate::state::{State, Target};
+    use hafen_model::{Digest, LogIndex, Revision};
+    use hafen_state::{State, Target};
 
     #[test]
     fn a_rollback_that_is_only_tried_names_both_commits() {
@@ -249,7 +249,7 @@ mod tests {
             dry_run: true,
             force: false,
         };
-        let ready = crate::api::operate::prepare(&state, &request, "ann").unwrap();
+        let ready = hafen_api::operate::prepare(&state, &request, "ann").unwrap();
         let told = "the cluster follows bbbbbbbbbb, and would return to aaaaaaaaaa; nothing was changed\n\
                     nothing would be started, stopped or moved\n";
         assert_eq!(dry_run(&request.operation, &ready.summary, &PlanView::default()), told);

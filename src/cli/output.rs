@@ -2,8 +2,8 @@
 
 use super::error::{CliError, Exit};
 use super::{Context, Format, OutputFormat, term};
-use crate::api::client::escape;
-use crate::api::types::OutputView;
+use hafen_api::client::escape;
+use hafen_api::types::OutputView;
 
 /// Show what a resource's agent printed last on this node
 ///

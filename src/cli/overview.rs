@@ -2,8 +2,8 @@
 
 use super::error::{CliError, Exit};
 use super::{Context, Format, OutputFormat, term};
-use crate::api::sentences::about;
-use crate::api::types::{LossesView, OverviewView};
+use hafen_api::sentences::about;
+use hafen_api::types::{LossesView, OverviewView};
 
 /// Say what is wrong, what helps, and what runs where
 #[derive(Debug, clap::Args)]

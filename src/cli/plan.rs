@@ -9,8 +9,8 @@ use super::changes::Detail;
 use super::error::{CliError, Exit, Kind};
 use super::offline::{self, Elsewhere, Lines};
 use super::{Context, term};
-use crate::api::types::{CheckRequest, CheckView, FailOn, FileText, PlanView};
-use crate::model::{Diagnostic, Severity};
+use hafen_api::types::{CheckRequest, CheckView, FailOn, FileText, PlanView};
+use hafen_model::{Diagnostic, Severity};
 use std::path::{Path, PathBuf};
 
 pub use picture::{markdown, text};
@@ -159,7 +159,7 @@ fn outcome(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
 fn read(path: &Path) -> Result<Vec<FileText>, CliError> {
     let files =
         super::files::read_from_here(path).map_err(|error| CliError::new(Kind::CouldNotTell, error.to_string()))?;
-    let text = |file: crate::manifest::SourceFile| match file.text() {
+    let text = |file: hafen_manifest::SourceFile| match file.text() {
         Some(text) => Ok(FileText { path: file.path, text }),
         None => Err(CliError::new(Kind::CouldNotTell, format!("`{}` is no text", file.path))
             .hint(format!("`hafen validate {}` shows where", path.display()))),

@@ -2,7 +2,7 @@
 
 use super::error::{CliError, Exit};
 use super::{Context, term};
-use crate::daemon::{self, RecoverOptions};
+use hafen_daemon::{self as daemon, RecoverOptions};
 use std::io::{BufRead, IsTerminal};
 
 /// Continue with this node alone, after the other voters are lost for good

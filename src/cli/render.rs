@@ -7,9 +7,9 @@ mod node;
 
 use super::error::{CliError, Exit, Kind};
 use super::{Format, OutputFormat, files, term};
-use crate::api::types::{RenderedDocumentView, RenderedView};
-use crate::manifest::{self, RenderedDocument};
-use crate::model::Severity;
+use hafen_api::types::{RenderedDocumentView, RenderedView};
+use hafen_manifest::{self as manifest, RenderedDocument};
+use hafen_model::Severity;
 use std::path::PathBuf;
 
 /// Show the documents of a cluster with its overlay applied, or the files of a node

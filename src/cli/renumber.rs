@@ -3,7 +3,7 @@
 use super::error::{CliError, Exit};
 use super::init::parse_name;
 use super::{Context, term};
-use crate::daemon::{self, RenumberOptions};
+use hafen_daemon::{self as daemon, RenumberOptions};
 use std::net::IpAddr;
 
 /// Tell this node new addresses of nodes, while its daemon is stopped

@@ -6,8 +6,8 @@
 use super::error::{CliError, Exit, Kind};
 use super::operate::{Wish, operate, timed_out, wait_for};
 use super::{Context, term};
-use crate::api::Client;
-use crate::api::types::{OperateRequest, Operation, OperationView, OverrideView, StatusView, WaitFor};
+use hafen_api::Client;
+use hafen_api::types::{OperateRequest, Operation, OperationView, OverrideView, StatusView, WaitFor};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -3,7 +3,7 @@
 use super::Context;
 use super::error::{CliError, Exit};
 use super::operate::{Waiting, Wish, operate};
-use crate::api::types::Operation;
+use hafen_api::types::Operation;
 
 /// Confirm that the target is good
 ///

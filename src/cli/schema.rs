@@ -3,8 +3,8 @@
 //! Input → output: a kind of document → its schema on stdout; without a kind, one schema for all kinds; with `--out`,
 //! all schemas as files. Exit codes: 0 done; 2 a file cannot be written.
 
-use crate::manifest;
-use crate::model::Kind;
+use hafen_manifest as manifest;
+use hafen_model::Kind;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -76,7 +76,7 @@ mod tests {
         }
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(run(&Args { kind: None, out: Some(folder.path().join("schemas")) }), 0);
-        let stored = crate::model::testing::repository_path("schemas");
+        let stored = hafen_model::testing::repository_path("schemas");
         for name in manifest::schema().keys() {
             let written = std::fs::read(folder.path().join("schemas").join(name)).unwrap();
             assert!(written == std::fs::read(stored.join(name)).unwrap(), "{name}");

@@ -5,8 +5,8 @@
 
 use super::Context;
 use super::error::{CliError, Exit};
-use crate::api::client::Client;
-use crate::api::types::{ShimCall, ShimView};
+use hafen_api::client::Client;
+use hafen_api::types::{ShimCall, ShimView};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;

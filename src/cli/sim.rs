@@ -4,8 +4,8 @@
 
 use super::error::{CliError, Exit};
 #[cfg(feature = "mutants")]
-use crate::model::planted::Planted;
-use crate::sim::{self, Schedule, Verdict, Weight};
+use hafen_model::planted::Planted;
+use hafen_sim::{self as sim, Schedule, Verdict, Weight};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -70,7 +70,7 @@ enum What {
 
 pub fn run(args: &Args) -> Result<Exit, CliError> {
     #[cfg(feature = "mutants")]
-    crate::model::planted::plant(args.plant);
+    hafen_model::planted::plant(args.plant);
     match &args.what {
         What::Replay { seed, only, verbose } => replay(*seed, only.as_deref(), *verbose),
         What::Run { seeds, from, jobs } => many(*seeds, *from, *jobs),

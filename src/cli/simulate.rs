@@ -21,10 +21,10 @@ pub use survive::on_all_cores;
 use super::error::{CliError, Exit};
 use super::offline::{Elsewhere, Lines};
 use super::term;
-use crate::api::simulation as view;
-use crate::model::Spec;
-use crate::state::State;
-use crate::whatif::{self, Play};
+use hafen_api::simulation as view;
+use hafen_model::Spec;
+use hafen_state::State;
+use hafen_whatif::{self as whatif, Play};
 use std::path::{Path, PathBuf};
 
 /// Show what would happen to a cluster if things failed

@@ -2,8 +2,8 @@
 
 use super::error::{CliError, Exit, Kind};
 use super::{Context, Format, OutputFormat, term};
-use crate::api::Client;
-use crate::api::types::{
+use hafen_api::Client;
+use hafen_api::types::{
     AttemptOutcome, DeviceFault, DeviceView, FencingView, Health, MembershipView, NodeView, ResourceView, StatusView,
     TrialView, Verdict, WebhookView,
 };
@@ -356,7 +356,7 @@ fn webhooks(webhook: &WebhookView, status: &StatusView) -> Option<Vec<String>> {
 }
 
 fn overrides(status: &StatusView) -> Vec<Vec<String>> {
-    let row = |o: &crate::api::types::OverrideView| {
+    let row = |o: &hafen_api::types::OverrideView| {
         let ends = match o.expires_ms {
             Some(at) => format!("ends in {}", term::age(at, status.now_ms)),
             None => "until cleared".to_owned(),

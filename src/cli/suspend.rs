@@ -3,7 +3,7 @@
 use super::Context;
 use super::error::{CliError, Exit, Kind};
 use super::operate::{Wish, operate};
-use crate::api::types::Operation;
+use hafen_api::types::Operation;
 
 /// Accept no new target for a while
 ///

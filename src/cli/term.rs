@@ -112,7 +112,7 @@ pub fn time_ms(ms: u64) -> String {
 pub fn parse_until(text: &str, now: &jiff::Zoned) -> Result<u64, String> {
     let to_ms = |moment: jiff::Timestamp| u64::try_from(moment.as_millisecond()).unwrap_or(0);
     let now_ms = to_ms(now.timestamp());
-    let at = if let Ok(duration) = crate::model::duration::parse(text) {
+    let at = if let Ok(duration) = hafen_model::duration::parse(text) {
         now_ms.saturating_add(duration.as_millis() as u64)
     } else if let Ok(moment) = text.parse::<jiff::Timestamp>() {
         to_ms(moment)
@@ -130,7 +130,7 @@ pub fn parse_until(text: &str, now: &jiff::Zoned) -> Result<u64, String> {
 
 /// Parses a duration such as `5m`, for clap.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    crate::model::duration::parse(text)
+    hafen_model::duration::parse(text)
 }
 
 /// A number with its noun: `1 loss`, `2 losses`.

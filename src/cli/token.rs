@@ -2,7 +2,7 @@
 
 use super::error::{CliError, Exit};
 use super::{Context, Format, OutputFormat, term};
-use crate::api::types::{TokenRequest, TokenRoleName, TokenView};
+use hafen_api::types::{TokenRequest, TokenRoleName, TokenView};
 use std::time::Duration;
 
 /// Create a token that lets a machine join, or a person use the API

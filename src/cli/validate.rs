@@ -7,10 +7,10 @@
 use super::diagnostics::{self, Format};
 use super::error::CliError;
 use super::{files, term};
-use crate::manifest::codes::Code;
-use crate::manifest::{self, SignersFile, SourceFile, Tree, Waived};
-use crate::model::{AgentCatalogue, Diagnostic, Severity};
-use crate::whatif;
+use hafen_manifest::codes::Code;
+use hafen_manifest::{self as manifest, SignersFile, SourceFile, Tree, Waived};
+use hafen_model::{AgentCatalogue, Diagnostic, Severity};
+use hafen_whatif as whatif;
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn the_exit_code_tells_findings_from_not_knowing() {
-        let root = crate::model::testing::repository_path("");
+        let root = hafen_model::testing::repository_path("");
         assert_eq!(run(&args(root.join("manifests/quickstart"), true)), 0);
         assert_eq!(run(&args(root.join("manifests/nowhere"), false)), 2);
         let folder = tempfile::tempdir().unwrap();
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn the_catalogue_is_asked_for_the_agents_that_are_named() {
-        let root = crate::model::testing::repository_path("");
+        let root = hafen_model::testing::repository_path("");
         let mut asked = BTreeSet::new();
         run_with(&args(root.join("manifests/quickstart"), false), |names| {
             asked = names.clone();

@@ -5,8 +5,8 @@ mod console;
 use super::error::{CliError, Exit, Kind};
 use super::operate::{POLL, Waiting, Wish, operate};
 use super::{Context, Format, OutputFormat, restart, stop, term};
-use crate::api::types::{DiskView, GuestView, GuestsView, Operation, StatusView};
-use crate::model::guest::Size;
+use hafen_api::types::{DiskView, GuestView, GuestsView, Operation, StatusView};
+use hafen_model::guest::Size;
 use std::time::Instant;
 
 /// List, start and stop virtual machines, open their consoles, and look after their disks

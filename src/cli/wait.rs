@@ -3,7 +3,7 @@
 use super::error::{CliError, Exit, Kind};
 use super::operate::{POLL, timed_out};
 use super::{Context, term};
-use crate::api::types::{AttemptOutcome, Health, MembershipView, StatusView, TrialView, Verdict};
+use hafen_api::types::{AttemptOutcome, Health, MembershipView, StatusView, TrialView, Verdict};
 use std::time::{Duration, Instant};
 
 /// If the cluster is idle for this long and not healthy, waiting longer does not help.
@@ -168,7 +168,7 @@ fn unheard(status: &StatusView) -> Option<String> {
 mod tests {
     use super::super::status::tests::{example, healthy};
     use super::*;
-    use crate::api::types::HeldView;
+    use hafen_api::types::HeldView;
 
     #[test]
     fn synced_waits_for_what_is_not_yet_where_it_belongs() {

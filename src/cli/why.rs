@@ -8,14 +8,14 @@
 use super::error::{CliError, Exit};
 use super::offline::{Elsewhere, Lines};
 use super::{Context, Format, OutputFormat, term};
-use crate::api::client::escape;
-use crate::api::types::{
+use hafen_api::client::escape;
+use hafen_api::types::{
     ChainLink, EventWhyView, FileWhyView, LineCommit, Otherwise, OtherwiseChange, WhyInstance, WhyView,
 };
-use crate::api::words;
-use crate::model::{NodeId, ResourceId, Score, Spec};
-use crate::plan;
-use crate::state::State;
+use hafen_api::words;
+use hafen_model::{NodeId, ResourceId, Score, Spec};
+use hafen_plan as plan;
+use hafen_state::State;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -188,7 +188,7 @@ fn instance(found: &WhyInstance, commits: &Commits<'_>) -> String {
         super::status::verdict_word(found.verdict.verdict),
         found.verdict.reason
     );
-    let row = |c: &crate::api::types::Contribution| {
+    let row = |c: &hafen_api::types::Contribution| {
         let score = Score::new(i64::from(c.score)).to_string();
         let at = c.at.as_deref().map(|at| commits.told(at)).unwrap_or_default();
         vec![c.node.clone(), format!("{score:>9}"), c.reason.clone(), term::faint(&at)]
@@ -207,8 +207,8 @@ fn instance(found: &WhyInstance, commits: &Commits<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::types::{EventView, RuleView};
-    use crate::state::EventKind;
+    use hafen_api::types::{EventView, RuleView};
+    use hafen_state::EventKind;
 
     fn link(index: u64, kind: EventKind, text: &str) -> ChainLink {
         let event = EventView { index, at_ms: 1_777_636_800_123, kind, node: None, instance: None, text: text.into() };

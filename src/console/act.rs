@@ -3,13 +3,13 @@
 use super::pages::act::{Act, Outlook, Wish, page};
 use super::pages::frame::Said;
 use super::{Answer, Console, The, Who, caller, read};
-use crate::api::types::{
-    FenceKind, FenceRequest, Impact, OperateRequest, Operation, PushAnswer, PushRequest, SessionView,
-};
-use crate::api::{self, ApiError, Backend, ErrorCode, fencing};
-use crate::model::{Digest, duration};
 use axum::Extension;
 use axum::extract::{RawQuery, State};
+use hafen_api::types::{
+    FenceKind, FenceRequest, Impact, OperateRequest, Operation, PushAnswer, PushRequest, SessionView,
+};
+use hafen_api::{self as api, ApiError, Backend, ErrorCode, fencing};
+use hafen_model::{Digest, duration};
 
 pub async fn ask<B: Backend>(State(console): The<B>, Extension(who): Who, RawQuery(form): RawQuery) -> Answer {
     let asked = Asked::new(&console, &who, &form.unwrap_or_default())?;
@@ -58,7 +58,7 @@ impl<'a, B: Backend> Asked<'a, B> {
     async fn outlook(&self) -> Result<Outlook, ApiError> {
         let (backend, by) = (&*self.console.backend, caller(self.who));
         if backend.leadership().leader.is_none() {
-            return Err(crate::state::port::ProposeError::NoLeader.into());
+            return Err(hafen_state::port::ProposeError::NoLeader.into());
         }
         let (plan, stops) = match &self.act {
             Act::Operate(operation) => {
@@ -127,7 +127,7 @@ impl<'a, B: Backend> Asked<'a, B> {
             Act::Retry { retry } => match backend.push(push(retry), by).await? {
                 view if view.answer == PushAnswer::Accepted => Ok(format!("the cluster follows {retry:.8} again")),
                 view if view.answer == PushAnswer::Unknown => {
-                    Err(crate::state::port::ProposeError::Unknown(view.reason.unwrap_or_default()).into())
+                    Err(hafen_state::port::ProposeError::Unknown(view.reason.unwrap_or_default()).into())
                 }
                 view => Err(refused(view.reason)),
             },

@@ -2,13 +2,13 @@
 
 use super::pages::{door, frame};
 use super::{Answer, Failed, The, Who};
-use crate::api::types::SessionView;
-use crate::api::{ApiError, Backend, ErrorCode, sessions};
 use axum::Extension;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Redirect, Response};
+use hafen_api::types::SessionView;
+use hafen_api::{ApiError, Backend, ErrorCode, sessions};
 
 const COOKIE: &str = "__Host-hafen=";
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \

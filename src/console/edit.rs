@@ -3,11 +3,11 @@
 use super::pages::edit::{self, Draft, OPTIONS, Place};
 use super::pages::frame::Said;
 use super::{Answer, Console, The, Who, caller, read};
-use crate::api::types::{EditRequest, SessionView, TextView};
-use crate::api::{ApiError, Backend, ErrorCode};
-use crate::manifest::excerpt::Excerpt;
 use axum::Extension;
 use axum::extract::{Path, Query, State};
+use hafen_api::types::{EditRequest, SessionView, TextView};
+use hafen_api::{ApiError, Backend, ErrorCode};
+use hafen_manifest::excerpt::Excerpt;
 use std::collections::BTreeMap;
 
 pub async fn list<B: Backend>(State(console): The<B>, Extension(who): Who) -> Answer {

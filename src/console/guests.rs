@@ -3,15 +3,15 @@
 use super::pages::edit::Place;
 use super::pages::guests::{self, NewGuest};
 use super::{Answer, The, Who, caller, door};
-use crate::api::types::TextView;
-use crate::api::{ApiError, Backend, ErrorCode};
-use crate::model::Kind;
 use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{Html, IntoResponse};
 use futures_util::StreamExt;
+use hafen_api::types::TextView;
+use hafen_api::{ApiError, Backend, ErrorCode};
+use hafen_model::Kind;
 use serde::Deserialize;
 use std::time::Duration;
 

@@ -10,10 +10,10 @@
 use super::DaemonError;
 use super::setup::NodeFacts;
 use super::shared::Daemon;
-use crate::log::{self, LogError};
-use crate::model::NodeId;
-use crate::net::PeerAddr;
-use crate::state::State;
+use hafen_log::{self as log, LogError};
+use hafen_model::NodeId;
+use hafen_net::PeerAddr;
+use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -207,9 +207,9 @@ fn in_words(facts: &NodeFacts, state: &State, missing: &[String]) -> Option<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Digest, LogIndex};
-    use crate::state::testing::World;
-    use crate::state::{Admitted, Target};
+    use hafen_model::{Digest, LogIndex};
+    use hafen_state::testing::World;
+    use hafen_state::{Admitted, Target};
 
     fn ip(last: u8) -> Vec<IpAddr> {
         vec![IpAddr::from([192, 0, 2, last])]

@@ -8,12 +8,12 @@
 //! machine gets a higher number, so that the cluster refuses the old one if it comes back.
 
 use super::shared::Daemon;
-use crate::api::types::{FenceKind, FenceRequest};
-use crate::api::{ApiError, ErrorCode, fencing};
-use crate::model::NodeId;
-use crate::net::JoinRequest;
-use crate::state::port::Log;
-use crate::state::{Command, Membership, SECTIONS_LEVEL, State};
+use hafen_api::types::{FenceKind, FenceRequest};
+use hafen_api::{ApiError, ErrorCode, fencing};
+use hafen_model::NodeId;
+use hafen_net::JoinRequest;
+use hafen_state::port::Log;
+use hafen_state::{Command, Membership, SECTIONS_LEVEL, State};
 use std::time::Duration;
 
 /// How long the leader may take to remove the old member. The joining machine waits longer for its answer.
@@ -98,9 +98,9 @@ fn not_proven(state: &State, name: &NodeId, here: &NodeId) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{AttemptId, FencingAction, Incarnation};
-    use crate::state::testing::World;
-    use crate::state::{Attempt, NodeState, SwitchOn};
+    use hafen_model::{AttemptId, FencingAction, Incarnation};
+    use hafen_state::testing::World;
+    use hafen_state::{Attempt, NodeState, SwitchOn};
 
     fn with(membership: Membership) -> State {
         let mut state = World::new(&["n1", "n2", "n3"]).state;

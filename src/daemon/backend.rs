@@ -4,25 +4,25 @@
 use super::admit::Place;
 use super::shared::{Daemon, lock};
 use super::{DaemonError, outputs, push, secrets, shims};
-use crate::api::guests::OpenConsole;
-use crate::api::planned::predict;
-use crate::api::types::{
+use axum::Router;
+use hafen_api::guests::OpenConsole;
+use hafen_api::planned::predict;
+use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
     FenceRequest, FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall,
     ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenRoleName, TokenView, VerdictView, WhyView,
 };
-use crate::api::{
+use hafen_api::{
     Access, Alone, ApiError, Backend, Caller, Door, ErrorCode, Webhooks, fence_check, fencing, operate, router, socket,
     words,
 };
-use crate::manifest::{SourceFile, Tree};
-use crate::model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
-use crate::net::{self, JoinGrant, JoinRequest, JoinToken, TokenRole, token};
-use crate::reconcile;
-use crate::source::receive::PushOptions;
-use crate::state::port::{Applied, Leadership, Log, ProposeError};
-use crate::state::{Command, Event, State, StateDocument, Token, TokenFor};
-use axum::Router;
+use hafen_manifest::{SourceFile, Tree};
+use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
+use hafen_net::{self as net, JoinGrant, JoinRequest, JoinToken, TokenRole, token};
+use hafen_reconcile as reconcile;
+use hafen_source::receive::PushOptions;
+use hafen_state::port::{Applied, Leadership, Log, ProposeError};
+use hafen_state::{Command, Event, State, StateDocument, Token, TokenFor};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -41,7 +41,7 @@ type Answer<T> = Result<T, ApiError>;
 
 /// The routes on the cluster's port that need a token or a session.
 pub(super) fn remote_routes(daemon: Arc<Daemon>) -> Router {
-    router(Arc::clone(&daemon), Door::Network).merge(crate::console::router(daemon))
+    router(Arc::clone(&daemon), Door::Network).merge(hafen_console::router(daemon))
 }
 
 /// Opens the local socket and serves it in the background.
@@ -182,9 +182,9 @@ impl Backend for Daemon {
     }
 
     async fn push(&self, request: PushRequest, by: Caller) -> Answer<PushView> {
-        let revision = crate::model::Revision::from(request.revision.as_str());
+        let revision = hafen_model::Revision::from(request.revision.as_str());
         let view = push::push(self, request, by).await?;
-        if view.answer == crate::api::types::PushAnswer::Accepted {
+        if view.answer == hafen_api::types::PushAnswer::Accepted {
             // Move `main` at once, so that the pusher's git shows the new tip. `sync` would do the same a little later.
             let repo = self.repo().clone();
             let moved = tokio::task::spawn_blocking(move || repo.set_main(&revision)).await;
@@ -377,7 +377,7 @@ impl Backend for Daemon {
         Daemon::agreed_ms(self)
     }
 
-    fn kept(&self) -> &crate::api::backend::Kept {
+    fn kept(&self) -> &hafen_api::backend::Kept {
         &self.kept
     }
 

@@ -1,8 +1,8 @@
 //! What this node has found out for earlier questions: the commits behind lines, and checked signatures.
 
-use crate::api::types::SignatureView;
-use crate::model::{Digest, Revision};
-use crate::source::CommitInfo;
+use hafen_api::types::SignatureView;
+use hafen_model::{Digest, Revision};
+use hafen_source::CommitInfo;
 use std::collections::BTreeMap;
 
 /// How many signatures are remembered: twice as many as one answer can name. Each needs some hundred bytes.

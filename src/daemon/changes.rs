@@ -2,8 +2,8 @@
 //! many of them are open.
 
 use super::shared::Daemon;
-use crate::api::Backend;
-use crate::state::port::Log;
+use hafen_api::Backend;
+use hafen_state::port::Log;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,12 +4,12 @@
 //! target's files. Before the first push every document counts as added.
 
 use super::shared::{Daemon, blocking};
-use crate::api::differences;
-use crate::api::types::DiffView;
-use crate::manifest::{self, SourceFile};
-use crate::model::{Listing, Revision};
-use crate::state::State;
-use crate::state::port::Log;
+use hafen_api::differences;
+use hafen_api::types::DiffView;
+use hafen_manifest::{self as manifest, SourceFile};
+use hafen_model::{Listing, Revision};
+use hafen_state::State;
+use hafen_state::port::Log;
 
 /// The revision and the manifests of the target. The error says why they cannot be read.
 pub(super) async fn target(daemon: &Daemon, state: &State) -> Result<Option<(Revision, Listing)>, String> {

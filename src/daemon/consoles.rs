@@ -2,15 +2,15 @@
 //! names it. A node passes both on to the guest's host.
 
 use super::shared::{Daemon, lock};
-use crate::agent::guest::Console;
-use crate::api::guests::{CONSOLE_HEADER, OpenConsole, host_of};
-use crate::api::{ApiError, Caller, ErrorCode};
-use crate::model::{Digest, NodeId, ResourceId};
-use crate::net::{NetError, Repeat};
-use crate::state::Command;
-use crate::state::port::Log;
 use axum::body::{Body, Bytes};
 use futures_util::StreamExt;
+use hafen_agent::guest::Console;
+use hafen_api::guests::{CONSOLE_HEADER, OpenConsole, host_of};
+use hafen_api::{ApiError, Caller, ErrorCode};
+use hafen_model::{Digest, NodeId, ResourceId};
+use hafen_net::{NetError, Repeat};
+use hafen_state::Command;
+use hafen_state::port::Log;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use nix::sys::termios;
 use ring::rand::{SecureRandom, SystemRandom};

@@ -50,7 +50,7 @@ impl Room {
         })
     }
 
-    fn trouble(self, node: &crate::model::NodeId, path: &Path) -> Option<String> {
+    fn trouble(self, node: &hafen_model::NodeId, path: &Path) -> Option<String> {
         let path = path.display();
         if self.read_only {
             return Some(format!("the disk of `{path}` on {node} is read-only: {node} stops at its next write"));

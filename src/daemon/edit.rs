@@ -5,15 +5,15 @@
 
 use super::push;
 use super::shared::{Daemon, blocking};
-use crate::api::types::{EditRequest, EditView, PushAnswer, PushRequest, TextView};
-use crate::api::{ApiError, Backend, Caller, ErrorCode, sessions};
-use crate::model::{Revision, Spec};
-use crate::source::{Edit, SourceError};
-use crate::state::port::ProposeError;
+use hafen_api::types::{EditRequest, EditView, PushAnswer, PushRequest, TextView};
+use hafen_api::{ApiError, Backend, Caller, ErrorCode, sessions};
+use hafen_model::{Revision, Spec};
+use hafen_source::{Edit, SourceError};
+use hafen_state::port::ProposeError;
 use std::time::Duration;
 
 /// The largest file that is shown: as large as all manifests together may be.
-const MAX_BYTES: u64 = crate::model::files::MAX_TOTAL_BYTES;
+const MAX_BYTES: u64 = hafen_model::files::MAX_TOTAL_BYTES;
 /// A person waits for the forge.
 const SEND_TIME: Duration = Duration::from_secs(20);
 

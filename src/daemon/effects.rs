@@ -3,11 +3,11 @@
 use super::outputs::Outputs;
 use super::transport::PeerTransport;
 use super::{fencing, report};
-use crate::agent::{Runner, Watchdog};
-use crate::log::RaftLog;
-use crate::net::Heartbeats;
-use crate::reconcile::{Effect, Event};
-use crate::state::port::Log;
+use hafen_agent::{Runner, Watchdog};
+use hafen_log::RaftLog;
+use hafen_net::Heartbeats;
+use hafen_reconcile::{Effect, Event};
+use hafen_state::port::Log;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::mpsc;

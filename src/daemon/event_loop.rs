@@ -6,16 +6,16 @@
 
 use super::effects::Performer;
 use super::transport::PeerTransport;
-use crate::agent::Death;
-use crate::log::{RaftLog, Stand};
-use crate::model::{Detection, DeviceId};
-use crate::net::{Heartbeats, Peers, clock};
-use crate::plan::Graph;
-use crate::reconcile::{
+use hafen_agent::Death;
+use hafen_log::{RaftLog, Stand};
+use hafen_model::{Detection, DeviceId};
+use hafen_net::{Heartbeats, Peers, clock};
+use hafen_plan::Graph;
+use hafen_reconcile::{
     Checked, Config, Contacts, DeviceAnswers, Effect, Event, LONGEST_REST, Lag, Node, Paces, Uncommitted,
 };
-use crate::state::ClaimKey;
-use crate::state::port::Log;
+use hafen_state::ClaimKey;
+use hafen_state::port::Log;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,7 +228,7 @@ fn resting(detection: &Detection) -> tokio::time::Interval {
 fn with_the_rest(
     first: Event,
     events: &mut mpsc::UnboundedReceiver<Event>,
-    states: &mut watch::Receiver<Arc<crate::state::State>>,
+    states: &mut watch::Receiver<Arc<hafen_state::State>>,
 ) -> Vec<Event> {
     let mut all = vec![first];
     while all.len() < MAX_AT_ONCE

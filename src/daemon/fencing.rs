@@ -4,10 +4,10 @@
 //! [`switch_off`] → a [`FenceOutcome`]. It is `Off` only if every `off` succeeded and every device read off after the
 //! last `off`. A time-out of one device or of the whole attempt is a failure. Nothing is kept between attempts.
 
-use crate::agent::{FenceReading, FenceReport, FenceRequest, Runner, Verb};
-use crate::model::{DeviceId, FencingDevice, NodeId, duration};
-use crate::reconcile::Checked;
-use crate::state::FenceOutcome;
+use hafen_agent::{FenceReading, FenceReport, FenceRequest, Runner, Verb};
+use hafen_model::{DeviceId, FencingDevice, NodeId, duration};
+use hafen_reconcile::Checked;
+use hafen_state::FenceOutcome;
 use std::future::Future;
 use std::time::Duration;
 

@@ -9,14 +9,14 @@
 
 use super::push;
 use super::shared::{Daemon, blocking};
-use crate::api::types::{PushAnswer, PushRequest};
-use crate::api::{Access, Backend, Caller};
-use crate::model::secret::covered;
-use crate::model::{ChangeWindow, CommitState, Revision, Source};
-use crate::net::Repeat;
-use crate::source::{LocalWatch, watch_local};
-use crate::state::port::Log;
-use crate::state::{Command, OUTBOX_LEVEL};
+use hafen_api::types::{PushAnswer, PushRequest};
+use hafen_api::{Access, Backend, Caller};
+use hafen_model::secret::covered;
+use hafen_model::{ChangeWindow, CommitState, Revision, Source};
+use hafen_net::Repeat;
+use hafen_source::{LocalWatch, watch_local};
+use hafen_state::port::Log;
+use hafen_state::{Command, OUTBOX_LEVEL};
 use hyper::body::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +100,7 @@ pub(super) async fn follow_source(daemon: Arc<Daemon>) {
     }
 }
 
-fn url_of(state: &crate::state::State) -> Option<Source> {
+fn url_of(state: &hafen_state::State) -> Option<Source> {
     state.spec().and_then(|spec| spec.cluster.source.clone()).filter(|source| source.url.is_some())
 }
 

@@ -8,12 +8,12 @@
 
 use super::push::rules;
 use super::shared::{Daemon, blocking};
-use crate::api::types::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
-use crate::api::{ApiError, Backend, ErrorCode};
-use crate::model::Revision;
-use crate::source::{CommitInfo, Signature};
-use crate::state::port::Log;
-use crate::state::{EventKind, State};
+use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
+use hafen_api::{ApiError, Backend, ErrorCode};
+use hafen_model::Revision;
+use hafen_source::{CommitInfo, Signature};
+use hafen_state::port::Log;
+use hafen_state::{EventKind, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

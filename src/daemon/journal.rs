@@ -3,9 +3,9 @@
 //! No decision depends on it. So it is not synced, a damaged line is skipped, and after an error it is written anew.
 
 use super::shared::{Daemon, MAX_EVENTS, lock};
-use crate::api::past::{Moment, Past};
-use crate::api::{Backend, map};
-use crate::model::LogIndex;
+use hafen_api::past::{Moment, Past};
+use hafen_api::{Backend, map};
+use hafen_model::LogIndex;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};

@@ -6,11 +6,11 @@
 
 use super::addresses::Moved;
 use super::transport::PeerTransport;
-use crate::log::{RaftLog, RaftNode};
-use crate::model::NodeId;
-use crate::net::{Heartbeats, PeerAddr, Peers};
-use crate::reconcile::desired_voters;
-use crate::state::{Membership, State, Token};
+use hafen_log::{RaftLog, RaftNode};
+use hafen_model::NodeId;
+use hafen_net::{Heartbeats, PeerAddr, Peers};
+use hafen_reconcile::desired_voters;
+use hafen_state::{Membership, State, Token};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -122,7 +122,7 @@ async fn change_one(
     state: &State,
     members: &BTreeMap<NodeId, RaftNode>,
     voters: &[NodeId],
-) -> Result<bool, crate::log::MembershipError> {
+) -> Result<bool, hafen_log::MembershipError> {
     for (name, admitted) in &state.admitted {
         let document = state.spec().and_then(|spec| spec.nodes.get(name));
         let addresses = document.map_or(&admitted.addresses, |node| &node.addresses).clone();
@@ -165,14 +165,14 @@ async fn change_one(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Digest, Incarnation};
-    use crate::state::{NodeState, TokenFor};
+    use hafen_model::{Digest, Incarnation};
+    use hafen_state::{NodeState, TokenFor};
 
     #[test]
     fn a_node_is_tried_where_git_sees_it_and_where_it_joined_each_address_once() {
         let ip = |last| IpAddr::from([192, 0, 2, last]);
         let mut state = State::default();
-        let admitted = crate::state::Admitted { addresses: vec![ip(1), ip(2)], port: 7443 };
+        let admitted = hafen_state::Admitted { addresses: vec![ip(1), ip(2)], port: 7443 };
         state.admitted.insert("n2".into(), admitted);
         let moved: Moved = [("n2".into(), vec![ip(1), ip(3)])].into();
         let peer = &peers_of(&state, &"n1".into(), &moved)["n2"];

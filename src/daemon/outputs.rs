@@ -3,12 +3,12 @@
 //! It may tell more than the log should, so it stays out of the log. Another node gets it only when an operator asks.
 
 use super::shared::Daemon;
-use crate::api::types::OutputView;
-use crate::api::{ApiError, ErrorCode, operate};
-use crate::model::duration;
-use crate::model::{ActionKind, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, Outcome, ResourceId};
-use crate::state::State;
-use crate::state::port::Log;
+use hafen_api::types::OutputView;
+use hafen_api::{ApiError, ErrorCode, operate};
+use hafen_model::duration;
+use hafen_model::{ActionKind, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, Outcome, ResourceId};
+use hafen_state::State;
+use hafen_state::port::Log;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -77,7 +77,7 @@ impl Outputs {
     pub fn keep(&self, request: AgentRequest, outcome: &Outcome) {
         let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if runs.len() < MAX_OUTPUTS || runs.contains_key(&request.instance) {
-            let run = LastRun { request, outcome: outcome.clone(), at_ms: crate::net::clock::wall_ms() };
+            let run = LastRun { request, outcome: outcome.clone(), at_ms: hafen_net::clock::wall_ms() };
             match runs.get(&run.request.instance).is_some_and(|last| last.outlasts(&run)) {
                 true => {}
                 false => _ = runs.insert(run.request.instance.clone(), run),
@@ -117,7 +117,7 @@ pub(super) fn here(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, 
 }
 
 pub(super) async fn of_other(daemon: &Daemon, instance: &InstanceId, node: &NodeId) -> Result<OutputView, ApiError> {
-    let path = ROUTE.replace("{instance}", &crate::api::client::escape(&instance.to_string()));
+    let path = ROUTE.replace("{instance}", &hafen_api::client::escape(&instance.to_string()));
     let answer = daemon.peers().get(node, &path, ASK_TIME).await;
     let answer =
         answer.map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("{node} could not be asked: {error}")))?;
@@ -146,8 +146,8 @@ pub(super) fn nothing(state: &State, name: &InstanceId, members: &[&ResourceId],
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Definition, Epoch, Resource};
-    use crate::state::testing::World;
+    use hafen_model::{Definition, Epoch, Resource};
+    use hafen_state::testing::World;
     use std::time::Duration;
 
     fn ran(outputs: &Outputs, instance: &str, kind: ActionKind, code: i32) {

@@ -30,7 +30,7 @@ pub(super) fn mend(data_dir: &Path) -> Result<(), DaemonError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::{InitOptions, setup};
+    use crate::{InitOptions, setup};
 
     #[tokio::test]
     async fn what_init_writes_is_private_and_what_is_not_is_mended() {

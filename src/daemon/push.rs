@@ -6,19 +6,19 @@
 
 use super::shared::{Daemon, blocking};
 use super::sync::store_on_quorum;
-use crate::api::planned::plan_view;
-use crate::api::types::{CheckView, PlanView, PushAnswer, PushRequest, PushView};
-use crate::api::{ApiError, Caller, ErrorCode, planned};
-use crate::manifest::codes::Code;
-use crate::manifest::{self, Tree};
-use crate::model::{ChangeWindow, Closed, Diagnostic, Kind, NodeRole, Revision, Severity, Spec};
-use crate::source::receive::PushOptions;
-use crate::source::{PushedRules, Repo, SourceError};
-use crate::state::clear_newer;
-use crate::state::port::{Log, ProposeError};
-use crate::state::target::spec_to_chunks;
-use crate::state::{Command, Membership, Refusal, State};
-use crate::whatif;
+use hafen_api::planned::plan_view;
+use hafen_api::types::{CheckView, PlanView, PushAnswer, PushRequest, PushView};
+use hafen_api::{ApiError, Caller, ErrorCode, planned};
+use hafen_manifest::codes::Code;
+use hafen_manifest::{self as manifest, Tree};
+use hafen_model::{ChangeWindow, Closed, Diagnostic, Kind, NodeRole, Revision, Severity, Spec};
+use hafen_source::receive::PushOptions;
+use hafen_source::{PushedRules, Repo, SourceError};
+use hafen_state::clear_newer;
+use hafen_state::port::{Log, ProposeError};
+use hafen_state::target::spec_to_chunks;
+use hafen_state::{Command, Membership, Refusal, State};
+use hafen_whatif as whatif;
 use std::path::Path;
 use std::time::Duration;
 
@@ -141,7 +141,7 @@ fn first_few(names: &[String]) -> String {
 
 /// Refuses a push for reasons that are not errors in the manifests.
 fn refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<String> {
-    if !spec.files.is_empty() && state.feature_level < crate::state::SECTIONS_LEVEL {
+    if !spec.files.is_empty() && state.feature_level < hafen_state::SECTIONS_LEVEL {
         return Some(
             "`files` and guests need this version of hafen on every node: an older one would start services without them".into(),
         );
@@ -176,7 +176,7 @@ fn refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -
         return Some("no node would have a vote: at least one Node needs `role: Voter`".into());
     }
     let me = daemon.facts().name.clone();
-    let up = |name: &&&crate::model::NodeId| {
+    let up = |name: &&&hafen_model::NodeId| {
         **name == &me || state.nodes.get(**name).is_some_and(|node| node.membership == Membership::Online)
     };
     // Nodes that have not joined yet get their vote when they join. The voters that have joined must have a quorum.

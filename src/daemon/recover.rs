@@ -12,11 +12,11 @@
 use super::DaemonError;
 use super::setup::{NodeFacts, log_identity};
 use super::shared::Daemon;
-use crate::log::{self, RaftNode};
-use crate::model::NodeId;
-use crate::net::{Heartbeats, Identity};
-use crate::state::Command;
-use crate::state::port::Log;
+use hafen_log::{self as log, RaftNode};
+use hafen_model::NodeId;
+use hafen_net::{Heartbeats, Identity};
+use hafen_state::Command;
+use hafen_state::port::Log;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -4,8 +4,8 @@
 //! a new token is valid at once. No text contains the token. The cluster never waits for a report.
 
 use super::secrets;
-use crate::forge::{Forge, ForgeError, Token};
-use crate::model::{CommitStatus, Delivery, ReportTo};
+use hafen_forge::{Forge, ForgeError, Token};
+use hafen_model::{CommitStatus, Delivery, ReportTo};
 use std::time::Duration;
 
 /// Time-out from reading the token to the last byte of the answer. A new leader waits longer than this before its first
@@ -30,7 +30,7 @@ async fn tell_now(to: ReportTo, status: &CommitStatus) -> (Delivery, Option<Dura
         Err(error @ ForgeError::UnknownCommit { .. }) => (Delivery::GivenUp(error.to_string()), None),
         Err(error) => {
             let after = error.retry_after();
-            (Delivery::Failing(error.to_string().replace(&token, crate::model::secret::HIDDEN)), after)
+            (Delivery::Failing(error.to_string().replace(&token, hafen_model::secret::HIDDEN)), after)
         }
     }
 }

@@ -6,10 +6,10 @@
 
 use super::recover::CONDITION;
 use super::shared::Daemon;
-use crate::log::{Awaited, LogError, Reverted};
-use crate::model::{BootId, duration};
-use crate::net::Heartbeats;
-use crate::reconcile::{Event, Retirement};
+use hafen_log::{Awaited, LogError, Reverted};
+use hafen_model::{BootId, duration};
+use hafen_net::Heartbeats;
+use hafen_reconcile::{Event, Retirement};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -126,8 +126,8 @@ pub(super) async fn tell_who_is_awaited(daemon: Arc<Daemon>) {
     }
 }
 
-fn in_words(me: &crate::model::NodeId, awaited: &Awaited) -> Option<String> {
-    let names = |nodes: &[crate::model::NodeId]| nodes.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(", ");
+fn in_words(me: &hafen_model::NodeId, awaited: &Awaited) -> Option<String> {
+    let names = |nodes: &[hafen_model::NodeId]| nodes.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(", ");
     match awaited {
         Awaited::Nobody => None,
         Awaited::Majority(silent) => Some(format!(

@@ -4,9 +4,9 @@
 //! anywhere in the same revision. A base outside the repository has no files, and `manifest::load` reports it at the
 //! line that names it.
 
-use crate::manifest::{self, SourceFile, Tree};
-use crate::model::Revision;
-use crate::source::{ReadLimits, Repo, SourceError};
+use hafen_manifest::{self as manifest, SourceFile, Tree};
+use hafen_model::Revision;
+use hafen_source::{ReadLimits, Repo, SourceError};
 
 /// Reads the manifests. The limits apply to all folders together.
 pub fn manifests(repo: &Repo, revision: &Revision, below: &str) -> Result<Tree, SourceError> {
@@ -28,7 +28,7 @@ pub fn manifests(repo: &Repo, revision: &Revision, below: &str) -> Result<Tree, 
             result => result,
         },
     })?;
-    let named = repo.named_files(revision, crate::files::MAX_TEMPLATE_BYTES as u64)?;
+    let named = repo.named_files(revision, hafen_files::MAX_TEMPLATE_BYTES as u64)?;
     let files = manifest::with_templates(files, named)?;
     // A base may be a folder that was read already.
     passed_over.sort();

@@ -5,10 +5,10 @@
 //! heartbeats, then the time, then ask the majority.
 
 use super::transport::PeerTransport;
-use crate::log::RaftLog;
-use crate::net::{Heartbeats, clock};
-use crate::reconcile::Event;
-use crate::state::port::Log;
+use hafen_log::RaftLog;
+use hafen_net::{Heartbeats, clock};
+use hafen_reconcile::Event;
+use hafen_state::port::Log;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;

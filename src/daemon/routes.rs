@@ -3,11 +3,6 @@
 use super::shared::Daemon;
 use super::transport::REPLACED;
 use super::{consoles, guests, outputs, try_files};
-use crate::log::{HandleError, RpcKind};
-use crate::model::{NodeId, Revision};
-use crate::net::{PeerCert, belongs_to};
-use crate::source::{Arrived, PART_BYTES, SourceError};
-use crate::state::port::Log;
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
@@ -16,6 +11,11 @@ use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use hafen_log::{HandleError, RpcKind};
+use hafen_model::{NodeId, Revision};
+use hafen_net::{PeerCert, belongs_to};
+use hafen_source::{Arrived, PART_BYTES, SourceError};
+use hafen_state::port::Log;
 use serde::Deserialize;
 use std::sync::Arc;
 
@@ -27,11 +27,11 @@ pub(super) fn node_routes(daemon: Arc<Daemon>) -> Router {
         .route("/node/raft/{kind}", post(raft))
         .route(
             "/node/git/pack",
-            get(give_pack).post(take_pack.layer(DefaultBodyLimit::max(crate::source::MAX_PACK_BYTES as usize))),
+            get(give_pack).post(take_pack.layer(DefaultBodyLimit::max(hafen_source::MAX_PACK_BYTES as usize))),
         )
         .route(
             try_files::ROUTE,
-            post(try_sets.layer(DefaultBodyLimit::max(crate::model::files::MAX_TOTAL_BYTES as usize))),
+            post(try_sets.layer(DefaultBodyLimit::max(hafen_model::files::MAX_TOTAL_BYTES as usize))),
         )
         .route(guests::ROUTE, post(answer_about_guest))
         .route(consoles::OPEN_ROUTE, post(open_console))
@@ -103,7 +103,7 @@ async fn raft(
 
 /// The node whose certificate a machine shows although another machine has joined under that name since. A member that
 /// has not applied this yet knows a lower number, and answers as usual.
-fn replaced(state: &crate::state::State, names: &[String], machine: u64) -> Option<NodeId> {
+fn replaced(state: &hafen_state::State, names: &[String], machine: u64) -> Option<NodeId> {
     let (name, _) =
         state.nodes.iter().find(|(name, node)| node.incarnation.boot.machine() > machine && belongs_to(names, name))?;
     Some(name.clone())

@@ -9,14 +9,14 @@ use super::{
     DaemonError, RunOptions, addresses, backend, disk, follow, history, members, private, recover, retired, rounds,
     routes, setup, shared, sync,
 };
-use crate::agent::{self, Runner, Watchdog, install_shims};
-use crate::log::{self, RaftLog};
-use crate::model::Detection;
-use crate::net::{self, HeartbeatConfig, Heartbeats, Identity, Peers, clock};
-use crate::reconcile;
-use crate::source::Repo;
-use crate::state::port::Log;
-use crate::state::{FEATURE_LEVEL, JoinFacts};
+use hafen_agent::{self as agent, Runner, Watchdog, install_shims};
+use hafen_log::{self as log, RaftLog};
+use hafen_model::Detection;
+use hafen_net::{self as net, HeartbeatConfig, Heartbeats, Identity, Peers, clock};
+use hafen_reconcile as reconcile;
+use hafen_source::Repo;
+use hafen_state::port::Log;
+use hafen_state::{FEATURE_LEVEL, JoinFacts};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -203,7 +203,7 @@ fn run_dir(data_dir: &std::path::Path) -> PathBuf {
 
 /// The public key for which this node's secrets are encrypted. Nodes that need no secrets have no key.
 fn recipient() -> Option<String> {
-    use crate::agent::secrets::{KeyError, Keys, key_file};
+    use hafen_agent::secrets::{KeyError, Keys, key_file};
     match Keys::read(&key_file()) {
         Ok(keys) => keys.recipients().into_iter().next(),
         Err(KeyError::Missing { .. }) => None,

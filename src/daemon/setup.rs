@@ -2,10 +2,10 @@
 
 use super::DaemonError;
 use super::addresses::Moved;
-use crate::log::{self, RaftLog, RaftNode};
-use crate::model::NodeId;
-use crate::net::identity;
-use crate::net::{Identity, JoinGrant, JoinKey, JoinRequest, JoinToken, PeerAddr, PinnedClient, clock};
+use hafen_log::{self as log, RaftLog, RaftNode};
+use hafen_model::NodeId;
+use hafen_net::identity;
+use hafen_net::{Identity, JoinGrant, JoinKey, JoinRequest, JoinToken, PeerAddr, PinnedClient, clock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -243,7 +243,7 @@ impl log::Transport for Nobody {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::{TokenRole, token};
+    use hafen_net::{TokenRole, token};
 
     #[test]
     fn a_join_that_did_not_end_may_begin_anew_and_no_other_node_is_touched() {

@@ -6,18 +6,18 @@ use super::event_loop::Insight;
 use super::outputs::Outputs;
 use super::setup::NodeFacts;
 use super::transport::PeerTransport;
-use crate::agent::Runner;
-use crate::agent::shim::Dampening;
-use crate::api::backend::Kept;
-pub(super) use crate::api::backend::lock;
-use crate::api::{ApiError, Webhooks, operate};
-use crate::log::RaftLog;
-use crate::model::{BootId, LogIndex, causes};
-use crate::net::{self, Heartbeats, Identity, PeerAddr, Peers};
-use crate::reconcile;
-use crate::source::{Repo, SourceError};
-use crate::state::port::{Applied, Log};
-use crate::state::{Command, Event};
+use hafen_agent::Runner;
+use hafen_agent::shim::Dampening;
+use hafen_api::backend::Kept;
+pub(super) use hafen_api::backend::lock;
+use hafen_api::{ApiError, Webhooks, operate};
+use hafen_log::RaftLog;
+use hafen_model::{BootId, LogIndex, causes};
+use hafen_net::{self as net, Heartbeats, Identity, PeerAddr, Peers};
+use hafen_reconcile as reconcile;
+use hafen_source::{Repo, SourceError};
+use hafen_state::port::{Applied, Log};
+use hafen_state::{Command, Event};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -114,7 +114,7 @@ impl Daemon {
         lock(&self.signatures)
     }
     /// The newest action graph of this node.
-    pub fn graph(&self) -> Arc<crate::plan::Graph> {
+    pub fn graph(&self) -> Arc<hafen_plan::Graph> {
         self.parts.insight.borrow().graph.clone()
     }
     pub fn leaves_for_good(&self) -> bool {

@@ -2,21 +2,21 @@
 
 use super::shared::{Daemon, lock};
 use super::transport::PeerTransport;
-use crate::agent::shim::{
+use hafen_agent::shim::{
     self, ClusterStatus, Dampened, Lifetime, Owner, ShimAnswer, ShimCall, ShimCopy, ShimNode, Style,
 };
-use crate::api::types::{ShimCall as Request, ShimView};
-use crate::log::RaftLog;
-use crate::model::{NodeId, QuorumLoss, Role};
-use crate::state::port::Log;
-use crate::state::{Claim, ClaimKey, Command, Membership, NodeState, OverrideKind, Phase, Scope, State};
+use hafen_api::types::{ShimCall as Request, ShimView};
+use hafen_log::RaftLog;
+use hafen_model::{NodeId, QuorumLoss, Role};
+use hafen_state::port::Log;
+use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, OverrideKind, Phase, Scope, State};
 use std::time::Duration;
 
 /// How long a call waits until this node has applied its change. That usually takes milliseconds.
 const APPLIED: Duration = Duration::from_secs(2);
 
 pub(super) async fn answer(daemon: &Daemon, request: Request) -> ShimView {
-    if let (crate::agent::guest::HANDLER, [disk]) = (request.name.as_str(), request.arguments.as_slice()) {
+    if let (hafen_agent::guest::HANDLER, [disk]) = (request.name.as_str(), request.arguments.as_slice()) {
         return super::guests::fence_peer(daemon, disk.as_str().into()).await;
     }
     let instance = request.environment.get("OCF_RESOURCE_INSTANCE").map(String::as_str);

@@ -5,10 +5,10 @@
 //! the others. No running service depends on them.
 
 use super::shared::{Daemon, blocking};
-use crate::api::Backend;
-use crate::model::{NodeId, Revision};
-use crate::source::Arrived;
-use crate::state::port::Log;
+use hafen_api::Backend;
+use hafen_model::{NodeId, Revision};
+use hafen_source::Arrived;
+use hafen_state::port::Log;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -148,14 +148,14 @@ async fn send_pack(
     revision: &Revision,
 ) -> Result<(), String> {
     let path = format!("/node/git/pack?revision={revision}");
-    let sent = daemon.peers().post(voter, &path, pack, PACK_TIMEOUT, crate::net::Repeat::Harmless).await;
+    let sent = daemon.peers().post(voter, &path, pack, PACK_TIMEOUT, hafen_net::Repeat::Harmless).await;
     match sent {
         Ok(_) => Ok(()),
         // The voter lacks the objects on which this pack is based, so send all of them.
-        Err(crate::net::NetError::Status { .. }) => {
+        Err(hafen_net::NetError::Status { .. }) => {
             let (repo, wanted) = (daemon.repo().clone(), revision.clone());
             let whole = blocking(move || repo.pack(&wanted, &[])).await?;
-            let again = daemon.peers().post(voter, &path, whole.into(), PACK_TIMEOUT, crate::net::Repeat::Harmless);
+            let again = daemon.peers().post(voter, &path, whole.into(), PACK_TIMEOUT, hafen_net::Repeat::Harmless);
             again.await.map(|_| ()).map_err(|error| error.to_string())
         }
         Err(error) => Err(error.to_string()),

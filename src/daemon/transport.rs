@@ -1,8 +1,8 @@
 //! Sends the log's requests to peers, over all their links.
 
-use crate::log::{RpcKind, Transport, TransportError};
-use crate::model::NodeId;
-use crate::net::{NetError, Peers, Repeat};
+use hafen_log::{RpcKind, Transport, TransportError};
+use hafen_model::NodeId;
+use hafen_net::{NetError, Peers, Repeat};
 use hyper::body::Bytes;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -90,7 +90,7 @@ mod tests {
         let released =
             "the cluster goes on in generation 12, without this node: it was stated to be off, or was not there";
         assert_eq!(generation_in(released), Some(12));
-        let own = crate::log::HandleError::LeftBehind { generation: 3 }.to_string();
+        let own = hafen_log::HandleError::LeftBehind { generation: 3 }.to_string();
         assert_eq!(generation_in(&own), Some(3));
         for other in ["", "the cluster goes on in generation , without", "only members of the cluster may ask this"] {
             assert_eq!(generation_in(other), None, "{other}");

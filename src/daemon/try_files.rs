@@ -3,11 +3,11 @@
 //! This runs commands of the pushed manifests, so it comes after all other judgements, and never for a plan.
 
 use super::shared::Daemon;
-use crate::api::file_changes::planned_places;
-use crate::files::{Tried, sample_places};
-use crate::model::{FileSets, NodeId, Places, Spec};
-use crate::net::Repeat;
-use crate::state::{Membership, State};
+use hafen_api::file_changes::planned_places;
+use hafen_files::{Tried, sample_places};
+use hafen_model::{FileSets, NodeId, Places, Spec};
+use hafen_net::Repeat;
+use hafen_state::{Membership, State};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;

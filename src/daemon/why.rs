@@ -11,13 +11,13 @@
 
 use super::cache::Blamed;
 use super::shared::{Daemon, blocking};
-use crate::api::sentences::line_of;
-use crate::api::types::{ChainLink, EventWhyView, LineCommit, WhyView};
-use crate::api::{ApiError, Backend, ErrorCode, chain, words};
-use crate::model::{LogIndex, NodeId, ResourceId, Revision};
-use crate::source::{CommitInfo, Repo};
-use crate::state::port::Log;
-use crate::state::{Event, EventKind};
+use hafen_api::sentences::line_of;
+use hafen_api::types::{ChainLink, EventWhyView, LineCommit, WhyView};
+use hafen_api::{ApiError, Backend, ErrorCode, chain, words};
+use hafen_model::{LogIndex, NodeId, ResourceId, Revision};
+use hafen_source::{CommitInfo, Repo};
+use hafen_state::port::Log;
+use hafen_state::{Event, EventKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 

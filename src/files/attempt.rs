@@ -2,7 +2,7 @@
 
 use super::job::lacks_address;
 use super::{Changes, Keeper, Machine, Renderer};
-use crate::model::{FileSets, NodeId, Places, SetId};
+use hafen_model::{FileSets, NodeId, Places, SetId};
 use std::sync::Arc;
 
 /// Why a node could not use a set of a commit that is being pushed.

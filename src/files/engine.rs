@@ -1,7 +1,7 @@
 //! The template language: Jinja2, strict and bounded, with no clock, chance, environment or network.
 
-use crate::model::{Delimiters, FileSets};
 use base64::Engine as _;
+use hafen_model::{Delimiters, FileSets};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Kwargs, StringInput, ValueKind};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, Value, filters};

@@ -1,6 +1,6 @@
 //! What templates see of a commit: its nodes and services.
 
-use crate::model::{
+use hafen_model::{
     FileSets, Location, NodeFacts, NodeId, NodeRole, NodeSelector, ResourceId, Role, ServiceFacts, Spec, Strength,
 };
 use std::collections::BTreeMap;

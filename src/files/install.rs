@@ -4,8 +4,8 @@ use super::ledger::{Entries, Held, Version};
 use super::machine::Step;
 use super::survey::digest;
 use super::{Changes, Keeper, Ledger, Machine, Progress};
-use crate::model::planted::{Planted, planted};
-use crate::model::{FileSet, FileSets, NodeId, Role};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{FileSet, FileSets, NodeId, Role};
 use std::sync::Arc;
 
 impl<M: Machine> Keeper<'_, M> {

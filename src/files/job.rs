@@ -5,7 +5,7 @@ use super::ledger::{Entries, Version};
 use super::machine::Step;
 use super::survey::digest;
 use super::{Changes, Entry, Keeper, Ledger, Machine, Reads, Renderer, Sight};
-use crate::model::{FileSet, FileSets, Fitness, NodeId, OnChange, Places, ResourceId, Role, SetId};
+use hafen_model::{FileSet, FileSets, Fitness, NodeId, OnChange, Places, ResourceId, Role, SetId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

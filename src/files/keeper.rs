@@ -4,7 +4,7 @@
 use super::machine::Step;
 use super::survey::digest;
 use super::{Ledger, Machine, Progress, Records};
-use crate::model::{ActionKind, Digest, Epoch, Role, SetId, WithFiles};
+use hafen_model::{ActionKind, Digest, Epoch, Role, SetId, WithFiles};
 use std::sync::Arc;
 
 pub const DIED_ON_TRIAL: &str = "the service failed right after it took them";

@@ -1,7 +1,7 @@
 //! All work with files is made of these steps on a machine.
 
 use super::{Entry, Ledger, Progress, Records};
-use crate::model::{SecretRefs, SetId};
+use hafen_model::{SecretRefs, SetId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

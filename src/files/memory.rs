@@ -3,7 +3,7 @@
 use super::install::folders_of;
 use super::machine::Step;
 use super::{Changes, Entry, Ledger, Machine, Progress, Records};
-use crate::model::{SecretRefs, SetId};
+use hafen_model::{SecretRefs, SetId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Renders a set for one node and role, and notes what its templates read.
 
 use super::engine::{MAX_STEPS, STAND_IN, engine};
-use crate::model::{
+use hafen_model::{
     Delimiters, FileSet, FileSets, FileSource, NodeId, Places, ResourceId, Role, SecretRef, SetId, suggest,
 };
 use minijinja::value::{Enumerator, Object};

@@ -1,7 +1,7 @@
 //! Renders all sets of a commit without a cluster, to find their mistakes and to stamp them.
 
 use super::{Fault, Renderer, Sight, includes, stand_ins};
-use crate::model::{Digest, FilePart, FileSet, FileSets, Placed, Places, ResourceId, ServiceFacts, SetId};
+use hafen_model::{Digest, FilePart, FileSet, FileSets, Placed, Places, ResourceId, ServiceFacts, SetId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 
 use super::memory::{FAILS_CHECK, FAILS_READER, Memory};
 use super::*;
-use crate::model::*;
+use hafen_model::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;

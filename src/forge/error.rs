@@ -1,6 +1,6 @@
 //! Why a forge did not accept a report.
 
-use crate::model::{Provider, Revision};
+use hafen_model::{Provider, Revision};
 use std::time::Duration;
 
 /// What went wrong. No text contains the token.

@@ -2,7 +2,7 @@
 
 use super::dialect::{self, cut};
 use super::{ForgeError, Token};
-use crate::model::Provider;
+use hafen_model::Provider;
 use reqwest::header::{HeaderMap, HeaderValue, LOCATION, RETRY_AFTER};
 use reqwest::{Certificate, Client, Method, StatusCode, Url};
 use serde_json::Value;
@@ -135,7 +135,7 @@ impl Http {
     }
 
     fn hide(&self, text: &str) -> String {
-        text.replace(&self.token.0, crate::model::secret::HIDDEN)
+        text.replace(&self.token.0, hafen_model::secret::HIDDEN)
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> ForgeError {

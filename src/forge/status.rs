@@ -1,7 +1,7 @@
 //! Sets the status of a commit.
 
 use super::{Forge, ForgeError, dialect};
-use crate::model::{CommitState, CommitStatus, Provider, Revision};
+use hafen_model::{CommitState, CommitStatus, Provider, Revision};
 use reqwest::Method;
 use serde_json::Value;
 

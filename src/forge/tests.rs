@@ -5,7 +5,7 @@
 //! slow, endless or incomplete. The files follow the documentation of the three forges.
 
 use super::*;
-use crate::model::{CommitState, CommitStatus, Revision};
+use hafen_model::{CommitState, CommitStatus, Revision};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,10 +1,10 @@
 //! Makes a disk once, grows it, and destroys it.
 
 use super::{Done, Drbd, Found, Libvirt, Question, Stage, Volume, Work, require};
-use crate::model::guest::{Disk, Guest, Place, Size};
-use crate::model::planted::{Planted, planted};
-use crate::model::{DiskId, NodeId};
-use crate::state::{DiskReport, Membership};
+use hafen_model::guest::{Disk, Guest, Place, Size};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{DiskId, NodeId};
+use hafen_state::{DiskReport, Membership};
 use std::time::Duration;
 
 impl Work<'_> {
@@ -71,7 +71,7 @@ impl Work<'_> {
     fn check_folder(&self, volume: &Volume) -> Done {
         let state = self.cluster.state();
         let moves =
-            |spec: &&std::sync::Arc<crate::model::Spec>| spec.resources.get(self.name).is_some_and(|it| it.migratable);
+            |spec: &&std::sync::Arc<hafen_model::Spec>| spec.resources.get(self.name).is_some_and(|it| it.migratable);
         let Some(spec) = state.spec().filter(moves).filter(|_| matches!(volume.record.place, Place::Folder(_))) else {
             return Ok(());
         };

@@ -1,8 +1,8 @@
 //! What the work on a guest needs of its host and of the cluster. Every call ends in a limited time.
 
-use crate::model::guest::{Guest, Image, Size};
-use crate::model::{DiskId, LogIndex, NodeId, ResourceId};
-use crate::state::{DiskRecord, DiskReport, Refusal, State};
+use hafen_model::guest::{Guest, Image, Size};
+use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
+use hafen_state::{DiskRecord, DiskReport, Refusal, State};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;

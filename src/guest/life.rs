@@ -1,8 +1,8 @@
 //! Starts, stops and probes a guest.
 
 use super::{Done, GLANCE, Libvirt, RETRY, SETTLE, Work, require};
-use crate::model::ActionKind;
-use crate::model::guest::{Guest, Place};
+use hafen_model::ActionKind;
+use hafen_model::guest::{Guest, Place};
 use std::time::Duration;
 
 /// A guest that boots does not hear the power button, so it is pressed again after this time.

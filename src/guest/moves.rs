@@ -1,10 +1,10 @@
 //! Live moves: the source's part, and how the target gets ready. The guest goes on at the target by `go_on`.
 
 use super::{Done, Drbd, GLANCE, Libvirt, Move, Question, SETTLE, Stage, Work, require};
-use crate::model::guest::{Guest, Place};
-use crate::model::planted::{Planted, planted};
-use crate::model::{DiskId, InstanceId, LogIndex, NodeId};
-use crate::state::Phase;
+use hafen_model::guest::{Guest, Place};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{DiskId, InstanceId, LogIndex, NodeId};
+use hafen_state::Phase;
 use std::time::Duration;
 
 impl Work<'_> {

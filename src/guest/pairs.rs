@@ -1,10 +1,10 @@
 //! Disks on two nodes: what DRBD is told, and when. `state::disks` has the rules about copies that are behind.
 
 use super::{Cluster, Copy, Done, Drbd, RETRY, Replica, SETTLE, Stage, Unheard, Volume, Work, require};
-use crate::model::guest::Disk;
-use crate::model::planted::{Planted, planted};
-use crate::model::{DiskId, NodeId};
-use crate::state::{CopyIs, DiskReport, Refusal};
+use hafen_model::guest::Disk;
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{DiskId, NodeId};
+use hafen_state::{CopyIs, DiskReport, Refusal};
 use std::time::Duration;
 
 /// The answer to DRBD's handler, which runs when a primary has lost its peer. Writes wait for it.

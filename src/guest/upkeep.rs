@@ -1,8 +1,8 @@
 //! Compares a guest and its disks with the log between actions, and puts right what differs.
 
 use super::{Copy, Done, Libvirt, Move, Volume, Work};
-use crate::model::guest::Guest;
-use crate::state::{Claim, CopyIs, DiskReport, State};
+use hafen_model::guest::Guest;
+use hafen_state::{Claim, CopyIs, DiskReport, State};
 use std::time::Duration;
 
 /// The pause while something is not as it should be.

@@ -12,8 +12,8 @@
 //! `state` and the leader decide what follows.
 
 use super::datagram::{Beat, Heard, Pace, Refused};
-use crate::model::planted::{Planted, planted};
-use crate::model::{BootId, Incarnation, NodeId};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{BootId, Incarnation, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

@@ -10,7 +10,7 @@
 //! Invariants: a datagram is never longer than [`MAX_DATAGRAM`], so it is never fragmented; no part of a payload is
 //! decoded before its HMAC is verified. [`super::contacts`] detects replays, because it knows the earlier beats.
 
-use crate::model::{BootId, Incarnation, NodeId};
+use hafen_model::{BootId, Incarnation, NodeId};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 

@@ -18,7 +18,7 @@ use super::raft::{Identity, Raft};
 use super::returning::{Awaited, LATELY, Next, Round};
 use super::store::Store;
 use super::types::{LogId, raft_id};
-use crate::model::NodeId;
+use hafen_model::NodeId;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

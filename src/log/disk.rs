@@ -533,7 +533,7 @@ mod tests {
 
     #[test]
     fn records_of_every_format_so_far_are_read() {
-        use crate::log::types::{Proposal, RaftNode};
+        use crate::types::{Proposal, RaftNode};
         use openraft::EntryPayload;
         use openraft::testing::log_id;
         let node = RaftNode {
@@ -573,7 +573,7 @@ mod tests {
 
     #[test]
     fn votes_identities_and_floors_of_every_format_so_far_are_read() {
-        use crate::log::known::Floor;
+        use crate::known::Floor;
         use openraft::testing::log_id;
         fn check<T: Serialize + for<'de> Deserialize<'de> + PartialEq + std::fmt::Debug>(key: &str, value: T) {
             let (_, hex) = META_1.into_iter().find(|(found, _)| *found == key).expect("is listed");

@@ -1,7 +1,7 @@
 //! The errors of the log, and what the operator must do about each.
 
 use super::types::RaftNode;
-use crate::model::NodeId;
+use hafen_model::NodeId;
 use std::path::{Path, PathBuf};
 
 /// `ENOSPC`, `EDQUOT`, `EROFS`, `EACCES`, `EPERM` as Linux numbers them; `io::ErrorKind` does not distinguish all of

@@ -10,9 +10,9 @@ use super::store::Halt;
 use super::types::{
     Answers, Body, Entry, LogId, Proposal, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
-use crate::model::LogIndex;
-use crate::state::port::Committed;
-use crate::state::{Event, Refusal, State, snapshot as codec};
+use hafen_model::LogIndex;
+use hafen_state::port::Committed;
+use hafen_state::{Event, Refusal, State, snapshot as codec};
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftLogId as _, RaftSnapshotBuilder, StorageIOError};
 use std::path::Path;

@@ -8,7 +8,7 @@ use super::error::MembershipError;
 use super::network::Transport;
 use super::raft::{Metrics, RaftLog, standing_of};
 use super::types::{RaftNode, raft_id};
-use crate::model::NodeId;
+use hafen_model::NodeId;
 use openraft::ChangeMembers;
 use openraft::error::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,7 +10,7 @@ use super::error::HandleError;
 use super::known::{Floor, Floors};
 use super::raft::Identity;
 use super::types::{Body, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote};
-use crate::model::NodeId;
+use hafen_model::NodeId;
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};

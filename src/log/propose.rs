@@ -7,9 +7,9 @@
 use super::network::{RpcKind, Transport, TransportError};
 use super::raft::{LogView, RaftLog};
 use super::types::{Body, Proposal};
-use crate::model::{LogIndex, NodeId};
-use crate::state::port::{Applied, Leadership, Log, ProposeError};
-use crate::state::{Command, Entry, State, snapshot as codec};
+use hafen_model::{LogIndex, NodeId};
+use hafen_state::port::{Applied, Leadership, Log, ProposeError};
+use hafen_state::{Command, Entry, State, snapshot as codec};
 use openraft::error::{ClientWriteError, RaftError};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -8,7 +8,7 @@
 //! waits longer if no member had a quorum recently. The wait is limited, because a dead machine never answers and the
 //! others must be able to start without it.
 
-use crate::model::NodeId;
+use hafen_model::NodeId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@
 
 use super::network::{RpcKind, Transport, TransportError};
 use super::raft::RaftLog;
-use crate::model::{BootId, NodeId};
+use hafen_model::{BootId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;

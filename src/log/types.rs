@@ -3,8 +3,8 @@
 //! An entry is sent and stored as the bytes of `state::snapshot::encode_entry`. So a node can store and pass on an
 //! entry that only a newer version can decode. It halts when it must apply such an entry.
 
-use crate::model::NodeId;
-use crate::state::Refusal;
+use hafen_model::NodeId;
+use hafen_state::Refusal;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::Digest as _;
 use std::fmt;

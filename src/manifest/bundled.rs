@@ -10,7 +10,7 @@
 //! Deliberately absent: descriptions of optional parameters, defaults, and support for reloading. The spec of a cluster
 //! uses only metadata that its nodes have.
 
-use crate::model::{ActionMeta, AgentCatalogue, AgentMetadata, ParameterKind, ParameterMeta, duration};
+use hafen_model::{ActionMeta, AgentCatalogue, AgentMetadata, ParameterKind, ParameterMeta, duration};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SNAPSHOT: &str = include_str!("agents.txt");

@@ -82,8 +82,8 @@ fn first_sealed(node: &Node) -> Option<Span> {
 
 #[cfg(test)]
 mod tests {
-    use crate::manifest::{Loaded, Purpose, SourceFile, load_for};
-    use crate::model::{AgentCatalogue, SecretRef};
+    use crate::{Loaded, Purpose, SourceFile, load_for};
+    use hafen_model::{AgentCatalogue, SecretRef};
 
     const SEALED: &str = "ENC[AES256_GCM,data:x]";
 

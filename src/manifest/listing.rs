@@ -9,8 +9,8 @@ use super::check::sealed;
 use super::findings::Report;
 use super::yaml::tree::{Node, Span, Value, YamlDocument};
 use super::{Purpose, SourceFile, armor, in_order, overlay, parse_all, sops, templates};
-use crate::model::sealed::sealed;
-use crate::model::{Digest, Kind, ListedField, ListedObject, Listing, Origin, SopsText, SopsValue};
+use hafen_model::sealed::sealed;
+use hafen_model::{Digest, Kind, ListedField, ListedObject, Listing, Origin, SopsText, SopsValue};
 use std::collections::BTreeMap;
 
 /// Lists all fields of these files. If two documents have the same kind and name, the first is used.
@@ -54,7 +54,7 @@ fn list_templates(object: &mut ListedObject, files: &[&SourceFile], file: usize,
         while let Some(path) = open.pop() {
             let Some(place) = templates::position(files, &path).filter(|place| !seen.contains(place)) else { continue };
             let text = files[place].text().unwrap_or_default();
-            open.extend(crate::files::includes(&path, &text));
+            open.extend(hafen_files::includes(&path, &text));
             texts += &text;
             seen.push(place);
         }

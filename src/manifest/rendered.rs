@@ -13,7 +13,7 @@ use super::schema::structure::to_json;
 use super::yaml::scalar::{Resolved, surprise};
 use super::yaml::tree::{Node, Scalar, Span, Value, YamlDocument};
 use super::{Purpose, SourceFile, in_order, parse_all};
-use crate::model::{Diagnostic, Origin, duration, text};
+use hafen_model::{Diagnostic, Origin, duration, text};
 use serde::Serialize;
 use serde_json::Value as Json;
 

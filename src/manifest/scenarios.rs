@@ -6,8 +6,8 @@
 use super::SourceFile;
 use super::document::Tree;
 use super::schema::raw::{FailingOperation, Name, RawExpectation, RawScenarioStep};
-use crate::model::scenario::{Expectation, FailedOperation, Fault, Scenario};
-use crate::model::{NodeId, OpName, Origin, ResourceId};
+use hafen_model::scenario::{Expectation, FailedOperation, Fault, Scenario};
+use hafen_model::{NodeId, OpName, Origin, ResourceId};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn read(tree: &Tree, files: &[&SourceFile]) -> Vec<Scenario> {

@@ -13,7 +13,7 @@ use super::yaml::json;
 use super::yaml::scalar::Resolved;
 use super::yaml::tree::{self, Node, Span, Value};
 use super::{Purpose, SourceFile};
-use crate::model::{SopsDocument, SopsRecipient, SopsText, SopsValue};
+use hafen_model::{SopsDocument, SopsRecipient, SopsText, SopsValue};
 
 /// The largest SOPS file. The spec contains the whole file for each value that is used, so that a node can check the
 /// authentication code.

@@ -4,9 +4,9 @@ use super::findings::Report;
 use super::listing::entries;
 use super::yaml::tree::Node;
 use super::{Purpose, SourceFile, in_order, parse_all, put_together};
-use crate::files::{MAX_TEMPLATES_BYTES, beside, includes};
-use crate::model::Digest;
-use crate::model::files::{LOOKED_AT, begins_like_one, is_manifest};
+use hafen_files::{MAX_TEMPLATES_BYTES, beside, includes};
+use hafen_model::Digest;
+use hafen_model::files::{LOOKED_AT, begins_like_one, is_manifest};
 use std::collections::BTreeSet;
 
 /// Adds the templates that these manifests name, and those that the templates include. `read` returns None if a path is

@@ -2,7 +2,7 @@
 
 use super::testing::tree;
 use super::*;
-use crate::model::{
+use hafen_model::{
     ActionMeta, AgentMetadata, DeepMonitor, Depths, Kind, ObjectRef, OnFail, OpName, ParameterMeta, QuorumLoss,
     Requires, Resource, Severity,
 };
@@ -16,7 +16,7 @@ fn file(path: &str, text: impl Into<Vec<u8>>) -> SourceFile {
     SourceFile { path: path.into(), bytes: text.into() }
 }
 fn folder(name: &str) -> PathBuf {
-    crate::model::testing::repository_path(name)
+    hafen_model::testing::repository_path(name)
 }
 fn load_text(text: &str) -> Loaded {
     load(&[file("a.yaml", text)], &AgentCatalogue::default())
@@ -480,7 +480,7 @@ fn installed_metadata(agent: &str) -> Option<AgentMetadata> {
             let meta = ParameterMeta { required: is("required"), unique: is("unique"), default, ..Default::default() };
             metadata.parameters.insert(name(), meta);
         } else if node.has_tag_name("action") {
-            let timeout = node.attribute("timeout").and_then(|text| crate::model::duration::parse(text).ok());
+            let timeout = node.attribute("timeout").and_then(|text| hafen_model::duration::parse(text).ok());
             metadata.actions.entry(name()).or_insert(ActionMeta { timeout, interval: None });
         }
     }

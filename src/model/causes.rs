@@ -1,6 +1,6 @@
 //! Writes an error and its causes as one line, for a log or an answer.
 //!
-//! The error types of this crate name their cause with `#[source]` and do not repeat it in their own text. So each
+//! The error types of hafen name their cause with `#[source]` and do not repeat it in their own text. So each
 //! caller decides how much to show; a message for a person shows everything.
 
 use std::error::Error;

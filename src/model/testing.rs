@@ -5,5 +5,5 @@ use std::path::{Path, PathBuf};
 
 /// The absolute path of a file or directory, given its path from the root of the repository.
 pub fn repository_path(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
 }

@@ -15,7 +15,7 @@
 
 use super::NetError;
 use super::clock::{BOOT_ID_FILE_VARIABLE, boot_id};
-use crate::model::BootId;
+use hafen_model::BootId;
 use std::fs;
 use std::path::Path;
 

@@ -9,7 +9,7 @@
 //! member.
 
 use super::NetError;
-use crate::model::{Digest, NodeId};
+use hafen_model::{Digest, NodeId};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, date_time_ymd,

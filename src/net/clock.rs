@@ -4,7 +4,7 @@
 //! incarnation is on disk before it is returned, so no two daemons on one boot get the same one.
 
 use super::NetError;
-use crate::model::{BootId, Incarnation};
+use hafen_model::{BootId, Incarnation};
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! Errors of the connections between nodes, and of the files that hold a node's identity.
 
-use crate::model::NodeId;
+use hafen_model::NodeId;
 use std::io;
 use std::path::PathBuf;
 
@@ -16,7 +16,7 @@ pub enum NetError {
     /// The peer may have received and executed the request.
     #[error("node `{node}` did not answer: {reason}")]
     Unknown { node: NodeId, reason: String },
-    /// The peer answered with a status other than 2xx; the body is cut at [`crate::net::peers::MAX_ERROR_BODY`].
+    /// The peer answered with a status other than 2xx; the body is cut at [`crate::peers::MAX_ERROR_BODY`].
     #[error("answered {code}: {}", String::from_utf8_lossy(body))]
     Status { code: u16, body: Vec<u8> },
 

@@ -10,12 +10,12 @@
 //! everything that has arrived, publishes a new `as_of`, and sends. The arrival time of a beat is the kernel's
 //! timestamp, not the time of reading. So silence is measured exactly, although the thread does not wait for datagrams.
 //! To wake up for every datagram would cost more than to read it. Deliberately absent: any decision
-//! ([`crate::net::contacts`] keeps the table), and the format ([`crate::net::datagram`]).
+//! ([`crate::contacts`] keeps the table), and the format ([`crate::datagram`]).
 
 use super::contacts::{Contacts, OwnPace, Table};
 use super::datagram::{Beat, Codec, MAX_DATAGRAM};
 use super::{Identity, NetError, PeerAddr, clock};
-use crate::model::{Incarnation, NodeId};
+use hafen_model::{Incarnation, NodeId};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
 use nix::sys::time::{TimeSpec, TimeValLike};
 use nix::time::{ClockId, clock_gettime};

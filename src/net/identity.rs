@@ -11,7 +11,7 @@
 use super::certificate::{self, KeyAndCertificate};
 use super::clock::write_durably;
 use super::{JoinGrant, JoinKey, NetError};
-use crate::model::NodeId;
+use hafen_model::NodeId;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
@@ -112,7 +112,7 @@ impl Identity {
             key_pem: read_file(&dir.join("node.key"))?,
             ca_certificate_pem: read_file(&dir.join("ca.pem"))?,
             ca_key_pem: if ca_key.exists() { Some(read_file(&ca_key)?) } else { None },
-            heartbeat_key: heartbeat.trim().parse::<crate::model::Digest>().map(|digest| digest.0).map_err(|_| {
+            heartbeat_key: heartbeat.trim().parse::<hafen_model::Digest>().map(|digest| digest.0).map_err(|_| {
                 NetError::Damaged { path: dir.join("heartbeat.key"), reason: "expected 64 hex digits".into() }
             })?,
         };
@@ -146,13 +146,13 @@ impl Identity {
     }
 
     /// SHA-256 of the CA's certificate. A join token contains it.
-    pub fn ca_fingerprint(&self) -> Result<crate::model::Digest, NetError> {
-        Ok(crate::model::Digest::of(&self.ca_der()?))
+    pub fn ca_fingerprint(&self) -> Result<hafen_model::Digest, NetError> {
+        Ok(hafen_model::Digest::of(&self.ca_der()?))
     }
 
     /// SHA-256 of this node's certificate, as browsers show it.
-    pub fn fingerprint(&self) -> Result<crate::model::Digest, NetError> {
-        Ok(self.chain_der()?.first().map(|own| crate::model::Digest::of(own)).unwrap_or_default())
+    pub fn fingerprint(&self) -> Result<hafen_model::Digest, NetError> {
+        Ok(self.chain_der()?.first().map(|own| hafen_model::Digest::of(own)).unwrap_or_default())
     }
 
     pub(super) fn ca_der(&self) -> Result<CertificateDer<'static>, NetError> {

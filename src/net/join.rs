@@ -1,7 +1,7 @@
 //! The client side of a join: the messages, the new node's key, and its HTTP client.
 //!
 //! Input → output: a [`JoinToken`] → [`PinnedClient`] → POST of a [`JoinRequest`] → [`JoinGrant`] →
-//! [`crate::net::Identity::store_joined`].
+//! [`crate::Identity::store_joined`].
 //!
 //! Invariants: the joining node talks only to a server whose certificate chain leads to the CA in the token, so only
 //! members receive the secret. The private key never leaves the joining node. Deliberately absent: the route that
@@ -9,7 +9,7 @@
 
 use super::token::{TokenId, TokenSecret};
 use super::{JoinToken, NetError, PeerAddr, certificate, peers, tls};
-use crate::model::NodeId;
+use hafen_model::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -67,7 +67,7 @@ const DRAIN: Duration = Duration::from_secs(2);
 
 /// The client of a request: the DNS names of its verified certificate, or `None` if it has no certificate.
 ///
-/// Compare them with [`crate::net::belongs_to`]. The route must check whether that node is still a member.
+/// Compare them with [`crate::belongs_to`]. The route must check whether that node is still a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerCert(pub Option<Arc<Vec<String>>>);
 

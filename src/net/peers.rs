@@ -12,9 +12,9 @@
 //! be repeated is sent at most once. The peer must show the certificate of the intended node, whatever its address.
 
 use super::{Contacts, Identity, LinkState, NetError, certificate, clock, tls};
-use crate::model::{NodeId, causes};
 use axum::body::Bytes;
 use axum::http::Method;
+use hafen_model::{NodeId, causes};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -3,10 +3,10 @@
 use super::listener::{Endless, Limits};
 use super::token::{self, TokenRole};
 use super::*;
-use crate::model::{Digest, Incarnation, NodeId};
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::routing::{get, post};
+use hafen_model::{Digest, Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -421,8 +421,8 @@ async fn nodes_hear_each_other_and_notice_when_one_falls_silent() {
     assert!(!contacts.answered(&"n2".into(), &boot, nonce));
 }
 
-/// Not a test but a measurement: prints how much processor time heartbeats use. `cargo test --lib heartbeats_cost --
-/// --ignored --nocapture`
+/// Not a test but a measurement: prints how much processor time heartbeats use. `cargo test -p hafen-net
+/// heartbeats_cost -- --ignored --nocapture`
 #[tokio::test]
 #[ignore = "a measurement"]
 async fn heartbeats_cost_little() {

@@ -12,7 +12,7 @@
 //! the routes accept it.
 
 use super::{Identity, NetError};
-use crate::model::Digest;
+use hafen_model::Digest;
 use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};

@@ -8,9 +8,9 @@
 
 use super::NetError;
 use super::identity::{hex, random};
-use crate::model::Digest;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hafen_model::Digest;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::str::FromStr;

@@ -3,7 +3,7 @@
 
 use super::tls::{client_config, pinned_client_config, server_config};
 use super::{Identity, JoinGrant, JoinKey, clock, server_name};
-use crate::model::NodeId;
+use hafen_model::NodeId;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, ClientConnection, Error, ServerConnection};
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@
 use super::loss::Losses;
 use super::rules::is_true;
 use super::xml::El;
-use crate::model::{Bundle, BundleNetwork, BundlePart, MOST_REPLICAS, Mount, ResourceId, Runtime, ScoresOf};
+use hafen_model::{Bundle, BundleNetwork, BundlePart, MOST_REPLICAS, Mount, ResourceId, Runtime, ScoresOf};
 use std::collections::BTreeMap;
 
 const RUNTIMES: [(&str, Runtime); 3] =

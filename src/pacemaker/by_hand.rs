@@ -7,8 +7,8 @@ use super::loss::Losses;
 use super::rules::{NodeFacts, typed};
 use super::words::{milliseconds, score};
 use super::xml::El;
-use crate::model::{NodeId, Operator, ResourceId, Role, Rule, Score};
-use crate::state::OverrideKind;
+use hafen_model::{NodeId, Operator, ResourceId, Role, Rule, Score};
+use hafen_state::OverrideKind;
 
 const MOVES: [&str; 2] = ["cli-prefer-", "cli-ban-"];
 const DRBD: &str = "drbd-fence-by-handler-";

@@ -10,8 +10,8 @@ use super::loss::Losses;
 use super::resources::Services;
 use super::words::{boolean, score};
 use super::xml::El;
-use crate::model::sets::{MAX_PAIRS, MAX_PAIRS_TOGETHER};
-use crate::model::{
+use hafen_model::sets::{MAX_PAIRS, MAX_PAIRS_TOGETHER};
+use hafen_model::{
     Colocation, ColocationEnd, ColocationSet, ColocationSets, Influence, Order, OrderAction, OrderEnd, OrderSet,
     OrderSets, OrderStrength, ResourceId, Role, Score, Strength, sets,
 };

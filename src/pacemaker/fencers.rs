@@ -9,7 +9,7 @@
 use super::loss::Losses;
 use super::resources::Prim;
 use super::words::duration_ms;
-use crate::model::{FencingDevice, NodeId};
+use hafen_model::{FencingDevice, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

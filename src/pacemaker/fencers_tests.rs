@@ -1,7 +1,7 @@
 //! Fence devices of a CIB, converted to devices of the spec.
 
 use super::super::{Import, import};
-use crate::model::Spec;
+use hafen_model::Spec;
 
 fn cib(devices: &str, topology: &str) -> Import {
     let text = format!(
@@ -23,7 +23,7 @@ fn device(name: &str, params: &[(&str, &str)]) -> String {
 }
 
 fn levels(spec: &Spec, node: &str) -> String {
-    let level = |level: &Vec<crate::model::DeviceId>| level.iter().map(|d| d.as_str()).collect::<Vec<_>>().join("+");
+    let level = |level: &Vec<hafen_model::DeviceId>| level.iter().map(|d| d.as_str()).collect::<Vec<_>>().join("+");
     spec.nodes[node].fencing.iter().map(level).collect::<Vec<_>>().join(" ")
 }
 

@@ -3,8 +3,8 @@
 //! The domain stays as it is, so that a running guest is taken over. Its disks become devices, which hafen does not make;
 //! the DRBD and file system resources below them stay, with their constraints.
 
-use crate::model::guest::Size;
-use crate::model::{Resource, ResourceId, Spec};
+use hafen_model::guest::Size;
+use hafen_model::{Resource, ResourceId, Spec};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -75,8 +75,8 @@ impl Converted {
             "disks": disks,
             "migratable": resource.migratable,
         });
-        if let Some(stop) = resource.operations.get(&crate::model::OpName::Stop) {
-            fields["shutdownTimeout"] = crate::model::duration::format(stop.timeout).into();
+        if let Some(stop) = resource.operations.get(&hafen_model::OpName::Stop) {
+            fields["shutdownTimeout"] = hafen_model::duration::format(stop.timeout).into();
         }
         let transport = resource.params.get("migration_transport").map(String::as_str);
         self.connect = [("tcp", "Tcp"), ("tls", "Tls")]

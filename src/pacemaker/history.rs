@@ -10,8 +10,8 @@
 
 use super::operations::{Op, usual};
 use super::xml::El;
-use crate::model::{ActionKind, ExecStatus, OnFail, Role};
-use crate::state::FailureKind;
+use hafen_model::{ActionKind, ExecStatus, OnFail, Role};
+use hafen_state::FailureKind;
 use std::collections::BTreeMap;
 
 /// The result of reading a history.

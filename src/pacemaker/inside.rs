@@ -9,7 +9,7 @@ use super::bundles::Names;
 use super::nodes::NodeRead;
 use super::status::{Item, StatusReader};
 use super::xml::El;
-use crate::model::{BundlePart, NodeId};
+use hafen_model::{BundlePart, NodeId};
 use std::collections::BTreeMap;
 
 impl<'a> StatusReader<'_, 'a> {

@@ -13,7 +13,7 @@ use super::options::Ids;
 use super::rules::{Asked, NodeFacts, holds, typed};
 use super::words::score;
 use super::xml::El;
-use crate::model::{Comparison, Discovery, Location, NodeId, NodeSelector, Operator, Role, Rule, Score, Strength};
+use hafen_model::{Comparison, Discovery, Location, NodeId, NodeSelector, Operator, Role, Rule, Score, Strength};
 use std::collections::BTreeMap;
 
 /// The loss to report for a rule that a plan cannot evaluate.

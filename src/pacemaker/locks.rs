@@ -9,8 +9,8 @@ use super::resources::Services;
 use super::rules::NodeFacts;
 use super::status::{AT, incarnation};
 use super::xml::El;
-use crate::model::{Definition, InstanceId, Location, NodeId, NodeSelector, Reading, ResourceId, Spec, Strength};
-use crate::state::{ClaimKey, Probe, ProbeKey, State};
+use hafen_model::{Definition, InstanceId, Location, NodeId, NodeSelector, Reading, ResourceId, Spec, Strength};
+use hafen_state::{ClaimKey, Probe, ProbeKey, State};
 
 /// Records a resource as stopped on the nodes where it is not probed.
 pub(super) fn unasked(state: &mut State, spec: &Spec, services: &Services<'_>, unasked: &[(&str, &str)]) {

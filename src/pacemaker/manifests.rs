@@ -12,7 +12,7 @@
 use super::Sets;
 use super::guests::Converted;
 use super::yaml::yaml;
-use crate::model::{
+use hafen_model::{
     Bundle, BundlePart, Clone as CloneSpec, Cluster, Colocation, ColocationSet, ColocationSets, Depths, Detection,
     Discovery, FenceWhen, FencingDevice, FencingPolicy, Influence, Instant, Kind, Location, Mount, MultipleActive,
     Node, NodeRole, NodeSelector, ObjectRef, OnFail, OnLoss, OpName, Order, OrderAction, OrderEnd, OrderSet, OrderSets,
@@ -210,7 +210,7 @@ fn fencing(policy: &FencingPolicy) -> Value {
     object([
         ("enabled", unless(policy.enabled, true)),
         ("when", unless(policy.when, FenceWhen::Needed)),
-        ("action", unless(policy.action, crate::model::FencingAction::Reboot)),
+        ("action", unless(policy.action, hafen_model::FencingAction::Reboot)),
         ("timeout", time(policy.timeout, FENCE_TIMEOUT)),
         ("requireTested", unless(policy.require_tested, false)),
         ("maxFences", unless(policy.max_fences, 5)),
@@ -420,7 +420,7 @@ fn operations(resource: &Resource, depths: &Depths, usual: &Usual) -> Value {
         };
         let said = object([
             ("interval", interval),
-            ("timeout", time(operation.timeout, crate::model::Operation::usual_timeout(&resource.agent, *name))),
+            ("timeout", time(operation.timeout, hafen_model::Operation::usual_timeout(&resource.agent, *name))),
             ("onFail", unless(operation.on_fail, on_fail)),
             ("depth", json!(depth)),
         ]);

@@ -8,8 +8,8 @@
 
 use super::history;
 use super::status::{Item, StatusReader, incarnation};
-use crate::model::{ActionKind, NodeId, Role};
-use crate::state::{ClaimKey, Failure, FailureKind, Membership, Phase, ProbeKey};
+use hafen_model::{ActionKind, NodeId, Role};
+use hafen_state::{ClaimKey, Failure, FailureKind, Membership, Phase, ProbeKey};
 
 impl<'a> StatusReader<'_, 'a> {
     /// Combines what both nodes report about one migration.

@@ -13,7 +13,7 @@ use super::resources::{Remote, Services};
 use super::rules::{Asked, NodeFacts, is_true};
 use super::words::{boolean, duration_ms, score};
 use super::xml::El;
-use crate::model::Score;
+use hafen_model::Score;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The condition of a node.

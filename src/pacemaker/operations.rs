@@ -10,7 +10,7 @@ use super::options::{Ids, Values};
 use super::rules::{Asked, OpFacts};
 use super::words::{boolean, duration_ms};
 use super::xml::El;
-use crate::model::{CHECK_LEVEL, DeepMonitor, Depths, OnFail, OpName, Operation, duration};
+use hafen_model::{CHECK_LEVEL, DeepMonitor, Depths, OnFail, OpName, Operation, duration};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

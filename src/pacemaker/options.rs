@@ -10,7 +10,7 @@
 use super::rules::{Asked, counts};
 use super::words::score;
 use super::xml::El;
-use crate::model::Score;
+use hafen_model::Score;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 

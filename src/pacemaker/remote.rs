@@ -8,7 +8,7 @@
 
 use super::constraints::insert;
 use super::resources::Services;
-use crate::model::{Location, NodeId, NodeSelector, ResourceId, Spec};
+use hafen_model::{Location, NodeId, NodeSelector, ResourceId, Spec};
 
 pub(super) fn inside(spec: &mut Spec, services: &Services<'_>) {
     for (name, prim) in &services.prims {

@@ -1,8 +1,8 @@
 //! Tests new names with whole CIBs.
 
 use super::{is_name, name_of};
-use crate::model::{NodeId, NodeSelector, ResourceId};
-use crate::pacemaker::{Import, import};
+use crate::{Import, import};
+use hafen_model::{NodeId, NodeSelector, ResourceId};
 
 const NODES: &str = r#"<node id="1" uname="a"/><node id="2" uname="nörd"/>"#;
 

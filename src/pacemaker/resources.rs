@@ -15,7 +15,7 @@ use super::options::{Ids, Options, Values};
 use super::rules::{Asked, RscFacts};
 use super::words::{boolean, duration_ms, score};
 use super::xml::El;
-use crate::model::{
+use hafen_model::{
     AgentRef, Bundle, BundlePart, CHECK_LEVEL, Clone as CloneSpec, Depths, FailurePolicy, Group, Influence,
     MOST_COPIES, MultipleActive, Promotable, QuorumLoss, Requires, Resource, ResourceId, ScoresOf, TargetRole,
 };

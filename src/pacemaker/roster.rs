@@ -6,8 +6,8 @@
 //! primitive was looked up after which, and tries that one first.
 
 use super::resources::{Prim, Services};
-use crate::model::{Clone as CloneSpec, Digest, Resource, ResourceId};
-use crate::state::State;
+use hafen_model::{Clone as CloneSpec, Digest, Resource, ResourceId};
+use hafen_state::State;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 

@@ -9,7 +9,7 @@
 
 use super::words::{boolean, moment};
 use super::xml::El;
-use crate::model::{CompareAs, Comparison, Field, Instant, Operator, Rule, Span};
+use hafen_model::{CompareAs, Comparison, Field, Instant, Operator, Rule, Span};
 use std::collections::BTreeMap;
 
 /// The facts that a rule can ask for.

@@ -16,11 +16,11 @@ use super::resources::agent;
 use super::roster::{Listed, Roster};
 use super::words::{milliseconds, score};
 use super::xml::El;
-use crate::model::{
+use hafen_model::{
     ActionKind, BootId, Definition, Digest, Epoch, ExecStatus, FailurePolicy, Incarnation, InstanceId, LogIndex, Node,
     NodeId, NodeRole, OnFail, OverrideId, Reading, Requires, Resource, ResourceId, Role, Spec, TargetRole,
 };
-use crate::state::{
+use hafen_state::{
     Claim, ClaimKey, FEATURE_LEVEL, Failure, FailureKind, Membership, NodeDocument, NodeState, OpRecord, Override,
     OverrideKind, Phase, Probe, ProbeKey, Scope, State, Suspicion,
 };

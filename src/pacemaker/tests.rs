@@ -1,12 +1,12 @@
 //! Imports small clusters from a CIB.
 
 use super::*;
-use crate::manifest::{Purpose, SourceFile, load_for};
-use crate::model::{
+use hafen_manifest::{Purpose, SourceFile, load_for};
+use hafen_model::{
     AgentCatalogue, DeepMonitor, Depths, Discovery, Location, NodeSelector, OnLoss, OrderStrength, ResourceId, Role,
     Strength, TargetRole,
 };
-use crate::state::{Membership, Phase};
+use hafen_state::{Membership, Phase};
 
 const NODES: &str = r#"<nodes><node id="1" uname="a"/><node id="2" uname="b"/></nodes>"#;
 
@@ -113,7 +113,7 @@ fn a_rule_names_its_nodes_and_infinity_leaves_others_to_fall_back_on() {
     let found = cib("", &dummy("x", ""), rule, "");
     let location = &found.spec.locations["l"];
     assert_eq!((location.strength, location.weight), (Strength::Preferred, 1_000_000));
-    assert_eq!(location.nodes, crate::model::NodeSelector::Names(vec!["a".into()]));
+    assert_eq!(location.nodes, hafen_model::NodeSelector::Names(vec!["a".into()]));
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn without_a_status_all_nodes_are_up_and_nothing_runs() {
     assert!(found.state.nodes.values().all(|node| node.membership == Membership::Online), "{:?}", found.state.nodes);
     assert!(found.losses[0].what.starts_with("this file holds no status"), "{:?}", found.losses);
     assert!(!found.is_lossy(), "the manifests lack nothing");
-    let outcome = crate::plan::transition(&found.spec, &found.state);
+    let outcome = hafen_plan::transition(&found.spec, &found.state);
     let starts: Vec<&str> = outcome.actions.iter().map(|action| action.resource.as_str()).collect();
     assert_eq!(starts, ["x", "y"], "{outcome:?}");
 
@@ -284,7 +284,7 @@ fn a_bundle_is_a_clone_told_of_by_the_names_of_its_parts() {
     let members: Vec<&str> = found.spec.groups["web-replica"].members.iter().map(|member| member.as_str()).collect();
     assert_eq!(members, ["web-ip", "web-docker", "web-remote", "httpd"]);
     assert_eq!(found.state.claims.keys().next().unwrap().to_string(), "web-docker:1@a");
-    let outcome = crate::plan::transition(&found.spec, &found.state);
+    let outcome = hafen_plan::transition(&found.spec, &found.state);
     let told = |name: &str| outcome.actions.iter().any(|action| action.resource == name);
     assert!(told("web-ip-10.0.0.10") && told("httpd:1"), "{outcome:?}");
     assert!(outcome.placement.contains_key("web-1") && !outcome.placement.contains_key("httpd"), "{outcome:?}");
@@ -311,12 +311,12 @@ fn written_manifests_leave_defaults_out_and_keep_names() {
 }
 
 /// The plan that follows from one history of a resource on node `a`, with fencing disabled.
-fn outcome(inside: &str, ops: &[&str]) -> crate::plan::Outcome {
+fn outcome(inside: &str, ops: &[&str]) -> hafen_plan::Outcome {
     let found = cib(&nv("stonith-enabled", "false"), &dummy("x", inside), "", &history("x", ops));
-    crate::plan::transition(&found.spec, &found.state)
+    hafen_plan::transition(&found.spec, &found.state)
 }
 
-fn where_x_runs(outcome: &crate::plan::Outcome) -> Vec<&str> {
+fn where_x_runs(outcome: &hafen_plan::Outcome) -> Vec<&str> {
     outcome.placement.get("x").into_iter().flat_map(|nodes| nodes.keys().map(|node| node.as_str())).collect()
 }
 
@@ -372,7 +372,7 @@ fn without_a_fence_device_nothing_is_done_unless_nobody_fences() {
     let run = history("x", &["start/0/0/0"]);
     let done = |options: &str| {
         let found = cib(options, &dummy("x", &stopped), "", &run);
-        crate::plan::transition(&found.spec, &found.state).actions.len()
+        hafen_plan::transition(&found.spec, &found.state).actions.len()
     };
     assert_eq!((done(""), done(&nv("stonith-enabled", "false")), done(&nv("have-watchdog", "true"))), (0, 1, 1));
 }
@@ -385,8 +385,8 @@ fn another_agent_asks_for_a_restart() {
         "",
         &history("x", &["start/0/0/0"]).replace("Dummy", "Other"),
     );
-    let actions = crate::plan::transition(&found.spec, &found.state).actions;
-    assert_eq!(actions.iter().map(|action| action.op).collect::<Vec<_>>(), [crate::plan::Op::Restart]);
+    let actions = hafen_plan::transition(&found.spec, &found.state).actions;
+    assert_eq!(actions.iter().map(|action| action.op).collect::<Vec<_>>(), [hafen_plan::Op::Restart]);
 }
 
 #[test]
@@ -444,7 +444,7 @@ fn a_guest_that_is_configured_no_more_is_emptied_before_its_connection_goes() {
     );
     let found = import(&text, None).unwrap();
     assert!(!found.spec.nodes.contains_key("guest"));
-    let outcome = crate::plan::transition(&found.spec, &found.state);
+    let outcome = hafen_plan::transition(&found.spec, &found.state);
     let stops: Vec<(&str, &str)> =
         outcome.actions.iter().map(|a| (a.resource.as_str(), a.from.as_ref().unwrap().as_str())).collect();
     assert_eq!(stops, [("app", "guest"), ("guest", "a"), ("vm", "a")]);
@@ -459,7 +459,7 @@ fn a_second_monitor_and_one_of_stopped_copies_are_named() {
     let lost: Vec<&str> = found.losses.iter().map(|loss| loss.what.as_str()).collect();
     assert!(lost.contains(&"one monitor of each role is kept, the first: not that of every 20s"), "{lost:?}");
     assert!(lost.contains(&"copies that are to be stopped are not watched: no monitor every 30s"), "{lost:?}");
-    let monitor = &found.spec.resources["x"].operations[&crate::model::OpName::Monitor];
+    let monitor = &found.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
     assert_eq!(monitor.interval, std::time::Duration::from_secs(10));
     assert!(!found.is_lossy());
 }
@@ -476,7 +476,7 @@ fn a_cheap_monitor_and_a_deep_one_are_both_kept() {
     let found = cib("", &dummy("x", &format!("<operations>{ops}</operations>")), "", "");
     let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
     assert_eq!(found.spec.depths["x"], Depths { deep: Some(deep), ..Depths::default() });
-    let monitor = &found.spec.resources["x"].operations[&crate::model::OpName::Monitor];
+    let monitor = &found.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
     assert_eq!(monitor.interval, Duration::from_secs(10));
     let lost: Vec<&str> = found.losses.iter().map(|loss| loss.what.as_str()).collect();
     assert_eq!(lost, ["one deep monitor is kept, the first: not that of every 10m"]);
@@ -540,8 +540,8 @@ fn what_is_too_much_is_left_out_and_said() {
 #[test]
 fn a_copy_without_a_number_is_a_name_and_a_written_state_can_be_read() {
     let import = cib("", "", "", &history("db:", &["start/0/0/0"]));
-    let text = crate::state::StateDocument::of(&import.state).text();
-    assert!(crate::state::StateDocument::parse(&text).is_ok(), "{text}");
+    let text = hafen_state::StateDocument::of(&import.state).text();
+    assert!(hafen_state::StateDocument::parse(&text).is_ok(), "{text}");
     assert!(text.contains("db:"), "{text}");
 }
 
@@ -563,7 +563,7 @@ fn an_exclusive_location_of_the_promoted_role_leaves_no_node() {
     };
     let placed = |discovery: &str| {
         let found = cib(&nv("stonith-enabled", "false"), &clone, &location(discovery), "");
-        crate::plan::transition(&found.spec, &found.state).placement.len()
+        hafen_plan::transition(&found.spec, &found.state).placement.len()
     };
     assert_eq!([placed("always"), placed("exclusive")], [1, 0]);
 }

@@ -8,8 +8,8 @@
 use super::constraints::{Constraints, role};
 use super::rules::is_true;
 use super::xml::El;
-use crate::model::{OnLoss, ResourceId, Role, Ticket, sets};
-use crate::state::TicketState;
+use hafen_model::{OnLoss, ResourceId, Role, Ticket, sets};
+use hafen_state::TicketState;
 use std::collections::BTreeMap;
 
 impl<'a> Constraints<'_, 'a> {

@@ -13,7 +13,7 @@ use super::loss::Losses;
 use super::vocabulary::{ANYWHERE, Form, Known, meta, operation, option, shape};
 use super::words::{boolean, duration_ms, score};
 use super::xml::El;
-use crate::model::CHECK_LEVEL;
+use hafen_model::CHECK_LEVEL;
 
 /// Reports everything below an element that the import does not use.
 pub(super) fn report(root: El<'_>, losses: &mut Losses) {

@@ -3,7 +3,7 @@
 //! Input: the text of an attribute. Output: a value, or None. See Pacemaker Explained, "Cluster Options", and ISO 8601
 //! for the times that it allows.
 
-use crate::model::Score;
+use hafen_model::Score;
 
 /// `true`, `yes`, `on`, `y`, `1` and their opposites, in any case.
 pub(super) fn boolean(text: &str) -> Option<bool> {

@@ -3,8 +3,8 @@
 //! Input: a JSON value that is a map. Output: text that reads as the same value: maps as blocks, lists of maps as
 //! blocks with dashes, other lists in brackets. A string is quoted only if YAML could read it as something else.
 
-use crate::model::duration;
-use crate::model::text::quoted;
+use hafen_model::duration;
+use hafen_model::text::quoted;
 use serde_json::{Map, Value};
 
 /// A document as text.

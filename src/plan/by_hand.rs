@@ -4,8 +4,8 @@
 //! the cluster nor of a commit.
 
 use super::Verdict;
-use crate::model::{InstanceId, Reason, ResourceId, Spec};
-use crate::state::{Override, OverrideKind, Scope, State};
+use hafen_model::{InstanceId, Reason, ResourceId, Spec};
+use hafen_state::{Override, OverrideKind, Scope, State};
 use std::collections::BTreeMap;
 
 /// The resources that an operator stopped, and those that wait for them.
@@ -80,8 +80,8 @@ fn awaited(verdict: &Verdict) -> Option<ResourceId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Strength;
-    use crate::plan::testing::{Planning, World};
+    use crate::testing::{Planning, World};
+    use hafen_model::Strength;
 
     #[test]
     fn what_needs_a_stopped_service_is_stopped_by_hand_too() {

@@ -9,15 +9,15 @@
 
 use super::testing::World;
 use super::{Roles, transition};
-use crate::manifest::{Purpose, SourceFile, load_for};
-use crate::model::{AgentCatalogue, NodeId, Role, Spec};
-use crate::state::{FailureKind, Membership, OverrideKind, Phase, Scope};
+use hafen_manifest::{Purpose, SourceFile, load_for};
+use hafen_model::{AgentCatalogue, NodeId, Role, Spec};
+use hafen_state::{FailureKind, Membership, OverrideKind, Phase, Scope};
 use std::fmt::Write;
 use std::path::Path;
 
 #[test]
 fn every_case_has_the_plan_it_shows() {
-    let folder = crate::model::testing::repository_path("src/plan/cases");
+    let folder = hafen_model::testing::repository_path("src/plan/cases");
     let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     assert!(!files.is_empty());
@@ -125,7 +125,7 @@ fn tell(world: &mut World, line: &str) {
                 "revoked" => (false, false),
                 other => panic!("a ticket cannot be {other}"),
             };
-            world.state.tickets.insert((*name).into(), crate::state::TicketState { granted, standby });
+            world.state.tickets.insert((*name).into(), hafen_state::TicketState { granted, standby });
         }
         ["without-quorum"] => world.state.without_quorum = true,
         ["maintenance", node] => _ = world.over(Scope::Node((*node).into()), OverrideKind::Maintenance),

@@ -13,8 +13,8 @@
 use super::explain::predict::Dream;
 use super::testing::{Planning, World, id, key, show};
 use super::{StepKind, assign, order};
-use crate::model::*;
-use crate::state::{FailureKind, Membership, OverrideKind, Phase, Scope, State};
+use hafen_model::*;
+use hafen_state::{FailureKind, Membership, OverrideKind, Phase, Scope, State};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 

@@ -2,8 +2,8 @@
 
 use super::explain::predict::Dream;
 use super::{Assignment, Graph, Step, StepKind, assign, order};
-use crate::model::Role;
-pub use crate::state::testing::{World, id, incarnation, key};
+use hafen_model::Role;
+pub use hafen_state::testing::{World, id, incarnation, key};
 
 /// The planner's methods of a [`World`].
 pub trait Planning {

@@ -8,10 +8,10 @@
 //! It probes each resource once and shows operators what it has found. They must reboot the machine.
 
 use super::{Effect, Node, OpId};
-use crate::model::planted::{Planted, planted};
-use crate::model::{ActionKind, InstanceId, Outcome, Reading, ResourceId, Role};
-use crate::plan::{self, StepKind};
-use crate::state::{ClaimKey, Membership, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, InstanceId, Outcome, Reading, ResourceId, Role};
+use hafen_plan::{self as plan, StepKind};
+use hafen_state::{ClaimKey, Membership, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -20,9 +20,9 @@
 
 use super::node::Tag;
 use super::{Contacts, Effect, Node};
-use crate::model::{BootId, DeviceId, Digest, FencingDevice, NodeId};
-use crate::state::local::{Checked, DeviceAnswer, DeviceAnswers};
-use crate::state::{Command, DeviceVerdict, Membership, SECTIONS_LEVEL, State};
+use hafen_model::{BootId, DeviceId, Digest, FencingDevice, NodeId};
+use hafen_state::local::{Checked, DeviceAnswer, DeviceAnswers};
+use hafen_state::{Command, DeviceVerdict, Membership, SECTIONS_LEVEL, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -436,8 +436,8 @@ impl Node {
 mod tests {
     use super::super::{Config, Contact, Effect, Event, Node};
     use super::*;
-    use crate::state::testing::{World, incarnation};
-    use crate::state::{BadDevice, JoinFacts, State, Target};
+    use hafen_state::testing::{World, incarnation};
+    use hafen_state::{BadDevice, JoinFacts, State, Target};
     use std::sync::Arc;
 
     const BEGAN: Duration = Duration::from_secs(1_000);
@@ -453,7 +453,7 @@ mod tests {
     fn following(w: &World) -> State {
         let mut state = w.state.clone();
         state.specs.insert(Default::default(), Arc::new(w.spec.clone()));
-        let revision = crate::model::Revision::new("a".repeat(40));
+        let revision = hafen_model::Revision::new("a".repeat(40));
         let (accepted_at, by) = (state.index, "ann".to_owned());
         state.target = Some(Target { revision, spec: Default::default(), accepted_at, accepted_ms: 0, by });
         state

@@ -1,7 +1,7 @@
 //! Which nodes are heard: by this node, and by the other voters as they report it.
 
-use crate::heartbeat::contacts as kept;
-use crate::model::{BootId, NodeId};
+use hafen_heartbeat::contacts as kept;
+use hafen_model::{BootId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -10,9 +10,9 @@
 //! - a device that fails to answer changes nothing.
 
 use super::{Checked, Node};
-use crate::model::planted::{Planted, planted};
-use crate::model::{BootId, Detection, DeviceId, NodeId};
-use crate::state::{Membership, SECTIONS_LEVEL};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{BootId, Detection, DeviceId, NodeId};
+use hafen_state::{Membership, SECTIONS_LEVEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! Deliberately absent: what a round does (`guest::Work::keep`).
 
 use super::{Effect, Node};
-use crate::model::{LogIndex, ResourceId};
+use hafen_model::{LogIndex, ResourceId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -5,8 +5,8 @@
 
 use super::node::Tag;
 use super::{Effect, Node};
-use crate::model::{CommandLine, LogIndex, NodeId, OpName, Operation, ResourceId, Role};
-use crate::state::{Claim, Command, Phase};
+use hafen_model::{CommandLine, LogIndex, NodeId, OpName, Operation, ResourceId, Role};
+use hafen_state::{Claim, Command, Phase};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

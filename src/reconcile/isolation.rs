@@ -7,11 +7,11 @@
 
 use super::node::Tag;
 use super::{Effect, Node};
-use crate::model::planted::{Planted, planted};
-use crate::model::{Epoch, OnFail, OpName, QuorumLoss, Role};
-use crate::plan::{self, StepKind};
-use crate::state::local::Uncommitted;
-use crate::state::{Claim, ClaimKey, Membership, NodeState, OverrideKind, Phase, SECTIONS_LEVEL, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{Epoch, OnFail, OpName, QuorumLoss, Role};
+use hafen_plan::{self as plan, StepKind};
+use hafen_state::local::Uncommitted;
+use hafen_state::{Claim, ClaimKey, Membership, NodeState, OverrideKind, Phase, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,10 +2,10 @@
 
 use super::life_tests::facts;
 use super::*;
-use crate::model::{ActionKind, BootId, Digest, ExecStatus, LogIndex, OpName, QuorumLoss, Revision, Role};
-use crate::state::port::ProposeError;
-use crate::state::testing::{self, World, key};
-use crate::state::{Membership, Phase, Target};
+use hafen_model::{ActionKind, BootId, Digest, ExecStatus, LogIndex, OpName, QuorumLoss, Revision, Role};
+use hafen_state::port::ProposeError;
+use hafen_state::testing::{self, World, key};
+use hafen_state::{Membership, Phase, Target};
 
 const BEGAN: Duration = Duration::from_secs(1000);
 const MONITORED: Duration = Duration::from_secs(60);
@@ -56,7 +56,7 @@ impl Lone {
     /// Like [`Lone::of`], but `log` can migrate live.
     fn with_guest(claimed: impl FnOnce(&mut World)) -> Self {
         Self::of(|w| {
-            w.state.feature_level = crate::state::FEATURE_LEVEL;
+            w.state.feature_level = hafen_state::FEATURE_LEVEL;
             w.resource("log").migratable = true;
             claimed(w);
         })
@@ -117,7 +117,7 @@ impl Lone {
         assert_eq!(asked, kind);
         self.asked.clear();
         let output = String::new();
-        self.step(Event::Finished { op, outcome: crate::model::Outcome { status, output, duration: Duration::ZERO } });
+        self.step(Event::Finished { op, outcome: hafen_model::Outcome { status, output, duration: Duration::ZERO } });
     }
 
     /// The service dies, and the monitor finds out.
@@ -258,7 +258,7 @@ fn nothing_is_built_on_what_is_still_being_stopped_when_the_quorum_comes_back() 
 /// The log may reach the node a moment before the heartbeats do.
 #[test]
 fn what_ran_through_a_maintenance_is_not_stopped_by_a_node_that_learns_late_of_its_end() {
-    use crate::state::{OverrideKind, Scope};
+    use hafen_state::{OverrideKind, Scope};
     let mut lone = Lone::of(|w| {
         w.runs(&["log@n1"]).over(Scope::Cluster, OverrideKind::Maintenance);
     });

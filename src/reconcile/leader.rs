@@ -3,10 +3,10 @@
 
 use super::node::Tag;
 use super::{Contacts, Effect, Node};
-use crate::model::planted::{Planted, planted};
-use crate::model::{AttemptId, BootId, DeviceId, FencingDevice, LogIndex, NodeId, Spec};
-use crate::plan;
-use crate::state::{Attempt, Command, FEATURE_LEVEL, FenceOutcome, Membership, SEEN_LEVEL, State, SwitchOn};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{AttemptId, BootId, DeviceId, FencingDevice, LogIndex, NodeId, Spec};
+use hafen_plan as plan;
+use hafen_state::{Attempt, Command, FEATURE_LEVEL, FenceOutcome, Membership, SEEN_LEVEL, State, SwitchOn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -438,7 +438,7 @@ impl Node {
 
     /// Whether another voter has heard this boot and has lost it since. Then the boot was alive while the cluster was
     /// running.
-    fn others_lost(&self, name: &NodeId, boot: &crate::model::BootId, within: Duration) -> bool {
+    fn others_lost(&self, name: &NodeId, boot: &hafen_model::BootId, within: Duration) -> bool {
         self.contacts.peers.iter().any(|(_, contact)| {
             contact.age <= within
                 && contact.heard.get(name).is_some_and(|(heard, age)| heard.as_ref() == Some(boot) && *age > within)
@@ -446,7 +446,7 @@ impl Node {
     }
 
     /// Whether more than half of the voters, this node included, do not hear a boot.
-    fn majority_misses(&self, name: &NodeId, boot: &crate::model::BootId, within: Duration) -> bool {
+    fn majority_misses(&self, name: &NodeId, boot: &hafen_model::BootId, within: Duration) -> bool {
         let voters = &self.leadership.voters;
         let misses = voters
             .iter()
@@ -517,7 +517,7 @@ impl Node {
 
     /// Forgets nodes that are no longer in git and hold no claims.
     fn forgotten(&self) -> Vec<Command> {
-        let gone = |node: &crate::state::NodeState| {
+        let gone = |node: &hafen_state::NodeState| {
             let was_listed = node.document.is_some();
             !node.listed && was_listed && matches!(node.membership, Membership::Left | Membership::Fenced)
         };

@@ -30,9 +30,9 @@
 
 use super::node::Tag;
 use super::{Effect, Node};
-use crate::model::planted::{Planted, planted};
-use crate::model::{DeviceId, Incarnation, LeaseTiming, NodeId, QuorumLoss, ResourceId, WatchdogFacts};
-use crate::state::{ClaimKey, Command, Membership, NodeState, WatchdogReport};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{DeviceId, Incarnation, LeaseTiming, NodeId, QuorumLoss, ResourceId, WatchdogFacts};
+use hafen_state::{ClaimKey, Command, Membership, NodeState, WatchdogReport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

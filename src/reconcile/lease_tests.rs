@@ -2,10 +2,10 @@
 
 use super::Node;
 use super::*;
-use crate::model::*;
-use crate::state::target::spec_to_chunks;
-use crate::state::testing::{World, key};
-use crate::state::{
+use hafen_model::*;
+use hafen_state::target::spec_to_chunks;
+use hafen_state::testing::{World, key};
+use hafen_state::{
     Admitted, AssignChange, Assigned, Entry, FEATURE_LEVEL, Membership, ProbeReport, Refusal, WatchdogReport,
 };
 
@@ -70,7 +70,7 @@ impl Log {
         let to = Assigned {
             node: "n2".into(),
             role: Role::Started,
-            reason: crate::model::Reason::Placed,
+            reason: hafen_model::Reason::Placed,
             after: Vec::new(),
             after_promote: Vec::new(),
         };
@@ -79,7 +79,7 @@ impl Log {
         let assignment = log.0.index;
         log.apply(Command::Claim { key: key("a@n2"), incarnation: incarnation("n2"), assignment });
         let epoch = log.0.claims[&key("a@n2")].epoch;
-        log.apply(Command::Report(crate::state::OpReport {
+        log.apply(Command::Report(hafen_state::OpReport {
             key: key("a@n2"),
             epoch,
             incarnation: incarnation("n2"),
@@ -105,8 +105,8 @@ impl Log {
 
     fn maintenance(&mut self, begins: bool) {
         let set = Command::SetOverride {
-            scope: crate::state::Scope::Cluster,
-            kind: crate::state::OverrideKind::Maintenance,
+            scope: hafen_state::Scope::Cluster,
+            kind: hafen_state::OverrideKind::Maintenance,
             by: "ann".into(),
             reason: "a switch".into(),
             expires_ms: None,
@@ -425,7 +425,7 @@ fn a_watchdog_that_git_takes_away_is_let_go() {
     let mut log = Log::new();
     let mut core = log.core("n2").armed();
     let node = log.0.nodes.get_mut(&NodeId::new("n2")).unwrap();
-    let mut document = crate::state::NodeDocument::clone(node.document.as_ref().unwrap());
+    let mut document = hafen_state::NodeDocument::clone(node.document.as_ref().unwrap());
     document.node.fencing.clear();
     node.document = Some(document.into());
     log.0.index.0 += 1;
@@ -523,17 +523,17 @@ fn another_time_out_is_asked_of_the_device_once_the_old_one_is_withdrawn() {
 
 #[test]
 fn services_of_a_node_whose_lease_proves_nothing_are_shown_as_blocked() {
-    use crate::model::Reason;
+    use hafen_model::Reason;
     let mut log = Log::new();
     let verdict = |log: &Log| {
         let spec = log.0.spec().unwrap();
-        crate::plan::assign(spec, &log.0).verdicts[&InstanceId::plain("a")].clone()
+        hafen_plan::assign(spec, &log.0).verdicts[&InstanceId::plain("a")].clone()
     };
     log.suspect("n2");
-    assert_eq!(verdict(&log), crate::plan::Verdict::Wait(Reason::NodeLost { node: "n2".into() }));
+    assert_eq!(verdict(&log), hafen_plan::Verdict::Wait(Reason::NodeLost { node: "n2".into() }));
     log.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report: None });
     let why = "n2 has not reported an armed watchdog".to_owned();
-    assert_eq!(verdict(&log), crate::plan::Verdict::Blocked(Reason::NotProvenOff { node: "n2".into(), why }));
+    assert_eq!(verdict(&log), hafen_plan::Verdict::Blocked(Reason::NotProvenOff { node: "n2".into(), why }));
 }
 
 #[test]
@@ -545,8 +545,8 @@ fn a_fence_that_nothing_can_do_does_not_keep_a_heard_node_suspect() {
         }
         log.suspect("n2");
         log.apply(Command::SetOverride {
-            scope: crate::state::Scope::Node("n2".into()),
-            kind: crate::state::OverrideKind::Fence,
+            scope: hafen_state::Scope::Node("n2".into()),
+            kind: hafen_state::OverrideKind::Fence,
             by: "ann".into(),
             reason: "hangs".into(),
             expires_ms: None,
@@ -608,7 +608,7 @@ fn a_report_that_may_still_be_on_its_way_keeps_a_watchdog_armed() {
 fn a_watchdog_that_an_earlier_daemon_left_and_nobody_wants_any_more_resets_nobody() {
     let mut log = Log::new();
     let node = log.0.nodes.get_mut(&NodeId::new("n2")).unwrap();
-    let mut document = crate::state::NodeDocument::clone(node.document.as_ref().unwrap());
+    let mut document = hafen_state::NodeDocument::clone(node.document.as_ref().unwrap());
     document.node.fencing.clear();
     node.document = Some(document.into());
     let mut core = log.core("n2");

@@ -2,8 +2,8 @@
 //! itself does.
 
 use super::*;
-use crate::model::{BootId, FencingAction, LogIndex};
-use crate::state::{Attempt, Entry, FEATURE_LEVEL, FenceOutcome, Membership, OverrideKind, Refusal, Scope, SwitchOn};
+use hafen_model::{BootId, FencingAction, LogIndex};
+use hafen_state::{Attempt, Entry, FEATURE_LEVEL, FenceOutcome, Membership, OverrideKind, Refusal, Scope, SwitchOn};
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn apply(state: &mut State, command: Command) {
 fn three_nodes() -> State {
     let mut state = State::default();
     for (node, boot) in [("n1", "a"), ("n2", "b"), ("n3", "c")] {
-        let admitted = crate::state::Admitted { addresses: Vec::new(), port: 7470 };
+        let admitted = hafen_state::Admitted { addresses: Vec::new(), port: 7470 };
         state.admitted.insert(node.into(), admitted);
         apply(&mut state, Command::Join { node: NodeId::new(node), incarnation: incarnation(boot), facts: facts() });
     }
@@ -273,7 +273,7 @@ fn a_loop_that_stood_still_suspects_nobody_until_it_has_listened_again() {
     assert_eq!(suspected_after(LONGEST_REST + Duration::from_millis(300)), Some(Duration::ZERO), "and a busy machine");
     for stall in [700, 1000, 5000] {
         let after = suspected_after(Duration::from_millis(stall)).expect("it suspects at last");
-        assert!(after >= crate::model::Detection::DEFAULT.suspect_after, "{stall} ms: {after:?}");
+        assert!(after >= hafen_model::Detection::DEFAULT.suspect_after, "{stall} ms: {after:?}");
     }
 }
 
@@ -353,15 +353,15 @@ fn a_joiner_that_is_kept_out_by_its_old_boot_says_so_after_a_while() {
 
 #[test]
 fn a_daemon_that_starts_on_a_burnt_boot_looks_around_and_names_what_it_may_not_touch() {
-    let mut w = crate::state::testing::World::new(&["n1", "n2"]);
+    let mut w = hafen_state::testing::World::new(&["n1", "n2"]);
     w.resources(&["db", "web"]);
-    let (digest, chunks) = crate::state::target::spec_to_chunks(&w.spec);
+    let (digest, chunks) = hafen_state::target::spec_to_chunks(&w.spec);
     let mut state = three_nodes();
     for (number, bytes) in chunks.iter().enumerate() {
         let (number, total, bytes) = (number as u32, chunks.len() as u32, bytes.clone());
         apply(&mut state, Command::SpecChunk { digest, number, total, bytes });
     }
-    let revision = crate::model::Revision::new("a".repeat(40));
+    let revision = hafen_model::Revision::new("a".repeat(40));
     apply(&mut state, Command::SetTarget { revision, parent: None, spec: digest, by: "ann".into() });
     let member = state.nodes.get_mut(&NodeId::new("n2")).unwrap();
     member.burnt.insert(BootId::new("b"));
@@ -377,10 +377,10 @@ fn a_daemon_that_starts_on_a_burnt_boot_looks_around_and_names_what_it_may_not_t
         })
         .collect();
     assert_eq!(probes.len(), 2, "{effects:?}");
-    assert!(probes.iter().all(|(_, kind, _)| *kind == crate::model::ActionKind::Probe), "nothing is stopped blindly");
+    assert!(probes.iter().all(|(_, kind, _)| *kind == hafen_model::ActionKind::Probe), "nothing is stopped blindly");
     let mut noted = Vec::new();
     for (op, _, name) in probes {
-        let status = crate::model::ExecStatus::Exited(if name == "db" { 0 } else { 7 });
+        let status = hafen_model::ExecStatus::Exited(if name == "db" { 0 } else { 7 });
         let outcome = Outcome { status, output: String::new(), duration: Duration::ZERO };
         noted.extend(node.step(BEGAN, 0, Event::Finished { op, outcome }));
     }
@@ -396,9 +396,9 @@ fn a_daemon_that_starts_on_a_burnt_boot_looks_around_and_names_what_it_may_not_t
 
 #[test]
 fn a_start_that_an_earlier_daemon_began_waits_for_what_it_rests_on() {
-    use crate::model::{ActionKind, Digest, Role};
-    use crate::state::Phase;
-    use crate::state::testing::{self, World, id, key};
+    use hafen_model::{ActionKind, Digest, Role};
+    use hafen_state::Phase;
+    use hafen_state::testing::{self, World, id, key};
     let mut w = World::new(&["n1", "n2"]);
     w.resources(&["a", "b"]).runs(&["a@n1"]).order("a", "b");
     w.claim("b@n2", Phase::Starting, Role::Started).after = vec![id("a")];
@@ -407,9 +407,9 @@ fn a_start_that_an_earlier_daemon_began_waits_for_what_it_rests_on() {
         let mut state = w.state.clone();
         state.claims.get_mut(&key("a@n1")).unwrap().phase = phase;
         state.specs.insert(Digest::default(), Arc::new(w.spec.clone()));
-        let (revision, by) = (crate::model::Revision::new("a".repeat(40)), "ann".into());
+        let (revision, by) = (hafen_model::Revision::new("a".repeat(40)), "ann".into());
         let target =
-            crate::state::Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by };
+            hafen_state::Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by };
         state.target = Some(target);
         let config = Config { node: "n2".into(), incarnation: testing::incarnation("n2"), facts: facts(), cores: 2 };
         let mut node = Node::new(config, BEGAN);
@@ -452,7 +452,7 @@ fn a_voter_that_was_just_added_costs_no_quorum_before_it_could_be_heard() {
 
 #[test]
 fn an_attempt_of_which_git_took_a_device_away_fails_and_switches_nothing() {
-    use crate::state::testing::{self, World};
+    use hafen_state::testing::{self, World};
     let fenced = |more: &[&str]| {
         let mut w = World::new(&["n1", "n2", "n3"]);
         w.suspect("n2");

@@ -12,9 +12,9 @@
 
 use super::node::Tag;
 use super::{Node, OpId};
-use crate::model::{ActionKind, Digest, LogIndex, NodeId, Outcome, Reading, ResourceId, Role};
-use crate::plan;
-use crate::state::{ClaimKey, Command, Phase, Probe, ProbeKey, ProbeReport, State};
+use hafen_model::{ActionKind, Digest, LogIndex, NodeId, Outcome, Reading, ResourceId, Role};
+use hafen_plan as plan;
+use hafen_state::{ClaimKey, Command, Phase, Probe, ProbeKey, ProbeReport, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -170,7 +170,7 @@ impl Node {
                 let Some((_, definition)) = self.state.current_definition(resource) else { return };
                 let (definition, identity) = (definition.clone(), State::identity(definition));
                 let number = definition.clone.as_ref().map(|_| 0);
-                let instance = crate::model::InstanceId { resource: resource.clone(), number };
+                let instance = hafen_model::InstanceId { resource: resource.clone(), number };
                 let key = ClaimKey { instance, node: self.config.node.clone() };
                 if !self.ops.is_free(&key) {
                     return;

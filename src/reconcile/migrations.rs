@@ -12,8 +12,8 @@
 
 use super::Node;
 use super::node::Tag;
-use crate::model::{ActionKind, InstanceId, NodeId, ResourceId};
-use crate::state::{Claim, ClaimKey, Command, Phase};
+use hafen_model::{ActionKind, InstanceId, NodeId, ResourceId};
+use hafen_state::{Claim, ClaimKey, Command, Phase};
 use std::time::Duration;
 
 /// How long a migration waits for a target that is not heard. After that it fails, and the instance is stopped and

@@ -2,8 +2,8 @@
 
 use super::Event;
 use super::unrun_tests::{Case, works};
-use crate::model::{ActionKind, AgentRequest, DeepMonitor, Depths, ExecStatus, OpName};
-use crate::state::testing::{World, key};
+use hafen_model::{ActionKind, AgentRequest, DeepMonitor, Depths, ExecStatus, OpName};
+use hafen_state::testing::{World, key};
 use std::cell::RefCell;
 use std::time::Duration;
 

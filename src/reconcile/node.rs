@@ -18,11 +18,11 @@ use super::retired::Retired;
 use super::sets::Sets;
 use super::unrun::Unrun;
 use super::{Config, Contacts, Effect, Event, LONGEST_REST, OpId, ProposalId};
-use crate::model::NodeId;
-use crate::model::planted::{Planted, planted};
-use crate::plan::{self, Graph, StepKind};
-use crate::state::port::{Applied, Leadership, ProposeError};
-use crate::state::{ClaimKey, Command, Membership, Override, OverrideKind, Scope, State};
+use hafen_model::NodeId;
+use hafen_model::planted::{Planted, planted};
+use hafen_plan::{self as plan, Graph, StepKind};
+use hafen_state::port::{Applied, Leadership, ProposeError};
+use hafen_state::{ClaimKey, Command, Membership, Override, OverrideKind, Scope, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,17 +125,17 @@ pub(super) enum Tag {
     Restart,
     Shutdown,
     /// The result of the check of a fencing device.
-    Check(crate::model::DeviceId),
+    Check(hafen_model::DeviceId),
     /// The report about this node's watchdog.
     Watchdog,
     /// An operation under a claim.
-    Op(crate::state::ClaimKey),
-    Probe(crate::model::ResourceId),
-    Fit(crate::model::SetId),
-    InSync(crate::model::ResourceId),
-    Attempt(crate::model::AttemptId),
-    Announce(crate::model::ResourceId, crate::model::ActionKind),
-    Withdraw(crate::model::Epoch, crate::state::ClaimKey),
+    Op(hafen_state::ClaimKey),
+    Probe(hafen_model::ResourceId),
+    Fit(hafen_model::SetId),
+    InSync(hafen_model::ResourceId),
+    Attempt(hafen_model::AttemptId),
+    Announce(hafen_model::ResourceId, hafen_model::ActionKind),
+    Withdraw(hafen_model::Epoch, hafen_state::ClaimKey),
     Leader,
 }
 
@@ -618,12 +618,12 @@ impl Node {
     pub(super) fn suspect_after(&self) -> Duration {
         self.state
             .spec()
-            .map_or(crate::model::Detection::DEFAULT.suspect_after, |spec| spec.cluster.detection.suspect_after)
+            .map_or(hafen_model::Detection::DEFAULT.suspect_after, |spec| spec.cluster.detection.suspect_after)
     }
 }
 
 impl Tag {
-    fn key(&self) -> Option<crate::state::ClaimKey> {
+    fn key(&self) -> Option<hafen_state::ClaimKey> {
         match self {
             Self::Op(key) | Self::Withdraw(_, key) => Some(key.clone()),
             Self::Join

@@ -7,8 +7,8 @@
 
 use super::Node;
 use super::node::Tag;
-use crate::model::{ActionKind, Definition, Epoch, NoticeView};
-use crate::state::{Announcement, ClaimKey, Command, Member, NoticeStage};
+use hafen_model::{ActionKind, Definition, Epoch, NoticeView};
+use hafen_state::{Announcement, ClaimKey, Command, Member, NoticeStage};
 use std::sync::Arc;
 
 /// The number of a notice and its stage. An instance is notified once for each.

@@ -15,9 +15,9 @@
 
 use super::trial::trouble;
 use super::{Effect, Node};
-use crate::model::{CommitState, CommitStatus, Delivery, Revision};
-use crate::state::rollout::Trial;
-use crate::state::{Command, LONGEST_WORD, OUTBOX_LEVEL, Sent, State};
+use hafen_model::{CommitState, CommitStatus, Delivery, Revision};
+use hafen_state::rollout::Trial;
+use hafen_state::{Command, LONGEST_WORD, OUTBOX_LEVEL, Sent, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

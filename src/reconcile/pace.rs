@@ -17,13 +17,13 @@
 //! voters have reached.
 
 use super::{Effect, Event, Node};
-use crate::heartbeat::contacts as kept;
-use crate::heartbeat::contacts::OwnPace;
-use crate::heartbeat::datagram::Pace;
-use crate::model::planted::{Planted, planted};
-use crate::model::{BootId, NodeId};
-use crate::state::port::ProposeError;
-use crate::state::{Membership, NodeState, SECTIONS_LEVEL};
+use hafen_heartbeat::contacts as kept;
+use hafen_heartbeat::contacts::OwnPace;
+use hafen_heartbeat::datagram::Pace;
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{BootId, NodeId};
+use hafen_state::port::ProposeError;
+use hafen_state::{Membership, NodeState, SECTIONS_LEVEL};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! How a node works through the probes after a large push.
 
 use super::*;
-use crate::model::{ActionKind, BootId, ExecStatus, LogIndex, Revision};
-use crate::state::port::Leadership;
-use crate::state::target::spec_to_chunks;
-use crate::state::testing::World;
-use crate::state::{Entry, FEATURE_LEVEL};
+use hafen_model::{ActionKind, BootId, ExecStatus, LogIndex, Revision};
+use hafen_state::port::Leadership;
+use hafen_state::target::spec_to_chunks;
+use hafen_state::testing::World;
+use hafen_state::{Entry, FEATURE_LEVEL};
 
 const NOW: Duration = Duration::from_secs(1000);
 
@@ -38,7 +38,7 @@ fn pushed(resources: &[String]) -> State {
     let mut state = State::default();
     let mut joins = Vec::new();
     for (node, boot) in [("n1", "a"), ("n2", "b")] {
-        state.admitted.insert(node.into(), crate::state::Admitted { addresses: Vec::new(), port: 7470 });
+        state.admitted.insert(node.into(), hafen_state::Admitted { addresses: Vec::new(), port: 7470 });
         joins.push(Command::Join { node: node.into(), incarnation: incarnation(boot), facts: facts() });
     }
     for (index, commands) in [(1, joins), (2, commands)] {

@@ -6,10 +6,10 @@
 
 use super::node::Tag;
 use super::{Node, OpId};
-use crate::model::planted::{Planted, planted};
-use crate::model::{ActionKind, Digest, ExecStatus, LogIndex, Outcome, Reading, ResourceId, Role};
-use crate::plan::StepKind;
-use crate::state::{ClaimKey, Command, ProbeReport, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, Digest, ExecStatus, LogIndex, Outcome, Reading, ResourceId, Role};
+use hafen_plan::StepKind;
+use hafen_state::{ClaimKey, Command, ProbeReport, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -13,8 +13,8 @@
 //! Deliberately absent: an old boot that is alive but cut off from all voters. It must be fenced.
 
 use super::Node;
-use crate::model::{BootId, NodeId};
-use crate::state::{Membership, Refusal};
+use hafen_model::{BootId, NodeId};
+use hafen_state::{Membership, Refusal};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

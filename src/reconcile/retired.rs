@@ -10,10 +10,10 @@
 //! time. The core exits as clean, which closes the watchdog, only if its state is complete.
 
 use super::{Effect, Node, OpId};
-use crate::model::planted::{Planted, planted};
-use crate::model::{ActionKind, BootId, Epoch, ExecStatus, InstanceId, LogIndex, NodeId, Outcome, Role};
-use crate::plan::{self, StepKind};
-use crate::state::{Claim, ClaimKey, Command, Membership, Phase, SECTIONS_LEVEL, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, BootId, Epoch, ExecStatus, InstanceId, LogIndex, NodeId, Outcome, Role};
+use hafen_plan::{self as plan, StepKind};
+use hafen_state::{Claim, ClaimKey, Command, Membership, Phase, SECTIONS_LEVEL, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,7 +118,7 @@ impl Node {
         let spec = state.spec();
         let unclaimed =
             state.current.keys().filter(|name| !state.claims_on(me).any(|(key, _)| key.instance.resource == **name));
-        let first = move |name: &crate::model::ResourceId| {
+        let first = move |name: &hafen_model::ResourceId| {
             let number = spec.and_then(|spec| spec.clone_of(name)).map(|_| 0);
             ClaimKey { instance: InstanceId { resource: name.clone(), number }, node: me.clone() }
         };

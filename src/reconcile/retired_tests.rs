@@ -2,10 +2,10 @@
 //! about them.
 
 use super::*;
-use crate::model::{ActionKind, ExecStatus, LogIndex};
-use crate::state::target::spec_to_chunks;
-use crate::state::testing::{World, incarnation};
-use crate::state::{Entry, FEATURE_LEVEL, Membership};
+use hafen_model::{ActionKind, ExecStatus, LogIndex};
+use hafen_state::target::spec_to_chunks;
+use hafen_state::testing::{World, incarnation};
+use hafen_state::{Entry, FEATURE_LEVEL, Membership};
 use std::collections::BTreeSet;
 
 const BEGAN: Duration = Duration::from_secs(1000);

@@ -8,13 +8,13 @@
 
 use super::node::Tag;
 use super::{Effect, Node};
-use crate::files::{Done, Errand, Job, Usage};
-use crate::model::{
+use hafen_files::{Done, Errand, Job, Usage};
+use hafen_model::{
     ActionKind, AgentRef, Definition, Digest, Epoch, Fitness, LogIndex, OnChange, Places, ResourceId, Role, SetId,
     WithFiles,
 };
-use crate::plan::StepKind;
-use crate::state::{ClaimKey, Command, Fit, FitRecord, FitReport, Phase, Voided};
+use hafen_plan::StepKind;
+use hafen_state::{ClaimKey, Command, Fit, FitRecord, FitReport, Phase, Voided};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,7 +135,7 @@ impl Node {
         let stamp = spec.files.sets.get(id).filter(|set| set.homes.contains_key(me)).map(|set| set.stamp);
         let claim = state.user_of(id, me).map(|(_, claim)| claim);
         let probed = |resource: &ResourceId| {
-            let key = crate::state::ProbeKey { resource: resource.clone(), node: me.clone() };
+            let key = hafen_state::ProbeKey { resource: resource.clone(), node: me.clone() };
             state.probes.get(&key).is_some_and(|probe| probe.incarnation.boot == self.config.incarnation.boot)
         };
         let usage = match claim {

@@ -9,10 +9,10 @@
 //! resources that did not run before the commit either.
 
 use super::Node;
-use crate::model::{ConfirmedBy, InstanceId, LogIndex, Reason, ResourceId};
-use crate::plan::{self, ByHand, Verdict};
-use crate::state::rollout::Trial;
-use crate::state::{Command, Unsettled};
+use hafen_model::{ConfirmedBy, InstanceId, LogIndex, Reason, ResourceId};
+use hafen_plan::{self as plan, ByHand, Verdict};
+use hafen_state::rollout::Trial;
+use hafen_state::{Command, Unsettled};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -4,8 +4,8 @@
 //! A monitor that could not be run is never reported, because it saw nothing.
 
 use super::Node;
-use crate::model::{ActionKind, Epoch, ExecStatus, Outcome};
-use crate::state::{Claim, ClaimKey, FailureKind, Phase, SECTIONS_LEVEL};
+use hafen_model::{ActionKind, Epoch, ExecStatus, Outcome};
+use hafen_state::{Claim, ClaimKey, FailureKind, Phase, SECTIONS_LEVEL};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

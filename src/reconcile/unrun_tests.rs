@@ -2,9 +2,9 @@
 //! several steps.
 
 use super::*;
-use crate::model::{ActionKind, ExecStatus, LogIndex, OnFail, OpName, Outcome, Reading, Role};
-use crate::state::testing::{World, incarnation, key};
-use crate::state::{Admitted, AssignChange, Assigned, Entry, FEATURE_LEVEL, FailureKind, Phase, ProbeReport, Refusal};
+use hafen_model::{ActionKind, ExecStatus, LogIndex, OnFail, OpName, Outcome, Reading, Role};
+use hafen_state::testing::{World, incarnation, key};
+use hafen_state::{Admitted, AssignChange, Assigned, Entry, FEATURE_LEVEL, FailureKind, Phase, ProbeReport, Refusal};
 
 /// One node that runs `db`, with time-outs of 20 s, and the state to which its commands are applied.
 pub(super) struct Case {
@@ -46,14 +46,14 @@ impl Case {
     }
 
     pub fn push(&mut self, world: &World) {
-        let (digest, chunks) = crate::state::target::spec_to_chunks(&world.spec);
+        let (digest, chunks) = hafen_state::target::spec_to_chunks(&world.spec);
         let total = chunks.len() as u32;
         for (number, bytes) in chunks.into_iter().enumerate() {
             self.log(Command::SpecChunk { digest, number: number as u32, total, bytes });
         }
         let parent = self.state.target.as_ref().map(|target| target.revision.clone());
         self.last += 1;
-        let revision = crate::model::Revision::new(format!("{:040}", self.last));
+        let revision = hafen_model::Revision::new(format!("{:040}", self.last));
         self.log(Command::SetTarget { revision, parent, spec: digest, by: "ann".into() });
     }
 
@@ -77,7 +77,7 @@ impl Case {
             };
             _ = apply(&mut self.state, Command::Probe(report));
         }
-        let reason = crate::model::Reason::Placed;
+        let reason = hafen_model::Reason::Placed;
         let to = Assigned { node: key.node, role: Role::Started, reason, after: Vec::new(), after_promote: Vec::new() };
         let changes = vec![AssignChange { instance: key.instance, to: Some(to) }];
         self.log(Command::Assign { leader: incarnation("n1"), changes });
@@ -118,7 +118,7 @@ impl Case {
         }
     }
 
-    pub fn claim(&self) -> Option<&crate::state::Claim> {
+    pub fn claim(&self) -> Option<&hafen_state::Claim> {
         self.state.claims.get(&key("db@n1"))
     }
 }

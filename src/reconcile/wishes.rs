@@ -3,9 +3,9 @@
 //! Input: the overrides and claims of the newest state. Output: commands that clear the overrides.
 
 use super::Node;
-use crate::model::Role;
-use crate::plan;
-use crate::state::{Assigned, Claim, ClaimKey, Command, OverrideKind, Scope};
+use hafen_model::Role;
+use hafen_plan as plan;
+use hafen_state::{Assigned, Claim, ClaimKey, Command, OverrideKind, Scope};
 
 impl Node {
     /// Clears each `Move` and `Ban` without an expiry time once the resource runs where the operator wants it.

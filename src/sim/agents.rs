@@ -3,9 +3,9 @@
 
 use super::check::Invariant;
 use super::world::{Sim, What};
-use crate::model::*;
-use crate::reconcile::{Event, OpId};
-use crate::state::{Claim, ClaimKey, Phase};
+use hafen_model::*;
+use hafen_reconcile::{Event, OpId};
+use hafen_state::{Claim, ClaimKey, Phase};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ pub struct Doing {
     pub op: OpId,
     pub request: AgentRequest,
     pub mode: Mode,
-    pub laid: Option<crate::files::Laid>,
+    pub laid: Option<hafen_files::Laid>,
     /// The agent could not be executed, so the action has no effect and no result.
     unrun: bool,
     /// A probe or monitor may report the state at its beginning. If it does, this is that state.

@@ -1,7 +1,7 @@
 //! Builds small specs with short calls, for schedules, scripts and tests.
 
-use crate::model::watchdog::WATCHDOG_AGENT;
-use crate::model::*;
+use hafen_model::watchdog::WATCHDOG_AGENT;
+use hafen_model::*;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -82,8 +82,8 @@ impl Builder {
         self.spec.groups.insert(name.into(), Group { members, rank: 0 });
     }
 
-    pub fn cloned(&mut self, name: &str, of: &str) -> &mut crate::model::Clone {
-        self.spec.clones.insert(name.into(), crate::model::Clone::of(of));
+    pub fn cloned(&mut self, name: &str, of: &str) -> &mut hafen_model::Clone {
+        self.spec.clones.insert(name.into(), hafen_model::Clone::of(of));
         self.spec.clones.get_mut(name).expect("it was just put there")
     }
 

@@ -2,10 +2,10 @@
 
 use super::agents::Mode;
 use super::world::{Sim, What};
-use crate::model::planted::{Planted, planted};
-use crate::model::{AttemptId, DeviceId, FencingDevice, NodeId};
-use crate::reconcile::{Checked, Event};
-use crate::state::FenceOutcome;
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{AttemptId, DeviceId, FencingDevice, NodeId};
+use hafen_reconcile::{Checked, Event};
+use hafen_state::FenceOutcome;
 use std::time::Duration;
 
 /// The longest duration of a fencing attempt, ms. A longer one would only delay the rest of the schedule.
@@ -122,10 +122,10 @@ impl super::machines::Host {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::build::Builder;
-    use crate::sim::faults::Fault;
-    use crate::sim::schedule::Schedule;
-    use crate::state::Membership;
+    use crate::build::Builder;
+    use crate::faults::Fault;
+    use crate::schedule::Schedule;
+    use hafen_state::Membership;
 
     /// Three nodes that have checked their devices, and one of them that does not lead.
     fn three(cluster: u64) -> (Sim, usize) {

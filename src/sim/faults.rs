@@ -5,11 +5,11 @@ use super::guests::GuestFault;
 use super::mends::Mend;
 use super::schedule::operations_of;
 use super::world::{Sim, What};
-use crate::model::*;
-use crate::reconcile::Event;
-use crate::state::query::definition_of;
-use crate::state::target::spec_to_chunks;
-use crate::state::{Command, FEATURE_LEVEL, Membership, OverrideKind, SECTIONS_LEVEL, Scope};
+use hafen_model::*;
+use hafen_reconcile::Event;
+use hafen_state::query::definition_of;
+use hafen_state::target::spec_to_chunks;
+use hafen_state::{Command, FEATURE_LEVEL, Membership, OverrideKind, SECTIONS_LEVEL, Scope};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -620,7 +620,7 @@ impl Sim {
             return;
         }
         commands.push(Command::SetTarget { revision, parent, spec: digest, by: "ann".into() });
-        if self.spec.files.is_empty() || self.newest().feature_level >= crate::state::SECTIONS_LEVEL {
+        if self.spec.files.is_empty() || self.newest().feature_level >= hafen_state::SECTIONS_LEVEL {
             _ = self.operator(commands);
         }
         // The push may get lost with its leader, or another push may replace it. So check again later, and push again

@@ -2,7 +2,7 @@
 //! sends the reports.
 
 use super::world::{Sim, What};
-use crate::model::{CommitState, CommitStatus, Delivery, Revision};
+use hafen_model::{CommitState, CommitStatus, Delivery, Revision};
 use std::collections::BTreeMap;
 
 /// The normal response time of the forge, ms.

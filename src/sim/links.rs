@@ -4,10 +4,10 @@
 //! them, and the real [`Table`] evaluates them. A simplified table would hide the errors of the real one.
 
 use super::world::{BEAT, Sim, What};
-use crate::heartbeat::contacts::Table;
-use crate::heartbeat::datagram::Beat;
-use crate::model::{BootId, Detection, NodeId};
-use crate::reconcile::{Contacts, Event, Paces, Retirement};
+use hafen_heartbeat::contacts::Table;
+use hafen_heartbeat::datagram::Beat;
+use hafen_model::{BootId, Detection, NodeId};
+use hafen_reconcile::{Contacts, Event, Paces, Retirement};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -186,7 +186,7 @@ impl Sim {
     pub fn new_table(&self, host: usize, counter: u64) -> Table {
         let machine = &self.hosts[host];
         let (now, interval) = (machine.monotonic(self.now), Duration::from_millis(BEAT));
-        let incarnation = crate::model::Incarnation { boot: self.boot_id(host), counter };
+        let incarnation = hafen_model::Incarnation { boot: self.boot_id(host), counter };
         let stall = Detection::DEFAULT.suspect_after / 2;
         let mut table = Table::new(machine.name.clone(), incarnation, interval, stall, now);
         let peers: BTreeMap<NodeId, usize> = self.hosts.iter().map(|host| (host.name.clone(), 1)).collect();
@@ -219,9 +219,9 @@ impl super::machines::Host {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Strength;
-    use crate::sim::build::Builder;
-    use crate::sim::schedule::{Schedule, operations_of};
+    use crate::build::Builder;
+    use crate::schedule::{Schedule, operations_of};
+    use hafen_model::Strength;
 
     /// Three nodes on which db has run for a long time. It prefers n2.
     fn three() -> Sim {

@@ -8,11 +8,11 @@
 //! Invariant, checked by `check::acknowledged`: committed entries are never lost, whoever leads next.
 
 use super::world::{Sim, What};
-use crate::model::LogIndex;
-use crate::model::planted::{Planted, planted};
-use crate::reconcile::ProposalId;
-use crate::state::port::{Applied, Leadership, ProposeError};
-use crate::state::{Command, Entry, Event, EventKind, State};
+use hafen_model::LogIndex;
+use hafen_model::planted::{Planted, planted};
+use hafen_reconcile::ProposalId;
+use hafen_state::port::{Applied, Leadership, ProposeError};
+use hafen_state::{Command, Entry, Event, EventKind, State};
 use std::sync::Arc;
 
 /// The daemon that waits for the outcome of an entry.

@@ -5,8 +5,8 @@ use super::faults::Fault;
 use super::outcasts::Copy;
 use super::schedule::Planned;
 use super::world::{Sim, What};
-use crate::model::*;
-use crate::state::{Command, NodeState, OverrideKind, Scope};
+use hafen_model::*;
+use hafen_state::{Command, NodeState, OverrideKind, Scope};
 
 /// In one seed of this many, a machine is lost for good when the faults end. The others must continue without it.
 const GONE: u64 = 4;
@@ -176,8 +176,8 @@ impl Sim {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::build::Builder;
-    use crate::sim::schedule::Schedule;
+    use crate::build::Builder;
+    use crate::schedule::Schedule;
     use std::collections::BTreeMap;
 
     #[test]

@@ -4,8 +4,8 @@
 //! pass.
 
 use super::{Invariant, Schedule, run};
-use crate::model::planted::{Planted, plant};
 use Invariant as I;
+use hafen_model::planted::{Planted, plant};
 
 /// The number of seeds in which each error must be found.
 pub const WITHIN: u64 = 10_000;

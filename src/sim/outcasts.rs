@@ -8,9 +8,9 @@
 use super::machines::Host;
 use super::mends::Mend;
 use super::world::{Sim, What};
-use crate::model::NodeId;
-use crate::reconcile::{Event, Retirement};
-use crate::state::{Command, SECTIONS_LEVEL};
+use hafen_model::NodeId;
+use hafen_reconcile::{Event, Retirement};
+use hafen_state::{Command, SECTIONS_LEVEL};
 use std::fmt;
 
 /// The time between two reports of a machine that went back in time, ms.

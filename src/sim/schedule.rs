@@ -7,8 +7,8 @@ use super::agents::Mode;
 use super::build::Builder;
 use super::faults::Fault;
 use super::rng::Rng;
-use crate::model::*;
-use crate::state::{OverrideKind, Scope};
+use hafen_model::*;
+use hafen_state::{OverrideKind, Scope};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -57,7 +57,7 @@ fn a_seed_tells_the_same_story_twice() {
 /// file.
 #[test]
 fn every_script_tells_its_story() {
-    let folder = crate::model::testing::repository_path("src/sim/cases");
+    let folder = hafen_model::testing::repository_path("src/sim/cases");
     let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
     files.sort();

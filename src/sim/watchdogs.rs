@@ -7,8 +7,8 @@
 //! armed.
 
 use super::world::{Sim, What};
-use crate::model::{WatchdogFacts, WatchdogKind};
-use crate::reconcile::Event;
+use hafen_model::{WatchdogFacts, WatchdogKind};
+use hafen_reconcile::Event;
 use std::time::Duration;
 
 /// An armed watchdog.
@@ -70,13 +70,13 @@ impl Sim {
 
 #[cfg(all(test, feature = "mutants"))]
 mod tests {
-    use crate::model::planted::{Planted, plant};
+    use hafen_model::planted::{Planted, plant};
 
     #[test]
     fn time_that_counts_in_maintenance_breaks_a_story() {
         let text = include_str!("cases/maintenance-ends-while-cut-off.txt");
         plant(Some(Planted::MaintenanceElapses));
-        let told = crate::sim::script::play(text);
+        let told = crate::script::play(text);
         plant(None);
         let why = told.expect_err("n2 was proven off while it ran");
         assert!(why.contains("VIOLATED"), "{why}");

@@ -13,11 +13,11 @@ use super::machines::Host;
 use super::mends::Mend;
 use super::rng::Rng;
 use super::schedule::{Planned, Schedule};
-use crate::model::*;
-use crate::plan::{self, Graph};
-use crate::reconcile::{Event, ProposalId};
-use crate::state::port::{Applied, ProposeError};
-use crate::state::{Admitted, Command, State};
+use hafen_model::*;
+use hafen_plan::{self as plan, Graph};
+use hafen_reconcile::{Event, ProposalId};
+use hafen_state::port::{Applied, ProposeError};
+use hafen_state::{Admitted, Command, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

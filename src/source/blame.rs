@@ -7,7 +7,7 @@ use super::error::SourceError;
 use super::process::{self, GitCall};
 use super::read::CommitInfo;
 use super::repo::{Repo, oid};
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use super::error::SourceError;
 use super::repo::oid;
-use crate::model::Revision;
 use git2::{ErrorCode, ObjectType, Oid, Repository};
+use hafen_model::Revision;
 use std::collections::BTreeSet;
 use std::path::Path;
 

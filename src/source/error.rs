@@ -1,8 +1,8 @@
 //! Errors of git, and reasons why files of a tree cannot be used.
 
 use super::obstacle::Obstacle;
-use crate::model::files::Why;
-use crate::model::{Diagnostic, Revision, Severity};
+use hafen_model::files::Why;
+use hafen_model::{Diagnostic, Revision, Severity};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ pub enum SourceError {
     GitTooOld { found: String, needed: &'static str },
     #[error("`git {command}` failed: {stderr}")]
     Command { command: &'static str, stderr: String },
-    #[error("`git {command}` did not finish within {} and was killed", crate::model::duration::format(*after))]
+    #[error("`git {command}` did not finish within {} and was killed", hafen_model::duration::format(*after))]
     TimedOut { command: &'static str, after: Duration },
     #[error("`{text}` is not a revision (40 lower-case hex digits)")]
     BadRevision { text: String },

@@ -4,7 +4,7 @@ use super::error::SourceError;
 use super::obstacle::Obstacle;
 use super::process::{self, GitCall};
 use super::repo::{Repo, WRITING};
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::fs;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 
 use super::obstacle::Obstacle;
 use super::{Repo, SourceError};
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::path::Path;
 
 /// A folder or a file inside a working tree.

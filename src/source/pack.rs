@@ -5,7 +5,7 @@ use super::error::SourceError;
 use super::hooks::sync_directory;
 use super::process::{self, GitCall};
 use super::repo::{Repo, oid};
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};

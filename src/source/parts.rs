@@ -13,7 +13,7 @@ use super::error::SourceError;
 use super::pack::{SMALLEST_PACK, checksum_of};
 use super::process::{self, GitCall};
 use super::repo::{Repo, WRITING, oid};
-use crate::model::{Digest, Revision};
+use hafen_model::{Digest, Revision};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};

@@ -5,12 +5,12 @@
 
 use super::error::{FileProblem, ProblemKind, SourceError};
 use super::repo::Repo;
-use crate::model::Revision;
-use crate::model::files::{
+use git2::{ObjectType, Repository, Tree};
+use hafen_model::Revision;
+use hafen_model::files::{
     self, FileKind, LOOKED_AT, MAX_DEPTH, MAX_ENTRIES, MAX_FILE_BYTES, MAX_FILES, MAX_LOOKED_INTO, MAX_TOTAL_BYTES,
     PassedOver, Why,
 };
-use git2::{ObjectType, Repository, Tree};
 use std::collections::BTreeSet;
 
 /// The first bytes of a Git LFS pointer (git-lfs, docs/spec.md).

@@ -6,7 +6,7 @@
 use super::apply::Ctx;
 use super::rollout::Trial;
 use super::{EventKind, Refusal, SECTIONS_LEVEL, State};
-use crate::model::{BootId, LogIndex, NodeId};
+use hafen_model::{BootId, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// How many alarms the state keeps, so that a flood of alarms cannot make it grow. Older alarms are still in the

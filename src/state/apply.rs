@@ -4,8 +4,8 @@
 //! was.
 
 use super::{Command, Entry, Event, EventKind, OverrideKind, Refusal, SECTIONS_LEVEL, Scope, State};
-use crate::model::planted::{Planted, planted};
-use crate::model::{Incarnation, InstanceId, LogIndex, NodeId, Reason};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason};
 
 /// The agreed time can be half a minute old while nothing expires. A proposer's clock that differs from it by more than
 /// this is wrong.

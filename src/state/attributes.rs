@@ -1,7 +1,7 @@
 //! What agents store in the cluster and read from it: attributes, and the numbers of nodes.
 
 use super::{Refusal, SECTIONS_LEVEL, State};
-use crate::model::{BootId, NodeId};
+use hafen_model::{BootId, NodeId};
 use std::collections::BTreeMap;
 
 /// The most attributes of one node, or of the cluster. Agents usually write only a few.

@@ -15,8 +15,8 @@ use super::{
     Assignment, Claim, ClaimKey, EventKind, Fact, FactPhase, Membership, Phase, Probe, ProbeKey, Refusal,
     SECTIONS_LEVEL, State,
 };
-use crate::model::planted::{Planted, planted};
-use crate::model::{ActionKind, Definition, Epoch, Incarnation, LogIndex, NodeId, Reading, Role};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, Definition, Epoch, Incarnation, LogIndex, NodeId, Reading, Role};
 
 impl State {
     pub(super) fn apply_claim(

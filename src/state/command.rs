@@ -1,7 +1,7 @@
 //! The commands of the log, and the reasons for refusing them.
 
 use super::{Announcement, ClaimKey, FitReport, NoticeAnswer, OverrideKind, Phase, Scope, Token, WatchdogReport};
-use crate::model::{
+use hafen_model::{
     ActionKind, AttemptId, BootId, CommitState, Delivery, DeviceId, Digest, Epoch, ExecStatus, FencingAction,
     Incarnation, InstanceId, LogIndex, NodeId, OverrideId, Reading, Reason, ResourceId, Revision, Role,
 };

@@ -8,8 +8,8 @@
 
 use super::apply::Ctx;
 use super::{EventKind, Membership, Refusal, State};
-use crate::model::guest::{Place, Size};
-use crate::model::{BootId, DiskId, InstanceId, LogIndex, NodeId, ResourceId, Spec};
+use hafen_model::guest::{Place, Size};
+use hafen_model::{BootId, DiskId, InstanceId, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

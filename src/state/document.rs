@@ -20,7 +20,7 @@ use super::{
     NodeState, OpRecord, Override, OverrideKind, Phase, Probe, ProbeKey, Scope, State, Suspicion, TicketState,
     WatchdogReport,
 };
-use crate::model::{
+use hafen_model::{
     ActionKind, AttemptId, BootId, Definition, DeviceId, Digest, Epoch, ExecStatus, Incarnation, InstanceId, LogIndex,
     NodeId, OverrideId, Reading, ResourceId, Role, Spec,
 };

@@ -6,7 +6,7 @@
 
 use super::reload::RELOAD_LEVEL;
 use super::{Claim, OpReport, State};
-use crate::model::{ActionKind, NodeId, OpName, ResourceId};
+use hafen_model::{ActionKind, NodeId, OpName, ResourceId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Events: what happened, for people. `hafen events`, `status` and the logs show them.
 
-use crate::model::{InstanceId, LogIndex, NodeId, Reason};
+use hafen_model::{InstanceId, LogIndex, NodeId, Reason};
 use serde::{Deserialize, Serialize};
 
 /// One line of history. Applying a command makes it, so it is equal on every node.

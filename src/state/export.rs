@@ -13,9 +13,9 @@
 use super::query::definition_of;
 use super::target::spec_to_chunks;
 use super::{DiskRecord, DocumentError, Fits, Primary, State, StateDocument, Target};
-use crate::model::guest::{Guest, Guests};
-use crate::model::secret::{HIDDEN, Secrets};
-use crate::model::{
+use hafen_model::guest::{Guest, Guests};
+use hafen_model::secret::{HIDDEN, Secrets};
+use hafen_model::{
     AgentRef, AgentTraits, Definition, Depths, DiskId, FileSets, Listing, LogIndex, ResourceId, Revision, Spec,
 };
 use serde::{Deserialize, Serialize};
@@ -197,7 +197,7 @@ fn cover(value: &mut Value, name: &str, place: Place, secrets: &Secrets) {
         Value::String(text) if place == Place::Given || WORDS.contains(&name) => *text = secrets.shown(name, text),
         // The other fields hold names, states and file positions. Only passwords in addresses and settings are hidden
         // there.
-        Value::String(text) => *text = crate::model::secret::covered(text),
+        Value::String(text) => *text = hafen_model::secret::covered(text),
         Value::Array(items) => items.iter_mut().for_each(|item| cover(item, name, place, secrets)),
         Value::Object(fields) => {
             for (key, value) in fields {

@@ -6,8 +6,8 @@ use super::{
     Attempt, BadDevice, Cause, Command, DeviceVerdict, EventKind, FenceOutcome, Membership, OverrideKind, Refusal,
     SECTIONS_LEVEL, Scope, State, SwitchOn, Trust, TrustKey,
 };
-use crate::model::planted::{Planted, planted};
-use crate::model::{AttemptId, DeviceId, Digest, FencingAction, Incarnation, NodeId};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{AttemptId, DeviceId, Digest, FencingAction, Incarnation, NodeId};
 use std::collections::BTreeMap;
 
 /// How many attempts are kept, for `status` and for the choice of the next level. Some attempts are never dropped: open

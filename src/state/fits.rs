@@ -4,7 +4,7 @@
 
 use super::apply::Ctx;
 use super::{Assigned, Claim, ClaimKey, EventKind, Membership, OverrideKind, Phase, Refusal, Scope, State};
-use crate::model::{
+use hafen_model::{
     Digest, Epoch, Fitness, Incarnation, InstanceId, LogIndex, NodeId, Places, Reading, ResourceId, Role, SetId, Spec,
 };
 use serde::{Deserialize, Serialize};

@@ -2,8 +2,8 @@
 
 use super::apply::Ctx;
 use super::{Claim, ClaimKey, OverrideKind, Phase, Refusal, Scope, State};
-use crate::model::guest::{Disk, Guest};
-use crate::model::{DiskId, NodeId, ResourceId, Spec};
+use hafen_model::guest::{Disk, Guest};
+use hafen_model::{DiskId, NodeId, ResourceId, Spec};
 use std::sync::Arc;
 
 impl State {

@@ -5,7 +5,7 @@
 
 use super::apply::Ctx;
 use super::{Claim, EventKind, Phase, State};
-use crate::model::{Definition, MultipleActive, ResourceId};
+use hafen_model::{Definition, MultipleActive, ResourceId};
 
 /// From this feature level on, `State::halted` is used.
 const HALT_LEVEL: u32 = 2;

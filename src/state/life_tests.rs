@@ -1,7 +1,7 @@
 //! Restarts of daemons, and boots that are alive although they were proven off.
 
 use super::*;
-use crate::model::{BootId, FencingAction};
+use hafen_model::{BootId, FencingAction};
 
 fn incarnation(boot: &str, counter: u64) -> Incarnation {
     Incarnation { boot: BootId::new(boot), counter }

@@ -1,7 +1,7 @@
 //! What one node knows and the log does not. `reconcile` produces these values, and `api` shows them.
 
 use super::DeviceVerdict;
-use crate::model::{DeviceId, NodeId};
+use hafen_model::{DeviceId, NodeId};
 use std::collections::BTreeMap;
 
 /// A check that reads "off" begins its error with this text. `reconcile::Event::Checked` has only one field for readings

@@ -6,8 +6,8 @@ use super::{
     Admitted, Cause, Condemned, EventKind, JoinFacts, Leader, Membership, NodeState, OverrideKind, Refusal,
     SECTIONS_LEVEL, Scope, State, Suspicion, Token, TokenFor,
 };
-use crate::model::planted::{Planted, planted};
-use crate::model::{BootId, DeviceId, Incarnation, LogIndex, NodeId};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{BootId, DeviceId, Incarnation, LogIndex, NodeId};
 use std::collections::BTreeMap;
 
 /// More valid tokens than this are a mistake: a token expires after some hours.

@@ -21,8 +21,8 @@ mod wish;
 
 use super::apply::Ctx;
 use super::{Claim, ClaimKey, EventKind, Failure, Phase, Refusal, SECTIONS_LEVEL, State};
-use crate::model::planted::{Planted, planted};
-use crate::model::{Epoch, Incarnation, InstanceId, LogIndex, NodeId, ResourceId};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{Epoch, Incarnation, InstanceId, LogIndex, NodeId, ResourceId};
 
 /// From this feature level on, instances migrate live. Below it they are stopped and started.
 pub const MIGRATION_LEVEL: u32 = 2;

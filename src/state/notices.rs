@@ -17,8 +17,8 @@
 
 use super::apply::Ctx;
 use super::{Claim, ClaimKey, EventKind, Membership, Phase, Refusal, SECTIONS_LEVEL, State};
-use crate::model::planted::{Planted, planted};
-use crate::model::{
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{
     ActionKind, Copies, CopyAt, Epoch, ExecStatus, Incarnation, InstanceId, Moment, NodeId, ResourceId, Role,
 };
 use serde::{Deserialize, Serialize};

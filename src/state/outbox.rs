@@ -15,7 +15,7 @@
 
 use super::apply::Ctx;
 use super::{EventKind, Refusal, State};
-use crate::model::{CommitState, Delivery, Incarnation, ReportTo, Revision};
+use hafen_model::{CommitState, Delivery, Incarnation, ReportTo, Revision};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

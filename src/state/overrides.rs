@@ -5,8 +5,8 @@ use super::{
     EventKind, FEATURE_LEVEL, Failure, FenceOutcome, Membership, Override, OverrideKind, PAUSE_BETWEEN_CYCLES_MS,
     Phase, Refusal, SECTIONS_LEVEL, Scope, State,
 };
-use crate::model::planted::{Planted, planted};
-use crate::model::{ActionKind, Incarnation, InstanceId, NodeId, OverrideId, ResourceId};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, Incarnation, InstanceId, NodeId, OverrideId, ResourceId};
 
 /// Operators set far fewer overrides than this by hand.
 const MAX_OVERRIDES: usize = 1_000;

@@ -4,7 +4,7 @@
 //! file.
 
 use super::{Command, Event, Refusal, State};
-use crate::model::{LogIndex, NodeId};
+use hafen_model::{LogIndex, NodeId};
 use std::future::Future;
 use std::sync::Arc;
 

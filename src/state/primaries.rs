@@ -4,8 +4,8 @@
 
 use super::apply::Ctx;
 use super::{Claim, ClaimKey, EventKind, Membership, Phase, Refusal, State};
-use crate::model::planted::{Planted, planted};
-use crate::model::{ActionKind, FileSet, LogIndex, NodeId, ResourceId, Role, Spec};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, FileSet, LogIndex, NodeId, ResourceId, Role, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 

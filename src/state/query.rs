@@ -4,8 +4,8 @@ use super::{
     Attempt, Claim, ClaimKey, Membership, NodeState, Override, OverrideKind, Phase, ProbeKey, SECTIONS_LEVEL, Scope,
     State,
 };
-use crate::model::planted::{Planted, planted};
-use crate::model::{
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{
     AttemptId, CloneMeta, Definition, Digest, InstanceId, NodeId, NodeRole, OverrideId, ResourceId, Role, Spec,
 };
 use std::sync::Arc;
@@ -48,7 +48,7 @@ pub fn definition_of(spec: &Spec, resource: &ResourceId) -> Option<Definition> {
 }
 
 /// Like [`definition_of`], for callers that know the clone of the resource ([`Spec::clones_by_resource`]).
-pub fn definition_in(spec: &Spec, resource: &ResourceId, clone: Option<&crate::model::Clone>) -> Option<Definition> {
+pub fn definition_in(spec: &Spec, resource: &ResourceId, clone: Option<&hafen_model::Clone>) -> Option<Definition> {
     let mut definition = Definition { resource: spec.resources.get(resource)?.clone(), clone: None };
     if let Some(clone) = clone {
         definition.clone = Some(CloneMeta {

@@ -5,7 +5,7 @@
 //! failure: the claim is settled with the old definition, and the next start uses the new one.
 
 use super::{Claim, ClaimKey, Phase, Refusal, State, Voided};
-use crate::model::{Definition, Digest, Reload};
+use hafen_model::{Definition, Digest, Reload};
 use std::sync::Arc;
 
 /// From this feature level on, agents apply changed parameters without a restart.

@@ -13,8 +13,8 @@ use super::{
     Claim, ClaimKey, EventKind, Failure, FailureKind, OpRecord, OpReport, Phase, Probe, ProbeKey, ProbeReport, Refusal,
     State,
 };
-use crate::model::planted::{Planted, planted};
-use crate::model::{ActionKind, Definition, ExecStatus, InstanceId, OnFail, OpName, Reading, Role};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, Definition, ExecStatus, InstanceId, OnFail, OpName, Reading, Role};
 
 /// The pause after a failed start, before the same node is tried again if no other node is left: 10 s, doubled after
 /// each further failure, at most 10 minutes. Pacemaker does not try again by itself in this case, and its users write
@@ -371,7 +371,7 @@ impl OpRecord {
     }
 
     /// A record of which only the last operation is known.
-    pub(crate) fn new(last_action: ActionKind, last_status: ExecStatus) -> Self {
+    pub fn new(last_action: ActionKind, last_status: ExecStatus) -> Self {
         Self {
             last_action,
             last_status,

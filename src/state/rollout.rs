@@ -19,7 +19,7 @@ use super::reload::RELOAD_LEVEL;
 use super::sections::Sections;
 use super::target::Accepted;
 use super::{Cause, EventKind, Refusal, State, Target};
-use crate::model::{ConfirmedBy, Digest, Incarnation, ResourceId, Revision, Spec, TargetRole};
+use hafen_model::{ConfirmedBy, Digest, Incarnation, ResourceId, Revision, Spec, TargetRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,8 +6,8 @@
 
 use super::snapshot::SnapshotError;
 use super::{Cause, Condemned, DiskRecord, FEATURE_LEVEL, Fits, Primary, State};
-use crate::model::guest::{Guest, Guests};
-use crate::model::{Depths, DeviceId, Digest, DiskId, LogIndex, NodeId, ResourceId, Scoring, Spec};
+use hafen_model::guest::{Guest, Guests};
+use hafen_model::{Depths, DeviceId, Digest, DiskId, LogIndex, NodeId, ResourceId, Scoring, Spec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,7 +211,7 @@ pub fn clear_newer(spec: &mut Spec, feature_level: u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::DeepMonitor;
+    use hafen_model::DeepMonitor;
     use std::time::Duration;
 
     fn section(level: u32) -> Sections {
@@ -225,7 +225,7 @@ mod tests {
         let newer = section(FEATURE_LEVEL + 1).enter_state(&mut state);
         assert_eq!(newer, Err(SnapshotError::NewerSection { name: "evidence".into(), level: FEATURE_LEVEL + 1 }));
         assert_eq!(state, State::default());
-        let mut spec = crate::state::testing::World::new(&["n1"]).spec;
+        let mut spec = crate::testing::World::new(&["n1"]).spec;
         assert!(section(FEATURE_LEVEL + 1).enter_spec(&mut spec).is_err());
     }
 
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn a_spec_keeps_the_fields_of_its_sections() {
-        let mut spec = crate::state::testing::World::new(&["n1"]).spec;
+        let mut spec = crate::testing::World::new(&["n1"]).spec;
         assert!(Sections::of_spec(&spec).is_empty(), "older programs can read a spec without newer settings");
         spec.cluster.scoring = Scoring::Pacemaker;
         let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };

@@ -1,7 +1,7 @@
 //! Who is signed in to the console. A link becomes a session when it is used, so it works once on all nodes.
 
 use super::Refusal;
-use crate::model::{Digest, NodeId};
+use hafen_model::{Digest, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@
 
 use super::sections::Sections;
 use super::{ClaimKey, Command, Durations, Entry, FailureKind, Notice, Outbox, Phase, Rollout, State, TicketState};
-use crate::model::{AgentRef, AgentTraits, Digest, Epoch, ResourceId};
+use hafen_model::{AgentRef, AgentTraits, Digest, Epoch, ResourceId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,7 +82,7 @@ pub fn encode(state: &State) -> Vec<u8> {
 pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
     let (format, body) = open(bytes)?;
     let (mut state, rest): (State, _) = read(body)?;
-    if crate::model::planted::planted(crate::model::planted::Planted::SnapshotForgets) {
+    if hafen_model::planted::planted(hafen_model::planted::Planted::SnapshotForgets) {
         state.history.clear();
     }
     if format == 1 {

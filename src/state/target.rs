@@ -7,8 +7,8 @@ use super::sections::{SECTIONS_LEVEL, Sections};
 use super::{
     AssignChange, Assignment, ClaimKey, EventKind, NodeDocument, OverrideKind, Phase, Refusal, State, Target, Upload,
 };
-use crate::model::planted::{Planted, planted};
-use crate::model::{Definition, Digest, Incarnation, LogIndex, ResourceId, Revision, Spec};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{Definition, Digest, Incarnation, LogIndex, ResourceId, Revision, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
@@ -347,7 +347,7 @@ impl State {
 }
 
 /// A `Node` document with its fencing devices. The state keeps it for the node.
-pub(super) fn document_of(spec: &Spec, name: &crate::model::NodeId) -> Option<NodeDocument> {
+pub(super) fn document_of(spec: &Spec, name: &hafen_model::NodeId) -> Option<NodeDocument> {
     let node = spec.nodes.get(name)?.clone();
     let devices = node
         .fencing

@@ -6,7 +6,7 @@ use super::{
     Assignment as Committed, Attempt, Claim, ClaimKey, Failure, FailureKind, Membership, NodeDocument, NodeState,
     OpRecord, Override, OverrideKind, Phase, Probe, ProbeKey, Scope, State, Suspicion, SwitchOn,
 };
-use crate::model::*;
+use hafen_model::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -166,8 +166,8 @@ impl World {
         self
     }
 
-    pub fn cloned(&mut self, name: &str, of: &str) -> &mut crate::model::Clone {
-        self.spec.clones.insert(name.into(), crate::model::Clone::of(of));
+    pub fn cloned(&mut self, name: &str, of: &str) -> &mut hafen_model::Clone {
+        self.spec.clones.insert(name.into(), hafen_model::Clone::of(of));
         self.spec.clones.get_mut(name).unwrap()
     }
 
@@ -252,7 +252,7 @@ impl World {
 
     pub fn assigned(&mut self, text: &str, role: Role) -> &mut Self {
         let key = key(text);
-        let to = crate::state::Assigned {
+        let to = crate::Assigned {
             node: key.node,
             role,
             reason: Reason::Placed,

@@ -21,9 +21,9 @@ use super::sections::SECTIONS_LEVEL;
 use super::{
     EventKind, FenceOutcome, Membership, NodeState, OverrideKind, Phase, Refusal, Scope, State, WatchdogReport,
 };
-use crate::model::planted::{Planted, planted};
-use crate::model::watchdog::MIN_WATCHDOG_VOTERS;
-use crate::model::{BootId, DeviceId, FencingDevice, Incarnation, LeaseTiming, NodeId, ResourceId, WatchdogKind};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::watchdog::MIN_WATCHDOG_VOTERS;
+use hafen_model::{BootId, DeviceId, FencingDevice, Incarnation, LeaseTiming, NodeId, ResourceId, WatchdogKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -7,8 +7,8 @@
 //!
 //! Agents such as `ocf:pacemaker:ping` tell on every node where they run that all is well there.
 
-use crate::model::{AgentRef, NodeId, NodeSelector, Resource, Rule, Spec};
-use crate::state::{NodeState, Phase, State};
+use hafen_model::{AgentRef, NodeId, NodeSelector, Resource, Rule, Spec};
+use hafen_state::{NodeState, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The promotion score of a copy that has the data.
@@ -202,12 +202,12 @@ fn report_of(resource: &Resource) -> Option<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::report_of;
-    use crate::model::scenario::{FailedOperation, Fault};
-    use crate::model::{
+    use crate::{Play, healthy};
+    use hafen_model::scenario::{FailedOperation, Fault};
+    use hafen_model::{
         Comparison, Location, NodeSelector, OpName, Operator, Promotable, Resource, Role, Rule, Strength,
     };
-    use crate::state::testing::World;
-    use crate::whatif::{Play, healthy};
+    use hafen_state::testing::World;
 
     /// Five nodes with this many copies of `db`, one of them promoted.
     fn replicated(copies: u32) -> World {
@@ -263,7 +263,7 @@ mod tests {
         play.step(&[]);
         let never = play.end().never;
         assert_eq!(never.len(), 1, "{never:?}");
-        assert_eq!(never[0].lack, crate::whatif::Lack::Promoted);
+        assert_eq!(never[0].lack, crate::Lack::Promoted);
         assert!(never[0].bars.iter().all(|bar| bar.why.contains("is not promoted on")), "{never:?}");
     }
 

@@ -13,8 +13,8 @@
 //! A resource with a single copy runs on one node only. So a node that runs such a resource equals no other node.
 
 use super::links::Reach;
-use crate::model::{NodeId, NodeRole, NodeSelector, ResourceId, Role, Spec};
-use crate::state::State;
+use hafen_model::{NodeId, NodeRole, NodeSelector, ResourceId, Role, Spec};
+use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The effect of a loss.
@@ -76,7 +76,7 @@ fn are_equal(spec: &Spec, state: &State, a: &NodeId, b: &NodeId) -> bool {
     });
     let clean = state.history.keys().all(|key| &key.node != a && &key.node != b);
     let installed = |node: &NodeId| -> BTreeSet<&ResourceId> {
-        let lacks = |reading| reading == crate::model::Reading::NotInstalled;
+        let lacks = |reading| reading == hafen_model::Reading::NotInstalled;
         let probes = state.probes.iter().filter(|(key, probe)| &key.node == node && lacks(probe.reading));
         probes.map(|(key, _)| &key.resource).collect()
     };

@@ -1,10 +1,10 @@
 //! Checks the examples of `hafen explain CODE`. This test is here because some findings need a simulation.
 
-use crate::manifest::codes::Code;
-use crate::manifest::examples::{Example, Which, find};
-use crate::manifest::testing::tree;
-use crate::manifest::{SourceFile, agents_named, bundled, load_tree};
-use crate::model::{AgentCatalogue, Diagnostic};
+use hafen_manifest::codes::Code;
+use hafen_manifest::examples::{Example, Which, find};
+use hafen_manifest::testing::tree;
+use hafen_manifest::{SourceFile, agents_named, bundled, load_tree};
+use hafen_model::{AgentCatalogue, Diagnostic};
 
 /// Three voters with fencing. They have no findings of their own.
 const AROUND: &str = "\
@@ -82,7 +82,7 @@ fn findings(example: Example) -> Vec<Diagnostic> {
     let catalogue = bundled::complete(here, &agents_named(&files));
     let loaded = load_tree(&tree(files), &catalogue);
     let mut found = loaded.diagnostics;
-    let promised = |spec: &crate::model::Spec| crate::whatif::findings(spec, &crate::whatif::one_by_one);
+    let promised = |spec: &hafen_model::Spec| crate::findings(spec, &crate::one_by_one);
     found.extend(loaded.spec.iter().flat_map(promised));
     found
 }

@@ -6,8 +6,8 @@
 use super::homes::Homeless;
 use super::outage::{Worst, outages};
 use super::survey::{Found, Part, Runner, Terms, survey};
-use crate::manifest::codes::Code;
-use crate::model::{Diagnostic, Kind, Origin, Spec, duration};
+use hafen_manifest::codes::Code;
+use hafen_model::{Diagnostic, Kind, Origin, Spec, duration};
 
 /// The most losses to name in findings. One is enough to refuse the manifests, and `hafen simulate` lists all.
 const MOST_TOLD: usize = 10;

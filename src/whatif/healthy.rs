@@ -6,9 +6,9 @@
 //! Invariant: a plan for this state has nothing to do.
 
 use super::agents::{self, Reports};
-use crate::model::{BootId, Incarnation, LogIndex, NodeId, NodeRole, Spec};
-use crate::plan::Dream;
-use crate::state::{Membership, NodeDocument, NodeState, State};
+use hafen_model::{BootId, Incarnation, LogIndex, NodeId, NodeRole, Spec};
+use hafen_plan::Dream;
+use hafen_state::{Membership, NodeDocument, NodeState, State};
 use std::sync::Arc;
 
 /// How often agents may change their reports. The limit ends a rule that stops the agent whose report it reads.
@@ -70,7 +70,7 @@ fn there(name: &NodeId) -> NodeState {
     NodeState {
         membership: Membership::Online,
         joined_at: LogIndex(1),
-        feature_level: crate::state::FEATURE_LEVEL,
+        feature_level: hafen_state::FEATURE_LEVEL,
         listed: true,
         ..NodeState::new(&incarnation)
     }

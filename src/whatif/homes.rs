@@ -9,9 +9,9 @@
 
 use super::inquiry::Inquiry;
 use super::links::Reach;
-use crate::model::{InstanceId, NodeId, Origin, ResourceId, Role, Spec};
-use crate::plan::{self, Assignment, Verdict};
-use crate::state::{Membership, Phase, State};
+use hafen_model::{InstanceId, NodeId, Origin, ResourceId, Role, Spec};
+use hafen_plan::{self as plan, Assignment, Verdict};
+use hafen_state::{Membership, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most reasons to name in one line of text.

@@ -5,9 +5,9 @@
 
 use super::homes::{Bar, Homeless, Lack};
 use super::links::Reach;
-use crate::model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Spec};
-use crate::plan::{self, Ground, Obstacles, Verdict};
-use crate::state::State;
+use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Spec};
+use hafen_plan::{self as plan, Ground, Obstacles, Verdict};
+use hafen_state::State;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +100,7 @@ fn bar(spec: &Spec, node: &NodeId, obstacle: plan::Obstacle) -> Bar {
 fn promotion_bars(spec: &Spec, state: &State, resource: &ResourceId, bars: &mut BTreeSet<Bar>) {
     let Some(explained) = plan::explain(spec, state, resource) else { return };
     for copy in explained.promotion.iter().filter(|copy| !copy.promoted) {
-        for part in copy.contributions.iter().filter(|part| part.score < crate::model::Score::ZERO) {
+        for part in copy.contributions.iter().filter(|part| part.score < hafen_model::Score::ZERO) {
             bars.insert(Bar {
                 node: Some(copy.node.clone()),
                 why: format!("{} is not promoted on {}: {}", copy.instance, copy.node, part.what),

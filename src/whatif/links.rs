@@ -9,7 +9,7 @@
 //!
 //! Nodes without addresses, as in imported clusters, are always heard. Remote nodes are ignored here.
 
-use crate::model::{DeviceId, FencingDevice, NodeId, NodeRole, Spec};
+use hafen_model::{DeviceId, FencingDevice, NodeId, NodeRole, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The failed parts.

@@ -17,9 +17,7 @@
 use super::healthy::healthy;
 use super::homes::{Homeless, without_home};
 use super::links::{Broken, Proof, proof, reach, working_levels};
-use crate::model::{
-    Clone as CloneSpec, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, duration,
-};
+use hafen_model::{Clone as CloneSpec, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, duration};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -380,8 +378,8 @@ impl<'a> Chains<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{DeepMonitor, Depths};
-    use crate::state::testing::World;
+    use hafen_model::{DeepMonitor, Depths};
+    use hafen_state::testing::World;
 
     fn worst(w: &World, name: &str) -> [String; 2] {
         let outage = outages(&w.spec).into_iter().find(|outage| outage.resource.as_str() == name).unwrap();
@@ -446,7 +444,7 @@ mod tests {
     fn a_promotable_clone_is_down_for_its_promotion_and_others_are_not() {
         let mut w = World::new(&["n1", "n2", "n3"]);
         w.resources(&["drbd", "web"]);
-        w.cloned("c-drbd", "drbd").promotable = Some(crate::model::Promotable { max: 1, per_node: 1 });
+        w.cloned("c-drbd", "drbd").promotable = Some(hafen_model::Promotable { max: 1, per_node: 1 });
         w.cloned("c-web", "web");
         let names: Vec<String> = outages(&w.spec).into_iter().map(|outage| outage.resource.to_string()).collect();
         assert_eq!(names, ["drbd"]);

@@ -14,13 +14,13 @@ use super::agents::{Copies, Reports, unset};
 use super::homes::{Homeless, Homes, Lack, without_home};
 use super::inquiry::Inquiry;
 use super::links::{Broken, Proof, Reach, proof, reach, working_levels};
-use crate::model::scenario::{FailedOperation, Fault};
-use crate::model::{
+use hafen_model::scenario::{FailedOperation, Fault};
+use hafen_model::{
     ActionKind, BootId, DeviceId, ExecStatus, Incarnation, InstanceId, LogIndex, NodeId, OpName, Reading, Reason, Role,
     Spec,
 };
-use crate::plan::{Dream, FenceDecision, Round, Step, StepKind};
-use crate::state::{ClaimKey, Command, Entry, Membership, OpReport, Phase, State, Suspicion};
+use hafen_plan::{Dream, FenceDecision, Round, Step, StepKind};
+use hafen_state::{ClaimKey, Command, Entry, Membership, OpReport, Phase, State, Suspicion};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most plans of one step, far more than are ever needed. The limit ends a failure that repeats forever.
@@ -141,9 +141,9 @@ impl Play {
     }
 
     /// The outages that these faults would cause, from the moment at which they are noticed.
-    pub fn outages(mut self, faults: &[Fault]) -> Vec<crate::plan::Outage> {
+    pub fn outages(mut self, faults: &[Fault]) -> Vec<hafen_plan::Outage> {
         self.happen(faults);
-        crate::plan::foretell(&self.spec, &self.state).outages
+        hafen_plan::foretell(&self.spec, &self.state).outages
     }
 
     /// Returns the events so far, and the operations that are still to fail.

@@ -5,9 +5,9 @@
 
 use super::homes::Homes;
 use super::play::{Ending, Play, StoryEvent};
-use crate::model::scenario::{Expectation, Scenario};
-use crate::model::{NodeId, ResourceId, Role, Spec};
-use crate::state::State;
+use hafen_model::scenario::{Expectation, Scenario};
+use hafen_model::{NodeId, ResourceId, Role, Spec};
+use hafen_state::State;
 use std::collections::BTreeSet;
 
 /// The result of a scenario.

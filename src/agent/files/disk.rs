@@ -3,7 +3,7 @@
 //! Folders are opened one by one, and a file is made, owned and renamed within its open folder. A link on the way is
 //! followed only where nobody but root can have put it. So nobody can steer a write to another place.
 
-use crate::files::Entry;
+use hafen_files::Entry;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat, renameat};
 use nix::libc;
@@ -159,7 +159,7 @@ fn mount_of(file: &File) -> io::Result<Option<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::files::store::private;
+    use crate::files::store::private;
     use std::fs;
     use std::os::unix::fs::symlink;
 

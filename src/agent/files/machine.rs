@@ -2,13 +2,13 @@
 
 use super::disk::{self, Spot, if_there};
 use super::{Store, view};
-use crate::agent::journal::{Journal, JournalledOp};
-use crate::agent::ocf::SEARCH_PATH;
-use crate::agent::process::{self, Capture, Program};
-use crate::agent::secrets;
-use crate::agent::systemd::Systemd;
-use crate::files::{Changes, Entry, Ledger, Machine, Progress, Records};
-use crate::model::{ExecStatus, SecretRefs, SetId};
+use crate::journal::{Journal, JournalledOp};
+use crate::ocf::SEARCH_PATH;
+use crate::process::{self, Capture, Program};
+use crate::secrets;
+use crate::systemd::Systemd;
+use hafen_files::{Changes, Entry, Ledger, Machine, Progress, Records};
+use hafen_model::{ExecStatus, SecretRefs, SetId};
 use nix::unistd::{Gid, Group, Uid, User};
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// A push waits for the checks.
 const CHECK_TIME: Duration = Duration::from_secs(10);
 /// For the `onChange` of a Files document: as long as the operations of a resource by default.
-const REACTION_TIME: Duration = crate::model::Operation::TIMEOUT;
+const REACTION_TIME: Duration = hafen_model::Operation::TIMEOUT;
 /// How many of the last lines of a command are told. Programs name the mistake first, and then say that they failed.
 const TOLD_LINES: usize = 3;
 

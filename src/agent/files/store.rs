@@ -4,8 +4,8 @@
 //! boot empties. `DATA_DIR/files/edits` has the copies of files that were edited by hand; nothing removes them.
 
 use super::disk::{Spot, if_there};
-use crate::files::{Entry, Ledger, Progress, Records};
-use crate::model::{Digest, SetId};
+use hafen_files::{Entry, Ledger, Progress, Records};
+use hafen_model::{Digest, SetId};
 use nix::unistd::{Gid, Uid};
 use std::collections::BTreeMap;
 use std::fs;

@@ -4,7 +4,7 @@
 //! names, includes and mounts below are right, and no overlay file system is needed.
 
 use super::disk::{Spot, if_there};
-use crate::files::{Changes, Entry};
+use hafen_files::{Changes, Entry};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 //! stops `drbdadm` for all resources of a host.
 
 use super::{ThisHost, ask, at, open_folder, read, remove, volumes};
-use crate::guest::{Copy, Done, Drbd, Replica, Verdict, Volume};
-use crate::model::guest::Place;
+use hafen_guest::{Copy, Done, Drbd, Replica, Verdict, Volume};
+use hafen_model::guest::Place;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! Images and CD-ROMs: fetches and checks them, and writes them to disks.
 
 use super::{IMAGE_TIME, ThisHost, ask_json, at, command, open_folder, output, read, remove, wait};
-use crate::guest::{Done, Volume};
-use crate::model::guest::{GUEST_MEDIA, Guest, Image, Place, Size, seed_path, user_data_path};
+use hafen_guest::{Done, Volume};
+use hafen_model::guest::{GUEST_MEDIA, Guest, Image, Place, Size, seed_path, user_data_path};
 use nix::fcntl::{Flock, FlockArg};
 use serde_json::Value;
 use std::fs::{self, File};

@@ -1,11 +1,11 @@
 //! The calls of `virsh`.
 
 use super::{CHANGE_TIME, ThisHost, ask, at, command, output, processes, read, remove, wait};
-use crate::agent::files::if_there;
-use crate::agent::process::Program;
-use crate::guest::{Done, Libvirt, Move};
-use crate::model::guest::{Connect, GUEST_MEDIA, Guest, Place, domain_path};
-use crate::model::{LogIndex, NodeId};
+use crate::files::if_there;
+use crate::process::Program;
+use hafen_guest::{Done, Libvirt, Move};
+use hafen_model::guest::{Connect, GUEST_MEDIA, Guest, Place, domain_path};
+use hafen_model::{LogIndex, NodeId};
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, File};
 use std::net::IpAddr;

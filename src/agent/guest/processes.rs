@@ -1,7 +1,7 @@
 //! Finds the QEMU processes of this host, without libvirt.
 
 use super::at;
-use crate::agent::journal::Process;
+use crate::journal::Process;
 use std::fs;
 
 pub struct Qemu {

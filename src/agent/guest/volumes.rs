@@ -1,9 +1,9 @@
 //! Where disks lie: files, logical volumes, and images of Ceph. Each carries a mark with the cluster's id and its stage.
 
 use super::{ThisHost, ask, ask_json, at, read, remove};
-use crate::agent::files::if_there;
-use crate::guest::{Done, Found, Stage, Volume};
-use crate::model::guest::{Place, Size};
+use crate::files::if_there;
+use hafen_guest::{Done, Found, Stage, Volume};
+use hafen_model::guest::{Place, Size};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;

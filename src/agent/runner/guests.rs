@@ -1,11 +1,11 @@
 //! Runs the work on guests (`guest`), with this node as their host.
 
 use super::{Ended, Runner, Shared};
-use crate::agent::guest::{HANDLER, IMAGE_TIME, ThisHost, processes};
-use crate::agent::process::pidfd_open;
-use crate::agent::watch::Death;
-use crate::guest::{Cluster, Done, Question, Work};
-use crate::model::{ActionKind, AgentRequest, ExecStatus, InstanceId, ResourceId};
+use crate::guest::{HANDLER, IMAGE_TIME, ThisHost, processes};
+use crate::process::pidfd_open;
+use crate::watch::Death;
+use hafen_guest::{Cluster, Done, Question, Work};
+use hafen_model::{ActionKind, AgentRequest, ExecStatus, InstanceId, ResourceId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};

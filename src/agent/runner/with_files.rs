@@ -1,10 +1,10 @@
 //! Actions of resources that have files, and the other work that files need.
 
 use super::{Ended, Runner, Shared};
-use crate::agent::files::{ThisMachine, failure, program};
-use crate::agent::process;
-use crate::files::{Done, Job, Keeper, Tried, try_sets};
-use crate::model::{
+use crate::files::{ThisMachine, failure, program};
+use crate::process;
+use hafen_files::{Done, Job, Keeper, Tried, try_sets};
+use hafen_model::{
     ActionKind, AgentRequest, ExecStatus, FileSets, OnChange, Outcome, Places, ResourceId, SetId, WithFiles,
 };
 use std::sync::{Arc, PoisonError};
@@ -129,7 +129,7 @@ impl Shared {
     }
 
     async fn stop(&self, request: &AgentRequest) -> Outcome {
-        let stop = request.definition.resource.operations.get(&crate::model::OpName::Stop);
+        let stop = request.definition.resource.operations.get(&hafen_model::OpName::Stop);
         let timeout = stop.map_or(request.timeout, |stop| stop.timeout);
         self.run(AgentRequest { kind: ActionKind::Stop, timeout, files: None, ..request.clone() }).await
     }

@@ -3,7 +3,7 @@
 //! The first change begins the delay. When that is over, the newest value is written. A change back to the written
 //! value ends the delay. Pure: the caller does the waiting.
 
-use crate::model::{NodeId, duration};
+use hafen_model::{NodeId, duration};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

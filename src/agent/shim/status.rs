@@ -3,7 +3,7 @@
 //! Agents search this XML with `grep`. So each element has a line of its own, and its attributes have Pacemaker's order.
 
 use super::ShimNode;
-use crate::model::{NodeId, ResourceId};
+use hafen_model::{NodeId, ResourceId};
 use quick_xml::escape::escape;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

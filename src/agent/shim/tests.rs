@@ -195,7 +195,7 @@ fn tools_in(script: &str) -> Vec<(&str, Vec<&str>)> {
 /// `make deps` installs `resource-agents`, and unpacks the agents of DRBD and Pacemaker.
 #[test]
 fn every_tool_that_an_agent_calls_is_answered_or_the_agent_is_refused() {
-    let unpacked = crate::model::testing::repository_path("target/agent-lab/usr/lib/ocf/resource.d");
+    let unpacked = hafen_model::testing::repository_path("target/agent-lab/usr/lib/ocf/resource.d");
     let folders = [
         ("heartbeat", "/usr/lib/ocf/resource.d/heartbeat".into()),
         ("heartbeat", "/usr/lib/ocf/lib/heartbeat".into()),
@@ -210,7 +210,7 @@ fn every_tool_that_an_agent_calls_is_answered_or_the_agent_is_refused() {
         };
         for file in files.flatten() {
             let agent = format!("ocf:{provider}:{}", file.file_name().display());
-            if crate::model::known_agents::needs_pacemaker(&agent).is_some() {
+            if hafen_model::known_agents::needs_pacemaker(&agent).is_some() {
                 continue;
             }
             let script = fs::read_to_string(file.path()).unwrap_or_default();

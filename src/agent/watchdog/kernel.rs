@@ -5,7 +5,9 @@
 //!
 //! Deliberately absent: whether a device is good enough (`model::watchdog`), and how it is used ([`super`]).
 
-use crate::model::watchdog::Timeouts;
+#![allow(unsafe_code, reason = "a watchdog is controlled with ioctl")]
+
+use hafen_model::watchdog::Timeouts;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;

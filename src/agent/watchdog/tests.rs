@@ -2,7 +2,7 @@
 
 use super::kernel::{Known, Support};
 use super::*;
-use crate::model::watchdog::Timeouts;
+use hafen_model::watchdog::Timeouts;
 use std::io::Read;
 
 /// A simulated driver that counts the pets.

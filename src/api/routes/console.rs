@@ -1,17 +1,15 @@
 //! The handlers that give programs what the console shows to people.
 
-use crate::api::backend::lock;
-use crate::api::guests::OpenConsole;
-use crate::api::types::{
-    EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, SessionsView, TextView,
-};
-use crate::api::{ApiError, Backend, Caller, ErrorCode, present, sessions};
-use crate::net::Endless;
+use crate::backend::lock;
+use crate::guests::OpenConsole;
+use crate::types::{EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, SessionsView, TextView};
+use crate::{ApiError, Backend, Caller, ErrorCode, present, sessions};
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use hafen_net::Endless;
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;

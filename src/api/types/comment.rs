@@ -1,7 +1,7 @@
 //! The result of `hafen comment`, which writes a comment on a merge request.
 
 use super::{ApiVersion, CommentKind};
-use crate::model::Provider;
+use hafen_model::Provider;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

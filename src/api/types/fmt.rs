@@ -1,7 +1,7 @@
 //! The output of `hafen fmt -o json`: the result for each file.
 
 use super::{ApiVersion, FormattedKind};
-use crate::model::Diagnostic;
+use hafen_model::Diagnostic;
 use schemars::JsonSchema;
 use serde::Serialize;
 

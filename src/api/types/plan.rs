@@ -3,7 +3,7 @@
 use super::{
     ApiVersion, ChainLink, Change, ChangeKind, CheckKind, LineCommit, PlanKind, Verdict, VerdictView, WhyKind,
 };
-use crate::model::{Diagnostic, Role, Severity};
+use hafen_model::{Diagnostic, Role, Severity};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

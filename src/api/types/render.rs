@@ -1,7 +1,7 @@
 //! The output of `hafen render -o json`: the documents of one cluster, and the origin of every field.
 
 use super::{ApiVersion, RenderedKind};
-use crate::manifest::RenderedField;
+use hafen_manifest::RenderedField;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -25,7 +25,7 @@ pub struct RenderedFileView {
     /// The owner, such as `Resource/ldap`.
     pub of: String,
     /// Only for promotable resources.
-    pub role: Option<crate::model::Role>,
+    pub role: Option<hafen_model::Role>,
     /// User, group and mode: `root:openldap 0640`.
     pub access: String,
     pub text: String,

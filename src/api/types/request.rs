@@ -292,7 +292,7 @@ impl WaitFor {
             Self::RunsOn { instances, node } | Self::PromotedOn { instances, node } => {
                 let elsewhere = status.resources.iter().filter(|r| {
                     let there = r.node.as_deref() == Some(node) && r.phase.as_deref() == Some("Running");
-                    let has_role = matches!(self, Self::RunsOn { .. }) || r.role == Some(crate::model::Role::Promoted);
+                    let has_role = matches!(self, Self::RunsOn { .. }) || r.role == Some(hafen_model::Role::Promoted);
                     instances.contains(&r.instance) && !(there && has_role)
                 });
                 let unseen: Vec<&str> = instances

@@ -1,9 +1,9 @@
 //! The present state of the cluster: `hafen status`, `hafen events`.
 
 use super::{ApiVersion, EventsKind, SignatureView, StatusKind};
-use crate::api::held_up::HeldUp;
-use crate::model::{FencingAction, NodeRole, Role};
-use crate::state::{Event, EventKind};
+use crate::held_up::HeldUp;
+use hafen_model::{FencingAction, NodeRole, Role};
+use hafen_state::{Event, EventKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn the_schemas_of_the_outputs_are_current() {
-    let folder = crate::model::testing::repository_path("schemas");
+    let folder = hafen_model::testing::repository_path("schemas");
     for (name, schema) in schemas() {
         let path = folder.join(format!("output-{name}.json"));
         let text = serde_json::to_string_pretty(&schema).unwrap() + "\n";

@@ -1,7 +1,7 @@
 //! The effects of simulated faults on a cluster: `hafen simulate`.
 
 use super::{ApiVersion, OutagesKind, SimulationKind, SuiteKind, SurvivalKind};
-use crate::model::Role;
+use hafen_model::Role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -6,11 +6,11 @@
 //! Invariant: what only waits for a cause is named in the line of that cause, and has none of its own.
 
 use super::Input;
-use crate::api::held_up::HeldUp;
-use crate::api::sentences::{clause, list, resource_of};
-use crate::api::types::{AttemptOutcome, FencingView, MembershipView, NodeView, ProblemView, ResourceView, Verdict};
-use crate::model::{InstanceId, NodeId, duration};
-use crate::state::{ClaimKey, OpRecord};
+use crate::held_up::HeldUp;
+use crate::sentences::{clause, list, resource_of};
+use crate::types::{AttemptOutcome, FencingView, MembershipView, NodeView, ProblemView, ResourceView, Verdict};
+use hafen_model::{InstanceId, NodeId, duration};
+use hafen_state::{ClaimKey, OpRecord};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,8 +5,8 @@
 
 use super::super::changes::{self, Detail};
 use super::super::{status, term};
-use crate::api::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView, PlannedAction};
-use crate::model::{Role, duration};
+use hafen_api::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView, PlannedAction};
+use hafen_model::{Role, duration};
 use std::time::Duration;
 
 /// The most rows in one table of a comment. GitHub accepts 65,536 characters per comment.
@@ -143,7 +143,7 @@ fn outage_words(outage: &OutageView) -> (String, &'static str) {
 }
 
 fn untouched(plan: &PlanView) -> Vec<Vec<String>> {
-    let row = |untouched: &crate::api::types::Untouched| {
+    let row = |untouched: &hafen_api::types::Untouched| {
         let at = term::faint(untouched.at.as_deref().unwrap_or_default());
         vec![untouched.resource.clone(), untouched.reason.clone(), at]
     };

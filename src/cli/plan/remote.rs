@@ -5,10 +5,10 @@
 //! it. So the first push only deletes that ref, which never exists: a server that does not answer as a cluster gets no
 //! commit.
 
-use crate::api::types::CheckView;
-use crate::cli::error::{CliError, Kind};
-use crate::cli::term;
-use crate::source::receive::{PLAN_ANSWER, PLAN_READY, PLAN_REF};
+use crate::error::{CliError, Kind};
+use crate::term;
+use hafen_api::types::CheckView;
+use hafen_source::receive::{PLAN_ANSWER, PLAN_READY, PLAN_REF};
 use std::path::Path;
 use std::process::{Command, Stdio};
 

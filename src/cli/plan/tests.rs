@@ -2,11 +2,11 @@
 
 use super::super::status::tests::expect;
 use super::*;
-use crate::api::types::{
+use hafen_api::types::{
     Change, ChangeKind, EstimateBasis, EstimateView, FieldChange, Impact, OutageView, PlannedAction, Unplaced,
     Untouched,
 };
-use crate::model::Role;
+use hafen_model::Role;
 
 fn action(impact: Impact, object: &str, from: Option<&str>, node: Option<&str>, after: &[u32]) -> PlannedAction {
     PlannedAction {

@@ -1,12 +1,13 @@
 //! `hafen render --node`: the files that a node gets in a healthy cluster, or after other nodes were lost.
 
-use crate::api::file_changes::Preview;
-use crate::api::types::RenderedFileView;
-use crate::cli::error::{CliError, Kind};
-use crate::cli::term;
-use crate::model::{NodeId, Spec};
-use crate::state::Membership;
-use crate::{plan, whatif};
+use crate::error::{CliError, Kind};
+use crate::term;
+use hafen_api::file_changes::Preview;
+use hafen_api::types::RenderedFileView;
+use hafen_model::{NodeId, Spec};
+use hafen_plan as plan;
+use hafen_state::Membership;
+use hafen_whatif as whatif;
 
 /// `of`: only the files of this Resource or Files document.
 pub fn of_node(spec: &Spec, node: &str, lost: &[String], of: Option<&str>) -> Result<Vec<RenderedFileView>, CliError> {

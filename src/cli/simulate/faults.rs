@@ -3,9 +3,9 @@
 //! Input → output: arguments → [`Fault`]s of things that the manifests define. An unknown name is refused with a
 //! suggestion of the most similar known one.
 
-use crate::cli::error::{CliError, Kind};
-use crate::model::scenario::{FailedOperation, Fault};
-use crate::model::{NodeRole, OpName, Spec, suggest};
+use crate::error::{CliError, Kind};
+use hafen_model::scenario::{FailedOperation, Fault};
+use hafen_model::{NodeRole, OpName, Spec, suggest};
 
 /// The options for faults. All faults happen at the same time.
 #[derive(Debug, Clone, Default, clap::Args)]

@@ -3,11 +3,11 @@
 //! Input → output: a path, or files → a spec. Problems in the manifests are printed on stderr. They are loaded for
 //! planning: an error that would only prevent a cluster from following them counts as a warning.
 
-use crate::cli::error::{CliError, Kind};
-use crate::cli::{files, plan, term};
-use crate::manifest::{self, Purpose, SourceFile};
-use crate::model::scenario::Scenario;
-use crate::model::{AgentCatalogue, Severity, Spec};
+use crate::error::{CliError, Kind};
+use crate::{files, plan, term};
+use hafen_manifest::{self as manifest, Purpose, SourceFile};
+use hafen_model::scenario::Scenario;
+use hafen_model::{AgentCatalogue, Severity, Spec};
 use std::path::Path;
 
 pub fn read(path: &Path) -> Result<Spec, CliError> {

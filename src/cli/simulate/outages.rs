@@ -1,9 +1,9 @@
 //! `--outages`: shows how long each service is down at worst.
 
-use crate::api::types::{OutagesView, WorstOutageView, WorstView};
-use crate::cli::term;
-use crate::model::{Kind, Spec, duration};
-use crate::whatif::{self, Worst};
+use crate::term;
+use hafen_api::types::{OutagesView, WorstOutageView, WorstView};
+use hafen_model::{Kind, Spec, duration};
+use hafen_whatif::{self as whatif, Worst};
 use std::time::Duration;
 
 pub fn view(spec: &Spec) -> OutagesView {

@@ -4,14 +4,14 @@
 //! or a JUnit report.
 
 use super::{manifests, text, view};
-use crate::api::types::{ScenarioView, SuiteView};
-use crate::cli::error::{CliError, Kind};
-use crate::cli::{files, term};
-use crate::manifest::SourceFile;
-use crate::model::Spec;
-use crate::model::scenario::Scenario;
-use crate::state::State;
-use crate::whatif::{self, Homes};
+use crate::error::{CliError, Kind};
+use crate::{files, term};
+use hafen_api::types::{ScenarioView, SuiteView};
+use hafen_manifest::SourceFile;
+use hafen_model::Spec;
+use hafen_model::scenario::Scenario;
+use hafen_state::State;
+use hafen_whatif::{self as whatif, Homes};
 use std::path::Path;
 
 /// Reads the manifests below `tree` and the scenarios below `suite`. `suite` may be a folder within `tree`.

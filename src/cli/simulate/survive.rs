@@ -4,12 +4,12 @@
 //! or JSON. All processor cores plan in parallel. On a terminal, a progress bar is shown on stderr.
 
 use super::{text, view};
-use crate::api::types::{LossView, SurvivalView};
-use crate::cli::error::{CliError, Kind};
-use crate::cli::term;
-use crate::model::Spec;
-use crate::state::State;
-use crate::whatif::{self, Among, Part, Survival, Terms};
+use crate::error::{CliError, Kind};
+use crate::term;
+use hafen_api::types::{LossView, SurvivalView};
+use hafen_model::Spec;
+use hafen_state::State;
+use hafen_whatif::{self as whatif, Among, Part, Survival, Terms};
 use std::io::{IsTerminal, Write};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

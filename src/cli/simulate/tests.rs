@@ -1,13 +1,13 @@
 //! Tests the output and the exit code of `hafen simulate`.
 
 use super::*;
-use crate::cli::status::tests::expect;
-use crate::manifest::{self, SourceFile};
-use crate::model::AgentCatalogue;
+use crate::status::tests::expect;
+use hafen_manifest::{self as manifest, SourceFile};
+use hafen_model::AgentCatalogue;
 
 /// The spec of an example folder in `manifests/`.
 pub fn example(name: &str) -> Spec {
-    let root = crate::model::testing::repository_path("manifests").join(name);
+    let root = hafen_model::testing::repository_path("manifests").join(name);
     manifests::read(&root).unwrap()
 }
 
@@ -27,7 +27,7 @@ fn args(words: &[&str]) -> faults::FaultArgs {
     <Words as clap::Parser>::try_parse_from(std::iter::once(&"simulate").chain(words)).unwrap().faults
 }
 
-fn simulate(spec: &Spec, words: &[&str]) -> crate::api::types::SimulationView {
+fn simulate(spec: &Spec, words: &[&str]) -> hafen_api::types::SimulationView {
     let state = whatif::healthy(spec);
     let before = whatif::Homes::now(&state);
     let mut play = Play::new(spec, state);
@@ -124,7 +124,7 @@ spec:
   expect: { placed: { tape: [n1], backup: [n2] }, promoted: {}, homeless: [] }
 ";
 
-fn survived(spec: &Spec, losses: usize) -> crate::api::types::SurvivalView {
+fn survived(spec: &Spec, losses: usize) -> hafen_api::types::SurvivalView {
     survive::survey(spec, &whatif::healthy(spec), &whatif::Terms::any(losses)).unwrap()
 }
 
@@ -140,14 +140,14 @@ fn losses_are_told_with_the_lines_that_forbid_a_home() {
 fn promises_that_do_not_hold_are_findings() {
     let found = whatif::findings(&spec(BOASTING), &whatif::one_by_one);
     let file = SourceFile { path: "cluster.yaml".into(), bytes: BOASTING.into() };
-    expect("simulate-findings.txt", &crate::cli::diagnostics::render(Default::default(), &found, &[], &[file], false));
+    expect("simulate-findings.txt", &crate::diagnostics::render(Default::default(), &found, &[], &[file], false));
     let modest = BOASTING.replace("survive: 1", "survive: 0").replace("maxOutage: 2m", "maxOutage: 1h");
     assert_eq!(whatif::findings(&spec(&modest), &whatif::one_by_one), []);
 }
 
 #[test]
 fn scenarios_end_as_expected_or_are_told() {
-    let root = crate::model::testing::repository_path("manifests/mariadb");
+    let root = hafen_model::testing::repository_path("manifests/mariadb");
     let (mariadb, scenarios) = suite::read(&root, &root.join("scenarios.yaml")).unwrap();
     let view = suite::play(&mariadb, &whatif::healthy(&mariadb), &scenarios);
     assert_eq!((view.passed, view.failed), (5, 0), "{}", suite::picture(&view));
@@ -237,7 +237,7 @@ fn what_the_manifests_do_not_know_cannot_fail() {
 fn documents_fit_their_published_schemas() {
     let lab = spec(BOASTING);
     let schema = |name: &str| {
-        let (_, schema) = crate::api::types::schemas().into_iter().find(|(known, _)| *known == name).unwrap();
+        let (_, schema) = hafen_api::types::schemas().into_iter().find(|(known, _)| *known == name).unwrap();
         serde_json::to_value(schema).unwrap()
     };
     let fits = |name: &str, view: serde_json::Value| assert!(jsonschema::is_valid(&schema(name), &view), "{name}");

@@ -1,7 +1,7 @@
 //! The results of `hafen simulate` as text for people.
 
-use crate::api::types::{HomelessView, LackView, SimulationView, StoryLine, StoryWord};
-use crate::cli::term;
+use crate::term;
+use hafen_api::types::{HomelessView, LackView, SimulationView, StoryLine, StoryWord};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The title of the resources that never had a node.
@@ -54,7 +54,7 @@ fn ending(view: &SimulationView) -> String {
     let mut moved: BTreeSet<&str> = BTreeSet::new();
     for home in &view.homes {
         let role = match home.role {
-            crate::model::Role::Started => String::new(),
+            hafen_model::Role::Started => String::new(),
             role => format!(" ({role})"),
         };
         let new = if home.stayed { String::new() } else { term::warn(" new") };

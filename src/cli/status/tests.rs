@@ -1,15 +1,15 @@
 //! Compares the text of a status with `golden/*.txt`. `UPDATE_EXPECT=1` rewrites these files.
 
 use super::*;
-use crate::api::types::{AlarmView, LevelView, LinkView, OverrideView, TargetView, TrustView, VerdictView};
-use crate::model::{FencingAction, NodeRole, Role};
+use hafen_api::types::{AlarmView, LevelView, LinkView, OverrideView, TargetView, TrustView, VerdictView};
+use hafen_model::{FencingAction, NodeRole, Role};
 
 const NOW_MS: u64 = 1_777_636_800_000;
 
 /// Compares a text, without its styles, with a golden file.
 pub fn expect(name: &str, text: &str) {
     let plain = anstream::adapter::strip_str(text).to_string();
-    let path = crate::model::testing::repository_path("src/cli/golden").join(name);
+    let path = hafen_model::testing::repository_path("src/cli/golden").join(name);
     if std::env::var_os("UPDATE_EXPECT").is_some() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, plain).unwrap();
@@ -219,7 +219,7 @@ fn a_document_fits_its_published_schema() {
 
 #[test]
 fn a_drain_goes_on_where_only_the_next_node_is_missing_and_stops_at_a_failed_stop() {
-    use crate::api::types::{Progress, WaitFor};
+    use hafen_api::types::{Progress, WaitFor};
     let drained = WaitFor::NodeEmpty { node: "n1".into() };
     let mut status = healthy();
     status.resources = vec![resource("db", Some("n1"), Some("Stopping"), Verdict::Blocked, "no node may run it")];
@@ -239,7 +239,7 @@ fn exit_codes_follow_the_verdict() {
 
 #[test]
 fn a_node_is_back_when_it_is_online_with_another_boot() {
-    use crate::api::types::{Progress, WaitFor};
+    use hafen_api::types::{Progress, WaitFor};
     let after = |boot: &str| WaitFor::BackAfter { node: "n2".into(), boot: boot.into() };
     let mut status = healthy();
     assert!(matches!(after("b1").progress(&status), Progress::Missing(_)), "the old boot is no return");

@@ -1,9 +1,9 @@
 //! `hafen vm console`: connects standard input and output to the serial line or the screen of a guest.
 
-use crate::api::client::escape;
-use crate::api::guests::CONSOLE_HEADER;
-use crate::cli::error::{CliError, Exit};
-use crate::cli::{Context, term};
+use crate::error::{CliError, Exit};
+use crate::{Context, term};
+use hafen_api::client::escape;
+use hafen_api::guests::CONSOLE_HEADER;
 use nix::sys::termios::{self, SetArg, Termios};
 use std::io::{Read, Write};
 use tokio::sync::mpsc;

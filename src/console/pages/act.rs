@@ -2,10 +2,10 @@
 
 use super::frame::Page;
 use super::parts::{SHOWN, link, plan, prose, refusal};
-use crate::api::present::Present;
-use crate::api::sentences::named;
-use crate::api::types::{MapRow, MapView, Mark, Operation, PlanView};
-use crate::api::{ApiError, ErrorCode};
+use hafen_api::present::Present;
+use hafen_api::sentences::named;
+use hafen_api::types::{MapRow, MapView, Mark, Operation, PlanView};
+use hafen_api::{ApiError, ErrorCode};
 use maud::html;
 use serde::{Deserialize, Serialize};
 
@@ -86,7 +86,7 @@ pub fn is_stopped(now: &Present, name: &str) -> bool {
     now.state
         .overrides
         .values()
-        .filter_map(crate::api::overview::end_of)
+        .filter_map(hafen_api::overview::end_of)
         .any(|end| end == Operation::Start { resource: name.to_owned() })
 }
 

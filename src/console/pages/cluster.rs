@@ -6,14 +6,14 @@ use super::evidence::Evidence;
 use super::frame::Page;
 use super::map::{Answer, MOST_COLUMNS, MOST_ROWS, Map};
 use super::parts::{SHOWN, Sight, clock, edit_link, more, prose, section, sign, verdict};
-use crate::api::ApiError;
-use crate::api::overview::end_of;
-use crate::api::past::Past;
-use crate::api::present::Present;
-use crate::api::sentences::{about, resource_of};
-use crate::api::types::{Health, LossesView, MapRow, MembershipView, Operation, OverviewView, ProblemView, TrialView};
-use crate::model::OverrideId;
-use crate::state::Event;
+use hafen_api::ApiError;
+use hafen_api::overview::end_of;
+use hafen_api::past::Past;
+use hafen_api::present::Present;
+use hafen_api::sentences::{about, resource_of};
+use hafen_api::types::{Health, LossesView, MapRow, MembershipView, Operation, OverviewView, ProblemView, TrialView};
+use hafen_model::OverrideId;
+use hafen_state::Event;
 use maud::{Markup, html};
 
 /// Among so many events are enough that are news.

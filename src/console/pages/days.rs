@@ -1,10 +1,10 @@
 //! What happened: events, and pictures with a time axis. Places are shares of the width, so that text keeps its size.
 
 use super::parts::{SHOWN, Sight, clock, more, prose, section};
-use crate::api::past::{Moment, Past};
-use crate::api::sentences::about;
-use crate::api::types::{Mark, TimedAction};
-use crate::state::{Event, EventKind};
+use hafen_api::past::{Moment, Past};
+use hafen_api::sentences::about;
+use hafen_api::types::{Mark, TimedAction};
+use hafen_state::{Event, EventKind};
 use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet};
 

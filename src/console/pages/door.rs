@@ -2,9 +2,9 @@
 
 use super::frame::Page;
 use super::parts::{name_of, refusal, sign, time};
-use crate::api::ApiError;
-use crate::api::types::{SessionView, SessionsView};
-use crate::model::NodeId;
+use hafen_api::ApiError;
+use hafen_api::types::{SessionView, SessionsView};
+use hafen_model::NodeId;
 use maud::{Markup, html};
 
 fn door(title: &str, rest: Markup) -> Page {

@@ -2,13 +2,13 @@
 
 use super::frame::Page;
 use super::parts::{SHOWN, link, name_of, plan, prose, refusal, section, time, verdict};
-use crate::api::ApiError;
-use crate::api::client::escape;
-use crate::api::present::Present;
-use crate::api::types::{EditView, HistoryView, Operation, SessionView, Standing, TextView};
-use crate::manifest::excerpt::Excerpt;
-use crate::model::Severity;
 use base64::Engine as _;
+use hafen_api::ApiError;
+use hafen_api::client::escape;
+use hafen_api::present::Present;
+use hafen_api::types::{EditView, HistoryView, Operation, SessionView, Standing, TextView};
+use hafen_manifest::excerpt::Excerpt;
+use hafen_model::Severity;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 use similar::{ChangeTag, TextDiff};

@@ -1,9 +1,9 @@
 //! What a program said, beside the lines in git that describe it.
 
 use super::parts::{Sight, name_of, prose, section};
-use crate::api::ApiError;
-use crate::api::sentences::line_of;
-use crate::api::types::{LineCommit, OutputView};
+use hafen_api::ApiError;
+use hafen_api::sentences::line_of;
+use hafen_api::types::{LineCommit, OutputView};
 use maud::{Markup, html};
 
 /// How many of the last lines of an output are shown. `hafen output` has all.

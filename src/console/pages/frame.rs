@@ -1,8 +1,8 @@
 //! What is around every page.
 
 use super::parts::{name_of, prose, sign, time};
-use crate::api::present::Present;
-use crate::api::types::{SessionView, StatusView};
+use hafen_api::present::Present;
+use hafen_api::types::{SessionView, StatusView};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// How many names the search field suggests. It finds all.

@@ -3,9 +3,9 @@
 use super::act::{Act, is_stopped, move_link};
 use super::frame::Page;
 use super::parts::{Sight, prose, section, sign, verdict};
-use crate::api::types::{DiskView, GuestView, Operation};
-use crate::model::guest::{Place, Size};
-use crate::model::{Kind, Spec};
+use hafen_api::types::{DiskView, GuestView, Operation};
+use hafen_model::guest::{Place, Size};
+use hafen_model::{Kind, Spec};
 use maud::{DOCTYPE, Markup, html};
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -179,7 +179,7 @@ impl NewGuest {
         format!(
             "apiVersion: {}\nkind: VirtualMachine\nmetadata: {{ name: {} }}\nspec:\n  cpus: {}\n  memory: {}\n  disks:\n    \
              root: {{ {}size: {}, {place} }}\n{}",
-            crate::manifest::API_VERSION,
+            hafen_manifest::API_VERSION,
             word(&self.name),
             word(&self.cpus),
             word(&self.memory),

@@ -2,7 +2,7 @@
 
 use super::act::{Act, move_link};
 use super::parts::{Look, Sight, link, more, sign};
-use crate::api::types::{MapNode, MapRow, MapView, Mark, Operation};
+use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation};
 use maud::{Markup, html};
 
 /// More services or nodes than these are folded.

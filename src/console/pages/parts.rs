@@ -2,10 +2,10 @@
 
 use super::act::Act;
 use super::edit::Place;
-use crate::api::ApiError;
-use crate::api::present::Present;
-use crate::api::sentences::{line_of, named, result, span, timed};
-use crate::api::types::{Operation, PlanView};
+use hafen_api::ApiError;
+use hafen_api::present::Present;
+use hafen_api::sentences::{line_of, named, result, span, timed};
+use hafen_api::types::{Operation, PlanView};
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 

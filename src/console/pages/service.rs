@@ -6,10 +6,10 @@ use super::evidence::Evidence;
 use super::frame::Page;
 use super::map::sign_of;
 use super::parts::{SHOWN, Sight, prose, section, sign, verdict};
-use crate::api::past::Past;
-use crate::api::sentences::clause;
-use crate::api::types::{Contribution, MapRow, MapView, Mark, Operation, Verdict, WhyView};
-use crate::model::Score;
+use hafen_api::past::Past;
+use hafen_api::sentences::clause;
+use hafen_api::types::{Contribution, MapRow, MapView, Mark, Operation, Verdict, WhyView};
+use hafen_model::Score;
 use maud::{Markup, html};
 
 pub fn page(sight: Sight<'_>, why: &WhyView, evidence: Option<&Evidence>, past: &Past) -> Page {

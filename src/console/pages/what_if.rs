@@ -3,8 +3,8 @@
 use super::frame::Page;
 use super::map::Map;
 use super::parts::{SHOWN, Sight, link, prose, sign, verdict};
-use crate::api::sentences::about;
-use crate::api::types::{LossAnswer, LossesView, MapRow, MapView};
+use hafen_api::sentences::about;
+use hafen_api::types::{LossAnswer, LossesView, MapRow, MapView};
 use maud::{Markup, html};
 
 const KINDS: [(&str, &str); 4] =

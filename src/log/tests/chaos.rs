@@ -7,9 +7,9 @@
 use super::super::disk::LOG_FILE;
 use super::super::types::Entry;
 use super::{Cluster, Config, Wire, command, eventually};
-use crate::log::RaftLog;
-use crate::state::port::{Log as _, ProposeError};
-use crate::state::{Command, snapshot as codec};
+use crate::RaftLog;
+use hafen_state::port::{Log as _, ProposeError};
+use hafen_state::{Command, snapshot as codec};
 use openraft::{EntryPayload, RaftLogReader as _};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 use super::super::snapshot::TEMPORARY_FILE;
 use super::super::{Alone, Config, Identity, LogError, MembershipError, RaftLog, Stand};
 use super::{CONFIG, Cluster, Wire, command, eventually, identity, names, node};
-use crate::model::NodeId;
-use crate::state::port::{Log as _, ProposeError};
-use crate::state::{Command, State};
+use hafen_model::NodeId;
+use hafen_state::port::{Log as _, ProposeError};
+use hafen_state::{Command, State};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -251,7 +251,7 @@ async fn a_leader_with_nothing_to_say_stays_the_leader() {
 fn the_default_times_elect_before_anybody_is_suspected_and_survive_a_lost_heartbeat() {
     let Config { heartbeat, patience, election_min, election_max, .. } = Config::DEFAULT;
     let look = patience * 3 / 2;
-    assert!(election_max * 2 + look < crate::model::Detection::DEFAULT.suspect_after);
+    assert!(election_max * 2 + look < hafen_model::Detection::DEFAULT.suspect_after);
     assert!(heartbeat * 2 + patience <= election_max + election_min);
 }
 

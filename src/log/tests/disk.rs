@@ -7,9 +7,9 @@ use super::super::snapshot::SNAPSHOT_FILE;
 use super::super::store::{Halt, Store};
 use super::super::types::{Body, Entry, Proposal, SnapshotMeta, StorageError, TypeConfig};
 use super::{CONFIG, Cluster, command, eventually, identity};
-use crate::model::LogIndex;
-use crate::state::port::Log as _;
-use crate::state::{Refusal, snapshot as codec};
+use hafen_model::LogIndex;
+use hafen_state::port::Log as _;
+use hafen_state::{Refusal, snapshot as codec};
 use openraft::entry::FromAppData as _;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::testing::{StoreBuilder, Suite, log_id};
@@ -45,7 +45,7 @@ fn openrafts_own_storage_suite_passes() {
 }
 
 fn entry(index: u64, text: &str) -> Entry {
-    let bytes = codec::encode_entry(&crate::state::Entry { at_ms: 0, commands: command(text) });
+    let bytes = codec::encode_entry(&hafen_state::Entry { at_ms: 0, commands: command(text) });
     let mut entry = Entry::from_app_data(Proposal::new(None, bytes).0);
     entry.set_log_id(&log_id(1, 0, index));
     entry
@@ -259,7 +259,7 @@ async fn nothing_is_purged_before_the_snapshot_that_holds_it_is_durable_and_noth
     let crashed = Store::open(image(dir.path()).path(), &identity("n1"), &Halt::new()).expect("is whole");
     assert_eq!((crashed.purged(), crashed.position().last), (None, Some(log_id(1, 0, 5))));
     let meta = SnapshotMeta { last_log_id: Some(log_id(1, 0, 9)), ..SnapshotMeta::default() };
-    let body = Body(codec::encode(&crate::state::State::default()).into());
+    let body = Body(codec::encode(&hafen_state::State::default()).into());
     machine.install_snapshot(&meta, Box::new(body)).await.expect("installs");
     appended.await.expect("ends").expect("is written");
     let after = Store::open(image(dir.path()).path(), &identity("n1"), &Halt::new()).expect("is whole");
@@ -296,7 +296,7 @@ async fn a_purge_whose_snapshot_never_comes_stops_the_node_and_purges_nothing() 
 async fn commands_of_another_term_are_refused_one_by_one() {
     let dir = tempfile::tempdir().expect("temp dir");
     let mut machine = Machine::open(dir.path(), Published::new(), Halt::new()).expect("opens");
-    let bytes = codec::encode_entry(&crate::state::Entry { at_ms: 0, commands: command("x") });
+    let bytes = codec::encode_entry(&hafen_state::Entry { at_ms: 0, commands: command("x") });
     let of_term = |index, term| {
         let mut entry = Entry::from_app_data(Proposal::new(Some(term), bytes.clone()).0);
         entry.set_log_id(&log_id(4, 0, index));

@@ -2,8 +2,8 @@
 
 use super::super::{Alone, Awaited, LogError, RaftLog, RpcKind};
 use super::{CONFIG, Cluster, Wire, command, eventually, identity, names, node};
-use crate::model::NodeId;
-use crate::state::port::Log as _;
+use hafen_model::NodeId;
+use hafen_state::port::Log as _;
 use std::time::Duration;
 
 const THREE: [&str; 3] = ["n1", "n2", "n3"];

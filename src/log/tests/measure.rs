@@ -1,7 +1,7 @@
-//! Measurements, run by hand: `cargo test --lib log::tests::measure -- --ignored --nocapture`.
+//! Measurements, run by hand: `cargo test -p hafen-log tests::measure -- --ignored --nocapture`.
 
 use super::{Cluster, Config, command};
-use crate::state::port::Log as _;
+use hafen_state::port::Log as _;
 use std::time::{Duration, Instant};
 
 fn percentile(sorted: &[Duration], part: usize) -> Duration {

@@ -12,9 +12,9 @@ mod reverted;
 use super::error::HandleError;
 use super::network::{RpcKind, Transport, TransportError};
 use super::{Config, Identity, LogView, RaftLog, RaftNode};
-use crate::model::NodeId;
-use crate::state::port::Log as _;
-use crate::state::{Command, State};
+use hafen_model::NodeId;
+use hafen_state::port::Log as _;
+use hafen_state::{Command, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -47,11 +47,11 @@ fn names(names: &[&str]) -> BTreeSet<NodeId> {
 
 /// A command that leaves a visible trace in the state: a token with this text.
 fn command(text: &str) -> Vec<Command> {
-    let digest = crate::model::Digest::of(text.as_bytes());
+    let digest = hafen_model::Digest::of(text.as_bytes());
     let [a, b, c, d, e, f, g, h, ..] = digest.0;
-    let token = crate::state::Token {
+    let token = hafen_state::Token {
         secret_hash: digest,
-        role: crate::state::TokenFor::Viewer,
+        role: hafen_state::TokenFor::Viewer,
         expires_ms: u64::MAX,
         by: text.to_owned(),
         used_by: None,

@@ -3,7 +3,7 @@
 use super::super::network::RpcKind;
 use super::super::{LogError, MembershipError, Stand, raft_id};
 use super::{CONFIG, Cluster, command, eventually, names, node};
-use crate::state::port::{Log as _, ProposeError};
+use hafen_state::port::{Log as _, ProposeError};
 use std::path::Path;
 
 const THREE: [&str; 3] = ["n1", "n2", "n3"];

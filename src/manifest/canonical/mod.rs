@@ -15,7 +15,7 @@
 use super::findings::Report;
 use super::yaml::tree::{self, Entry, Node, Span, Value, YamlDocument};
 use super::{Purpose, SourceFile};
-use crate::model::{Diagnostic, Severity};
+use hafen_model::{Diagnostic, Severity};
 
 /// Spaces for each level.
 const STEP: usize = 2;

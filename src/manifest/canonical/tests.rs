@@ -1,8 +1,8 @@
 //! Tests the formatter with examples, with all files of the repository, and with generated documents in many styles.
 
 use super::*;
-use crate::manifest::load;
-use crate::model::AgentCatalogue;
+use crate::load;
+use hafen_model::AgentCatalogue;
 use proptest::prelude::*;
 use std::path::PathBuf;
 
@@ -118,7 +118,7 @@ fn texts() -> Vec<(PathBuf, String)> {
     let mut texts = Vec::new();
     let mut folders: Vec<PathBuf> =
         ["manifests", "src/manifest/cases", "src/manifest/examples.txt", "src/plan/cases", "e2e/mistakes"]
-            .map(|name| crate::model::testing::repository_path(name))
+            .map(|name| hafen_model::testing::repository_path(name))
             .into();
     while let Some(path) = folders.pop() {
         if path.is_dir() {

@@ -6,14 +6,14 @@
 
 use super::fencing;
 use super::params::{depth_among_params, device_params, resource_params};
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::resolve::Chain;
-use crate::manifest::resolve::topology::Topology;
-use crate::manifest::schema::raw::RawResource;
-use crate::manifest::schema::structure::FOREIGN_DEVICE;
-use crate::model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, Operation, duration, known_agents, suggest};
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::resolve::Chain;
+use crate::resolve::topology::Topology;
+use crate::schema::raw::RawResource;
+use crate::schema::structure::FOREIGN_DEVICE;
+use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, Operation, duration, known_agents, suggest};
 use std::collections::BTreeMap;
 
 pub fn check(tree: &Tree, topology: &Topology, catalogue: &AgentCatalogue, report: &mut Report) {

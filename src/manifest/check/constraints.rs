@@ -6,14 +6,14 @@
 //! Deliberately absent: cycles of orders (`cycles`), and constraints that leave no node (`placement`).
 
 use super::eligibility::selects;
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::resolve::pairs;
-use crate::manifest::resolve::rules;
-use crate::manifest::resolve::topology::Topology;
-use crate::manifest::schema::raw::{Name, RawLocation, RawNode, RawOrder, RawSelector, Weight};
-use crate::model::{
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::resolve::pairs;
+use crate::resolve::rules;
+use crate::resolve::topology::Topology;
+use crate::schema::raw::{Name, RawLocation, RawNode, RawOrder, RawSelector, Weight};
+use hafen_model::{
     Colocation, ColocationEnd, Influence, Kind, NodeRole, OnLoss, OrderAction, OrderStrength, ResourceId, Role,
     Strength,
 };
@@ -299,7 +299,7 @@ fn tickets(tree: &Tree, topology: &Topology, report: &mut Report) {
 
 fn witnesses(doc: &Doc, tree: &Tree, names: &[Name], report: &mut Report) {
     for (place, name) in names.iter().enumerate() {
-        let Some(crate::manifest::document::RawSpec::Node(node)) =
+        let Some(crate::document::RawSpec::Node(node)) =
             tree.find(Kind::Node, &name.0).and_then(|doc| doc.spec.as_ref())
         else {
             continue;

@@ -8,12 +8,12 @@
 //! opposite of the second to the opposite of the first. petgraph's Kosaraju algorithm is used because it is iterative:
 //! the manifests decide how deep the graph is, and recursion could overflow the stack.
 
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::resolve::pairs;
-use crate::manifest::resolve::topology::Topology;
-use crate::model::{Order, OrderAction, OrderStrength};
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::resolve::pairs;
+use crate::resolve::topology::Topology;
+use hafen_model::{Order, OrderAction, OrderStrength};
 use petgraph::algo::kosaraju_scc;
 use petgraph::graph::{DiGraph, NodeIndex};
 use petgraph::visit::EdgeRef;
@@ -211,7 +211,7 @@ fn describe(doc: &Doc, tree: &Tree, path: &[Vertex], docs: &Docs, code: Code, re
     }
     let mut places: Vec<String> = Vec::new();
     for (file, name) in docs.iter().take(MAX_STEPS) {
-        let found = tree.find(crate::model::Kind::Order, name).filter(|other| other.file == *file);
+        let found = tree.find(hafen_model::Kind::Order, name).filter(|other| other.file == *file);
         let at = found.map_or_else(String::new, |other| format!(" ({})", report.place(*file, other.name_span())));
         places.push(format!("`{name}`{at}"));
     }

@@ -5,10 +5,10 @@
 //!
 //! Deliberately absent: colocation, capacity and scores (`plan`).
 
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::resolve::topology::Topology;
-use crate::manifest::schema::raw::{RawLocation, RawNode, RawSelector};
-use crate::model::{NodeRole, Strength};
+use crate::document::{Doc, Tree};
+use crate::resolve::topology::Topology;
+use crate::schema::raw::{RawLocation, RawNode, RawSelector};
+use hafen_model::{NodeRole, Strength};
 use std::collections::BTreeMap;
 
 pub struct Eligibility<'a> {

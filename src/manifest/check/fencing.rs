@@ -6,14 +6,14 @@
 use super::eligibility::Eligibility;
 use super::nodes::not_zero;
 use super::redfish;
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::resolve::topology::Topology;
-use crate::manifest::resolve::{Chain, lease_timing};
-use crate::manifest::schema::raw::{RawFencingDevice, RawNode};
-use crate::model::watchdog::{MIN_WATCHDOG_VOTERS, WATCHDOG_AGENT};
-use crate::model::{AgentMetadata, FencingPolicy, Kind, NodeRole, QuorumLoss, duration, no_power_cut};
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::resolve::topology::Topology;
+use crate::resolve::{Chain, lease_timing};
+use crate::schema::raw::{RawFencingDevice, RawNode};
+use hafen_model::watchdog::{MIN_WATCHDOG_VOTERS, WATCHDOG_AGENT};
+use hafen_model::{AgentMetadata, FencingPolicy, Kind, NodeRole, QuorumLoss, duration, no_power_cut};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub fn check(tree: &Tree, topology: &Topology, report: &mut Report) {
@@ -131,7 +131,7 @@ fn policy(tree: &Tree, report: &mut Report) -> bool {
             let message = "`assumeOff` has a meaning only with `enabled: false`";
             report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
         } else {
-            let after = crate::model::duration::format(after.0);
+            let after = hafen_model::duration::format(after.0);
             let message = format!("UNSAFE: a node that is silent for {after} is taken to be off, even if it runs");
             report.add(Code::AssumeOff, doc.file, span, message, Some("use fencing devices instead".into()));
         }

@@ -1,17 +1,17 @@
 //! Checks the fields about files, roles and addresses of each document. `templates` checks whole sets.
 
-use crate::files::{MAX_TEMPLATE_BYTES, MAX_TEMPLATES_BYTES};
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::{Code, Report};
-use crate::manifest::listing::entries;
-use crate::manifest::resolve::file_sets::mode;
-use crate::manifest::resolve::topology::Topology;
-use crate::manifest::schema::files::Reaction;
-use crate::manifest::schema::raw::{RawFiles, RawOnChange, RawResource, RawSelector};
-use crate::manifest::templates::{is_template, position, template_of};
-use crate::manifest::yaml::tree::{Entry, Node, Span, Value};
-use crate::manifest::{SourceFile, address};
-use crate::model::files::is_manifest;
+use crate::document::{Doc, Tree};
+use crate::findings::{Code, Report};
+use crate::listing::entries;
+use crate::resolve::file_sets::mode;
+use crate::resolve::topology::Topology;
+use crate::schema::files::Reaction;
+use crate::schema::raw::{RawFiles, RawOnChange, RawResource, RawSelector};
+use crate::templates::{is_template, position, template_of};
+use crate::yaml::tree::{Entry, Node, Span, Value};
+use crate::{SourceFile, address};
+use hafen_files::{MAX_TEMPLATE_BYTES, MAX_TEMPLATES_BYTES};
+use hafen_model::files::is_manifest;
 
 /// Folders of the kernel, of the boot loader and of hafen itself.
 const REFUSED: [&str; 7] = ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/lib/hafen"];

@@ -6,12 +6,12 @@
 //! Deliberately absent: which spellings mean the same device (`model::fabric`), and machines that have several host
 //! names.
 
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::schema::raw::{RawFencingDevice, RawSecret};
-use crate::manifest::yaml::tree::Span;
-use crate::model::{AgentCatalogue, AgentMetadata, DeviceId, FencingDevice, NodeId, SecretRef, no_power_cut};
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::schema::raw::{RawFencingDevice, RawSecret};
+use crate::yaml::tree::Span;
+use hafen_model::{AgentCatalogue, AgentMetadata, DeviceId, FencingDevice, NodeId, SecretRef, no_power_cut};
 use std::collections::BTreeMap;
 
 /// A test agent that switches no machine.
@@ -26,8 +26,7 @@ pub fn check(tree: &Tree, catalogue: &AgentCatalogue, report: &mut Report) {
         let device = as_resolved(raw);
         missing_is_off(doc, &device, report);
         // Skip devices that are never used: planned ones, and ones that prove nothing.
-        let is_foreign =
-            device.agent.starts_with(crate::manifest::schema::structure::FOREIGN_DEVICE) || device.agent == DUMMY;
+        let is_foreign = device.agent.starts_with(crate::schema::structure::FOREIGN_DEVICE) || device.agent == DUMMY;
         if is_foreign || no_power_cut(&raw.agent, [].iter()).is_some() {
             continue;
         }
@@ -92,7 +91,7 @@ fn knows_one_machine(agent: &str, metadata: &AgentMetadata) -> bool {
 
 /// The device as it is in the spec. For secrets, only the reference to a file is filled in.
 fn as_resolved(raw: &RawFencingDevice) -> FencingDevice {
-    let text = |(name, value): (&String, &crate::manifest::schema::raw::Param)| (name.clone(), value.0.clone());
+    let text = |(name, value): (&String, &crate::schema::raw::Param)| (name.clone(), value.0.clone());
     let secret = |(name, secret): (&String, &RawSecret)| {
         let inside = secret.sops.as_ref().map(|sops| format!("{} {}", sops.file, sops.key));
         let file = secret.file.clone().or(inside).or(secret.age.clone()).unwrap_or_default();
@@ -109,7 +108,7 @@ fn as_resolved(raw: &RawFencingDevice) -> FencingDevice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest::bundled;
+    use crate::bundled;
 
     /// Stored manifests are judged by the agent's name, and a push by the agent's metadata. Both must give the same
     /// answer.

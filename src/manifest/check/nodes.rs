@@ -2,12 +2,12 @@
 //!
 //! Input → output: a [`Tree`] → findings about addresses, voters, detection and the cluster's times.
 
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::schema::raw::{RawCluster, Time};
-use crate::manifest::yaml::tree::Span;
-use crate::model::{Detection, Kind, NodeRole, duration};
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::schema::raw::{RawCluster, Time};
+use crate::yaml::tree::Span;
+use hafen_model::{Detection, Kind, NodeRole, duration};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 

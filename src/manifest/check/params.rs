@@ -6,11 +6,11 @@
 //! Deliberately absent: whether a value works. Only the agent itself can check that (`validate-all`), where it is
 //! installed.
 
-use crate::manifest::document::Doc;
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::schema::raw::{RawFencingDevice, RawResource};
-use crate::model::{AgentCatalogue, AgentMetadata, CHECK_LEVEL, ParameterKind, ParameterMeta, suggest};
+use crate::document::Doc;
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::schema::raw::{RawFencingDevice, RawResource};
+use hafen_model::{AgentCatalogue, AgentMetadata, CHECK_LEVEL, ParameterKind, ParameterMeta, suggest};
 use std::collections::BTreeMap;
 
 /// Parameters that every OCF shell agent accepts, because the shared library reads them.

@@ -10,13 +10,13 @@
 //! `symmetric: false`, where a resource without a Location may follow another resource to an allowed node.
 
 use super::eligibility::selects;
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::resolve::pairs;
-use crate::manifest::resolve::topology::Topology;
-use crate::manifest::schema::raw::{Quantity, RawLocation, RawNode, RawResource};
-use crate::model::{Influence, Kind, NodeRole, ResourceId, Strength};
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::resolve::pairs;
+use crate::resolve::topology::Topology;
+use crate::schema::raw::{Quantity, RawLocation, RawNode, RawResource};
+use hafen_model::{Influence, Kind, NodeRole, ResourceId, Strength};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most constraints to name in one message.

@@ -3,11 +3,11 @@
 //! Input → output: one FencingDevice → findings. The agent is a part of hafen, so it has no metadata that `agents`
 //! could check against.
 
-use crate::manifest::document::Doc;
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::schema::raw::RawFencingDevice;
-use crate::model::suggest;
+use crate::document::Doc;
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::schema::raw::RawFencingDevice;
+use hafen_model::suggest;
 use std::collections::BTreeMap;
 
 const AGENT: &str = "redfish";

@@ -3,12 +3,12 @@
 //! Input → output: a [`Tree`] → findings: the number of Cluster documents, unknown and wrong references, resources in
 //! two groups or two clones.
 
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::schema::raw::{Name, RawSelector};
-use crate::manifest::yaml::tree::Span;
-use crate::model::{Kind, suggest};
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::schema::raw::{Name, RawSelector};
+use crate::yaml::tree::Span;
+use hafen_model::{Kind, suggest};
 use std::collections::BTreeMap;
 
 /// The most suggestions for one tree. Each compares with every name, so in a tree full of wrong names they would take

@@ -1,12 +1,12 @@
 //! Checks the operations, roles and numbers of copies of resources, groups and clones.
 
 use super::nodes::not_zero;
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::resolve::topology::Topology;
-use crate::manifest::schema::raw::{Inherited, RawBundle, RawClone, RawOperations, RawResource};
-use crate::model::{BundlePart, KNOWN_DEPTHS, Kind, OpName, Requires, ResourceId, TargetRole};
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::resolve::topology::Topology;
+use crate::schema::raw::{Inherited, RawBundle, RawClone, RawOperations, RawResource};
+use hafen_model::{BundlePart, KNOWN_DEPTHS, Kind, OpName, Requires, ResourceId, TargetRole};
 
 pub fn check(tree: &Tree, topology: &Topology, report: &mut Report) {
     for (doc, resource) in tree.resources() {
@@ -151,7 +151,7 @@ fn bundle(doc: &Doc, bundle: &RawBundle, tree: &Tree, report: &mut Report) {
         report.add(Code::NoEffect, doc.file, doc.span(&["container", "promoted"]), message, None);
     }
     let id = ResourceId::new(doc.name.as_str());
-    for (part, name) in crate::manifest::resolve::bundle(bundle, 0).parts(&id) {
+    for (part, name) in crate::resolve::bundle(bundle, 0).parts(&id) {
         let other = tree.find(Kind::Resource, name.as_str()).filter(|_| part != BundlePart::Inner);
         if let Some(other) = other {
             let at = report.place(other.file, other.name_span());

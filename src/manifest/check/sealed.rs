@@ -7,14 +7,14 @@
 //! Deliberately absent: whether a key fits. Only the nodes have the keys. A node that cannot decrypt a secret reports
 //! that in `status`.
 
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::schema::raw::{RawSecret, RawSops};
-use crate::manifest::sops::{self, SopsFault, SopsFile};
-use crate::manifest::yaml::tree::Span;
-use crate::manifest::{SourceFile, armor};
-use crate::model::{
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::schema::raw::{RawSecret, RawSops};
+use crate::sops::{self, SopsFault, SopsFile};
+use crate::yaml::tree::Span;
+use crate::{SourceFile, armor};
+use hafen_model::{
     AgeSecret, DeviceId, Digest, Origin, ResourceId, SecretRef, SecretRefs, SopsSecret, SopsText, Spec, suggest,
 };
 use std::collections::BTreeMap;
@@ -88,7 +88,7 @@ struct Sealed<'a> {
 
 struct Read {
     file: SopsFile,
-    document: Arc<crate::model::SopsDocument>,
+    document: Arc<hafen_model::SopsDocument>,
 }
 
 impl Sealed<'_> {

@@ -5,10 +5,10 @@
 //!
 //! Deliberately absent: the contents of `secrets`. These are paths or encrypted values (`sealed`).
 
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::schema::raw::Param;
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::schema::raw::Param;
 
 /// A name with one of these words suggests a secret.
 const SECRET: [&str; 11] = [

@@ -6,15 +6,15 @@
 //! Deliberately absent: whether a signature is valid, which the cluster checks when it receives a push, and whether the
 //! files with signers exist. Whoever read the manifests can look: [`files`] names them.
 
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::resolve::{rule_node, rule_span};
-use crate::manifest::schema::raw::{RawCluster, RawSignatureRule};
-use crate::manifest::yaml::tree::Span;
-use crate::manifest::{Purpose, SourceFile};
-use crate::model::signing::{Covered, MAX_RULES, MAX_SIGNERS, pattern_fault, ssh_signer_fault};
-use crate::model::{Diagnostic, SignatureKind};
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::resolve::{rule_node, rule_span};
+use crate::schema::raw::{RawCluster, RawSignatureRule};
+use crate::yaml::tree::Span;
+use crate::{Purpose, SourceFile};
+use hafen_model::signing::{Covered, MAX_RULES, MAX_SIGNERS, pattern_fault, ssh_signer_fault};
+use hafen_model::{Diagnostic, SignatureKind};
 
 const GPG_BEGINS: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
 

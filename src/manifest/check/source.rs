@@ -5,11 +5,11 @@
 //!
 //! Deliberately absent: whether the forge exists and accepts the token. This module does not use the network.
 
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::schema::source::{RawReport, RawSource};
-use crate::model::Provider;
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::schema::source::{RawReport, RawSource};
+use hafen_model::Provider;
 
 /// The longest name of a status that GitHub and Gitea can store. GitLab refuses longer names.
 const LONGEST_CONTEXT: usize = 200;

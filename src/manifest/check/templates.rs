@@ -1,13 +1,13 @@
 //! Checks whole sets of files: renders them, and compares them with each other and with the rest of the spec.
 
-use crate::files::{self, Fault, MAX_SET_FILES, Surveyed};
-use crate::manifest::SourceFile;
-use crate::manifest::document::Doc;
-use crate::manifest::findings::{Code, Report};
-use crate::manifest::resolve::file_sets::Gathered;
-use crate::manifest::templates::position;
-use crate::manifest::yaml::tree::Span;
-use crate::model::{FileSet, FileSets, OnChange, ResourceId, Role, SetId, Spec};
+use crate::SourceFile;
+use crate::document::Doc;
+use crate::findings::{Code, Report};
+use crate::resolve::file_sets::Gathered;
+use crate::templates::position;
+use crate::yaml::tree::Span;
+use hafen_files::{self as files, Fault, MAX_SET_FILES, Surveyed};
+use hafen_model::{FileSet, FileSets, OnChange, ResourceId, Role, SetId, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 

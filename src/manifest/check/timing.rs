@@ -4,13 +4,13 @@
 //! Input → output: a [`Tree`] and its [`Topology`] → findings. The times of watchdogs and of detection are checked in
 //! `fencing` and `nodes`, and the time-outs that agents suggest in `agents`.
 
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::resolve::Chain;
-use crate::manifest::resolve::topology::Topology;
-use crate::manifest::schema::raw::RawResource;
-use crate::model::{FailurePolicy, FencingPolicy, OpName, Operation, duration};
+use crate::document::{Doc, Tree};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::resolve::Chain;
+use crate::resolve::topology::Topology;
+use crate::schema::raw::RawResource;
+use hafen_model::{FailurePolicy, FencingPolicy, OpName, Operation, duration};
 use std::time::Duration;
 
 pub fn check(tree: &Tree, topology: &Topology, report: &mut Report) {

@@ -5,7 +5,7 @@
 //! services, 09 the list of findings itself, 10 virtual machines. A new finding takes the number after the last of its group.
 
 use super::examples::{self, Which};
-use crate::model::Severity;
+use hafen_model::Severity;
 use std::fmt;
 
 macro_rules! codes {

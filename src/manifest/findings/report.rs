@@ -6,11 +6,11 @@
 
 use super::codes::Code;
 use super::waivers::Waivers;
-use crate::manifest::overlay::Via;
-use crate::manifest::yaml::tree::Span;
-use crate::manifest::{Purpose, SourceFile, Waived};
-use crate::model::files::{PassedOver, Why};
-use crate::model::{Diagnostic, Severity};
+use crate::overlay::Via;
+use crate::yaml::tree::Span;
+use crate::{Purpose, SourceFile, Waived};
+use hafen_model::files::{PassedOver, Why};
+use hafen_model::{Diagnostic, Severity};
 use std::collections::BTreeSet;
 
 /// The most findings in the result. Nobody reads more, and a completely wrong tree would give one finding for every

@@ -14,9 +14,9 @@
 
 use super::codes::{self, Code};
 use super::report::Report;
-use crate::manifest::SourceFile;
-use crate::manifest::yaml::tree::{Node, Span, Value, YamlDocument};
-use crate::model::suggest;
+use crate::SourceFile;
+use crate::yaml::tree::{Node, Span, Value, YamlDocument};
+use hafen_model::suggest;
 use std::collections::BTreeMap;
 
 /// The first word of such a comment, after `#` and spaces.

@@ -2,14 +2,14 @@
 
 use super::domain::MOST_DISKS;
 use super::{Written, place};
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::findings::{Code, Report};
-use crate::manifest::resolve::topology::Topology;
-use crate::manifest::schema::guest::RawDisk;
-use crate::manifest::schema::raw::{Name, RawCluster};
-use crate::manifest::yaml::tree::Span;
-use crate::model::guest::{GUEST_AGENT, Place};
-use crate::model::{Kind, suggest};
+use crate::document::{Doc, Tree};
+use crate::findings::{Code, Report};
+use crate::resolve::topology::Topology;
+use crate::schema::guest::RawDisk;
+use crate::schema::raw::{Name, RawCluster};
+use crate::yaml::tree::Span;
+use hafen_model::guest::{GUEST_AGENT, Place};
+use hafen_model::{Kind, suggest};
 use std::collections::BTreeMap;
 
 /// The name of a disk is its serial number, which has 20 characters at most.

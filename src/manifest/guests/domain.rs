@@ -1,8 +1,8 @@
 //! The domain XML of a guest, from the fields of its document.
 
 use super::Written;
-use crate::manifest::schema::guest::{Driver, Firmware, Hardware};
-use crate::model::guest::{Place, seed_path};
+use crate::schema::guest::{Driver, Firmware, Hardware};
+use hafen_model::guest::{Place, seed_path};
 use quick_xml::escape::escape;
 
 /// The most disks of a guest: their drives have the letters that CD-ROMs leave.

@@ -3,15 +3,15 @@
 //! Copied fields keep their places, and all others have the place of the name, so that findings point into the document.
 
 use super::{Written, domain};
-use crate::manifest::API_VERSION;
-use crate::manifest::address::node;
-use crate::manifest::listing::entries;
-use crate::manifest::schema::guest::RawVirtualMachine;
-use crate::manifest::schema::raw::RawCluster;
-use crate::manifest::schema::structure::to_json;
-use crate::manifest::yaml::tree::{Node, Value, YamlDocument};
-use crate::model::guest::{GUEST_AGENT, domain_path, user_data_path};
-use crate::model::{NodeId, duration};
+use crate::API_VERSION;
+use crate::address::node;
+use crate::listing::entries;
+use crate::schema::guest::RawVirtualMachine;
+use crate::schema::raw::RawCluster;
+use crate::schema::structure::to_json;
+use crate::yaml::tree::{Node, Value, YamlDocument};
+use hafen_model::guest::{GUEST_AGENT, domain_path, user_data_path};
+use hafen_model::{NodeId, duration};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! What VirtualMachine documents expand to, and that libvirt takes their domains.
 
-use crate::manifest::{Loaded, SourceFile, load, rendered};
-use crate::model::guest::domain_path;
-use crate::model::{AgentCatalogue, OpName, QuorumLoss, Spec};
+use crate::{Loaded, SourceFile, load, rendered};
+use hafen_model::guest::domain_path;
+use hafen_model::{AgentCatalogue, OpName, QuorumLoss, Spec};
 use std::time::Duration;
 
 fn files(guests: &[(&str, &str)]) -> Vec<SourceFile> {
@@ -92,7 +92,7 @@ fn each_mistake_has_one_finding_in_the_document() {
         ("memory: 2GiB, cdrom: [debian12]", "HA1001"),
     ] {
         let found = load(&files(&[("shop", fields)]), &AgentCatalogue::default()).diagnostics;
-        let errors = found.iter().filter(|it| it.severity == crate::model::Severity::Error);
+        let errors = found.iter().filter(|it| it.severity == hafen_model::Severity::Error);
         let errors: Vec<_> = errors.map(|it| (it.code.as_str(), it.file.as_str(), it.line)).collect();
         assert_eq!(errors, [(code, "guests.yaml", 5)], "{fields}");
     }

@@ -10,11 +10,11 @@
 //! Deliberately absent: reading folders. [`with_bases`] asks its caller for the files of a base.
 
 use super::Overlay;
-use crate::manifest::Purpose;
-use crate::manifest::SourceFile;
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::yaml::tree::{self, Node, Span, Value, YamlDocument};
+use crate::Purpose;
+use crate::SourceFile;
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::yaml::tree::{self, Node, Span, Value, YamlDocument};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest chain of bases. Two or three are enough in practice.

@@ -25,7 +25,7 @@ use super::findings::Report;
 use super::schema::json_schema::Schemas;
 use super::schema::structure;
 use super::yaml::tree::{Node, Span, Value, YamlDocument};
-use crate::model::Kind;
+use hafen_model::Kind;
 use serde_json::Value as Json;
 
 pub use folders::{clusters, with_bases};

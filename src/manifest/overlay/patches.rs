@@ -12,12 +12,12 @@
 
 use super::variables::mark;
 use super::{How, MAX_CHANGES, Overlay, Via};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::listing::{entries, step};
-use crate::manifest::yaml::scalar::Resolved;
-use crate::manifest::yaml::tree::{Entry, Node, Scalar, Span, Value, YamlDocument};
-use crate::model::suggest;
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::listing::{entries, step};
+use crate::yaml::scalar::Resolved;
+use crate::yaml::tree::{Entry, Node, Scalar, Span, Value, YamlDocument};
+use hafen_model::suggest;
 use std::collections::BTreeMap;
 
 type Documents = [(usize, YamlDocument)];

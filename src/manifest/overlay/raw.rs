@@ -6,7 +6,7 @@
 //! Deliberately absent: checks of the contents of values and patches. The variable decides which values are valid, and
 //! the patched document decides which fields are valid. Both are checked when the overlay is applied.
 
-use crate::model::Kind;
+use hafen_model::Kind;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
 use std::borrow::Cow;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// One of several clusters that share manifests: the bases that it uses, and its differences from them.
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(in crate::manifest) struct RawOverlay {
+pub(crate) struct RawOverlay {
     /// Folders of the same repository whose documents this cluster uses. Paths are relative to the folder of this file.
     pub bases: Option<Vec<String>>,
     /// Variables that documents use as `${NAME}`, in this folder and in folders that have it as a base.
@@ -31,7 +31,7 @@ pub(in crate::manifest) struct RawOverlay {
 /// The type and the default of a variable.
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(in crate::manifest) struct RawVariable {
+pub(crate) struct RawVariable {
     /// The type of the variable's values.
     #[serde(rename = "type")]
     pub of: VariableType,
@@ -44,7 +44,7 @@ pub(in crate::manifest) struct RawVariable {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
-pub(in crate::manifest) enum VariableType {
+pub(crate) enum VariableType {
     /// Any text.
     String,
     /// A whole number.
@@ -61,7 +61,7 @@ pub(in crate::manifest) enum VariableType {
 /// Changes of one document.
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(in crate::manifest) struct RawPatch {
+pub(crate) struct RawPatch {
     pub kind: KindWord,
     /// The name of the document, after variables are replaced by their values.
     pub name: String,
@@ -77,7 +77,7 @@ pub(in crate::manifest) struct RawPatch {
 /// The kind and the name of a document.
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(in crate::manifest) struct RawTarget {
+pub(crate) struct RawTarget {
     pub kind: KindWord,
     pub name: String,
 }
@@ -87,7 +87,7 @@ macro_rules! by_hand {
         $(#[$meta])*
         #[derive(Debug, Clone, PartialEq, Deserialize)]
         #[serde(transparent)]
-        pub(in crate::manifest) struct $name(pub $inner);
+        pub(crate) struct $name(pub $inner);
 
         impl JsonSchema for $name {
             fn schema_name() -> Cow<'static, str> {

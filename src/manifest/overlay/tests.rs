@@ -1,8 +1,8 @@
 //! Tests the example of two clusters, the origins of values, waivers and limits. Tests for mistakes are in
 //! `manifest/cases/overlay*.txt`.
 
-use crate::manifest::{From, Purpose, SourceFile, agents_named, bundled, listing, load, load_for, rendered};
-use crate::model::{AgentCatalogue, Kind, Spec};
+use crate::{From, Purpose, SourceFile, agents_named, bundled, listing, load, load_for, rendered};
+use hafen_model::{AgentCatalogue, Kind, Spec};
 use proptest::prelude::*;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +13,7 @@ fn file(path: &str, text: impl Into<Vec<u8>>) -> SourceFile {
 
 /// The example with two clusters, as the given cluster reads it.
 fn example(cluster: &str) -> Vec<SourceFile> {
-    let root = crate::model::testing::repository_path("manifests/clusters");
+    let root = hafen_model::testing::repository_path("manifests/clusters");
     let mut files = Vec::new();
     for folder in ["base", cluster] {
         let mut paths: Vec<PathBuf> =
@@ -45,7 +45,7 @@ fn one_base_makes_two_clusters_without_findings() {
     assert_eq!((prod.cluster.name.as_str(), test.cluster.name.as_str()), ("prod", "test"));
     let address = |spec: &Spec| spec.nodes["n1"].addresses[0].to_string();
     assert_eq!((address(&prod), address(&test)), ("192.0.2.11".into(), "198.51.100.11".into()));
-    let start = |spec: &Spec| spec.resources["web-server"].operations[&crate::model::OpName::Start].timeout;
+    let start = |spec: &Spec| spec.resources["web-server"].operations[&hafen_model::OpName::Start].timeout;
     assert_eq!((start(&prod), start(&test)), (Duration::from_secs(120), Duration::from_secs(20)));
     let threshold = |spec: &Spec| spec.resources["web-server"].failure.threshold;
     assert_eq!((threshold(&prod), threshold(&test)), (3, 1));
@@ -215,7 +215,7 @@ proptest! {
         let start = place.index(file.bytes.len());
         file.bytes.splice(start..(start + cut).min(file.bytes.len()), with.bytes());
         let forwards = load_for(Purpose::Plan, &files, &AgentCatalogue::default());
-        let errors = forwards.diagnostics.iter().any(|found| found.severity == crate::model::Severity::Error);
+        let errors = forwards.diagnostics.iter().any(|found| found.severity == hafen_model::Severity::Error);
         prop_assert_eq!(forwards.spec.is_none(), errors);
         files.reverse();
         prop_assert_eq!(load_for(Purpose::Plan, &files, &AgentCatalogue::default()), forwards);

@@ -11,11 +11,11 @@
 use super::folders::Layer;
 use super::raw::{VariableType, is_variable};
 use super::{How, MAX_CHANGES, Overlay, Via};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::yaml::scalar::{Resolved, surprise};
-use crate::manifest::yaml::tree::{Entry, Node, Scalar, Span, Value};
-use crate::model::{duration, suggest};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::yaml::scalar::{Resolved, surprise};
+use crate::yaml::tree::{Entry, Node, Scalar, Span, Value};
+use hafen_model::{duration, suggest};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest text that a variable may have as its value. Parameters of agents are shorter.

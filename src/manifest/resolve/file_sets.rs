@@ -1,13 +1,13 @@
 //! Gathers the files of Resource and Files documents into sets.
 
 use super::strings;
-use crate::files;
-use crate::manifest::check::eligibility::selects;
-use crate::manifest::document::{Doc, Tree};
-use crate::manifest::schema::files::command_line;
-use crate::manifest::schema::raw::RawFile;
-use crate::manifest::{SourceFile, address, templates};
-use crate::model::{
+use crate::check::eligibility::selects;
+use crate::document::{Doc, Tree};
+use crate::schema::files::command_line;
+use crate::schema::raw::RawFile;
+use crate::{SourceFile, address, templates};
+use hafen_files as files;
+use hafen_model::{
     AgentRef, FilePart, FileSet, FileSets, FileSource, NodeId, NodeRole, OnChange, ResourceId, SecretRefs, SetId, Spec,
 };
 use std::collections::BTreeMap;

@@ -19,7 +19,7 @@ use super::schema::raw::{
 };
 use super::schema::source::{RawReport, RawSecretFile};
 use super::yaml::tree::{Node as YamlNode, Span as YamlSpan};
-use crate::model::{
+use hafen_model::{
     AgentCatalogue, AgentRef, AgentTraits, Bundle, BundleNetwork, ChangeWindow, Clone as CloneSpec, Cluster,
     Colocation, Confirmation, DeepMonitor, Depths, Detection, DeviceId, FailurePolicy, FencingDevice, FencingPolicy,
     Group, Kind, LeaseTiming, Location, Mount, Node, NodeId, NodeRole, NodeSelector, ObjectRef, OnLoss, OpName,

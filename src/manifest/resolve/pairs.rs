@@ -6,12 +6,12 @@
 //! Deliberately absent: how sets are split (`model::sets`), and checks. The only exception is [`are_bounded`]: sets
 //! that are too large must be reported before they are split.
 
-use crate::manifest::document::Tree;
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::schema::raw::{Name, RawColocation, RawColocationSet, RawOrder, RawOrderSet, Weight};
-use crate::model::sets::{MAX_PAIRS, MAX_PAIRS_TOGETHER};
-use crate::model::{
+use crate::document::Tree;
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::schema::raw::{Name, RawColocation, RawColocationSet, RawOrder, RawOrderSet, Weight};
+use hafen_model::sets::{MAX_PAIRS, MAX_PAIRS_TOGETHER};
+use hafen_model::{
     Colocation, ColocationEnd, ColocationSet, ColocationSets, Influence, Order, OrderAction, OrderEnd, OrderSet,
     OrderSets, OrderStrength, ResourceId, Strength,
 };

@@ -3,11 +3,11 @@
 //! Input → output: a [`RawRule`] → a [`Rule`], or findings: a condition must have exactly one form, and a comparison
 //! needs an operator and a matching value.
 
-use crate::manifest::document::Doc;
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::schema::raw::{RawCalendar, RawRule};
-use crate::model::{Comparison, Field, Instant, Operator, Rule, Span};
+use crate::document::Doc;
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::schema::raw::{RawCalendar, RawRule};
+use hafen_model::{Comparison, Field, Instant, Operator, Rule, Span};
 
 /// None only for rules that [`check`] refuses.
 pub fn rule(raw: &RawRule) -> Option<Rule> {

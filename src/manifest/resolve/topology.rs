@@ -4,9 +4,9 @@
 //!
 //! Deliberately absent: checks. Names without a document stay in the maps; `references` reports them.
 
-use crate::manifest::document::Tree;
-use crate::manifest::schema::raw::{RawBundle, RawClone};
-use crate::model::Kind;
+use crate::document::Tree;
+use crate::schema::raw::{RawBundle, RawClone};
+use hafen_model::Kind;
 use std::collections::BTreeMap;
 
 /// The names of resources, groups and clones, and which of them contains which.

@@ -1,7 +1,7 @@
 //! The fields about rendered files, as written.
 
 use super::raw::{Name, Param, RawSecret, RawSelector, documents};
-use crate::model::{CommandLine, Delimiters, OnChange};
+use hafen_model::{CommandLine, Delimiters, OnChange};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 use super::raw::{
     Amount, Inherited, Name, Param, Quantity, RawFailure, RawOperations, RawSecret, Time, documents, inheritable,
 };
-use crate::model::guest::Connect;
-use crate::model::{Influence, MultipleActive, QuorumLoss, Requires, TargetRole};
+use hafen_model::guest::Connect;
+use hafen_model::{Influence, MultipleActive, QuorumLoss, Requires, TargetRole};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::collections::BTreeMap;

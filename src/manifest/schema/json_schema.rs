@@ -9,8 +9,8 @@
 //! applied.
 
 use super::raw;
-use crate::manifest::overlay;
-use crate::model::Kind;
+use crate::overlay;
+use hafen_model::Kind;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn schemas_in_the_repository_are_current() {
-        let folder = crate::model::testing::repository_path("schemas");
+        let folder = hafen_model::testing::repository_path("schemas");
         for (name, schema) in schema() {
             let text = serde_json::to_string_pretty(&schema).unwrap() + "\n";
             let path = folder.join(&name);
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn the_field_tables_of_the_manual_are_current() {
         const MARK: &str = "<!-- The rest of this page is generated from the types: make fix -->\n";
-        let path = crate::model::testing::repository_path("docs/manifests.md");
+        let path = hafen_model::testing::repository_path("docs/manifests.md");
         let stored = std::fs::read_to_string(&path).unwrap();
         let (guide, tables) = stored.split_once(MARK).unwrap();
         let current = super::super::reference::reference();

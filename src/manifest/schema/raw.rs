@@ -6,7 +6,7 @@
 //!
 //! Deliberately absent: defaults (`resolve`), and rules that involve several fields or documents (`check`).
 
-use crate::model::{
+use hafen_model::{
     ConfirmedBy, Discovery, DriftPolicy, FenceWhen, FencingAction, Influence, MultipleActive, NodeRole, OnFail, OnLoss,
     OpName, OrderAction, OrderStrength, Placement, QuorumLoss, Requires, Role, Runtime, ScoresOf, Scoring,
     SignatureKind, Strength, TargetRole, Weekday,

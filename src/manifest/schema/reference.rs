@@ -4,7 +4,7 @@
 //! of the types, so each field is described once. The fields that several kinds inherit have a table of their own.
 
 use super::json_schema::Schemas;
-use crate::model::Kind;
+use hafen_model::Kind;
 use serde_json::Value;
 use std::fmt::Write;
 

@@ -4,7 +4,7 @@
 //! filled in.
 
 use super::raw::{Param, Range, Time1970, documents};
-use crate::model::{CompareAs, Operator};
+use hafen_model::{CompareAs, Operator};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

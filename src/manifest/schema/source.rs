@@ -5,7 +5,7 @@
 //! filled in.
 
 use super::raw::{Time, documents};
-use crate::model::Provider;
+use hafen_model::Provider;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

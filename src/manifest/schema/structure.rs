@@ -11,13 +11,13 @@
 
 use super::json_schema::Schemas;
 use super::raw::NAME_PATTERN;
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::manifest::yaml::scalar::{Resolved, surprise};
-use crate::manifest::yaml::tree::{Entry, Node, Scalar, Span, Value};
-use crate::model::guest::Size;
-use crate::model::text::{self, Odd};
-use crate::model::{AgentRef, Instant, Kind, Span as Span_, duration, suggest, window};
+use crate::findings::Code;
+use crate::findings::Report;
+use crate::yaml::scalar::{Resolved, surprise};
+use crate::yaml::tree::{Entry, Node, Scalar, Span, Value};
+use hafen_model::guest::Size;
+use hafen_model::text::{self, Odd};
+use hafen_model::{AgentRef, Instant, Kind, Span as Span_, duration, suggest, window};
 use serde_json::Value as Json;
 use std::net::IpAddr;
 

@@ -5,8 +5,8 @@
 //!
 //! Deliberately absent: the documents that contain these values (`raw`).
 
-use crate::model::guest::Size;
-use crate::model::{Instant, Score, Span, duration, window};
+use hafen_model::guest::Size;
+use hafen_model::{Instant, Score, Span, duration, window};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 use std::borrow::Cow;
@@ -69,7 +69,7 @@ formatted!(
     Time1970(Instant),
     "hafen-moment",
     "^[0-9]{4}-[0-9]{2}-[0-9]{2}T",
-    crate::manifest::resolve::rules::moment
+    crate::resolve::rules::moment
 );
 formatted!(
     #[derive(Copy)]

@@ -13,9 +13,9 @@
 use super::pairs;
 use super::scalar::{self, Resolved};
 use super::slips::{self, Slip};
-use crate::manifest::findings::Code;
-use crate::manifest::findings::Report;
-use crate::model::text;
+use crate::findings::Code;
+use crate::findings::Report;
+use hafen_model::text;
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 /// recursive function.
 pub const MAX_DEPTH: usize = 32;
 /// The largest file.
-pub const MAX_FILE_BYTES: usize = crate::model::files::MAX_FILE_BYTES as usize;
+pub const MAX_FILE_BYTES: usize = hafen_model::files::MAX_FILE_BYTES as usize;
 /// How lines begin that git writes into a file with a conflict. `=======` is left out, since a text may have it.
 const CONFLICT: [&str; 3] = ["<<<<<<< ", "||||||| ", ">>>>>>> "];
 /// The most memory that anchors and aliases may take in one file. Without a limit, a few lines could become gigabytes.

@@ -21,8 +21,8 @@ use super::place::nodes::{Class, Unfit};
 use super::place::placer::Placer;
 use super::place::score::{What, parts};
 use super::{Verdict, order};
-use crate::model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Role, Score, Spec};
-use crate::state::{Override, State};
+use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Role, Score, Spec};
+use hafen_state::{Override, State};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

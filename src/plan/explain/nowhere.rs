@@ -1,8 +1,8 @@
 //! Lists the instances that are wanted and have no node, and the resources that are promoted nowhere.
 
-use crate::model::{InstanceId, Reason, ResourceId, Role, Score, Spec, TargetRole};
-use crate::plan::{Assignment, Verdict};
-use crate::state::{Claim, Membership, Phase, State};
+use crate::{Assignment, Verdict};
+use hafen_model::{InstanceId, Reason, ResourceId, Role, Score, Spec, TargetRole};
+use hafen_state::{Claim, Membership, Phase, State};
 use std::collections::BTreeMap;
 
 /// How many reasons are named.
@@ -79,8 +79,8 @@ pub fn without_node(assignment: &Assignment) -> BTreeMap<&InstanceId, &Reason> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Promotable, Strength};
-    use crate::plan::testing::{Planning, World};
+    use crate::testing::{Planning, World};
+    use hafen_model::{Promotable, Strength};
 
     #[test]
     fn copies_that_run_and_are_not_promoted_are_told() {

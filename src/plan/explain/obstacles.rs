@@ -9,13 +9,13 @@
 //! Deliberately absent: the choice of a node (see `assign`).
 
 use super::{by, origin};
-use crate::model::{NodeId, Origin, Reading, ResourceId, Spec};
-use crate::plan::place::assign::solve;
-use crate::plan::place::instances::World;
-use crate::plan::place::links::links;
-use crate::plan::place::nodes::Unfit;
-use crate::plan::place::score::{What, has_alternative, parts};
-use crate::state::State;
+use crate::place::assign::solve;
+use crate::place::instances::World;
+use crate::place::links::links;
+use crate::place::nodes::Unfit;
+use crate::place::score::{What, has_alternative, parts};
+use hafen_model::{NodeId, Origin, Reading, ResourceId, Spec};
+use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One reason why a node may not run a resource.
@@ -245,8 +245,8 @@ fn unfit_hint(node: &NodeId, unfit: &Unfit<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Strength;
-    use crate::plan::testing::World;
+    use crate::testing::World;
+    use hafen_model::Strength;
 
     #[test]
     fn a_node_that_may_take_over_is_named_when_it_lacks_the_agent() {

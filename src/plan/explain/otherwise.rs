@@ -7,10 +7,10 @@
 //! running cluster little. Changes that concern the resource itself are tried first. An empty answer means that none of
 //! the tried changes is enough, not that no change is.
 
-use crate::model::{Kind, NodeId, Origin, OverrideId, ResourceId, Spec, TargetRole};
-use crate::plan::assign;
-use crate::plan::place::nodes::in_force;
-use crate::state::{Membership, Override, OverrideKind, Scope, State};
+use crate::assign;
+use crate::place::nodes::in_force;
+use hafen_model::{Kind, NodeId, Origin, OverrideId, ResourceId, Spec, TargetRole};
+use hafen_state::{Membership, Override, OverrideKind, Scope, State};
 use std::collections::BTreeSet;
 
 /// A plan of a large cluster takes about 15 ms, and the leader may have to answer the question.
@@ -190,7 +190,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    fn each(&self, spec: &mut Spec, change: impl Fn(&mut crate::model::Resource)) {
+    fn each(&self, spec: &mut Spec, change: impl Fn(&mut hafen_model::Resource)) {
         spec.resources.iter_mut().filter(|(name, _)| self.names.contains(*name)).for_each(|(_, found)| change(found));
     }
 
@@ -227,8 +227,8 @@ impl<'a> Question<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Strength;
-    use crate::plan::testing::{Planning, World};
+    use crate::testing::{Planning, World};
+    use hafen_model::Strength;
 
     fn told(world: &World, resource: &str, node: &str) -> Vec<String> {
         let (found, _) = otherwise(&world.spec, &world.state, &resource.into(), &node.into(), &|| true);

@@ -9,14 +9,14 @@
 
 use super::reports;
 use super::timeline::{Estimate, Mark, Outage, Timeline, takes};
-use crate::model::{
+use crate::order::graph::{Step, StepKind};
+use crate::place::instances::identity;
+use crate::{FenceDecision, Graph, assign, order_untold};
+use hafen_model::{
     ActionKind, Clone as CloneSpec, Definition, Epoch, InstanceId, NodeId, Reading, Reason, ResourceId, Role, Spec,
 };
-use crate::plan::order::graph::{Step, StepKind};
-use crate::plan::place::instances::identity;
-use crate::plan::{FenceDecision, Graph, assign, order_untold};
-use crate::state::query::definition_in;
-use crate::state::{Claim, ClaimKey, Membership, NodeDocument, Phase, Probe, ProbeKey, State};
+use hafen_state::query::definition_in;
+use hafen_state::{Claim, ClaimKey, Membership, NodeDocument, Phase, Probe, ProbeKey, State};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -399,7 +399,7 @@ fn has_step(action: &PredictedAction, (kind, key): &Mark) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::testing::World;
+    use crate::testing::World;
 
     /// The plans that are made until nothing is left to do.
     fn plans(world: &World) -> usize {

@@ -1,7 +1,7 @@
 //! What nodes will report about their files, for predictions.
 
-use crate::model::{Fitness, OnChange, SetId, Spec};
-use crate::state::{ClaimKey, Fit, State};
+use hafen_model::{Fitness, OnChange, SetId, Spec};
+use hafen_state::{ClaimKey, Fit, State};
 
 /// Enters the reports that follow when a spec becomes the target.
 pub fn foresee(spec: &Spec, state: &mut State) {

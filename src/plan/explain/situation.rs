@@ -5,8 +5,8 @@
 //! there and the same overrides are in force. Indexes, times and the repeated results of probes and monitors are left
 //! out.
 
-use crate::model::{NodeId, Role};
-use crate::state::{ClaimKey, Membership, OverrideKind, Phase, Scope, State};
+use hafen_model::{NodeId, Role};
+use hafen_state::{ClaimKey, Membership, OverrideKind, Phase, Scope, State};
 
 /// The summary, as bytes to be compared.
 pub fn situation(state: &State) -> Vec<u8> {

@@ -11,9 +11,9 @@
 //! Deliberately absent: delays on the nodes (some ms between the end of an action and the commit that others wait for),
 //! and failures.
 
-use crate::model::{ActionKind, InstanceId, NodeId, OpName, ResourceId, Role, Spec};
-use crate::plan::order::graph::{Graph, Step, StepKind};
-use crate::state::{ClaimKey, State};
+use crate::order::graph::{Graph, Step, StepKind};
+use hafen_model::{ActionKind, InstanceId, NodeId, OpName, ResourceId, Role, Spec};
+use hafen_state::{ClaimKey, State};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

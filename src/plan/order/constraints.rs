@@ -7,13 +7,13 @@
 //! `first` finds its partners quickly.
 
 use super::soft::Wish;
-use crate::model::{InstanceId, OrderAction, OrderStrength, Reason, Role};
-use crate::plan::Verdict;
-use crate::plan::order::graph::{At, Bond, StepKind};
-use crate::plan::order::want::{Fate, Firsts};
-use crate::plan::order::{Builder, Made};
-use crate::plan::place::instances::Live;
-use crate::plan::place::links::{Link, Pair, needs};
+use crate::Verdict;
+use crate::order::graph::{At, Bond, StepKind};
+use crate::order::want::{Fate, Firsts};
+use crate::order::{Builder, Made};
+use crate::place::instances::Live;
+use crate::place::links::{Link, Pair, needs};
+use hafen_model::{InstanceId, OrderAction, OrderStrength, Reason, Role};
 use std::collections::BTreeMap;
 
 /// Whether what a step needs is there already.

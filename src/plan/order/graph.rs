@@ -5,9 +5,9 @@
 //!
 //! Deliberately absent: decisions (`order` makes them) and memory.
 
-use crate::model::{ActionKind, Epoch, InstanceId, NodeId, Reason, ResourceId};
-use crate::plan::Verdict;
-use crate::state::ClaimKey;
+use crate::Verdict;
+use hafen_model::{ActionKind, Epoch, InstanceId, NodeId, Reason, ResourceId};
+use hafen_state::ClaimKey;
 use petgraph::Direction;
 use petgraph::graph::{DiGraph, NodeIndex};
 use petgraph::visit::EdgeRef;
@@ -31,7 +31,7 @@ pub enum StepKind {
     Stop,
     Promote,
     Demote,
-    /// Done by the leader through [`FenceDecision`](crate::plan::FenceDecision)s. It is in the graph so that other
+    /// Done by the leader through [`FenceDecision`](crate::FenceDecision)s. It is in the graph so that other
     /// steps can wait for it.
     Fence {
         node: NodeId,
@@ -164,7 +164,7 @@ impl IndexMut<At> for Web {
     }
 }
 
-/// What [`order`](crate::plan::order()) returns.
+/// What [`order`](crate::order()) returns.
 #[derive(Debug, Clone, Default)]
 pub struct Graph {
     pub graph: Web,
@@ -388,7 +388,7 @@ impl Graph {
             StepKind::Probe => Reason::NotProbed { node: before.key.node.clone() },
             StepKind::Notify { .. } => Reason::Told { instance: before.key.instance.clone() },
             StepKind::Promote => {
-                Reason::After { instance: before.key.instance.clone(), role: Some(crate::model::Role::Promoted) }
+                Reason::After { instance: before.key.instance.clone(), role: Some(hafen_model::Role::Promoted) }
             }
             StepKind::Start
             | StepKind::Stop

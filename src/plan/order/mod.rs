@@ -25,10 +25,10 @@ use super::place::instances::{Live, World};
 use super::place::links::links;
 use super::place::nodes::{Ability, Class};
 use super::place::score::{What, parts};
-use crate::model::{ActionKind, AgentRef, InstanceId, MultipleActive, OrderStrength, Reason, Role, Spec};
-use crate::plan::order::graph::{At, Bond, Graph, Step, StepKind, Vertex};
-use crate::plan::order::want::{Fate, Inst, Wants, wants};
-use crate::state::{ClaimKey, Phase, SECTIONS_LEVEL, State};
+use crate::order::graph::{At, Bond, Graph, Step, StepKind, Vertex};
+use crate::order::want::{Fate, Inst, Wants, wants};
+use hafen_model::{ActionKind, AgentRef, InstanceId, MultipleActive, OrderStrength, Reason, Role, Spec};
+use hafen_state::{ClaimKey, Phase, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
 
 /// Computes the actions that lead from what runs to the committed assignment. Every node runs this.
@@ -177,7 +177,7 @@ impl Builder<'_, '_> {
         let claim = live.claim;
         // The stop settles a failed claim. Demote first only if the instance is promoted and still runs.
         let demotable = claim.failure.as_ref().is_none_or(|failure| {
-            failure.action == crate::model::ActionKind::Monitor && failure.kind != crate::state::FailureKind::Died
+            failure.action == hafen_model::ActionKind::Monitor && failure.kind != hafen_state::FailureKind::Died
         });
         // The demotion of a unit would be a restart, just before its stop.
         let pinned = self.world.state.definitions.get(&claim.definition).filter(|_| !self.world.outline);

@@ -8,9 +8,9 @@
 //! learn which one is promoted. An operation that is already announced does not wait for other notices.
 
 use super::Builder;
-use crate::model::{ActionKind, Epoch, Reason, ResourceId};
-use crate::plan::order::graph::{At, StepKind};
-use crate::state::{ClaimKey, Member, NoticeStage};
+use crate::order::graph::{At, StepKind};
+use hafen_model::{ActionKind, Epoch, Reason, ResourceId};
+use hafen_state::{ClaimKey, Member, NoticeStage};
 use std::collections::BTreeMap;
 
 impl Builder<'_, '_> {

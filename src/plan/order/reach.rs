@@ -4,9 +4,9 @@
 //! of the connection. If everything on a guest ends with its container, its steps come after the stop of the container.
 
 use super::Builder;
-use crate::plan::order::graph::{At, StepKind};
-use crate::plan::pacemaker::remote::Reach;
-use crate::state::ClaimKey;
+use crate::order::graph::{At, StepKind};
+use crate::pacemaker::remote::Reach;
+use hafen_state::ClaimKey;
 
 impl Builder<'_, '_> {
     pub(super) fn reach_edges(&mut self) {
@@ -58,7 +58,7 @@ impl Builder<'_, '_> {
                 let document = self.world.nodes[node].document;
                 let name = document.and_then(|document| document.connection.as_ref());
                 let own = self.world.removed.iter().filter(|live| Some(&live.key.instance.resource) == name);
-                let key = |live: &crate::plan::place::instances::Live<'_>| ClaimKey {
+                let key = |live: &crate::place::instances::Live<'_>| ClaimKey {
                     instance: live.key.instance.clone(),
                     node: live.key.node.clone(),
                 };

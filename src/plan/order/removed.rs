@@ -5,10 +5,10 @@
 
 use super::Builder;
 use super::soft::Wish;
-use crate::model::{AgentRef, Reason};
-use crate::plan::Verdict;
-use crate::plan::order::graph::{At, Bond, StepKind};
-use crate::state::ClaimKey;
+use crate::Verdict;
+use crate::order::graph::{At, Bond, StepKind};
+use hafen_model::{AgentRef, Reason};
+use hafen_state::ClaimKey;
 use std::collections::BTreeMap;
 
 impl Builder<'_, '_> {

@@ -6,7 +6,7 @@
 //! follow one sorted order cannot form a cycle, so no search for paths is needed.
 
 use super::Builder;
-use crate::plan::order::graph::{At, Bond};
+use crate::order::graph::{At, Bond};
 use std::collections::BTreeSet;
 
 /// An edge that is wanted, but not required.

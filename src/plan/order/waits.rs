@@ -4,15 +4,15 @@
 //! step of this plan ends the wait.
 
 use super::may_be_promoted;
-use crate::model::planted::{Planted, planted};
-use crate::model::{FenceWhen, InstanceId, Reason, Requires, ResourceId};
-use crate::plan::Verdict;
-use crate::plan::order::graph::{At, StepKind};
-use crate::plan::order::want::Fate;
-use crate::plan::order::{Builder, Made};
-use crate::plan::place::instances::Live;
-use crate::plan::place::nodes::{Ability, Class};
-use crate::state::ClaimKey;
+use crate::Verdict;
+use crate::order::graph::{At, StepKind};
+use crate::order::want::Fate;
+use crate::order::{Builder, Made};
+use crate::place::instances::Live;
+use crate::place::nodes::{Ability, Class};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{FenceWhen, InstanceId, Reason, Requires, ResourceId};
+use hafen_state::ClaimKey;
 
 impl Builder<'_, '_> {
     /// Makes a copy wait for the stop or demotion of another one if a limit allows no more copies.

@@ -9,14 +9,14 @@
 //!
 //! Deliberately absent: the order of the actions (see `order`).
 
-use crate::model::{InstanceId, MultipleActive, OrderAction, OrderStrength, Reason, Role};
-use crate::plan::place::assign::solve;
-use crate::plan::place::instances::{Live, World};
-use crate::plan::place::links::{Link, Pair, needs};
-use crate::plan::place::needs::position;
-use crate::plan::place::reasons::why_leaves;
-use crate::state::migration::MIGRATION_LEVEL;
-use crate::state::{Assigned, Failure, Phase};
+use crate::place::assign::solve;
+use crate::place::instances::{Live, World};
+use crate::place::links::{Link, Pair, needs};
+use crate::place::needs::position;
+use crate::place::reasons::why_leaves;
+use hafen_model::{InstanceId, MultipleActive, OrderAction, OrderStrength, Reason, Role};
+use hafen_state::migration::MIGRATION_LEVEL;
+use hafen_state::{Assigned, Failure, Phase};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -197,9 +197,8 @@ fn may_migrate(world: &World<'_>, inst: &Inst<'_>) -> bool {
         return false;
     };
     let res = &world.res[place];
-    let clean = |node: usize| {
-        world.nodes[node].class == crate::plan::place::nodes::Class::Online && !world.nodes[node].unclean()
-    };
+    let clean =
+        |node: usize| world.nodes[node].class == crate::place::nodes::Class::Online && !world.nodes[node].unclean();
     // The same rules as in the log (`state::migration`).
     let leased = |node: usize| world.state.is_leased(world.nodes[node].id);
     // An instance that was found running, because somebody moved it by hand, may migrate back if `moves_live` allows

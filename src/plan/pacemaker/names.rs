@@ -4,7 +4,7 @@
 //! resource that runs inside. In actions, the resource inside is on the node `NAME-N`. Only the resource inside has a
 //! role.
 
-use crate::model::{Bundle, BundlePart, InstanceId, NodeId, ResourceId, Spec};
+use hafen_model::{Bundle, BundlePart, InstanceId, NodeId, ResourceId, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How an instance appears in output.

@@ -25,11 +25,11 @@
 //!   another node restores the connection. The remote node is fenced only if that is impossible, or if the connection
 //!   failed while its host lived. A guest is lost with its host.
 
-use crate::model::{ActionKind, BundlePart, InstanceId, NodeId, Reason};
-use crate::plan::place::instances::{Live, Res, World};
-use crate::plan::place::nodes::{Ability, Class, Unfit};
-use crate::plan::place::placer::{Copy, Placer};
-use crate::state::OverrideKind;
+use crate::place::instances::{Live, Res, World};
+use crate::place::nodes::{Ability, Class, Unfit};
+use crate::place::placer::{Copy, Placer};
+use hafen_model::{ActionKind, BundlePart, InstanceId, NodeId, Reason};
+use hafen_state::OverrideKind;
 
 /// The parameter of a connection that says how long to wait before connecting again after a failure.
 const PAUSE: &str = "reconnect_interval";
@@ -182,7 +182,7 @@ fn reset(world: &mut World<'_>, now: &Now) {
     }
     if let Some(connection) = now.reach.connection.filter(|_| now.reach.container.is_none()) {
         let res = &mut world.res[connection];
-        let broke = |failure: &crate::state::Failure| !matches!(failure.action, ActionKind::Start | ActionKind::Probe);
+        let broke = |failure: &hafen_state::Failure| !matches!(failure.action, ActionKind::Start | ActionKind::Probe);
         let failed = res.claims.iter().any(|live| live.claim.failure.as_ref().is_some_and(broke));
         let pause = res.spec.params.get(PAUSE).is_some_and(|pause| pause.trim() != "0");
         if failed && pause {

@@ -5,7 +5,7 @@
 //! A move is a stop and a start, with steps of other entries between them. So entries can wait for each other: of two
 //! services that move together, the second stops first and starts last. Such entries are sorted by their last steps.
 
-use crate::plan::order::graph::{At, Web};
+use crate::order::graph::{At, Web};
 use petgraph::Direction;
 use petgraph::algo::kosaraju_scc;
 use petgraph::graph::{DiGraph, NodeIndex};
@@ -78,8 +78,8 @@ fn ranks(count: usize, edges: impl Iterator<Item = (usize, usize)>) -> Vec<Rank>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::testing::World;
-    use crate::plan::transition;
+    use crate::testing::World;
+    use crate::transition;
 
     /// The entries in their order: `z, a after z`.
     fn told(w: &World) -> String {

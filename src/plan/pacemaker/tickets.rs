@@ -8,9 +8,9 @@
 //! promoted. `onLoss` says how this is enforced. A ticket that is granted but in standby forces nothing: the default of
 //! `onLoss` replaces `Fence` and `Freeze`. An unknown ticket is not held.
 
-use crate::model::{OnLoss, Reason, Role, Ticket};
-use crate::plan::place::instances::World;
-use crate::state::State;
+use crate::place::instances::World;
+use hafen_model::{OnLoss, Reason, Role, Ticket};
+use hafen_state::State;
 
 /// The state of a ticket in this cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]

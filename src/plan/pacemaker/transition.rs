@@ -4,24 +4,24 @@
 //! the nodes that were fenced and those that were switched on. A stop and a start elsewhere are combined into a move.
 //! The serialised form serves to compare planners of Pacemaker clusters.
 //!
-//! It computes one [`assign`](crate::plan::assign()), treats it as committed, and computes one order. Then it takes
+//! It computes one [`assign`](crate::assign()), treats it as committed, and computes one order. Then it takes
 //! every step that is not blocked and does not wait for a blocked one. A step that waits for a probe or a fencing of
 //! the same plan is not blocked.
 //!
-//! Unlike [`predict`](crate::plan::predict()) it does not plan again from the result, so steps that only the next plan
+//! Unlike [`predict`](crate::predict()) it does not plan again from the result, so steps that only the next plan
 //! would take are missing.
 
 use super::names::{Names, ShownAs};
 use super::sequence::{Turn, sequence};
-use crate::model::{InstanceId, NodeId, OrderAction, Reason, Requires, ResourceId, Role, Scoring, Spec};
-use crate::plan::order::graph::{At, Graph, StepKind};
-use crate::plan::order::order_in;
-use crate::plan::place::assign::{Assignment, assign_in};
-use crate::plan::place::fencing::victims;
-use crate::plan::place::instances::World;
-use crate::plan::place::links::{Link, links};
-use crate::plan::place::nodes::{Ability, Class};
-use crate::state::{Claim, ClaimKey, Phase, State};
+use crate::order::graph::{At, Graph, StepKind};
+use crate::order::order_in;
+use crate::place::assign::{Assignment, assign_in};
+use crate::place::fencing::victims;
+use crate::place::instances::World;
+use crate::place::links::{Link, links};
+use crate::place::nodes::{Ability, Class};
+use hafen_model::{InstanceId, NodeId, OrderAction, Reason, Requires, ResourceId, Role, Scoring, Spec};
+use hafen_state::{Claim, ClaimKey, Phase, State};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -15,9 +15,9 @@ use super::links::{Link, links};
 use super::needs::{Firsts, enforce, facts};
 use super::nodes::Ability;
 use super::placer::{Copy, Placer};
-use crate::model::{InstanceId, NodeId, Reason, Role, Spec};
-use crate::plan::Verdict;
-use crate::state::{AssignChange, Assigned, Assignment as Committed, Phase, State};
+use crate::Verdict;
+use hafen_model::{InstanceId, NodeId, Reason, Role, Spec};
+use hafen_state::{AssignChange, Assigned, Assignment as Committed, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What [`assign`] decided.

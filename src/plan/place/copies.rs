@@ -12,7 +12,7 @@
 use super::instances::{Live, Unit, World};
 use super::placer::{Copy, Placer, Ties, add};
 use super::score::What;
-use crate::model::{Reason, Score};
+use hafen_model::{Reason, Score};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How much a container prefers a cluster node to a remote node, from which its connection cannot be made.
@@ -308,7 +308,7 @@ impl Placer<'_, '_> {
                 }
                 let left_alone = !world.res[member].managed || world.nodes[live.node].maintenance;
                 let mut pinned = self.pinned_claim(member, live).or_else(|| {
-                    let promoted = live.claim.role == crate::model::Role::Promoted;
+                    let promoted = live.claim.role == hafen_model::Role::Promoted;
                     let why = Reason::Unmanaged;
                     let running = info.members.len();
                     left_alone.then_some(Copy {
@@ -359,7 +359,7 @@ impl Placer<'_, '_> {
         let world = self.world;
         let info = &world.clones[clone];
         let Some(&first) = info.members.first() else { return };
-        let from = crate::model::InstanceId { resource: world.res[first].id.clone(), number: None };
+        let from = hafen_model::InstanceId { resource: world.res[first].id.clone(), number: None };
         for (id, assigned) in world.assignment.range(from..).take_while(|(id, _)| &id.resource == world.res[first].id) {
             let (Some(number), Some(&node)) = (id.number, world.node_ids.get(&assigned.to.node)) else { continue };
             // A copy that never ran there may as well start elsewhere.

@@ -16,9 +16,9 @@
 use super::instances::World;
 use super::nodes::{Ability, Class, is_watchdog};
 use super::score::has_alternative_to;
-use crate::model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
-use crate::plan::Verdict;
-use crate::state::{Assigned, Attempt, ClaimKey, FenceOutcome, OverrideKind, PAUSE_BETWEEN_CYCLES_MS, Scope};
+use crate::Verdict;
+use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
+use hafen_state::{Assigned, Attempt, ClaimKey, FenceOutcome, OverrideKind, PAUSE_BETWEEN_CYCLES_MS, Scope};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -319,9 +319,9 @@ fn executor(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::assign;
-    use crate::plan::testing::World;
-    use crate::state::SECTIONS_LEVEL;
+    use crate::assign;
+    use crate::testing::World;
+    use hafen_state::SECTIONS_LEVEL;
     use std::sync::Arc;
 
     /// The devices of the first attempt against n2, which runs db and has two levels.
@@ -336,9 +336,9 @@ mod tests {
         w.document("n2");
         w.suspect("n2");
         w.state.specs.insert(Default::default(), Arc::new(w.spec.clone()));
-        let (revision, accepted_at) = (crate::model::Revision::new("a".repeat(40)), w.state.index);
+        let (revision, accepted_at) = (hafen_model::Revision::new("a".repeat(40)), w.state.index);
         let target =
-            crate::state::Target { revision, spec: Default::default(), accepted_at, accepted_ms: 0, by: "ann".into() };
+            hafen_state::Target { revision, spec: Default::default(), accepted_at, accepted_ms: 0, by: "ann".into() };
         w.state.target = Some(target);
         assign(&w.spec, &w.state).fence.into_iter().next().map(|decision| decision.devices)
     }

@@ -11,13 +11,13 @@
 
 use super::nodes::{Class, NodeInfo, classify, doom, in_force, remembered};
 use super::sets::files_are_to_come;
-use crate::model::{
+use crate::pacemaker::remote::connect;
+use hafen_model::{
     AgentRef, Bundle, BundlePart, Clone as CloneSpec, Definition, Digest, DriftPolicy, FileSet, InstanceId, Location,
     LogIndex, MOST_COPIES, NodeId, OrderAction, QuorumLoss, Reading, Reason, Requires, Resource, ResourceId, Score,
     Scoring, Spec, TargetRole,
 };
-use crate::plan::pacemaker::remote::connect;
-use crate::state::{
+use hafen_state::{
     Assignment, Claim, ClaimKey, OpRecord, Override, OverrideKind, Phase, Probe, ProbeKey, RELOAD_LEVEL, Scope, State,
 };
 use std::cell::OnceCell;
@@ -152,7 +152,7 @@ impl<'a> World<'a> {
         world.add_probes();
         world.add_constraints();
         world.add_overrides();
-        crate::plan::pacemaker::tickets::apply(&mut world);
+        crate::pacemaker::tickets::apply(&mut world);
         world.lose_quorum();
         world.add_reach();
         doom(&mut world);

@@ -8,8 +8,8 @@
 //! promoted also starts after that promotion.
 
 use super::instances::World;
-use crate::model::{Colocation, Order, OrderAction, OrderEnd, OrderStrength, Role, Strength};
-use crate::state::SECTIONS_LEVEL;
+use hafen_model::{Colocation, Order, OrderAction, OrderEnd, OrderStrength, Role, Strength};
+use hafen_state::SECTIONS_LEVEL;
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Copy)]

@@ -9,8 +9,8 @@
 use super::instances::World;
 use super::links::{Link, Pair, needs};
 use super::placer::{Copy, Placer};
-use crate::model::{InstanceId, OrderAction, Reason, Role, Scoring};
-use crate::state::{Fact, FactPhase};
+use hafen_model::{InstanceId, OrderAction, Reason, Role, Scoring};
+use hafen_state::{Fact, FactPhase};
 use std::collections::BTreeSet;
 
 /// Applies all rules until nothing changes.

@@ -10,9 +10,9 @@
 
 use super::instances::World;
 use super::score::has_alternative_to;
-use crate::model::{DeviceId, FenceWhen, Node, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec};
-use crate::plan::pacemaker::remote::Reach;
-use crate::state::{Membership, NodeState, Override, OverrideKind, Scope, State};
+use crate::pacemaker::remote::Reach;
+use hafen_model::{DeviceId, FenceWhen, Node, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec};
+use hafen_state::{Membership, NodeState, Override, OverrideKind, Scope, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub struct NodeInfo<'a> {
@@ -202,12 +202,12 @@ fn ability(spec: &Spec, node: Option<&NodeState>, document: Option<&Node>) -> Ab
 /// Whether a device of a node is its watchdog.
 pub fn is_watchdog(
     spec: &Spec,
-    kept: Option<&BTreeMap<DeviceId, crate::model::FencingDevice>>,
+    kept: Option<&BTreeMap<DeviceId, hafen_model::FencingDevice>>,
     device: &DeviceId,
 ) -> bool {
     kept.and_then(|kept| kept.get(device))
         .or_else(|| spec.devices.get(device))
-        .is_some_and(crate::model::FencingDevice::is_watchdog)
+        .is_some_and(hafen_model::FencingDevice::is_watchdog)
 }
 
 /// Marks the nodes that must be fenced whatever runs there.

@@ -11,8 +11,8 @@ use super::instances::{Live, Res, World};
 use super::nodes::{Ability, Unfit};
 use super::placer::{Copy, Placer};
 use super::score::{What, has_alternative_to, parts, sticky_node};
-use crate::model::{ActionKind, ExecStatus, FenceWhen, MultipleActive, Reason, Role, Score};
-use crate::state::{OverrideKind, Phase, SECTIONS_LEVEL};
+use hafen_model::{ActionKind, ExecStatus, FenceWhen, MultipleActive, Reason, Role, Score};
+use hafen_state::{OverrideKind, Phase, SECTIONS_LEVEL};
 
 impl Res<'_> {
     /// Whether the resource can migrate live, and the log knows how to handle a failed migration (`state::migration`).

@@ -18,7 +18,7 @@
 use super::instances::{Unit, World};
 use super::score::{Base, What, base};
 use super::ties::Tie;
-use crate::model::{MultipleActive, Placement, Reason, ResourceId, Role, Score, Scoring};
+use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score, Scoring};
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -8,15 +8,15 @@ use super::instances::World;
 use super::nodes::Unfit;
 use super::placer::Placer;
 use super::score::{What, parts};
-use crate::model::Reason;
+use hafen_model::Reason;
 
 impl Placer<'_, '_> {
     /// Why an instance is assigned to this node.
     pub fn why_here(&self, place: usize, node: usize) -> Reason {
         let res = &self.world.res[place];
-        let asked = res.overrides.iter().find(|o| {
-            matches!(&o.kind, crate::state::OverrideKind::Move { to } if self.world.node_ids.get(to) == Some(&node))
-        });
+        let asked = res.overrides.iter().find(
+            |o| matches!(&o.kind, hafen_state::OverrideKind::Move { to } if self.world.node_ids.get(to) == Some(&node)),
+        );
         match (asked, res.claims.first()) {
             (Some(o), _) => Reason::Override { by: o.by.clone(), reason: o.reason.clone() },
             (None, Some(live)) if live.node == node && live.claim.failure.is_some() => {
@@ -49,7 +49,7 @@ impl Placer<'_, '_> {
         parts(self.world, place, &mut |node, part, what| {
             if part.is_never() && !told[node] {
                 told[node] = true;
-                why.push(format!("{} {}", self.world.nodes[node].id, crate::plan::explain::word(&what)));
+                why.push(format!("{} {}", self.world.nodes[node].id, crate::explain::word(&what)));
             }
         });
         for (node, told) in told.iter().enumerate() {

@@ -11,7 +11,7 @@ use super::instances::{Unit, World};
 use super::placer::{Copy, Heard, Placer, add, difference, factor};
 use super::score::What;
 use super::ties::Tie;
-use crate::model::{BundlePart, NodeId, QuorumLoss, Role, Score, ScoresOf, Scoring, Strength, TargetRole};
+use hafen_model::{BundlePart, NodeId, QuorumLoss, Role, Score, ScoresOf, Scoring, Strength, TargetRole};
 use std::collections::BTreeMap;
 
 impl<'a> Placer<'_, 'a> {

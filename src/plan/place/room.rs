@@ -10,7 +10,7 @@
 
 use super::placer::{Heard, Placer, add, factor as factor_of};
 use super::score::{What, parts};
-use crate::model::{Placement, Score, Scoring};
+use hafen_model::{Placement, Score, Scoring};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl<'a> Placer<'_, 'a> {

@@ -10,8 +10,8 @@
 
 use super::instances::World;
 use super::nodes::Unfit;
-use crate::model::{Discovery, DiskId, Role, Score, Scoring, Strength};
-use crate::state::{Override, OverrideKind};
+use hafen_model::{Discovery, DiskId, Role, Score, Scoring, Strength};
+use hafen_state::{Override, OverrideKind};
 
 /// One contribution to a score.
 #[derive(Debug, Clone)]

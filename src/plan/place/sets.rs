@@ -2,8 +2,8 @@
 
 use super::instances::{Live, World};
 use super::score::What;
-use crate::model::{Fitness, NodeId, Reason, ResourceId, Role, Score, Scoring, Spec};
-use crate::state::{Phase, State};
+use hafen_model::{Fitness, NodeId, Reason, ResourceId, Role, Score, Scoring, Spec};
+use hafen_state::{Phase, State};
 
 /// The promotion scores of the last primary and of a copy that has caught up. A Location with the usual weight of 100
 /// outweighs the difference and brings the role back; a small weight only names the first primary.

@@ -6,7 +6,7 @@
 //! Deliberately absent: the effect of a tie on the scores (see `placer`).
 
 use super::instances::World;
-use crate::model::{Influence, Role, Score, Scoring};
+use hafen_model::{Influence, Role, Score, Scoring};
 
 /// A colocation between two units.
 #[derive(Debug, Clone, Copy)]

@@ -35,13 +35,13 @@ fn why_names_every_part_and_its_line() {
     let origin = Origin { file: "x.yaml".into(), line: 3, column: 1 };
     w.spec.origins.insert(ObjectRef { kind: Kind::Location, name: "a-n2-0".into() }, origin.clone());
     w.drain("n1");
-    let told = crate::plan::explain(&w.spec, &w.state, &"a".into()).unwrap();
+    let told = crate::explain(&w.spec, &w.state, &"a".into()).unwrap();
     assert!(told.nodes[&NodeId::from("n2")].chosen);
     assert_eq!(told.nodes[&NodeId::from("n2")].contributions[0].origin, Some(origin));
     assert!(told.nodes[&NodeId::from("n1")].score.is_never());
     assert!(told.nodes[&NodeId::from("n1")].contributions.iter().any(|part| part.what.contains("drained")));
     assert_eq!(told.instances[0].node, Some("n2".into()));
-    assert!(crate::plan::explain(&w.spec, &w.state, &"nothing".into()).is_none());
+    assert!(crate::explain(&w.spec, &w.state, &"nothing".into()).is_none());
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn why_tells_who_is_behind_what_the_others_want() {
     w.locate("b", "n1", Strength::Forbidden, 1);
     w.colocate("c", "a", Strength::Required, 0);
     w.locate("c", "n2", Strength::Preferred, 3);
-    let told = crate::plan::explain(&w.spec, &w.state, &"a".into()).unwrap();
+    let told = crate::explain(&w.spec, &w.state, &"a".into()).unwrap();
     let causes = |node: &str| -> Vec<String> {
         let parts = told.nodes[&NodeId::from(node)].contributions.iter();
         parts.flat_map(|part| &part.because).map(|cause| format!("{} {}", cause.score, cause.what)).collect()
@@ -68,8 +68,8 @@ fn why_tells_what_speaks_for_and_against_promotion() {
     w.attribute("n1", "master-db", "10").attribute("n2", "master-db", "5");
     w.locate("dbs", "n1", Strength::Forbidden, 1);
     w.spec.locations.values_mut().next().unwrap().role = Some(Role::Promoted);
-    let told = crate::plan::explain(&w.spec, &w.state, &"dbs".into()).unwrap();
-    let parts = |promotion: &crate::plan::PromotionExplanation| -> Vec<String> {
+    let told = crate::explain(&w.spec, &w.state, &"dbs".into()).unwrap();
+    let parts = |promotion: &crate::PromotionExplanation| -> Vec<String> {
         promotion.contributions.iter().map(|part| format!("{} {}", part.score, part.what)).collect()
     };
     let [first, second] = told.promotion.as_slice() else { panic!("{:?}", told.promotion) };
@@ -80,7 +80,7 @@ fn why_tells_what_speaks_for_and_against_promotion() {
 
 #[test]
 fn predictions_speak_of_moves_and_restarts() {
-    use crate::plan::{PredictedKind, predict};
+    use crate::{PredictedKind, predict};
     let mut w = two();
     w.resources(&["a", "b"]).runs(&["a@n1", "b@n2"]).order("a", "b");
     let mut spec = w.spec.clone();
@@ -125,20 +125,17 @@ fn a_probe_is_asked_for_what_the_state_means() {
     let mut w = two();
     w.resources(&["a"]);
     let definition = Definition { resource: w.spec.resources["a"].clone(), clone: None };
-    assert_eq!(
-        crate::plan::place::instances::identity(&definition.resource),
-        crate::state::State::identity(&definition)
-    );
+    assert_eq!(crate::place::instances::identity(&definition.resource), hafen_state::State::identity(&definition));
 }
 
 /// The outages that a spec would cause, each as `a@n1 40000 TimeOut`.
-fn outages(world: &World, spec: &crate::model::Spec) -> Vec<String> {
-    let told = |outage: &crate::plan::Outage| {
+fn outages(world: &World, spec: &hafen_model::Spec) -> Vec<String> {
+    let told = |outage: &crate::Outage| {
         let lasts = outage.lasts.map_or("for good".to_owned(), |lasts| format!("{} {:?}", lasts.ms, lasts.basis));
         let role = if outage.role == Role::Promoted { " promoted" } else { "" };
         format!("{}@{}{role} {lasts}", outage.instance, outage.node)
     };
-    crate::plan::foretell(spec, &world.state).outages.iter().map(told).collect()
+    crate::foretell(spec, &world.state).outages.iter().map(told).collect()
 }
 
 #[test]
@@ -177,6 +174,6 @@ fn what_a_lost_node_ran_is_down_until_it_is_proven_off_and_started_elsewhere() {
     let now_ms = w.state.now_ms;
     let before = w.attempt("n1", 0, "n2");
     (before.outcome, before.started_ms, before.ended_ms) = (Some(FenceOutcome::Off), now_ms - 1_500, now_ms);
-    before.boot = crate::model::BootId::new("an earlier one");
+    before.boot = hafen_model::BootId::new("an earlier one");
     assert_eq!(outages(&w, &w.spec), ["a@n1 2000 Measured"]);
 }

@@ -1,7 +1,7 @@
 //! Clones and promotion.
 
 use super::*;
-use crate::state::{Member, Notice, NoticeStage};
+use hafen_state::{Member, Notice, NoticeStage};
 
 #[test]
 fn a_clone_runs_on_every_node() {
@@ -205,7 +205,7 @@ fn with_notify_a_step_waits_until_it_is_announced_and_every_copy_has_answered() 
     w.spec.clones.get_mut("c").unwrap().notify = true;
     let wants = |w: &mut World| {
         w.commit();
-        let definition = crate::state::query::definition_of(&w.spec, &"db".into()).unwrap();
+        let definition = hafen_state::query::definition_of(&w.spec, &"db".into()).unwrap();
         w.state.current.insert("db".into(), Digest::default());
         w.state.definitions.insert(Digest::default(), definition.into());
     };
@@ -249,7 +249,7 @@ fn a_start_and_a_promotion_wait_for_whichever_was_announced_first() {
         w.spec.clones.get_mut("c").unwrap().notify = true;
         w.state.feature_level = 2;
         w.runs(&["db:0@n1"]).assigned("db:0@n1", Role::Promoted).assigned("db:1@n2", Role::Unpromoted);
-        let definition = crate::state::query::definition_of(&w.spec, &"db".into()).unwrap();
+        let definition = hafen_state::query::definition_of(&w.spec, &"db".into()).unwrap();
         w.state.current.insert("db".into(), Digest::default());
         w.state.definitions.insert(Digest::default(), definition.into());
         let nobody_announces =

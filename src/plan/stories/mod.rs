@@ -12,8 +12,8 @@ mod upkeep;
 
 use super::testing::{Planning, World, id, key, show};
 use super::{StepKind, Verdict};
-use crate::model::*;
-use crate::state::{FailureKind, FenceOutcome, Membership, OverrideKind, Phase, Scope};
+use hafen_model::*;
+use hafen_state::{FailureKind, FenceOutcome, Membership, OverrideKind, Phase, Scope};
 
 fn two() -> World {
     World::new(&["n1", "n2"])

@@ -69,7 +69,7 @@ fn what_a_clone_likes_does_not_promote_its_copies() {
 fn a_copy_of_a_group_is_there_with_its_first_member() {
     let mut w = World::new(&["n1"]);
     w.resources(&["a", "b", "d"]).group("g", &["a", "b"]).cloned("gs", "g");
-    w.resource("b").target_role = crate::model::TargetRole::Stopped;
+    w.resource("b").target_role = hafen_model::TargetRole::Stopped;
     w.colocate("d", "gs", Strength::Required, 0);
     assert_eq!(both(w), ["a:0@n1", "a:0@n1 d@n1"]);
 }
@@ -166,9 +166,9 @@ fn a_copy_that_restarts_for_another_is_promoted_by_the_next_plan() {
         w.cloned("dbs", "db").promotable = Some(Promotable { max: 1, per_node: 1 });
         w.order("d", "dbs");
         w.spec.cluster.scoring = scoring;
-        crate::plan::transition(&w.spec, &w.state).placement["db"].values().next().cloned()
+        crate::transition(&w.spec, &w.state).placement["db"].values().next().cloned()
     };
-    let one = |role: Role| Some(crate::plan::Roles::One(role));
+    let one = |role: Role| Some(crate::Roles::One(role));
     assert_eq!([role(Scoring::Plain), role(Scoring::Pacemaker)], [one(Role::Promoted), one(Role::Unpromoted)]);
 }
 
@@ -180,9 +180,9 @@ fn what_a_group_needs_does_not_keep_its_members_from_migrating() {
         w.resource("a").migratable = true;
         w.order("b", "g");
         w.spec.cluster.scoring = scoring;
-        let outcome = crate::plan::transition(&w.spec, &w.state);
+        let outcome = crate::transition(&w.spec, &w.state);
         outcome.actions.iter().find(|action| action.resource == "a").map(|action| action.op)
     };
     let ops = [op(Scoring::Plain), op(Scoring::Pacemaker)];
-    assert_eq!(ops, [Some(crate::plan::Op::Move), Some(crate::plan::Op::Migrate)]);
+    assert_eq!(ops, [Some(crate::Op::Move), Some(crate::Op::Migrate)]);
 }

@@ -420,8 +420,8 @@ fn parameters_that_the_agent_takes_over_disturb_nobody() {
     assert_eq!(w.clone().play(), "Stop b@n1, Stop a@n1, Start a@n1, Start b@n1", "not every program knows how");
     w.state.feature_level = 2;
     assert_eq!(w.steps(), "!Reload a@n1");
-    let predicted = crate::plan::predict(&w.spec, &w.state);
-    assert_eq!((predicted.len(), predicted[0].kind), (1, crate::plan::PredictedKind::Reload));
+    let predicted = crate::predict(&w.spec, &w.state);
+    assert_eq!((predicted.len(), predicted[0].kind), (1, crate::PredictedKind::Reload));
     let mut other = w.clone();
     other.resource("a").params.insert("state".into(), "/elsewhere".into());
     assert_eq!(other.play(), "Stop b@n1, Stop a@n1, Start a@n1, Start b@n1");

@@ -1,11 +1,11 @@
 //! A migration that fails, played by real nodes over one state: what they ask of the agents, and which claims are left.
 
-use crate::model::{ActionKind, Digest, ExecStatus, LogIndex, NodeId, OverrideId, Revision};
-use crate::reconcile::life_tests::facts;
-use crate::reconcile::{Config, Contact, Contacts, Effect, Event, Node, OpId};
-use crate::state::port::{Applied, Leadership};
-use crate::state::testing::{World, incarnation, key};
-use crate::state::{Entry, FEATURE_LEVEL, OverrideKind, Phase, Scope, State, Target};
+use crate::life_tests::facts;
+use crate::{Config, Contact, Contacts, Effect, Event, Node, OpId};
+use hafen_model::{ActionKind, Digest, ExecStatus, LogIndex, NodeId, OverrideId, Revision};
+use hafen_state::port::{Applied, Leadership};
+use hafen_state::testing::{World, incarnation, key};
+use hafen_state::{Entry, FEATURE_LEVEL, OverrideKind, Phase, Scope, State, Target};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,9 +36,9 @@ impl<F: FnMut(&str) -> i32> Play<F> {
         state.specs.insert(Digest::default(), Arc::new(w.spec.clone()));
         let (revision, by) = (Revision::new("a".repeat(40)), "ann".to_owned());
         for (name, resource) in &w.spec.resources {
-            let digest = State::identity(&crate::model::Definition { resource: resource.clone(), clone: None });
+            let digest = State::identity(&hafen_model::Definition { resource: resource.clone(), clone: None });
             state.current.insert(name.clone(), digest);
-            let definition = crate::model::Definition { resource: resource.clone(), clone: None };
+            let definition = hafen_model::Definition { resource: resource.clone(), clone: None };
             state.definitions.insert(digest, Arc::new(definition));
         }
         state.target = Some(Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by });
@@ -113,7 +113,7 @@ impl<F: FnMut(&str) -> i32> Play<F> {
     fn moves_to_n2(&mut self) {
         let (by, reason) = ("ann".into(), String::new());
         let (scope, kind) = (Scope::Resource("vm".into()), OverrideKind::Move { to: "n2".into() });
-        let commands = vec![crate::state::Command::SetOverride { scope, kind, by, reason, expires_ms: None }];
+        let commands = vec![hafen_state::Command::SetOverride { scope, kind, by, reason, expires_ms: None }];
         self.state.apply(LogIndex(self.state.index.0 + 1), &Entry { at_ms: 0, commands });
         self.pass(60);
     }
@@ -126,7 +126,7 @@ impl<F: FnMut(&str) -> i32> Play<F> {
 
 fn finished(op: OpId, code: i32) -> Event {
     let (status, output) = (ExecStatus::Exited(code), String::new());
-    Event::Finished { op, outcome: crate::model::Outcome { status, output, duration: Duration::ZERO } }
+    Event::Finished { op, outcome: hafen_model::Outcome { status, output, duration: Duration::ZERO } }
 }
 
 #[test]

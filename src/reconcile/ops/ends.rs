@@ -1,12 +1,12 @@
 //! What the end of an operation means: a command for the log, a further operation, or nothing.
 
 use super::{Op, Stage};
-use crate::model::planted::{Planted, planted};
-use crate::model::{ActionKind, ExecStatus, Operation, Outcome};
-use crate::reconcile::node::Tag;
-use crate::reconcile::unrun::Verdict;
-use crate::reconcile::{Node, OpId};
-use crate::state::{Claim, ClaimKey, Command, NoticeAnswer, OpReport, Phase};
+use crate::node::Tag;
+use crate::unrun::Verdict;
+use crate::{Node, OpId};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, ExecStatus, Operation, Outcome};
+use hafen_state::{Claim, ClaimKey, Command, NoticeAnswer, OpReport, Phase};
 
 /// The last line of an agent's output is cut to this many characters in the log.
 const MAX_TEXT: usize = 200;
@@ -27,7 +27,7 @@ impl Ended {
 }
 
 impl Node {
-    pub(in crate::reconcile) fn op_finished(&mut self, id: OpId, outcome: Outcome) {
+    pub(crate) fn op_finished(&mut self, id: OpId, outcome: Outcome) {
         let Some(ended) = self.take_ended(id, outcome) else { return };
         if let Some(command) = self.follow_up(&ended) {
             self.ops.report(ended.key, ended.op, command);
@@ -175,7 +175,7 @@ impl Node {
     }
 
     /// Reports an operation as failed that never began.
-    pub(in crate::reconcile) fn fail_unbegun(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind, text: String) {
+    pub(crate) fn fail_unbegun(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind, text: String) {
         if self.is_proposed(&Tag::Op(key.clone())) {
             return;
         }
@@ -196,7 +196,7 @@ impl Node {
         self.ops.running.insert(key, op);
     }
 
-    pub(in crate::reconcile) fn report_ops(&mut self) {
+    pub(crate) fn report_ops(&mut self) {
         let waiting: Vec<_> = self
             .ops
             .running
@@ -216,7 +216,7 @@ impl Node {
     }
 }
 
-pub(in crate::reconcile) fn last_line(output: &str) -> String {
+pub(crate) fn last_line(output: &str) -> String {
     let line = output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
     line.trim().chars().take(MAX_TEXT).collect()
 }

@@ -4,9 +4,9 @@
 //! deep one sees all that the usual one sees, so it counts as a run of both.
 
 use super::operation_of;
-use crate::model::{ActionKind, DeepMonitor, Definition, Depths, Epoch, OpName, Operation, Reading, Role};
-use crate::reconcile::{Effect, Node};
-use crate::state::{Claim, ClaimKey, Phase, State};
+use crate::{Effect, Node};
+use hafen_model::{ActionKind, DeepMonitor, Definition, Depths, Epoch, OpName, Operation, Reading, Role};
+use hafen_state::{Claim, ClaimKey, Phase, State};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub(super) struct Terms {
 
 impl Node {
     /// Runs the recurring monitors of all running instances, and has their processes watched.
-    pub(in crate::reconcile) fn run_monitors(&mut self) {
+    pub(crate) fn run_monitors(&mut self) {
         let now = self.now;
         let state = Arc::clone(&self.state);
         let incarnation = self.config.incarnation.clone();
@@ -170,6 +170,6 @@ fn as_expected(claim: &Claim, reading: Reading) -> bool {
 /// The part of the interval before the first monitor, from 0 to 1. It depends only on the claim, so the monitors of
 /// many resources are spread in the same way in every run.
 fn spread(key: &ClaimKey, epoch: Epoch) -> f64 {
-    let digest = crate::model::Digest::of(format!("{key} {epoch}").as_bytes());
+    let digest = hafen_model::Digest::of(format!("{key} {epoch}").as_bytes());
     f64::from(digest.0[0]) / 256.0
 }

@@ -1,10 +1,10 @@
 //! Three real nodes hear each other and share one real state. What happens if the log does not reach all of them?
 
 use super::*;
-use crate::model::{Incarnation, LogIndex};
-use crate::reconcile::{Config, Contact, Contacts, ProposalId};
-use crate::state::port::{Applied, Leadership};
-use crate::state::{Admitted, Entry, FEATURE_LEVEL, JoinFacts, Membership, State};
+use crate::{Config, Contact, Contacts, ProposalId};
+use hafen_model::{Incarnation, LogIndex};
+use hafen_state::port::{Applied, Leadership};
+use hafen_state::{Admitted, Entry, FEATURE_LEVEL, JoinFacts, Membership, State};
 use std::sync::Arc;
 
 const STEP: u64 = 250;
@@ -139,7 +139,7 @@ impl Trio {
             }
             let index = LogIndex(self.state.index.0 + 1);
             for command in &commands {
-                if let crate::state::Command::Suspect { node, .. } = command {
+                if let hafen_state::Command::Suspect { node, .. } = command {
                     self.suspected.push((self.ms, node.to_string()));
                 }
             }

@@ -1,7 +1,7 @@
 //! Checks that committed entries are never lost.
 
 use super::Invariant;
-use crate::sim::world::Sim;
+use crate::world::Sim;
 
 impl Sim {
     /// Checks a new leader that has this number of entries. All later entries are overwritten.

@@ -2,9 +2,9 @@
 //! no claims.
 
 use super::{Act, Invariant};
-use crate::model::ActionKind;
-use crate::sim::world::Sim;
-use crate::state::{Membership, State};
+use crate::world::Sim;
+use hafen_model::ActionKind;
+use hafen_state::{Membership, State};
 
 impl Sim {
     pub(super) fn check_burnt_act(&mut self, act: &Act<'_>) {

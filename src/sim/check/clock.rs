@@ -1,9 +1,9 @@
 //! Checks that the agreed time never goes back and is never faster than real time. A new leader may set it once.
 
 use super::Invariant;
-use crate::sim::schedule::SLOWEST_LINK;
-use crate::sim::world::{Sim, WALL};
-use crate::state::{SECTIONS_LEVEL, State};
+use crate::schedule::SLOWEST_LINK;
+use crate::world::{Sim, WALL};
+use hafen_state::{SECTIONS_LEVEL, State};
 
 /// How much the agreed time may gain on the true time after a leader has set it, ms. Clocks drift, and the tick that set
 /// it may have been on its way for long.

@@ -2,10 +2,10 @@
 //! off.
 
 use super::Invariant;
-use crate::model::ResourceId;
-use crate::sim::agents::thing_at;
-use crate::sim::world::Sim;
-use crate::state::State;
+use crate::agents::thing_at;
+use crate::world::Sim;
+use hafen_model::ResourceId;
+use hafen_state::State;
 
 /// Whether a commit has removed an unmanaged resource. Its services go on running without the cluster.
 fn is_abandoned(before: &State, now: &State, resource: &ResourceId) -> bool {

@@ -1,13 +1,13 @@
 //! Checks that the cluster reaches the state that its plan wants after the faults have ended, and then does nothing.
 
 use super::Invariant;
-use crate::model::{Definition, DeviceId, NodeId, ResourceId, Role};
-use crate::plan;
-use crate::sim::agents::{thing_at, thing_of};
-use crate::sim::machines::Host;
-use crate::sim::world::Sim;
-use crate::state::rollout::Trial;
-use crate::state::{Membership, NodeState, SECTIONS_LEVEL, State};
+use crate::agents::{thing_at, thing_of};
+use crate::machines::Host;
+use crate::world::Sim;
+use hafen_model::{Definition, DeviceId, NodeId, ResourceId, Role};
+use hafen_plan as plan;
+use hafen_state::rollout::Trial;
+use hafen_state::{Membership, NodeState, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

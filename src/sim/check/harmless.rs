@@ -1,9 +1,9 @@
 //! Checks that a healthy host is never fenced only because an action or a query could not be carried out.
 
 use super::Invariant;
-use crate::model::{ActionKind, Reading};
-use crate::sim::world::Sim;
-use crate::state::{Claim, ClaimKey, Command, Entry, FailureKind, Phase, Refusal, SECTIONS_LEVEL, State};
+use crate::world::Sim;
+use hafen_model::{ActionKind, Reading};
+use hafen_state::{Claim, ClaimKey, Command, Entry, FailureKind, Phase, Refusal, SECTIONS_LEVEL, State};
 
 impl Sim {
     /// Checks a failed migration: a service that still runs keeps running, and no node is fenced because of a service

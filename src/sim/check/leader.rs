@@ -2,13 +2,13 @@
 //! node becomes suspect while most voters hear it.
 
 use super::Invariant;
-use crate::model::Incarnation;
-use crate::sim::agents::Mode;
-use crate::sim::faults::Fault;
-use crate::sim::machines::Daemon;
-use crate::sim::schedule::Planned;
-use crate::sim::world::Sim;
-use crate::state::{Command, Entry, Membership, Refusal, SECTIONS_LEVEL, State};
+use crate::agents::Mode;
+use crate::faults::Fault;
+use crate::machines::Daemon;
+use crate::schedule::Planned;
+use crate::world::Sim;
+use hafen_model::Incarnation;
+use hafen_state::{Command, Entry, Membership, Refusal, SECTIONS_LEVEL, State};
 
 /// A voter hears a node steadily if it heard it during this whole time, ms. Longer than the delay of a suspicion.
 const HEARD: u64 = 7_000;

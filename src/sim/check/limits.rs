@@ -1,11 +1,11 @@
 //! Checks that the number of instances that truly run never exceeds the limit.
 
 use super::{Act, Invariant};
-use crate::model::{ActionKind, CloneMeta};
-use crate::sim::agents::Service;
-use crate::sim::machines::{Daemon, Host};
-use crate::sim::world::Sim;
-use crate::state::Membership;
+use crate::agents::Service;
+use crate::machines::{Daemon, Host};
+use crate::world::Sim;
+use hafen_model::{ActionKind, CloneMeta};
+use hafen_state::Membership;
 
 impl Act<'_> {
     /// The clone settings that limit this action: those of the committed claim, those in git, and those that were in git

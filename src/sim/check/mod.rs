@@ -25,10 +25,10 @@ mod trial;
 
 use super::agents::{Thing, thing_at};
 use super::world::Sim;
-use crate::model::*;
-use crate::reconcile::ProposalId;
-use crate::state::port::{Applied, ProposeError};
-use crate::state::{ClaimKey, Command, Entry, Refusal, State};
+use hafen_model::*;
+use hafen_reconcile::ProposalId;
+use hafen_state::port::{Applied, ProposeError};
+use hafen_state::{ClaimKey, Command, Entry, Refusal, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;

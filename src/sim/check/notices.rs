@@ -1,9 +1,9 @@
 //! Checks clones with `notify`: an operation runs only after every copy that can receive a notification was notified.
 
 use super::{Act, Invariant};
-use crate::model::{ActionKind, Moment};
-use crate::sim::world::Sim;
-use crate::state::{ClaimKey, Membership, NoticeStage, State};
+use crate::world::Sim;
+use hafen_model::{ActionKind, Moment};
+use hafen_state::{ClaimKey, Membership, NoticeStage, State};
 use std::sync::Arc;
 
 impl Sim {

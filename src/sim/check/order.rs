@@ -1,10 +1,10 @@
 //! Checks the order of services: a service starts after the services that it needs, and stops before them.
 
 use super::{Act, Invariant};
-use crate::model::{ActionKind, OrderAction, OrderStrength, ResourceId, Role, Spec};
-use crate::sim::agents::thing_of;
-use crate::sim::world::Sim;
-use crate::state::{Claim, ClaimKey, Membership, Phase};
+use crate::agents::thing_of;
+use crate::world::Sim;
+use hafen_model::{ActionKind, OrderAction, OrderStrength, ResourceId, Role, Spec};
+use hafen_state::{Claim, ClaimKey, Membership, Phase};
 use std::fmt;
 
 /// A condition that must hold before another resource starts.

@@ -2,9 +2,9 @@
 //! it was started.
 
 use super::{Act, Invariant};
-use crate::model::ActionKind;
-use crate::sim::world::Sim;
-use crate::state::{Phase, State};
+use crate::world::Sim;
+use hafen_model::ActionKind;
+use hafen_state::{Phase, State};
 
 impl Sim {
     pub(super) fn check_pinned(&mut self, act: &Act<'_>) {

@@ -1,10 +1,10 @@
 //! Checks nodes without a quorum: they begin nothing new, and stop in time the services that need a quorum.
 
 use super::{Act, Invariant};
-use crate::model::{ActionKind, QuorumLoss};
-use crate::sim::agents::Service;
-use crate::sim::world::Sim;
-use crate::state::OverrideKind;
+use crate::agents::Service;
+use crate::world::Sim;
+use hafen_model::{ActionKind, QuorumLoss};
+use hafen_state::OverrideKind;
 
 /// The time in which a node without a majority must stop the services that need one, ms. It covers the detection, and
 /// stops of three seconds each for three services that depend on each other.

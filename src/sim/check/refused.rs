@@ -1,8 +1,8 @@
 //! Checks that a refused command changes nothing.
 
 use super::Invariant;
-use crate::sim::world::Sim;
-use crate::state::{Entry, Refusal, State};
+use crate::world::Sim;
+use hafen_state::{Entry, Refusal, State};
 
 /// More refused entries than this in one second mean that a node proposes in a loop.
 const REFUSALS: u32 = 40;

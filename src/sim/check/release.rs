@@ -1,7 +1,7 @@
 //! Checks that a node which has proposed a release runs nothing under that claim until it knows the outcome.
 
 use super::{Act, Invariant};
-use crate::sim::world::Sim;
+use crate::world::Sim;
 
 impl Sim {
     pub(super) fn check_release(&mut self, act: &Act<'_>) {

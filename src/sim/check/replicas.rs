@@ -1,9 +1,9 @@
 //! Checks that replicas have the same bytes if they apply the same entries, even if one of them began with a snapshot.
 
 use super::Invariant;
-use crate::model::LogIndex;
-use crate::sim::world::Sim;
-use crate::state::snapshot;
+use crate::world::Sim;
+use hafen_model::LogIndex;
+use hafen_state::snapshot;
 
 /// One seed in this many is replayed from a snapshot. A replay takes half as long as the whole run.
 const ONE_IN: u64 = 8;

@@ -2,9 +2,9 @@
 //! explicit request.
 
 use super::Invariant;
-use crate::sim::world::Sim;
-use crate::state::rollout::Trial;
-use crate::state::{Command, Entry, Refusal, State};
+use crate::world::Sim;
+use hafen_state::rollout::Trial;
+use hafen_state::{Command, Entry, Refusal, State};
 
 impl Sim {
     pub(super) fn check_trial(

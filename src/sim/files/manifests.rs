@@ -3,14 +3,14 @@
 //! `dir` is a pair with roles. `site` runs once and reloads. `hosts` lies on every node, and names the primary of `dir`.
 
 use super::folder;
-use crate::files::memory::{FAILS_CHECK, FAILS_READER};
-use crate::files::{facts, survey};
-use crate::model::*;
-use crate::sim::build::Builder;
-use crate::sim::faults::Fault;
-use crate::sim::rng::Rng;
-use crate::sim::schedule::{Planned, operations_of};
-use crate::state::State;
+use crate::build::Builder;
+use crate::faults::Fault;
+use crate::rng::Rng;
+use crate::schedule::{Planned, operations_of};
+use hafen_files::memory::{FAILS_CHECK, FAILS_READER};
+use hafen_files::{facts, survey};
+use hafen_model::*;
+use hafen_state::State;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

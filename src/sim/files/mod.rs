@@ -10,11 +10,11 @@ use super::agents::{Doing, Mode, thing_at, thing_of};
 use super::check::Invariant;
 use super::faults::Fault;
 use super::world::{Sim, What};
-use crate::files::memory::{FAILS_CHECK, FAILS_READER, Memory};
-use crate::files::{DIED_ON_TRIAL, Job, Keeper, Laid};
-use crate::model::{ActionKind, AgentRequest, LogIndex, ResourceId, SetId};
-use crate::reconcile::Event;
-use crate::state::FitRecord;
+use hafen_files::memory::{FAILS_CHECK, FAILS_READER, Memory};
+use hafen_files::{DIED_ON_TRIAL, Job, Keeper, Laid};
+use hafen_model::{ActionKind, AgentRequest, LogIndex, ResourceId, SetId};
+use hafen_reconcile::Event;
+use hafen_state::FitRecord;
 use std::collections::BTreeMap;
 
 /// The files of a host.
@@ -146,12 +146,12 @@ impl Sim {
         let state = self.newest();
         let spec = state.spec().filter(|spec| !spec.files.is_empty() && !manifests::is_bad(spec))?;
         // A crash during a trial is blamed on the files, and only an operator or a commit ends that.
-        let blames = |record: &FitRecord| record.fit.is == crate::model::Fitness::Refused(DIED_ON_TRIAL.into());
+        let blames = |record: &FitRecord| record.fit.is == hafen_model::Fitness::Refused(DIED_ON_TRIAL.into());
         if state.fits.values().flat_map(BTreeMap::values).any(blames) {
             return None;
         }
         let waits =
-            |is: Option<&_>| matches!(is, Some(crate::model::Fitness::Waiting(name)) if state.serving(name).is_none());
+            |is: Option<&_>| matches!(is, Some(hafen_model::Fitness::Waiting(name)) if state.serving(name).is_none());
         if let Some(files) = state.unsettled_files().iter().find(|files| !waits(files.is)) {
             return Some(files.to_string());
         }

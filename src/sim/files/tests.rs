@@ -1,10 +1,10 @@
 //! Stories about files and roles.
 
 use super::*;
-use crate::model::{NodeRole, Role};
-use crate::sim::Schedule;
-use crate::sim::build::Builder;
-use crate::state::{OverrideKind, Scope};
+use crate::Schedule;
+use crate::build::Builder;
+use hafen_model::{NodeRole, Role};
+use hafen_state::{OverrideKind, Scope};
 
 /// A cluster at rest.
 fn cluster(nodes: usize) -> Sim {

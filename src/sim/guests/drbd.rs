@@ -2,9 +2,9 @@
 
 use super::disk;
 use super::tasks::Job;
-use crate::guest::{Copy, Done, Drbd, Replica, Stage, Verdict};
-use crate::model::guest::Size;
-use crate::sim::world::Sim;
+use crate::world::Sim;
+use hafen_guest::{Copy, Done, Drbd, Replica, Stage, Verdict};
+use hafen_model::guest::Size;
 
 /// A volume.
 #[derive(Debug, Clone, Copy)]

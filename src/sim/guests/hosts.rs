@@ -3,12 +3,12 @@
 use super::drbd::Stored;
 use super::libvirt::Request;
 use super::tasks::{Job, PATIENCE, Reply, Run};
-use crate::guest::{Cluster, Done, Drbd, Found, Host, Libvirt, Move, Question, Replica, Stage, Unheard, Volume};
-use crate::model::guest::{Guest, Image, Size};
-use crate::model::{DiskId, LogIndex, NodeId, ResourceId};
-use crate::sim::check::Invariant;
-use crate::sim::world::Sim;
-use crate::state::{Command, DiskCommand, DiskReport, State};
+use crate::check::Invariant;
+use crate::world::Sim;
+use hafen_guest::{Cluster, Done, Drbd, Found, Host, Libvirt, Move, Question, Replica, Stage, Unheard, Volume};
+use hafen_model::guest::{Guest, Image, Size};
+use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
+use hafen_state::{Command, DiskCommand, DiskReport, State};
 use std::sync::Arc;
 use std::time::Duration;
 

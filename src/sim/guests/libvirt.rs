@@ -1,9 +1,9 @@
 //! libvirt on a simulated host: it hangs and acts late, and a move can end differently at its two ends.
 
-use crate::guest::{Done, Move};
-use crate::model::LogIndex;
-use crate::model::planted::{Planted, planted};
-use crate::sim::world::Sim;
+use crate::world::Sim;
+use hafen_guest::{Done, Move};
+use hafen_model::LogIndex;
+use hafen_model::planted::{Planted, planted};
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Process {

@@ -18,9 +18,9 @@ use super::agents::{Service, Thing};
 use super::check::Invariant;
 use super::machines::Host;
 use super::world::Sim;
-use crate::guest::Move;
-use crate::model::{DiskId, LogIndex, ResourceId};
-use crate::state::Phase;
+use hafen_guest::Move;
+use hafen_model::{DiskId, LogIndex, ResourceId};
+use hafen_state::Phase;
 use std::collections::BTreeMap;
 
 const GUEST: &str = "vm";

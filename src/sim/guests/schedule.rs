@@ -1,15 +1,15 @@
 //! Clusters with a guest, and the faults that hit them. Most faults come while the guest moves.
 
 use super::{GUEST, disk, guest};
-use crate::guest::Move;
-use crate::model::guest::{Disk, GUEST_AGENT, Guest, Image, Place, Size};
-use crate::model::{Location, MultipleActive, NodeId, NodeSelector, QuorumLoss, Spec};
-use crate::sim::build::Builder;
-use crate::sim::faults::Fault;
-use crate::sim::rng::Rng;
-use crate::sim::schedule::{CLUSTERS, FIRST, Planned, Schedule, migrates, operations_of};
-use crate::sim::world::Sim;
-use crate::state::{OverrideKind, Scope};
+use crate::build::Builder;
+use crate::faults::Fault;
+use crate::rng::Rng;
+use crate::schedule::{CLUSTERS, FIRST, Planned, Schedule, migrates, operations_of};
+use crate::world::Sim;
+use hafen_guest::Move;
+use hafen_model::guest::{Disk, GUEST_AGENT, Guest, Image, Place, Size};
+use hafen_model::{Location, MultipleActive, NodeId, NodeSelector, QuorumLoss, Spec};
+use hafen_state::{OverrideKind, Scope};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,11 +4,11 @@
 //! answers, one new effect is carried out, and the next one fails, which ends that run.
 
 use super::{disk, guest};
-use crate::guest::{Done, Question, Verdict, Work};
-use crate::model::{AgentRequest, ExecStatus, Outcome};
-use crate::reconcile::{Event, OpId, ProposalId};
-use crate::sim::world::{Sim, What};
-use crate::state::port::{Applied, ProposeError};
+use crate::world::{Sim, What};
+use hafen_guest::{Done, Question, Verdict, Work};
+use hafen_model::{AgentRequest, ExecStatus, Outcome};
+use hafen_reconcile::{Event, OpId, ProposalId};
+use hafen_state::port::{Applied, ProposeError};
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -93,7 +93,7 @@ impl Run<'_> {
         (!self.is_cut.get()).then_some(()).ok_or_else(String::new)
     }
 
-    pub fn newest(&self) -> Arc<crate::state::State> {
+    pub fn newest(&self) -> Arc<hafen_state::State> {
         Arc::clone(self.sim.borrow().newest())
     }
 }

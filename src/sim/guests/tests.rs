@@ -2,9 +2,9 @@
 
 use super::schedule::cluster;
 use super::*;
-use crate::sim::faults::Fault;
-use crate::sim::{Schedule, run};
-use crate::state::{Command, DiskCommand, DiskOrder};
+use crate::faults::Fault;
+use crate::{Schedule, run};
+use hafen_state::{Command, DiskCommand, DiskOrder};
 
 /// A cluster whose guest runs on n1, with both copies in sync.
 fn running(pair: bool) -> Sim {

@@ -1,11 +1,11 @@
 //! Sentences that describe faults and the actions of people.
 
 use super::{Stage, host, seconds};
-use crate::model::{ActionKind, ResourceId, Revision};
-use crate::sim::agents::Mode;
-use crate::sim::faults::{FOREVER, Fault};
-use crate::sim::world::Sim;
-use crate::state::{Command, OverrideKind, Scope};
+use crate::agents::Mode;
+use crate::faults::{FOREVER, Fault};
+use crate::world::Sim;
+use hafen_model::{ActionKind, ResourceId, Revision};
+use hafen_state::{Command, OverrideKind, Scope};
 
 /// Carries out one sentence.
 pub(super) fn act(stage: &mut Stage, words: &[&str]) -> Result<(), String> {
@@ -119,7 +119,7 @@ fn operate(sim: &mut Sim, words: &[&str]) -> Option<Result<(), String>> {
             let described = state.nodes.get(&node).ok_or("it never joined")?;
             let levels = described.document.as_ref().map_or(0, |document| document.node.fencing.len());
             let trust = (0..levels as u32).filter_map(|level| {
-                let digest = crate::state::State::level_digest(described, level)?;
+                let digest = hafen_state::State::level_digest(described, level)?;
                 let (by, reason) = ("ann".into(), "a test".into());
                 Some(Command::Trust { node: node.clone(), level, digest, by, reason })
             });
@@ -254,7 +254,7 @@ fn fault(sim: &mut Sim, words: &[&str]) -> Result<Option<Fault>, String> {
         }
         ["device", device, "of", node, how] => {
             let (host, mode) = (h(node)?, mode(how)?);
-            sim.hosts[host].devices.insert(crate::model::DeviceId::new(*device), mode);
+            sim.hosts[host].devices.insert(hafen_model::DeviceId::new(*device), mode);
             return Ok(None);
         }
         ["devices", "of", node, how] => Fault::Device { host: h(node)?, mode: mode(how)?, ms: FOREVER },

@@ -1,11 +1,11 @@
 //! Sentences that describe what must be true.
 
 use super::{Stage, host};
-use crate::model::{ResourceId, Role};
-use crate::plan::Verdict;
-use crate::sim::world::Sim;
-use crate::state::rollout::Trial;
-use crate::state::{FenceOutcome, Membership, Phase};
+use crate::world::Sim;
+use hafen_model::{ResourceId, Role};
+use hafen_plan::Verdict;
+use hafen_state::rollout::Trial;
+use hafen_state::{FenceOutcome, Membership, Phase};
 
 /// Checks whether a sentence is true. None: it is true. Otherwise, the text describes the actual state. An error means
 /// that the sentence has no meaning.

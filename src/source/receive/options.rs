@@ -1,7 +1,7 @@
 //! The options that the pusher set with `git push -o`.
 
 use super::{ReceiveError, printable};
-use crate::model::{PlanId, suggest};
+use hafen_model::{PlanId, suggest};
 
 /// More options than this are certainly a mistake.
 const MAX_OPTIONS: usize = 32;

@@ -119,7 +119,7 @@ fn write_flush(output: &mut impl Write) -> Result<(), ReceiveError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Revision;
+    use hafen_model::Revision;
 
     const A: &str = "1111111111111111111111111111111111111111";
     const B: &str = "2222222222222222222222222222222222222222";

@@ -1,7 +1,7 @@
 //! The refs that a push wants to change, and the changes that are allowed.
 
 use super::{PLAN_REF, ReceiveError, printable};
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::io::{BufRead, Read};
 
 const MAIN: &str = "refs/heads/main";

@@ -28,9 +28,9 @@ pub use verify::{Signature, Signer};
 
 use super::error::SourceError;
 use super::repo::{Repo, oid};
-use crate::model::signing::Covered;
-use crate::model::{Origin, Revision, SignatureKind, SignatureRule};
 use git2::Oid;
+use hafen_model::signing::Covered;
+use hafen_model::{Origin, Revision, SignatureKind, SignatureRule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use verify::Verifier;

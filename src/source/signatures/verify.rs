@@ -12,7 +12,7 @@
 use super::super::error::SourceError;
 use super::super::process::{Ended, run_alone};
 use super::super::repo::{Repo, oid};
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::fmt;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;

@@ -2,7 +2,7 @@
 
 use super::super::{Repo, SourceError};
 use super::World;
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -20,7 +20,7 @@ fn a_full_disk_is_named_and_leaves_nothing_behind() {
     let output = Command::new("unshare")
         .args(["--mount", "--propagation", "private", "sh", "-ec", script, "sh"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "source::tests::disk::on_a_tiny_disk", "--ignored", "--nocapture"])
+        .args(["--exact", "tests::disk::on_a_tiny_disk", "--ignored", "--nocapture"])
         .env(DIRECTORY, directory.path())
         .output()
         .unwrap();

@@ -8,7 +8,7 @@ mod reading;
 mod signing;
 
 use super::Repo;
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use tempfile::TempDir;

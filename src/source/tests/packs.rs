@@ -3,7 +3,7 @@
 use super::super::{Arrived, PART_BYTES, Repo, SourceError};
 use super::disk::noise;
 use super::{World, git};
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::path::Path;
 use std::time::Duration;
 
@@ -258,7 +258,7 @@ fn parts_of_another_or_a_damaged_pack_are_dropped() {
 #[ignore = "takes a minute: more than one answer between nodes can hold"]
 fn a_node_gets_past_the_longest_answer() {
     let world = World::new();
-    let (sender, [_, second]) = large(&world, crate::net::peers::MAX_ANSWER + (20 << 20));
+    let (sender, [_, second]) = large(&world, hafen_net::peers::MAX_ANSWER + (20 << 20));
     let receiver = world.repo_named("b.git");
     let start = std::time::Instant::now();
     let mut answers = 0;

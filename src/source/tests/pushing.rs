@@ -5,7 +5,7 @@
 use super::super::receive::{self, PushOptions, Report};
 use super::super::{ReadLimits, Repo};
 use super::{World, git, text};
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,7 @@ impl<'a> Pusher<'a> {
         // and passes the real stdout as file descriptor 3.
         let script = format!(
             "#!/bin/sh\nexec 3>&1 >/dev/null\n[ \"$1\" = hook ] && [ \"$3\" = --socket ] || exit 9\n\
-             {HOOK}=\"$2\" exec '{}' --exact source::tests::pushing::stand_in_for_hafen --ignored --nocapture\n",
+             {HOOK}=\"$2\" exec '{}' --exact tests::pushing::stand_in_for_hafen --ignored --nocapture\n",
             std::env::current_exe().unwrap().display()
         );
         let binary = world.path().join("hafen stand-in");

@@ -2,7 +2,7 @@
 
 use super::super::{ProblemKind, ReadLimits, Repo, SourceError};
 use super::{World, git};
-use crate::model::Revision;
+use hafen_model::Revision;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;

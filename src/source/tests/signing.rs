@@ -2,7 +2,7 @@
 
 use super::super::{PushedRules, Repo, Signature};
 use super::{World, command, git, text};
-use crate::model::{Origin, Revision, SignatureKind, SignatureRule, Signers};
+use hafen_model::{Origin, Revision, SignatureKind, SignatureRule, Signers};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -12,13 +12,11 @@
 //!
 //! Below [`SECTIONS_LEVEL`] nothing of this happens, because programs of the last release must compute the same states.
 
-use crate::model::planted::{Planted, planted};
-use crate::model::{ActionKind, ExecStatus, InstanceId, NodeId, ResourceId};
-use crate::state::apply::Ctx;
-use crate::state::sections::SECTIONS_LEVEL;
-use crate::state::{
-    Claim, ClaimKey, EventKind, Failure, FailureKind, OpRecord, OpReport, OverrideKind, Phase, Scope, State,
-};
+use crate::apply::Ctx;
+use crate::sections::SECTIONS_LEVEL;
+use crate::{Claim, ClaimKey, EventKind, Failure, FailureKind, OpRecord, OpReport, OverrideKind, Phase, Scope, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, ExecStatus, InstanceId, NodeId, ResourceId};
 
 /// The pause before a failed move is tried again, if a drain still needs it, and before the next cleanup after a failed
 /// move: 10 s, doubled each time, at most 10 minutes. Failed starts have the same pauses.
@@ -58,7 +56,7 @@ impl State {
     }
 
     /// Applies what a report means for a move. Called after every report. `was` is the claim before the report.
-    pub(in crate::state) fn heed_moves(
+    pub(crate) fn heed_moves(
         &mut self,
         ctx: &mut Ctx<'_>,
         report: &OpReport,
@@ -108,7 +106,7 @@ impl State {
         definition.is_some_and(|definition| definition.resource.migratable && definition.clone.is_none())
     }
 
-    pub(in crate::state) fn forget_readings(&mut self, resource: &ResourceId) {
+    pub(crate) fn forget_readings(&mut self, resource: &ResourceId) {
         self.probes.retain(|probe, _| probe.resource != *resource);
         self.asked_anew.insert(resource.clone(), self.index);
     }

@@ -1,7 +1,7 @@
 //! Stored bytes must stay readable for ever. `formatN.hex` holds an entry and a snapshot in format N.
 
 use super::*;
-use crate::state::snapshot::{FORMAT, SnapshotError, decode, decode_entry, encode, encode_entry};
+use crate::snapshot::{FORMAT, SnapshotError, decode, decode_entry, encode, encode_entry};
 
 fn sample() -> (Entry, State) {
     let mut case = Case::new();
@@ -79,7 +79,7 @@ fn sample_2() -> (Entry, State) {
 const CHANGED: &str = "a stored type changed: undo that, and put the new field into state/sections.rs";
 
 fn check(format: u8, (entry, state): (Entry, State), stored: &str) {
-    let path = crate::model::testing::repository_path(&format!("src/state/tests/format{format}.hex"));
+    let path = hafen_model::testing::repository_path(&format!("src/state/tests/format{format}.hex"));
     // Released versions stored these bytes, so they are written once and never changed.
     if stored.is_empty() && std::env::var_os("UPDATE_EXPECT").is_some() {
         std::fs::write(path, format!("{}\n{}\n", hex(&encode_entry(&entry)), hex(&encode(&state)))).unwrap();

@@ -20,8 +20,8 @@ mod watchdog;
 
 use super::target::spec_to_chunks;
 use super::*;
-use crate::model::*;
-use crate::state::testing::{World, id, key};
+use crate::testing::{World, id, key};
+use hafen_model::*;
 
 /// Three nodes that have joined and were probed, a leader, and a commit with `db`, `web` and the promotable clone `ms`
 /// of `drbd` (two copies, one promoted).

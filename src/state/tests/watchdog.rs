@@ -180,7 +180,7 @@ fn a_report_of_another_daemon_start_is_refused_and_a_restart_keeps_the_last_one(
 
 impl Case {
     fn maintenance(&mut self, scope: Scope) {
-        self.maintenance_at(scope, crate::state::SECTIONS_LEVEL);
+        self.maintenance_at(scope, crate::SECTIONS_LEVEL);
     }
 
     fn maintenance_at(&mut self, scope: Scope, level: u32) {
@@ -234,7 +234,7 @@ fn maintenance_of_one_service_or_of_another_node_leaves_a_node_its_lease() {
 #[test]
 fn replicas_of_the_last_release_compute_the_same_in_maintenance() {
     let mut case = Case::leased();
-    case.maintenance_at(Scope::Cluster, crate::state::SECTIONS_LEVEL - 1);
+    case.maintenance_at(Scope::Cluster, crate::SECTIONS_LEVEL - 1);
     assert_eq!(case.state.nodes["n3"].watchdog, Some(report()));
     case.suspect("n3");
     case.ok(case.elapsed(12_000));

@@ -1,10 +1,10 @@
 //! Tests surveys with examples, and against a simulation of every single loss in random clusters.
 
 use super::*;
-use crate::model::scenario::Fault;
-use crate::model::*;
-use crate::state::testing::World;
-use crate::whatif::{Play, healthy};
+use crate::{Play, healthy};
+use hafen_model::scenario::Fault;
+use hafen_model::*;
+use hafen_state::testing::World;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 

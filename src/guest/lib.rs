@@ -25,9 +25,9 @@ mod upkeep;
 pub use host::{Cluster, Copy, Done, Drbd, Found, Host, Libvirt, Move, Question, Replica, Stage, Unheard, Volume};
 pub use pairs::Verdict;
 
-use crate::model::guest::Guest;
-use crate::model::{ActionKind, AgentRequest, DiskId, ExecStatus, NodeId, ResourceId};
-use crate::state::DiskReport;
+use hafen_model::guest::Guest;
+use hafen_model::{ActionKind, AgentRequest, DiskId, ExecStatus, NodeId, ResourceId};
+use hafen_state::DiskReport;
 use std::time::Duration;
 
 /// The pause between two looks at something that is about to happen. A guest stands still during some of these.

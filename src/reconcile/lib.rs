@@ -63,21 +63,21 @@ mod unrun;
 #[cfg(test)]
 mod unrun_tests;
 mod wishes;
-pub use crate::state::local::{Checked, DeviceAnswer, DeviceAnswers, Uncommitted};
 pub use contacts::{Contact, Contacts};
+pub use hafen_state::local::{Checked, DeviceAnswer, DeviceAnswers, Uncommitted};
 pub use leader::desired_voters;
 pub use node::Node;
 pub use pace::{Lag, Paces};
 pub use retired::Retirement;
 
-use crate::files::{Done, Job};
-use crate::model::{
+use hafen_files::{Done, Job};
+use hafen_model::{
     AgentRef, AgentRequest, AttemptId, BootId, CommandLine, CommitStatus, Delivery, DeviceId, FencingDevice,
     Incarnation, InstanceId, NodeId, Outcome, ReportTo, ResourceId, SetId, WatchdogFacts,
 };
-use crate::plan::Graph;
-use crate::state::port::{Applied, Leadership, ProposeError};
-use crate::state::{ClaimKey, Command, FenceOutcome, JoinFacts, State};
+use hafen_plan::Graph;
+use hafen_state::port::{Applied, Leadership, ProposeError};
+use hafen_state::{ClaimKey, Command, FenceOutcome, JoinFacts, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -58,8 +58,8 @@ pub use recover::RecoverOptions;
 pub use revision::manifests;
 pub use setup::{InitOptions, JoinOptions, Joined, NodeFacts};
 
-use crate::api::{ApiError, ErrorCode};
-use crate::model::causes;
+use hafen_api::{ApiError, ErrorCode};
+use hafen_model::causes;
 
 use std::path::PathBuf;
 
@@ -67,15 +67,15 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
     #[error(transparent)]
-    Net(#[from] crate::net::NetError),
+    Net(#[from] hafen_net::NetError),
     #[error(transparent)]
-    Log(#[from] crate::log::LogError),
+    Log(#[from] hafen_log::LogError),
     #[error(transparent)]
-    Membership(#[from] crate::log::MembershipError),
+    Membership(#[from] hafen_log::MembershipError),
     #[error(transparent)]
-    Agent(#[from] crate::agent::AgentError),
+    Agent(#[from] hafen_agent::AgentError),
     #[error(transparent)]
-    Source(#[from] crate::source::SourceError),
+    Source(#[from] hafen_source::SourceError),
     #[error("failed to use `{path}`: {source}", path = path.display())]
     File {
         path: PathBuf,
@@ -91,7 +91,7 @@ pub enum DaemonError {
         source: std::io::Error,
     },
     #[error("none of this node's addresses can be listened on: {reasons}")]
-    NoAddress { node: crate::model::NodeId, reasons: String },
+    NoAddress { node: hafen_model::NodeId, reasons: String },
     #[error("`{name}` is not a name of a node: letters, digits, `_`, `.` and `-`, at most 128")]
     BadName { name: String },
     #[error("{0}")]
@@ -170,8 +170,8 @@ fn runtime() -> Result<tokio::runtime::Runtime, ApiError> {
 /// Turns an error and all its causes into a message for people.
 fn to_api(error: DaemonError) -> ApiError {
     // An error from another node already has its own message.
-    if let DaemonError::Net(crate::net::NetError::Status { body, .. }) = &error
-        && let Ok(view) = serde_json::from_slice::<crate::api::error::ErrorView>(body)
+    if let DaemonError::Net(hafen_net::NetError::Status { body, .. }) = &error
+        && let Ok(view) = serde_json::from_slice::<hafen_api::error::ErrorView>(body)
     {
         return view.into();
     }
@@ -184,9 +184,9 @@ fn to_api(error: DaemonError) -> ApiError {
 
 /// A hint that could help, unless the message already contains it.
 fn hint(error: &DaemonError) -> Option<String> {
-    use crate::log::LogError;
-    use crate::net::NetError;
-    use crate::source::SourceError;
+    use hafen_log::LogError;
+    use hafen_net::NetError;
+    use hafen_source::SourceError;
     let is_denied = |io: &std::io::Error| io.kind() == std::io::ErrorKind::PermissionDenied;
     if causes::causes(error).any(|cause| cause.downcast_ref().is_some_and(is_denied)) {
         return Some("run it as root".into());

@@ -1,7 +1,7 @@
 //! Agents: run one action, return one outcome.
 //!
 //! Answers: what is the result of this start, stop, monitor, promotion or power cut, and has a process of an instance
-//! ended? [`AgentRequest`](crate::model::AgentRequest) → [`Outcome`](crate::model::Outcome) by [`Runner::run`];
+//! ended? [`AgentRequest`](hafen_model::AgentRequest) → [`Outcome`](hafen_model::Outcome) by [`Runner::run`];
 //! [`FenceRequest`] → [`FenceReport`] by [`Runner::fence`]. When processes or units end by themselves, a [`Death`]
 //! arrives on a channel.
 //!
@@ -12,7 +12,7 @@
 //! `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD), `runner` (connects all of these).
 //!
 //! Invariants: every action except a monitor is recorded on disk before its program runs. A time-out ends the whole
-//! process group and gives [`ExecStatus::TimedOut`](crate::model::ExecStatus), never a guess. No output contains a
+//! process group and gives [`ExecStatus::TimedOut`](hafen_model::ExecStatus), never a guess. No output contains a
 //! secret.
 //!
 //! Deliberately absent: decisions. The caller decides whether an action may run (claims), when it runs, and what

@@ -82,8 +82,8 @@ pub use rollout::Rollout;
 pub use sections::{SECTIONS_LEVEL, clear_newer};
 pub use sessions::{Session, SessionChange, Sessions};
 
-use crate::model::guest::Guest;
-use crate::model::{
+use hafen_model::guest::Guest;
+use hafen_model::{
     ActionKind, AttemptId, BootId, Definition, DeviceId, Digest, DiskId, Epoch, ExecStatus, FencingAction,
     FencingDevice, Incarnation, InstanceId, LeaseTiming, LogIndex, Node, NodeId, OverrideId, Reading, ResourceId,
     Revision, Role, Spec, WatchdogFacts,

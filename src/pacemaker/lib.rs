@@ -55,14 +55,14 @@ pub use constraints::Sets;
 pub use loss::Loss;
 pub use xml::{MAX_BYTES, XmlError};
 
-use crate::model::{
-    BundlePart, Cluster, DeviceId, FenceWhen, FencingAction, FencingDevice, FencingPolicy, Node, NodeId, NodeRole,
-    Placement, QuorumLoss, Score, Scoring, Spec,
-};
-use crate::state::{Leader, Scope, State};
 use bundles::Names;
 use constraints::Constraints;
 use fencers::Fencer;
+use hafen_model::{
+    BundlePart, Cluster, DeviceId, FenceWhen, FencingAction, FencingDevice, FencingPolicy, Node, NodeId, NodeRole,
+    Placement, QuorumLoss, Score, Scoring, Spec,
+};
+use hafen_state::{Leader, Scope, State};
 use location::Locator;
 use loss::Losses;
 use nodes::NodeRead;

@@ -3,7 +3,7 @@
 //! Answers: [`Play`]: what happens after given faults, in order, and how it ends. [`survey()`]: which losses a cluster
 //! does not survive. [`outages`]: how long each service can be down at most.
 //!
-//! Input: a [`Spec`](crate::model::Spec), and a state or the healthy one ([`healthy()`]). Output: values; nothing is
+//! Input: a [`Spec`](hafen_model::Spec), and a state or the healthy one ([`healthy()`]). Output: values; nothing is
 //! changed. `plan::assign` and `plan::order` decide what runs where. A leader runs the same code, so this module has no
 //! rules of its own.
 //!

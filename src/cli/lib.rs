@@ -60,9 +60,9 @@ mod vm;
 mod wait;
 mod why;
 
-use crate::api::Client;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use error::{CliError, Exit};
+use hafen_api::Client;
 use std::future::Future;
 use std::io::Write;
 use std::path::PathBuf;
@@ -272,10 +272,10 @@ fn dispatch(cli: Cli) -> u8 {
 
 /// The metadata of the named agents. Agents that are installed here describe themselves; for the others hafen has
 /// built-in metadata.
-fn installed_agents(names: &std::collections::BTreeSet<String>) -> crate::model::AgentCatalogue {
-    let config = crate::agent::Config::new(PathBuf::new(), PathBuf::new(), crate::model::NodeId::default());
-    let read = async { Ok(crate::agent::catalogue(names, &config.ocf_root, &config.fence_dirs).await) };
-    crate::manifest::bundled::complete(wait_for(read).unwrap_or_default(), names)
+fn installed_agents(names: &std::collections::BTreeSet<String>) -> hafen_model::AgentCatalogue {
+    let config = hafen_agent::Config::new(PathBuf::new(), PathBuf::new(), hafen_model::NodeId::default());
+    let read = async { Ok(hafen_agent::catalogue(names, &config.ocf_root, &config.fence_dirs).await) };
+    hafen_manifest::bundled::complete(wait_for(read).unwrap_or_default(), names)
 }
 
 /// Runs an async command to its end on the current thread.

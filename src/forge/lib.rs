@@ -24,7 +24,7 @@ mod tests;
 pub use comment::{Commented, LONGEST_COMMENT};
 pub use error::ForgeError;
 
-use crate::model::Provider;
+use hafen_model::Provider;
 use http::Http;
 use std::fmt;
 

@@ -29,10 +29,10 @@ mod tests;
 #[cfg(test)]
 mod trust_tests;
 
-pub use crate::heartbeat::{contacts, datagram};
 pub use certificate::{belongs_to, server_name};
 pub use contacts::{BootContact, Contact, Contacts, LinkContact, LinkState, OwnPace, Report};
 pub use error::NetError;
+pub use hafen_heartbeat::{contacts, datagram};
 pub use heartbeat::{HeartbeatConfig, Heartbeats};
 pub use identity::Identity;
 pub use join::{JoinGrant, JoinKey, JoinRequest, PinnedClient};

@@ -15,16 +15,16 @@ mod guests;
 mod live;
 mod pages;
 
-use crate::api::backend::lock;
-use crate::api::present::{Present, present};
-use crate::api::types::SessionView;
-use crate::api::{Access, ApiError, Backend, Caller};
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::header;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
+use hafen_api::backend::lock;
+use hafen_api::present::{Present, present};
+use hafen_api::types::SessionView;
+use hafen_api::{Access, ApiError, Backend, Caller};
 use pages::frame::{self, Page, Said};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -125,5 +125,5 @@ fn caller(who: &SessionView) -> Caller {
 
 fn read<T: serde::de::DeserializeOwned>(form: &str) -> Result<T, ApiError> {
     serde_urlencoded::from_str(form)
-        .map_err(|_| ApiError::new(crate::api::ErrorCode::Usage, "this address or form is not complete"))
+        .map_err(|_| ApiError::new(hafen_api::ErrorCode::Usage, "this address or form is not complete"))
 }

@@ -1,7 +1,7 @@
 //! The replicated log over embedded openraft.
 //!
 //! Answers: is this entry committed, and what is the agreed state? Input: commands, and the bytes of other nodes' RPCs.
-//! Output: the applied [`State`](crate::state::State) after every batch, its events, and the current leader.
+//! Output: the applied [`State`](hafen_state::State) after every batch, its events, and the current leader.
 //!
 //! Invariants:
 //! - this node fsyncs a vote, an entry or a snapshot before it acknowledges it;

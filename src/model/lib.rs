@@ -6,7 +6,7 @@
 //! Invariants: a [`Spec`] that `manifest::load` builds without errors is valid: every reference in it resolves,
 //! durations are positive, names match the grammar. Later code does not check this again.
 //!
-//! Deliberately absent: decisions, clocks, files, processes. `model` imports nothing else of this crate.
+//! Deliberately absent: decisions, clocks, files, processes. `model` depends on no other crate of hafen.
 
 pub mod action;
 mod advice;

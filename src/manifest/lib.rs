@@ -48,10 +48,10 @@ pub use rendered::{FieldOrigin, From, Rendered, RenderedDocument, RenderedField,
 pub use schema::json_schema::{API_VERSION, schema};
 pub use templates::with_templates;
 
-use crate::model::files::PassedOver;
-use crate::model::scenario::Scenario;
-use crate::model::{AgentCatalogue, Diagnostic, Spec, text};
 use findings::Report;
+use hafen_model::files::PassedOver;
+use hafen_model::scenario::Scenario;
+use hafen_model::{AgentCatalogue, Diagnostic, Spec, text};
 use resolve::topology::Topology;
 use std::collections::BTreeSet;
 use yaml::tree::{Node, YamlDocument};
@@ -188,8 +188,8 @@ pub fn agents_named(files: &[SourceFile]) -> BTreeSet<String> {
     let documents = put_together(&files, documents, &mut report);
     let agents = documents.iter().filter_map(|(_, document)| document.root.at(&["spec", "agent"]));
     let wanted = |name: &&str| match name.parse() {
-        Ok(crate::model::AgentRef::Ocf { .. }) => true,
-        Ok(crate::model::AgentRef::Systemd { .. } | crate::model::AgentRef::Foreign { .. }) => false,
+        Ok(hafen_model::AgentRef::Ocf { .. }) => true,
+        Ok(hafen_model::AgentRef::Systemd { .. } | hafen_model::AgentRef::Foreign { .. }) => false,
         // The names become programs to run, so a name must not lead to another folder.
         Err(_) => name.starts_with("fence_") && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)),
     };

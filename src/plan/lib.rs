@@ -4,7 +4,7 @@
 //! delta); [`order()`] which actions lead from the present state to the assignment (run by every node on committed
 //! state); [`explain()`] why; [`predict()`] what a new spec would cause.
 //!
-//! Input: a [`Spec`](crate::model::Spec) and a [`State`](crate::state::State). Output: values; the planner changes
+//! Input: a [`Spec`](hafen_model::Spec) and a [`State`](hafen_state::State). Output: values; the planner changes
 //! nothing.
 //!
 //! Invariants, each held by a property test: the same input gives the same output; after a plan was executed there is
@@ -48,7 +48,7 @@ pub use pacemaker::transition::{Action, Op, Outcome, Roles, transition};
 pub use place::assign::{Assignment, assign};
 pub use place::fencing::FenceDecision;
 
-use crate::model::Reason;
+use hafen_model::Reason;
 use serde::{Deserialize, Serialize};
 
 /// What the planner intends for an instance. Plan, status, `why`, API and page all show this same answer.
