@@ -84,13 +84,11 @@ conformance-random: ## plan random clusters beside crm_simulate: SEEDS=500 FROM=
 	$(CARGO) build --locked --example conformance_random
 	./target/debug/examples/conformance_random $(or $(SEEDS),500) $(or $(FROM),1) $(or $(KIND),all)
 
-sim: ## simulated clusters under faults: SEEDS=N [FROM=M]; the first broken promise is shrunk and told (release build)
-	$(CARGO) build --locked --release --bin hafen
-	./target/release/hafen sim run --seeds $(or $(SEEDS),1000) --from $(or $(FROM),1)
+sim: ## simulated clusters under faults: SEEDS=1000 FROM=1; prints the faults that the first broken promise needs
+	$(CARGO) run --locked --profile sim --package hafen-sim -- run --seeds $(or $(SEEDS),1000) --from $(or $(FROM),1)
 
-mutants: ## plant every known fault in the code and see its checker fire (release build)
-	$(CARGO) build --locked --release --features mutants --bin hafen --target-dir target/mutants
-	./target/mutants/release/hafen sim mutants
+mutants: ## plant every known fault in the code, and check that the simulator finds it
+	$(CARGO) run --locked --profile sim --package hafen-sim --features mutants --target-dir target/mutants -- mutants
 
 clean: ## remove what was built
 	$(CARGO) clean

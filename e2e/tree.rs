@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// These files of a pure crate read arguments and print.
+const COMMAND_LINE_OF_SIM: &[&str] = &["sim/command.rs", "sim/main.rs"];
+
 /// Names that a pure module must not contain. `std::io::Read` is allowed, because decompressors read from memory with
 /// it.
 const IMPURE: &[&str] = &[
@@ -90,7 +93,7 @@ fn pure_modules_name_no_effect() {
     let mut wrong = Vec::new();
     let table = code_map();
     for (module, path, lines) in code() {
-        if !table[&module] {
+        if !table[&module] || COMMAND_LINE_OF_SIM.iter().any(|file| path == Path::new(file)) {
             continue;
         }
         for (number, line) in lines.iter().enumerate() {

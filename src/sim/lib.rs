@@ -10,13 +10,14 @@
 //! `world` the queue of events · `machines`, `links`, `log`, `agents`, `devices`, `files` the parts of the world · `outcasts`
 //! hosts that are excluded from the cluster · `check/` one file per invariant · `shrink` finds fewer faults that cause
 //! the same violation · `mutants` deliberate errors in the code, and the checkers that must find them · `script/`
-//! scenarios written as sentences.
+//! scenarios written as sentences · `command` the command line.
 //!
 //! Deliberately absent: Raft's own messages (`log` simulates their result), real processes (`e2e/`), git.
 
 mod agents;
 pub mod build;
 mod check;
+pub mod command;
 mod devices;
 mod faults;
 mod files;
