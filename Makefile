@@ -20,7 +20,7 @@ verify: ## only looks: format, lints, docs, licences, generated schemas, import 
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items --quiet
 	PATH="$(CURDIR)/target/deny-lab/bin:$$PATH" $(CARGO) deny --locked check licenses sources bans
-	$(CARGO) test --locked --quiet --test tree
+	$(CARGO) test --locked --quiet --test local tree::
 	$(CARGO) test --locked --quiet --workspace --lib schema
 
 fix: ## may write: format, lints, schemas and the tables of the manual
@@ -35,14 +35,14 @@ test: deps ## all tests; as root the e2e tests too
 	$(CARGO) test --locked --workspace
 
 demo: deps ## three nodes, one push, one power cut; without root too
-	@./e2e/demo.sh
+	@./e2e/tools/demo/run.sh
 
 db-test: ## ten power cuts each for replicated PostgreSQL, MariaDB, Galera and Redis (DB=redis, ROUNDS=10; as root, minutes)
 	@./e2e/deps.sh databases
-	$(CARGO) test --locked --test e2e db_test::replicated_$(DB) -- --ignored --nocapture --test-threads=1
+	$(CARGO) test --locked --test cluster databases::replicated_$(DB) -- --ignored --nocapture --test-threads=1
 
 guest-test: deps ## guests of libvirt: each step of a live move is cut, answers get lost, a drain is timed (as root, minutes)
-	$(CARGO) test --locked --test e2e guests::ordeals -- --ignored --nocapture --test-threads=1
+	$(CARGO) test --locked --test cluster guests::faults -- --ignored --nocapture --test-threads=1
 
 drbd-test: build ## a guest on DRBD in virtual machines: power cuts, moves and cut links (ROUNDS=10; as root, half an hour)
 	@./e2e/vm/drbd.sh
@@ -58,12 +58,12 @@ fuzz: ## feed the parsers what nobody would write: SECONDS=180 for each target (
 	@./fuzz/run.sh $(or $(SECONDS),180)
 
 chaos: deps ## break a real cluster in every way at once for MINUTES=15 (SEED=, NODES=3 or 5; as root)
-	$(CARGO) build --locked --bin hafen --example chaos
-	./target/debug/examples/chaos --minutes $(or $(MINUTES),15) $(if $(SEED),--seed $(SEED)) $(if $(NODES),--nodes $(NODES))
+	$(CARGO) build --locked --bin hafen --bin chaos
+	./target/debug/chaos --minutes $(or $(MINUTES),15) $(if $(SEED),--seed $(SEED)) $(if $(NODES),--nodes $(NODES))
 
 bench: deps ## measure outages, cold start, pushes and the cost at rest (release build, as root)
 	$(CARGO) build --locked --release
-	$(CARGO) test --locked --release --test e2e bench_ -- --ignored --nocapture --test-threads=1
+	$(CARGO) test --locked --release --bench benchmarks -- --nocapture --test-threads=1
 
 bench-growth: ## measure how the time of commands grows with the number of resources (release build)
 	$(CARGO) build --locked --release --bin hafen --example plan_bench

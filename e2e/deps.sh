@@ -123,7 +123,7 @@ if [ ! -x "$sushy/bin/sushy-emulator" ] && [ -x /usr/bin/python3 ]; then
     fi
 fi
 
-# Tools of others that read our schemas, in a folder of their own. Only the tests of `e2e/validate.rs` need them.
+# Tools of others that read our schemas, in a folder of their own. Only the tests of `e2e/tests/local/validate` need them.
 schemas=$(dirname "$0")/../target/schema-lab
 if [ ! -x "$schemas/bin/check-jsonschema" ] && [ -x /usr/bin/python3 ]; then
     echo "installing check-jsonschema into target/schema-lab" >&2
@@ -152,7 +152,7 @@ if [ ! -s "$axe" ]; then
     fi
 fi
 
-# Tools that a repository of manifests is worked on with. Only the tests of `e2e/ci.rs` and of secrets need them.
+# Tools that a repository of manifests is worked on with. Only the tests of `e2e/tests/local/ci.rs` and of secrets need them.
 tools=$(dirname "$0")/../target/ci-lab
 if [ ! -x "$tools/bin/sops" ] && [ -x /usr/bin/python3 ]; then
     echo "installing pre-commit and sops into target/ci-lab" >&2

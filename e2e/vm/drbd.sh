@@ -2,7 +2,7 @@
 # A guest on DRBD (`make drbd-test`). Its two hosts are virtual machines with LVM, DRBD and libvirt; the witness is a daemon
 # of this machine.
 #
-# The guest (e2e/guests/writer.s) numbers its writes, checks each block, and tells this machine of every write that was
+# The guest (e2e/harness/guests/writer.s) numbers its writes, checks each block, and tells this machine of every write that was
 # acknowledged and of the last write that it finds when it boots. After each case both copies must be equal.
 # usage: drbd.sh [CASE]...    ROUNDS=10   HAFEN=program (target/debug/hafen)   KEEP=1 leaves the machines running
 set -euo pipefail
@@ -32,7 +32,7 @@ witness() {
     # shellcheck disable=SC2016 # for the inner shell
     beside unshare --mount --propagation private bash -c 'mount -t tmpfs srv /srv && mkdir /srv/shared &&
         ln -s "$1/pdu.sock" /srv/shared/pdu-a.sock && HAFEN_FENCE_DIRS=$2 HAFEN_DATA_DIR=$1/witness exec "$1/hafen" agent' \
-        _ "$RUN" "$PWD/../lab" >>"$RUN/witness.log" 2>&1
+        _ "$RUN" "$PWD/../harness/lab" >>"$RUN/witness.log" 2>&1
 }
 
 push() { # MESSAGE
@@ -77,7 +77,7 @@ case_install() {
     local i
     rm -rf "$RUN/m" "$RUN/witness" "$RUN/witness.log"
     strip -o "$RUN/hafen" "${HAFEN:-../../target/debug/hafen}"
-    ../guests/writer.sh "$RUN/writer.img"
+    ../harness/guests/writer.sh "$RUN/writer.img"
     vm_payload "$RUN/hafen" "$RUN/writer.img" drbd/at-boot
     for i in 1 2; do vm_start $i '' fresh; done
     hafen init --name n3 --addresses "$NET.254" --cluster vm >/dev/null 2>&1

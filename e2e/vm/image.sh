@@ -30,7 +30,7 @@ RELEASE=$(ls "$ROOT/lib/modules")
 cp "$ROOT/boot/vmlinuz-$RELEASE" "$DIR/vmlinuz"
 
 cp -r "$HERE/root/." "$ROOT"
-cp "$HERE/../lab/fence_lab" "$ROOT/usr/sbin/"
+cp "$HERE/../harness/lab/fence_lab" "$ROOT/usr/sbin/"
 : >"$ROOT/etc/resolv.conf"
 rm -f "$ROOT/etc/hostname"
 printf '%s\n' '127.0.0.1 localhost' '10.79.7.1 n1' '10.79.7.2 n2' '10.79.7.3 n3' >"$ROOT/etc/hosts"

@@ -1,4 +1,4 @@
-//! Tests the client against a simulated BMC in this process; `e2e/bmc_test.rs` tests it against a real emulator.
+//! Tests the client against a simulated BMC in this process; `e2e/tests/local/bmc` tests it against a real emulator.
 
 use super::*;
 use axum::extract::{Path, State};

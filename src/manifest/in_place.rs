@@ -89,8 +89,10 @@ mod tests {
 
     fn load(path: &str, text: &str) -> Loaded {
         let sops = format!("sops:\n  mac: {SEALED}\n  lastmodified: now\n  age: [{{ recipient: age1x, enc: abc }}]\n");
-        let base =
-            SourceFile { path: "base.yaml".into(), bytes: include_bytes!("../../e2e/mistakes/base.yaml").into() };
+        let base = SourceFile {
+            path: "base.yaml".into(),
+            bytes: include_bytes!("../../e2e/tests/local/validate/mistakes/base.yaml").into(),
+        };
         let file = SourceFile { path: path.into(), bytes: format!("{text}\n{sops}").into() };
         load_for(Purpose::Plan, &[base, file], &AgentCatalogue::default())
     }

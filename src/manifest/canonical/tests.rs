@@ -116,10 +116,15 @@ fn what_cannot_be_read_is_left_alone_and_said() {
 /// Every file of the repository that contains manifests: examples, test cases and files with deliberate mistakes.
 fn texts() -> Vec<(PathBuf, String)> {
     let mut texts = Vec::new();
-    let mut folders: Vec<PathBuf> =
-        ["manifests", "src/manifest/cases", "src/manifest/examples.txt", "src/plan/cases", "e2e/mistakes"]
-            .map(|name| hafen_model::testing::repository_path(name))
-            .into();
+    let mut folders: Vec<PathBuf> = [
+        "manifests",
+        "src/manifest/cases",
+        "src/manifest/examples.txt",
+        "src/plan/cases",
+        "e2e/tests/local/validate/mistakes",
+    ]
+    .map(hafen_model::testing::repository_path)
+    .into();
     while let Some(path) = folders.pop() {
         if path.is_dir() {
             folders.extend(std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));

@@ -1,0 +1,259 @@
+//! A hafen cluster in the lab: starts it, pushes manifests to it, and reads its status.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::lab::{Lab, Node, Output, Probe, ProbeKind, services};
+use crate::manifests::{Manifests, quickstart};
+
+/// The virtual address of the quickstart.
+pub const VIP: &str = "10.77.0.100";
+
+/// A gap shorter than this proves that the web server was not restarted, because its agent sleeps for a second when it
+/// stops the server. The benchmarks measure how short gaps really are; a machine that runs tests may be busy.
+pub const UNDISTURBED: Duration = Duration::from_millis(900);
+
+/// Long enough for everything except a start of MariaDB, on a busy machine with two cores.
+pub const SOON: Duration = Duration::from_secs(60);
+
+/// The command that starts the daemon on a node. The level `info` is enough: a failed test prints the end of the log.
+pub const STACK: &str = "hafen agent";
+
+/// A lab with a cluster on it.
+pub struct Cluster {
+    pub lab: Lab,
+}
+
+impl Cluster {
+    /// Nodes that have joined, without manifests. `None` if this machine cannot make a lab.
+    pub fn new(nodes: usize) -> Option<Self> {
+        let lab = Lab::new(nodes)?;
+        lab.set_stack(STACK);
+        Some(Self::found_in(lab))
+    }
+
+    /// Creates a cluster in a lab whose start command is already set.
+    pub fn found_in(lab: Lab) -> Self {
+        let cluster = Self { lab };
+        cluster.found();
+        cluster
+    }
+
+    /// Like `new`, but systemd is PID 1 of the nodes. Before anything starts, `prepare` may write files and set another
+    /// start command.
+    pub fn with_systemd(nodes: usize, prepare: impl FnOnce(&Lab)) -> Option<Self> {
+        let lab = Lab::with_systemd(nodes)?;
+        prepare(&lab);
+        let cluster = Self { lab };
+        cluster.found();
+        Some(cluster)
+    }
+
+    fn found(&self) {
+        services::prepare_web(&self.lab);
+        let first = self.lab.node("n1");
+        first.sh(&format!("hafen init --name n1 --addresses {} --cluster lab", addresses(first))).ok();
+        first.start_daemon();
+        self.lab.wait_until(SOON, "the first node leads", || self.status("n1").is_some_and(|s| !s["leader"].is_null()));
+        for node in self.lab.nodes().into_iter().skip(1) {
+            let token = first.sh("hafen token").ok();
+            let name = node.name();
+            node.sh(&format!("echo '{token}' | hafen join - --name {name} --addresses {}", addresses(node))).ok();
+            node.start_daemon();
+        }
+        let all = self.lab.nodes().len();
+        self.lab.wait_until(SOON, "all nodes have joined", || self.online("n1").len() == all);
+    }
+
+    /// A cluster to which these manifests were pushed, on n1.
+    pub fn with(nodes: usize, manifests: &Manifests) -> Option<Self> {
+        let cluster = Self::new(nodes)?;
+        cluster.push("n1", manifests, "").ok();
+        Some(cluster)
+    }
+
+    /// A cluster that runs the quickstart. Its web server already answers.
+    pub fn quickstart() -> Option<Self> {
+        let cluster = Self::with(3, &quickstart())?;
+        cluster.lab.wait_until(SOON, "all nodes vote", || {
+            cluster.status("n1").is_some_and(|s| s["voters"].as_array().is_some_and(|voters| voters.len() == 3))
+        });
+        cluster.lab.wait_until(SOON, "the web server answers", || cluster.served_by().is_some());
+        cluster.settle();
+        Some(cluster)
+    }
+
+    /// Commits these manifests on a node, and pushes them to the same node.
+    pub fn push(&self, node: &str, manifests: &Manifests, options: &str) -> Output {
+        let node = self.lab.node(node);
+        self.commit(node, manifests);
+        node.sh(&format!("cd /root/manifests && git push {options} /var/lib/hafen/repo.git main 2>&1"))
+    }
+
+    /// Writes the manifests and commits them on top of the branch in the node's repository.
+    pub fn commit(&self, node: Node<'_>, manifests: &Manifests) {
+        node.sh(
+            "export HOME=/root; git config --global user.email admin@example.net; git config --global user.name admin; \
+             git config --global init.defaultBranch main; mkdir -p /root/manifests && cd /root/manifests && \
+             { [ -d .git ] || git init -q; } && git fetch -q /var/lib/hafen/repo.git 2>/dev/null main && \
+             git reset -q --soft FETCH_HEAD; git rm -rq --cached . 2>/dev/null; rm -rf /root/manifests/*",
+        );
+        for (name, text) in manifests {
+            let folder = std::path::Path::new(name).parent().unwrap_or(std::path::Path::new("")).display();
+            let write = format!("cat >/root/manifests/{name} <<'MANIFEST'\n{text}\nMANIFEST");
+            node.sh(&format!("mkdir -p /root/manifests/{folder}\n{write}")).ok();
+        }
+        node.sh("cd /root/manifests && git add -A && git commit -q --allow-empty -m change").ok();
+    }
+
+    /// The output of `hafen status -o json` on a node; `None` if it does not answer.
+    pub fn status(&self, node: &str) -> Option<Value> {
+        let node = self.lab.node(node);
+        if !node.is_up() {
+            return None;
+        }
+        serde_json::from_str(&node.sh("hafen status -o json").stdout).ok()
+    }
+
+    /// The names of the online nodes, according to one node.
+    pub fn online(&self, node: &str) -> Vec<String> {
+        let nodes = self.status(node).and_then(|status| status["nodes"].as_array().cloned()).unwrap_or_default();
+        let online = nodes.iter().filter(|node| node["membership"] == "Online");
+        online.map(|node| node["name"].as_str().unwrap_or_default().to_owned()).collect()
+    }
+
+    /// The node on which an instance runs, according to one node.
+    pub fn runs_on(&self, seen_by: &str, instance: &str) -> Option<String> {
+        let status = self.status(seen_by)?;
+        let found = status["resources"].as_array()?.iter().find(|r| r["instance"] == instance)?.clone();
+        (found["phase"] == "Running").then(|| found["node"].as_str().map(str::to_owned))?
+    }
+
+    /// The node that answers on the virtual address.
+    pub fn served_by(&self) -> Option<String> {
+        self.lab.client_http(VIP).ok().map(|body| body.trim().to_owned())
+    }
+
+    /// Runs a hafen command on a node, with the usual time limit of `sh`.
+    pub fn hafen(&self, node: &str, arguments: &str) -> Output {
+        self.lab.node(node).sh(&format!("hafen {arguments}"))
+    }
+
+    /// The longest time for which the quickstart does not answer while `act` runs. Fails if two nodes hold its address
+    /// at the same time.
+    pub fn gap_while(&self, act: impl FnOnce(&Probe)) -> Duration {
+        let watch = self.lab.watch_vip(VIP);
+        let probe = self.lab.probe(&format!("{VIP}:80"), ProbeKind::Http);
+        std::thread::sleep(Duration::from_millis(200));
+        act(&probe);
+        std::thread::sleep(Duration::from_millis(100));
+        let (report, sightings) = (probe.finish(), watch.finish());
+        assert_eq!(sightings.overlap, Duration::ZERO, "two nodes held {VIP} at once: {:?}", sightings.holders);
+        assert!(report.answered() > 0, "nobody ever answered");
+        report.gap()
+    }
+
+    /// The name of another node that is up.
+    pub fn other_than(&self, name: &str) -> String {
+        let other = self.lab.nodes().into_iter().find(|node| node.name() != name && node.is_up());
+        other.expect("another node is up").name().to_owned()
+    }
+
+    pub fn leader(&self, seen_by: &str) -> Option<String> {
+        self.status(seen_by)?["leader"].as_str().map(str::to_owned)
+    }
+
+    /// Waits until there is nothing left to do: every node is online, and every resource is as desired.
+    pub fn settle(&self) {
+        let all = self.lab.nodes().iter().filter(|node| node.is_on()).count();
+        self.lab.wait_until(SOON, "the cluster settles", || {
+            let Some(asked) = self.lab.nodes().into_iter().find(|node| node.is_up()) else { return false };
+            let Some(status) = self.status(asked.name()) else { return false };
+            let resources = status["resources"].as_array().cloned().unwrap_or_default();
+            let kept = resources.iter().all(|r| r["verdict"]["verdict"] == "Keep");
+            kept && self.online(asked.name()).len() == all && !status["leader"].is_null()
+        });
+    }
+
+    /// The events after an index of the log, in the form of `hafen events -o json`.
+    pub fn events_after(&self, node: &str, index: u64) -> Vec<Value> {
+        let found = self.lab.node(node).sh(&format!("hafen events -n 1000 --after {index} -o json")).stdout;
+        let found: Option<Value> = serde_json::from_str(&found).ok();
+        found.and_then(|found| found["events"].as_array().cloned()).unwrap_or_default()
+    }
+
+    /// The events of the cluster, as text.
+    pub fn events(&self, node: &str) -> String {
+        // Ask for all events that a node keeps: tests count events, and some tests cause many.
+        self.lab.node(node).sh("hafen events -n 10000").stdout
+    }
+
+    /// The node that has a file, and when the file was written. `None` if no running node has it.
+    pub fn file(&self, path: &str) -> Option<(String, String)> {
+        let made = |node: &Node<'_>| node.sh(&format!("stat -c %.9Y {path} 2>/dev/null")).stdout.trim().to_owned();
+        let mut found: Option<(String, String)> = None;
+        for node in self.lab.nodes().into_iter().filter(|node| node.is_up()) {
+            let time = made(&node);
+            if time.is_empty() {
+                continue;
+            }
+            // The nodes are asked one after the other, so the resource may have moved in between. Then the first node
+            // no longer has the file.
+            if let Some((first, _)) = &found {
+                assert_eq!(made(&self.lab.node(first)), "", "{path} is on {first} and {} at once", node.name());
+            }
+            found = Some((node.name().to_owned(), time));
+        }
+        found
+    }
+
+    /// Pushes these manifests, and waits until there is nothing left to do.
+    pub fn pushed(&self, manifests: &Manifests) {
+        self.push("n1", manifests, "").ok();
+        self.settle();
+    }
+
+    /// The commit that the cluster follows, according to a node.
+    pub fn target(&self, seen_by: &str) -> String {
+        let target = self.status(seen_by).map(|status| status["target"]["revision"].clone());
+        target.and_then(|revision| revision.as_str().map(str::to_owned)).unwrap_or_default()
+    }
+
+    /// The latest commit of `main` in a node's repository.
+    pub fn main(&self, node: &str) -> String {
+        self.lab.node(node).sh("git -C /var/lib/hafen/repo.git rev-parse main").stdout.trim().to_owned()
+    }
+
+    /// Waits until all nodes follow the same commit and their repositories have it as `main`. Returns the commit.
+    pub fn agreed(&self) -> String {
+        let nodes = self.lab.nodes();
+        let mut seen = Vec::new();
+        self.lab.wait_until(SOON, "all nodes follow one target", || {
+            seen = nodes.iter().flat_map(|node| [self.target(node.name()), self.main(node.name())]).collect();
+            !seen[0].is_empty() && seen.iter().all(|revision| *revision == seen[0])
+        });
+        seen[0].clone()
+    }
+}
+
+/// A cluster whose nodes have systemd, and have run the shell command `prepare`.
+pub fn with_systemd(nodes: usize, prepare: &str) -> Option<Cluster> {
+    Cluster::with_systemd(nodes, |lab| {
+        lab.set_stack(STACK);
+        lab.nodes().iter().for_each(|node| _ = node.sh(prepare).ok());
+    })
+}
+
+/// Pushes, waits until the cluster has followed, and returns the answer to the push.
+#[track_caller]
+pub fn deploy(cluster: &Cluster, node: &str, manifests: &Manifests) -> String {
+    let answer = cluster.push(node, manifests, "-o allow-removals").ok();
+    cluster.lab.node(node).sh_for("hafen wait --for synced --timeout 100s", 2 * SOON).ok();
+    answer
+}
+
+fn addresses(node: Node<'_>) -> String {
+    use crate::lab::Link;
+    format!("{},{}", node.address(Link::Eth0), node.address(Link::Eth1))
+}

@@ -1,0 +1,449 @@
+//! The test lab: whole machines, made of namespaces on this host, that tests can damage in any way.
+//!
+//! It provides nodes n1 to n5, each with its own pid, mount, net, uts, ipc and cgroup namespaces and a disk that
+//! survives power cuts; two switches between them (10.77.0.0/24 on eth0, 10.78.0.0/24 on eth1); a shared folder
+//! `/srv/shared`; two PDUs that do not depend on these networks, with the fence agent `fence_lab`; a client host with a
+//! prober; and observers that see from outside what really runs.
+//!
+//! Invariants: when a lab ends, everything that it made is removed, even if its owner was killed (`janitor.sh` waits
+//! for that); several labs may exist at once; a node never touches the host's files (`init.sh` checks its root before
+//! it starts or deletes anything).
+//!
+//! The lab cannot lose the page cache at a power cut, change clocks (`chaos` does that), or corrupt packets. It has no
+//! watchdog device. Failures panic with a message, because only tests call the lab.
+
+mod control;
+mod node;
+mod observe;
+mod pdu;
+mod probe;
+mod relay;
+mod rows;
+pub mod services;
+mod switch;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+pub use control::ask;
+pub use node::{Node, Output, enter_node, run as run_command};
+pub use observe::{DirectoryWatch, Sightings, VipWatch};
+pub use pdu::{Feeds, PduMode};
+pub use probe::{Probe, ProbeKind, ProbeReport, http_get};
+pub use relay::Relay;
+pub use rows::{Acknowledged, Rows};
+pub use switch::{CLIENT, Cable, Link, Loss, client_command};
+
+use crate::paths::hafen_binary;
+use crate::paths::repository_path;
+use node::Machine;
+use pdu::Pdu;
+use switch::Switch;
+
+/// Addresses end in 1X, which allows up to nine nodes. No test needs more than five voters.
+pub const NODES_MAX: usize = 5;
+/// How many log lines to print per node when a test fails: enough for one failover.
+const LOG_TAIL_LINES: usize = 60;
+
+/// A test process runs only one lab at a time, because two cores are too slow for the timing of two clusters.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+static LABS_MADE: AtomicU32 = AtomicU32::new(0);
+
+/// The program that runs as PID 1 of the nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Init {
+    /// A shell that collects ended processes without a parent.
+    Plain,
+    /// systemd with D-Bus. All other units are masked.
+    Systemd,
+}
+
+/// A running lab. Dropping it stops and removes everything.
+pub struct Lab {
+    world: Arc<World>,
+    janitor: Child,
+    _turn: MutexGuard<'static, ()>,
+}
+
+/// The parts of the lab. The threads that serve the PDUs and the control socket share them.
+struct World {
+    dir: PathBuf,
+    init: Init,
+    cgroups: Option<PathBuf>,
+    switch: Switch,
+    machines: BTreeMap<String, Machine>,
+    pdus: [Pdu; 2],
+    feeds: Mutex<Feeds>,
+    log: Mutex<File>,
+    closing: AtomicBool,
+    _owner_lock: File,
+}
+
+impl Lab {
+    /// Starts `nodes` nodes that run nothing yet. If this machine cannot make a lab, prints the reason on stderr and
+    /// returns `None`. The test then returns, and libtest counts it as passed.
+    pub fn new(nodes: usize) -> Option<Lab> {
+        Lab::with_init(nodes, Init::Plain)
+    }
+
+    /// Like `new`, with systemd as PID 1 of every node.
+    pub fn with_systemd(nodes: usize) -> Option<Lab> {
+        if !Path::new("/lib/systemd/systemd").exists() {
+            eprintln!("skipped: needs systemd installed");
+            return None;
+        }
+        Lab::with_init(nodes, Init::Systemd)
+    }
+
+    fn with_init(nodes: usize, init: Init) -> Option<Lab> {
+        assert!((1..=NODES_MAX).contains(&nodes), "a lab has 1 to {NODES_MAX} nodes, not {nodes}");
+        if let Err(reason) = lab_possible() {
+            eprintln!("skipped: {reason}");
+            return None;
+        }
+        let turn = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        wipe();
+        let (dir, owner_lock) = make_lab_dir();
+        let janitor = Command::new(script("janitor.sh"))
+            .arg("watch")
+            .arg(&dir)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("janitor.sh runs");
+        let lab_name = dir.file_name().expect("made above").to_string_lossy().into_owned();
+        let names: Vec<String> = (1..=nodes).map(|index| format!("n{index}")).collect();
+        let world = Arc::new(World {
+            init,
+            cgroups: cgroup2_mount(),
+            switch: Switch::new(&lab_name),
+            machines: names.iter().enumerate().map(|(i, name)| (name.clone(), Machine::new(name, i + 1))).collect(),
+            pdus: [Pdu::new("pdu-a", &names), Pdu::new("pdu-b", &names)],
+            feeds: Mutex::new(Feeds::EitherCuts),
+            log: Mutex::new(File::create(dir.join("lab.log")).expect("the lab's folder is writable")),
+            closing: AtomicBool::new(false),
+            _owner_lock: owner_lock,
+            dir,
+        });
+        let lab = Lab { world, janitor, _turn: turn };
+        pdu::serve(&lab.world);
+        control::serve(&lab.world);
+        std::thread::scope(|scope| {
+            for node in lab.nodes() {
+                scope.spawn(move || {
+                    if let Some(binary) = hafen_binary() {
+                        node.install(&binary);
+                    }
+                    node.on();
+                });
+            }
+        });
+        Some(lab)
+    }
+
+    /// The node called `name`. Panics if there is none.
+    pub fn node(&self, name: &str) -> Node<'_> {
+        self.world.node(name)
+    }
+
+    /// All nodes in order.
+    pub fn nodes(&self) -> Vec<Node<'_>> {
+        self.world.machines.keys().map(|name| self.world.node(name)).collect()
+    }
+
+    /// The lab's folder on the host: `shared/`, `lab.log`, `nX/disk`, `nX/console.log`.
+    pub fn dir(&self) -> &Path {
+        &self.world.dir
+    }
+
+    /// The path of `/srv/shared` on the host.
+    pub fn shared(&self) -> PathBuf {
+        self.world.dir.join("shared")
+    }
+
+    /// Sets the command line that `start_daemon` runs, on every node. It also runs at every later power-on.
+    pub fn set_stack(&self, command: &str) {
+        for node in self.nodes() {
+            node.set_stack(command);
+        }
+    }
+
+    /// Puts `binary` at `/opt/hafen/hafen` of every node; running processes keep the old one.
+    pub fn install(&self, binary: &Path) {
+        for node in self.nodes() {
+            node.install(binary);
+        }
+    }
+
+    /// Drops all packets between two hosts (a node, or `client`), in both directions and on both networks.
+    pub fn cut(&self, a: &str, b: &str) {
+        self.world.cut(a, b, &Link::BOTH);
+    }
+
+    /// Like `cut`, but on one network only.
+    pub fn cut_link(&self, a: &str, b: &str, link: Link) {
+        self.world.cut(a, b, &[link]);
+    }
+
+    /// Cuts a node off from all other nodes. Clients still reach it.
+    pub fn isolate(&self, name: &str) {
+        for other in self.world.machines.keys().filter(|other| *other != name) {
+            self.cut(name, other);
+        }
+    }
+
+    /// Undoes every cut.
+    pub fn heal(&self) {
+        self.world.heal();
+    }
+
+    /// Replaces all cuts and packet losses with these.
+    pub fn set_losses(&self, losses: &[Loss]) {
+        self.world.switch.set_losses(losses);
+        self.world.note(&format!("losses {losses:?}"));
+    }
+
+    /// Limits the rate at which a node receives on a link. The limit lasts until it is set to `None` or the node loses
+    /// its power.
+    pub fn set_rate(&self, name: &str, link: Link, kbit: Option<u32>) {
+        self.world.switch.set_rate(name, link, kbit);
+        self.world.note(&format!("rate {name} {link:?} {kbit:?}"));
+    }
+
+    /// Delays the packets in a node's cable, in both directions. This lasts until the relay is dropped or the node
+    /// loses its power.
+    pub fn delay(&self, name: &str, link: Link, delay: Duration, jitter: Duration) -> Option<Relay> {
+        self.world.note(&format!("delay {name} {link:?} {delay:?} {jitter:?}"));
+        self.world.switch.relay(name, link, delay, jitter)
+    }
+
+    /// Sets how the outlets of the two PDUs supply the nodes.
+    pub fn set_feeds(&self, feeds: Feeds) {
+        *self.world.feeds.lock().expect("no holder panics") = feeds;
+    }
+
+    /// Sets how `pdu-a` or `pdu-b` behaves from now on.
+    pub fn set_pdu(&self, name: &str, mode: PduMode) {
+        self.world.pdu(name).set_mode(mode);
+        self.world.note(&format!("{name} mode {mode:?}"));
+    }
+
+    /// Sends one HTTP request to `IP` or `IP:PORT` from the client host. Returns the body or the error. Waits for at
+    /// most a second.
+    pub fn client_http(&self, address: &str) -> Result<String, String> {
+        self.world.switch.in_client(|| probe::http_get(address, Duration::from_secs(1)))
+    }
+
+    /// Opens a listening port on the client host.
+    pub fn client_listen(&self, port: u16) -> std::net::TcpListener {
+        let bound = self.world.switch.in_client(|| std::net::TcpListener::bind((CLIENT, port)));
+        bound.expect("the client's network is this lab's own")
+    }
+
+    /// Connects from the client to an address of the lab.
+    pub fn client_dial(&self, address: &str) -> std::io::Result<std::net::TcpStream> {
+        self.world.switch.in_client(|| std::net::TcpStream::connect(address))
+    }
+
+    /// Connects to a port of the client itself.
+    pub fn client_connect(&self, port: u16) -> std::io::Result<std::net::TcpStream> {
+        self.client_dial(&format!("127.0.0.1:{port}"))
+    }
+
+    /// Starts a program on the client. All that it starts ends with it, and it ends with this thread.
+    pub fn client_spawn(&self, program: &str) -> std::process::Child {
+        let command =
+            format!("exec setpriv --pdeathsig KILL unshare --pid --mount-proc --kill-child {program} >/dev/null 2>&1");
+        client_command(&self.world.name(), &command).spawn().expect("nsenter is installed")
+    }
+
+    /// Runs a shell command on the client host, which has the files of the real host and the network of the client.
+    pub fn client_sh(&self, command: &str) -> Output {
+        node::run(client_command(&self.world.name(), command), &self.world.dir, node::SH_TIMEOUT)
+    }
+
+    /// Starts to send a request to `address` (`IP:PORT`) from the client host every 5 ms.
+    pub fn probe(&self, address: &str, kind: ProbeKind) -> Probe {
+        Probe::start(Some(self.world.switch.client_netns()), address, kind)
+    }
+
+    /// Starts to insert rows into a table (with the one column `id`) through `address` (`IP:PORT`) from the client host.
+    pub fn insert_rows(&self, address: &str, user: &'static str, table: &'static str) -> Rows {
+        Rows::start(self.world.switch.client_netns(), address, user, table)
+    }
+
+    /// Starts to record, every 10 ms, which powered nodes hold `vip`.
+    pub fn watch_vip(&self, vip: &str) -> VipWatch {
+        VipWatch::start(Arc::clone(&self.world), vip)
+    }
+
+    /// Starts to record, every 20 ms, on which nodes a process called `name` works in `folder` below `/srv/shared`.
+    pub fn watch_directory(&self, name: &str, folder: &str) -> DirectoryWatch {
+        DirectoryWatch::start(self.shared().join(folder), name)
+    }
+
+    /// Everything that the lab did so far: power, cables, PDU requests and answers. One line each, with the time in
+    /// seconds since 1970.
+    pub fn events(&self) -> Vec<String> {
+        let text = fs::read_to_string(self.world.dir.join("lab.log")).unwrap_or_default();
+        text.lines().map(str::to_owned).collect()
+    }
+
+    /// Calls `done` every 10 ms until it is true. Panics with `what` after `deadline`; the end of the test then prints
+    /// the nodes' logs.
+    pub fn wait_until(&self, deadline: Duration, what: &str, mut done: impl FnMut() -> bool) {
+        let begin = Instant::now();
+        while !done() {
+            assert!(begin.elapsed() < deadline, "not within {deadline:?}: {what}");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Writes a line to the lab's log.
+    pub fn note(&self, text: &str) {
+        self.world.note(text);
+    }
+
+    fn print_logs(&self) {
+        eprintln!("--- lab events");
+        self.events().iter().for_each(|line| eprintln!("{line}"));
+        for node in self.nodes() {
+            let logs = node.logs();
+            let skipped = logs.lines().count().saturating_sub(LOG_TAIL_LINES);
+            eprintln!("--- {} ({}), last {LOG_TAIL_LINES} lines", node.name(), if node.is_on() { "on" } else { "off" });
+            logs.lines().skip(skipped).for_each(|line| eprintln!("{line}"));
+        }
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.print_logs();
+        }
+        self.world.closing.store(true, Ordering::SeqCst);
+        drop(self.janitor.stdin.take());
+        if let Err(error) = self.janitor.wait() {
+            eprintln!("the lab's janitor was lost: {error}");
+        }
+        for machine in self.world.machines.values() {
+            machine.reap();
+        }
+    }
+}
+
+impl World {
+    fn node(&self, name: &str) -> Node<'_> {
+        let machine = self.machines.get(name).unwrap_or_else(|| panic!("the lab has no node {name}"));
+        Node::new(self, machine)
+    }
+
+    fn pdu(&self, name: &str) -> &Pdu {
+        self.pdus.iter().find(|pdu| pdu.name == name).unwrap_or_else(|| panic!("the lab has no PDU {name}"))
+    }
+
+    fn cut(&self, a: &str, b: &str, links: &[Link]) {
+        self.switch.cut(a, b, links);
+        self.note(&format!("cut {a} {b} {links:?}"));
+    }
+
+    fn heal(&self) {
+        self.switch.heal();
+        self.note("heal");
+    }
+
+    /// The name of the lab. The names of everything that it makes on the host begin with it.
+    fn name(&self) -> String {
+        self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::SeqCst)
+    }
+
+    /// Writes one line to the lab's log.
+    fn note(&self, text: &str) {
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut log = self.log.lock().expect("no holder panics");
+        // Ignore a failed write: the log only helps to understand a failed test, so a full disk must not fail the test.
+        let _ = writeln!(log, "{}.{:03} {text}", since_1970.as_secs(), since_1970.subsec_millis());
+    }
+}
+
+/// Removes what is left of labs whose owner is dead.
+pub fn wipe() {
+    let wiped = Command::new(script("janitor.sh")).arg("wipe").status().expect("janitor.sh runs");
+    assert!(wiped.success(), "leftovers of dead labs could not be removed");
+}
+
+/// The folders of the labs that run on this host.
+pub fn living() -> Vec<PathBuf> {
+    let entries = fs::read_dir(labs_root()).into_iter().flatten().flatten();
+    let labs = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("hafen-lab."));
+    labs.map(|entry| entry.path())
+        .filter(|dir| File::open(dir.join("lock")).is_ok_and(|lock| lock.try_lock().is_err()))
+        .collect()
+}
+
+/// The folder that contains the folders of all labs.
+pub fn labs_root() -> PathBuf {
+    PathBuf::from(std::env::var_os("HAFEN_LAB_ROOT").unwrap_or_else(|| "/tmp".into()))
+}
+
+/// The path of a lab script on the host.
+fn script(name: &str) -> PathBuf {
+    repository_path("e2e/harness/lab").join(name)
+}
+
+/// Checks that this process is root and that the tools for a lab are installed.
+fn lab_possible() -> Result<(), String> {
+    if !nix::unistd::geteuid().is_root() {
+        return Err("needs root".into());
+    }
+    for tool in ["ip", "nft", "unshare", "nsenter", "setsid", "perl"] {
+        let found = ["/usr/sbin", "/usr/bin"].iter().any(|dir| Path::new(dir).join(tool).exists());
+        if !found {
+            return Err(format!("needs `{tool}` (see `make deps`)"));
+        }
+    }
+    let tried = Command::new("unshare").args(["-m", "-n", "-p", "-u", "-i", "-C", "--fork", "true"]).output();
+    match tried {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => Err(format!("needs namespaces: {}", String::from_utf8_lossy(&output.stderr).trim())),
+        Err(error) => Err(format!("needs namespaces: {error}")),
+    }
+}
+
+/// Makes the lab's folder under a temporary name, takes the lock that shows that the owner is alive, and then renames
+/// the folder. In this order, the `wipe` of another process never sees the folder without the lock, which would make it
+/// remove the folder.
+fn make_lab_dir() -> (PathBuf, File) {
+    let root = labs_root();
+    for lower in ["/usr", "/etc", "/var"] {
+        assert!(!root.starts_with(lower), "HAFEN_LAB_ROOT must not be below {lower}: an overlay cannot contain itself");
+    }
+    let number = LABS_MADE.fetch_add(1, Ordering::SeqCst);
+    let name = format!("hafen-lab.{}.{number}", std::process::id());
+    let (unnamed, named) = (root.join(format!(".{name}")), root.join(&name));
+    fs::create_dir_all(unnamed.join("shared/.lab")).expect("the lab's root folder is writable");
+    let lock = File::create(unnamed.join("lock")).expect("the lab's folder is writable");
+    lock.try_lock().expect("a new lock file is free");
+    fs::rename(&unnamed, &named).expect("no lab has this process id and number");
+    (named, lock)
+}
+
+/// Where cgroup v2 is mounted. On hosts that also use v1 it is often `/sys/fs/cgroup/unified`.
+fn cgroup2_mount() -> Option<PathBuf> {
+    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+    mounts.lines().find_map(|line| {
+        let (mount, filesystem) = line.split_once(" - ")?;
+        let is_cgroup2 = filesystem.starts_with("cgroup2 ");
+        is_cgroup2.then(|| PathBuf::from(mount.split(' ').nth(4).unwrap_or_default()))
+    })
+}

@@ -1,0 +1,13 @@
+//! What the end-to-end tests, the benchmarks and the tools share: machines made of namespaces, and clusters on them.
+//!
+//! It uses hafen only as a program, so it depends on none of hafen's crates.
+
+pub mod chaos;
+pub mod checks;
+pub mod cluster;
+pub mod console;
+pub mod guests;
+pub mod lab;
+pub mod manifests;
+pub mod paths;
+pub mod rootless;

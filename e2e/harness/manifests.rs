@@ -1,0 +1,91 @@
+//! Manifests for tests: the examples of the repository, and ways to change them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use crate::lab::services;
+use crate::paths::repository_path;
+
+/// The files of a tree of manifests: path → text.
+pub type Manifests = BTreeMap<String, String>;
+
+/// The files of an example in `manifests/`.
+pub fn example(name: &str) -> Manifests {
+    let root = repository_path("manifests").join(name);
+    let mut files = Manifests::new();
+    for entry in std::fs::read_dir(&root).expect("the example exists") {
+        let path: PathBuf = entry.expect("readable").path();
+        let name = path.file_name().expect("a file").to_string_lossy().into_owned();
+        files.insert(name, std::fs::read_to_string(&path).expect("text"));
+    }
+    files
+}
+
+/// The quickstart, but with the lab's configuration of the web server, which answers with the name of its node.
+pub fn quickstart() -> Manifests {
+    let mut files = example("quickstart");
+    for text in files.values_mut() {
+        *text = text.replace("/etc/nginx/nginx.conf", services::WEB_CONF);
+    }
+    files
+}
+
+/// The quickstart for tests that cut the power more often than `maxFences` allows by default.
+pub fn with_many_fences(mut quickstart: Manifests) -> Manifests {
+    let cluster = quickstart.get_mut("cluster.yaml").expect("the quickstart has it");
+    *cluster = cluster.replace("spec: {}", "spec: { fencing: { maxFences: 100 } }");
+    quickstart
+}
+
+/// The example with a database on shared storage. The lab's two power switches are its fencing devices.
+pub fn mariadb() -> Manifests {
+    let mut files = example("mariadb");
+    for text in files.values_mut() {
+        let lines = text.lines().filter(|line| !line.starts_with("  secrets:") && !line.starts_with("  targets:"));
+        let lines = lines.map(|line| match line.trim() {
+            "agent: fence_apc_snmp" => "  agent: fence_lab",
+            "params: { ip: 10.78.0.5, username: hafen }" => "  params: { pdu: pdu-a }",
+            "params: { ip: 10.78.0.6, username: hafen }" => "  params: { pdu: pdu-b }",
+            _ => line,
+        });
+        *text = lines.collect::<Vec<_>>().join("\n");
+    }
+    files
+}
+
+/// The quickstart without its service: only nodes and fencing.
+pub fn basis() -> Manifests {
+    let mut files = quickstart();
+    files.retain(|_, text| !text.contains("kind: Resource"));
+    files
+}
+
+/// A resource that consists of one file: its start creates the file, and its stop removes it.
+pub fn dummy(name: &str, state: &str, more: &str) -> String {
+    format!(
+        "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: {name} }}\nspec:\n  \
+         agent: ocf:heartbeat:Dummy\n  params: {{ state: {state} }}\n{more}---\n"
+    )
+}
+
+/// One document, with its spec on one line.
+pub fn document(kind: &str, name: &str, spec: &str) -> String {
+    format!("---\napiVersion: hafen/v1alpha1\nkind: {kind}\nmetadata: {{ name: {name} }}\nspec: {{ {spec} }}\n")
+}
+
+/// Replaces a text in one of the manifests, which must contain it.
+#[track_caller]
+pub fn edit(manifests: &mut Manifests, file: &str, from: &str, to: &str) {
+    let text = manifests.get_mut(file).expect("it is one of the manifests");
+    assert!(text.contains(from), "{file} has no `{from}`");
+    *text = text.replace(from, to);
+}
+
+/// Removes a node's document from the manifests.
+pub fn drop_node(tree: &mut Manifests, name: &str) {
+    for text in tree.values_mut() {
+        let without =
+            |document: &&str| !(document.contains("kind: Node") && document.contains(&format!("name: {name} ")));
+        *text = text.split("---\n").filter(without).collect::<Vec<_>>().join("---\n");
+    }
+}

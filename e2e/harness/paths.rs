@@ -1,0 +1,15 @@
+//! Finds the files of the repository, and the programs that were built or installed for tests.
+
+use std::path::{Path, PathBuf};
+
+/// The absolute path of a file or directory, given its path from the root of the repository.
+pub fn repository_path(path: &str) -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
+    root.expect("this crate is in e2e/harness").join(path)
+}
+
+/// The hafen program of the same build: it is beside a tool, and one directory above a test.
+pub fn hafen_binary() -> Option<PathBuf> {
+    let this = std::env::current_exe().ok()?;
+    this.ancestors().skip(1).take(2).map(|directory| directory.join("hafen")).find(|binary| binary.is_file())
+}

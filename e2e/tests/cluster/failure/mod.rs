@@ -1,0 +1,8 @@
+//! Failures of nodes, daemons, links and disks.
+
+mod chaos;
+mod daemon;
+mod disk;
+mod failover;
+mod quorum;
+mod recover;

@@ -1,0 +1,4 @@
+//! Virtual machines. `life` runs with all tests, and `faults` with `make guest-test`.
+
+mod faults;
+mod life;

@@ -1,0 +1,8 @@
+//! End-to-end tests with real daemons, git, agents and power cuts, on machines made of namespaces. They need root.
+
+mod failure;
+mod guests;
+mod lab;
+mod operate;
+mod push;
+mod services;

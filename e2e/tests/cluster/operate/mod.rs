@@ -1,0 +1,6 @@
+//! What operators do and see.
+
+mod commands;
+mod console;
+mod errors;
+mod routine;

@@ -1,0 +1,12 @@
+//! What a push changes, and when it is refused.
+
+mod forge;
+mod node_roles;
+mod overlays;
+mod plans;
+mod restarts;
+mod rollout;
+mod secrets;
+mod signatures;
+mod source;
+mod transactions;

@@ -1,0 +1,94 @@
+//! Tests how the role in a Node document affects a node, and that `join` alone gives a node no role.
+
+use hafen_harness::cluster::{Cluster, SOON};
+use hafen_harness::manifests::{Manifests, basis, drop_node, dummy};
+use serde_json::Value;
+
+/// The base manifests, with n3 in this role or without a document for n3. The resource `d0` prefers n3.
+fn tree(third: Option<&str>) -> Manifests {
+    let mut tree = basis();
+    match third {
+        Some(role) => {
+            for text in tree.values_mut() {
+                *text =
+                    text.replace("  addresses: [10.77.0.13,", &format!("  role: {role}\n  addresses: [10.77.0.13,"));
+            }
+        }
+        None => drop_node(&mut tree, "n3"),
+    }
+    let prefers = "apiVersion: hafen/v1alpha1\nkind: Location\nmetadata: { name: d0-on-n3 }\n\
+                   spec: { resource: d0, nodes: [n3], strength: Preferred }\n---\n";
+    let likes = if matches!(third, Some("Voter" | "Agent")) { prefers } else { "" };
+    tree.insert("d.yaml".into(), dummy("d0", "/run/d0", "") + likes);
+    tree
+}
+
+fn node(status: &Value, name: &str) -> Value {
+    let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
+    nodes.into_iter().find(|node| node["name"] == name).unwrap_or_default()
+}
+
+#[test]
+fn a_document_says_what_a_node_is_for_and_join_alone_gives_it_nothing() {
+    let Some(cluster) = Cluster::new(3) else { return };
+    let voters = |wanted: &[&str]| {
+        cluster.lab.wait_until(SOON, "the voters are those of the documents", || {
+            cluster.status("n1").is_some_and(|status| status["voters"] == serde_json::json!(wanted))
+        });
+    };
+    let runs_there = |wanted: bool| {
+        cluster.lab.wait_until(SOON, if wanted { "d0 runs on n3" } else { "d0 runs elsewhere" }, || {
+            cluster.file("/run/d0").is_some_and(|(node, _)| (node == "n3") == wanted)
+        });
+        cluster.settle();
+    };
+    // n3 has joined but has no document. n4 has a document but never joined.
+    let mut first = tree(None);
+    let absent = "apiVersion: hafen/v1alpha1\nkind: Node\nmetadata: { name: n4 }\nspec:\n  \
+                  addresses: [10.77.0.14, 10.78.0.14]\n  fencing: [[pdu]]\n---\n";
+    first.insert("n4.yaml".into(), absent.into());
+    cluster.push("n1", &first, "").ok();
+    runs_there(false);
+    voters(&["n1", "n2"]);
+    let status = cluster.status("n1").expect("answers");
+    assert!(node(&status, "n3")["notes"].to_string().contains("unlisted"), "{status:#}");
+    assert_eq!(node(&status, "n4")["membership"], "Absent");
+    assert_eq!(status["fencing"], serde_json::json!([]), "nobody is fenced");
+
+    // Role Agent: the node has no vote, but it runs resources and is fenced like other nodes.
+    cluster.push("n1", &tree(Some("Agent")), "").ok();
+    runs_there(true);
+    voters(&["n1", "n2"]);
+    cluster.lab.node("n3").off();
+    cluster.lab.wait_until(SOON, "d0 is taken over", || cluster.file("/run/d0").is_some_and(|(node, _)| node != "n3"));
+    let fenced = cluster.status("n1").expect("answers")["fencing"].to_string();
+    assert!(fenced.contains("n3"), "{fenced}");
+    cluster.lab.wait_until(SOON, "n3 is back", || cluster.online("n1").len() == 3);
+    runs_there(true);
+
+    // Role Witness: the node has a vote, but runs no resources.
+    cluster.push("n1", &tree(Some("Witness")), "").ok();
+    runs_there(false);
+    voters(&["n1", "n2", "n3"]);
+    cluster.push("n1", &tree(Some("Voter")), "").ok();
+    runs_there(true);
+    voters(&["n1", "n2", "n3"]);
+
+    // Without its document, the node runs nothing and loses its vote. With the document, it gets both back.
+    cluster.push("n1", &tree(None), "").ok();
+    runs_there(false);
+    voters(&["n1", "n2"]);
+    let status = cluster.status("n1").expect("answers");
+    assert!(node(&status, "n3")["notes"].to_string().contains("leaving"), "{status:#}");
+    cluster.push("n2", &tree(Some("Voter")), "").ok();
+    runs_there(true);
+    voters(&["n1", "n2", "n3"]);
+    // If the document is removed while the node is off, the node is fenced and then removed from the cluster.
+    cluster.lab.node("n3").sh("rm -f /srv/shared/.lab/n3.stack").ok();
+    cluster.lab.node("n3").off();
+    cluster.push("n1", &tree(None), "").ok();
+    cluster.lab.wait_until(SOON, "d0 is taken over", || cluster.file("/run/d0").is_some_and(|(node, _)| node != "n3"));
+    cluster.lab.wait_until(SOON, "n3 is forgotten", || {
+        cluster.status("n1").is_some_and(|status| node(&status, "n3").is_null())
+    });
+}

@@ -1,0 +1,11 @@
+//! The kinds of services, with real agents and programs.
+
+mod clones;
+mod databases;
+mod files;
+mod migration;
+mod notify;
+mod reload;
+mod relocatable;
+mod shared_storage;
+mod systemd;

@@ -1,0 +1,161 @@
+//! Tests that need no root: see `rootless`.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use hafen_harness::lab::{Probe, ProbeKind};
+use hafen_harness::rootless::Rootless;
+
+const SOON: Duration = Duration::from_secs(30);
+
+fn status(demo: &Rootless, node: &str) -> Value {
+    serde_json::from_str(&demo.sh(node, "hafen status -o json").stdout).unwrap_or_default()
+}
+
+fn online(demo: &Rootless, node: &str) -> usize {
+    let status = status(demo, node);
+    let nodes = status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
+    nodes.iter().filter(|node| node["membership"] == "Online").count()
+}
+
+fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
+    let begin = Instant::now();
+    while !done() {
+        assert!(begin.elapsed() < SOON, "not within {SOON:?}: {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// Starts a cluster of all three nodes, which runs the web server.
+fn found(demo: &Rootless) {
+    let port = demo.node_port();
+    demo.sh("n1", &format!("hafen init --name n1 --addresses {} --listen {port}", demo.address("n1"))).ok();
+    demo.on("n1");
+    wait_until("n1 leads", || status(demo, "n1")["leader"] == "n1");
+    for node in ["n2", "n3"] {
+        let token = demo.sh("n1", "hafen token").ok();
+        let address = demo.address(node);
+        demo.sh(node, &format!("hafen join {token} --name {node} --addresses {address} --listen {port}")).ok();
+        demo.on(node);
+    }
+    wait_until("all are online", || online(demo, "n1") == 3);
+    push(demo, |text| text);
+}
+
+/// Pushes the manifests of the demo, changed by `edit`.
+fn push(demo: &Rootless, edit: impl Fn(String) -> String) {
+    for (name, text) in demo.manifests() {
+        let text = edit(text);
+        demo.sh("n1", &format!("mkdir -p manifests && cat >manifests/{name} <<'MANIFEST'\n{text}MANIFEST")).ok();
+    }
+    let identity = "-c user.name=admin -c user.email=admin@example.net";
+    demo.sh("n1", &format!("cd manifests && git init -q && git add . && git {identity} commit -qm web")).ok();
+    demo.sh("n1", "cd manifests && git push $HAFEN_DATA_DIR/repo.git HEAD:main").ok();
+}
+
+#[test]
+fn without_root_a_killed_node_is_fenced_its_service_moves_and_it_comes_back() {
+    let demo = match Rootless::new() {
+        Ok(demo) => demo,
+        Err(reason) => return eprintln!("skipped: {reason}"),
+    };
+    found(&demo);
+
+    let probe = Probe::local(&demo.web(), ProbeKind::Http);
+    let start = Instant::now();
+    wait_until("the service answers", || probe.who_after(start).is_some());
+    let victim = probe.who_after(start).unwrap_or_default();
+    let survivor = if victim == "n1" { "n2" } else { "n1" };
+    wait_until("all vote", || status(&demo, survivor)["voters"].as_array().map(Vec::len) == Some(3));
+    let cut = Instant::now();
+    demo.off(&victim);
+    assert!(!demo.is_on(&victim), "nothing of {victim} runs");
+    wait_until("another node answers", || probe.who_after(cut).is_some_and(|who| who != victim));
+    eprintln!("{victim} was killed, {} ms until another node answered", cut.elapsed().as_millis());
+    wait_until("the victim is back", || online(&demo, survivor) == 3);
+    let who = probe.finish().who();
+    assert_eq!(who.len(), 2, "the service moved once: {who:?}");
+    let events = demo.sh(survivor, "hafen events").ok();
+    assert!(events.contains("FenceSucceeded"), "{events}");
+
+    let dir = demo.dir().to_owned();
+    drop(demo);
+    assert!(!dir.exists(), "{} is left", dir.display());
+}
+
+fn membership(demo: &Rootless, node: &str) -> Option<String> {
+    let status = status(demo, "n1");
+    let found = status["nodes"].as_array()?.iter().find(|found| found["name"] == node)?.clone();
+    found["membership"].as_str().map(str::to_owned)
+}
+
+#[test]
+fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
+    let demo = match Rootless::new() {
+        Ok(demo) => demo,
+        Err(reason) => return eprintln!("skipped: {reason}"),
+    };
+    found(&demo);
+    let all_vote = || online(&demo, "n1") == 3 && status(&demo, "n1")["voters"].as_array().map(Vec::len) == Some(3);
+    wait_until("all vote", all_vote);
+    // Nothing fences a node that runs nothing.
+    demo.sh("n1", "hafen drain n3").ok();
+    demo.off("n3");
+    wait_until("n3 is missed", || membership(&demo, "n3").as_deref() == Some("Suspect"));
+    demo.sh("n3", "mv data old").ok();
+    let token = demo.sh("n1", "hafen token").ok();
+    let (address, port) = (demo.address("n3"), demo.node_port());
+    let join = format!("hafen join {token} --name n3 --addresses {address} --listen {port} 2>&1");
+    let refused = demo.sh("n3", &join);
+    assert!(!refused.success() && refused.stdout.contains("on n1, `hafen fence n3`"), "{refused:#?}");
+    // Its device cannot switch it on again, so only a person can prove that it is off.
+    demo.sh("n1", "hafen fence confirm n3 --reason 'it burnt down' --yes").ok();
+    let told = demo.sh("n3", &join).ok();
+    assert!(told.contains("takes the place of n3"), "{told}");
+    // It did not start yet, so the same join may begin anew.
+    let told = demo.sh("n3", &join).ok();
+    assert!(told.contains("the earlier join is in"), "{told}");
+    demo.on("n3");
+    wait_until("the new machine votes", all_vote);
+
+    demo.off("n3");
+    wait_until("it is missed", || membership(&demo, "n3").as_deref() != Some("Online"));
+    demo.sh("n3", "mv data new && mv old data").ok();
+    demo.on("n3");
+    wait_until("the old machine says that it is out", || {
+        demo.sh("n3", "hafen status 2>&1").stdout.contains("without this node")
+    });
+    assert_ne!(membership(&demo, "n3").as_deref(), Some("Online"));
+    demo.off("n3");
+    demo.sh("n3", "mv data old && mv new data").ok();
+    demo.on("n3");
+    wait_until("the new machine is back", all_vote);
+}
+
+#[test]
+fn nodes_move_to_new_addresses_by_a_push_and_all_at_once_without_one() {
+    let demo = match Rootless::new() {
+        Ok(demo) => demo,
+        Err(reason) => return eprintln!("skipped: {reason}"),
+    };
+    found(&demo);
+    wait_until("all are online", || online(&demo, "n1") == 3);
+    push(&demo, |text| text.replace("[127.0.0.3]", "[127.0.0.13]"));
+    wait_until("n3 has moved", || {
+        demo.sh("n3", "grep -A1 '\"addresses\"' data/node.json").stdout.contains("127.0.0.13")
+    });
+    demo.sh("n1", "hafen wait --for synced --timeout 20s").ok();
+
+    demo.nodes().iter().for_each(|node| demo.off(node));
+    for node in demo.nodes() {
+        demo.sh(node, "hafen renumber n1=127.0.0.21 n2=127.0.0.22 n3=127.0.0.23").ok();
+    }
+    demo.nodes().iter().for_each(|node| demo.on(node));
+    demo.sh("n1", "hafen wait --for synced --timeout 20s").ok();
+    wait_until("all are online", || online(&demo, "n1") == 3);
+    let reminds = || demo.sh("n1", "hafen status").stdout.contains("`hafen renumber` was told");
+    wait_until("status reminds of git", reminds);
+    push(&demo, |text| text.replace("[127.0.0.", "[127.0.0.2"));
+    wait_until("git says the same", || !reminds());
+}
