@@ -1,48 +1,53 @@
 # hafen: what a developer types. `make help` lists it.
 SHELL := /bin/bash
 CARGO ?= cargo
+# e2e/deps.sh installs Rust and cargo's tools into these directories if they are missing.
+export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/nextest-lab/bin:$(CURDIR)/target/deny-lab/bin
 
 .PHONY: help deps build dist verify fix agents test demo db-test guest-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
-deps: ## install what is missing (apt when root; never starts a service)
-	@./e2e/deps.sh
+deps: deps-test deps-verify ## install all that `test` and `verify` need (apt when root; never starts a service)
 
-build: deps ## build the program (debug)
-	$(CARGO) build --locked
+deps-%:
+	@./e2e/deps.sh $*
 
-dist: deps ## build what is to be installed (release, slow): target/dist/hafen
-	$(CARGO) build --locked --profile dist --bin hafen
+build: deps-build ## build the program and the tools (debug)
+	$(CARGO) build --locked --workspace
 
-verify: ## only looks: format, lints, docs, licences, generated schemas, import rule
+dist: deps-build ## build what is to be installed (release, slow): target/dist/hafen
+	$(CARGO) build --locked --profile dist --package hafen --bin hafen
+
+verify: deps-verify ## check format, lints, documentation and licences; writes nothing
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items --quiet
-	PATH="$(CURDIR)/target/deny-lab/bin:$$PATH" $(CARGO) deny --locked check licenses sources bans
-	$(CARGO) test --locked --quiet --test local tree::
-	$(CARGO) test --locked --quiet --workspace --lib schema
+	$(CARGO) clippy --locked --package hafen-sim --all-targets --features mutants -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --lib --no-deps --document-private-items --quiet
+	$(CARGO) deny --locked check licenses sources bans
 
 fix: ## may write: format, lints, schemas and the tables of the manual
+	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
 	$(CARGO) fmt --all
-	$(CARGO) clippy --workspace --fix --allow-dirty --allow-staged --all-targets
 	UPDATE_EXPECT=1 $(CARGO) test --quiet --workspace --lib schema
 
-agents: deps ## make the snapshot of agents' metadata anew, from the packages installed here: src/manifest/agents.txt
-	UPDATE_EXPECT=1 $(CARGO) test --quiet --workspace --lib snapshot_of_agents
+agents: deps-test ## write the snapshot of agents' metadata from the packages installed here: src/manifest/agents.txt
+	UPDATE_EXPECT=1 $(CARGO) test --quiet --package hafen-agent --lib snapshot_of_agents
 
-test: deps ## all tests; as root the e2e tests too
-	$(CARGO) test --locked --workspace
+test: ## all tests, or those whose names contain ONLY=WORD; without root, those with real clusters are skipped
+	@$(if $(ONLY),:,echo "On two cores the first run builds for about 7 minutes, and the tests take about 13." >&2)
+	@./e2e/deps.sh test
+	@./e2e/test.sh $(ONLY)
 
-demo: deps ## three nodes, one push, one power cut; without root too
+demo: ## three nodes, one push, one power cut; without root too
 	@./e2e/tools/demo/run.sh
 
-db-test: ## ten power cuts each for replicated PostgreSQL, MariaDB, Galera and Redis (DB=redis, ROUNDS=10; as root, minutes)
-	@./e2e/deps.sh databases
-	$(CARGO) test --locked --test cluster databases::replicated_$(DB) -- --ignored --nocapture --test-threads=1
+db-test: deps-databases ## ten power cuts each for replicated PostgreSQL, MariaDB, Galera and Redis (DB=redis, ROUNDS=10; as root, minutes)
+	$(CARGO) test --locked --workspace --test cluster databases::replicated_$(DB) -- --ignored --nocapture --test-threads=1
 
-guest-test: deps ## guests of libvirt: each step of a live move is cut, answers get lost, a drain is timed (as root, minutes)
-	$(CARGO) test --locked --test cluster guests::faults -- --ignored --nocapture --test-threads=1
+guest-test: deps-test ## guests of libvirt: each step of a live move is cut, answers get lost, a drain is timed (as root, minutes)
+	$(CARGO) test --locked --workspace --test cluster guests::faults -- --ignored --nocapture --test-threads=1
+	$(CARGO) test --locked --workspace --bench benchmarks guests:: -- --nocapture --test-threads=1
 
 drbd-test: build ## a guest on DRBD in virtual machines: power cuts, moves and cut links (ROUNDS=10; as root, half an hour)
 	@./e2e/vm/drbd.sh
@@ -57,12 +62,10 @@ watchdog-test: build ## takeover from a virtual machine whose only fencing is it
 fuzz: ## feed the parsers what nobody would write: SECONDS=180 for each target (needs nightly; rustup installs it; not part of test)
 	@./fuzz/run.sh $(or $(SECONDS),180)
 
-chaos: deps ## break a real cluster in every way at once for MINUTES=15 (SEED=, NODES=3 or 5; as root)
-	$(CARGO) build --locked --bin hafen --bin chaos
+chaos: deps-test build ## break a real cluster in every way at once for MINUTES=15 (SEED=, NODES=3 or 5; as root)
 	./target/debug/chaos --minutes $(or $(MINUTES),15) $(if $(SEED),--seed $(SEED)) $(if $(NODES),--nodes $(NODES))
 
-bench: deps ## measure outages, cold start, pushes and the cost at rest (release build, as root)
-	$(CARGO) build --locked --release
+bench: deps-test ## measure outages, cold start, pushes and the cost at rest (release build, as root)
 	$(CARGO) test --locked --release --bench benchmarks -- --nocapture --test-threads=1
 
 bench-growth: ## measure how the time of commands grows with the number of resources (release build)
@@ -84,10 +87,10 @@ conformance-random: ## plan random clusters beside crm_simulate: SEEDS=500 FROM=
 	$(CARGO) build --locked --example conformance_random
 	./target/debug/examples/conformance_random $(or $(SEEDS),500) $(or $(FROM),1) $(or $(KIND),all)
 
-sim: ## simulated clusters under faults: SEEDS=1000 FROM=1; prints the faults that the first broken promise needs
+sim: deps-build ## simulate clusters under faults: SEEDS=1000 FROM=1; prints the faults that the first broken promise needs
 	$(CARGO) run --locked --profile sim --package hafen-sim -- run --seeds $(or $(SEEDS),1000) --from $(or $(FROM),1)
 
-mutants: ## plant every known fault in the code, and check that the simulator finds it
+mutants: deps-build ## plant every known fault in the code, and check that the simulator finds it
 	$(CARGO) run --locked --profile sim --package hafen-sim --features mutants --target-dir target/mutants -- mutants
 
 clean: ## remove what was built

@@ -15,7 +15,7 @@ fn whole(cluster: &Cluster) {
 
 #[test]
 fn bench_outages() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     cluster.push("n1", &with_many_fences(quickstart()), "").ok();
     println!("\n| what | runs | ms: median (least–most) |\n|---|---|---|");
     for leads in [false, true] {
@@ -67,7 +67,7 @@ fn bench_outages() {
 
 #[test]
 fn bench_cold_start() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     let mut times = Vec::new();
     for _ in 0..3 {
         cluster.lab.nodes().iter().for_each(|node| node.off());
@@ -120,7 +120,7 @@ fn starts(cluster: &Cluster) -> Option<(Duration, Duration)> {
 
 #[test]
 fn bench_pushes() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     println!("\n| what | runs | ms: median (least–most) |\n|---|---|---|");
     let mut manifests = quickstart();
     let mut push = |count: usize| {
@@ -159,7 +159,7 @@ fn spent(pid: i32) -> std::collections::BTreeMap<String, (u64, u64)> {
 
 #[test]
 fn bench_at_rest() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     println!("\n| at rest | % of a core | RSS | by thread: %, wake-ups a second |\n|---|---|---|---|");
     // The quickstart has two resources.
     for resources in [3, 103] {

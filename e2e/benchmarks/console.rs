@@ -12,7 +12,7 @@ const REST: Duration = Duration::from_secs(30);
 /// Three of the nodes run. The others are only in git.
 #[test]
 fn bench_console_of_64_nodes_and_2000_resources() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let (mut manifests, node) = (quickstart(), cluster.lab.node("n1"));
     let absent = |n| {
         document(

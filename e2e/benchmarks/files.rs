@@ -12,7 +12,7 @@ const FAILOVERS: usize = 15;
 /// A pair with ten files that all differ by role, beside one without files.
 #[test]
 fn bench_failover_with_files() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let files: String =
         (0..10).map(|n| format!("/etc/pair/{n}: {{ text: \"{{{{ promoted }}}} {{{{ nodes }}}}\" }}, ")).collect();
     let mut manifests = with_many_fences(example("quickstart"));
@@ -55,7 +55,7 @@ fn failover(cluster: &Cluster) -> Duration {
 
 #[test]
 fn bench_plan_of_one_changed_template() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let node = cluster.lab.node("n1");
     let mut manifests: Manifests = example("quickstart");
     manifests.remove("web.yaml");

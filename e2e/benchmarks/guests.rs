@@ -13,7 +13,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
 
 #[test]
 fn bench_ten_guests_are_drained() {
-    let Some(mut hosts) = Hosts::new(", detection: { heartbeat: 500ms, suspectAfter: 20s }") else { return };
+    let mut hosts = Hosts::new(", detection: { heartbeat: 500ms, suspectAfter: 20s }");
     let names: Vec<String> = (0..10).map(|number| format!("g{number}")).collect();
     let all: String = names.iter().map(|name| guest(name, "")).collect();
     hosts.deploy("empty.yaml", "");
@@ -46,7 +46,7 @@ fn bench_ten_guests_are_drained() {
 #[test]
 fn bench_a_guest_runs_again_after_a_power_cut() {
     for settings in ["", ", detection: { profile: Fast }"] {
-        let Some(mut hosts) = Hosts::new(settings) else { return };
+        let mut hosts = Hosts::new(settings);
         hosts.deploy("shop.yaml", &guest("shop", ""));
         let cut = |_| {
             let (host, lab) = (hosts.host_of("shop"), &hosts.cluster.lab);

@@ -16,7 +16,7 @@ fn bench_pacemaker() {
     if !["pacemakerd", "corosync", "cibadmin"].iter().all(|program| Path::new("/usr/sbin").join(program).exists()) {
         return println!("Pacemaker is not measured: `apt-get install pacemaker pacemaker-cli-utils` installs it");
     }
-    let Some(lab) = Lab::new(3) else { return };
+    let lab = Lab::new(3);
     services::prepare_web(&lab);
     lab.set_stack("/opt/lab/pacemaker.sh run");
     lab.nodes().iter().for_each(|node| node.start_daemon());

@@ -26,11 +26,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Nodes that have joined, without manifests. `None` if this machine cannot make a lab.
-    pub fn new(nodes: usize) -> Option<Self> {
-        let lab = Lab::new(nodes)?;
+    /// Nodes that have joined, without manifests.
+    pub fn new(nodes: usize) -> Self {
+        let lab = Lab::new(nodes);
         lab.set_stack(STACK);
-        Some(Self::found_in(lab))
+        Self::found_in(lab)
     }
 
     /// Creates a cluster in a lab whose start command is already set.
@@ -42,12 +42,12 @@ impl Cluster {
 
     /// Like `new`, but systemd is PID 1 of the nodes. Before anything starts, `prepare` may write files and set another
     /// start command.
-    pub fn with_systemd(nodes: usize, prepare: impl FnOnce(&Lab)) -> Option<Self> {
-        let lab = Lab::with_systemd(nodes)?;
+    pub fn with_systemd(nodes: usize, prepare: impl FnOnce(&Lab)) -> Self {
+        let lab = Lab::with_systemd(nodes);
         prepare(&lab);
         let cluster = Self { lab };
         cluster.found();
-        Some(cluster)
+        cluster
     }
 
     fn found(&self) {
@@ -67,21 +67,21 @@ impl Cluster {
     }
 
     /// A cluster to which these manifests were pushed, on n1.
-    pub fn with(nodes: usize, manifests: &Manifests) -> Option<Self> {
-        let cluster = Self::new(nodes)?;
+    pub fn with(nodes: usize, manifests: &Manifests) -> Self {
+        let cluster = Self::new(nodes);
         cluster.push("n1", manifests, "").ok();
-        Some(cluster)
+        cluster
     }
 
     /// A cluster that runs the quickstart. Its web server already answers.
-    pub fn quickstart() -> Option<Self> {
-        let cluster = Self::with(3, &quickstart())?;
+    pub fn quickstart() -> Self {
+        let cluster = Self::with(3, &quickstart());
         cluster.lab.wait_until(SOON, "all nodes vote", || {
             cluster.status("n1").is_some_and(|s| s["voters"].as_array().is_some_and(|voters| voters.len() == 3))
         });
         cluster.lab.wait_until(SOON, "the web server answers", || cluster.served_by().is_some());
         cluster.settle();
-        Some(cluster)
+        cluster
     }
 
     /// Commits these manifests on a node, and pushes them to the same node.
@@ -238,7 +238,7 @@ impl Cluster {
 }
 
 /// A cluster whose nodes have systemd, and have run the shell command `prepare`.
-pub fn with_systemd(nodes: usize, prepare: &str) -> Option<Cluster> {
+pub fn with_systemd(nodes: usize, prepare: &str) -> Cluster {
     Cluster::with_systemd(nodes, |lab| {
         lab.set_stack(STACK);
         lab.nodes().iter().for_each(|node| _ = node.sh(prepare).ok());

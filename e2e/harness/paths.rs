@@ -13,3 +13,11 @@ pub fn hafen_binary() -> Option<PathBuf> {
     let this = std::env::current_exe().ok()?;
     this.ancestors().skip(1).take(2).map(|directory| directory.join("hafen")).find(|binary| binary.is_file())
 }
+
+/// The path of a tool that `make deps` installs into `target`. Panics if it is missing.
+#[track_caller]
+pub fn installed_tool(path: &str) -> PathBuf {
+    let path = repository_path("target").join(path);
+    assert!(path.exists(), "{} is missing: `make deps` installs it", path.display());
+    path
+}

@@ -40,6 +40,7 @@ fn act(args: &[String]) -> Result<ExitCode, String> {
         return Err(format!("{wrong} nodes: 2 to {} can be had", lab::NODES_MAX));
     }
     let total = Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())?;
+    lab::check_host()?;
     let begin = Instant::now();
     for number in 0.. {
         let left = total.saturating_sub(begin.elapsed());
@@ -50,7 +51,7 @@ fn act(args: &[String]) -> Result<ExitCode, String> {
         let seed = seed.map_or_else(chaos::fresh_seed, |seed| seed + number);
         eprintln!("seed {seed}, {nodes} nodes …");
         let settings = chaos::Settings { seed, nodes, length: ONE_RUN.min(left) };
-        let report = chaos::run(settings).ok_or("no lab can be made here")?;
+        let report = chaos::run(settings);
         print!("{}", report.text());
         if report.violation.is_some() {
             return Ok(ExitCode::FAILURE);

@@ -73,11 +73,11 @@ fn hold(words: &[&str]) -> Result<ExitCode, String> {
     if (words[0] == "run") == program.is_empty() {
         return Err(USAGE.into());
     }
-    let made = match init {
+    lab::check_host()?;
+    let lab = match init {
         Init::Plain => Lab::new(nodes),
         Init::Systemd => Lab::with_systemd(nodes),
     };
-    let lab = made.ok_or("no lab can be made here")?;
     if let Some(command) = stack {
         lab.set_stack(command);
         lab.nodes().iter().for_each(|node| node.start_daemon());

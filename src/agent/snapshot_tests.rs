@@ -2,7 +2,7 @@
 //!
 //! `make agents` writes `src/manifest/agents.txt` from the agents of `resource-agents` and `fence-agents`. If the same
 //! package versions are installed, the agents must print what the snapshot contains. With other versions there is
-//! nothing to compare.
+//! nothing to compare, and `make test` skips this test.
 
 use super::catalogue::catalogue;
 use hafen_manifest::bundled;
@@ -62,6 +62,7 @@ async fn the_snapshot_of_agents_is_what_the_packages_of_its_version_say() {
         std::fs::write(&path, bundled::write(&said)).unwrap();
         return;
     }
+    assert!(!names.is_empty(), "the installed agents are not those of {:?}", bundled::packages());
     // On a busy machine some agents may not answer in time. The answers that do arrive must match.
     assert!(said.len() * 2 >= names.len(), "{} of {} agents answered", said.len(), names.len());
     let stored = std::fs::read_to_string(&path).unwrap();

@@ -362,7 +362,7 @@ impl Systemd {
         if let Some(bus) = kept.as_ref().filter(|bus| !bus.is_closed()) {
             return Ok(bus.clone());
         }
-        if !Path::new(UNITS_AT_RUN_TIME).is_dir() {
+        if !self.units.is_dir() {
             return Err(Trouble::Absent("systemd is not running on this node, so it can run no systemd unit".into()));
         }
         let bus = Connection::system()
@@ -559,22 +559,32 @@ mod tests {
         assert!(!drop_in("a.socket").contains("[Service]"));
     }
 
-    /// Runs only without systemd, and checks the error text. The two tests below need a real systemd.
     #[tokio::test]
     async fn without_systemd_the_answer_says_so() {
-        if Path::new(UNITS_AT_RUN_TIME).is_dir() {
-            return;
-        }
-        let (status, words) = Systemd::new().act(ActionKind::Start, "nginx", Duration::from_secs(5)).await;
+        let systemd = Systemd { units: "/nonexistent".into(), ..Systemd::new() };
+        let (status, words) = systemd.act(ActionKind::Start, "nginx", Duration::from_secs(5)).await;
         assert_eq!(status, ExecStatus::NotInstalled);
         assert!(words.starts_with("systemd is not running on this node"), "{words}");
     }
 
+    /// The tests with real units write unit files and enable them, so they run on a node of the lab, not on this host.
+    #[test]
+    fn as_root_real_units_run_on_a_lab_node() {
+        let lab = hafen_harness::lab::Lab::with_systemd(1);
+        fs::copy(std::env::current_exe().unwrap(), lab.shared().join("tests")).unwrap();
+        let command = "/srv/shared/tests systemd::tests::a_real_unit --ignored --test-threads=1";
+        let output = lab.node("n1").sh_for(command, Duration::from_secs(120)).ok();
+        assert!(output.contains("2 passed"), "{output}");
+    }
+
+    fn assert_is_lab_node() {
+        assert!(Path::new("/.hafen-lab-root").exists(), "this test must not change the units of a real host");
+    }
+
     #[tokio::test]
+    #[ignore = "run by `as_root_real_units_run_on_a_lab_node`"]
     async fn a_real_unit_is_run() {
-        if !Path::new(UNITS_AT_RUN_TIME).is_dir() || !nix::unistd::geteuid().is_root() {
-            return;
-        }
+        assert_is_lab_node();
         let unit = format!("hafen-test-{}.service", std::process::id());
         let file = Path::new(UNITS_AT_RUN_TIME).join(&unit);
         fs::write(&file, "[Service]\nExecStart=/bin/sleep 1000\nRestart=always\nRestartSec=100ms\n").unwrap();
@@ -605,10 +615,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "run by `as_root_real_units_run_on_a_lab_node`"]
     async fn a_real_unit_that_hangs_times_out_and_one_that_is_enabled_bans_the_node() {
-        if !Path::new(UNITS_AT_RUN_TIME).is_dir() || !nix::unistd::geteuid().is_root() {
-            return;
-        }
+        assert_is_lab_node();
         let unit = format!("hafen-test-hang-{}.service", std::process::id());
         let file = Path::new(UNITS_AT_RUN_TIME).join(&unit);
         let text = "[Service]\nType=notify\nExecStart=/bin/sleep 1000\n[Install]\nWantedBy=multi-user.target\n";

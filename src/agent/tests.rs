@@ -46,11 +46,6 @@ impl Bench {
         self.runner.run(request(kind, instance.clone(), resource.clone(), None)).await
     }
 
-    fn has_cgroups(&self) -> bool {
-        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-        nix::unistd::geteuid().is_root() && mounts.contains(" - cgroup2 ")
-    }
-
     fn read(&self, name: &str) -> String {
         fs::read_to_string(self.folder.path().join(name)).unwrap_or_default().trim().to_owned()
     }
@@ -99,10 +94,7 @@ async fn the_real_stateful_is_promoted_and_sets_its_score_through_the_shims() {
 }
 
 #[tokio::test]
-async fn the_real_address_comes_and_goes_and_has_no_death() {
-    if !nix::unistd::geteuid().is_root() {
-        return;
-    }
+async fn as_root_the_real_address_comes_and_goes_and_has_no_death() {
     let mut bench = Bench::new();
     let space = format!("hafen-agent-{}", std::process::id());
     let ip = |args: &str| {
@@ -169,11 +161,8 @@ fn kill(pid: &str) {
 }
 
 #[tokio::test]
-async fn the_death_of_a_main_process_is_told_at_once_although_workers_live() {
+async fn as_root_the_death_of_a_main_process_is_told_at_once_although_workers_live() {
     let mut bench = Bench::new();
-    if !bench.has_cgroups() {
-        return;
-    }
     bench.agent("service", SERVICE);
     let (service, instance) = (resource("ocf:test:service", &[]), InstanceId::plain("svc"));
     assert_eq!(bench.run(ActionKind::Start, &instance, &service).await.status, ExecStatus::Exited(0));
@@ -199,11 +188,8 @@ async fn the_death_of_a_main_process_is_told_at_once_although_workers_live() {
 }
 
 #[tokio::test]
-async fn a_stop_is_no_death_and_an_adopted_instance_is_watched() {
+async fn as_root_a_stop_is_no_death_and_an_adopted_instance_is_watched() {
     let mut bench = Bench::new();
-    if !bench.has_cgroups() {
-        return;
-    }
     bench.agent("service", SERVICE);
     let (service, instance) = (resource("ocf:test:service", &[]), InstanceId::numbered("svc", 2));
     bench.run(ActionKind::Start, &instance, &service).await;

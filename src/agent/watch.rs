@@ -235,11 +235,11 @@ mod tests {
     use std::process::Command;
 
     #[tokio::test]
-    async fn an_emptied_cgroup_is_told_by_the_kernel() {
+    async fn as_root_an_emptied_cgroup_is_told_by_the_kernel() {
         let key = tempfile::tempdir().unwrap();
         let cgroups = Cgroups::find(None, key.path());
         let instance = InstanceId::plain("emptied");
-        let Some(mut place) = cgroups.place(&instance, ActionKind::Start) else { return };
+        let mut place = cgroups.place(&instance, ActionKind::Start).expect("this test needs root and cgroup v2");
         let folder = cgroups.run_folder(&instance).unwrap();
         assert!(Targets::of(&folder).is_none(), "nothing to watch in an empty one");
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();

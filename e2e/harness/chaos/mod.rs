@@ -64,9 +64,9 @@ pub struct Report {
     pub kept: Option<PathBuf>,
 }
 
-/// Runs the test once. `None` if this machine cannot make a lab.
-pub fn run(settings: Settings) -> Option<Report> {
-    let lab = Lab::new(settings.nodes)?;
+/// Runs the test once.
+pub fn run(settings: Settings) -> Report {
+    let lab = Lab::new(settings.nodes);
     faults::prepare(&lab);
     let cluster = Cluster::found_in(lab);
     let lab = &cluster.lab;
@@ -93,7 +93,7 @@ pub fn run(settings: Settings) -> Option<Report> {
     let violation = seen.violations.first().cloned().or(problem);
     let kept = violation.as_ref().map(|why| keep(lab, settings, why, &seen));
     let (answers, acknowledged) = (operator.answers.clone(), operator.acknowledged());
-    Some(Report { settings, violation, faults, seen, answers, acknowledged, recovered_after, kept })
+    Report { settings, violation, faults, seen, answers, acknowledged, recovered_after, kept }
 }
 
 struct SetOnDrop<'f>(&'f AtomicBool);

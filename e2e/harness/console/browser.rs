@@ -2,7 +2,7 @@
 
 use crate::cluster::SOON;
 use crate::lab::Lab;
-use crate::paths::repository_path;
+use crate::paths::installed_tool;
 use base64::Engine as _;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -161,7 +161,7 @@ impl<'a> Browser<'a> {
     /// schemes, and saves pictures.
     #[track_caller]
     pub fn inspect(&self, name: &str) {
-        let axe = std::fs::read_to_string(repository_path("target/axe.min.js")).expect("`make deps` fetches axe");
+        let axe = std::fs::read_to_string(installed_tool("axe.min.js")).expect("it is text");
         self.run(&axe);
         let shots = std::env::var("CONSOLE_SHOTS").ok();
         let looks = [(390, "light"), (1024, "light"), (1024, "dark"), (1440, "dark"), (390, "dark"), (1440, "light")];

@@ -34,8 +34,8 @@ pub fn guest(name: &str, more: &str) -> String {
 
 impl Hosts {
     /// Three hosts without guests. `settings`: more fields of the Cluster.
-    pub fn new(settings: &str) -> Option<Self> {
-        let lab = Lab::new(3)?;
+    pub fn new(settings: &str) -> Self {
+        let lab = Lab::new(3);
         let here = repository_path("e2e/harness/guests");
         for file in ["host.sh", "virsh"] {
             std::fs::copy(here.join(file), lab.shared().join(file)).expect("it can be copied");
@@ -56,7 +56,7 @@ impl Hosts {
         edit(&mut manifests, "cluster.yaml", "spec: {}", &format!("spec: {{ {images}, {hosts}{settings} }}"));
         edit(&mut manifests, "nodes.yaml", "  fencing:", "  capacity: { memory: 2048 }\n  fencing:");
         ["n1", "n2", "n3"].iter().for_each(|node| until(&cluster, node, "virsh capabilities"));
-        Some(Self { cluster, manifests })
+        Self { cluster, manifests }
     }
 
     /// Pushes with this file, and waits until the cluster has followed.

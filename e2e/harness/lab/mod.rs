@@ -51,7 +51,8 @@ pub const NODES_MAX: usize = 5;
 /// How many log lines to print per node when a test fails: enough for one failover.
 const LOG_TAIL_LINES: usize = 60;
 
-/// A test process runs only one lab at a time, because two cores are too slow for the timing of two clusters.
+/// A test process runs only one lab at a time, because `cargo test` would start one for each processor. Under
+/// nextest every test is a process, and `.config/nextest.toml` limits them.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 static LABS_MADE: AtomicU32 = AtomicU32::new(0);
 
@@ -86,26 +87,21 @@ struct World {
 }
 
 impl Lab {
-    /// Starts `nodes` nodes that run nothing yet. If this machine cannot make a lab, prints the reason on stderr and
-    /// returns `None`. The test then returns, and libtest counts it as passed.
-    pub fn new(nodes: usize) -> Option<Lab> {
+    /// Starts `nodes` nodes that run nothing yet. Panics if this machine cannot make a lab; see [`check_host`].
+    pub fn new(nodes: usize) -> Lab {
         Lab::with_init(nodes, Init::Plain)
     }
 
     /// Like `new`, with systemd as PID 1 of every node.
-    pub fn with_systemd(nodes: usize) -> Option<Lab> {
-        if !Path::new("/lib/systemd/systemd").exists() {
-            eprintln!("skipped: needs systemd installed");
-            return None;
-        }
+    pub fn with_systemd(nodes: usize) -> Lab {
+        assert!(Path::new("/lib/systemd/systemd").exists(), "the lab needs systemd (see `make deps`)");
         Lab::with_init(nodes, Init::Systemd)
     }
 
-    fn with_init(nodes: usize, init: Init) -> Option<Lab> {
+    fn with_init(nodes: usize, init: Init) -> Lab {
         assert!((1..=NODES_MAX).contains(&nodes), "a lab has 1 to {NODES_MAX} nodes, not {nodes}");
-        if let Err(reason) = lab_possible() {
-            eprintln!("skipped: {reason}");
-            return None;
+        if let Err(reason) = check_host() {
+            panic!("{reason}");
         }
         let turn = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         wipe();
@@ -144,7 +140,7 @@ impl Lab {
                 });
             }
         });
-        Some(lab)
+        lab
     }
 
     /// The node called `name`. Panics if there is none.
@@ -402,21 +398,21 @@ fn script(name: &str) -> PathBuf {
 }
 
 /// Checks that this process is root and that the tools for a lab are installed.
-fn lab_possible() -> Result<(), String> {
+pub fn check_host() -> Result<(), String> {
     if !nix::unistd::geteuid().is_root() {
-        return Err("needs root".into());
+        return Err("the lab needs root".into());
     }
     for tool in ["ip", "nft", "unshare", "nsenter", "setsid", "perl"] {
         let found = ["/usr/sbin", "/usr/bin"].iter().any(|dir| Path::new(dir).join(tool).exists());
         if !found {
-            return Err(format!("needs `{tool}` (see `make deps`)"));
+            return Err(format!("the lab needs `{tool}` (see `make deps`)"));
         }
     }
     let tried = Command::new("unshare").args(["-m", "-n", "-p", "-u", "-i", "-C", "--fork", "true"]).output();
     match tried {
         Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(format!("needs namespaces: {}", String::from_utf8_lossy(&output.stderr).trim())),
-        Err(error) => Err(format!("needs namespaces: {error}")),
+        Ok(output) => Err(format!("the lab needs namespaces: {}", String::from_utf8_lossy(&output.stderr).trim())),
+        Err(error) => Err(format!("the lab needs namespaces: {error}")),
     }
 }
 

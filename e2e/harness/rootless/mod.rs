@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -26,10 +26,10 @@ const SH_TIMEOUT: Duration = Duration::from_secs(30);
 /// hafen's usual port, and alternatives if another program uses it.
 const NODE_PORTS: std::ops::Range<u16> = 7443..7463;
 const WEB_PORTS: std::ops::Range<u16> = 8080..8100;
-/// How many tests may use such machines at the same time.
-const AT_ONCE: usize = 4;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
-const WEB_ADDRESS: &str = "127.0.0.100";
+const WEB_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 100);
+/// Whoever listens on a node port of this address has reserved that port and its web port.
+const RESERVATION_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 99);
 
 static MADE: AtomicU32 = AtomicU32::new(0);
 
@@ -39,6 +39,7 @@ pub struct Rootless {
     node_port: u16,
     web_port: u16,
     janitor: Child,
+    _reservation: TcpListener,
 }
 
 impl Rootless {
@@ -50,12 +51,8 @@ impl Rootless {
                 return Err(format!("needs `{tool}`"));
             }
         }
-        let addresses: Vec<IpAddr> = (1..=3).map(|last| IpAddr::from([127, 0, 0, last])).collect();
         let number = MADE.fetch_add(1, Ordering::SeqCst);
-        // Tests that run at the same time must not choose the same port.
-        let own = |ports: std::ops::Range<u16>| ports.skip(number as usize % AT_ONCE).step_by(AT_ONCE);
-        let node_port = own(NODE_PORTS).find(|port| addresses.iter().all(|address| is_free(*address, *port)));
-        let web_port = own(WEB_PORTS).find(|port| is_free(IpAddr::from([127, 0, 0, 100]), *port));
+        let (node_port, web_port, reservation) = reserve_ports().ok_or("no ports are free on 127.0.0.0/8")?;
         let binary = hafen_binary().ok_or("needs the program: `cargo build`")?;
         let root = std::env::temp_dir();
         let dir = root.join(format!("hafen-demo.{}.{number}", std::process::id()));
@@ -67,12 +64,7 @@ impl Rootless {
             .map_err(|error| format!("failed to run janitor.sh: {error}"))?;
         // Create the folder only after the janitor runs, so that it is removed in any case.
         fs::create_dir(&dir).map_err(|error| format!("failed to make {}: {error}", dir.display()))?;
-        let made = Self {
-            dir,
-            node_port: node_port.ok_or("no port is free on 127.0.0.1 to 127.0.0.3")?,
-            web_port: web_port.ok_or("no port is free on 127.0.0.100")?,
-            janitor,
-        };
+        let made = Self { dir, node_port, web_port, janitor, _reservation: reservation };
         made.furnish(&binary).map_err(|error| format!("failed to fill {}: {error}", made.dir.display()))?;
         Ok(made)
     }
@@ -185,7 +177,20 @@ impl Drop for Rootless {
     }
 }
 
-fn is_free(address: IpAddr, port: u16) -> bool {
+/// Chooses a free port for the nodes and one for the web server. Tests in other processes choose other ports as long
+/// as the returned listener is open.
+fn reserve_ports() -> Option<(u16, u16, TcpListener)> {
+    for (node_port, web_port) in NODE_PORTS.zip(WEB_PORTS) {
+        let Ok(reservation) = TcpListener::bind((RESERVATION_ADDRESS, node_port)) else { continue };
+        let nodes_are_free = (1..=3).all(|last| is_free(Ipv4Addr::new(127, 0, 0, last), node_port));
+        if nodes_are_free && is_free(WEB_ADDRESS, web_port) {
+            return Some((node_port, web_port, reservation));
+        }
+    }
+    None
+}
+
+fn is_free(address: Ipv4Addr, port: u16) -> bool {
     TcpListener::bind((address, port)).is_ok() && UdpSocket::bind((address, port)).is_ok()
 }
 

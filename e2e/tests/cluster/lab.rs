@@ -12,7 +12,7 @@ const VIP: &str = "10.77.0.100";
 
 #[test]
 fn nodes_boot_and_see_each_other_on_both_networks() {
-    let Some(lab) = Lab::new(3) else { return };
+    let lab = Lab::new(3);
     let begin = Instant::now();
     lab.node("n1").off();
     let off = begin.elapsed();
@@ -32,7 +32,7 @@ fn nodes_boot_and_see_each_other_on_both_networks() {
 
 #[test]
 fn a_node_has_its_own_processes_files_devices_and_cgroup() {
-    let Some(lab) = Lab::new(1) else { return };
+    let lab = Lab::new(1);
     let node = lab.node("n1");
     assert_eq!(node.sh("cat /proc/1/comm").ok(), "init.sh");
     assert_eq!(node.sh("ls -d /boot /home/* /old/* /dev/watchdog* 2>/dev/null").stdout, "");
@@ -49,7 +49,7 @@ fn a_node_has_its_own_processes_files_devices_and_cgroup() {
 
 #[test]
 fn a_power_cut_kills_everything_keeps_the_disk_and_changes_the_boot() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     let node = lab.node("n1");
     serve_name(&lab, "n1");
     lab.wait_until(Duration::from_secs(5), "n1 answers", || lab.client_http(VIP).as_deref() == Ok("n1"));
@@ -74,7 +74,7 @@ fn a_power_cut_kills_everything_keeps_the_disk_and_changes_the_boot() {
 
 #[test]
 fn a_stack_starts_at_power_on_and_lives_and_dies_on_its_own() {
-    let Some(lab) = Lab::new(1) else { return };
+    let lab = Lab::new(1);
     let node = lab.node("n1");
     node.set_stack("bash -c 'trap \"echo stopped; exit\" TERM; echo started on $(cat $HAFEN_BOOT_ID_FILE); while :; do sleep 0.01; done'");
     assert_eq!(node.daemon_pid(), None);
@@ -112,7 +112,7 @@ fn a_stack_starts_at_power_on_and_lives_and_dies_on_its_own() {
 
 #[test]
 fn cables_and_cuts_separate_exactly_what_they_name() {
-    let Some(lab) = Lab::new(3) else { return };
+    let lab = Lab::new(3);
     let at = |name: &str, link| lab.node(name).address(link);
     lab.node("n1").set_cable(Link::Eth0, Cable::Pulled);
     assert!(!reaches(&lab, "n2", &at("n1", Link::Eth0)));
@@ -135,7 +135,7 @@ fn cables_and_cuts_separate_exactly_what_they_name() {
 
 #[test]
 fn the_fence_agent_switches_power_and_reports_it() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     let (n1, n2) = (lab.node("n1"), lab.node("n2"));
     assert!(n1.sh("fence_lab -o metadata").ok().contains("delay_ms"));
     assert_eq!(n1.sh("echo action=list | fence_lab").ok(), "n1,\nn2,");
@@ -158,7 +158,7 @@ fn the_fence_agent_switches_power_and_reports_it() {
 
 #[test]
 fn a_pdu_fails_hangs_lies_and_sticks_when_told() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     let n2 = lab.node("n2");
     lab.set_pdu("pdu-a", PduMode::Fails);
     assert_eq!(fence(&lab, "action=off plug=n2"), Some(1));
@@ -185,7 +185,7 @@ fn a_pdu_fails_hangs_lies_and_sticks_when_told() {
 
 #[test]
 fn the_prober_and_the_observer_measure_a_move_of_the_address() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     serve_name(&lab, "n1");
     serve_name(&lab, "n2");
     lab.node("n2").sh(&format!("ip addr del {VIP}/24 dev eth0")).ok();
@@ -210,7 +210,7 @@ fn the_prober_and_the_observer_measure_a_move_of_the_address() {
 
 #[test]
 fn a_database_on_shared_storage_starts_stops_and_is_seen_when_it_runs_twice() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     let n1 = lab.node("n1");
     services::prepare_mariadb(&lab);
     let watch = lab.watch_directory("mariadbd", "mysql");
@@ -242,7 +242,7 @@ fn a_database_on_shared_storage_starts_stops_and_is_seen_when_it_runs_twice() {
 #[test]
 fn a_node_may_have_systemd_as_pid_1_with_units_and_d_bus() {
     let begin = Instant::now();
-    let Some(lab) = Lab::with_systemd(2) else { return };
+    let lab = Lab::with_systemd(2);
     eprintln!("two nodes with systemd up after {:?}", begin.elapsed());
     let n1 = lab.node("n1");
     assert_eq!(n1.sh("cat /proc/1/comm").ok(), "systemd");
@@ -263,7 +263,7 @@ fn a_node_may_have_systemd_as_pid_1_with_units_and_d_bus() {
 
 #[test]
 fn a_lab_leaves_nothing_behind() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     let dir = lab.dir().to_owned();
     let name = dir.file_name().expect("has one").to_string_lossy().into_owned();
     let pids: Vec<i32> = lab.nodes().iter().filter_map(|node| node.pid()).collect();

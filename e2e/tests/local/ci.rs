@@ -9,7 +9,7 @@
 use hafen::manifest::{SourceFile, bundled, listing, load};
 use hafen::model::{AgentCatalogue, Revision};
 use hafen::state::{State, StateDocument, Target, target::spec_to_chunks};
-use hafen_harness::paths::repository_path;
+use hafen_harness::paths::{installed_tool, repository_path};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -25,27 +25,17 @@ const MAIL: [(&str, &str); 4] = [
     ("GIT_COMMITTER_EMAIL", "a@x"),
 ];
 
-/// The path of a tool that `make deps` installs. If it is missing, prints that the test is skipped.
-fn tool(path: &str) -> Option<PathBuf> {
-    let path = repository_path("target").join(path);
-    let there = path.exists();
-    if !there {
-        eprintln!("skipped: `make deps` installs {}", path.display());
-    }
-    there.then_some(path)
-}
-
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// Reads a recipe's YAML as JSON.
-fn recipe(name: &str) -> Option<Value> {
-    let python = tool("schema-lab/bin/python")?;
+fn recipe(name: &str) -> Value {
+    let python = installed_tool("schema-lab/bin/python");
     let read = "import json, sys, ruamel.yaml; print(json.dumps(ruamel.yaml.YAML(typ='safe', pure=True).load(open(sys.argv[1]))))";
     let output = Command::new(python).args(["-c", read]).arg(repository_path("docs/ci").join(name)).output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
-    Some(serde_json::from_slice(&output.stdout).unwrap())
+    serde_json::from_slice(&output.stdout).unwrap()
 }
 
 /// A repository of manifests with its origin, and a folder for the programs and files that the host provides.
@@ -206,7 +196,7 @@ fn moved() -> String {
 
 #[test]
 fn the_workflow_passes_what_is_good_and_says_what_a_push_would_do() {
-    let Some(workflow) = recipe("github.yml") else { return };
+    let workflow = recipe("github.yml");
     let repository = Repository::new(SERVICE).with_state();
     let ran = github(&repository, &workflow, &[]);
     assert_eq!(failed(&ran), []);
@@ -226,7 +216,7 @@ fn the_workflow_passes_what_is_good_and_says_what_a_push_would_do() {
 
 #[test]
 fn the_workflow_plans_nothing_where_nobody_says_how_the_cluster_is() {
-    let Some(workflow) = recipe("github.yml") else { return };
+    let workflow = recipe("github.yml");
     let repository = Repository::new(SERVICE);
     let ran = github(&repository, &workflow, &[]);
     assert_eq!(failed(&ran), []);
@@ -235,7 +225,7 @@ fn the_workflow_plans_nothing_where_nobody_says_how_the_cluster_is() {
 
 #[test]
 fn the_workflow_stops_what_is_wrong_and_tells_it_from_what_it_cannot_read() {
-    let Some(workflow) = recipe("github.yml") else { return };
+    let workflow = recipe("github.yml");
     let repository = Repository::new(&SERVICE.replace("cidr_netmask", "cidr_netmsk"));
     let ran = github(&repository, &workflow, &[]);
     assert_eq!(failed(&ran), [("Check", 1)]);
@@ -297,7 +287,7 @@ fn junit(report: &str) -> (usize, usize) {
 
 #[test]
 fn the_template_writes_reports_that_say_what_is_wrong_and_plans_without_credentials() {
-    let Some(template) = recipe("gitlab.yml") else { return };
+    let template = recipe("gitlab.yml");
     let repository = Repository::new(SERVICE).with_state();
     let ran = gitlab(&repository, &template, &[]);
     assert_eq!((ran.len(), failed(&ran)), (3, vec![]));
@@ -325,7 +315,7 @@ fn the_template_writes_reports_that_say_what_is_wrong_and_plans_without_credenti
 
 #[test]
 fn the_hosts_own_schemas_know_the_recipes() {
-    let Some(program) = tool("schema-lab/bin/check-jsonschema") else { return };
+    let program = installed_tool("schema-lab/bin/check-jsonschema");
     for (schema, file) in [("github-workflows", "docs/ci/github.yml"), ("gitlab-ci", "docs/ci/gitlab.yml")] {
         let check = |path: &Path| {
             Command::new(&program).args(["--builtin-schema", &format!("vendor.{schema}")]).arg(path).output().unwrap()
@@ -372,7 +362,7 @@ fn the_hook_of_git_looks_at_what_is_staged() {
 
 #[test]
 fn pre_commit_itself_runs_the_hook() {
-    let Some(program) = tool("ci-lab/bin/pre-commit") else { return };
+    let program = installed_tool("ci-lab/bin/pre-commit");
     let repository = Repository::new(SERVICE);
     std::os::unix::fs::symlink(&program, repository.path("bin/pre-commit")).unwrap();
     // A copy of this repository for pre-commit to clone. It only needs the list of hooks.

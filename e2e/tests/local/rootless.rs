@@ -56,10 +56,7 @@ fn push(demo: &Rootless, edit: impl Fn(String) -> String) {
 
 #[test]
 fn without_root_a_killed_node_is_fenced_its_service_moves_and_it_comes_back() {
-    let demo = match Rootless::new() {
-        Ok(demo) => demo,
-        Err(reason) => return eprintln!("skipped: {reason}"),
-    };
+    let demo = Rootless::new().unwrap();
     found(&demo);
 
     let probe = Probe::local(&demo.web(), ProbeKind::Http);
@@ -92,10 +89,7 @@ fn membership(demo: &Rootless, node: &str) -> Option<String> {
 
 #[test]
 fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
-    let demo = match Rootless::new() {
-        Ok(demo) => demo,
-        Err(reason) => return eprintln!("skipped: {reason}"),
-    };
+    let demo = Rootless::new().unwrap();
     found(&demo);
     let all_vote = || online(&demo, "n1") == 3 && status(&demo, "n1")["voters"].as_array().map(Vec::len) == Some(3);
     wait_until("all vote", all_vote);
@@ -135,10 +129,7 @@ fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
 
 #[test]
 fn nodes_move_to_new_addresses_by_a_push_and_all_at_once_without_one() {
-    let demo = match Rootless::new() {
-        Ok(demo) => demo,
-        Err(reason) => return eprintln!("skipped: {reason}"),
-    };
+    let demo = Rootless::new().unwrap();
     found(&demo);
     wait_until("all are online", || online(&demo, "n1") == 3);
     push(&demo, |text| text.replace("[127.0.0.3]", "[127.0.0.13]"));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hafen_harness::lab::{Lab, Link, Output, Probe, ProbeKind, http_get, services};
+use hafen_harness::lab::{Lab, Link, Output, Probe, ProbeKind, check_host, http_get, services};
 use hafen_harness::rootless::Rootless;
 use hafen_harness::{cluster, manifests};
 
@@ -36,12 +36,15 @@ pub trait Stage {
 /// The best surroundings that this machine allows.
 pub fn open(rootless: bool) -> Option<Box<dyn Stage>> {
     if !rootless && nix::unistd::geteuid().is_root() {
-        if let Some(lab) = Lab::new(3) {
-            lab.set_stack(cluster::STACK);
-            services::prepare_web(&lab);
-            return Some(Box::new(lab));
+        match check_host() {
+            Ok(()) => {
+                let lab = Lab::new(3);
+                lab.set_stack(cluster::STACK);
+                services::prepare_web(&lab);
+                return Some(Box::new(lab));
+            }
+            Err(reason) => println!("Machines cannot be made here ({reason}), so the demo does what works without.\n"),
         }
-        println!("Machines cannot be made here (the reason is above), so the demo does what works without.\n");
     }
     let made = Rootless::new().inspect_err(|error| eprintln!("error: {error}")).ok()?;
     Some(Box::new(made))

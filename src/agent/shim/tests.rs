@@ -204,10 +204,7 @@ fn every_tool_that_an_agent_calls_is_answered_or_the_agent_is_refused() {
     ];
     let (mut calls, mut unanswered) = (0, Vec::new());
     for (provider, folder) in folders {
-        let Ok(files) = fs::read_dir(&folder) else {
-            eprintln!("skipped: `make deps` installs {}", folder.display());
-            continue;
-        };
+        let files = fs::read_dir(&folder).expect("`make deps` installs the agents");
         for file in files.flatten() {
             let agent = format!("ocf:{provider}:{}", file.file_name().display());
             if hafen_model::known_agents::needs_pacemaker(&agent).is_some() {

@@ -10,11 +10,7 @@ const DIRECTORY: &str = "HAFEN_TEST_TINY_DISK";
 
 /// Runs the test `on_a_tiny_disk` in a namespace in which no other process sees the mount.
 #[test]
-fn a_full_disk_is_named_and_leaves_nothing_behind() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: mounting needs root");
-        return;
-    }
+fn as_root_a_full_disk_is_named_and_leaves_nothing_behind() {
     let directory = tempfile::tempdir().unwrap();
     let script = "mount -t tmpfs -o size=2m hafen-test \"$HAFEN_TEST_TINY_DISK\" && exec \"$@\"";
     let output = Command::new("unshare")

@@ -10,7 +10,7 @@ const LENGTH: Duration = Duration::from_secs(60);
 #[test]
 fn a_minute_of_everything_at_once_exceeds_no_limit_and_loses_no_acknowledged_write() {
     let settings = Settings { seed: 4, nodes: 3, length: LENGTH };
-    let Some(report) = run(settings) else { return };
+    let report = run(settings);
     eprint!("{}", report.text());
     assert_eq!(report.violation, None);
     assert!(report.faults.values().sum::<usize>() > 10 && report.seen.starts > 10, "nothing happened");

@@ -17,7 +17,7 @@ fn web_pids(cluster: &Cluster, node: &str) -> String {
 
 #[test]
 fn a_daemon_that_is_killed_or_replaced_disturbs_no_service() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     let lab = &cluster.lab;
     let active = cluster.served_by().expect("served");
     let other = cluster.other_than(&active);
@@ -147,7 +147,7 @@ fn slow_runs(lab: &Lab, node: &str) -> usize {
 
 #[test]
 fn an_operation_whose_end_the_daemon_did_not_see_is_settled() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let lab = &cluster.lab;
     prepare_slow(lab);
     let watch = lab.watch_directory("sleep", "slow");
@@ -182,7 +182,7 @@ fn an_operation_whose_end_the_daemon_did_not_see_is_settled() {
 
 #[test]
 fn a_silent_daemon_is_fenced_and_a_planned_restart_is_waited_for() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     let lab = &cluster.lab;
     let active = cluster.served_by().expect("served");
     let other = cluster.other_than(&active);
@@ -227,7 +227,7 @@ fn served_within(cluster: &Cluster, what: &str) -> Duration {
 
 #[test]
 fn nodes_are_rebooted_one_by_one_and_all_at_once() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let lab = &cluster.lab;
     let mut manifests = quickstart();
     let text = manifests.get_mut("cluster.yaml").expect("it has one");
@@ -297,7 +297,7 @@ fn nodes_are_rebooted_one_by_one_and_all_at_once() {
 
 #[test]
 fn a_node_that_was_away_catches_up() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     let lab = &cluster.lab;
     let away = neither(&cluster, &[&cluster.served_by().expect("served")]);
     let other = cluster.other_than(&away);

@@ -36,7 +36,7 @@ fn last_words(cluster: &Cluster, node: &Node<'_>, mut act: impl FnMut()) -> Stri
 
 #[test]
 fn disk_that_is_full_or_read_only_stops_its_node_with_words_and_loses_nothing() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     let lab = &cluster.lab;
     let active = cluster.served_by().expect("served");
     let name = neither(&cluster, &[&active]);
@@ -82,7 +82,7 @@ fn disk_that_is_full_or_read_only_stops_its_node_with_words_and_loses_nothing() 
 
 #[test]
 fn disk_that_was_restored_from_a_copy_is_refused_with_what_to_do() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     let lab = &cluster.lab;
     let active = cluster.served_by().expect("served");
     let name = neither(&cluster, &[&active]);

@@ -29,7 +29,7 @@ fn wait_for_all(cluster: &Cluster, victim: &str) {
 
 #[test]
 fn a_power_cut_of_the_active_node_moves_the_service_and_the_node_comes_back() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     for round in 0..2 {
         let victim = cluster.served_by().expect("served");
         let led = cluster.leader(&cluster.other_than(&victim)).as_deref() == Some(&victim);
@@ -120,7 +120,7 @@ fn a_node_that_is_heard_and_hears_nobody_is_fenced(cluster: &Cluster) {
 
 #[test]
 fn the_cut_of_one_link_is_noticed_by_the_status_and_by_nobody_else() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     let active = cluster.served_by().expect("served");
     let other = cluster.other_than(&active);
     for link in Link::BOTH {
@@ -154,7 +154,7 @@ fn the_cut_of_one_link_is_noticed_by_the_status_and_by_nobody_else() {
 
 #[test]
 fn a_killed_service_is_recovered_in_place_and_moves_at_the_threshold() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     let active = cluster.served_by().expect("served");
     for kill in ["kill -9 $(cat /run/nginx.pid)", "kill -9 $(pgrep -x nginx)"] {
         let gap = cluster.gap_while(|_| {
@@ -192,7 +192,7 @@ fn a_killed_service_is_recovered_in_place_and_moves_at_the_threshold() {
 
 #[test]
 fn without_a_working_fencing_device_all_is_blocked_until_an_operator_confirms() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     cluster.lab.set_pdu("pdu-a", PduMode::Fails);
     let victim = cluster.served_by().expect("served");
     let other = cluster.other_than(&victim);
@@ -220,7 +220,7 @@ fn without_a_working_fencing_device_all_is_blocked_until_an_operator_confirms() 
 
 #[test]
 fn when_the_executor_of_a_fencing_is_lost_another_takes_over() {
-    let Some(cluster) = Cluster::with(5, &five(&quickstart())) else { return };
+    let cluster = Cluster::with(5, &five(&quickstart()));
     cluster.lab.wait_until(SOON, "the web server answers", || cluster.served_by().is_some());
     cluster.settle();
     cluster.lab.set_pdu("pdu-a", PduMode::Hangs);

@@ -22,17 +22,17 @@ fn held_by(cluster: &Cluster, node: &str) -> bool {
 }
 
 /// A cluster that runs these manifests, and the name of the node that serves.
-fn serving(manifests: &Manifests) -> Option<(Cluster, String)> {
-    let cluster = Cluster::with(3, manifests)?;
+fn serving(manifests: &Manifests) -> (Cluster, String) {
+    let cluster = Cluster::with(3, manifests);
     cluster.lab.wait_until(SOON, "the web server answers", || cluster.served_by().is_some());
     cluster.settle();
     let active = cluster.served_by().expect("served");
-    Some((cluster, active))
+    (cluster, active)
 }
 
 #[test]
 fn without_a_quorum_a_service_stops_and_comes_back_with_it() {
-    let Some((cluster, active)) = serving(&quickstart()) else { return };
+    let (cluster, active) = serving(&quickstart());
     let lab = &cluster.lab;
     let watch = lab.watch_vip(VIP);
     let others: Vec<_> = lab.nodes().into_iter().filter(|node| node.name() != active).collect();
@@ -50,7 +50,7 @@ fn without_a_quorum_a_service_stops_and_comes_back_with_it() {
 
 #[test]
 fn without_a_quorum_a_frozen_service_goes_on_and_nobody_takes_it_over_unproven() {
-    let Some((cluster, active)) = serving(&quickstart_with("quorumLoss: Freeze")) else { return };
+    let (cluster, active) = serving(&quickstart_with("quorumLoss: Freeze"));
     let lab = &cluster.lab;
     let others: Vec<_> = lab.nodes().into_iter().filter(|node| node.name() != active).collect();
     let probe = lab.probe(&format!("{VIP}:80"), ProbeKind::Http);
@@ -97,7 +97,7 @@ fn was_fenced_in_vain(cluster: &Cluster, seen_by: &str) -> bool {
 
 #[test]
 fn a_short_stall_is_forgiven_and_a_long_one_is_fenced() {
-    let Some((cluster, active)) = serving(&quickstart()) else { return };
+    let (cluster, active) = serving(&quickstart());
     let lab = &cluster.lab;
     let other = neither(&cluster, &[&active]);
 
@@ -162,7 +162,7 @@ fn a_short_stall_is_forgiven_and_a_long_one_is_fenced() {
 
 #[test]
 fn a_boot_that_was_declared_off_and_lives_raises_an_alarm_and_runs_nothing() {
-    let Some((cluster, active)) = serving(&quickstart_with("quorumLoss: Freeze")) else { return };
+    let (cluster, active) = serving(&quickstart_with("quorumLoss: Freeze"));
     let lab = &cluster.lab;
     for pdu in ["pdu-a", "pdu-b"] {
         lab.set_pdu(pdu, PduMode::Lies);

@@ -9,7 +9,7 @@ use hafen_harness::manifests::quickstart;
 const VIP: &str = "10.77.0.100";
 
 /// A cluster that runs the quickstart, with one node for each of these roles.
-fn with_roles(roles: &[&str]) -> Option<Cluster> {
+fn with_roles(roles: &[&str]) -> Cluster {
     let mut files = quickstart();
     for text in files.values_mut() {
         let documents: Vec<String> = text
@@ -28,13 +28,13 @@ fn with_roles(roles: &[&str]) -> Option<Cluster> {
             .collect();
         *text = documents.join("\n---\n");
     }
-    let cluster = Cluster::with(roles.len(), &files)?;
+    let cluster = Cluster::with(roles.len(), &files);
     cluster.lab.wait_until(SOON, "all nodes vote", || {
         cluster.status("n1").is_some_and(|s| s["voters"].as_array().is_some_and(|voters| voters.len() == roles.len()))
     });
     cluster.lab.wait_until(SOON, "the web server answers", || cluster.served_by().is_some());
     cluster.settle();
-    Some(cluster)
+    cluster
 }
 
 fn held_by(cluster: &Cluster, node: &str) -> bool {
@@ -43,7 +43,7 @@ fn held_by(cluster: &Cluster, node: &str) -> bool {
 
 #[test]
 fn with_a_witness_either_of_two_nodes_may_be_lost_and_a_node_alone_stops() {
-    let Some(cluster) = with_roles(&["Voter", "Voter", "Witness"]) else { return };
+    let cluster = with_roles(&["Voter", "Voter", "Witness"]);
     let lab = &cluster.lab;
     let watch = lab.watch_vip(VIP);
     for round in 0..2 {
@@ -70,7 +70,7 @@ fn with_a_witness_either_of_two_nodes_may_be_lost_and_a_node_alone_stops() {
 
 #[test]
 fn an_operator_lets_a_node_go_on_alone_and_the_other_one_comes_back_anew() {
-    let Some(cluster) = with_roles(&["Voter", "Voter"]) else { return };
+    let cluster = with_roles(&["Voter", "Voter"]);
     let lab = &cluster.lab;
     let lost = cluster.served_by().expect("served");
     let left = if lost == "n1" { "n2" } else { "n1" };
@@ -118,7 +118,7 @@ fn an_operator_lets_a_node_go_on_alone_and_the_other_one_comes_back_anew() {
 
 #[test]
 fn an_old_majority_that_returns_leaves_the_one_that_went_on_alone_in_peace() {
-    let Some(cluster) = with_roles(&["Voter", "Voter", "Voter"]) else { return };
+    let cluster = with_roles(&["Voter", "Voter", "Voter"]);
     let lab = &cluster.lab;
     let (old, survivor) = (["n1", "n2"], lab.node("n3"));
     old.iter().for_each(|name| lab.node(name).off());

@@ -31,7 +31,7 @@ fn loses_the_answer(hosts: &Hosts, command: &str) -> String {
 #[test]
 #[ignore = "make guest-test"]
 fn lost_answers_start_two_copies_with_virsh_and_never_with_hafen() {
-    let Some(mut hosts) = Hosts::new("") else { return };
+    let mut hosts = Hosts::new("");
     let shop = unlocked(&mut hosts, "shop");
     hosts.deploy("shop.yaml", &shop);
     let boot = hosts.boot_of("shop");
@@ -142,7 +142,7 @@ fn cut_a_move(hosts: &Hosts, step: Step, cut: Cut) {
 #[ignore = "make guest-test"]
 fn each_step_of_a_move_is_cut() {
     // A daemon that is back within this time is not fenced.
-    let Some(mut hosts) = Hosts::new(", detection: { heartbeat: 100ms, suspectAfter: 3s }") else { return };
+    let mut hosts = Hosts::new(", detection: { heartbeat: 100ms, suspectAfter: 3s }");
     ["n1", "n2", "n3"].iter().for_each(|node| _ = hosts.sh(node, "cp /srv/shared/virsh /usr/local/bin/"));
     let shop = unlocked(&mut hosts, "shop");
     hosts.deploy("shop.yaml", &shop);
@@ -158,7 +158,7 @@ fn each_step_of_a_move_is_cut() {
 #[test]
 #[ignore = "make guest-test"]
 fn a_client_keeps_its_connection_over_twenty_moves() {
-    let Some(mut hosts) = Hosts::new(", detection: { heartbeat: 200ms, suspectAfter: 5s }") else { return };
+    let mut hosts = Hosts::new(", detection: { heartbeat: 200ms, suspectAfter: 5s }");
     let script = repository_path("e2e/tests/cluster/guests/linux.sh");
     assert!(std::process::Command::new(script).arg(hosts.cluster.lab.shared()).status().is_ok_and(|it| it.success()));
     for node in hosts.cluster.lab.nodes() {

@@ -11,7 +11,7 @@ const MORE: &str = ", networks: [{ bridge: br0 }], cloudInit: init.j2, cdrom: [w
 
 #[test]
 fn a_guest_lives_by_one_document() {
-    let Some(mut hosts) = Hosts::new("") else { return };
+    let mut hosts = Hosts::new("");
     for node in ["n1", "n2", "n3"] {
         hosts.sh(node, "setsid python3 -m http.server -b 127.0.0.1 -d /srv/shared 8080 </dev/null >/dev/null 2>&1 &");
         until(&hosts.cluster, node, "curl -fsI http://127.0.0.1:8080/writer.img");
@@ -122,7 +122,7 @@ fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
 
 #[test]
 fn a_running_domain_is_taken_over_and_a_browser_has_its_screen() {
-    let Some(mut hosts) = Hosts::new("") else { return };
+    let mut hosts = Hosts::new("");
     takes_over_from_pacemaker(&mut hosts);
     let (cluster, link) = (&hosts.cluster, login(&hosts.cluster, "n1", ""));
     let browser = Browser::new(&cluster.lab);

@@ -7,7 +7,7 @@ use hafen_harness::cluster::{Cluster, SOON};
 
 #[test]
 fn drain_move_and_maintenance_do_what_they_say_and_leave_nothing_behind() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     a_dry_run_changes_nothing(&cluster);
     what_cannot_be_done_is_refused_at_once(&cluster);
     a_drained_node_is_empty_and_a_move_stays(&cluster);

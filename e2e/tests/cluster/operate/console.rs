@@ -10,12 +10,12 @@ const ADA: &str = "--author 'Ada Lovelace <ada@example.org>'";
 const STATE: &str = "/run/queue.state";
 const EDIT_QUEUE: &str = "/edit/shop.yaml?at=13";
 
-fn shop() -> Option<(Cluster, Manifests)> {
-    let (cluster, mut manifests) = (Cluster::new(3)?, quickstart());
+fn shop() -> (Cluster, Manifests) {
+    let (cluster, mut manifests) = (Cluster::new(3), quickstart());
     manifests.insert("shop.yaml".into(), include_str!("shop.yaml").into());
     deploy(&cluster, "n1", &manifests);
     cluster.lab.node("n1").sh("for node in n1 n2 n3; do hafen fence trust $node --reason tested; done").ok();
-    Some((cluster, manifests))
+    (cluster, manifests)
 }
 
 fn wait_for(cluster: &Cluster, name: &str, node: &str) {
@@ -25,7 +25,7 @@ fn wait_for(cluster: &Cluster, name: &str, node: &str) {
 
 #[test]
 fn an_operator_sees_acts_and_looks_back() {
-    let Some((cluster, _)) = shop() else { return };
+    let (cluster, _) = shop();
     let (browser, link) = (Browser::new(&cluster.lab), login(&cluster, "n1", ADA));
     browser.open(&link);
     browser.inspect("link");
@@ -174,7 +174,7 @@ fn change(browser: &Browser<'_>, word: &str, with: &str) {
 
 #[test]
 fn a_change_in_the_console_is_a_commit() {
-    let Some((cluster, mut manifests)) = shop() else { return };
+    let (cluster, mut manifests) = shop();
     let (browser, node) = (Browser::new(&cluster.lab), cluster.lab.node("n1"));
     let git = |what: &str| node.sh(&format!("git -C /var/lib/hafen/repo.git {what}")).ok();
     let first = git("show main:shop.yaml");

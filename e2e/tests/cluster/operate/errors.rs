@@ -23,7 +23,7 @@ fn addresses(node: Node<'_>) -> String {
 
 #[test]
 fn mistakes_at_init_join_and_start_are_told_with_a_hint_and_cost_nothing() {
-    let Some(cluster) = Cluster::with(2, &basis()) else { return };
+    let cluster = Cluster::with(2, &basis());
     let (n1, n2) = (cluster.lab.node("n1"), cluster.lab.node("n2"));
     cluster.lab.wait_until(SOON, "both nodes are there", || cluster.online("n1").len() == 2);
     let term = cluster.status("n1").map(|status| status["term"].clone());
@@ -81,7 +81,7 @@ fn mistakes_at_init_join_and_start_are_told_with_a_hint_and_cost_nothing() {
 
 #[test]
 fn a_node_without_the_agent_does_not_run_it_and_says_why() {
-    let Some(cluster) = Cluster::with(2, &basis()) else { return };
+    let cluster = Cluster::with(2, &basis());
     cluster.settle();
     // Install an agent on n2 only.
     let agents = "/usr/lib/ocf/resource.d/heartbeat";
@@ -107,7 +107,7 @@ fn a_node_without_the_agent_does_not_run_it_and_says_why() {
 
 #[test]
 fn a_node_whose_disk_is_full_stops_acknowledging_and_says_so_while_the_others_go_on() {
-    let Some(cluster) = Cluster::with(3, &basis()) else { return };
+    let cluster = Cluster::with(3, &basis());
     cluster.settle();
     let leader = cluster.leader("n1").expect("a leader");
     let victim = leader.as_str();

@@ -30,7 +30,7 @@ fn voters(cluster: &Cluster, seen_by: &str) -> usize {
 
 #[test]
 fn a_device_that_fails_its_check_is_told_once_and_a_test_waits_until_the_node_is_back() {
-    let Some(cluster) = Cluster::with(3, &checked_often(quickstart())) else { return };
+    let cluster = Cluster::with(3, &checked_often(quickstart()));
     cluster.settle();
     let checked = || cluster.status("n1").and_then(|status| status["devices"][0]["checkedMs"].as_u64());
     cluster.lab.wait_until(SOON, "the device was checked", || checked().is_some());
@@ -77,7 +77,7 @@ fn a_device_that_fails_its_check_is_told_once_and_a_test_waits_until_the_node_is
 
 #[test]
 fn a_node_leaves_for_good_and_joins_again() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     let lab = &cluster.lab;
     let gone = cluster.served_by().expect("served");
     let asked = cluster.other_than(&gone);
@@ -117,7 +117,7 @@ fn a_node_leaves_for_good_and_joins_again() {
 
 #[test]
 fn a_copied_machine_is_not_let_in_while_the_original_lives() {
-    let Some(cluster) = Cluster::with(4, &quickstart()) else { return };
+    let cluster = Cluster::with(4, &quickstart());
     let lab = &cluster.lab;
     lab.wait_until(SOON, "the web server answers", || cluster.served_by().is_some());
     cluster.settle();
@@ -167,7 +167,7 @@ fn variant(number: u64) -> Manifests {
 /// the answer.
 #[test]
 fn a_receiver_that_dies_after_the_proposal_leaves_the_new_target_and_never_said_no() {
-    let Some(cluster) = Cluster::with(3, &variant(0)) else { return };
+    let cluster = Cluster::with(3, &variant(0));
     cluster.settle();
     for (round, receiver) in ["n2", "n3", "n1"].into_iter().enumerate() {
         cluster.agreed();
@@ -205,7 +205,7 @@ fn a_receiver_that_dies_after_the_proposal_leaves_the_new_target_and_never_said_
 
 #[test]
 fn a_full_disk_of_another_node_stops_no_push_and_is_made_up_for() {
-    let Some(cluster) = Cluster::with(3, &variant(0)) else { return };
+    let cluster = Cluster::with(3, &variant(0));
     cluster.settle();
     cluster.agreed();
     let full = cluster.lab.node("n3");

@@ -122,7 +122,7 @@ fn webhook(cluster: &Cluster, address: &str, secret: Option<&str>) -> String {
 
 #[test]
 fn a_forge_is_told_of_every_commit_also_when_it_was_down_and_the_leader_is_lost() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let forge = Forge::open(cluster.lab.client_listen(PORT));
     for name in ["n1", "n2", "n3"] {
         let make =

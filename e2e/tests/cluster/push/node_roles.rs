@@ -30,7 +30,7 @@ fn node(status: &Value, name: &str) -> Value {
 
 #[test]
 fn a_document_says_what_a_node_is_for_and_join_alone_gives_it_nothing() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let voters = |wanted: &[&str]| {
         cluster.lab.wait_until(SOON, "the voters are those of the documents", || {
             cluster.status("n1").is_some_and(|status| status["voters"] == serde_json::json!(wanted))

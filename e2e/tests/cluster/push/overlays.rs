@@ -24,7 +24,7 @@ fn tree(state: &str) -> Manifests {
 
 #[test]
 fn a_cluster_follows_its_folder_of_a_repository_of_several() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let told = cluster.push("n1", &tree("/run/d0"), "");
     assert!(
         told.status == Some(1) && told.stdout.contains("HA0415") && told.stdout.contains("path=FOLDER"),

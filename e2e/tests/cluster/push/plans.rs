@@ -29,7 +29,7 @@ fn push_planned(cluster: &Cluster, node: &str, id: &str) -> hafen_harness::lab::
 
 #[test]
 fn what_is_planned_is_what_is_pushed_and_nothing_else() {
-    let Some(cluster) = Cluster::with(3, &with("/run/d0", 10)) else { return };
+    let cluster = Cluster::with(3, &with("/run/d0", 10));
     cluster.settle();
     let n1 = cluster.lab.node("n1");
     let same = cluster.hafen("n1", "diff /root/manifests");
@@ -88,7 +88,7 @@ fn what_is_planned_is_what_is_pushed_and_nothing_else() {
 
 #[test]
 fn a_commit_that_would_not_survive_what_it_promises_is_refused() {
-    let Some(cluster) = Cluster::with(3, &with("/run/d0", 10)) else { return };
+    let cluster = Cluster::with(3, &with("/run/d0", 10));
     cluster.settle();
     let promising = |more: &str| {
         let mut tree = with("/run/d0", 10);

@@ -15,7 +15,7 @@ fn order(first: &str, then: &str) -> String {
 
 #[test]
 fn a_push_restarts_what_it_changes_and_its_dependants_and_nothing_else() {
-    let Some(cluster) = Cluster::quickstart() else { return };
+    let cluster = Cluster::quickstart();
     let tree = |dummies: String| {
         let mut tree = quickstart();
         tree.insert("dummies.yaml".into(), dummies);
@@ -86,7 +86,7 @@ fn web_pid_at(cluster: &Cluster) -> String {
 
 #[test]
 fn a_hundred_resources_of_one_push_start_at_once() {
-    let Some(cluster) = Cluster::with(3, &basis()) else { return };
+    let cluster = Cluster::with(3, &basis());
     cluster.settle();
     let mut tree = basis();
     let all = (0..100).map(|number| dummy(&format!("d{number}"), &format!("/run/d{number}"), "")).collect();

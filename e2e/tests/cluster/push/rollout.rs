@@ -45,7 +45,7 @@ fn main_of(cluster: &Cluster, node: &str) -> String {
 
 #[test]
 fn a_commit_that_is_not_healthy_in_time_is_returned_from_and_must_be_mended() {
-    let Some(cluster) = Cluster::with(3, &with(TRIED, "/run/d0")) else { return };
+    let cluster = Cluster::with(3, &with(TRIED, "/run/d0"));
     let lab = &cluster.lab;
     lab.wait_until(SOON, "the first commit is confirmed", || trial_of(&cluster, "n1").as_deref() == Some("Passed"));
     let good = revision_at(&cluster, "n1", "/target/revision").expect("a target");
@@ -100,7 +100,7 @@ fn suspended_or_outside_of_its_windows_no_commit_disturbs_anything() {
     // A change window that opens three days from now, so it is closed during the test.
     let day = (jiff::Zoned::now() + jiff::ToSpan::days(3)).strftime("%a").to_string();
     let never = &format!("changeWindows: [{{ days: [{day}], from: \"00:00\", to: \"00:01\" }}]");
-    let Some(cluster) = Cluster::with(3, &with(never, "/run/d0")) else { return };
+    let cluster = Cluster::with(3, &with(never, "/run/d0"));
     let lab = &cluster.lab;
     cluster.settle();
     let moved = with(never, "/run/d1");

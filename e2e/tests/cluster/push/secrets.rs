@@ -10,7 +10,7 @@
 use hafen_harness::cluster::{Cluster, SOON};
 use hafen_harness::lab::{CLIENT, Node};
 use hafen_harness::manifests::quickstart;
-use hafen_harness::paths::repository_path;
+use hafen_harness::paths::installed_tool;
 use std::io::{BufRead as _, BufReader, Write};
 use std::net::TcpListener;
 use std::path::Path;
@@ -128,13 +128,9 @@ impl Said {
 
 #[test]
 fn no_log_output_or_file_has_a_secret() {
-    let sops = repository_path("target/ci-lab/bin/sops");
+    let sops = installed_tool("ci-lab/bin/sops");
     let age = Path::new("/usr/bin/age");
-    if !sops.exists() || !age.exists() {
-        eprintln!("skipped: `make deps` installs {} and {}", age.display(), sops.display());
-        return;
-    }
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let lab = &cluster.lab;
     let (mut said, mut recipients) = (Said(Vec::new()), Vec::new());
     for node in lab.nodes() {
@@ -383,7 +379,7 @@ fn tokens_of_the_past(cluster: &Cluster, said: &mut Said) {
 #[test]
 fn a_viewer_and_a_local_user_read_no_parameter() {
     let manifests = quickstart();
-    let Some(cluster) = Cluster::with(3, &manifests) else { return };
+    let cluster = Cluster::with(3, &manifests);
     let n1 = cluster.lab.node("n1");
     let file =
         |(path, text): (&String, &String)| serde_json::json!({ "path": path, "text": text.replace("0.100", "0.200") });

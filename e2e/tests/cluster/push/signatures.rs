@@ -39,7 +39,7 @@ fn push_signed(cluster: &Cluster, who: Option<&str>, tree: &Manifests) -> (bool,
 
 #[test]
 fn a_push_is_taken_only_if_those_who_may_change_what_it_touches_signed_it() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let node = cluster.lab.node("n1");
     for who in ["ada", "bob"] {
         node.sh(&format!("ssh-keygen -q -t ed25519 -N '' -C {who} -f /root/{who}")).ok();

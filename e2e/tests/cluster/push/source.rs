@@ -33,7 +33,7 @@ fn problems_of(cluster: &Cluster, node: &str) -> String {
 
 #[test]
 fn the_cluster_follows_a_repository_and_says_when_it_cannot() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let node = cluster.lab.node("n1");
     node.sh(&format!("git init -q --bare -b main {UPSTREAM} && git config --system --add safe.directory '*'")).ok();
     for other in ["n2", "n3"] {

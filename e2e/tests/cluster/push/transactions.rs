@@ -45,7 +45,7 @@ fn refused(output: &Output, words: &[&str]) {
 
 #[test]
 fn a_push_that_must_not_happen_is_refused_with_the_reason_and_changes_nothing() {
-    let Some(cluster) = Cluster::with(3, &with(&seven())) else { return };
+    let cluster = Cluster::with(3, &with(&seven()));
     cluster.settle();
     let before = cluster.agreed();
     let node = cluster.lab.node("n1");
@@ -108,7 +108,7 @@ fn a_push_that_must_not_happen_is_refused_with_the_reason_and_changes_nothing() 
 
 #[test]
 fn of_two_pushes_at_once_exactly_one_wins() {
-    let Some(cluster) = Cluster::with(3, &variant(0)) else { return };
+    let cluster = Cluster::with(3, &variant(0));
     cluster.settle();
     let mut losers = Vec::new();
     for round in 1..=10 {
@@ -138,7 +138,7 @@ fn of_two_pushes_at_once_exactly_one_wins() {
 
 #[test]
 fn a_node_that_was_off_or_is_not_running_gets_what_was_pushed_meanwhile() {
-    let Some(cluster) = Cluster::with(3, &variant(0)) else { return };
+    let cluster = Cluster::with(3, &variant(0));
     cluster.settle();
     let runs = cluster.runs_on("n1", "d0").expect("runs");
     let away = ["n3", "n2"].into_iter().find(|name| *name != runs).expect("one of two");
@@ -195,7 +195,7 @@ fn agreed_by(cluster: &Cluster, nodes: &[&str]) -> String {
 
 #[test]
 fn the_death_of_the_receiving_node_leaves_the_old_target_or_the_new_one() {
-    let Some(cluster) = Cluster::with(3, &variant(0)) else { return };
+    let cluster = Cluster::with(3, &variant(0));
     cluster.settle();
     let mut outcomes = Vec::new();
     // A push takes about 200 ms, so these delays hit the time before, during and after the proposal. Every third round
@@ -245,7 +245,7 @@ fn the_death_of_the_receiving_node_leaves_the_old_target_or_the_new_one() {
 
 #[test]
 fn a_full_disk_refuses_a_push_and_works_again_with_space() {
-    let Some(cluster) = Cluster::with(3, &variant(0)) else { return };
+    let cluster = Cluster::with(3, &variant(0));
     cluster.settle();
     let before = cluster.agreed();
     let node = cluster.lab.node("n2");

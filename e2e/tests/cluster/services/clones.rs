@@ -51,7 +51,7 @@ fn with_role(cluster: &Cluster, role: &str) -> Vec<String> {
 
 #[test]
 fn one_copy_is_promoted_what_follows_it_runs_there_and_both_move_when_its_node_dies() {
-    let Some(cluster) = Cluster::with(3, &promotable()) else { return };
+    let cluster = Cluster::with(3, &promotable());
     let together = |cluster: &Cluster, seen_by: &str| {
         let promoted = with_role(cluster, "master");
         promoted.len() == 1 && cluster.runs_on(seen_by, "front").as_deref() == Some(&promoted[0])

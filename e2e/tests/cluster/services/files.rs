@@ -37,7 +37,7 @@ fn told(cluster: &Cluster, words: &str) {
 fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     let prepare =
         "echo sesame >/var/key; echo mine >/etc/issue; mkdir /mnt/small; mount -t tmpfs -o size=64k small /mnt/small";
-    let Some(cluster) = with_systemd(1, prepare) else { return };
+    let cluster = with_systemd(1, prepare);
     let node = cluster.lab.node("n1");
     let before = etc(node);
     for (from, to, why) in [

@@ -90,7 +90,7 @@ fn under_way(cluster: &Cluster) -> (String, String) {
 
 #[test]
 fn what_moves_while_it_runs_is_not_stopped_and_is_settled_where_a_node_dies_meanwhile() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     for node in cluster.lab.nodes() {
         node.sh("mkdir -p /usr/lib/ocf/resource.d/test; : >>/srv/shared/guest").ok();
         node.sh(&format!("cat >/usr/lib/ocf/resource.d/test/guest <<'AGENT'\n{AGENT}AGENT")).ok();

@@ -74,7 +74,7 @@ fn at(lines: &[String], what: &str) -> usize {
 
 #[test]
 fn copies_are_told_before_and_after_each_operation_and_a_hanging_one_is_not_waited_for_for_ever() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     for node in cluster.lab.nodes() {
         node.sh("mkdir -p /usr/lib/ocf/resource.d/test").ok();
         node.sh(&format!("cat >/usr/lib/ocf/resource.d/test/told <<'AGENT'\n{AGENT}AGENT")).ok();

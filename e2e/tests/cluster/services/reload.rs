@@ -44,7 +44,7 @@ fn manifests(size: &str, name: &str) -> Manifests {
 
 #[test]
 fn a_reloadable_parameter_is_taken_over_in_place_and_a_failed_reload_restarts() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     for node in cluster.lab.nodes() {
         node.sh("mkdir -p /usr/lib/ocf/resource.d/test; : >>/srv/shared/sized").ok();
         node.sh(&format!("cat >/usr/lib/ocf/resource.d/test/sized <<'AGENT'\n{AGENT}AGENT")).ok();

@@ -55,7 +55,7 @@ fn ldap_on_five_nodes() -> Manifests {
 #[test]
 fn an_ldap_primary_fails_over_with_its_files_and_no_stale_copy_is_promoted() {
     let prepare = "rm -f /var/lib/ldap/*; mkdir -p /etc/hafen/secrets; echo hush-hush >/etc/hafen/secrets/ldap-admin";
-    let Some(cluster) = with_systemd(5, prepare) else { return };
+    let cluster = with_systemd(5, prepare);
     let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| cluster.lab.node(name));
     let mut manifests = ldap_on_five_nodes();
     let answer = deploy(&cluster, "n3", &manifests);
@@ -111,7 +111,7 @@ fn a_balancer_a_time_server_and_a_database_move_with_all_that_is_theirs() {
     let prepare = "echo DAEMON_OPTS=-x >/etc/default/chrony; mkdir -p /etc/systemd/system/chrony.service.d; \
         printf '[Unit]\\nConditionCapability=\\n[Service]\\nCapabilityBoundingSet=~CAP_SYS_TIME\\n' >/etc/systemd/system/chrony.service.d/lab.conf; \
         rm -f /etc/systemd/system/chronyd.service; systemctl daemon-reload";
-    let Some(cluster) = with_systemd(3, prepare) else { return };
+    let cluster = with_systemd(3, prepare);
     let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| cluster.lab.node(name));
     let version = n1.sh("ls /usr/lib/postgresql | sort -V | tail -1").ok();
     let create = format!(

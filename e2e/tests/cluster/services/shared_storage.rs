@@ -44,7 +44,7 @@ fn wall_ms() -> u64 {
 
 #[test]
 fn no_acknowledged_row_is_lost_when_the_node_of_the_database_loses_power() {
-    let Some(cluster) = Cluster::new(3) else { return };
+    let cluster = Cluster::new(3);
     let lab = &cluster.lab;
     services::prepare_mariadb(lab);
     let servers = lab.watch_directory("mariadbd", "mysql");

@@ -58,7 +58,7 @@ fn main_pid(cluster: &Cluster, node: &str, unit: &str) -> u32 {
 
 #[test]
 fn units_are_resources_and_hafen_is_a_unit() {
-    let Some(cluster) = Cluster::with_systemd(3, install_units) else { return };
+    let cluster = Cluster::with_systemd(3, install_units);
     let lab = &cluster.lab;
     // Enable the unit at boot on n1, which the cluster would choose first. The cluster must avoid n1 then, because
     // systemd would start the unit there by itself.
@@ -145,7 +145,7 @@ esac"#;
 
 #[test]
 fn a_slow_unit_and_a_service_in_a_login_session_are_watched_and_stopped_in_order() {
-    let Some(cluster) = Cluster::with_systemd(3, install_units) else { return };
+    let cluster = Cluster::with_systemd(3, install_units);
     let lab = &cluster.lab;
     for node in lab.nodes() {
         put(node, "/usr/lib/ocf/resource.d/test/login", IN_SESSION);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use hafen_harness::paths::repository_path;
+use hafen_harness::paths::installed_tool;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -25,9 +25,7 @@ impl Emulator {
     /// A Redfish BMC with two systems that are on, `n1` and `n2`. Its self-signed certificate is the file `bmc.pem` in
     /// its folder.
     pub fn redfish() -> Self {
-        let venv = repository_path("target/bmc-lab/bin");
-        let program = venv.join("sushy-emulator");
-        assert!(program.exists(), "{} is missing: make deps", program.display());
+        let program = installed_tool("bmc-lab/bin/sushy-emulator");
         let (dir, port) = (tempfile::tempdir().unwrap(), free_tcp_port());
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(vec!["bmc.invalid".to_owned()]).unwrap();
@@ -39,7 +37,7 @@ impl Emulator {
         let certificate = file("bmc.pem", &params.self_signed(&key).unwrap().pem());
         let key = file("key.pem", &key.serialize_pem());
         let hash = format!("import bcrypt;print(bcrypt.hashpw(b'{PASSWORD}',bcrypt.gensalt(4)).decode())");
-        let hash = Command::new(venv.join("python")).args(["-c", &hash]).output().unwrap().stdout;
+        let hash = Command::new(installed_tool("bmc-lab/bin/python")).args(["-c", &hash]).output().unwrap().stdout;
         let users = file("users", &format!("{USER}:{}", String::from_utf8(hash).unwrap()));
         let systems: Vec<String> = (1..=2)
             .map(|n| {

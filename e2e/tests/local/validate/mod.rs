@@ -6,7 +6,7 @@
 //! documents with check-jsonschema and yaml-language-server, which `make deps` installs, and compare their results
 //! with hafen's.
 
-use hafen_harness::paths::repository_path;
+use hafen_harness::paths::{installed_tool, repository_path};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -164,19 +164,9 @@ fn form_is_right(path: &Path) -> bool {
     !codes.into_iter().any(|code| code.starts_with("HA02") || code.starts_with("HA03"))
 }
 
-/// The path of a tool that `make deps` installs. If it is missing, prints that the test is skipped.
-fn tool(path: &str) -> Option<PathBuf> {
-    let path = repository_path("target").join(path);
-    let there = path.exists();
-    if !there {
-        eprintln!("skipped: `make deps` installs {}", path.display());
-    }
-    there.then_some(path)
-}
-
 #[test]
 fn check_jsonschema_agrees_about_form() {
-    let Some(program) = tool("schema-lab/bin/check-jsonschema") else { return };
+    let program = installed_tool("schema-lab/bin/check-jsonschema");
     let folder = tempfile::tempdir().unwrap();
     let documents = documents(folder.path());
     let schema = repository_path("schemas/manifest.json");
@@ -200,7 +190,7 @@ fn check_jsonschema_agrees_about_form() {
 
 #[test]
 fn yaml_language_server_agrees_about_form() {
-    let Some(server) = tool("schema-lab/node_modules/yaml-language-server/bin/yaml-language-server") else { return };
+    let server = installed_tool("schema-lab/node_modules/yaml-language-server/bin/yaml-language-server");
     // The language server ignores schemas for files in a folder whose name begins with a dot.
     let folder = tempfile::Builder::new().prefix("documents-").tempdir().unwrap();
     let mut documents = documents(folder.path());

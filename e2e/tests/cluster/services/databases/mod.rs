@@ -33,7 +33,7 @@ fn running(cluster: &Cluster, asked: &str) -> Vec<(String, bool)> {
 }
 
 fn survives_power_cuts(name: &str, copies: usize, promoted: usize) {
-    let cluster = Cluster::new(3).expect("`make db-test` needs root");
+    let cluster = Cluster::new(3);
     let lab = &cluster.lab;
     std::fs::write(lab.shared().join("db.sh"), file("common.sh") + &file(&format!("{name}.sh"))).expect("writable");
     let db = |node: &str, command: &str| lab.node(node).sh_for(&format!(". /srv/shared/db.sh; {command}"), PATIENCE);
