@@ -1,3 +1,3 @@
 fn main() -> std::process::ExitCode {
-    hafen::cli::main()
+    hafen::cli::main_with_commit(option_env!("HAFEN_COMMIT"))
 }

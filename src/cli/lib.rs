@@ -176,11 +176,17 @@ impl Context {
 
 /// Runs the command line and returns its exit code.
 pub fn main() -> ExitCode {
+    main_with_commit(None)
+}
+
+/// Like [`main`]; `--version` also names this commit. The program passes it in, so that a new commit does not make
+/// cargo build this crate again.
+pub fn main_with_commit(commit: Option<&str>) -> ExitCode {
     if let Some(exit) = completion::answer(command) {
         return ExitCode::from(exit as u8);
     }
     error::install_panic_hook();
-    let run = || match parse(std::env::args_os()) {
+    let run = || match parse(std::env::args_os(), commit) {
         Ok(cli) => dispatch(cli),
         Err(error) => refuse_usage(&error) as u8,
     };
@@ -193,8 +199,16 @@ fn command() -> clap::Command {
     groups::arrange(Cli::command())
 }
 
-fn parse(words: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
-    let matches = command().try_get_matches_from(words)?;
+fn version(commit: Option<&str>) -> String {
+    let number = env!("CARGO_PKG_VERSION");
+    match commit {
+        Some(commit) => format!("{number} ({commit})"),
+        None => number.to_owned(),
+    }
+}
+
+fn parse(words: impl IntoIterator<Item = std::ffi::OsString>, commit: Option<&str>) -> Result<Cli, clap::Error> {
+    let matches = command().version(version(commit)).try_get_matches_from(words)?;
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command()))
 }
 
@@ -303,8 +317,16 @@ mod tests {
     }
 
     #[test]
+    fn the_version_names_the_commit_where_it_is_known() {
+        let printed = |commit| parse(["hafen".into(), "--version".into()], commit).unwrap_err().to_string();
+        let number = env!("CARGO_PKG_VERSION");
+        assert_eq!(printed(Some("344c330 2026-12-25")), format!("hafen {number} (344c330 2026-12-25)\n"));
+        assert_eq!(printed(None), format!("hafen {number}\n"));
+    }
+
+    #[test]
     fn wrong_usage_is_64_and_help_is_0() {
-        let exit = |words: &[&str]| refuse_usage(&parse(words.iter().map(Into::into)).unwrap_err()) as u8;
+        let exit = |words: &[&str]| refuse_usage(&parse(words.iter().map(Into::into), None).unwrap_err()) as u8;
         assert_eq!(exit(&["hafen", "nonsense"]), 64);
         assert_eq!(exit(&["hafen", "drain"]), 64);
         assert_eq!(exit(&["hafen", "--version"]), 0);
