@@ -45,7 +45,7 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 	  while read -r file; do $(INSTALL) -D -m 0644 "manifests/$$file" "$(DESTDIR)$(EXAMPLEDIR)/$$file" || exit 1; done; fi
 	(cd docs && find . -type f) | \
 	  while read -r file; do $(INSTALL) -D -m 0644 "docs/$$file" "$(DESTDIR)$(DOCDIR)/$$file" || exit 1; done
-	$(INSTALL) -m 0644 src/console/assets/vendor/*.LICENSE $(DESTDIR)$(DOCDIR)/
+	$(INSTALL) -m 0644 LICENSE-APACHE LICENSE-MIT src/console/assets/vendor/*.LICENSE $(DESTDIR)$(DOCDIR)/
 	if [ -d schemas ]; then $(INSTALL) -d $(DESTDIR)$(SCHEMADIR) && \
 	  $(INSTALL) -m 0644 schemas/*.json $(DESTDIR)$(SCHEMADIR)/; fi
 

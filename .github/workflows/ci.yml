@@ -1,0 +1,34 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      # The tests expect the packages of Debian 12.
+      image: debian:12
+      # The lab makes namespaces and cgroups. Its overlays cannot be written to the container's own overlay, so /tmp is
+      # a volume.
+      options: --privileged --init --volume /tmp
+    steps:
+      - name: Install git and make
+        run: apt-get update -qq && apt-get install -qq -y --no-install-recommends ca-certificates git make openssh-client
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Run the checks and tests
+        run: |
+          git config --global --add safe.directory "$PWD"
+          bash .ci/run
