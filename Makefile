@@ -19,10 +19,9 @@ build: deps-build ## build the program and the tools (debug)
 dist: deps-build ## build what is to be installed (release, slow): target/dist/hafen
 	$(CARGO) build --locked --profile dist --package hafen --bin hafen
 
-verify: deps-verify ## check format, lints, documentation and licences; writes nothing
+verify: deps-verify ## check format, lints, documentation and licences, also with the feature `mutants`; writes nothing
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
-	$(CARGO) clippy --locked --package hafen-sim --all-targets --features mutants -- -D warnings
+	$(CARGO) clippy --locked --workspace --all-targets --features mutants -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --lib --no-deps --document-private-items --quiet
 	$(CARGO) deny --locked check licenses sources bans
 
@@ -42,8 +41,8 @@ test: ## all tests, or those whose names contain ONLY=WORD; without root, those 
 demo: ## three nodes, one push, one power cut; without root too
 	@./e2e/tools/demo/run.sh
 
-db-test: deps-databases ## ten power cuts each for replicated PostgreSQL, MariaDB, Galera and Redis (DB=redis, ROUNDS=10; as root, minutes)
-	$(CARGO) test --locked --workspace --test cluster databases::replicated_$(DB) -- --ignored --nocapture --test-threads=1
+db-test: deps-databases ## ten power cuts each for replicated PostgreSQL, MariaDB, Galera and Redis, and MariaDB on shared storage (DB=redis, ROUNDS=10; as root, minutes)
+	$(CARGO) test --locked --workspace --test cluster $(if $(DB),databases::replicated_$(DB),services::) -- --ignored --nocapture --test-threads=1
 
 guest-test: deps-test ## guests of libvirt: each step of a live move is cut, answers get lost, a drain is timed (as root, minutes)
 	$(CARGO) test --locked --workspace --test cluster guests::faults -- --ignored --nocapture --test-threads=1

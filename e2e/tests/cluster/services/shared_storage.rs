@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use serde_json::Value;
 
 use hafen_harness::cluster::{Cluster, SOON};
-use hafen_harness::lab::{PduMode, services};
+use hafen_harness::lab::{Lab, PduMode, services};
 use hafen_harness::manifests::mariadb;
 
 const VIP: &str = "10.77.0.101";
@@ -15,9 +15,6 @@ const ROWS_BEFORE_A_CUT: usize = 1000;
 
 /// In this round the first fencing level fails.
 const ROUND_OF_THE_BROKEN_PDU: usize = 1;
-
-/// The number of power cuts.
-const ROUNDS: usize = 10;
 
 /// When the steps of one failover happened, according to the events, in ms after the power cut.
 fn phases(events: &[Value], cut_ms: u64) -> Vec<(String, u64)> {
@@ -42,10 +39,34 @@ fn wall_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or_default()
 }
 
+/// Prints the end of MariaDB's own log on every node if the test fails. hafen's log only says that a start failed.
+struct ServerLogs<'a>(&'a Lab);
+
+impl Drop for ServerLogs<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for node in self.0.nodes().into_iter().filter(|node| node.is_up()) {
+                eprintln!("--- MariaDB on {}\n{}", node.name(), node.sh("tail -n 100 /var/log/mysqld.log").stdout);
+            }
+        }
+    }
+}
+
 #[test]
 fn no_acknowledged_row_is_lost_when_the_node_of_the_database_loses_power() {
+    survives_power_cuts(3);
+}
+
+#[test]
+#[ignore = "takes minutes: make db-test"]
+fn shared_storage_survives_ten_power_cuts() {
+    survives_power_cuts(10);
+}
+
+fn survives_power_cuts(rounds: usize) {
     let cluster = Cluster::new(3);
     let lab = &cluster.lab;
+    let _logs = ServerLogs(lab);
     services::prepare_mariadb(lab);
     let servers = lab.watch_directory("mariadbd", "mysql");
     let addresses = lab.watch_vip(VIP);
@@ -59,7 +80,7 @@ fn no_acknowledged_row_is_lost_when_the_node_of_the_database_loses_power() {
          CREATE USER client@'%'; GRANT INSERT ON shop.* TO client@'%'");
     let rows = lab.insert_rows(&format!("{VIP}:3306"), "client", "shop.orders");
 
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         let had = rows.count();
         lab.wait_until(SOON, "enough rows are acknowledged", || rows.count() >= had + ROWS_BEFORE_A_CUT);
         let victim = cluster.runs_on(&cluster.other_than(""), "mariadb").expect("the database runs");
@@ -102,10 +123,10 @@ fn no_acknowledged_row_is_lost_when_the_node_of_the_database_loses_power() {
         sql("SELECT id FROM shop.orders").lines().map(|line| line.parse().expect("a number")).collect();
     let lost: Vec<_> = acknowledged.rows.difference(&there).collect();
     eprintln!("{} rows acknowledged, {} there", acknowledged.rows.len(), there.len());
-    assert!(acknowledged.rows.len() >= ROUNDS * ROWS_BEFORE_A_CUT);
+    assert!(acknowledged.rows.len() >= rounds * ROWS_BEFORE_A_CUT);
     assert!(lost.is_empty(), "{} acknowledged rows are lost: {lost:?}", lost.len());
     let (servers, addresses) = (servers.finish(), addresses.finish());
     assert_eq!(servers.overlap, Duration::ZERO, "two servers worked on the data: {:?}", servers.holders);
     assert_eq!(addresses.overlap, Duration::ZERO, "two nodes held {VIP}: {:?}", addresses.holders);
-    assert!(servers.holders.iter().filter(|nodes| !nodes.is_empty()).count() > ROUNDS, "the observer saw too little");
+    assert!(servers.holders.iter().filter(|nodes| !nodes.is_empty()).count() > rounds, "the observer saw too little");
 }
