@@ -199,7 +199,7 @@ install_yaml-language-server() {
 # The agents of DRBD and Pacemaker are only unpacked. A test reads which cluster tools they call.
 install_pacemaker-agents() (
     mkdir -p "$TARGET/agent-lab" && cd "$TARGET/agent-lab" &&
-        apt-get download -qq drbd-utils pacemaker-resource-agents &&
+        apt-get download -qq -o APT::Sandbox::User="$(id -un)" drbd-utils pacemaker-resource-agents &&
         for deb in *.deb; do dpkg -x "$deb" . || exit; done
 )
 

@@ -290,10 +290,11 @@ mod tests {
     fn paths_are_relative_to_where_the_command_was_run() {
         let file = SourceFile { path: "x.yaml".into(), bytes: Vec::new() };
         let path = |root: &str| from_here(Path::new(root), vec![file.clone()], Vec::new()).0[0].path.clone();
+        // Tests run in the directory of their crate, which has a directory `plan`.
         assert_eq!(
-            (path("."), path("src"), path("./src/")),
-            ("x.yaml".into(), "src/x.yaml".into(), "src/x.yaml".into())
+            (path("."), path("plan"), path("./plan/")),
+            ("x.yaml".into(), "plan/x.yaml".into(), "plan/x.yaml".into())
         );
-        assert_eq!(path("src/x.yaml"), "src/x.yaml");
+        assert_eq!(path("plan/x.yaml"), "plan/x.yaml");
     }
 }

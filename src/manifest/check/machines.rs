@@ -114,7 +114,7 @@ mod tests {
     /// answer.
     #[test]
     fn the_names_of_agents_for_one_machine_are_those_of_the_snapshot() {
-        let names = std::fs::read_to_string("src/manifest/agents.txt").unwrap();
+        let names = include_str!("../agents.txt");
         let names = names.lines().filter(|line| line.starts_with("fence_")).filter_map(|line| line.split(';').next());
         let names = names.map(str::to_owned).collect();
         let known = bundled::complete(AgentCatalogue::default(), &names);
