@@ -36,6 +36,9 @@ TEST_PACKAGES="
 iputils-ping:/usr/bin/ping
 faketime:/usr/bin/faketime
 age:/usr/bin/age
+gnupg:/usr/bin/gpg-agent
+openssh-client:/usr/bin/ssh-keygen
+openssl:/usr/bin/openssl
 dbus:/usr/bin/dbus-daemon
 systemd:/lib/systemd/systemd
 fence-agents:/usr/sbin/fence_ipmilan
@@ -75,6 +78,7 @@ tools=()
 
 need_packages() {
     local entry file
+    # shellcheck disable=SC2048 # Each argument is a list of entries.
     for entry in $*; do
         for file in $(echo "${entry#*:}" | tr '|' ' '); do
             [ ! -e "$file" ] || continue 2
@@ -83,7 +87,7 @@ need_packages() {
     done
 }
 
-need_tool() { # NAME PATH: the path, or a program of that name, shows that the tool is installed
+need_tool() { # NAME PATH [PROGRAM]: the path, or the program in PATH, shows that the tool is installed
     if [ ! -e "$2" ] && ! command -v "${3:-}" >/dev/null && [[ " ${tools[*]} " != *" $1 "* ]]; then
         tools+=("$1")
     fi
@@ -181,7 +185,7 @@ install_rust() { # rust-toolchain.toml says which version rustup fetches.
         echo "hint: . $CARGO_HOME/env"
 }
 
-install_cargo-nextest() { cargo_tool nextest-lab cargo-nextest 0.9.143; }
+install_cargo-nextest() { cargo_tool nextest-lab cargo-nextest 0.9.132; }
 
 install_cargo-deny() { cargo_tool deny-lab cargo-deny 0.19.0; }
 

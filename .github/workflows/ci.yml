@@ -24,7 +24,7 @@ jobs:
       options: --privileged --init --volume /tmp
     steps:
       - name: Install git and make
-        run: apt-get update -qq && apt-get install -qq -y --no-install-recommends ca-certificates git make openssh-client
+        run: apt-get update -qq && apt-get install -qq -y --no-install-recommends ca-certificates git make
       - uses: actions/checkout@v4
         with:
           persist-credentials: false

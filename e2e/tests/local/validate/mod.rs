@@ -96,6 +96,19 @@ fn what_cannot_be_written_is_an_error_unless_the_reader_left() {
 }
 
 #[test]
+fn the_service_in_the_readme_is_valid() {
+    let readme = std::fs::read_to_string(repository_path("README.md")).unwrap();
+    let (_, rest) = readme.split_once("```yaml\n").unwrap();
+    let (service, _) = rest.split_once("```").unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("shop.yaml"), service).unwrap();
+    std::fs::copy(repository_path("e2e/tests/local/validate/mistakes/base.yaml"), folder.path().join("base.yaml"))
+        .unwrap();
+    let output = validate(folder.path(), &["--deny-warnings"]);
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn json_keeps_every_character() {
     let folder = tempfile::tempdir().unwrap();
     let manifest = "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: a }\n\
