@@ -35,6 +35,10 @@ pub enum Fault {
         host: usize,
         back: u64,
     },
+    /// The power is cut on each host whose copy of a resource with `promoteIf` is the primary at that time.
+    PrimaryPowerCut {
+        back: u64,
+    },
     AllPowerCut {
         back: u64,
     },
@@ -193,6 +197,7 @@ impl Fault {
             | Self::Guest(GuestFault::LibvirtHangs { ms, .. } | GuestFault::Unmounted { ms, .. }) => *ms,
             Self::Guest(_) | Self::Edition(_) | Self::DiesWriting { .. } => 0,
             Self::PowerCut { back, .. }
+            | Self::PrimaryPowerCut { back }
             | Self::AllPowerCut { back }
             | Self::DaemonKilled { back, .. }
             | Self::OldDisk { back, .. }
@@ -240,6 +245,7 @@ impl fmt::Display for Fault {
         let ms = |ms: &u64| if *ms >= FOREVER { String::new() } else { format!(" for {ms} ms") };
         match self {
             Self::PowerCut { host, back } => write!(f, "{} loses its power{}", n(host), ms(back)),
+            Self::PrimaryPowerCut { back } => write!(f, "the primary loses its power for {back} ms"),
             Self::AllPowerCut { back } => write!(f, "every node loses its power; they boot after {back} ms"),
             Self::DaemonKilled { host, back } => write!(f, "the daemon of {} is killed for {back} ms", n(host)),
             Self::DaemonRestart { host } => write!(f, "the daemon of {} is restarted", n(host)),
@@ -338,6 +344,12 @@ impl Sim {
         self.told(|| format!("-- {fault}"));
         match fault {
             Fault::PowerCut { host, back } => self.cut_power(host, back),
+            Fault::PrimaryPowerCut { back } => {
+                let state = std::sync::Arc::clone(self.newest());
+                for node in state.primaries.values().filter_map(|primary| primary.node.as_ref()) {
+                    self.cut_power(self.host_of(node), back);
+                }
+            }
             Fault::AllPowerCut { back } => {
                 for host in 0..self.hosts.len() {
                     let late = self.rng.range(0, 2_000);

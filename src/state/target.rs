@@ -277,6 +277,9 @@ impl State {
         for (key, claim) in self.claims.iter_mut().filter(|(_, claim)| claim.phase != Phase::Reloading) {
             let Some(current) = self.current.get(&key.instance.resource) else { continue };
             let both = self.definitions.get(&claim.definition).zip(self.definitions.get(current));
+            if planted(Planted::OldLimitsCount) && both.is_some_and(|(old, new)| old.clone != new.clone) {
+                continue;
+            }
             if both.is_some_and(|(old, new)| old.resource.is_told_the_same(&new.resource) && kind(old) == kind(new)) {
                 claim.definition = *current;
             }

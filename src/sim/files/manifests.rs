@@ -21,6 +21,8 @@ const TEMPLATES: [(&str, &str); 3] = [
 ];
 /// The template that all sets have, and that commits change.
 const EDITION: &str = "edition";
+/// One schedule with files in so many loses two primaries in a row.
+const TWO_FAILOVERS: u64 = 5;
 
 pub fn sets() -> [SetId; 3] {
     [SetId::Resource("dir".into()), SetId::Resource("site".into()), SetId::Files("hosts".into())]
@@ -122,6 +124,14 @@ pub fn faults(hosts: usize, (from, to): (u64, u64), rng: &mut Rng) -> Vec<Planne
             }
         };
         faults.push(Planned { at, fault });
+    }
+    if rng.one_in(TWO_FAILOVERS) {
+        // The new primary is lost before the previous one has caught up with it.
+        let first = rng.range(from, to);
+        let second = first + rng.range(1_500, 5_000);
+        for at in [first, second] {
+            faults.push(Planned { at, fault: Fault::PrimaryPowerCut { back: rng.range(2_000, 9_000) } });
+        }
     }
     faults
 }
