@@ -19,7 +19,7 @@ build: deps-build ## build the program and the tools (debug)
 dist: deps-build ## build what is to be installed (release, slow): target/dist/hafen
 	$(CARGO) build --locked --profile dist --package hafen --bin hafen
 
-verify: deps-verify ## check format, lints, documentation and licences, also with the feature `mutants`; writes nothing
+verify: deps-verify ## check format, lints, documentation and licences, also with the feature `mutants`; changes no source file
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --workspace --all-targets --features mutants -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --lib --no-deps --document-private-items --quiet

@@ -17,13 +17,15 @@ SCHEMADIR ?= $(PREFIX)/share/hafen/schemas
 INSTALL ?= install
 
 CARGO_DEB = target/deb-lab/bin/cargo-deb
+# dpkg sorts 0.3.0~dev before 0.3.0, but 0.3.0-dev after it.
+DEB_VERSION = $(subst -,~,$(shell sed -n 's/^version = "\(.*\)"$$/\1/p' Cargo.toml))-1
 
 .PHONY: deb install uninstall
 
 deb: $(if $(filter target/dist/hafen,$(BIN)),dist) $(CARGO_DEB) ## build a Debian package in target/debian (BIN= packs another build)
 	rm -rf target/package target/debian
 	$(MAKE) -s install PREFIX=/usr DESTDIR=target/package ZSHDIR=/usr/share/zsh/vendor-completions
-	$(CARGO_DEB) --no-build --locked --fast --compress-system
+	$(CARGO_DEB) --package hafen --deb-version '$(DEB_VERSION)' --no-build --locked --fast --compress-system
 
 $(CARGO_DEB):
 	$(CARGO) install --locked --debug --no-default-features --root target/deb-lab cargo-deb@3.8.0

@@ -6,7 +6,7 @@
 # It first says what is missing and roughly how long that takes. Without root it prints the command for the missing
 # packages and goes on, because building and most tests may still work. It starts no service. When nothing is missing
 # it is quick, because it looks for files and does not ask apt.
-set -eu
+set -euo pipefail
 TARGET=$(cd "$(dirname "$0")/.." && pwd)/target
 CARGO_HOME=${CARGO_HOME:-$HOME/.cargo}
 
@@ -137,6 +137,18 @@ need() {
     esac
 }
 
+# Some releases have split two of the packages.
+names_in_this_release() { # PACKAGE...
+    local names=" $* " split whole parts
+    for split in "fence-agents:fence-agents-all" "resource-agents:resource-agents-base resource-agents-extra"; do
+        whole=${split%%:*} parts=${split#*:}
+        if [ -z "$(apt-cache madison "$whole")" ] && [ -n "$(apt-cache madison "${parts%% *}")" ]; then
+            names=${names/ $whole / $parts }
+        fi
+    done
+    echo "${names:1:-1}"
+}
+
 # Installs packages. While apt runs, policy-rc.d forbids starting their services; a previous policy is put back.
 install_packages() (
     policy=/usr/sbin/policy-rc.d previous=
@@ -155,15 +167,11 @@ install_packages() (
     chmod 755 "$policy"
     export DEBIAN_FRONTEND=noninteractive
     apt-get update -qq
-    names=" $* "
-    # Some releases have split these two packages.
-    for split in "fence-agents:fence-agents-all" "resource-agents:resource-agents-base resource-agents-extra"; do
-        [ -n "$(apt-cache madison "${split%%:*}")" ] || names=${names/ ${split%%:*} / ${split#*:} }
-    done
+    names=$(names_in_this_release "$@")
     # shellcheck disable=SC2086 # This is a list of package names.
     apt-get install -qq -y --no-install-recommends $names >/dev/null
     # QEMU removes the tools of another version of itself.
-    if [[ $names == *" qemu-system-x86 "* ]] && [ ! -e /usr/bin/qemu-img ]; then
+    if [[ " $names " == *" qemu-system-x86 "* ]] && [ ! -e /usr/bin/qemu-img ]; then
         apt-get install -qq -y --no-install-recommends qemu-utils >/dev/null
     fi
 )
@@ -225,7 +233,7 @@ if [ ${#packages[@]} != 0 ]; then
         echo "These packages are missing, and this is not Debian or Ubuntu. Install what matches: ${packages[*]}"
         packages=()
     elif [ "$(id -u)" != 0 ]; then
-        echo "Packages are missing. To install them: sudo apt-get install --no-install-recommends ${packages[*]}"
+        echo "Packages are missing. To install them: sudo apt-get install --no-install-recommends $(names_in_this_release "${packages[@]}")"
         packages=()
     else
         echo "Installing with apt, in about $((5 + 4 * ${#packages[@]})) s: ${packages[*]}"

@@ -27,7 +27,8 @@ can_make_machines() {
 }
 
 has_agents_of_snapshot() {
-    dpkg-query -W -f '; ${Package} ${Version}\n' resource-agents fence-agents | grep -qFf - src/manifest/agents.txt
+    dpkg-query -W -f '; ${Package} ${Version}\n' resource-agents fence-agents | grep -v ' $' |
+        grep -qFf - src/manifest/agents.txt
 }
 
 report_skipped() {
@@ -40,7 +41,11 @@ report_skipped() {
 
 skip_unless "they need root and namespaces" 'binary(cluster) | test(as_root_)' can_make_machines
 skip_unless "the installed agents are not those of src/manifest/agents.txt" 'test(the_snapshot_of_agents)' has_agents_of_snapshot
-skip_without /usr/lib/ocf/resource.d/heartbeat 'binary(cluster) | (package(hafen-agent) & (test(the_real_) | test(every_tool_that_an_agent_calls)))'
+skip_without /usr/lib/ocf/resource.d/heartbeat 'binary(cluster) | test(examples_suit_the_agents) |
+    (package(hafen-agent) & test(/the_real_|real_agents_are_listed|every_tool_that_an_agent_calls/))'
+skip_without /usr/sbin/fence_ipmilan 'test(/real_agents_are_listed|a_real_agent_without|by_its_fence_agent|bmc_ipmi/)'
+skip_without /usr/bin/ssh-keygen 'test(/^tests::signing::|^push::signatures::|^operate::console::/)'
+skip_without /usr/bin/gpg-agent 'test(openpgp_signatures)'
 skip_without /lib/systemd/systemd 'test(/^services::(systemd|files|relocatable)::/) | test(as_root_real_units)'
 skip_without /usr/bin/ipmi_sim 'test(/^bmc::.*ipmi/)'
 skip_without /usr/bin/virt-xml-validate 'test(/^guests::life::/) | test(libvirt)'

@@ -499,7 +499,8 @@ fn examples_suit_the_agents_of_this_machine() {
                 catalogue.metadata.insert(agent, metadata);
             }
         }
-        // Agents that are not installed here are not checked.
+        assert!(catalogue.installed.contains("ocf:heartbeat:IPaddr2"), "`make deps` installs the agents");
+        // Other agents that are not installed here are not checked.
         let mut diagnostics = load(&files, &catalogue).diagnostics;
         diagnostics.retain(|found| found.code != "HA0602");
         assert_eq!(diagnostics, [], "{name}");

@@ -1,11 +1,12 @@
-//! Checks that the crates which ARCHITECTURE.md calls pure are pure, and that every file has a header.
+//! Checks the crates against the code map of ARCHITECTURE.md: which ones each may use, and which are pure.
 //!
-//! The compiler checks which crate may use which.
+//! The compiler lets a crate use only what its Cargo.toml names.
 
-use hafen_harness::paths::repository_path;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use hafen_harness::paths::repository_path;
 
 /// These files of a pure crate read arguments and print.
 const COMMAND_LINE_OF_SIM: &[&str] = &["sim/command.rs", "sim/main.rs"];
@@ -30,14 +31,21 @@ const IMPURE: &[&str] = &[
     "tracing::",
 ];
 
-/// The code map of ARCHITECTURE.md: for each crate, whether it is pure.
-fn code_map() -> BTreeMap<String, bool> {
+/// A row of the code map.
+struct Layer {
+    builds_on: Vec<String>,
+    is_pure: bool,
+}
+
+/// The code map of ARCHITECTURE.md, by the name of the crate.
+fn code_map() -> BTreeMap<String, Layer> {
     let text = std::fs::read_to_string(repository_path("ARCHITECTURE.md")).unwrap();
     let mut crates = BTreeMap::new();
     for row in text.lines().skip_while(|line| !line.contains("| question |")).skip(2) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        let [_, name, _, _, pure, _] = cells[..] else { break };
-        crates.insert(name.trim_matches('`').to_owned(), pure == "yes");
+        let [_, name, _, builds_on, pure, _] = cells[..] else { break };
+        let builds_on = builds_on.split('`').skip(1).step_by(2).map(str::to_owned).collect();
+        crates.insert(name.trim_matches('`').to_owned(), Layer { builds_on, is_pure: pure == "yes" });
     }
     crates
 }
@@ -89,12 +97,33 @@ fn code() -> Vec<(String, PathBuf, Vec<String>)> {
         .collect()
 }
 
+fn may_use(crates: &BTreeMap<String, Layer>, user: &str, used: &str) -> bool {
+    crates[user].builds_on.iter().any(|below| below == used || may_use(crates, below, used))
+}
+
+#[test]
+fn crates_depend_only_on_what_the_code_map_allows() {
+    let crates = code_map();
+    let mut seen = 0;
+    for name in crates.keys() {
+        let manifest = std::fs::read_to_string(repository_path(&format!("src/{name}/Cargo.toml"))).unwrap();
+        for line in manifest.lines().take_while(|line| *line != "[dev-dependencies]") {
+            let Some((used, _)) = line.strip_prefix("hafen-").and_then(|rest| rest.split_once(['.', ' '])) else {
+                continue;
+            };
+            assert!(may_use(&crates, name, used), "ARCHITECTURE.md does not let {name} depend on {used}");
+            seen += 1;
+        }
+    }
+    assert!(seen > crates.len(), "only {seen} dependencies were found");
+}
+
 #[test]
 fn pure_modules_name_no_effect() {
     let mut wrong = Vec::new();
     let table = code_map();
     for (module, path, lines) in code() {
-        if !table[&module] || COMMAND_LINE_OF_SIM.iter().any(|file| path == Path::new(file)) {
+        if !table[&module].is_pure || COMMAND_LINE_OF_SIM.iter().any(|file| path == Path::new(file)) {
             continue;
         }
         for (number, line) in lines.iter().enumerate() {
@@ -113,8 +142,8 @@ fn pure_crates_depend_neither_on_tokio_nor_on_an_impure_crate() {
     let mut command = Command::new(env!("CARGO"));
     command.args(["tree", "--locked", "--offline", "--edges", "normal", "--prefix", "none"]);
     let mut forbidden = vec!["tokio".to_owned()];
-    for (name, is_pure) in &crates {
-        if *is_pure {
+    for (name, layer) in &crates {
+        if layer.is_pure {
             command.arg(format!("--package=hafen-{name}"));
         } else {
             forbidden.push(format!("hafen-{name}"));

@@ -147,8 +147,12 @@ fn a_repository_that_cannot_be_read_is_told_with_its_cause() {
 
     git(&at("partial"), &["config", "extensions.refStorage", "reftable"]);
     told(open("partial").unwrap_err(), "reftable");
+}
 
-    if std::os::unix::fs::chown(world.work(), Some(54_321), None).is_ok() {
-        told(open("work").unwrap_err(), "another user");
-    }
+#[test]
+fn as_root_a_repository_of_another_user_is_named_as_such() {
+    let world = World::new();
+    std::os::unix::fs::chown(world.work(), Some(54_321), None).expect("this test needs root");
+    let error = super::super::Place::of(&world.work()).unwrap_err();
+    assert!(error.to_string().contains("another user"), "{error:?}");
 }
