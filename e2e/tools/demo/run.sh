@@ -6,7 +6,11 @@ PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
 built=${CARGO_TARGET_DIR:-target}/demo
 
 [ -e "$built/hafen" ] || echo "The first run builds hafen, which takes about four minutes on two cores. The demo takes ten seconds." >&2
-e2e/deps.sh demo
+e2e/deps.sh build
+# The compiler does not need the other packages, so they are installed while it works.
+e2e/deps.sh demo &
+installing=$!
 cargo build --locked --profile demo --package hafen --package hafen-tools --bin hafen --bin demo
+wait "$installing"
 # The demo replaces this shell, so that signals reach it and it removes what it made.
 exec "$built/demo" "$@"
