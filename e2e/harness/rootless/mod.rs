@@ -28,7 +28,7 @@ const NODE_PORTS: std::ops::Range<u16> = 7443..7463;
 const WEB_PORTS: std::ops::Range<u16> = 8080..8100;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const WEB_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 100);
-/// Whoever listens on a node port of this address has reserved that port and its web port.
+/// A process reserves a node port and its web port by listening on the node port at this address.
 const RESERVATION_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 99);
 
 static MADE: AtomicU32 = AtomicU32::new(0);

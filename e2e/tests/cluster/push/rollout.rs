@@ -44,7 +44,7 @@ fn main_of(cluster: &Cluster, node: &str) -> String {
 }
 
 #[test]
-fn a_commit_that_is_not_healthy_in_time_is_returned_from_and_must_be_mended() {
+fn a_commit_that_is_not_healthy_in_time_is_returned_from_and_must_be_fixed() {
     let cluster = Cluster::with(3, &with(TRIED, "/run/d0"));
     let lab = &cluster.lab;
     lab.wait_until(SOON, "the first commit is confirmed", || trial_of(&cluster, "n1").as_deref() == Some("Passed"));
@@ -77,7 +77,7 @@ fn a_commit_that_is_not_healthy_in_time_is_returned_from_and_must_be_mended() {
     // Push the same manifests as another commit, which is refused. Then push a fix on top of the bad commit.
     refused(&cluster.push("n2", &with(TRIED, NOWHERE), ""), &["which has the same manifests", "-o allow-held"]);
     cluster.push("n2", &with(TRIED, "/run/d1"), "").ok();
-    lab.wait_until(SOON, "the mended commit is confirmed", || trial_of(&cluster, "n3").as_deref() == Some("Passed"));
+    lab.wait_until(SOON, "the fixed commit is confirmed", || trial_of(&cluster, "n3").as_deref() == Some("Passed"));
     assert!(cluster.file("/run/d1").is_some());
     cluster.settle();
 

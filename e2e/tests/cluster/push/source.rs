@@ -80,12 +80,12 @@ fn the_cluster_follows_a_repository_and_says_when_it_cannot() {
 
     // The repository can be read again and has a new commit. A webhook at any node makes the cluster find it.
     node.sh(&format!("mv {UPSTREAM}.away {UPSTREAM}")).ok();
-    let mended = commit_upstream(&cluster, &following(UPSTREAM, "1h", &dummy("d2", "/run/d2", "")));
+    let fixed = commit_upstream(&cluster, &following(UPSTREAM, "1h", &dummy("d2", "/run/d2", "")));
     let begin = Instant::now();
     let code = "curl -sk -o /dev/null -w '%{http_code}' -X POST https://10.77.0.13:7443/v1/webhook";
     let answered = cluster.lab.node("n2").sh(code).ok();
     assert!(answered.starts_with('2'), "the webhook answered {answered}");
-    cluster.lab.wait_until(SOON, "the webhook makes it look", || cluster.target("n3") == mended);
+    cluster.lab.wait_until(SOON, "the webhook makes it look", || cluster.target("n3") == fixed);
     eprintln!("webhook: followed after {} ms", begin.elapsed().as_millis());
     cluster.lab.wait_until(SOON, "nothing is wrong any more", || {
         ["n1", "n2", "n3"].iter().all(|name| !problems_of(&cluster, name).contains("upstream"))
