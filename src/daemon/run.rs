@@ -52,7 +52,10 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
     let transport = PeerTransport::new(peers.clone(), facts.machine);
     let left_behind = transport.left_behind.subscribe();
     let log_identity = log_identity(&identity, generation);
-    let log = RaftLog::start(log::Config::DEFAULT, &data_dir, log_identity, transport).await?;
+    // The number of a machine is the index of the entry that admitted it. `recover` may have continued a shorter log.
+    let joined_at = hafen_model::LogIndex(if generation == facts.generation { facts.machine } else { 0 });
+    let log =
+        RaftLog::start(log::Config { joined_at, ..log::Config::DEFAULT }, &data_dir, log_identity, transport).await?;
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
     tracing::info!(node = %facts.name, %incarnation, version = env!("CARGO_PKG_VERSION"), "starting");
 

@@ -9,6 +9,9 @@
 //!
 //! A voter whose disk is below its floor stops, and so does a node that learns of a newer generation, at the start or
 //! later. Both record the reason on disk. After that their log is only read, to find out what this node ran.
+//!
+//! A floor from before this machine's join is that of a previous machine of the same name. A member that missed the
+//! replacement still knows it. Such a floor stops nothing, but this node refuses that member until it has caught up.
 
 use super::elections::Elections;
 use super::error::{HandleError, LogError};
@@ -18,7 +21,7 @@ use super::raft::{Identity, Raft};
 use super::returning::{Awaited, LATELY, Next, Round};
 use super::store::Store;
 use super::types::{LogId, raft_id};
-use hafen_model::NodeId;
+use hafen_model::{LogIndex, NodeId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -34,6 +37,7 @@ const ASK_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(super) struct Admission {
     pub(super) id: u64,
+    joined_at: LogIndex,
     pub(super) known: Known,
     pub(super) store: Store,
     /// The snapshot at the start. The log may lack the entries that this snapshot contains.
@@ -53,14 +57,24 @@ struct Quorum {
 }
 
 impl Admission {
-    pub(super) fn new(identity: &Identity, store: Store, snapshot: Option<LogId>, elections: Elections) -> Self {
+    pub(super) fn new(
+        identity: &Identity,
+        joined_at: LogIndex,
+        store: Store,
+        snapshot: Option<LogId>,
+        elections: Elections,
+    ) -> Self {
         let (known, generation) = (store.known(), identity.generation);
         let (awaited, quorum) = (watch::Sender::default(), Arc::default());
-        Self { id: raft_id(&identity.node), known, store, snapshot, elections, generation, awaited, quorum }
+        Self { id: raft_id(&identity.node), joined_at, known, store, snapshot, elections, generation, awaited, quorum }
     }
 
     /// Merges the floors that a request carries. Called before the request itself is handled.
     pub(super) async fn hear(&self, floors: &Floors) -> Result<(), HandleError> {
+        if floors.get(&self.id).is_some_and(|floor| floor.predates(self.joined_at) && floor.is_above(&self.position()))
+        {
+            return Err(HandleError::Joining);
+        }
         self.known.merge(floors);
         self.compare("another voter").await.map_err(|error| HandleError::Stopped(error.to_string()))?;
         match self.store.halted() {
@@ -74,7 +88,7 @@ impl Admission {
     async fn compare(&self, who: &str) -> Result<(), LogError> {
         let Some(floor) = self.known.of(self.id) else { return Ok(()) };
         let own = self.position();
-        if !floor.is_above(&own) {
+        if !floor.is_above(&own) || floor.predates(self.joined_at) {
             return Ok(());
         }
         let error = LogError::Reverted {
@@ -88,6 +102,11 @@ impl Admission {
     fn position(&self) -> Position {
         let own = self.store.position();
         Position { last: own.last.max(self.snapshot), ..own }
+    }
+
+    /// Whether the log on this disk reaches the entry that admitted this machine.
+    pub(super) fn has_own_join(&self) -> bool {
+        self.position().last.map_or(0, |last| last.index) >= self.joined_at.0
     }
 
     /// Whether this node may send, vote and acknowledge.

@@ -1,6 +1,8 @@
 //! Decides when this voter may stand for election. openraft has one switch for that, and only this module sets it.
 //!
-//! The voter may stand while all three conditions hold:
+//! The voter may stand while all four conditions hold:
+//! - it has applied the entry that admitted its machine. Before that it replays old memberships, which may name a
+//!   previous machine of the same name as the only voter;
 //! - the other members have told this node what it acknowledged before (`admission`);
 //! - the daemon allows it ([`RaftLog::allow_elections`](super::RaftLog::allow_elections));
 //! - the node is not in the pause after its last candidacy.
@@ -10,12 +12,13 @@
 //! timeouts would always stand at the same moment, and each would vote for itself. The cluster would then have no
 //! leader for as long as both run.
 //!
-//! The last two conditions only affect availability. The first one is needed for safety: before it holds, this node
-//! sends no requests and does not lead. A node that led before its restart is made leader of the same term again by
-//! openraft 0.9, immediately. If its disk had lost the last entries, it would give their indexes to new entries. A
+//! The last two conditions only affect availability. The first two are needed for safety. Before it is admitted, this
+//! node sends no requests and does not lead. A node that led before its restart is made leader of the same term again
+//! by openraft 0.9, immediately. If its disk had lost the last entries, it would give their indexes to new entries. A
 //! follower that still has the lost entries would then take them for the new ones.
 
 use super::raft::{Config, Raft};
+use hafen_model::LogIndex;
 use openraft::ServerState;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -29,13 +32,14 @@ pub(super) struct Elections {
 }
 
 struct Gates {
+    joined: bool,
     allowed: bool,
     resting: bool,
 }
 
 impl Elections {
     pub(super) fn new() -> Self {
-        let gates = Arc::new(Mutex::new(Gates { allowed: true, resting: false }));
+        let gates = Arc::new(Mutex::new(Gates { joined: false, allowed: true, resting: false }));
         Self { admitted: watch::Sender::new(false), gates }
     }
 
@@ -62,7 +66,15 @@ impl Elections {
     fn set(&self, raft: &Raft, change: impl FnOnce(&mut Gates)) {
         let mut gates = self.gates.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut gates);
-        raft.runtime_config().elect(self.is_admitted() && gates.allowed && !gates.resting);
+        raft.runtime_config().elect(self.is_admitted() && gates.joined && gates.allowed && !gates.resting);
+    }
+
+    /// Waits until this node has applied the entry at `joined_at`, and then lets it stand.
+    pub(super) async fn await_join(self, raft: Raft, joined_at: LogIndex) {
+        let mut metrics = raft.metrics();
+        if metrics.wait_for(|now| now.last_applied.map_or(0, |id| id.index) >= joined_at.0).await.is_ok() {
+            self.set(&raft, |gates| gates.joined = true);
+        }
     }
 
     /// Starts a pause after every election in which this node stands, until the log is closed. `draw`: uniform in 0..1.

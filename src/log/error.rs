@@ -1,5 +1,6 @@
 //! The errors of the log, and what the operator must do about each.
 
+use super::plausible::Implausible;
 use super::types::RaftNode;
 use hafen_model::NodeId;
 use std::path::{Path, PathBuf};
@@ -132,6 +133,10 @@ pub enum HandleError {
     LeftBehind { generation: u64 },
     #[error("this node has started and still asks the other voters what it acknowledged before")]
     NotAdmitted,
+    #[error("this machine has replaced the one that the request is meant for, and has not caught up yet")]
+    Joining,
+    #[error("no correct member sends this request: {0}")]
+    Implausible(#[from] Implausible),
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@
 //! takes part until another node sends it a request.
 
 use super::types::{LogId, Vote};
+use hafen_model::LogIndex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -62,6 +63,11 @@ impl Floor {
         };
         self.term = self.term.max(other.term);
         self.committed = self.committed.max(other.committed);
+    }
+
+    /// Whether all entries of this floor are older than the entry at `index`.
+    pub(super) fn predates(&self, index: LogIndex) -> bool {
+        [self.matched, self.committed].into_iter().all(|id| id.map_or(0, |id| id.index) < index.0)
     }
 
     /// Whether a disk with the position `own` has lost something.

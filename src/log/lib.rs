@@ -9,6 +9,8 @@
 //!   never be committed; in every other case it returns `Unknown`;
 //! - a damaged log is never silently shortened: opening it fails, and the error says what to do;
 //! - a node stops its Raft when it must apply a command that it cannot decode; it never guesses;
+//! - a machine neither votes nor stands for election before it has its own join (`admission`, `elections`);
+//! - a request that contradicts what this node has committed is refused before openraft sees it (`plausible`);
 //! - no code triggers an election by hand, and a leader never accepts a follower whose log went back
 //!   (`loosen-follower-log-revert` stays off).
 //!
@@ -23,8 +25,8 @@
 //! storage on its own thread · `machine` the applied state · `network` RPCs over a [`Transport`] · `raft` the handle ·
 //! `propose` proposals · `membership` voters and learners · `known` and `admission` detect disks that went back in
 //! time, and newer generations · `returning` how long a starting node waits for the other members · `reverted` how a
-//! node reports that its disk went back · `elections` when this node may stand for election · `recover` continue with
-//! one node · `error`.
+//! node reports that its disk went back · `elections` when this node may stand for election · `requests` answers to
+//! other nodes · `plausible` checks of their requests · `recover` continue with one node · `error`.
 
 mod admission;
 mod disk;
@@ -34,9 +36,11 @@ mod known;
 mod machine;
 mod membership;
 mod network;
+mod plausible;
 mod propose;
 mod raft;
 mod recover;
+mod requests;
 mod returning;
 mod reverted;
 mod snapshot;
@@ -49,6 +53,7 @@ mod tests;
 pub use disk::is_open;
 pub use error::{HandleError, LogError, MembershipError};
 pub use network::{RpcKind, Transport, TransportError};
+pub use plausible::Implausible;
 pub use raft::{Config, Identity, LogView, RaftLog, Stand};
 pub use recover::{Alone, generation_of};
 pub use returning::Awaited;

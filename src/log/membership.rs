@@ -2,17 +2,20 @@
 //!
 //! Only the leader changes members, one voter at a time; openraft makes each change through a joint configuration.
 //! Every call describes the wanted result, and does nothing if that result already holds. So a caller can repeat it
-//! after `Unknown`.
+//! after `Unknown`. If a change is interrupted in its joint configuration, the next leader finishes it.
 
+use super::admission::Admission;
 use super::error::MembershipError;
 use super::network::Transport;
-use super::raft::{Metrics, RaftLog, standing_of};
+use super::raft::{Metrics, Raft, RaftLog, standing_of};
 use super::types::{RaftNode, raft_id};
 use hafen_model::NodeId;
 use openraft::ChangeMembers;
 use openraft::error::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 /// Timeout of a change of members. A change needs two commits and a reachable learner; if it takes longer, there is no
@@ -20,6 +23,9 @@ use tokio::time::timeout;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// A learner has caught up if it lacks at most this many entries: they fit into one append request.
 const NEAR: u64 = 100;
+
+/// Locked while this node makes a change, which has two steps.
+pub(super) type Changing = Arc<Mutex<()>>;
 
 impl<T: Transport> RaftLog<T> {
     /// Makes this node the sole voter of a new cluster, and waits until it leads.
@@ -123,12 +129,14 @@ impl<T: Transport> RaftLog<T> {
     }
 
     /// Waits until a learner has all but the newest entries: a voter that is far behind would reduce availability.
+    /// It must have the entry that added it, because it does not vote without its own join.
     async fn caught_up(&self, id: u64, name: &NodeId) -> Result<(), MembershipError> {
         let mut metrics = self.inner.raft.metrics();
         let near = metrics.wait_for(|now| {
-            let last = now.last_log_index.unwrap_or(0);
+            let added = now.membership_config.log_id().map_or(0, |id| id.index);
+            let needed = now.last_log_index.unwrap_or(0).saturating_sub(NEAR).max(added);
             let Some(replication) = &now.replication else { return true };
-            replication.get(&id).copied().flatten().is_some_and(|matching| matching.index + NEAR >= last)
+            replication.get(&id).copied().flatten().is_some_and(|matching| matching.index >= needed)
         });
         match timeout(CHANGE_TIMEOUT, near).await {
             // Without replication this node does not lead, and the change itself will fail with that error.
@@ -147,6 +155,7 @@ impl<T: Transport> RaftLog<T> {
 
     async fn change(&self, change: ChangeMembers<u64, RaftNode>, kept: Kept) -> Result<(), MembershipError> {
         let retain = matches!(kept, Kept::AsLearners);
+        let _changing = self.inner.changing.lock().await;
         let changed = timeout(CHANGE_TIMEOUT, self.inner.raft.change_membership(change, retain)).await;
         let error = match changed {
             Ok(Ok(_)) => return Ok(()),
@@ -175,4 +184,26 @@ impl<T: Transport> RaftLog<T> {
 enum Kept {
     AsLearners,
     Nobody,
+}
+
+/// Whenever this node leads with a joint configuration that it is not changing itself, commits the new voters of that
+/// configuration. Otherwise the cluster would need a majority of the old voters too, for ever.
+pub(super) async fn finish_joint_memberships(raft: Raft, admission: Admission, changing: Changing, pause: Duration) {
+    let mut metrics = raft.metrics();
+    while metrics.wait_for(leads_joint_membership).await.is_ok() {
+        let guard = changing.lock().await;
+        if admission.takes_part() && leads_joint_membership(&raft.metrics().borrow()) {
+            // Adding no voter selects the new half of the configuration that openraft has at that moment.
+            let finished = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
+            if !matches!(timeout(CHANGE_TIMEOUT, finished).await, Ok(Ok(_))) {
+                tracing::info!("an interrupted change of voters could not be finished yet");
+            }
+        }
+        drop(guard);
+        tokio::time::sleep(pause).await;
+    }
+}
+
+fn leads_joint_membership(metrics: &Metrics) -> bool {
+    metrics.current_leader == Some(metrics.id) && metrics.membership_config.membership().get_joint_config().len() > 1
 }

@@ -8,6 +8,7 @@
 use super::admission::Admission;
 use super::error::HandleError;
 use super::known::{Floor, Floors};
+use super::plausible::check_one_leader;
 use super::raft::Identity;
 use super::types::{Body, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use hafen_model::NodeId;
@@ -245,6 +246,9 @@ impl<T: Transport> RaftNetwork<TypeConfig> for Connection<T> {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         let answer = self.call(RpcKind::Append, &rpc, option.hard_ttl()).await?;
+        if let AppendEntriesResponse::HigherVote(vote) = &answer {
+            check_one_leader(&rpc.vote, vote).map_err(|error| Unreachable::new(&error))?;
+        }
         let sent = rpc.entries.last().map(|entry| *entry.get_log_id()).max(rpc.prev_log_id);
         let matched = match &answer {
             AppendEntriesResponse::Success => Some(sent),
@@ -275,7 +279,9 @@ impl<T: Transport> RaftNetwork<TypeConfig> for Connection<T> {
         tokio::select! {
             answer = self.call(RpcKind::Snapshot, &request, SNAPSHOT_TIMEOUT) => {
                 // Do not return `Network`: Raft would retry it without a pause.
-                answer.map_err(StreamingError::Unreachable)
+                let answer: SnapshotResponse<u64> = answer.map_err(StreamingError::Unreachable)?;
+                check_one_leader(&vote, &answer.vote).map_err(|error| Unreachable::new(&error))?;
+                Ok(answer)
             }
             closed = cancel => Err(StreamingError::Closed(closed)),
         }

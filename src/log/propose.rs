@@ -100,6 +100,11 @@ impl<T: Transport> RaftLog<T> {
         if request.entry.0.len() > MAX_ENTRY_BYTES || !self.leads(&self.inner.standing.borrow().clone()) {
             return Led::NotLeader;
         }
+        // Once it is committed, an entry that cannot be decoded would halt every node.
+        if let Err(error) = codec::decode_entry(&request.entry.0) {
+            tracing::warn!(%error, "a forwarded proposal is refused");
+            return Led::NotLeader;
+        }
         let patience = Duration::from_millis(request.patience_ms).min(self.inner.config.propose_timeout);
         self.write(None, request.entry.0.to_vec(), Instant::now() + patience).await
     }

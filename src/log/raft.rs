@@ -1,4 +1,4 @@
-//! The handle of the log: start, stop, the current leader, and the entry point for requests of other nodes.
+//! The handle of the log: start, stop, and the current leader.
 //!
 //! Raft runs on its own thread, so that no other part of the daemon can delay its heartbeats. One thread is enough: no
 //! task there computes for long or blocks (the log file has its own thread, and snapshots are written on blocking
@@ -8,20 +8,20 @@
 
 use super::admission::Admission;
 use super::elections::{self, Elections};
-use super::error::{HandleError, LogError};
-use super::known::Floor;
+use super::error::LogError;
 use super::machine::{Machine, Published};
-use super::network::{Framing, Network, RpcKind, SnapshotRequest, Transport};
+use super::membership::{Changing, finish_joint_memberships};
+use super::network::{Framing, Network, Transport};
 use super::returning::Awaited;
 use super::reverted::Reverted;
 use super::store::{Halt, Store};
-use super::types::{RaftNode, Snapshot, TypeConfig, raft_id};
-use hafen_model::NodeId;
+use super::types::{RaftNode, TypeConfig, raft_id};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{LogIndex, NodeId};
 use hafen_state::State;
 use hafen_state::port::{Committed, Leadership};
 use openraft::error::Fatal;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use openraft::{RaftLogId as _, RaftMetrics, SnapshotPolicy};
+use openraft::{RaftMetrics, SnapshotPolicy};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +29,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
-use tokio_util::bytes::Bytes;
 
 /// openraft requires a timeout for sending a snapshot and passes it to the network. `network` ignores it and sets its
 /// own.
@@ -60,6 +59,9 @@ pub struct Config {
     /// How long a starting majority waits for members that do not answer: an operator may have continued the cluster on
     /// one of them.
     pub returning: Duration,
+    /// The index of the entry that admitted this machine; 0 for the first machine. Earlier entries may name another
+    /// machine of the same name as a voter.
+    pub joined_at: LogIndex,
 }
 
 impl Config {
@@ -82,6 +84,7 @@ impl Config {
         // tree), and a question that was lost before that is asked again within 2 s. Keep this short: services do not
         // start before it is over.
         returning: Duration::from_secs(10),
+        joined_at: LogIndex(0),
     };
     /// For quiet machines with fast disks.
     pub const FAST: Self = Self {
@@ -165,6 +168,7 @@ pub(super) struct Inner<T> {
     pub(super) halt: Halt,
     pub(super) store: Store,
     pub(super) admission: Admission,
+    pub(super) changing: Changing,
     /// The nodes that reported that their disk went back in time.
     pub(super) reverted: watch::Sender<BTreeMap<NodeId, Reverted>>,
     _runtime: Runtime,
@@ -187,7 +191,8 @@ impl<T: Transport> RaftLog<T> {
         let (store, machine) = open(&runtime, dir, &identity, &published, &halt).await?;
         let elections = Elections::new();
         let own_id = raft_id(&identity.node);
-        let admission = Admission::new(&identity, store.clone(), machine.last_applied(), elections.clone());
+        let joined_at = if planted(Planted::StandsBeforeJoin) { LogIndex(0) } else { config.joined_at };
+        let admission = Admission::new(&identity, joined_at, store.clone(), machine.last_applied(), elections.clone());
         let network = Network {
             transport: transport.clone(),
             framing,
@@ -222,9 +227,12 @@ impl<T: Transport> RaftLog<T> {
             limit: config.snapshot_bytes,
             asked: None,
         };
+        let changing = Changing::default();
         runtime.spawn(async move { watcher.run().await });
         runtime.spawn(beat(raft.clone(), config.heartbeat));
         runtime.spawn(admission.elections.clone().pace(raft.clone(), config, elections::draw));
+        runtime.spawn(admission.elections.clone().await_join(raft.clone(), joined_at));
+        runtime.spawn(finish_joint_memberships(raft.clone(), admission.clone(), changing.clone(), config.heartbeat));
         runtime.spawn(admission.clone().ask(raft.clone(), transport.clone(), framing, config.returning));
         let inner = Inner {
             raft,
@@ -237,6 +245,7 @@ impl<T: Transport> RaftLog<T> {
             halt,
             store,
             admission,
+            changing,
             reverted: watch::Sender::default(),
             _runtime: runtime,
         };
@@ -297,74 +306,6 @@ impl<T: Transport> RaftLog<T> {
     pub fn identity(&self) -> &Identity {
         &self.inner.identity
     }
-
-    /// Answers a request that another node sent through its [`Transport`]. Can be called from any runtime. A vote or an
-    /// append is fsynced before this returns.
-    pub async fn handle(&self, kind: RpcKind, body: Bytes) -> Result<Bytes, HandleError> {
-        let inner = &self.inner;
-        if let Some(generation) = inner.framing.newer(&inner.identity, &body) {
-            inner.admission.heed(generation).await;
-        }
-        // Pass the news on: the sender may not reach the nodes of the newer generation.
-        if let Some(LogError::LeftBehind { generation, .. }) = inner.halt.get() {
-            return Err(HandleError::LeftBehind { generation });
-        }
-        match kind {
-            RpcKind::Append => {
-                let (floors, request) = inner.framing.unframe::<AppendEntriesRequest<TypeConfig>>(kind, &body)?;
-                inner.admission.hear(&floors).await?;
-                if let Some(leader) = request.vote.leader_id().voted_for() {
-                    let sent = request.entries.last().map(|entry| *entry.get_log_id()).max(request.prev_log_id);
-                    inner.admission.known.raise(leader, &Floor::leads(&request.vote, sent, request.leader_commit));
-                }
-                inner.admission.saw_commit(request.leader_commit);
-                answer(&inner.raft.append_entries(request).await.map_err(|error| self.stopped(&error))?)
-            }
-            RpcKind::Vote => {
-                let (floors, request) = inner.framing.unframe::<VoteRequest<u64>>(kind, &body)?;
-                inner.admission.hear(&floors).await?;
-                let vote = request.vote;
-                let given = inner.raft.vote(request).await.map_err(|error| self.stopped(&error))?;
-                // Record only a vote that this node grants. A candidate without granted votes leads nobody, so it may
-                // lose its own vote without harm. And a rejected candidate may be a copy of a virtual machine: its vote
-                // must not make the original look as if its disk had lost something.
-                if let Some(candidate) = vote.leader_id().voted_for().filter(|_| given.vote_granted) {
-                    inner.admission.known.raise(candidate, &Floor::voted(&vote));
-                }
-                answer(&given)
-            }
-            RpcKind::Snapshot => {
-                let (floors, request) = inner.framing.unframe::<SnapshotRequest>(kind, &body)?;
-                inner.admission.hear(&floors).await?;
-                let snapshot = Snapshot { meta: request.meta, snapshot: Box::new(request.state) };
-                let installed = inner.raft.install_full_snapshot(request.vote, snapshot).await;
-                answer(&installed.map_err(|error| self.stopped(&error))?)
-            }
-            // Do not merge the sender's floors here. The sender may have been away for a while, and may know the old
-            // floor of a voter that was removed and then came back with an empty disk.
-            RpcKind::Forward => {
-                let (_, request) = inner.framing.unframe(kind, &body)?;
-                answer(&self.lead(request).await)
-            }
-            RpcKind::Known => {
-                let (_, id) = inner.framing.unframe::<u64>(kind, &body)?;
-                answer(&inner.admission.tell(id))
-            }
-            RpcKind::Reverted => {
-                let (_, word) = inner.framing.unframe::<Reverted>(kind, &body)?;
-                inner.reverted.send_modify(|said| _ = said.insert(word.node.clone(), word));
-                answer(&())
-            }
-        }
-    }
-
-    fn stopped(&self, error: &dyn fmt::Display) -> HandleError {
-        HandleError::Stopped(self.inner.halt.get().map_or_else(|| error.to_string(), |reason| reason.to_string()))
-    }
-}
-
-fn answer<A: Serialize>(answer: &A) -> Result<Bytes, HandleError> {
-    postcard::to_stdvec(answer).map(Bytes::from).map_err(|error| HandleError::Malformed(error.to_string()))
 }
 
 /// Reads snapshot and log from disk, and checks that no entry is missing between them.

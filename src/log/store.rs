@@ -209,6 +209,10 @@ impl Store {
         self.index().purged
     }
 
+    pub(super) fn committed(&self) -> Option<LogId> {
+        self.index().committed
+    }
+
     /// Encoded size of all entries that are not purged.
     pub(super) fn log_bytes(&self) -> u64 {
         self.index().bytes

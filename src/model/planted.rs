@@ -2,7 +2,7 @@
 //!
 //! A fault can be switched on only in a build with the cargo feature `mutants`, which no released build has. Without
 //! the feature [`planted`] is the constant false and costs nothing. `sim::mutants` lists which checker must find which
-//! fault.
+//! fault. For a fault in code that the simulator does not run, [`found_by`](crate::found_by) names the test.
 
 macro_rules! faults {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -130,6 +130,38 @@ faults! {
     BehindForgotten,
     /// A disk that has gone missing is made anew.
     MissingDiskMadeAnew,
+    /// A replica stays in sync although its `promoteIf` says no while the primary serves.
+    DoubtIgnored,
+    /// A replica stays in sync while its node is suspect.
+    SuspectStaysInSync,
+    /// The previous primary rejoins by itself after a loss was accepted.
+    RejoinAfterLoss,
+    /// Replicas stay in sync while a commit has removed their `promoteIf`.
+    OldRecordReturns,
+    /// A renamed resource does not know which of its replicas has the data.
+    RenameForgetsReplicas,
+    /// A maintenance or a stop stays with the previous name of a renamed resource or group.
+    RenameEndsOverride,
+    /// The automatic rollback passes none of the checks of a push.
+    RollbackUnchecked,
+    /// A commit counts as good although a maintenance kept it from running.
+    UntriedIsGood,
+    /// The files of a Files document leave a node before their service has stopped there.
+    FilesLeaveEarly,
+    /// An adopted disk is made again, because an earlier attempt to make it has left its mark.
+    AdoptedDiskRemade,
+    /// The failed stops of one resource fence one node after the other.
+    FailedStopFencesAgain,
+    /// A failed stop fences a node without which the others have no quorum.
+    FailedStopLosesQuorum,
+    /// A new machine stands for election while it replays the memberships from before its join.
+    StandsBeforeJoin,
+    /// A service that must move takes its room before the running services have theirs.
+    MovedServiceEvicts,
+    /// A service may have the address of a node.
+    NodeAddressAccepted,
+    /// A live migration begins before its target has read its own claim.
+    MovesBeforeClaimIsRead,
 }
 
 /// Whether this fault is switched on in this thread.
@@ -137,6 +169,27 @@ faults! {
 #[inline(always)]
 pub const fn planted(_: Planted) -> bool {
     false
+}
+
+/// Defines the test `$name`: with the fault planted, `$test` must fail. `make mutants` runs the tests whose names begin
+/// with `planted_`.
+#[cfg(feature = "mutants")]
+#[macro_export]
+macro_rules! found_by {
+    ($name:ident, $fault:ident, $test:ident) => {
+        #[test]
+        fn $name() {
+            $crate::planted::plant(Some($crate::planted::Planted::$fault));
+            assert!(std::panic::catch_unwind($test).is_err(), "the test passes with the fault");
+        }
+    };
+}
+
+/// Defines nothing, because no fault can be planted in this build.
+#[cfg(not(feature = "mutants"))]
+#[macro_export]
+macro_rules! found_by {
+    ($name:ident, $fault:ident, $test:ident) => {};
 }
 
 #[cfg(feature = "mutants")]

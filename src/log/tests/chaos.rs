@@ -6,7 +6,7 @@
 
 use super::super::disk::LOG_FILE;
 use super::super::types::Entry;
-use super::{Cluster, Config, Wire, command, eventually};
+use super::{Cluster, Config, Dice, Wire, command, eventually};
 use crate::RaftLog;
 use hafen_state::port::{Log as _, ProposeError};
 use hafen_state::{Command, snapshot as codec};
@@ -19,17 +19,6 @@ use std::time::Duration;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const CLIENTS: u64 = 4;
 const FAULTS: usize = 14;
-
-/// Chooses the next fault. The seed only varies the test: the scheduling of threads is random, so no run can be
-/// repeated exactly.
-struct Dice(u64);
-
-impl Dice {
-    fn roll(&mut self, sides: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % sides
-    }
-}
 
 #[derive(Debug)]
 enum Answer {

@@ -7,12 +7,13 @@ mod disk;
 mod generations;
 mod measure;
 mod recover;
+mod replacements;
 mod reverted;
 
 use super::error::HandleError;
 use super::network::{RpcKind, Transport, TransportError};
 use super::{Config, Identity, LogView, RaftLog, RaftNode};
-use hafen_model::NodeId;
+use hafen_model::{LogIndex, NodeId};
 use hafen_state::port::Log as _;
 use hafen_state::{Command, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +68,17 @@ async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
+/// Chooses the next fault. The seed only varies the test: the scheduling of threads is random, so no run can be
+/// repeated exactly.
+struct Dice(u64);
+
+impl Dice {
+    fn roll(&mut self, sides: usize) -> usize {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % sides
+    }
+}
+
 /// Connects the nodes of one test.
 #[derive(Default)]
 struct Net {
@@ -77,6 +89,8 @@ struct Net {
     vote_takes: Mutex<Duration>,
     /// Append requests arrive, but their answers are lost.
     appends_unanswered: Mutex<bool>,
+    /// Nodes that receive no further entries once their log reaches this index.
+    stalled: Mutex<BTreeMap<NodeId, u64>>,
     /// The sender and the kind of every attempted request.
     sent: Mutex<BTreeSet<(NodeId, RpcKind)>>,
 }
@@ -107,6 +121,11 @@ impl Transport for Wire {
         let Some(node) = node.filter(|_| self.reaches(peer)) else {
             return Err(TransportError::NotSent("cut".to_owned()));
         };
+        let stalls_at = self.net.stalled.lock().expect("lock").get(peer).copied();
+        let last = node.inner.store.position().last.map_or(0, |id| id.index);
+        if kind == RpcKind::Append && stalls_at.is_some_and(|index| last >= index) {
+            return Err(TransportError::NotSent("stalled".to_owned()));
+        }
         let takes = match kind {
             RpcKind::Vote => *self.net.vote_takes.lock().expect("lock"),
             RpcKind::Append | RpcKind::Snapshot | RpcKind::Forward | RpcKind::Known | RpcKind::Reverted => {
@@ -141,12 +160,15 @@ struct Cluster {
     dir: tempfile::TempDir,
     net: Arc<Net>,
     config: Config,
+    /// The index of the join of each machine that has replaced another one.
+    joins: Mutex<BTreeMap<NodeId, LogIndex>>,
 }
 
 impl Cluster {
     /// Initialises the first member, adds the others as learners, and then makes all of them voters.
     async fn of(members: &[&str], config: Config) -> Self {
-        let cluster = Self { dir: tempfile::tempdir().expect("temp dir"), net: Arc::default(), config };
+        let cluster =
+            Self { dir: tempfile::tempdir().expect("temp dir"), net: Arc::default(), config, joins: Mutex::default() };
         let Some((first, others)) = members.split_first() else { return cluster };
         cluster.start(first).await;
         cluster.node(first).initialize_single(node(first)).await.expect("initialises");
@@ -165,7 +187,8 @@ impl Cluster {
 
     async fn try_start(&self, name: &str) -> Result<RaftLog<Wire>, super::LogError> {
         let wire = Wire { from: NodeId::from(name), net: self.net.clone() };
-        RaftLog::start(self.config, &self.path(name), identity(name), wire).await
+        let joined_at = self.joins.lock().expect("lock").get(name).copied().unwrap_or(LogIndex(0));
+        RaftLog::start(Config { joined_at, ..self.config }, &self.path(name), identity(name), wire).await
     }
 
     async fn stop(&self, name: &str) {
