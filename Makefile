@@ -89,7 +89,9 @@ conformance-random: ## plan random clusters beside crm_simulate: SEEDS=500 FROM=
 sim: deps-build ## simulate clusters under faults: SEEDS=1000 FROM=1; prints the faults that the first broken promise needs
 	$(CARGO) run --locked --profile sim --package hafen-sim -- run --seeds $(or $(SEEDS),1000) --from $(or $(FROM),1)
 
-mutants: deps-build ## plant every known fault in the code, and check that the simulator finds it
+mutants: deps-build ## plant every known fault in the code, and check that the simulator or a test finds it
+	$(CARGO) test --locked --lib --features hafen-sim/mutants --target-dir target/mutants \
+	  --package hafen-log --package hafen-manifest --package hafen-plan --package hafen-sim planted_
 	$(CARGO) run --locked --profile sim --package hafen-sim --features mutants --target-dir target/mutants -- mutants
 
 clean: ## remove what was built

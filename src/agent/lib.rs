@@ -46,6 +46,7 @@ mod watchdog;
 
 pub use catalogue::{Catalogue, catalogue};
 pub use fence::{FenceReading, FenceReport, FenceRequest, Verb};
+pub use files::STORE_DIRECTORY as FILES_DIRECTORY;
 pub use journal::{Fate, JournalEntry, JournalledOp};
 pub use runner::{Config, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, Runner};
 pub use shim::{ShimAnswer, ShimCall, install_shims};

@@ -211,8 +211,25 @@ pub(super) fn hidden(opened: &Opened) -> Vec<Zeroizing<String>> {
     opened.values().flat_map(|secret| [vec![secret.clone()], lines(secret)].concat()).collect()
 }
 
-/// Opens one secret. `keys` are read when the first encrypted secret needs them.
+/// Opens one secret. An empty one is missing: that is what a renewal on a full disk leaves behind.
 fn open(name: &str, secret: &SecretRef, key_file: &Path, keys: &mut Option<Keys>) -> Result<Zeroizing<String>, String> {
+    let text = text_behind(name, secret, key_file, keys)?;
+    if !text.trim().is_empty() {
+        return Ok(text);
+    }
+    Err(match secret {
+        SecretRef::File { file } => format!("failed to read secret `{name}` from `{file}`: the file is empty"),
+        SecretRef::Age(_) | SecretRef::Sops(_) => format!("secret `{name}` is empty"),
+    })
+}
+
+/// The text of a secret. `keys` are read when the first encrypted secret needs them.
+fn text_behind(
+    name: &str,
+    secret: &SecretRef,
+    key_file: &Path,
+    keys: &mut Option<Keys>,
+) -> Result<Zeroizing<String>, String> {
     let at = match secret {
         SecretRef::File { file } => {
             return from_file(Path::new(file))

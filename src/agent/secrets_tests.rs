@@ -193,3 +193,12 @@ fn files_are_bounded_and_every_line_of_a_key_is_hidden() {
     let lines: Vec<&str> = all.iter().map(|line| line.as_str()).collect();
     assert_eq!(lines, [key, "-----BEGIN KEY-----", "several words of it"]);
 }
+
+#[test]
+fn an_empty_secret_is_missing() {
+    for text in ["", "\n"] {
+        let (_folder, path) = key_file(text, 0o600);
+        let why = says(&secrets(&format!("      file: {}\n", path.display()), &[])).unwrap_err();
+        assert!(why.ends_with("the file is empty"), "{why}");
+    }
+}

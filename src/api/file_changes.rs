@@ -56,14 +56,6 @@ pub fn file_changes(spec: &Spec, state: &State) -> (Vec<FileChange>, Vec<String>
     for id in old.sets.keys().chain(new.sets.keys()).collect::<BTreeSet<_>>() {
         let both = [old.sets.get(id), new.sets.get(id)];
         let differs = both[0].map(|set| set.stamp) != both[1].map(|set| set.stamp);
-        if let Some((name, Some(node))) = id.resource().and_then(|name| Some((name, &state.primaries.get(name)?.node)))
-            && both[0].is_some_and(|set| set.promote_if.is_some())
-            && !spec.resources.contains_key(name)
-        {
-            warnings.insert(format!(
-                "the newest data of {name} is on {node}; a resource with another name does not know that"
-            ));
-        }
         // An exported state has no templates.
         if both[0].is_some_and(|set| set.parts.is_empty()) {
             warnings.extend(differs.then(|| format!("the files of {id} may change; only the cluster can show how")));

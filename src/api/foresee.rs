@@ -66,6 +66,8 @@ pub fn foresee(state: &State, operation: &Operation, commands: &[Command], force
         | Operation::DestroyDisk { .. }
         | Operation::AcceptDisk { .. }
         | Operation::AdoptDisk { .. }
+        | Operation::Promote { .. }
+        | Operation::Rejoin { .. }
         | Operation::Undrain { .. }
         | Operation::Unmove { .. }
         | Operation::Maintenance { .. }

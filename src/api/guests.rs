@@ -90,6 +90,7 @@ pub fn disks(state: &State) -> Vec<DiskView> {
             size_mib: record.size.map(|size| size.0),
             filled: (record.size.is_some() && !record.made).then_some(record.filled),
             kept_since_ms: record.kept_since_ms,
+            adopted: record.adopted,
             destroying: record.doomed.iter().map(ToString::to_string).collect(),
             troubles: lacks.chain(troubled.map(|(node, copy)| format!("on {node}: {}", copy.trouble))).collect(),
         }

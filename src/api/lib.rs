@@ -32,6 +32,7 @@ pub mod overview;
 pub mod past;
 pub mod planned;
 pub mod present;
+mod replicas;
 pub mod rollout;
 mod routes;
 pub mod sentences;

@@ -29,7 +29,10 @@ impl Losses {
             .map(|node| (&node.attributes, &node.permanent_attributes, &node.bad_devices))
             .collect();
         let lacking: Vec<_> = state.probes.iter().filter(|(_, probe)| probe.reading == Reading::NotInstalled).collect();
-        let rest = format!("{:?}", (nodes, lacking, &state.primaries, &state.fits, &state.durations));
+        let primaries =
+            state.primaries.iter().map(|(name, it)| (name, &it.node, &it.in_sync, &it.joined, &it.diverged));
+        let primaries: Vec<_> = primaries.collect();
+        let rest = format!("{:?}", (nodes, lacking, primaries, &state.fits, &state.durations));
         let of = Some([target.spec, Digest::of(&hafen_plan::situation(state)), Digest::of(rest.as_bytes())]);
         if self.of != of {
             *self = Self { of, answers: BTreeMap::new() };

@@ -7,8 +7,10 @@
 
 use super::error::{ApiError, ErrorCode};
 use super::foresee::foresee;
+use super::replicas;
 use super::types::{OperateRequest, Operation, WaitFor};
 use hafen_model::{InstanceId, Kind, LogIndex, NodeId, ResourceId, Revision, Spec, TargetRole, suggest};
+use hafen_plan::{Allowed, Proposal, check_target};
 use hafen_state::{Command, DiskOrder, Membership, Override, OverrideKind, SECTIONS_LEVEL, Scope, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,6 +34,12 @@ pub struct Ready {
 
 /// Turns a request into commands, or refuses it if it can have no effect.
 pub fn prepare(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, ApiError> {
+    if let Operation::Promote { resource, node, .. } = &request.operation
+        && replicas::is_in_sync(state, resource, node)?
+    {
+        let operation = Operation::Move { resource: resource.clone(), to: node.clone() };
+        return prepare(state, &OperateRequest { operation, ..request.clone() }, by);
+    }
     let mut ready = commands(state, request, by)?;
     let outlook = foresee(state, &request.operation, &ready.commands, request.force)?;
     match &mut ready.wait_for {
@@ -60,6 +68,10 @@ fn commands(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, 
         Operation::DestroyDisk { disk } => order(disk, DiskOrder::Destroy),
         Operation::AcceptDisk { disk, node } => order(disk, DiskOrder::Accept(known_node(state, node)?)),
         Operation::AdoptDisk { disk } => order(disk, DiskOrder::Adopt),
+        Operation::Promote { resource, node, accept_loss } => {
+            replicas::promote(state, request, (resource, node), *accept_loss, by)
+        }
+        Operation::Rejoin { resource, node } => replicas::rejoin(state, resource, node, by, request.dry_run),
         Operation::Drain { node } => {
             let name = known_node(state, node)?;
             if !request.force {
@@ -148,6 +160,7 @@ fn commands(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, 
                 return Err(ApiError::new(ErrorCode::NoSuchObject, "there is no earlier target that was good")
                     .hint("`git push --force -o allow-rewind` goes back to any commit"));
             };
+            check_rollback(state, request.force)?;
             let (is, will_be) = (from.short(), to.revision.short());
             let summary = match request.dry_run {
                 true => format!("the cluster follows {is}, and would return to {will_be}"),
@@ -176,6 +189,20 @@ fn commands(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, 
             one(command, WaitFor::Nothing, format!("{node} is taken to be off, as {by} states"))
         }
     }
+}
+
+/// A rollback passes the checks of a push. `force` waives what the options of a push can waive.
+fn check_rollback(state: &State, force: bool) -> Result<(), ApiError> {
+    let Some(spec) = state.last_good_spec() else { return Ok(()) };
+    let allowed = if force { Allowed::ALL } else { Allowed::default() };
+    let Err(refusal) = check_target(Proposal { spec, allowed, via: None, now_ms: state.now_ms }, state) else {
+        return Ok(());
+    };
+    let message = format!("the rollback is refused: {refusal}");
+    if refusal.can_be_waived() {
+        return Err(ApiError::new(ErrorCode::Unsafe, message).hint("if that is meant: `hafen rollback --force`"));
+    }
+    Err(ApiError::new(ErrorCode::Refused, message))
 }
 
 /// Estimates the present agreed time. `agreed_ms` is the last agreed time that this node knows, which may be one tick
@@ -366,15 +393,8 @@ fn refuse_last_node(state: &State, node: &NodeId) -> Result<(), ApiError> {
 /// Refuses to switch a node off if the remaining voters would have no quorum. The result of the attempt could then not
 /// be recorded, and the node would not be switched on again.
 pub(super) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), ApiError> {
-    let Some(spec) = target_spec(state) else { return Ok(()) };
-    let voters: Vec<&NodeId> = spec
-        .nodes
-        .iter()
-        .filter(|(name, listed)| listed.role.votes() && state.nodes.contains_key(*name))
-        .map(|(name, _)| name)
-        .collect();
-    let is_up = |name: &&&NodeId| state.nodes.get(**name).is_some_and(|n| n.membership == Membership::Online);
-    let left = voters.iter().filter(|name| **name != node).filter(is_up).count();
+    let voters = state.voters();
+    let left = voters.iter().filter(|name| **name != node && state.is_online(name)).count();
     if left > voters.len() / 2 || voters.is_empty() {
         return Ok(());
     }
@@ -396,6 +416,12 @@ pub fn known_resource(state: &State, name: &str) -> Result<ResourceId, ApiError>
     let mut names: BTreeSet<&str> = state.claims.keys().map(|key| key.instance.resource.as_str()).collect();
     if let Some(spec) = target_spec(state) {
         names.extend(spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys()).map(ResourceId::as_str));
+    }
+    // An override stays when its resource leaves git, and must be ended by its name.
+    for o in state.overrides.values() {
+        if let Scope::Resource(name) = &o.scope {
+            names.insert(name.as_str());
+        }
     }
     let file = || state.spec()?.files.sets.get(&hafen_model::SetId::Files(name.into()))?.files().next();
     match (names.contains(name), file()) {

@@ -29,6 +29,9 @@ pub fn view(state: &State) -> RolloutView {
 pub fn problem(state: &State) -> Option<String> {
     let rollout = &state.rollout;
     match (&rollout.trial, &rollout.tip) {
+        (Trial::Failed { why, .. }, _) if state.last_good.is_some() => Some(format!(
+            "the target is not confirmed: {why}; push a fix, or see what `hafen rollback --force --dry-run` would do"
+        )),
         (Trial::Failed { why, .. }, _) => {
             Some(format!("the target is not confirmed, and there was no good one to return to: {why}"))
         }

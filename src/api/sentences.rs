@@ -145,6 +145,13 @@ pub fn named(operation: &Operation) -> (String, String) {
             (format!("Accept the copy of {disk} on {node}"), format!("vm disk accept {disk} --on {node}"))
         }
         Operation::AdoptDisk { disk } => (format!("Adopt {disk}"), format!("vm disk adopt {disk}")),
+        Operation::Promote { resource, node, accept_loss } => {
+            let option = if *accept_loss { " --accept-loss" } else { "" };
+            (format!("Promote {resource} on {node}"), format!("promote {resource} --on {node}{option}"))
+        }
+        Operation::Rejoin { resource, node } => {
+            (format!("Let {resource} on {node} rejoin"), format!("rejoin {resource} --on {node}"))
+        }
         Operation::Acknowledge { about } => {
             ("Mark the alarms as seen".into(), format!("ack {}", about.as_deref().unwrap_or("--all")))
         }

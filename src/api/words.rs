@@ -104,26 +104,25 @@ fn with_remedy(told: VerdictView, remedy: Option<&Remedy>) -> VerdictView {
 }
 
 /// Conditions that degrade the cluster although all services run: untested fencing, or a forge that rejects reports.
-pub fn conditions(state: &State) -> Vec<String> {
+/// `now_ms`: the present agreed time.
+pub fn conditions(state: &State, now_ms: u64) -> Vec<String> {
     let files = state.unsettled_files().into_iter().filter(|files| !files.is_under_way());
-    let mut all: Vec<String> =
-        files.map(|files| files.to_string()).chain(behind(state)).chain(untested(state)).collect();
+    let mut all: Vec<String> = files
+        .map(|files| files.to_string())
+        .chain(super::replicas::conditions(state, now_ms))
+        .chain(untested(state))
+        .collect();
     if let (Some(failing), Some(to)) = (&state.outbox.failing, state.report_to()) {
-        let since = i64::try_from(failing.since_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        let since = since.map_or_else(String::new, |at| format!(" since {}", at.strftime("%Y-%m-%dT%H:%M:%SZ")));
-        all.push(format!("commits are not reported to {}{since}: {}", to.provider, failing.why));
+        let since = timestamp(failing.since_ms);
+        all.push(format!("commits are not reported to {} since {since}: {}", to.provider, failing.why));
     }
     all
 }
 
-/// Running copies that could not take over.
-fn behind(state: &State) -> impl Iterator<Item = String> {
-    let copies =
-        state.primaries.keys().flat_map(|resource| state.claims_of(resource)).filter(|(_, claim)| claim.is_running());
-    copies.filter_map(|(key, _)| {
-        let why = state.behind(state.spec()?, &key.instance.resource, &key.node)?;
-        Some(format!("{} on {} could not be promoted: {why}", key.instance.resource, key.node))
-    })
+/// A wall time in UTC, as in RFC 3339.
+pub(super) fn timestamp(ms: u64) -> String {
+    let at = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    at.unwrap_or(jiff::Timestamp::MAX).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 fn untested(state: &State) -> Vec<String> {

@@ -31,7 +31,7 @@ const GROUPS: [(&str, &[&str]); 4] = [
             "confirm",
         ],
     ),
-    ("When it burns", &["cleanup", "ack", "fence", "rollback", "suspend", "resume", "recover"]),
+    ("When it burns", &["cleanup", "ack", "fence", "rollback", "suspend", "resume", "recover", "promote", "rejoin"]),
     (
         "Rarely",
         &[

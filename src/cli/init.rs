@@ -47,7 +47,7 @@ pub struct Args {
     #[arg(long, default_value = "hafen", value_parser = parse_name)]
     cluster: String,
     /// The port for the other nodes and for the API
-    #[arg(long, default_value_t = 7443, value_name = "PORT")]
+    #[arg(long, default_value_t = hafen_model::DEFAULT_PORT, value_name = "PORT")]
     listen: u16,
 }
 

@@ -26,7 +26,7 @@ pub struct Args {
     #[arg(long, value_delimiter = ',', required = true, value_name = "A[,B]")]
     addresses: Vec<IpAddr>,
     /// The port for the other nodes and for the API
-    #[arg(long, default_value_t = 7443, value_name = "PORT")]
+    #[arg(long, default_value_t = hafen_model::DEFAULT_PORT, value_name = "PORT")]
     listen: u16,
 }
 

@@ -41,6 +41,7 @@ mod operate;
 mod output;
 mod overview;
 mod plan;
+mod promote;
 mod recover;
 mod render;
 mod renumber;
@@ -116,6 +117,8 @@ enum Command {
     Cleanup(cleanup::Args),
     Confirm(rollout::ConfirmArgs),
     Rollback(rollout::RollbackArgs),
+    Promote(promote::PromoteArgs),
+    Rejoin(promote::RejoinArgs),
     Suspend(suspend::SuspendArgs),
     Resume(suspend::ResumeArgs),
     Fence(fence::Args),
@@ -251,6 +254,8 @@ fn dispatch(cli: Cli) -> u8 {
         Command::Maintenance(args) => wait_for(maintenance::run(args, &context)),
         Command::Cleanup(args) => wait_for(cleanup::run(args, &context)),
         Command::Confirm(args) => wait_for(rollout::confirm(args, &context)),
+        Command::Promote(args) => wait_for(promote::promote(args, &context)),
+        Command::Rejoin(args) => wait_for(promote::rejoin(args, &context)),
         Command::Rollback(args) => wait_for(rollout::rollback(args, &context)),
         Command::Suspend(args) => wait_for(suspend::suspend(args, &context)),
         Command::Resume(args) => wait_for(suspend::resume(args, &context)),

@@ -103,7 +103,9 @@ fn dry_run(operation: &Operation, summary: &str, planned: &PlanView) -> String {
     let mut text = match operation {
         // The plan does not name the commits.
         Operation::DestroyDisk { .. } | Operation::AdoptDisk { .. } => return format!("{summary}\n"),
-        Operation::Rollback | Operation::AcceptDisk { .. } => format!("{summary}; nothing was changed\n"),
+        Operation::Rollback | Operation::AcceptDisk { .. } | Operation::Promote { .. } | Operation::Rejoin { .. } => {
+            format!("{summary}; nothing was changed\n")
+        }
         _ => String::new(),
     };
     if planned.actions.is_empty() {

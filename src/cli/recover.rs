@@ -3,7 +3,7 @@
 use super::error::{CliError, Exit};
 use super::{Context, term};
 use hafen_daemon::{self as daemon, RecoverOptions};
-use std::io::{BufRead, IsTerminal};
+use std::io::IsTerminal;
 
 /// Continue with this node alone, after the other voters are lost for good
 ///
@@ -66,8 +66,5 @@ fn confirm(args: &Args) -> Result<(), CliError> {
         let off = args.off.join(", ");
         term::say(&format!("You state that {off} is powered off. If not, services run twice and data is lost."));
     }
-    term::say(&format!("Type this to go on ({wanted}):"));
-    let mut line = String::new();
-    std::io::stdin().lock().read_line(&mut line)?;
-    if line.trim() == wanted { Ok(()) } else { Err(CliError::usage("not confirmed: nothing was done")) }
+    term::confirm(&wanted)
 }

@@ -7,7 +7,8 @@ use super::error::{CliError, Exit, Kind};
 use super::operate::{Wish, operate, timed_out, wait_for};
 use super::{Context, term};
 use hafen_api::Client;
-use hafen_api::types::{OperateRequest, Operation, OperationView, OverrideView, StatusView, WaitFor};
+use hafen_api::types::{OperateRequest, Operation, OperationView, OverrideView, ResourceView, StatusView, WaitFor};
+use hafen_model::Role;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -21,7 +22,8 @@ const BY_ITSELF: &str = "it starts by itself within a minute";
 
 /// Stop a resource, group or clone, and start it again
 ///
-/// What needs it stops first and starts afterwards. The service starts on the same node if that node may still run it.
+/// What needs it stops first and starts afterwards. The service starts on the same node if that node may still run it,
+/// and the same replica is promoted.
 /// Waits until everything runs again. Ctrl-C starts the service again at once; if the command is killed, that takes up
 /// to a minute.
 #[derive(Debug, clap::Args)]
@@ -192,10 +194,14 @@ fn starts_nothing(start: &OperationView) -> bool {
     !start.stops.is_empty() && matches!(&start.wait_for, WaitFor::Started { instances } if instances.is_empty())
 }
 
-/// The only node on which these resources run. None for clones, which run on several.
+/// The only node on which these resources run, or on which they are promoted. None for other clones.
 fn home(status: &StatusView, stopped: &WaitFor) -> Option<String> {
     let WaitFor::Stopped { resources } = stopped else { return None };
-    let ran = status.resources.iter().filter(|row| row.phase.is_some() && resources.contains(&row.instance));
+    let is_meant = |row: &&ResourceView| match row.instance.split_once(':') {
+        Some((resource, _)) => row.role == Some(Role::Promoted) && resources.iter().any(|name| name == resource),
+        None => resources.contains(&row.instance),
+    };
+    let ran = status.resources.iter().filter(|row| row.phase.is_some()).filter(is_meant);
     let nodes: BTreeSet<&String> = ran.filter_map(|row| row.node.as_ref()).collect();
     match nodes.into_iter().collect::<Vec<_>>().as_slice() {
         [only] => Some((*only).clone()),

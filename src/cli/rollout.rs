@@ -23,7 +23,7 @@ pub struct ConfirmArgs {
 /// Works without git and without the remote repository, because the cluster keeps the manifests of that target. The
 /// branch `main` does not move. The cluster then refuses the commit that it returned from, and other commits with
 /// equivalent manifests. To continue, fix or revert that commit with a new one, or push it again with `git push -o
-/// allow-held`. `--dry-run` shows what would happen.
+/// allow-held`. A rollback passes the checks of a push. `--dry-run` shows what would happen.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen rollback --dry-run
@@ -35,6 +35,9 @@ pub struct RollbackArgs {
     /// Show what would happen, but do nothing
     #[arg(long)]
     dry_run: bool,
+    /// Return even if a push with this effect would need an option, such as `allow-removals`
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     waiting: Waiting,
 }
@@ -46,5 +49,5 @@ pub async fn confirm(args: &ConfirmArgs, context: &Context) -> Result<Exit, CliE
 
 pub async fn rollback(args: &RollbackArgs, context: &Context) -> Result<Exit, CliError> {
     let wish = Wish { reason: args.reason.clone(), until: None, dry_run: args.dry_run };
-    operate(context, Operation::Rollback, &wish, false, Some(&args.waiting)).await
+    operate(context, Operation::Rollback, &wish, args.force, Some(&args.waiting)).await
 }

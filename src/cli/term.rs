@@ -138,6 +138,14 @@ pub fn count(number: usize, one: &str, many: &str) -> String {
     if number == 1 { format!("1 {one}") } else { format!("{number} {many}") }
 }
 
+/// Asks the operator to type a text, to prevent mistakes.
+pub fn confirm(wanted: &str) -> Result<(), CliError> {
+    say(&format!("Type this to go on ({wanted}):"));
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    if line.trim() == wanted { Ok(()) } else { Err(CliError::usage("not confirmed: nothing was done")) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

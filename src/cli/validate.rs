@@ -99,11 +99,10 @@ struct Checked {
 
 impl Checked {
     fn of(path: &Path, tree: Tree, catalogue: &AgentCatalogue) -> Self {
-        let loaded = manifest::load_tree(&tree, catalogue);
+        let mut loaded = manifest::load_tree(&tree, catalogue);
+        whatif::check_promises(&mut loaded, &super::simulate::on_all_cores);
         let mut waived = loaded.waived;
         let mut found = loaded.diagnostics;
-        // Findings of the planner follow those of the manifests themselves.
-        found.extend(loaded.spec.iter().flat_map(|spec| whatif::findings(spec, &super::simulate::on_all_cores)));
         found.extend(missing_signers(path, loaded.signers));
         let (files, found) = from_here(path, tree.files, found);
         for waived in &mut waived {

@@ -7,6 +7,7 @@ use super::operate::{POLL, Waiting, Wish, operate};
 use super::{Context, Format, OutputFormat, restart, stop, term};
 use hafen_api::types::{DiskView, GuestView, GuestsView, Operation, StatusView};
 use hafen_model::guest::Size;
+use std::io::IsTerminal;
 use std::time::Instant;
 
 /// List, start and stop virtual machines, open their consoles, and look after their disks
@@ -49,10 +50,15 @@ enum DiskVerb {
     #[command(after_help = "Examples:\n  hafen vm disk list")]
     List(Format),
     /// Destroy a disk that no document names any more. This cannot be undone
+    ///
+    /// On a terminal it asks for the name of the disk. Without one, an adopted disk needs `--yes`.
     #[command(after_help = "Examples:\n  hafen vm disk destroy old-root --dry-run\n  hafen vm disk destroy old-root")]
     Destroy {
         #[command(flatten)]
         named: Named,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         waiting: Waiting,
     },
@@ -91,7 +97,10 @@ pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
         Verb::Disk(DiskVerb::Accept { named, on }) => {
             order(context, named, |disk| Operation::AcceptDisk { disk, node: on.clone() }).await
         }
-        Verb::Disk(DiskVerb::Destroy { named, waiting }) => {
+        Verb::Disk(DiskVerb::Destroy { named, yes, waiting }) => {
+            if !yes && !named.dry_run {
+                confirm_destroy(context, &named.disk).await?;
+            }
             order(context, named, |disk| Operation::DestroyDisk { disk }).await?;
             if named.dry_run || waiting.no_wait { Ok(Exit::Ok) } else { await_end(context, &named.disk, waiting).await }
         }
@@ -101,6 +110,24 @@ pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
 async fn order(context: &Context, named: &Named, of: impl FnOnce(String) -> Operation) -> Result<Exit, CliError> {
     let wish = Wish { reason: String::new(), until: None, dry_run: named.dry_run };
     operate(context, of(named.disk.clone()), &wish, false, None).await
+}
+
+/// Scripts that destroy disks which hafen has made go on working without `--yes`.
+async fn confirm_destroy(context: &Context, name: &str) -> Result<(), CliError> {
+    let status: StatusView = context.client()?.get("/v1/status", &[]).await?;
+    // The daemon refuses any other disk, and says why.
+    let Some(disk) = status.disks.iter().find(|disk| disk.name == name && disk.kept_since_ms.is_some()) else {
+        return Ok(());
+    };
+    if std::io::stdin().is_terminal() {
+        term::say(&format!("This destroys {name} for good: {}.", disk.words()));
+        return term::confirm(name);
+    }
+    if disk.adopted {
+        return Err(CliError::usage(format!("not confirmed: {name} was adopted, and hafen did not make it"))
+            .hint("without a terminal, add `--yes`"));
+    }
+    Ok(())
 }
 
 async fn await_end(context: &Context, name: &str, waiting: &Waiting) -> Result<Exit, CliError> {

@@ -66,6 +66,8 @@ impl<'a, B: Backend> Asked<'a, B> {
                 // What no plan says.
                 match operation {
                     Operation::Rollback
+                    | Operation::Promote { .. }
+                    | Operation::Rejoin { .. }
                     | Operation::DestroyDisk { .. }
                     | Operation::AcceptDisk { .. }
                     | Operation::AdoptDisk { .. } => view.stops.push(view.summary),

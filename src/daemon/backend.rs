@@ -110,13 +110,15 @@ impl Backend for Daemon {
 
     fn conditions(&self) -> Vec<String> {
         let mut conditions: Vec<String> = lock(&self.conditions).values().cloned().collect();
-        {
+        let now_ms = {
             let insight = self.parts.insight.borrow();
             conditions.extend(insight.troubles.iter().cloned());
             conditions.extend(insight.laggards.iter().map(|lag| lag.words(net::clock::boot_time())));
             conditions.extend(insight.clocks.iter().cloned());
-        }
-        conditions.extend(words::conditions(&self.log().state()));
+            let (agreed_ms, seen) = insight.agreed;
+            hafen_api::operate::later(agreed_ms, net::clock::boot_time().saturating_sub(seen))
+        };
+        conditions.extend(words::conditions(&self.log().state(), now_ms));
         conditions.extend(self.parts.outputs.warnings());
         conditions
     }

@@ -2,11 +2,12 @@
 
 use super::outputs::Outputs;
 use super::transport::PeerTransport;
-use super::{fencing, report};
+use super::{device_names, fencing, report};
 use hafen_agent::{Runner, Watchdog};
 use hafen_log::RaftLog;
 use hafen_net::Heartbeats;
 use hafen_reconcile::{Effect, Event};
+use hafen_state::FenceOutcome;
 use hafen_state::port::Log;
 use std::path::Path;
 use std::sync::Arc;
@@ -73,9 +74,13 @@ impl Performer {
             }
             Effect::Fence { attempt, target, devices, timeout } => {
                 tracing::warn!(attempt = attempt.0, node = %target, "fencing");
-                let (runner, events) = (self.runner.clone(), self.events.clone());
+                let (runner, events, state) = (self.runner.clone(), self.events.clone(), self.log.state());
                 tokio::spawn(async move {
-                    let outcome = fencing::switch_off(&runner, &target, &devices, timeout).await;
+                    let shared = device_names::shared_devices(state.spec().map(Arc::as_ref)).await;
+                    let outcome = match devices.iter().find_map(|(name, _)| shared.get_key_value(name)) {
+                        Some((name, why)) => FenceOutcome::Failed(format!("{name} is not tried: {why}")),
+                        None => fencing::switch_off(&runner, &target, &devices, timeout).await,
+                    };
                     tracing::warn!(attempt = attempt.0, node = %target, ?outcome, "fencing ended");
                     let _ = events.send(Event::Fenced { attempt, outcome });
                 });
@@ -89,9 +94,14 @@ impl Performer {
                 });
             }
             Effect::Check { name, device, target } => {
-                let (runner, events) = (self.runner.clone(), self.events.clone());
+                let (runner, events, state) = (self.runner.clone(), self.events.clone(), self.log.state());
                 tokio::spawn(async move {
-                    let error = fencing::check(&runner, &name, device, target).await.err();
+                    let (checked, mut shared) = tokio::join!(
+                        fencing::check(&runner, &name, device, target),
+                        device_names::shared_devices(state.spec().map(Arc::as_ref))
+                    );
+                    // A device that switches another node's machine must not be believed when it reads "off" either.
+                    let error = shared.remove(&name).or(checked.err());
                     if let Some(error) = &error {
                         tracing::warn!(device = %name, error, "a fencing device fails its check");
                     }

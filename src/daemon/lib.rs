@@ -24,6 +24,7 @@ mod cache;
 mod changes;
 mod compare;
 mod consoles;
+mod device_names;
 mod disk;
 mod edit;
 mod effects;

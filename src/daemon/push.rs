@@ -7,26 +7,24 @@
 use super::shared::{Daemon, blocking};
 use super::sync::store_on_quorum;
 use hafen_api::planned::plan_view;
-use hafen_api::types::{CheckView, PlanView, PushAnswer, PushRequest, PushView};
+use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView};
 use hafen_api::{ApiError, Caller, ErrorCode, planned};
 use hafen_manifest::codes::Code;
-use hafen_manifest::{self as manifest, Tree};
-use hafen_model::{ChangeWindow, Closed, Diagnostic, Kind, NodeRole, Revision, Severity, Spec};
+use hafen_manifest::{self as manifest, Loaded, Tree};
+use hafen_model::{Diagnostic, Kind, Revision, Severity, Spec};
+use hafen_plan::{Allowed, Proposal, TargetRefusal, check_target};
 use hafen_source::receive::PushOptions;
 use hafen_source::{PushedRules, Repo, SourceError};
 use hafen_state::clear_newer;
 use hafen_state::port::{Log, ProposeError};
 use hafen_state::target::spec_to_chunks;
-use hafen_state::{Command, Membership, Refusal, State};
+use hafen_state::{Command, Refusal, State};
 use hafen_whatif as whatif;
 use std::path::Path;
 use std::time::Duration;
 
 /// How long to look for an unanswered proposal before its result is reported as unknown.
 const LOOK_FOR: Duration = Duration::from_secs(5);
-
-/// How many names one refusal shows.
-const SHOWN: usize = 5;
 
 /// A revision and the result of its check.
 pub(super) struct Judged {
@@ -51,11 +49,7 @@ pub(super) fn first_words(view: &PushView) -> String {
 pub(super) async fn judge(daemon: &Daemon, tree: Tree, options: &PushOptions) -> Judged {
     let names = manifest::agents_named(&tree.files);
     let catalogue = daemon.runner().catalogue().read(&names).await;
-    let mut loaded = manifest::load_tree(&tree, &catalogue);
-    loaded.spec = match loaded.spec {
-        Some(spec) => keeps_its_promises(spec, &mut loaded.diagnostics).await,
-        None => None,
-    };
+    let loaded = check_promises(manifest::load_tree(&tree, &catalogue)).await;
     let state = daemon.log().state();
     let mut check = CheckView { diagnostics: loaded.diagnostics, ..CheckView::default() };
     if let Some(spec) = &loaded.spec {
@@ -65,30 +59,21 @@ pub(super) async fn judge(daemon: &Daemon, tree: Tree, options: &PushOptions) ->
             Err(why) => plan.warnings.push(format!("what is written differently is not known: {why}")),
         }
         check.plan = Some(plan);
-        check.refusal = moved_on(spec, &state, options)
-            .or_else(|| kept_back(spec, &state, options))
-            .or_else(|| outside_windows(&state, check.plan.as_ref()?, options, jiff::Timestamp::now()))
-            .or_else(|| refusal(daemon, spec, &state, options));
+        check.refusal = moved_on(spec, &state, options).or_else(|| refusal(daemon, spec, &state, options));
     }
     let against = state.target.as_ref().map(|target| target.revision.clone());
     Judged { check, spec: loaded.spec, against }
 }
 
 /// Checks whether the manifests keep their promises about losses and outages (`survive`, `maxOutage`). This needs the
-/// planner, and time. Returns None if they do not.
-async fn keeps_its_promises(spec: Spec, diagnostics: &mut Vec<Diagnostic>) -> Option<Spec> {
-    if spec.cluster.survive == 0 && spec.resources.values().all(|resource| resource.max_outage.is_none()) {
-        return Some(spec);
-    }
-    let judged = tokio::task::spawn_blocking(move || {
-        let found = whatif::findings(&spec, &whatif::one_by_one);
-        (spec, found)
+/// planner, and time.
+async fn check_promises(mut loaded: Loaded) -> Loaded {
+    let checked = tokio::task::spawn_blocking(move || {
+        whatif::check_promises(&mut loaded, &whatif::one_by_one);
+        loaded
     });
     // Only a bug can end this task early. The manifests are then refused.
-    let (spec, found) = judged.await.ok()?;
-    let holds = found.iter().all(|found| found.severity != Severity::Error);
-    diagnostics.extend(found);
-    holds.then_some(spec)
+    checked.await.unwrap_or_default()
 }
 
 /// Why the present plan differs from the one that the pusher agreed to. None if it is the same. `SetTarget` compares
@@ -99,94 +84,31 @@ fn moved_on(spec: &Spec, state: &State, options: &PushOptions) -> Option<String>
     Some(format!("it is not the plan {shown} any more: {moved}; look at it again: hafen plan"))
 }
 
-/// Why no push, or not this one, is accepted now: changes are suspended, or the cluster has returned from these
-/// manifests.
-fn kept_back(spec: &Spec, state: &State, options: &PushOptions) -> Option<String> {
-    if let Some(suspended) = state.suspended() {
-        return Some(suspended);
-    }
-    let held = state.rollout.hold_on(spec).filter(|_| !options.allow_held)?;
-    let words = Refusal::Held { revision: held.revision.clone(), why: held.why.clone() };
-    Some(format!("{words}; mend or revert it, or if the fault was elsewhere: git push -o allow-held"))
-}
-
-/// Why a push that interrupts services must wait for a change window. The windows of the present target count, so that
-/// a commit cannot open its own.
-pub(super) fn outside_windows(
-    state: &State,
-    plan: &PlanView,
-    options: &PushOptions,
-    now: jiff::Timestamp,
-) -> Option<String> {
-    let spec = state.spec().filter(|_| !options.outside_window)?;
-    let Closed { until } = ChangeWindow::any_open(&spec.cluster.change_windows, now).err()?;
-    // Interruptions that would happen even without this push do not count, such as the recovery from a failure.
-    let anyhow = plan_view(spec, state).disturbed();
-    let disturbed: Vec<String> = plan.disturbed().into_iter().filter(|name| !anyhow.contains(name)).collect();
-    if disturbed.is_empty() {
-        return None;
-    }
-    let next =
-        until.map_or("none ever opens".to_owned(), |until| format!("the next opens at {}", until.strftime("%F %R %Z")));
-    Some(format!(
-        "it disturbs {} and no change window is open: {next}; if it cannot wait: git push -o outside-window",
-        first_few(&disturbed)
-    ))
-}
-
-fn first_few(names: &[String]) -> String {
-    let (shown, more) = (names.iter().take(SHOWN).cloned().collect::<Vec<_>>().join(", "), names.len());
-    if more > SHOWN { format!("{shown} and {} more", more - SHOWN) } else { shown }
-}
-
-/// Refuses a push for reasons that are not errors in the manifests.
+/// Refuses a push for reasons that are not errors in the manifests, and names the option that waives the refusal.
 fn refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<String> {
-    if !spec.files.is_empty() && state.feature_level < hafen_state::SECTIONS_LEVEL {
-        return Some(
-            "`files` and guests need this version of hafen on every node: an older one would start services without them".into(),
-        );
-    }
-    if let Some(harm) = state.harm_to_guests(spec) {
-        return Some(harm);
-    }
-    if let Some(old) = state.spec() {
-        let removed: Vec<&str> =
-            old.resources.keys().filter(|name| !spec.resources.contains_key(*name)).map(|name| name.as_str()).collect();
-        let most = old.cluster.max_removals as usize;
-        let empties = spec.resources.is_empty() && !old.resources.is_empty();
-        if !options.allow_removals && (removed.len() > most || empties) {
-            return Some(format!(
-                "it stops {} resources ({}); if that is meant: git push -o allow-removals",
-                removed.len(),
-                first_few(&removed.iter().map(ToString::to_string).collect::<Vec<_>>())
-            ));
-        }
-        let unmanaged = state.claims.iter().find(|(key, claim)| {
-            let managed = state.definitions.get(&claim.definition).is_none_or(|d| d.resource.managed);
-            !managed && !spec.resources.contains_key(&key.instance.resource)
-        });
-        if let Some((key, _)) = unmanaged
-            && !options.abandon
-        {
-            return Some(format!("it removes {key}, which is unmanaged and runs; to let go of it: -o abandon"));
-        }
-    }
-    let voters: Vec<_> = spec.nodes.iter().filter(|(_, node)| node.role.votes()).map(|(name, _)| name).collect();
-    if voters.is_empty() {
-        return Some("no node would have a vote: at least one Node needs `role: Voter`".into());
-    }
-    let me = daemon.facts().name.clone();
-    let up = |name: &&&hafen_model::NodeId| {
-        **name == &me || state.nodes.get(**name).is_some_and(|node| node.membership == Membership::Online)
+    let allowed = Allowed {
+        removals: options.allow_removals,
+        abandon: options.abandon,
+        held: options.allow_held,
+        outside_window: options.outside_window,
     };
-    // Nodes that have not joined yet get their vote when they join. The voters that have joined must have a quorum.
-    let joined: Vec<_> = voters.iter().filter(|name| state.nodes.contains_key(**name)).collect();
-    let reachable = joined.iter().filter(|name| up(name)).count();
-    if !joined.is_empty() && reachable <= joined.len() / 2 {
-        return Some(format!("only {reachable} of the {} voters it names are reachable: no quorum", joined.len()));
-    }
-    let keeps = spec.nodes.get(&me).is_some_and(|node| node.role != NodeRole::Agent) || !joined.is_empty();
-    (!keeps).then(|| "it names none of the nodes that have joined".into())
+    let proposal = Proposal { spec, allowed, via: Some(&daemon.facts().name), now_ms: hafen_net::clock::wall_ms() };
+    let refusal = check_target(proposal, state).err()?;
+    let next_step = match refusal {
+        TargetRefusal::Held { .. } => "; fix or revert it, or if the fault was elsewhere: git push -o allow-held",
+        TargetRefusal::OutsideWindow { .. } => "; if it cannot wait: git push -o outside-window",
+        TargetRefusal::StopsTooMany(_) | TargetRefusal::StopsTakenOver(_) => {
+            "; if that is meant: git push -o allow-removals"
+        }
+        TargetRefusal::RemovesUnmanaged(_) => "; to let go of it: -o abandon",
+        TargetRefusal::Suspended(_)
+        | TargetRefusal::OlderNodes
+        | TargetRefusal::Unfollowable(_)
+        | TargetRefusal::NoVoter
+        | TargetRefusal::NoQuorum { .. }
+        | TargetRefusal::NoMember => "",
+    };
+    Some(format!("{refusal}{next_step}"))
 }
 
 /// Reads and checks the revision that a hook names.

@@ -7,16 +7,16 @@
 //! does not exist is ignored; or everything is there, and the daemon continues.
 //!
 //! Invariants: nothing is committed while a node that was stated to be off is still heard. Until the commit, no node is
-//! admitted to the log again.
+//! admitted to the log again, and this node starts and promotes nothing.
 
 use super::DaemonError;
 use super::setup::{NodeFacts, log_identity};
 use super::shared::Daemon;
 use hafen_log::{self as log, RaftNode};
-use hafen_model::NodeId;
+use hafen_model::{BootId, NodeId};
 use hafen_net::{Heartbeats, Identity};
-use hafen_state::Command;
 use hafen_state::port::Log;
+use hafen_state::{Command, Membership, NodeState};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,8 +44,8 @@ pub struct RecoverOptions {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct Statement {
-    generation: u64,
+pub(super) struct Statement {
+    pub generation: u64,
     off: Vec<NodeId>,
     by: String,
     reason: String,
@@ -69,24 +69,30 @@ pub(super) fn recover(options: &RecoverOptions) -> Result<u64, DaemonError> {
     Ok(alone.go_on()?.generation)
 }
 
-/// Proposes the statement until it is committed. Returns at once if there is no statement, or an old one.
-pub(super) async fn state_what_was_stated(daemon: &Arc<Daemon>, dir: &Path, heartbeats: &Heartbeats) {
+/// The statement that is still to be committed for this generation of the log.
+pub(super) fn pending_statement(dir: &Path, generation: u64) -> Option<Statement> {
     let path = dir.join(STATEMENT);
-    let statement = match std::fs::read(&path) {
-        Ok(text) => match serde_json::from_slice::<Statement>(&text) {
-            Ok(statement) => statement,
-            Err(error) => return tracing::error!(path = %path.display(), %error, "the statement cannot be read"),
-        },
-        Err(_) => return,
-    };
-    let log = daemon.log();
-    if statement.generation != log.identity().generation {
-        tracing::warn!(
+    let text = std::fs::read(&path).ok()?;
+    match serde_json::from_slice::<Statement>(&text) {
+        Ok(statement) if statement.generation == generation => return Some(statement),
+        Ok(statement) => tracing::warn!(
             generation = statement.generation,
             "a statement for a recovery that was not carried out is ignored"
-        );
-        return;
+        ),
+        Err(error) => tracing::error!(path = %path.display(), %error, "the statement cannot be read"),
     }
+    None
+}
+
+/// Proposes the statement until it is committed. `boot` is the present boot of this node.
+pub(super) async fn commit_statement(
+    daemon: &Arc<Daemon>,
+    dir: &Path,
+    statement: Statement,
+    boot: &BootId,
+    heartbeats: &Heartbeats,
+) {
+    let (log, path) = (daemon.log(), dir.join(STATEMENT));
     tokio::time::sleep(LISTEN).await;
     while log.state().generation < statement.generation {
         tokio::time::sleep(PAUSE).await;
@@ -94,6 +100,12 @@ pub(super) async fn state_what_was_stated(daemon: &Arc<Daemon>, dir: &Path, hear
             continue;
         }
         let state = log.state();
+        // The claims of an earlier boot of this node must end first: others may have taken its services over.
+        let is_earlier = |own: &NodeState| own.incarnation.boot != *boot && own.membership != Membership::Fenced;
+        let me = &log.identity().node;
+        if state.nodes.get(me).is_some_and(is_earlier) && state.claims_on(me).next().is_some() {
+            continue;
+        }
         let contacts = heartbeats.contacts();
         let lives = |name: &&NodeId| {
             let Some(node) = state.nodes.get(*name) else { return false };

@@ -133,9 +133,15 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
     let (to_follow, to_recover) = (log.clone(), backend.clone());
     let (me, peers_to_set) = ((facts.name.clone(), facts.moved.clone()), peers.clone());
     let (beats, ends) = (heartbeats.clone(), end.clone());
-    let dir = data_dir.clone();
+    let (dir, own_boot) = (data_dir.clone(), boot.clone());
+    let statement = recover::pending_statement(&dir, log.identity().generation);
+    if let Some(statement) = &statement {
+        let _ = events_in.send(reconcile::Event::Recovering { generation: statement.generation });
+    }
     tokio::spawn(async move {
-        recover::state_what_was_stated(&to_recover, &dir, &beats).await;
+        if let Some(statement) = statement {
+            recover::commit_statement(&to_recover, &dir, statement, &own_boot, &beats).await;
+        }
         members::follow(to_follow, me, peers_to_set, beats, ends).await;
     });
     tokio::spawn(recover::tell_when_left_behind(backend.clone(), left_behind));

@@ -163,13 +163,14 @@ async fn ask_to_join(
 const LEFT: &str = "left-";
 
 /// Moves all data of the node into one subfolder, so that the machine can join again. A new identity must not start
-/// with the old log. Returns the subfolder.
+/// with the old log. The records of rendered files stay: they are about this machine, and hold what `adopt` has
+/// replaced. Returns the subfolder.
 pub(super) fn put_aside(data_dir: &Path, wall_ms: u64) -> Result<PathBuf, DaemonError> {
     let aside = data_dir.join(format!("{LEFT}{wall_ms}"));
     std::fs::create_dir(&aside).map_err(DaemonError::file(&aside))?;
     for entry in std::fs::read_dir(data_dir).map_err(DaemonError::file(data_dir))? {
         let name = entry.map_err(DaemonError::file(data_dir))?.file_name();
-        if !name.to_string_lossy().starts_with(LEFT) {
+        if !name.to_string_lossy().starts_with(LEFT) && name != hafen_agent::FILES_DIRECTORY {
             let from = data_dir.join(&name);
             std::fs::rename(&from, aside.join(&name)).map_err(DaemonError::file(&from))?;
         }

@@ -29,9 +29,19 @@ impl<M: Machine> Keeper<'_, M> {
         Ok(())
     }
 
-    /// A commit can move a path from one set to another. For a while both hold it.
+    /// Whether two paths lead to one file, as `/lib/x` and `/usr/lib/x` do where `/lib` is a link.
+    pub(super) fn is_same_file(&self, one: &str, other: &str) -> bool {
+        one == other
+            || one.rsplit('/').next() == other.rsplit('/').next()
+                && self.machine.real_path(one) == self.machine.real_path(other)
+    }
+
+    /// A commit can move a file from one set to another, or to another of its paths. For a while both hold it.
     fn held_elsewhere(&self, path: &str) -> Option<Held> {
-        self.machine.other_ledgers(&self.id).iter().find_map(|ledger| ledger.held.get(path).cloned())
+        let others = self.machine.other_ledgers(&self.id);
+        let own = self.ledger.held.iter().filter(|(held, _)| *held != path);
+        let mut all = others.iter().flat_map(|ledger| &ledger.held).chain(own);
+        all.find(|(held, _)| self.is_same_file(held, path)).map(|(_, held)| held.clone())
     }
 
     /// Lets the new owner of a path hold it first, so that the file never vanishes in between.
@@ -94,9 +104,12 @@ impl<M: Machine> Keeper<'_, M> {
     /// What must change on the disk, so that of this set exactly these files lie there.
     pub(super) fn changes(&self, files: &Entries) -> Step<Changes> {
         // A file below a mount stays: its file system may be on another node by now.
-        let given_up = self.ledger.held.iter().filter(|(path, held)| {
-            !files.contains_key(*path) && !held.below_mount && self.held_elsewhere(path).is_none()
-        });
+        let others = self.machine.other_ledgers(&self.id);
+        let is_kept = |path: &str| {
+            let mut kept = files.keys().chain(others.iter().flat_map(|ledger| ledger.held.keys()));
+            files.contains_key(path) || kept.any(|other| self.is_same_file(other, path))
+        };
+        let given_up = self.ledger.held.iter().filter(|(path, held)| !held.below_mount && !is_kept(path));
         let wanted = files.iter().map(|(path, entry)| (path, Some(entry)));
         let mut changes = Changes::new();
         for (path, entry) in wanted.chain(given_up.map(|(path, held)| (path, held.original.as_ref()))) {

@@ -5,6 +5,7 @@ use super::ledger::{Entries, Version};
 use super::machine::Step;
 use super::survey::digest;
 use super::{Changes, Entry, Keeper, Ledger, Machine, Reads, Renderer, Sight};
+use hafen_model::planted::{Planted, planted};
 use hafen_model::{FileSet, FileSets, Fitness, NodeId, OnChange, Places, ResourceId, Role, SetId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,6 +24,8 @@ pub struct Job {
     pub errand: Errand,
     /// Another node has refused the newest files.
     pub doubted: bool,
+    /// The resources that have a claim on the node.
+    pub claimed: BTreeSet<ResourceId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,15 +61,32 @@ pub struct Done {
     pub follows: BTreeSet<ResourceId>,
     /// Whether there are files to start with, be they older ones.
     pub has_files: bool,
+    /// The job left files as they are, because this resource needs them for its stop.
+    pub awaits_stop_of: Option<ResourceId>,
 }
 
 impl Done {
     pub fn unfit(why: String) -> Self {
-        Self { is: Fitness::Unfit(why), note: String::new(), follows: BTreeSet::new(), has_files: false }
+        Self {
+            is: Fitness::Unfit(why),
+            note: String::new(),
+            follows: BTreeSet::new(),
+            has_files: false,
+            awaits_stop_of: None,
+        }
     }
 }
 
 impl Job {
+    /// Whether a set of this service has this path on the node.
+    fn has_file_for(&self, service: &ResourceId, path: &str) -> bool {
+        self.sets.sets.iter().any(|(id, set)| {
+            id.resource().or(set.service.as_ref()) == Some(service)
+                && set.homes.contains_key(&self.node)
+                && set.parts.iter().any(|part| part.files.contains_key(path))
+        })
+    }
+
     pub fn run(&self, machine: &mut impl Machine) -> Done {
         let mut keeper = match Keeper::open(machine, self.set.clone()) {
             Ok(keeper) => keeper,
@@ -74,17 +94,45 @@ impl Job {
         };
         let mut reads = Reads::default();
         let set = self.sets.sets.get(&self.set).filter(|set| set.homes.contains_key(&self.node));
+        if let Some(service) = keeper.needed_for_stop(self, set) {
+            let note =
+                format!("they change when {service} has stopped here, because its stop may need the present ones");
+            let has_files = keeper.ledger.usable().is_some();
+            let follows = BTreeSet::new();
+            return Done { is: Fitness::Deferred, note, follows, has_files, awaits_stop_of: Some(service) };
+        }
         let is = keeper.hand_over(&self.sets, &self.node).and_then(|()| match set {
             Some(set) => keeper.tend(self, set, &mut reads),
             None if self.errand == Errand::Abandon => keeper.abandon(),
             None => keeper.remove(),
         });
         let (note, has_files) = (keeper.ledger.note.clone(), keeper.ledger.usable().is_some());
-        Done { is: is.unwrap_or_else(Fitness::Unfit), note, follows: reads.places, has_files }
+        Done { is: is.unwrap_or_else(Fitness::Unfit), note, follows: reads.places, has_files, awaits_stop_of: None }
     }
 }
 
 impl<M: Machine> Keeper<'_, M> {
+    /// A service with a claim whose files this job would remove, or would take over from another set.
+    fn needed_for_stop(&self, job: &Job, set: Option<&FileSet>) -> Option<ResourceId> {
+        let reader = |ledger: &Ledger| ledger.service.clone().filter(|service| job.claimed.contains(service));
+        let Some(set) = set else {
+            let stays = job.errand == Errand::Abandon || planted(Planted::FilesLeaveEarly);
+            let service = reader(&self.ledger).filter(|_| !stays)?;
+            let is_inherited = self.ledger.in_use().all(|path| job.has_file_for(&service, path));
+            return (!is_inherited).then_some(service);
+        };
+        let own = self.id.resource().or(set.service.as_ref());
+        for other in self.machine.other_ledgers(&self.id) {
+            // Between two sets of one service, a file changes as it does within a set.
+            let Some(service) = reader(&other).filter(|service| Some(service) != own) else { continue };
+            let is_taken = |(path, _): (&String, _)| other.in_use().any(|used| self.is_same_file(used, path));
+            if set.files().any(is_taken) {
+                return Some(service);
+            }
+        }
+        None
+    }
+
     fn tend(&mut self, job: &Job, set: &FileSet, reads: &mut Reads) -> Step<Fitness> {
         let cleanup = job.errand == Errand::Cleanup;
         if matches!(job.errand, Errand::EndTrial | Errand::Cleanup) {
@@ -135,10 +183,12 @@ impl<M: Machine> Keeper<'_, M> {
         if self.ledger.newest.is_none() && !unmounted {
             self.recognise(&version)?;
         }
+        let service = self.id.resource().or(set.service.as_ref()).cloned();
         self.save(|ledger| {
             ledger.arrived = arrived.collect();
             ledger.receive(version, set.stamp, in_place);
             ledger.doubted |= job.doubted;
+            ledger.service = service;
         })?;
         if unmounted {
             return Ok(Some(Fitness::Deferred));

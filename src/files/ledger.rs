@@ -51,6 +51,8 @@ pub struct Ledger {
     pub(super) folders: BTreeSet<String>,
     /// Where the resources that the templates name ran last.
     pub(super) arrived: BTreeMap<ResourceId, NodeId>,
+    /// The resource that reads the files. It is kept here, because they must outlast their document while it runs.
+    pub(super) service: Option<ResourceId>,
     /// Says where the last edits by hand were put.
     pub(super) note: String,
 }
@@ -137,6 +139,11 @@ impl Ledger {
     pub(super) fn pass_check(&mut self) {
         self.checked = true;
         self.former.take_if(|_| self.only_moved);
+    }
+
+    /// The paths that the set has rendered and still holds. A path that it has only inherited is none of them.
+    pub(super) fn in_use(&self) -> impl Iterator<Item = &String> {
+        self.held.keys().filter(|path| self.versions().any(|version| version.first_role.contains_key(*path)))
     }
 
     pub(super) fn versions(&self) -> impl Iterator<Item = &Version> {

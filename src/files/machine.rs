@@ -20,6 +20,10 @@ pub trait Machine {
     fn note(&mut self, set: &SetId, progress: &Progress) -> Step;
 
     fn look(&self, path: &str) -> Step<Option<Entry>>;
+    /// The path with all links among its directories resolved, as far as they exist.
+    fn real_path(&self, path: &str) -> String {
+        path.to_owned()
+    }
     fn has_folder(&self, path: &str) -> Step<bool>;
     /// Writes a file beside its path, and makes the folders for it.
     fn stage(&mut self, path: &str, entry: &Entry, synced: bool) -> Step;

@@ -140,6 +140,7 @@ fn job(id: &SetId, sets: FileSets) -> Job {
         usage: Usage::Idle,
         errand: Errand::Look,
         doubted: false,
+        claimed: Default::default(),
     }
 }
 
@@ -178,6 +179,19 @@ fn a_path_never_vanishes_between_two_owners() {
     job(&db(), sets(&other, &[("/etc/a", "one")])).run(&mut memory);
     assert_eq!(memory.read("/etc/a"), "one");
     job(&other, FileSets::default()).run(&mut memory);
+    assert_eq!(memory.files, machine().files);
+}
+
+#[test]
+fn files_stay_until_their_service_has_stopped() {
+    let (mut memory, id, other) = (machine(), SetId::Files("conf".into()), SetId::Resource("web".into()));
+    job(&id, sets(&id, &[("/etc/a", "one")])).run(&mut memory);
+    let claimed: std::collections::BTreeSet<ResourceId> = ["db".into()].into();
+    for next in [job(&id, FileSets::default()), job(&other, sets(&other, &[("/etc/a", "two")]))] {
+        let done = Job { claimed: claimed.clone(), ..next }.run(&mut memory);
+        assert_eq!((done.awaits_stop_of, memory.read("/etc/a")), (Some("db".into()), "one".into()));
+    }
+    job(&id, FileSets::default()).run(&mut memory);
     assert_eq!(memory.files, machine().files);
 }
 

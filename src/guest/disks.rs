@@ -4,7 +4,7 @@ use super::{Done, Drbd, Found, Libvirt, Question, Stage, Volume, Work, require};
 use hafen_model::guest::{Disk, Guest, Place, Size};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{DiskId, NodeId};
-use hafen_state::{DiskReport, Membership};
+use hafen_state::{DiskReport, Membership, STRICT_LEVEL};
 use std::time::Duration;
 
 impl Work<'_> {
@@ -49,8 +49,12 @@ impl Work<'_> {
     /// The stage and size of a volume. One that this cluster has not made is an error, unless an operator adopted it.
     pub(super) fn own(&self, volume: &Volume) -> Result<Option<(Stage, Size)>, String> {
         let Some(Found { stage, size }) = self.host.find(volume)? else { return Ok(None) };
+        let Volume { id, record } = volume;
+        // The mark of an attempt that failed may still be on what an operator has adopted since.
+        let is_replaced = record.adopted && !record.made && self.cluster.state().feature_level >= STRICT_LEVEL;
+        let is_replaced = is_replaced && !planted(Planted::AdoptedDiskRemade);
+        let stage = stage.filter(|stage| *stage == Stage::Made || !is_replaced);
         if stage.is_none() {
-            let Volume { id, record } = volume;
             require(record.adopted, || {
                 format!("this cluster did not make what lies {}; `hafen vm disk adopt {id}` uses it", record.place)
             })?;
@@ -61,7 +65,10 @@ impl Work<'_> {
 
     /// Asks for the permission to make a disk, and returns its size.
     pub(super) fn begin_disk(&self, id: &DiskId, disk: &Disk) -> Result<Size, String> {
+        let was_adopted = self.volume(id)?.record.adopted;
         let of_image = disk.image.as_ref().map(|image| self.host.fetch(image)).transpose()?;
+        let is_adopted_now = !was_adopted && self.volume(id)?.record.adopted;
+        require(!is_adopted_now, || "it was adopted while its image was fetched; the next start uses it".into())?;
         let size = disk.size.max(of_image).ok_or("no such disk is kept; give it a `size` or an `image`")?;
         self.report(id, DiskReport::Fills { size, percent: 0 })?;
         Ok(size)

@@ -138,7 +138,7 @@ impl Work<'_> {
             }
         };
         if replica.stands_alone {
-            let discard = record.behind.contains_key(self.node) && !record.is_peer_behind(self.node);
+            let discard = record.behind.contains_key(self.node) && record.peer_note(self.node).is_none();
             self.host.drbd(volume, Drbd::Connect { discard: discard && !replica.primary })?;
         }
         Ok(replica)
@@ -188,7 +188,7 @@ impl Work<'_> {
             self.report(id, DiskReport::Behind(self.node.clone()))
         } else if replica.suspended && replica.peer.is_none() {
             self.note_peer_behind(volume).and_then(|()| self.host.drbd(volume, Drbd::ResumeWrites))
-        } else if !replica.is_peer_current() && !record.behind.contains_key(peer) {
+        } else if !replica.is_peer_current() && !record.is_peer_behind(self.node) {
             self.note_peer_behind(volume)
         } else {
             Ok(())

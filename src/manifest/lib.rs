@@ -51,9 +51,9 @@ pub use templates::with_templates;
 use findings::Report;
 use hafen_model::files::PassedOver;
 use hafen_model::scenario::Scenario;
-use hafen_model::{AgentCatalogue, Diagnostic, Spec, text};
+use hafen_model::{AgentCatalogue, Diagnostic, ResourceId, Spec, text};
 use resolve::topology::Topology;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use yaml::tree::{Node, YamlDocument};
 
 /// One file of a tree of manifests.
@@ -80,7 +80,7 @@ pub struct Tree {
 }
 
 /// The result of reading a tree.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct Loaded {
     /// None if and only if the findings contain an error.
     pub spec: Option<Spec>,
@@ -92,6 +92,8 @@ pub struct Loaded {
     pub waived: Vec<Waived>,
     /// Files with the public keys of signers. The caller knows whether they exist.
     pub signers: Vec<SignersFile>,
+    /// The resources that a comment takes out of `survive`, with its reason. That check needs the planner.
+    pub survive_waivers: BTreeMap<ResourceId, String>,
 }
 
 /// A finding that a comment waives: `# hafen: ignore[HA0605] reason`.
@@ -146,7 +148,14 @@ fn load_all(purpose: Purpose, files: &[SourceFile], passed_over: &[PassedOver], 
     let tree = document::read(documents, &mut report);
     if !resolve::pairs::are_bounded(&tree, &mut report) {
         let (diagnostics, waived) = report.finish();
-        return Loaded { spec: None, scenarios: Vec::new(), diagnostics, waived, signers: Vec::new() };
+        return Loaded {
+            spec: None,
+            scenarios: Vec::new(),
+            diagnostics,
+            waived,
+            signers: Vec::new(),
+            survive_waivers: BTreeMap::new(),
+        };
     }
     check::references::check(&tree, &mut report);
     let topology = Topology::of(&tree);
@@ -171,13 +180,30 @@ fn load_all(purpose: Purpose, files: &[SourceFile], passed_over: &[PassedOver], 
         let gathered = resolve::file_sets::gather(&tree, &files, spec, of_files);
         spec.files = check::templates::check(gathered, spec, &files, &mut report).into();
         spec.guests = guests::resolve(&tree, &spec.files);
+        check::node_needs::check(&tree, spec, &mut report);
     }
+    let survive_waivers = spec.as_ref().map(|spec| survive_waivers(&tree, spec, &mut report)).unwrap_or_default();
     report.unused_waivers(!(catalogue.installed.is_empty() && catalogue.bundled.is_empty()));
     let spec = spec.filter(|_| !report.has_errors());
     let scenarios = if spec.is_some() { scenarios::read(&tree, &files) } else { Vec::new() };
     let signers = check::signatures::files(&tree, &files);
     let (diagnostics, waived) = report.finish();
-    Loaded { spec, scenarios, diagnostics, waived, signers }
+    Loaded { spec, scenarios, diagnostics, waived, signers, survive_waivers }
+}
+
+fn survive_waivers(tree: &document::Tree, spec: &Spec, report: &mut Report) -> BTreeMap<ResourceId, String> {
+    let mut waivers = BTreeMap::new();
+    if spec.cluster.survive == 0 {
+        return waivers;
+    }
+    let resources = tree.resources().map(|(doc, _)| doc);
+    for doc in resources.chain(tree.groups().map(|(doc, _)| doc)).chain(tree.clones().map(|(doc, _)| doc)) {
+        let Some(reason) = report.waiver(codes::Code::DoesNotSurvive, doc.file, doc.name_span()) else { continue };
+        for member in spec.primitives_of(&ResourceId::new(doc.name.as_str())) {
+            waivers.insert(member.clone(), reason.clone());
+        }
+    }
+    waivers
 }
 
 /// The agents that the files use (`ocf:PROVIDER:TYPE`, `fence_…`). The caller needs their metadata.

@@ -185,18 +185,33 @@ impl FencingDevice {
         names.iter().find_map(named).map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
     }
 
+    /// The address of the device, if its parameters give one that is no host name.
+    pub fn ip_address(&self) -> Option<IpAddr> {
+        parse_host_address(self.param(&["ip", "ipaddr", "url"])?)
+    }
+
+    /// The outlet or virtual machine of a node.
+    fn plug<'a>(&'a self, node: &'a NodeId) -> &'a str {
+        let target = self.targets.get(node).map(String::as_str);
+        self.param(&["plug", "port", "nodename"]).or(target).unwrap_or(node.as_str())
+    }
+
+    /// Where the agent connects to for this node, as it is written.
+    fn address<'a>(&'a self, node: &'a NodeId, one_machine: bool) -> Option<&'a str> {
+        match self.param(&["port_as_ip"]).filter(|_| one_machine) {
+            Some(_) => Some(self.plug(node)),
+            None => self.param(&["ip", "ipaddr", "url"]),
+        }
+    }
+
     /// Returns a key for the device, and what the device switches for `node`. Different spellings of the same device
     /// give the same key.
-    fn switches(&self, node: &NodeId, name: &DeviceId, one_machine: bool) -> (String, Vec<Unit>) {
-        let target = self.targets.get(node).map(String::as_str);
-        let by_hand = self.param(&["plug", "port", "nodename"]);
-        let plug = by_hand.or(target).unwrap_or(node.as_str());
+    fn switches(&self, node: &NodeId, name: &DeviceId, one_machine: bool, aliases: &Aliases) -> (String, Vec<Unit>) {
+        let (target, plug) = (self.targets.get(node).map(String::as_str), self.plug(node));
         let is_redfish = matches!(self.agent.as_str(), REDFISH | "fence_redfish");
-        let address = match self.param(&["port_as_ip"]).filter(|_| one_machine) {
-            Some(_) => Some(plug),
-            None => self.param(&["ip", "ipaddr", "url"]),
-        };
-        let (host, port) = address.map_or_else(|| (self.hidden_address(name), None), host_and_port);
+        let (host, port) =
+            self.address(node, one_machine).map_or_else(|| (self.hidden_address(name), None), host_and_port);
+        let host = aliases.get(&host).unwrap_or(&host);
         let port = self.param(&["ipport"]).map(str::to_owned).or(port).filter(|port| !USUAL_PORTS.contains(&&**port));
         let units = match (one_machine, is_redfish) {
             (true, true) => {
@@ -241,11 +256,19 @@ impl FencingDevice {
         all: &[(&NodeId, &DeviceId, &FencingDevice)],
         one_machine: impl Fn(&FencingDevice) -> bool,
     ) -> Vec<(usize, usize)> {
+        Self::shared_under(all, one_machine, &Aliases::new())
+    }
+
+    fn shared_under(
+        all: &[(&NodeId, &DeviceId, &FencingDevice)],
+        one_machine: impl Fn(&FencingDevice) -> bool,
+        aliases: &Aliases,
+    ) -> Vec<(usize, usize)> {
         let mut devices: BTreeMap<String, BTreeMap<Unit, usize>> = BTreeMap::new();
         let mut shared = Vec::new();
         for (place, (node, name, device)) in all.iter().enumerate().filter(|(_, (_, _, device))| !device.is_watchdog())
         {
-            let (asked, units) = device.switches(node, name, one_machine(device));
+            let (asked, units) = device.switches(node, name, one_machine(device), aliases);
             let taken = devices.entry(asked).or_default();
             let anothers = |other: &&usize| all[**other].0 != *node;
             let first = units.iter().find_map(|unit| match unit {
@@ -282,14 +305,31 @@ impl Spec {
     /// Devices that two nodes share although each device switches only one machine. It is unknown whose machine that
     /// is, so these devices are never even tried.
     pub fn shared_devices(&self) -> BTreeMap<DeviceId, String> {
+        self.shared_devices_with(&BTreeMap::new())
+    }
+
+    /// The host names of the fencing devices in use. Only a node can resolve them.
+    pub fn device_host_names(&self) -> BTreeSet<String> {
+        let uses = self.device_uses();
+        let addresses = uses.iter().filter_map(|(node, _, device)| device.address(node, device.knows_one_machine()));
+        let hosts = addresses.map(|address| host_and_port(address).0);
+        hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect()
+    }
+
+    /// Each device of each node.
+    fn device_uses(&self) -> Vec<(&NodeId, &DeviceId, &FencingDevice)> {
         let levels = self.nodes.iter().flat_map(|(node, document)| {
             let names: BTreeSet<&DeviceId> = document.fencing.iter().flatten().collect();
             names.into_iter().map(move |name| (node, name))
         });
-        let all: Vec<(&NodeId, &DeviceId, &FencingDevice)> =
-            levels.filter_map(|(node, name)| Some((node, name, self.devices.get(name)?))).collect();
+        levels.filter_map(|(node, name)| Some((node, name, self.devices.get(name)?))).collect()
+    }
+
+    /// Like [`Self::shared_devices`], if host names have these addresses.
+    pub fn shared_devices_with(&self, resolved: &BTreeMap<String, Vec<IpAddr>>) -> BTreeMap<DeviceId, String> {
+        let (all, aliases) = (self.device_uses(), aliases(resolved));
         let mut found = BTreeMap::new();
-        for (one, other) in FencingDevice::shared(&all, FencingDevice::knows_one_machine) {
+        for (one, other) in FencingDevice::shared_under(&all, FencingDevice::knows_one_machine, &aliases) {
             let ((node, name, _), (other_node, other_name, _)) = (all[one], all[other]);
             let why = format!("it switches the same machine for {node} and {other_node}");
             found.entry(name.clone()).or_insert_with(|| why.clone());
@@ -297,6 +337,26 @@ impl Spec {
         }
         found
     }
+}
+
+/// For each name or address of a host, the one name under which that host is compared.
+type Aliases = BTreeMap<String, String>;
+
+fn aliases(resolved: &BTreeMap<String, Vec<IpAddr>>) -> Aliases {
+    let mut aliases = Aliases::new();
+    for (name, addresses) in resolved {
+        let addresses: Vec<String> = addresses.iter().map(|address| address.to_canonical().to_string()).collect();
+        let known = addresses.iter().find_map(|address| aliases.get(address)).unwrap_or(name).clone();
+        for spelling in addresses.into_iter().chain([name.clone()]) {
+            aliases.entry(spelling).or_insert_with(|| known.clone());
+        }
+    }
+    aliases
+}
+
+/// Reads an address as agents do: with leading zeros, a prefix length, a port, or inside a URL.
+pub fn parse_host_address(text: &str) -> Option<IpAddr> {
+    host_and_port(text.trim()).0.parse().ok()
 }
 
 /// Agents accept `-` and `_` in parameter names, so compare them with `_`.

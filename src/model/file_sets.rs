@@ -85,6 +85,11 @@ impl FileSets {
         if self.is_empty() { None } else { self.sets.get(&resource.into()) }
     }
 
+    /// Whether the cluster asks the replicas of a resource whether they are in sync.
+    pub fn has_promote_if(&self, resource: &ResourceId) -> bool {
+        self.of(resource).is_some_and(|set| set.promote_if.is_some())
+    }
+
     /// Whether hafen gives the promotion scores of a resource, and not its agent. A move of it then moves the role.
     pub fn decides_roles(&self, resource: &ResourceId) -> bool {
         self.of(resource).is_some_and(|set| set.promotable && (set.unit.is_some() || set.promote_if.is_some()))

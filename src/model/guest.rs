@@ -81,6 +81,11 @@ pub struct Guest {
 }
 
 impl Guest {
+    /// Whether one of its disks lies at this path, under whatever name.
+    pub fn has_disk_at(&self, path: &str) -> bool {
+        self.disks.iter().any(|(id, disk)| disk.place.source(id) == path)
+    }
+
     /// What a guest that was started as `running` gets at its next start. None: it has everything.
     pub fn awaits(&self, running: &Self) -> Option<String> {
         let mut changes = Vec::new();

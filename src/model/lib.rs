@@ -56,7 +56,7 @@ pub use constraint::{
 };
 pub use depth::{CHECK_LEVEL, DeepMonitor, Depths, KNOWN_DEPTHS};
 pub use diagnostic::{Diagnostic, Severity};
-pub use fabric::no_power_cut;
+pub use fabric::{no_power_cut, parse_host_address};
 pub use file_sets::{
     CommandLine, Delimiters, FilePart, FileSet, FileSets, FileSource, Fitness, NodeFacts, OnChange, Placed, Places,
     ServiceFacts, SetId, WithFiles,
@@ -69,8 +69,8 @@ pub use id::{
 pub use listing::{ListedField, ListedObject, Listing};
 pub use metadata::{ActionMeta, AgentCatalogue, AgentMetadata, AgentTraits, ParameterKind, ParameterMeta, Reload};
 pub use node::{
-    Cluster, Confirmation, ConfirmedBy, Detection, DriftPolicy, FenceWhen, FencingAction, FencingDevice, FencingPolicy,
-    Node, NodeRole, Placement, Scoring, Source,
+    Cluster, Confirmation, ConfirmedBy, DEFAULT_PORT, Detection, DriftPolicy, FenceWhen, FencingAction, FencingDevice,
+    FencingPolicy, Node, NodeRole, Placement, Scoring, Source,
 };
 pub use notice::{Copies, CopyAt, Moment, NoticeView};
 pub use plan_id::{Moved, PlanId};

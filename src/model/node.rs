@@ -104,6 +104,9 @@ pub enum ConfirmedBy {
     Operator,
 }
 
+/// The port on which nodes reach each other, unless `--listen` names another one.
+pub const DEFAULT_PORT: u16 = 7443;
+
 /// How the capacity of nodes influences the choice of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Placement {
@@ -272,6 +275,9 @@ pub struct FencingDevice {
 }
 
 impl FencingDevice {
+    /// The prefix of Pacemaker's older fence agents. hafen plans for them, but does not run them.
+    pub const FOREIGN: &str = "stonith:";
+
     /// A device whose document sets only the agent.
     pub fn new(agent: impl Into<String>) -> Self {
         Self {
@@ -284,6 +290,12 @@ impl FencingDevice {
             retries: 2,
             check: Duration::from_secs(600),
         }
+    }
+
+    /// Whether a cluster ever runs this device's agent.
+    pub fn is_runnable(&self) -> bool {
+        let names = self.params.keys().chain(self.secrets.keys());
+        !self.agent.starts_with(Self::FOREIGN) && super::fabric::no_power_cut(&self.agent, names).is_none()
     }
 
     /// Whether this is the node's own watchdog. Other nodes cannot ask a watchdog to act.

@@ -4,7 +4,8 @@
 //! Pacemaker Explained, "Resource Sets". Manifests and imported clusters both use this module.
 //!
 //! Semantics: an order goes from the first set to the last. In a colocation, each set is placed with the set after it,
-//! but within a set each member is placed with the member before it.
+//! but within a set each member is placed with the member before it. `Forbidden` and `Avoid` keep each member apart from
+//! all members before it.
 //!
 //! Invariants: empty sets are ignored. Sets with more than [`MAX_PAIRS`] pairs give no pairs at all; callers must check
 //! `size` and report this.
@@ -109,10 +110,17 @@ impl ColocationSets {
     /// An upper limit for the number of pairs, computed without building them.
     pub fn size(&self) -> usize {
         let sets: Vec<&ColocationSet> = self.sets.iter().filter(|set| !set.members.is_empty()).collect();
-        let within = sets.iter().filter(|set| set.sequential).map(|set| set.members.len() - 1);
+        let within = sets.iter().filter(|set| set.sequential).map(|set| match self.keeps_apart(set) {
+            true => set.members.len().saturating_mul(set.members.len() - 1) / 2,
+            false => set.members.len() - 1,
+        });
         let width = |set: &ColocationSet| if set.sequential { 1 } else { set.members.len() };
         let between = sets.windows(2).map(|pair| width(pair[0]).saturating_mul(width(pair[1])));
         within.chain(between).fold(0, usize::saturating_add)
+    }
+
+    fn keeps_apart(&self, set: &ColocationSet) -> bool {
+        matches!(set.strength.map_or(self.strength, |(strength, _)| strength), Strength::Forbidden | Strength::Avoid)
     }
 
     /// `own` gives the influence of the dependent resource. It is used if the constraint sets none.
@@ -135,8 +143,11 @@ impl ColocationSets {
         let sets: Vec<&ColocationSet> = self.sets.iter().filter(|set| !set.members.is_empty()).collect();
         let whole = (self.strength, self.weight);
         for set in sets.iter().filter(|set| set.sequential) {
-            for pair in set.members.windows(2) {
-                add(set.strength.unwrap_or(whole), (&pair[1], set.role), (&pair[0], set.role));
+            for (position, member) in set.members.iter().enumerate().skip(1) {
+                let first = if self.keeps_apart(set) { 0 } else { position - 1 };
+                for earlier in &set.members[first..position] {
+                    add(set.strength.unwrap_or(whole), (member, set.role), (earlier, set.role));
+                }
             }
         }
         for pair in sets.windows(2) {

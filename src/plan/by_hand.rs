@@ -5,7 +5,7 @@
 
 use super::Verdict;
 use hafen_model::{InstanceId, Reason, ResourceId, Spec};
-use hafen_state::{Override, OverrideKind, Scope, State};
+use hafen_state::{ClaimKey, Override, OverrideKind, Scope, State, Unsettled};
 use std::collections::BTreeMap;
 
 /// The resources that an operator stopped, and those that wait for them.
@@ -20,6 +20,37 @@ pub struct Stopped<'a> {
     pub by: &'a Override,
     /// False: the resource only needs one that is stopped.
     pub itself: bool,
+}
+
+/// Whether a maintenance, or an operator's stop of something that the target has changed, keeps the target from taking
+/// effect.
+pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
+    let is_changed = |name: &ResourceId| {
+        let (Some(good), Some(now)) = (state.last_good_spec(), spec.resources.get(name)) else { return false };
+        good.resources.get(name).is_none_or(|was| !was.is_told_the_same(now) || !good.has_same_extras(spec, name))
+    };
+    let defers = |o: &Override| match (&o.kind, &o.scope) {
+        (OverrideKind::Maintenance, _) => true,
+        (OverrideKind::Stop, Scope::Resource(name)) => spec.primitives_of(name).into_iter().any(is_changed),
+        _ => false,
+    };
+    if !state.overrides.values().any(defers) {
+        return false;
+    }
+    // On a lost node nothing would happen without the maintenance either, so no prediction shows this case.
+    if state.claims.keys().any(|key| is_outdated_in_maintenance(state, key)) {
+        return true;
+    }
+    let mut unhindered = state.clone();
+    unhindered.overrides.retain(|_, o| !defers(o));
+    !super::predict(spec, &unhindered).is_empty() || unhindered.unsettled_files().iter().any(Unsettled::is_under_way)
+}
+
+fn is_outdated_in_maintenance(state: &State, key: &ClaimKey) -> bool {
+    let pinned = state.claims.get(key).and_then(|claim| state.definitions.get(&claim.definition));
+    let current = state.current_definition(&key.instance.resource);
+    let is_outdated = pinned.zip(current).is_some_and(|(was, (_, is))| !was.resource.is_told_the_same(&is.resource));
+    is_outdated && state.is_hands_off(&key.instance.resource, &key.node)
 }
 
 pub fn stopped_by_hand<'a, 'v>(

@@ -15,12 +15,14 @@
 //! make an instance run twice.
 //!
 //! Modules: `place` decides which node runs what, `order` the sequence of actions. `explain` gives reasons and
-//! predictions. `by_hand` tells what operators stopped. `pacemaker` plans features that only imported clusters have.
+//! predictions. `gate` checks a new target. `by_hand` tells what operators stopped.
+//! `pacemaker` plans features that only imported clusters have.
 
 mod by_hand;
 #[cfg(test)]
 mod cases;
 mod explain;
+mod gate;
 mod order;
 mod pacemaker;
 mod place;
@@ -31,7 +33,7 @@ mod stories;
 #[cfg(test)]
 mod testing;
 
-pub use by_hand::{ByHand, Stopped, stopped_by_hand};
+pub use by_hand::{ByHand, Stopped, is_target_deferred, stopped_by_hand};
 pub use explain::nowhere::{Unpromoted, unpromoted, without_node};
 pub use explain::obstacles::{
     Ground, Obstacle, Obstacles, Unable, has_other_home, obstacles, spares, unable, with_other_home,
@@ -41,12 +43,14 @@ pub use explain::predict::{Dream, PredictedAction, PredictedKind, Prediction, Ro
 pub use explain::situation::situation;
 pub use explain::timeline::{Basis, Estimate, Outage};
 pub use explain::{Contribution, Explanation, InstanceExplanation, NodeExplanation, PromotionExplanation, explain};
+pub use gate::{Allowed, Proposal, TargetRefusal, check_target};
 pub use order::graph::{Graph, Step, StepKind, ToAnnounce};
 pub use order::{order, order_untold};
 pub use pacemaker::sequence::Turn;
 pub use pacemaker::transition::{Action, Op, Outcome, Roles, transition};
 pub use place::assign::{Assignment, assign};
 pub use place::fencing::FenceDecision;
+pub use place::runnable::mark_not_runnable;
 
 use hafen_model::Reason;
 use serde::{Deserialize, Serialize};

@@ -338,7 +338,7 @@ proptest! {
         for name in w.spec.resources.keys().filter(|name| w.spec.clone_of(name).is_none()) {
             let world = super::place::instances::World::new(&w.spec, &w.state);
             let unit = world.unit_of[world.res_ids[name]];
-            let placer = super::place::assign::solve(&world, &super::place::links::links(&world), Some(unit));
+            let placer = super::place::evictions::solve(&world, &super::place::links::links(&world), Some(unit));
             let trace = placer.trace.unwrap();
             let told = super::explain(&w.spec, &w.state, name).unwrap();
             for (node, decided) in trace.total.iter().enumerate() {

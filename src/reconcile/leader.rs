@@ -143,12 +143,7 @@ impl LeaderDuties {
 ///
 /// Empty as long as no voter of the target has joined. Then the membership is not changed.
 pub fn desired_voters(state: &State) -> BTreeSet<NodeId> {
-    let Some(spec) = state.spec() else { return BTreeSet::new() };
-    spec.nodes
-        .iter()
-        .filter(|(name, node)| node.role.votes() && state.nodes.contains_key(*name))
-        .map(|(name, _)| name.clone())
-        .collect()
+    state.voters().into_iter().cloned().collect()
 }
 
 impl Node {
@@ -287,6 +282,10 @@ impl Node {
 
     fn tick(&mut self, term: u64, now: bool) -> Vec<Command> {
         let first = self.state.leader.as_ref().is_some_and(|leader| leader.may_set_clock);
+        // A later tick would say that replicas are still in sync, which an old log cannot know.
+        if !first && self.is_recovering() {
+            return Vec::new();
+        }
         let elapsed = match self.duties.last_tick {
             Some((ticked, at)) if ticked == term => self.now.saturating_sub(at),
             Some(_) | None => Duration::ZERO,

@@ -193,6 +193,10 @@ pub enum Event {
         guest: ResourceId,
         pause: Option<Duration>,
     },
+    /// `hafen recover` has begun this generation, and its statement is not committed yet.
+    Recovering {
+        generation: u64,
+    },
     /// Time has passed.
     Tick,
     /// This daemon must restart. Its resources keep running, the cluster is informed, then [`Effect::Exit`] follows.

@@ -12,6 +12,7 @@
 
 use super::Node;
 use super::node::Tag;
+use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, InstanceId, NodeId, ResourceId};
 use hafen_state::{Claim, ClaimKey, Command, Phase};
 use std::time::Duration;
@@ -35,7 +36,10 @@ impl Node {
         }
         let Some(assignment) = self.state.assignment.get(&key.instance) else { return };
         let there = self.state.nodes.get(&assignment.to.node).is_some_and(|node| {
-            self.contacts.is_there(&assignment.to.node, &node.incarnation.boot, self.suspect_after())
+            // A target that has not read its claim would not stop the instance if it lost its quorum.
+            let knows = claim.phase != Phase::MigratingTo || self.has_applied(&assignment.to.node, claim.changed_at);
+            let knows = knows || planted(Planted::MovesBeforeClaimIsRead);
+            knows && self.contacts.is_there(&assignment.to.node, &node.incarnation.boot, self.suspect_after())
         });
         let silent = match there {
             true => Duration::ZERO,
@@ -49,7 +53,7 @@ impl Node {
         match claim.phase {
             Phase::MigratingTo if claim.failure.is_none() && there => self.start_op(key, claim, ActionKind::MigrateTo),
             Phase::MigratingTo if claim.failure.is_none() => {
-                let text = format!("{} is not heard", assignment.to.node);
+                let text = format!("{} is not heard, or does not follow the log", assignment.to.node);
                 self.fail_unbegun(key, claim, ActionKind::MigrateTo, text);
             }
             Phase::Running if self.must_queue(&key) => {}

@@ -22,7 +22,7 @@ use hafen_model::NodeId;
 use hafen_model::planted::{Planted, planted};
 use hafen_plan::{self as plan, Graph, StepKind};
 use hafen_state::port::{Applied, Leadership, ProposeError};
-use hafen_state::{ClaimKey, Command, Membership, Override, OverrideKind, Scope, State};
+use hafen_state::{ClaimKey, Command, Membership, Override, OverrideKind, Refusal, Scope, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,6 +107,10 @@ pub struct Node {
     refused: BTreeMap<Tag, Duration>,
     /// The last pause of each refused command. Deleted when the command is accepted.
     pauses: BTreeMap<Tag, Duration>,
+    /// The last refusal of a command about each claim. Deleted when one is accepted.
+    refusals: BTreeMap<ClaimKey, Refusal>,
+    /// The generation that `hafen recover` has begun on this node. 0: it has begun none.
+    recovers_to: u64,
     /// When an operation under a claim was last under way. Only updated while the node is leaving.
     busy_at: Duration,
     leaving: Option<Duration>,
@@ -180,6 +184,8 @@ impl Node {
             lead_again_at: None,
             refused: BTreeMap::new(),
             pauses: BTreeMap::new(),
+            refusals: BTreeMap::new(),
+            recovers_to: 0,
             busy_at: now,
             leaving: None,
             emptied: None,
@@ -312,6 +318,7 @@ impl Node {
             Event::FilesDone(done) => self.sets.ended(done, self.now),
             Event::CopyAnswered { resource, answer } => self.questions.answered(&resource, answer, self.now),
             Event::Kept { guest, pause } => self.upkeep.ended(&guest, pause, self.now),
+            Event::Recovering { generation } => self.recovers_to = generation,
             Event::Tick => {}
             Event::Restart => {
                 self.restarting.get_or_insert((self.now, false));
@@ -384,8 +391,12 @@ impl Node {
                         let pause = if planted(Planted::RefusedSpins) { Duration::ZERO } else { pause };
                         self.pauses.insert(tag.clone(), pause);
                         self.refused.insert(tag.clone(), self.now + pause);
+                        self.refusals.extend(tag.key().map(|key| (key, refusal)));
                     } else {
                         self.pauses.remove(tag);
+                        if let Some(key) = tag.key() {
+                            self.refusals.remove(&key);
+                        }
                     }
                 }
             }
@@ -572,6 +583,28 @@ impl Node {
             self.outbox.push((command, tag));
         }
         free
+    }
+
+    /// Whether a command about this claim could not be proposed now.
+    pub(super) fn is_pausing(&self, key: &ClaimKey) -> bool {
+        self.retry_at.is_some_and(|at| at > self.now) || self.refused.contains_key(&Tag::Op(key.clone()))
+    }
+
+    /// The steps of this node that the log keeps refusing for a reason that the plan does not know.
+    pub(super) fn refusal_troubles(&self) -> Vec<String> {
+        let mut troubles = Vec::new();
+        for step in self.graph.ready(&self.config.node) {
+            let is_lasting = self.pauses.get(&Tag::Op(step.key.clone())).is_some_and(|pause| *pause >= REFUSED_LONGEST);
+            if let Some(refusal) = self.refusals.get(&step.key).filter(|_| is_lasting) {
+                troubles.push(format!("{} cannot go on: {refusal}", step.key));
+            }
+        }
+        troubles
+    }
+
+    /// Whether `hafen recover` has left this node with a log that may be old, and the state does not know that yet.
+    pub(super) fn is_recovering(&self) -> bool {
+        self.state.generation < self.recovers_to
     }
 
     /// Whether the leader's commands must wait because its last ones failed or were refused.

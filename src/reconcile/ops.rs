@@ -15,7 +15,9 @@ use super::node::Tag;
 use super::notices::Round;
 use super::{Config, Effect, Node, OpId};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, AgentRequest, Definition, Epoch, InstanceId, LogIndex, OpName, Operation, Role};
+use hafen_model::{
+    ActionKind, AgentRequest, Definition, Epoch, InstanceId, LogIndex, OpName, Operation, Reading, Role,
+};
 use hafen_plan::StepKind;
 use hafen_state::{Claim, ClaimKey, Command, Phase, SEEN_LEVEL, State};
 use monitors::{Monitor, PAUSED, Terms, monitor_of};
@@ -137,7 +139,12 @@ impl Ops {
 
     /// Whether a monitor has found a failure of this instance that could not be reported yet.
     pub fn has_died(&self, key: &ClaimKey) -> bool {
-        matches!(self.running.get(key), Some(Op { kind: ActionKind::Monitor, stage: Stage::Reporting { .. }, .. }))
+        let Some(Op { kind: ActionKind::Monitor, stage: Stage::Reporting { command, .. }, .. }) = self.running.get(key)
+        else {
+            return false;
+        };
+        // A primary also reports that it is well, if a replica is in doubt.
+        !matches!(&**command, Command::Report(report) if report.reading == Some(Reading::RunningPromoted))
     }
 
     /// Whether the monitor that runs or begins now is the deep one.

@@ -128,6 +128,7 @@ impl Node {
             // A trial has its own deadline.
             Trial::On { .. } | Trial::Failed { .. } => None,
             Trial::Off => match self.ailment(idle) {
+                None if self.state.rollout.untried.is_some() => None,
                 None => say(CommitState::Success, "the cluster is healthy with it".into()),
                 Some(what) if overdue => {
                     say(CommitState::Failure, format!("not healthy after {} min: {what}", HEALTHY_WITHIN_MS / 60_000))

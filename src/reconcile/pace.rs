@@ -204,6 +204,13 @@ impl Node {
         })
     }
 
+    /// Whether a peer has applied this entry, as far as its heartbeats say. True if it is not heard directly: then nothing
+    /// is known against it.
+    pub(super) fn has_applied(&self, peer: &NodeId, index: hafen_model::LogIndex) -> bool {
+        let heard = self.following.paces.peers.get(peer).filter(|peer| peer.age <= self.suspect_after());
+        heard.is_none_or(|peer| peer.pace.is_some_and(|pace| pace.applied >= index.0))
+    }
+
     /// Whether this node has a leader and has applied what most voters have. If its daemon stood still, most voters
     /// must also have answered it since then.
     pub(super) fn knows_the_newest(&self) -> bool {
@@ -215,6 +222,7 @@ impl Node {
         self.woke.is_none_or(|woke| answer(woke) > voters.len() / 2)
             && following.unled_since.is_none()
             && !following.behind.contains_key(me)
+            && !self.is_recovering()
     }
 
     /// Notes which nodes keep up. This comes before all other decisions, because a node that does not keep up must act

@@ -95,6 +95,7 @@ impl Node {
         troubles.extend(self.lease_troubles());
         troubles.extend(self.unled_trouble());
         troubles.extend(self.unrun_troubles());
+        troubles.extend(self.refusal_troubles());
         let me = &self.config.node;
         if let Some((since, boot)) = &self.barred.by
             && self.now.saturating_sub(*since) >= PATIENCE

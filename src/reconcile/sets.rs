@@ -4,14 +4,15 @@
 //! then for secrets that were renewed and files that were edited.
 //!
 //! Invariants: a job never runs together with an action that writes the same files; nothing is probed or started before
-//! its files, and those of the node, were looked at for the present target.
+//! its files, and those of the node, were looked at for the present target; the files that a service needs for its stop
+//! stay until its claim has ended.
 
 use super::node::Tag;
 use super::{Effect, Node};
 use hafen_files::{Done, Errand, Job, Usage};
 use hafen_model::{
     ActionKind, AgentRef, Definition, Digest, Epoch, Fitness, LogIndex, OnChange, Places, ResourceId, Role, SetId,
-    WithFiles,
+    Spec, WithFiles,
 };
 use hafen_plan::StepKind;
 use hafen_state::{ClaimKey, Command, Fit, FitRecord, FitReport, Phase, Voided};
@@ -69,6 +70,8 @@ struct Begun {
     index: LogIndex,
     at: Duration,
     places: Arc<Places>,
+    /// The claims on this node.
+    claimed: BTreeMap<ResourceId, Epoch>,
 }
 
 #[derive(Debug, Clone)]
@@ -141,6 +144,7 @@ impl Node {
         let usage = match claim {
             // A service needs its files for its stop.
             Some(_) if stamp.is_none() => return None,
+            _ if self.is_about_to_stop(spec, id) => Usage::Busy,
             Some(claim) if claim.phase == Phase::Running && claim.failure.is_none() => Usage::Runs(claim.role),
             Some(_) => Usage::Busy,
             None if stamp.is_none() || id.resource().is_none_or(probed) => Usage::Idle,
@@ -156,6 +160,33 @@ impl Node {
         })
     }
 
+    /// Whether the service that reads a set is to stop here, and a job would change the set in place before that.
+    fn is_about_to_stop(&self, spec: &Spec, id: &SetId) -> bool {
+        let Some(set) = spec.files.sets.get(id) else { return false };
+        let service = match id.resource() {
+            Some(resource) => Some(resource).filter(|_| set.on_change == OnChange::Ignore),
+            None => set.service.as_ref(),
+        };
+        let Some(service) = service.filter(|service| self.state.claim_on(service, &self.config.node).is_some()) else {
+            return false;
+        };
+        let is_meant = |key: &ClaimKey| key.node == self.config.node && key.instance.resource == *service;
+        self.graph.steps().any(|step| step.kind == StepKind::Stop && is_meant(&step.key))
+    }
+
+    /// Whether the last job of a set has put something off for a claim that has ended since.
+    fn is_released(&self, looked: &Looked) -> bool {
+        let Some(service) = &looked.done.awaits_stop_of else { return false };
+        let epoch = self.state.claim_on(service, &self.config.node).map(|claim| claim.epoch);
+        epoch != looked.begun.claimed.get(service).copied()
+    }
+
+    /// Whether the last job found that the files of a resource cannot be put in place.
+    pub(super) fn has_unfit_files(&self, resource: &ResourceId) -> bool {
+        let looked = self.sets.all.get(&resource.into()).and_then(Option::as_ref);
+        looked.is_some_and(|looked| matches!(looked.done.is, Fitness::Unfit(_)) || !looked.done.has_files)
+    }
+
     /// Whether a step must wait for files.
     pub(super) fn waits_for_files(&self, kind: &StepKind, resource: &ResourceId) -> bool {
         if self.sets.all.is_empty() {
@@ -163,7 +194,10 @@ impl Node {
         }
         let own = SetId::from(resource);
         let is_unseen = |(id, looked): (&SetId, &Option<Looked>)| {
-            self.basis(id).is_some_and(|now| looked.as_ref().is_none_or(|looked| looked.begun.basis.stamp != now.stamp))
+            let Some(now) = self.basis(id) else { return false };
+            let Some(looked) = looked else { return true };
+            let was_busy = id.resource().is_none() && looked.begun.basis.usage == Usage::Busy;
+            looked.begun.basis.stamp != now.stamp || self.is_released(looked) || was_busy && now.usage != Usage::Busy
         };
         let of_node = self.sets.all.iter().take_while(|(id, _)| id.resource().is_none());
         let unseen = || of_node.chain(self.sets.all.get_key_value(&own)).any(is_unseen);
@@ -173,7 +207,9 @@ impl Node {
             StepKind::Start => {
                 let looked = self.sets.all.get(&own).and_then(Option::as_ref);
                 let is_behind = |Looked { done, moved, .. }: &Looked| {
-                    moved.is_some() || !done.has_files && matches!(done.is, Fitness::Waiting(_))
+                    moved.is_some()
+                        || done.awaits_stop_of.is_some()
+                        || !done.has_files && matches!(done.is, Fitness::Waiting(_))
                 };
                 in_work || unseen() || looked.is_some_and(is_behind) && self.basis(&own).is_some()
             }
@@ -190,7 +226,7 @@ impl Node {
             let Some(basis) = self.basis(id) else { continue };
             let record = self.state.fit_record(id, me);
             let known = looked.as_ref().filter(|looked| looked.begun.basis.stamp == basis.stamp);
-            let valid = known.filter(|looked| {
+            let valid = known.filter(|looked| !self.is_released(looked)).filter(|looked| {
                 basis.usage == Usage::Busy
                     || looked.begun.basis == basis && record.is_none_or(|record| record.since <= looked.begun.index)
             });
@@ -233,8 +269,12 @@ impl Node {
         let next = jobs.into_iter().min_by_key(|(urgency, ..)| *urgency).filter(|_| self.sets.running.is_none());
         let (Some((_, set, basis, errand)), Some(spec)) = (next, self.state.spec()) else { return };
         let (sets, places, node) = (Arc::clone(&spec.files), Arc::clone(&self.sets.places), self.config.node.clone());
-        self.sets.running =
-            Some((set.clone(), Begun { basis, index: self.state.index, at: self.now, places: Arc::clone(&places) }));
+        let claims = self.state.claims_on(&node).map(|(key, claim)| (key.instance.resource.clone(), claim.epoch));
+        let claims: BTreeMap<ResourceId, Epoch> = claims.collect();
+        let claimed = claims.keys().cloned().collect();
+        let begun =
+            Begun { basis, index: self.state.index, at: self.now, places: Arc::clone(&places), claimed: claims };
+        self.sets.running = Some((set.clone(), begun));
         self.effects.push(Effect::Files(Job {
             set,
             sets,
@@ -243,6 +283,7 @@ impl Node {
             usage: basis.usage,
             errand,
             doubted: basis.doubted,
+            claimed,
         }));
     }
 
@@ -260,6 +301,7 @@ impl Node {
             _ => return None,
         };
         let rejoins = claim.phase == Phase::Starting && self.state.owes_rejoin(set, resource, &key.node);
+        let rejoins = rejoins && !self.state.has_diverged(self.state.spec()?, resource, &key.node);
         let failed_ms =
             self.state.history.get(key).filter(|record| record.fail_count > 0).map(|record| record.last_failure_ms);
         Some(WithFiles {

@@ -102,7 +102,9 @@ impl Node {
         }
         // The log already has this failure. Each further report would cost an entry.
         let told = claim.failure.as_ref().is_some_and(|f| f.action == kind && f.kind == FailureKind::NotRun);
-        let over = self.now.saturating_sub(since) >= timeout;
+        // Further tries would not change the files, and another node may be able to start the service.
+        let is_impossible = kind == ActionKind::Start && self.has_unfit_files(&key.instance.resource);
+        let over = is_impossible || self.now.saturating_sub(since) >= timeout;
         match kind != ActionKind::Monitor && over && !told {
             true => Verdict::Report,
             false => Verdict::Again,

@@ -200,9 +200,11 @@ fn what_had_failed_is_worth_a_fence_when_its_stop_cannot_be_run() {
         _ => ExecStatus::NotRun,
     };
     case.pass(Duration::from_secs(15), stops);
-    assert_eq!(case.state.fence_asked(&"n1".into()), None, "the stop has 20 s");
+    let asks_for_fencing = |case: &Case| case.claim().and_then(|claim| claim.failure.as_ref()).unwrap().fence;
+    assert!(!asks_for_fencing(&case), "the stop has 20 s");
     case.pass(Duration::from_secs(12), stops);
-    assert!(case.state.fence_asked(&"n1".into()).is_some());
+    assert!(asks_for_fencing(&case));
+    assert_eq!(case.state.fence_asked(&"n1".into()), None, "n2 alone would have no quorum");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The faults of the simulated world, and the actions of operators.
 
 use super::agents::{Mode, Service, Thing, thing_of};
+use super::commits::Change;
 use super::guests::GuestFault;
 use super::mends::Mend;
 use super::schedule::operations_of;
@@ -18,6 +19,29 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
     Guest(GuestFault),
+    Commit(Vec<Change>),
+    /// A commit undoes the last one.
+    Revert,
+    /// An operator runs `hafen rollback`.
+    Rollback,
+    /// No replica follows its primary. `hangs`: its `promoteIf` does not answer.
+    Lags {
+        ms: u64,
+        hangs: bool,
+    },
+    /// An operator promotes a replica of each database that has no current one online.
+    AcceptLoss,
+    /// The starts of a resource fail on all hosts. With `stops`, all its actions do.
+    BrokenAgent {
+        resource: ResourceId,
+        stops: bool,
+        ms: u64,
+    },
+    /// A machine loses its power together with its fencing devices.
+    DiesWithDevice {
+        host: usize,
+        ms: u64,
+    },
     /// A commit changes the templates.
     Edition(String),
     /// There is no room for files.
@@ -195,6 +219,8 @@ impl Fault {
         match self {
             Self::NoRoom { ms, .. }
             | Self::Guest(GuestFault::LibvirtHangs { ms, .. } | GuestFault::Unmounted { ms, .. }) => *ms,
+            Self::Lags { ms, .. } | Self::BrokenAgent { ms, .. } | Self::DiesWithDevice { ms, .. } => *ms,
+            Self::Commit(_) | Self::Revert | Self::Rollback | Self::AcceptLoss => 0,
             Self::Guest(_) | Self::Edition(_) | Self::DiesWriting { .. } => 0,
             Self::PowerCut { back, .. }
             | Self::PrimaryPowerCut { back }
@@ -295,6 +321,18 @@ impl fmt::Display for Fault {
             Self::PushClone { back } => write!(f, "git makes a clone of web, for {back} ms"),
             Self::Wish { scope, kind, ms: lasts } => write!(f, "{}{}", Wished(scope, kind), ms(lasts)),
             Self::Guest(fault) => write!(f, "the guest meets {fault:?}"),
+            Self::Commit(changes) => write!(f, "a commit has the changes {changes:?}"),
+            Self::Revert => write!(f, "a commit undoes the last one"),
+            Self::Rollback => write!(f, "an operator rolls back"),
+            Self::Lags { ms: lasts, hangs: false } => write!(f, "the replicas lag{}", ms(lasts)),
+            Self::Lags { ms: lasts, hangs: true } => write!(f, "the replicas hang{}", ms(lasts)),
+            Self::AcceptLoss => write!(f, "an operator accepts the loss of writes"),
+            Self::BrokenAgent { resource, stops, ms: lasts } => {
+                write!(f, "every {} of {resource} fails{}", if *stops { "action" } else { "start" }, ms(lasts))
+            }
+            Self::DiesWithDevice { host, ms: lasts } => {
+                write!(f, "{} and its devices lose their power{}", n(host), ms(lasts))
+            }
             Self::Edition(text) => write!(f, "the templates say `{text}`"),
             Self::NoRoom { host, ms } => write!(f, "{} has no room for files for {ms} ms", n(host)),
             Self::DiesWriting { host, steps, .. } => write!(f, "{} will die after {steps} steps with files", n(host)),
@@ -345,10 +383,20 @@ impl Sim {
         match fault {
             Fault::PowerCut { host, back } => self.cut_power(host, back),
             Fault::PrimaryPowerCut { back } => {
-                let state = std::sync::Arc::clone(self.newest());
-                for node in state.primaries.values().filter_map(|primary| primary.node.as_ref()) {
-                    self.cut_power(self.host_of(node), back);
+                for host in self.writers() {
+                    self.cut_power(host, back);
                 }
+            }
+            Fault::Commit(changes) => self.commit_changes(&changes),
+            Fault::Revert => self.revert(),
+            Fault::Rollback => self.roll_back(),
+            Fault::Lags { ms, hangs } => self.lag_replicas(ms, hangs),
+            Fault::AcceptLoss => self.accept_losses(),
+            Fault::BrokenAgent { resource, stops, ms } => self.break_agent_everywhere(&resource, stops, ms),
+            Fault::DiesWithDevice { host, ms } => {
+                self.hosts[host].device = Mode::Fails;
+                self.at(ms, What::Mend(Mend::Device(host)));
+                self.cut_power(host, ms);
             }
             Fault::AllPowerCut { back } => {
                 for host in 0..self.hosts.len() {
@@ -512,6 +560,17 @@ impl Sim {
         }
     }
 
+    fn break_agent_everywhere(&mut self, resource: &ResourceId, stops: bool, ms: u64) {
+        let Some(thing) = self.first_thing(resource) else { return };
+        let all = [ActionKind::Start, ActionKind::Stop, ActionKind::Monitor, ActionKind::Probe];
+        for host in &mut self.hosts {
+            for kind in if stops { &all[..] } else { &all[..1] } {
+                host.always.insert((thing.clone(), *kind), Mode::Fails);
+            }
+        }
+        self.at(ms, What::Mend(Mend::Agent(thing)));
+    }
+
     fn tell_daemon(&mut self, host: usize, event: Event) {
         if self.awake(host) {
             self.step(host, [event]);
@@ -618,6 +677,7 @@ impl Sim {
             operations_of(resource);
         }
         super::files::renew(&mut self.spec);
+        self.drop_refused_commits();
         let (digest, chunks) = spec_to_chunks(&self.spec);
         self.pushed = Some(digest);
         let total = chunks.len() as u32;

@@ -7,7 +7,8 @@
 //! cluster must reach the state that its plan wants, and then do nothing.
 //!
 //! Files: `schedule` creates cluster and faults from a seed · `faults` what goes wrong · `mends` what is undone later ·
-//! `world` the queue of events · `machines`, `links`, `log`, `agents`, `devices`, `files` the parts of the world · `outcasts`
+//! `world` the queue of events · `machines`, `links`, `log`, `agents`, `devices`, `files`, `replication` the parts of
+//! the world · `commits` clusters whose manifests keep changing · `outcasts`
 //! hosts that are excluded from the cluster · `check/` one file per invariant · `shrink` finds fewer faults that cause
 //! the same violation · `mutants` deliberate errors in the code, and the checkers that must find them · `script/`
 //! scenarios written as sentences · `command` the command line.
@@ -18,6 +19,7 @@ mod agents;
 pub mod build;
 mod check;
 pub mod command;
+mod commits;
 mod devices;
 mod faults;
 mod files;
@@ -30,6 +32,7 @@ mod mends;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 mod outcasts;
+mod replication;
 mod rng;
 mod schedule;
 pub mod script;

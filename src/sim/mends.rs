@@ -1,6 +1,6 @@
 //! Undoes faults after a while, and ends all faults before the final checks.
 
-use super::agents::Mode;
+use super::agents::{Mode, Thing};
 use super::faults::Fault;
 use super::outcasts::Copy;
 use super::schedule::Planned;
@@ -19,6 +19,7 @@ pub enum Mend {
     Lossy,
     Slow(usize),
     Device(usize),
+    Agent(Thing),
     /// An operator removes an override.
     Lift(Scope, OverrideKind),
     LiftAll,
@@ -47,6 +48,11 @@ impl Sim {
             Mend::Lossy => self.lossy.clear(),
             Mend::Slow(host) => self.hosts[host].slow = 0,
             Mend::Device(host) => self.hosts[host].device = Mode::Works,
+            Mend::Agent(thing) => {
+                for host in &mut self.hosts {
+                    host.always.retain(|(broken, _), _| *broken != thing);
+                }
+            }
             Mend::Lift(scope, kind) => {
                 if !self.clear_overrides(|known, of| *known == scope && *of == kind) {
                     self.at(1_000, What::Mend(Mend::Lift(scope, kind)));
@@ -97,6 +103,8 @@ impl Sim {
                     }
                 }
                 self.cleanup();
+                self.allow_rejoins();
+                self.accept_losses();
             }
         }
     }

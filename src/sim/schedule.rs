@@ -22,6 +22,8 @@ pub const CLUSTERS: u64 = 128;
 const WITH_FILES: u64 = 8;
 /// One seed in so many has a cluster with a guest.
 const WITH_GUEST: u64 = 12;
+/// One seed in so many has a replicated database and manifests that keep changing.
+const WITH_COMMITS: u64 = 6;
 /// The limits for the number of faults in a schedule. Several faults can overlap.
 const FEWEST: u64 = 1;
 const MOST: u64 = 9;
@@ -62,6 +64,9 @@ impl Schedule {
         if seed % WITH_GUEST == 7 {
             return super::guests::schedule(seed);
         }
+        if seed % WITH_COMMITS == 3 {
+            return super::commits::schedule(seed);
+        }
         let mut rng = Rng::new(seed);
         let kind = rng.range(0, CLUSTERS);
         let schedule = Self::about(seed, kind, rng);
@@ -81,7 +86,9 @@ impl Schedule {
         let count = *own.pick(&[2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7, 9]);
         let spec = cluster(&names[..count], &mut own);
         let levels = match own.one_in(10) {
-            true => names[..count].iter().map(|name| ((*name).into(), 1)).collect(),
+            true => {
+                names[..count].iter().map(|name| ((*name).into(), if kind.is_multiple_of(2) { 1 } else { 3 })).collect()
+            }
             false => BTreeMap::new(),
         };
         let early = rng.one_in(EARLY);
@@ -412,7 +419,7 @@ fn wish(spec: &Spec, host: usize, resource: ResourceId, rng: &mut Rng) -> Fault 
     Fault::Wish { scope, kind, ms: rng.range(500, 6_000) }
 }
 
-fn fault(spec: &Spec, levels: &BTreeMap<NodeId, u32>, count: usize, rng: &mut Rng) -> Fault {
+pub(super) fn fault(spec: &Spec, levels: &BTreeMap<NodeId, u32>, count: usize, rng: &mut Rng) -> Fault {
     let host = rng.below(count);
     let other = rng.below(count);
     let names: Vec<&ResourceId> = spec.resources.keys().collect();

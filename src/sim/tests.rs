@@ -90,3 +90,15 @@ fn a_script_whose_expectation_does_not_hold_says_what_is_so_instead() {
     let why = script::play(text).unwrap_err();
     assert!(why.starts_with("line 6: expect db on n2: db runs on [\"n1\"]"), "{why}");
 }
+
+/// The disk of the target stalls, and the target then loses its quorum.
+#[test]
+fn a_live_migration_waits_until_its_target_has_read_its_claim() {
+    assert_eq!(run(&Schedule::of(900_003_700)).err(), None);
+}
+
+hafen_model::found_by!(
+    planted_moves_before_claim_is_read,
+    MovesBeforeClaimIsRead,
+    a_live_migration_waits_until_its_target_has_read_its_claim
+);

@@ -235,6 +235,9 @@ pub struct Sim {
     pub log: Log,
     pub forge: Forge,
     pub guests: super::guests::World,
+    pub databases: super::replication::Databases,
+    /// Set once a commit of `commits` was made.
+    pub manifests: Option<super::commits::Manifests>,
     /// The spec of the next push. `pushed` is the digest of the last one.
     pub spec: Spec,
     pub(super) pushed: Option<Digest>,
@@ -306,6 +309,8 @@ impl Sim {
             watched: schedule.spec.devices.values().any(FencingDevice::is_watchdog),
             forge: Forge::default(),
             guests: Default::default(),
+            databases: Default::default(),
+            manifests: None,
             spec: schedule.spec.clone(),
             pushed: None,
             states: vec![Arc::new(first)],
@@ -481,6 +486,7 @@ impl Sim {
             What::Beat => {
                 self.beat();
                 self.tick_guests();
+                self.write_data();
             }
             What::Guest { task, .. } => self.step_task(task),
             What::Look => self.look(),

@@ -60,6 +60,7 @@ impl State {
                     self.forget_disk(node);
                     self.doubt_copies(&ctx, node);
                 }
+                self.expire_in_sync(&mut ctx);
             }
             answers.push(answer);
         }
@@ -112,7 +113,11 @@ impl State {
                 self.apply_release(ctx, key, *epoch, incarnation).map(|()| self.find_primary(&key.instance.resource))
             }
             Command::Report(report) => {
-                self.apply_report(ctx, report).map(|()| self.find_primary(&report.key.instance.resource))
+                self.apply_report(ctx, report)?;
+                self.limit_fencing_for_stop(&report.key);
+                self.settle_doubts(ctx, report);
+                self.find_primary(&report.key.instance.resource);
+                Ok(())
             }
             Command::Probe(report) => self.apply_probe(ctx, report).map(|()| self.find_primary(&report.resource)),
             Command::FenceStart { .. } => self.apply_fence_start(ctx, command),
@@ -192,6 +197,14 @@ impl State {
             }
             Command::InSync { resource, node, began, is } => self.apply_in_sync(ctx, resource, node, *began, *is),
             Command::Acknowledge { alarms, by, reason } => self.apply_acknowledge(ctx, alarms, by, reason),
+            Command::AcceptLoss { resource, node, by, reason } => {
+                self.apply_accept_loss(ctx, resource, node, by, reason)
+            }
+            Command::AllowRejoin { resource, node, by } => self.apply_allow_rejoin(ctx, resource, node, by),
+            Command::TargetRan { leader, revision } => self.apply_target_ran(leader, revision),
+            Command::RollbackRefused { leader, revision, why, refusal } => {
+                self.apply_rollback_refused(ctx, leader, revision, why, refusal)
+            }
         }
     }
 

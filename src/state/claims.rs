@@ -52,6 +52,9 @@ impl State {
         }
         self.check_room(key)?;
         self.check_disks(key)?;
+        if self.spec().is_some_and(|spec| self.has_diverged(spec, resource, &key.node)) {
+            return Err(Refusal::NotAllowed { why: format!("{key} may have writes that the primary lacks") });
+        }
         self.check_facts(&assigned.after)?;
         self.check_told(ActionKind::Start, key)?;
 
@@ -279,6 +282,7 @@ impl State {
         let (claim, resource) = (claim.clone(), &key.instance.resource);
         let identity = self.definitions.get(&claim.definition).map(|definition| Self::identity(definition));
         self.keep_stop(resource, &claim, ctx.at_ms);
+        self.fenced_for_stop.remove(resource);
         self.claims.remove(key);
         if let Some(identity) = identity {
             let probe = Probe {

@@ -373,6 +373,32 @@ pub enum Command {
         screen: bool,
         by: String,
     },
+    /// An operator makes the replica on this node the primary, although it may lack writes. This command and those below
+    /// need format 4 and feature level 4.
+    AcceptLoss {
+        resource: ResourceId,
+        node: NodeId,
+        by: String,
+        reason: String,
+    },
+    /// An operator gives up the writes that only the replica on this node has.
+    AllowRejoin {
+        resource: ResourceId,
+        node: NodeId,
+        by: String,
+    },
+    /// The target has taken effect, so the cluster may return to it later.
+    TargetRan {
+        leader: Incarnation,
+        revision: Revision,
+    },
+    /// Like [`Command::Overdue`], but the last good target does not pass the checks for a new target.
+    RollbackRefused {
+        leader: Incarnation,
+        revision: Revision,
+        why: String,
+        refusal: String,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -391,6 +417,12 @@ pub const SEEN_LEVEL: u32 = 2;
 impl Command {
     /// The first format of stored bytes that can hold this command.
     pub fn format(&self) -> u8 {
+        if matches!(
+            self,
+            Self::AcceptLoss { .. } | Self::AllowRejoin { .. } | Self::TargetRan { .. } | Self::RollbackRefused { .. }
+        ) {
+            return 4;
+        }
         let status = match self {
             Self::Report(report) => Some(report.status),
             Self::Notified(told) => Some(told.status),

@@ -7,7 +7,7 @@
 //! - only the other node ends a note, and it names the note, because its DRBD is the first to know of a lost link.
 
 use super::apply::Ctx;
-use super::{EventKind, Membership, Refusal, State};
+use super::{EventKind, Membership, Refusal, STRICT_LEVEL, State};
 use hafen_model::guest::{Place, Size};
 use hafen_model::{BootId, DiskId, InstanceId, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
@@ -48,6 +48,9 @@ pub struct Behind {
     pub since_ms: u64,
     /// The node may have been restored from a backup. DRBD would not notice, so the copy is made anew.
     pub doubted: bool,
+    /// No node that wrote to the other copy has made this note, so it does not prove that the other copy is current.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unproven: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,8 +144,14 @@ impl DiskRecord {
         self.made || self.copies.values().any(|copy| copy.is != CopyIs::Down)
     }
 
+    /// The note about the other copy of a pair.
+    pub fn peer_note(&self, node: &NodeId) -> Option<&Behind> {
+        self.behind.get(self.place.peer_of(node)?)
+    }
+
+    /// Whether the other copy is known to be older than the one on this node.
     pub fn is_peer_behind(&self, node: &NodeId) -> bool {
-        self.place.peer_of(node).is_some_and(|peer| self.behind.contains_key(peer))
+        self.peer_note(node).is_some_and(|note| !note.unproven)
     }
 
     /// Why no guest starts from the copy on this node, as the end of a sentence about the copy.
@@ -160,9 +169,17 @@ impl DiskRecord {
     }
 
     fn note_behind(&mut self, ctx: &Ctx<'_>, node: &NodeId) -> &mut Behind {
-        let first = Behind { note: ctx.index, since_ms: ctx.at_ms, doubted: false };
+        let first = Behind { note: ctx.index, since_ms: ctx.at_ms, doubted: false, unproven: false };
         let behind = self.behind.entry(node.clone()).or_insert(first);
-        behind.note = ctx.index;
+        (behind.note, behind.unproven) = (ctx.index, false);
+        behind
+    }
+
+    /// Notes that a copy cannot be used, without saying anything new about the other one.
+    fn note_unusable(&mut self, ctx: &Ctx<'_>, node: &NodeId, feature_level: u32) -> &mut Behind {
+        let unproven = feature_level >= STRICT_LEVEL && self.behind.get(node).is_none_or(|note| note.unproven);
+        let behind = self.note_behind(ctx, node);
+        behind.unproven = unproven;
         behind
     }
 }
@@ -221,10 +238,27 @@ impl State {
     /// The node's disks may have gone back in time.
     pub(super) fn doubt_copies(&mut self, ctx: &Ctx<'_>, node: &NodeId) {
         for record in self.disks.values_mut().filter(|record| record.made && record.place.peer_of(node).is_some()) {
-            record.note_behind(ctx, node).doubted = true;
+            record.note_unusable(ctx, node, self.feature_level).doubted = true;
             record.copies.remove(node);
             record.changed_at = ctx.index;
         }
+    }
+
+    /// After `hafen recover` the log may lack the notes that say which copy is behind. So no copy counts until an operator
+    /// accepts one, unless its guest never left this node.
+    pub(super) fn distrust_pairs_after_recover(&mut self, ctx: &Ctx<'_>, me: &NodeId) {
+        let mut disks = std::mem::take(&mut self.disks);
+        for record in disks.values_mut().filter(|record| record.made && record.place.is_pair()) {
+            let is_here = self.claim_on(&record.guest, me).is_some() && !self.is_moving(&record.guest);
+            if is_here && self.has_kept_its_claims(me) {
+                continue;
+            }
+            for node in record.place.nodes().to_vec() {
+                record.note_behind(ctx, &node).unproven = true;
+            }
+            record.changed_at = ctx.index;
+        }
+        self.disks = disks;
     }
 
     pub(super) fn apply_disk(&mut self, ctx: &mut Ctx<'_>, command: &DiskCommand) -> Result<(), Refusal> {
@@ -268,6 +302,8 @@ impl State {
             DiskReport::Fills { size, percent } => {
                 self.check_writer(&record.guest, me)?;
                 (record.size, record.filled) = (Some(*size), *percent);
+                // There was nothing to adopt. What lies there now is no disk before it is filled.
+                record.adopted &= self.feature_level < STRICT_LEVEL;
                 None
             }
             DiskReport::Made(size) => {
@@ -292,7 +328,11 @@ impl State {
                     self.check_writer(&record.guest, me)?;
                 }
                 let is_news = !record.behind.contains_key(node);
-                record.note_behind(ctx, node);
+                if self.check_writer(&record.guest, me).is_ok() {
+                    record.note_behind(ctx, node);
+                } else {
+                    record.note_unusable(ctx, node, self.feature_level);
+                }
                 is_news.then(|| format!("the copy of {disk} on {node} is behind"))
             }
             DiskReport::CaughtUp { node, note } => {
@@ -355,6 +395,10 @@ impl State {
                 refuse(format!("{disk} is a disk of {guest}; remove it from that document first"))
             }
             DiskOrder::Destroy => {
+                let path = place.source(disk);
+                if let Some(user) = self.user_of_path(&path).filter(|_| self.feature_level >= STRICT_LEVEL) {
+                    return refuse(format!("{user} uses {path}; remove it from that document first"));
+                }
                 record.doomed = self.destroyers(record);
                 if record.doomed.is_empty() {
                     return refuse(format!("no node is there that reaches {disk} {place}"));
@@ -362,6 +406,24 @@ impl State {
                 Ok(format!("the disk {disk} {place} is to be destroyed"))
             }
         }
+    }
+
+    /// A resource that names this path: as a disk, in a parameter or in a template. A running guest counts as it was
+    /// started.
+    fn user_of_path(&self, path: &str) -> Option<&ResourceId> {
+        let spec = self.spec()?;
+        let running = self.started.iter().filter(|(name, _)| self.claims_of(name).next().is_some());
+        if let Some((name, _)) = running.chain(&spec.guests.all).find(|(_, guest)| guest.has_disk_at(path)) {
+            return Some(name);
+        }
+        for (name, resource) in &spec.resources {
+            let templates = spec.files.of(name).into_iter().flat_map(|set| set.files());
+            let mut texts = templates.filter_map(|(_, file)| spec.files.templates.get(&file.template));
+            if resource.params.values().any(|value| value == path) || texts.any(|text| text.contains(path)) {
+                return Some(name);
+            }
+        }
+        None
     }
 
     /// Each member with a copy. Of a shared disk only one, or a late node could destroy the next disk of that name.

@@ -108,17 +108,23 @@ impl State {
     /// Why a node must be fenced even if it is online: an operator asks for it, its boot is condemned, or an operation
     /// failed.
     pub fn fence_asked(&self, node: &NodeId) -> Option<String> {
+        if let Some(why) = self.fence_ordered(node) {
+            return Some(why);
+        }
+        let failure = self.failure_that_fences(node)?;
+        self.may_fence_for_failure(node).then(|| failure.text.clone())
+    }
+
+    /// Why a node must be fenced whatever that costs: an operator asks for it, or its boot is condemned.
+    pub(super) fn fence_ordered(&self, node: &NodeId) -> Option<String> {
         let scope = Scope::Node(node.clone());
         let by_hand = self.overrides.values().find(|o| o.scope == scope && o.kind.is_fence());
         if let Some(o) = by_hand {
             return Some(format!("{} asked for it: {}", o.by, o.reason));
         }
         let boot = self.nodes.get(node).map(|node| &node.incarnation.boot);
-        if let Some(condemned) = self.condemned.get(node).filter(|condemned| Some(&condemned.boot) == boot) {
-            return Some(condemned.why.clone());
-        }
-        self.claims_on(node)
-            .find_map(|(_, claim)| claim.failure.as_ref().filter(|failure| failure.fence).map(|f| f.text.clone()))
+        let condemned = self.condemned.get(node).filter(|condemned| Some(&condemned.boot) == boot)?;
+        Some(condemned.why.clone())
     }
 
     /// Removes the requests to fence a node: overrides and failures. A node that plans alone uses this on a copy of the

@@ -3,7 +3,7 @@
 //! The log never holds a rendered text. A report counts only for the stamp of the set and the claim that it names.
 
 use super::apply::Ctx;
-use super::{Assigned, Claim, ClaimKey, EventKind, Membership, OverrideKind, Phase, Refusal, Scope, State};
+use super::{Assigned, Claim, ClaimKey, EventKind, Membership, Phase, Refusal, Scope, State};
 use hafen_model::{
     Digest, Epoch, Fitness, Incarnation, InstanceId, LogIndex, NodeId, Places, Reading, ResourceId, Role, SetId, Spec,
 };
@@ -221,14 +221,10 @@ impl State {
     /// Whether a maintenance forbids to touch a set on a node.
     pub fn leaves_files_alone(&self, spec: &Spec, id: &SetId, node: &NodeId) -> bool {
         let service = id.resource().or_else(|| spec.files.sets.get(id)?.service.as_ref());
-        let resource = service.and_then(|resource| spec.resources.get(resource));
-        let covers = |scope: &Scope| match scope {
-            Scope::Cluster => true,
-            Scope::Node(other) => other == node,
-            Scope::Resource(name) => service.is_some_and(|own| spec.primitives_of(name).contains(&own)),
-        };
-        resource.is_some_and(|resource| !resource.managed || resource.maintenance)
-            || self.overrides.values().any(|o| o.kind == OverrideKind::Maintenance && covers(&o.scope))
+        match service {
+            Some(service) => self.leaves_alone(spec, service, node),
+            None => self.maintenances().any(|o| o.scope == Scope::Cluster || o.scope.node() == Some(node)),
+        }
     }
 
     /// The sets that are not as the target says, on nodes that could do something about it.

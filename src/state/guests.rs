@@ -1,10 +1,20 @@
 //! Guests: what each one was started with, and the rules that they add to claims, commits and maintenance.
 
 use super::apply::Ctx;
-use super::{Claim, ClaimKey, OverrideKind, Phase, Refusal, Scope, State};
+use super::maintenance::{covers, is_unmanaged};
+use super::{Claim, ClaimKey, Phase, Refusal, STRICT_LEVEL, Scope, State};
 use hafen_model::guest::{Disk, Guest};
 use hafen_model::{DiskId, NodeId, ResourceId, Spec};
 use std::sync::Arc;
+
+/// Why a disk is not free.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum BusyDisk<'a> {
+    #[error("{user} still uses a disk of {guest}")]
+    InUse { user: &'a ResourceId, guest: &'a ResourceId },
+    #[error("{0} is being destroyed")]
+    BeingDestroyed(&'a DiskId),
+}
 
 impl State {
     /// A guest as it was started, or as it will be if it has no claim.
@@ -25,13 +35,6 @@ impl State {
 
     pub fn is_moving(&self, resource: &ResourceId) -> bool {
         self.claims_of(resource).any(|(_, claim)| claim.phase.migrates())
-    }
-
-    /// Whether hafen keeps its hands off a resource on this node.
-    pub fn is_hands_off(&self, resource: &ResourceId, node: &NodeId) -> bool {
-        let Some(spec) = self.spec() else { return true };
-        let mut maintenances = self.overrides.values().filter(|o| o.kind == OverrideKind::Maintenance);
-        is_unmanaged(spec, resource) || maintenances.any(|o| covers(spec, &o.scope, resource, node))
     }
 
     /// Whether the copy of one of a guest's disks is behind on this node.
@@ -65,18 +68,30 @@ impl State {
     /// Refuses a claim on a guest whose disks cannot be used on that node now.
     pub(super) fn check_disks(&self, key: &ClaimKey) -> Result<(), Refusal> {
         let name = &key.instance.resource;
-        let Some(guest) = self.spec().and_then(|spec| spec.guests.all.get(name)) else { return Ok(()) };
-        let shares = |(other, its): &(&ResourceId, &Arc<Guest>)| {
-            *other != name && its.shares_a_disk(guest) && self.claims_of(other).next().is_some()
-        };
-        let doomed = guest.disks.keys().find(|disk| self.disks.get(*disk).is_some_and(|it| !it.doomed.is_empty()));
-        let why = match (self.started.iter().find(shares), doomed) {
-            (Some((other, _)), _) => format!("{other} still uses a disk of {name}"),
-            (None, Some(disk)) => format!("{disk} is being destroyed"),
-            (None, None) if self.is_behind(name, &key.node) => format!("a copy of {name} on {} is behind", key.node),
-            (None, None) => return Ok(()),
-        };
-        Err(Refusal::NotAllowed { why })
+        let Some(spec) = self.spec().filter(|spec| spec.guests.all.contains_key(name)) else { return Ok(()) };
+        if let Some(busy) = self.busy_disk(spec, name) {
+            return Err(Refusal::NotAllowed { why: busy.to_string() });
+        }
+        if self.is_behind(name, &key.node) {
+            return Err(Refusal::NotAllowed { why: format!("a copy of {name} on {} is behind", key.node) });
+        }
+        Ok(())
+    }
+
+    /// Why a guest of this spec can start on no node before something else has let go of one of its disks.
+    pub fn busy_disk<'a>(&'a self, spec: &'a Spec, name: &'a ResourceId) -> Option<BusyDisk<'a>> {
+        let guest = spec.guests.all.get(name)?;
+        for (user, started) in &self.started {
+            let is_used = |(id, disk): (&DiskId, &Disk)| started.has_disk_at(&disk.place.source(id));
+            let shares = || {
+                started.shares_a_disk(guest) || self.feature_level >= STRICT_LEVEL && guest.disks.iter().any(is_used)
+            };
+            if user != name && shares() && self.claims_of(user).next().is_some() {
+                return Some(BusyDisk::InUse { user, guest: name });
+            }
+        }
+        let is_doomed = |disk: &&DiskId| self.disks.get(*disk).is_some_and(|record| !record.doomed.is_empty());
+        guest.disks.keys().find(is_doomed).map(BusyDisk::BeingDestroyed)
     }
 
     /// Records the settings of a guest with a new claim. A guest that a probe `found` keeps its recorded settings.
@@ -148,17 +163,5 @@ impl State {
             }
             None => Ok(()),
         }
-    }
-}
-
-fn is_unmanaged(spec: &Spec, resource: &ResourceId) -> bool {
-    spec.resources.get(resource).is_some_and(|resource| resource.maintenance || !resource.managed)
-}
-
-fn covers(spec: &Spec, scope: &Scope, resource: &ResourceId, node: &NodeId) -> bool {
-    match scope {
-        Scope::Cluster => true,
-        Scope::Node(name) => name == node,
-        Scope::Resource(name) => spec.primitives_of(name).contains(&resource),
     }
 }

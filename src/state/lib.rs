@@ -17,7 +17,8 @@
 //! Files:
 //! - `command` has the commands, `apply` applies one entry.
 //! - `claims`, `members`, `fencing`, `target`, `overrides`, `notices`, `reload`, `halt`, `durations`, `watchdog`,
-//!   `migration`, `rollout`, `outbox`, `alarms`, `fits`, `primaries`, `sessions` and `reports` have one topic each.
+//!   `migration`, `rollout`, `outbox`, `alarms`, `fits`, `primaries`, `data_loss`, `renames`, `maintenance`,
+//!   `failure_fencing`, `sessions` and `reports` have one topic each.
 //! - `event` has the events for people.
 //! - `snapshot` and `sections` turn states into bytes.
 //! - `document` turns states into text for people and for plans made outside the cluster, `export` removes the secrets.
@@ -29,11 +30,13 @@ mod apply;
 mod attributes;
 mod claims;
 pub mod command;
+mod data_loss;
 mod disks;
 pub mod document;
 mod durations;
 pub mod event;
 mod export;
+mod failure_fencing;
 mod fencing;
 mod fits;
 mod guests;
@@ -41,6 +44,7 @@ mod halt;
 #[cfg(test)]
 mod life_tests;
 pub mod local;
+mod maintenance;
 mod members;
 pub mod migration;
 mod notices;
@@ -50,6 +54,7 @@ pub mod port;
 mod primaries;
 pub mod query;
 mod reload;
+mod renames;
 mod reports;
 pub mod rollout;
 mod sections;
@@ -74,10 +79,12 @@ pub use event::{Event, EventKind};
 pub use export::TargetEntry;
 pub use fencing::PAUSE_BETWEEN_CYCLES_MS;
 pub use fits::{Fit, FitRecord, FitReport, Fits, Unsettled, Voided, places_of};
+pub use guests::BusyDisk;
 pub use notices::{Announcement, Member, Notice, NoticeAnswer, NoticeStage};
 pub use outbox::{Failing, LONGEST_WORD, OUTBOX_LEVEL, Outbox, Sent, Word};
-pub use primaries::Primary;
+pub use primaries::{Primary, SyncCheck};
 pub use reload::RELOAD_LEVEL;
+pub use renames::{Record, RenameError};
 pub use rollout::Rollout;
 pub use sections::{SECTIONS_LEVEL, clear_newer};
 pub use sessions::{Session, SessionChange, Sessions};
@@ -97,7 +104,12 @@ use std::sync::Arc;
 /// - 2 adds notices of clones, reload in place, reports of commits and live migration.
 /// - 3 adds format 3, operations that were not run, condemned boots, distrusted devices, fence requests that name a boot,
 ///   alarms that can be acknowledged, and files.
-pub const FEATURE_LEVEL: u32 = 3;
+/// - 4 adds format 4 and the rules of [`STRICT_LEVEL`].
+pub const FEATURE_LEVEL: u32 = 4;
+
+/// From this feature level on, stricter rules hold for replicas (`primaries`, `data_loss`, `disks`), for commits
+/// (`renames`, `rollout`) and for failed stops (`failure_fencing`).
+pub const STRICT_LEVEL: u32 = 4;
 
 /// Everything that the cluster has agreed on. All replicas that applied the same entries have equal states.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
@@ -205,6 +217,9 @@ pub struct State {
     /// What each guest was last started with. Part of format 3.
     #[serde(skip)]
     pub started: BTreeMap<ResourceId, Arc<Guest>>,
+    /// The node that was fenced because a stop of each resource failed there. Part of format 4.
+    #[serde(skip)]
+    pub fenced_for_stop: BTreeMap<ResourceId, NodeId>,
     /// The online nodes of this state are no majority. Only a state that was read from a document can say so: this
     /// cluster agrees on nothing without a quorum, so its own state never does. Never stored.
     #[serde(skip)]

@@ -501,6 +501,7 @@ impl State {
         let text = format!("{by} made {me} go on alone, in generation {generation}: {reason}");
         ctx.event(EventKind::Override, Some(me), None, text.clone());
         self.alarm(ctx, text);
+        self.distrust_replicas_after_recover(ctx, me);
         for name in off {
             let Some(node) = self.nodes.get(name) else { continue };
             let (boot, membership) = (node.incarnation.boot.clone(), node.membership);
@@ -527,6 +528,7 @@ impl State {
             .map(|(key, _)| key.clone())
             .collect();
         self.announce_loss(&ended);
+        self.note_fenced_for_stop(name);
         for key in &ended {
             let Some(claim) = self.claims.remove(key) else { continue };
             if claim.phase.migrates() {

@@ -16,7 +16,7 @@
 //! and only for copies on nodes that are online.
 
 use super::apply::Ctx;
-use super::{Claim, ClaimKey, EventKind, Membership, Phase, Refusal, SECTIONS_LEVEL, State};
+use super::{Claim, ClaimKey, EventKind, Phase, Refusal, SECTIONS_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
     ActionKind, Copies, CopyAt, Epoch, ExecStatus, Incarnation, InstanceId, Moment, NodeId, ResourceId, Role,
@@ -339,10 +339,6 @@ impl State {
     fn listens(&self, key: &ClaimKey, epoch: Epoch) -> bool {
         let active = self.claims.get(key).is_some_and(|claim| claim.epoch == epoch && claim.is_running());
         active && self.is_online(&key.node) && !self.is_left_alone(key)
-    }
-
-    fn is_online(&self, node: &NodeId) -> bool {
-        self.nodes.get(node).is_some_and(|node| node.membership == Membership::Online)
     }
 
     fn is_left_alone(&self, key: &ClaimKey) -> bool {

@@ -2,11 +2,11 @@
 
 use super::apply::Ctx;
 use super::{
-    EventKind, FEATURE_LEVEL, Failure, FenceOutcome, Membership, Override, OverrideKind, PAUSE_BETWEEN_CYCLES_MS,
-    Phase, Refusal, SECTIONS_LEVEL, Scope, State,
+    EventKind, FEATURE_LEVEL, FenceOutcome, Membership, Override, OverrideKind, PAUSE_BETWEEN_CYCLES_MS, Refusal,
+    Scope, State,
 };
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, Incarnation, InstanceId, NodeId, OverrideId, ResourceId};
+use hafen_model::{Incarnation, InstanceId, NodeId, OverrideId, ResourceId};
 
 /// Operators set far fewer overrides than this by hand.
 const MAX_OVERRIDES: usize = 1_000;
@@ -79,40 +79,9 @@ impl State {
         let Some(cleared) = self.overrides.remove(&id) else { return Err(Refusal::NothingToDo) };
         let text = format!("{by}: {} for {} ended", cleared.kind.word(), cleared.scope);
         ctx.event(EventKind::Override, cleared.scope.node(), cleared.scope.instance().as_ref(), text);
-        self.look_again_after(&cleared);
+        self.probe_after_maintenance(&cleared);
+        self.extend_trial_after(&cleared);
         Ok(())
-    }
-
-    /// After maintenance, deletes the probe results of the resources that it covered. People may have started, stopped
-    /// or moved them by hand. So nothing is started before every node has probed again.
-    fn look_again_after(&mut self, over: &Override) {
-        if !matches!(over.kind, OverrideKind::Maintenance) {
-            return;
-        }
-        let meant: Option<Vec<ResourceId>> = match (&over.scope, self.spec()) {
-            (Scope::Resource(name), Some(spec)) => Some(spec.primitives_of(name).into_iter().cloned().collect()),
-            (Scope::Resource(_) | Scope::Cluster | Scope::Node(_), _) => None,
-        };
-        self.probes.retain(|key, _| meant.as_ref().is_some_and(|list| !list.contains(&key.resource)));
-        self.forgive(over, meant.as_deref());
-    }
-
-    /// Forgets what monitors found during a maintenance: people stopped and started services by hand. The next monitor
-    /// tells how they are now. `meant`: the resources of the maintenance; None: all.
-    fn forgive(&mut self, over: &Override, meant: Option<&[ResourceId]>) {
-        if self.feature_level < SECTIONS_LEVEL {
-            return;
-        }
-        let looked = |failure: &Failure| matches!(failure.action, ActionKind::Monitor | ActionKind::Probe);
-        for (key, claim) in &mut self.claims {
-            let here = over.scope.node().is_none_or(|node| node == &key.node);
-            let covered = here && meant.is_none_or(|list| list.contains(&key.instance.resource));
-            let since = |failure: &&Failure| failure.at_ms >= over.since_ms && !failure.blocked && looked(failure);
-            if covered && claim.phase == Phase::Running && claim.failure.as_ref().filter(since).is_some() {
-                claim.failure = None;
-                self.history.remove(key);
-            }
-        }
     }
 
     /// Whether the target has a resource, group or clone with this name.
@@ -144,6 +113,7 @@ impl State {
         let halted = self.halted.len();
         self.halted.retain(|name| node.is_some() || primitives.as_ref().is_some_and(|list| !list.contains(name)));
         unblocked += halted - self.halted.len();
+        self.fenced_for_stop.retain(|name, _| primitives.as_ref().is_some_and(|list| !list.contains(name)));
         let open: Vec<NodeId> =
             self.attempts.values().filter(|a| a.outcome.is_none()).map(|a| a.node.clone()).collect();
         for (key, claim) in &mut self.claims {
@@ -202,7 +172,10 @@ impl State {
             return Ok(());
         } else {
             self.now_ms = self.now_ms.saturating_add(elapsed_ms);
+            // Not with the first tick of a leader: after `hafen recover` it spans a time that this log has not seen.
+            self.note_current_replicas();
         }
+        self.set_deadline();
         self.expire(ctx);
         Ok(())
     }
@@ -215,7 +188,8 @@ impl State {
         for o in &ended {
             let text = format!("{} for {} expired", o.kind.word(), o.scope);
             ctx.event(EventKind::Override, o.scope.node(), o.scope.instance().as_ref(), text);
-            self.look_again_after(o);
+            self.probe_after_maintenance(o);
+            self.extend_trial_after(o);
         }
         self.end_overdue_attempts(ctx);
         let (current, definitions) = (&self.current, &self.definitions);
@@ -247,13 +221,13 @@ impl State {
                 let next_ms = last.ended_ms.saturating_add(PAUSE_BETWEEN_CYCLES_MS);
                 (failed && next_ms > self.now_ms).then_some(next_ms)
             });
-        let trial = self.rollout.until_ms();
+        let trial = self.rollout.next_tick_ms(self.now_ms);
         overrides.chain(attempts).chain(failures).chain(rounds).chain(trial).min()
     }
 }
 
 impl Scope {
-    fn node(&self) -> Option<&NodeId> {
+    pub(super) fn node(&self) -> Option<&NodeId> {
         match self {
             Self::Node(node) => Some(node),
             Self::Cluster | Self::Resource(_) => None,

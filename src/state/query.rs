@@ -189,6 +189,17 @@ impl State {
         })
     }
 
+    pub fn is_online(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|node| node.membership == Membership::Online)
+    }
+
+    /// The nodes that vote by their `Node` documents, and have joined.
+    pub fn voters(&self) -> Vec<&NodeId> {
+        let Some(spec) = self.spec() else { return Vec::new() };
+        let voters = spec.nodes.iter().filter(|(name, node)| node.role.votes() && self.nodes.contains_key(*name));
+        voters.map(|(name, _)| name).collect()
+    }
+
     /// The attempt against this node that has no result yet.
     pub fn open_attempt(&self, node: &NodeId) -> Option<(AttemptId, &Attempt)> {
         self.attempts.iter().rev().find(|(_, a)| &a.node == node && a.outcome.is_none()).map(|(id, a)| (*id, a))

@@ -325,6 +325,7 @@ impl State {
         };
         self.claims.insert(key.clone(), claim);
         self.note_guest(ctx, &key, true);
+        self.note_taken_over(&report.resource, failed);
         self.halt_if_several(ctx, &report.resource);
         Ok(())
     }

@@ -10,7 +10,7 @@
 //! Invariants:
 //! - the cluster returns only to a target that was good. Its spec is kept here, so no git is needed;
 //! - one return never causes another;
-//! - the cluster never returns to a target that was on trial and was not confirmed.
+//! - the cluster never returns to a target that was on trial and was not confirmed, or that never took effect.
 //!
 //! Deliberately absent: what healthy means (`reconcile` asks the leader's plan), and git (`daemon`).
 
@@ -18,10 +18,11 @@ use super::apply::Ctx;
 use super::reload::RELOAD_LEVEL;
 use super::sections::Sections;
 use super::target::Accepted;
-use super::{Cause, EventKind, Refusal, State, Target};
+use super::{Cause, EventKind, Override, OverrideKind, Refusal, STRICT_LEVEL, State, Target};
 use hafen_model::{ConfirmedBy, Digest, Incarnation, ResourceId, Revision, Spec, TargetRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// How many held revisions are kept. The oldest is forgotten first. People do not try this many commits in one night.
 const MAX_HELD: usize = 16;
@@ -34,6 +35,16 @@ pub struct Rollout {
     pub held: Vec<Held>,
     /// The commit to which `main` in git points, if it is not the target.
     pub tip: Option<Revision>,
+    /// Set until the target has taken effect. It has the resources that do not count against the target. This field and
+    /// those below are stored in a section (`sections`).
+    #[serde(skip)]
+    pub untried: Option<BTreeSet<ResourceId>>,
+    /// The next tick sets the deadline of the trial, because only the leader's clock is trusted with it.
+    #[serde(skip)]
+    pub deadline_pending: bool,
+    /// Resources that were found running, and that the last good target does not have.
+    #[serde(skip)]
+    pub taken_over: BTreeSet<ResourceId>,
 }
 
 /// Whether the target is on trial, and how the trial ended.
@@ -56,7 +67,7 @@ pub enum Trial {
         by: String,
         at_ms: u64,
     },
-    /// The target was not confirmed in time, and there was no good target to return to.
+    /// The target was not confirmed in time, and the cluster could not return to a good one.
     Failed {
         why: String,
         excused: BTreeSet<ResourceId>,
@@ -75,11 +86,11 @@ pub struct Held {
 }
 
 impl Rollout {
-    /// Resources that do not count against the target. None: the target is not on trial.
+    /// Resources that do not count against the target. None: the target is not on trial, and has taken effect.
     pub fn excused(&self) -> Option<&BTreeSet<ResourceId>> {
         match &self.trial {
             Trial::On { excused, .. } | Trial::Failed { excused, .. } => Some(excused),
-            Trial::Off | Trial::Passed { .. } => None,
+            Trial::Off | Trial::Passed { .. } => self.untried.as_ref(),
         }
     }
 
@@ -89,6 +100,14 @@ impl Rollout {
             Trial::On { until_ms, .. } => Some(*until_ms),
             Trial::Off | Trial::Passed { .. } | Trial::Failed { .. } => None,
         }
+    }
+
+    /// When the trial needs a tick. A trial that has passed its deadline waits for something else.
+    pub(super) fn next_tick_ms(&self, now_ms: u64) -> Option<u64> {
+        if self.deadline_pending {
+            return Some(now_ms);
+        }
+        self.until_ms().filter(|until_ms| *until_ms > now_ms)
     }
 
     /// The held revision whose manifests mean the same as this spec.
@@ -102,6 +121,9 @@ impl Rollout {
 
     /// Whether the cluster may return to the current target after it was replaced.
     fn is_good(&self) -> bool {
+        if self.untried.is_some() {
+            return false;
+        }
         match &self.trial {
             Trial::Off | Trial::Passed { .. } => true,
             Trial::On { returned, .. } => *returned,
@@ -151,6 +173,7 @@ impl State {
         let ailing = ailing.map(|(definition, name)| (name, definition)).collect();
         if let Some(target) = self.target.take().filter(|_| self.rollout.is_good()) {
             self.last_good = Some(target);
+            self.rollout.taken_over.clear();
         }
         self.rollout.tip = None;
         ailing
@@ -167,7 +190,9 @@ impl State {
         let unchanged = |(name, definition): &(ResourceId, Option<Digest>)| {
             definition.is_some() && self.current.get(name) == definition.as_ref()
         };
-        let excused = ailing.into_iter().filter(unchanged).map(|(name, _)| name).collect();
+        let excused: BTreeSet<ResourceId> = ailing.into_iter().filter(unchanged).map(|(name, _)| name).collect();
+        let is_strict = self.feature_level >= STRICT_LEVEL;
+        self.rollout.untried = (is_strict && !returned).then(|| excused.clone());
         // Nodes with older versions do not store the trial.
         let wanted = spec.cluster.confirmation.filter(|_| self.feature_level >= RELOAD_LEVEL);
         self.rollout.trial = match wanted {
@@ -179,6 +204,45 @@ impl State {
                 returned,
             },
         };
+        self.rollout.deadline_pending = is_strict && wanted.is_some();
+    }
+
+    /// Lets the time of a trial begin now, if it waits for that.
+    pub(super) fn set_deadline(&mut self) {
+        if !std::mem::take(&mut self.rollout.deadline_pending) {
+            return;
+        }
+        let confirmation = self.spec().and_then(|spec| spec.cluster.confirmation);
+        if let (Trial::On { until_ms, .. }, Some(confirmation)) = (&mut self.rollout.trial, confirmation) {
+            *until_ms = self.now_ms.saturating_add(confirmation.deadline.as_millis() as u64);
+        }
+    }
+
+    /// Gives a trial its whole time again when an override ends that may have kept the target from taking effect.
+    pub(super) fn extend_trial_after(&mut self, over: &Override) {
+        let may_defer = matches!(over.kind, OverrideKind::Maintenance | OverrideKind::Stop);
+        if may_defer && self.rollout.untried.is_some() && self.rollout.until_ms().is_some() {
+            self.rollout.deadline_pending = true;
+        }
+    }
+
+    /// Notes a resource that a probe found running. A rollback must not stop what ran before the commit.
+    pub(super) fn note_taken_over(&mut self, resource: &ResourceId, has_failed: bool) {
+        let is_new = self.last_good_spec().is_some_and(|good| !good.resources.contains_key(resource));
+        if self.feature_level >= STRICT_LEVEL && is_new && !has_failed {
+            self.rollout.taken_over.insert(resource.clone());
+        }
+    }
+
+    /// The spec to which a rollback would return.
+    pub fn last_good_spec(&self) -> Option<&Arc<Spec>> {
+        self.specs.get(&self.last_good.as_ref()?.spec)
+    }
+
+    pub(super) fn apply_target_ran(&mut self, leader: &Incarnation, revision: &Revision) -> Result<(), Refusal> {
+        self.check_leader(leader)?;
+        self.check_target(revision)?;
+        self.rollout.untried.take().map(drop).ok_or(Refusal::NothingToDo)
     }
 
     pub(super) fn apply_confirm(
@@ -209,15 +273,11 @@ impl State {
         revision: &Revision,
         why: &str,
     ) -> Result<(), Refusal> {
-        self.check_leader(leader)?;
-        self.check_target(revision)?;
-        let Trial::On { until_ms, excused, returned, .. } = self.rollout.trial.clone() else {
-            return Err(Refusal::NothingToDo);
-        };
-        if until_ms > self.now_ms {
-            return Err(Refusal::NotAllowed { why: format!("{} has time left", revision.short()) });
-        }
-        if !returned && self.last_good.is_some() {
+        let (excused, returned) = self.check_overdue(leader, revision)?;
+        if let Some(good) = self.last_good_spec().filter(|_| !returned) {
+            if self.feature_level >= STRICT_LEVEL {
+                self.check_followable(good)?;
+            }
             return self.go_back(ctx, why, "hafen");
         }
         let text = match returned {
@@ -232,6 +292,39 @@ impl State {
         Ok(())
     }
 
+    /// The deadline of a trial has passed, and a return would do harm. The cluster stays as it is.
+    pub(super) fn apply_rollback_refused(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        leader: &Incarnation,
+        revision: &Revision,
+        why: &str,
+        refusal: &str,
+    ) -> Result<(), Refusal> {
+        let (excused, _) = self.check_overdue(leader, revision)?;
+        let why = format!("{why}; the automatic rollback is refused: {refusal}");
+        self.alarm_about(ctx, Cause::Target, format!("{} is not confirmed: {why}", revision.short()));
+        self.rollout.trial = Trial::Failed { why, excused };
+        Ok(())
+    }
+
+    /// Refuses anything but a trial whose deadline has passed. Returns its fields `excused` and `returned`.
+    fn check_overdue(
+        &self,
+        leader: &Incarnation,
+        revision: &Revision,
+    ) -> Result<(BTreeSet<ResourceId>, bool), Refusal> {
+        self.check_leader(leader)?;
+        self.check_target(revision)?;
+        let Trial::On { until_ms, excused, returned, .. } = &self.rollout.trial else {
+            return Err(Refusal::NothingToDo);
+        };
+        if *until_ms > self.now_ms || self.rollout.deadline_pending {
+            return Err(Refusal::NotAllowed { why: format!("{} has time left", revision.short()) });
+        }
+        Ok((excused.clone(), *returned))
+    }
+
     /// A person returns the cluster to the last good target.
     pub(super) fn apply_rollback(
         &mut self,
@@ -241,9 +334,8 @@ impl State {
         reason: &str,
     ) -> Result<(), Refusal> {
         self.check_target(from)?;
-        let good = self.last_good.as_ref().and_then(|good| self.specs.get(&good.spec));
-        if let Some(why) = good.and_then(|spec| self.harm_to_guests(spec)) {
-            return Err(Refusal::NotAllowed { why });
+        if let Some(good) = self.last_good_spec() {
+            self.check_followable(good)?;
         }
         self.go_back(ctx, reason, by)
     }

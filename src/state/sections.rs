@@ -5,7 +5,7 @@
 //! the data that it cannot read. A section whose fields all have their defaults is not written.
 
 use super::snapshot::SnapshotError;
-use super::{Cause, Condemned, DiskRecord, FEATURE_LEVEL, Fits, Primary, State};
+use super::{Cause, Condemned, DiskRecord, FEATURE_LEVEL, Fits, Primary, Rollout, STRICT_LEVEL, State};
 use hafen_model::guest::{Guest, Guests};
 use hafen_model::{Depths, DeviceId, Digest, DiskId, LogIndex, NodeId, ResourceId, Scoring, Spec};
 use serde::de::DeserializeOwned;
@@ -67,6 +67,22 @@ struct Files {
 struct Hosted {
     disks: BTreeMap<DiskId, DiskRecord>,
     started: BTreeMap<ResourceId, Arc<Guest>>,
+}
+
+/// The section `rollout` of a state.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct RolloutProgress {
+    untried: Option<BTreeSet<ResourceId>>,
+    deadline_pending: bool,
+    taken_over: BTreeSet<ResourceId>,
+}
+
+/// The section `fencing` of a state.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Fencing {
+    fenced_for_stop: BTreeMap<ResourceId, NodeId>,
 }
 
 /// The section `cluster` of a spec.
@@ -142,9 +158,14 @@ impl Sections {
             acknowledged: alarms().filter_map(|(at, alarm)| Some((at, alarm.acknowledged.clone()?))).collect(),
         };
         sections.put("alarms", SECTIONS_LEVEL, &alarms);
-        sections.put("files", SECTIONS_LEVEL, &Files { fits: state.fits.clone(), primaries: state.primaries.clone() });
+        // An older program would drop the newer fields of these records.
+        let records_level = state.feature_level.clamp(SECTIONS_LEVEL, STRICT_LEVEL);
+        sections.put("files", records_level, &Files { fits: state.fits.clone(), primaries: state.primaries.clone() });
         sections.put("sessions", SECTIONS_LEVEL, &state.sessions);
-        sections.put("guests", SECTIONS_LEVEL, &Hosted { disks: state.disks.clone(), started: state.started.clone() });
+        sections.put("guests", records_level, &Hosted { disks: state.disks.clone(), started: state.started.clone() });
+        let Rollout { untried, deadline_pending, taken_over, .. } = state.rollout.clone();
+        sections.put("rollout", STRICT_LEVEL, &RolloutProgress { untried, deadline_pending, taken_over });
+        sections.put("fencing", STRICT_LEVEL, &Fencing { fenced_for_stop: state.fenced_for_stop.clone() });
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::of_spec(spec)));
         let specs = Specs { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
         sections.put("specs", SECTIONS_LEVEL, &specs);
@@ -167,6 +188,9 @@ impl Sections {
         state.sessions = self.take("sessions")?;
         let hosted: Hosted = self.take("guests")?;
         (state.disks, state.started) = (hosted.disks, hosted.started);
+        let RolloutProgress { untried, deadline_pending, taken_over } = self.take("rollout")?;
+        state.rollout = Rollout { untried, deadline_pending, taken_over, ..std::mem::take(&mut state.rollout) };
+        state.fenced_for_stop = self.take::<Fencing>("fencing")?.fenced_for_stop;
         let specs: Specs = self.take("specs")?;
         for (digest, sections) in specs.sections {
             if let Some(spec) = state.specs.get_mut(&digest) {

@@ -17,10 +17,11 @@ use std::sync::Arc;
 /// - 1 is the first format.
 /// - 2 adds [`Later`] behind the state, and new commands behind the old ones.
 /// - 3 adds named sections behind format 2 (`sections`), and new variants at the ends of enums.
+/// - 4 adds commands. A state needs no new format, because its sections name their feature level.
 ///
 /// Data is written in the lowest format that can hold it. So a cluster with old and new programs keeps working until
 /// its feature level is raised.
-pub const FORMAT: u8 = 3;
+pub const FORMAT: u8 = 4;
 
 /// The maximum size of one entry. Larger data travels in chunks, because a follower must be able to receive any entry
 /// in one message.

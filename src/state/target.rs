@@ -5,10 +5,11 @@ use super::query::definition_of;
 use super::reload::RELOAD_LEVEL;
 use super::sections::{SECTIONS_LEVEL, Sections};
 use super::{
-    AssignChange, Assignment, ClaimKey, EventKind, NodeDocument, OverrideKind, Phase, Refusal, State, Target, Upload,
+    AssignChange, Assignment, ClaimKey, EventKind, NodeDocument, OverrideKind, Phase, Refusal, STRICT_LEVEL, State,
+    Target, Upload,
 };
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{Definition, Digest, Incarnation, LogIndex, ResourceId, Revision, Spec};
+use hafen_model::{Definition, Digest, Incarnation, LogIndex, ResourceId, Revision, SetId, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
@@ -143,9 +144,7 @@ impl State {
         if let Some(held) = self.rollout.hold_on(&spec) {
             return Err(Refusal::Held { revision: held.revision.clone(), why: held.why.clone() });
         }
-        if let Some(why) = self.harm_to_guests(&spec) {
-            return Err(Refusal::NotAllowed { why });
-        }
+        self.check_followable(&spec)?;
         self.uploads.remove(&digest);
         let before = self.target.as_ref().map(|target| target.revision.clone());
         let accepted = Accepted { revision: revision.clone(), digest, by: by.to_owned(), returned: false };
@@ -153,6 +152,17 @@ impl State {
         ctx.event(EventKind::Target, None, None, format!("following {} ({by})", revision.short()));
         self.note_target(ctx, before.as_ref());
         Ok(())
+    }
+
+    /// Refuses a spec that the state could not follow without harm to a guest, or without losing a record.
+    pub fn check_followable(&self, next: &Spec) -> Result<(), Refusal> {
+        if let Some(why) = self.harm_to_guests(next) {
+            return Err(Refusal::NotAllowed { why });
+        }
+        match self.renames(next) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(Refusal::NotAllowed { why: error.to_string() }),
+        }
     }
 
     /// Why no new target is accepted. None: changes are not suspended.
@@ -165,7 +175,8 @@ impl State {
     /// Makes a spec the target.
     pub(super) fn take_target(&mut self, ctx: &mut Ctx<'_>, accepted: Accepted, spec: Arc<Spec>) {
         let Accepted { revision, digest, by, returned } = accepted;
-        self.look_again_at_managed(&spec);
+        self.probe_newly_managed(&spec);
+        self.follow_renames(&spec);
         self.abandon(ctx, &spec);
         let ailing = self.before_trial();
         let old = self.spec().cloned();
@@ -177,16 +188,6 @@ impl State {
         self.forget_unreferenced();
     }
 
-    /// Deletes the probe results of resources that hafen does not manage yet, but will manage under the next spec.
-    /// Somebody may have started them by hand, so every node must probe them first.
-    fn look_again_at_managed(&mut self, next: &Spec) {
-        let in_charge = |spec: &Spec, name: &ResourceId| {
-            spec.resources.get(name).is_some_and(|resource| resource.managed && !resource.maintenance)
-        };
-        let Some(now) = self.spec().cloned() else { return };
-        self.probes.retain(|key, _| in_charge(&now, &key.resource) || !in_charge(next, &key.resource));
-    }
-
     /// Ends the claims on unmanaged resources that the next spec does not have. Their instances go on running. If such a
     /// resource returns to git, every node must probe it before it can start anywhere.
     fn abandon(&mut self, ctx: &mut Ctx<'_>, next: &Spec) {
@@ -196,11 +197,18 @@ impl State {
         let running = self.claims.iter().filter(|(_, claim)| claim.phase == Phase::Running).map(|(key, _)| key);
         let ended: Vec<ClaimKey> =
             running.filter(|key| gone(key) && unmanaged(&key.instance.resource)).cloned().collect();
+        let is_strict = self.feature_level >= STRICT_LEVEL;
         for key in ended {
             self.claims.remove(&key);
-            self.void_fits(super::Voided::Abandoned, |set, node| {
-                set.resource() == Some(&key.instance.resource) && *node == key.node
-            });
+            // It runs on, and people may promote any of its replicas.
+            if let Some(primary) = self.primaries.get_mut(&key.instance.resource).filter(|_| is_strict) {
+                primary.distrust();
+            }
+            let is_read = |id: &SetId| {
+                let service = now.files.sets.get(id).and_then(|set| set.service.as_ref()).filter(|_| is_strict);
+                id.resource().or(service) == Some(&key.instance.resource)
+            };
+            self.void_fits(super::Voided::Abandoned, |set, node| is_read(set) && *node == key.node);
             let text = format!("{key} is left as it is: it was unmanaged, and is not in git any more");
             ctx.event(EventKind::Target, Some(&key.node), Some(&key.instance), text);
         }
@@ -218,10 +226,7 @@ impl State {
         }
         self.begin_anew(&before, |resource| !old.has_same_extras(spec, resource));
         self.take_settings();
-        // A resource that has left git may return, with its data.
-        self.primaries.retain(|resource, _| {
-            !spec.resources.contains_key(resource) || spec.files.of(resource).is_some_and(|set| set.promotable)
-        });
+        self.follow_primaries(spec);
         for (name, node) in &mut self.nodes {
             node.listed = spec.nodes.contains_key(name);
             if let Some(document) = document_of(spec, name) {
@@ -244,8 +249,9 @@ impl State {
         self.forget_failures_of(&changed);
     }
 
-    /// Forgets the failures that a push of this spec would end. For predictions.
+    /// Changes failures, overrides and the records of replicas as a push of this spec would. For predictions.
     pub fn foresee_new_beginning(&mut self, next: &Spec) {
+        self.follow_renames(next);
         let Some(old) = self.spec().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return };
         let failed =
             self.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| &key.instance.resource);
@@ -258,6 +264,7 @@ impl State {
 
     fn forget_failures_of(&mut self, changed: &BTreeSet<ResourceId>) {
         self.history.retain(|key, _| !changed.contains(&key.instance.resource));
+        self.fenced_for_stop.retain(|resource, _| !changed.contains(resource));
         for (_, claim) in self.claims.iter_mut().filter(|(key, _)| changed.contains(&key.instance.resource)) {
             if let Some(failure) = &mut claim.failure {
                 failure.blocked = false;
@@ -291,7 +298,8 @@ impl State {
         let wanted: Vec<Digest> = self.target.iter().chain(&self.last_good).map(|target| target.spec).collect();
         self.specs.retain(|digest, _| wanted.contains(digest));
         let pinned = self.claims.values().map(|claim| claim.definition).chain(self.reloads.values().copied());
-        let used: std::collections::BTreeSet<Digest> = pinned.chain(self.current.values().copied()).collect();
+        let replicated = self.primaries.values().filter_map(|primary| primary.definition);
+        let used: BTreeSet<Digest> = pinned.chain(replicated).chain(self.current.values().copied()).collect();
         self.definitions.retain(|digest, _| used.contains(digest));
         self.forget_durations();
         let (current, claims) = (&self.current, &self.claims);
@@ -299,6 +307,8 @@ impl State {
         self.asked_anew.retain(|resource, _| current.contains_key(resource));
         let has_claim = |name: &ResourceId| claims.keys().any(|key| key.instance.resource == *name);
         self.started.retain(|name, _| current.contains_key(name) || has_claim(name));
+        self.fenced_for_stop.retain(|name, _| current.contains_key(name) || has_claim(name));
+        self.rollout.taken_over.retain(|resource| current.contains_key(resource));
         self.halted.retain(|resource| current.contains_key(resource));
         self.history.retain(|key, _| current.contains_key(&key.instance.resource) || claims.contains_key(key));
     }

@@ -80,11 +80,9 @@ fn findings(example: Example) -> Vec<Diagnostic> {
     let installed = example.option("here").map(str::to_owned).into_iter().collect();
     let here = AgentCatalogue { installed, ..AgentCatalogue::default() };
     let catalogue = bundled::complete(here, &agents_named(&files));
-    let loaded = load_tree(&tree(files), &catalogue);
-    let mut found = loaded.diagnostics;
-    let promised = |spec: &hafen_model::Spec| crate::findings(spec, &crate::one_by_one);
-    found.extend(loaded.spec.iter().flat_map(promised));
-    found
+    let mut loaded = load_tree(&tree(files), &catalogue);
+    crate::check_promises(&mut loaded, &crate::one_by_one);
+    loaded.diagnostics
 }
 
 #[test]

@@ -28,6 +28,7 @@ pub fn healthy(spec: &Spec) -> State {
         };
         state.nodes.insert(name.clone(), described);
     }
+    hafen_plan::mark_not_runnable(spec, &mut state);
     let mut state = settle(spec, state);
     let mut reports = Reports::default();
     for _ in 0..MOST_REPORTS {

@@ -35,7 +35,7 @@ mod scenario;
 mod survey;
 
 pub use agents::catch_up_copies;
-pub use findings::findings;
+pub use findings::{check_promises, findings};
 pub use healthy::healthy;
 pub use homes::{Bar, Homeless, Homes, Lack};
 pub use links::{Broken, Reach, reach};

@@ -97,11 +97,15 @@ fn share_a_link(spec: &Spec, broken: &Broken, a: &NodeId, b: &NodeId) -> bool {
     (0..a.min(b)).any(|link| !broken.links.contains(&link))
 }
 
-/// The node's fencing levels that work without these devices.
+/// The node's fencing levels that a cluster can run, and that work without these devices.
 pub(super) fn working_levels(spec: &Spec, node: &NodeId, lost: &BTreeSet<DeviceId>) -> Vec<Vec<DeviceId>> {
     let levels = spec.nodes.get(node).map(|node| node.fencing.as_slice()).unwrap_or_default();
-    let works = |level: &&Vec<DeviceId>| !level.is_empty() && !level.iter().any(|device| lost.contains(device));
-    levels.iter().filter(works).cloned().collect()
+    let fails = |device: &DeviceId| lost.contains(device) || is_never_run(spec, device);
+    levels.iter().filter(|level| !level.is_empty() && !level.iter().any(fails)).cloned().collect()
+}
+
+fn is_never_run(spec: &Spec, device: &DeviceId) -> bool {
+    spec.devices.get(device).is_some_and(|device| !device.is_runnable())
 }
 
 /// How a node can be proven off while these devices do not answer.
@@ -122,7 +126,10 @@ pub(super) fn proof(spec: &Spec, node: &NodeId, lost: &BTreeSet<DeviceId>) -> Pr
     let gone: BTreeSet<&str> = all.iter().flatten().filter(|d| lost.contains(*d)).map(DeviceId::as_str).collect();
     let gone: Vec<&str> = gone.into_iter().collect();
     Proof::None(match gone.as_slice() {
-        [] => "it has no fencing devices".into(),
+        [] => match all.iter().flatten().find(|device| is_never_run(spec, device)) {
+            Some(device) => format!("hafen does not run the agent of {device}"),
+            None => "it has no fencing devices".into(),
+        },
         [one] => format!("{one} does not answer"),
         [several @ .., last] => format!("{} and {last} do not answer", several.join(", ")),
     })

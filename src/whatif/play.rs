@@ -223,6 +223,12 @@ impl Play {
         node.incarnation = Incarnation { boot: BootId::new(format!("boot-{}-of-{name}", self.boots)), counter: 1 };
         node.membership = Membership::Online;
         node.suspicion = None;
+        // A boot installs nothing.
+        for (key, probe) in &mut self.state.probes {
+            if &key.node == name && probe.reading == hafen_model::Reading::NotInstalled {
+                probe.incarnation = node.incarnation.clone();
+            }
+        }
         self.state.claims.retain(|key, _| &key.node != name);
         self.state.history.retain(|key, _| &key.node != name);
     }

@@ -108,6 +108,14 @@ impl Machine for ThisMachine {
         at(path, Spot::look)
     }
 
+    fn real_path(&self, path: &str) -> String {
+        let Some((directory, name)) = path.rsplit_once('/') else { return path.to_owned() };
+        match std::fs::canonicalize(directory) {
+            Ok(real) => real.join(name).display().to_string(),
+            Err(_) => path.to_owned(),
+        }
+    }
+
     fn has_folder(&self, path: &str) -> Result<bool, String> {
         if_there(disk::folder(Path::new(path), false))
             .map(|found| found.is_some())

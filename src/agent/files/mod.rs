@@ -8,4 +8,5 @@ mod view;
 
 pub(super) use disk::if_there;
 pub(super) use machine::{ThisMachine, failure, program, wait};
+pub use store::STORE_DIRECTORY;
 pub(super) use store::Store;

@@ -14,6 +14,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+/// The name of the store in the data directory.
+pub const STORE_DIRECTORY: &str = "files";
+
 pub struct Store {
     lasting: PathBuf,
     passing: PathBuf,
@@ -27,7 +30,7 @@ pub(super) fn private(bytes: Vec<u8>) -> Entry {
 
 impl Store {
     pub fn new(data_dir: &Path, run_dir: &Path) -> Self {
-        Self { lasting: data_dir.join("files"), passing: run_dir.join("files"), known: Mutex::default() }
+        Self { lasting: data_dir.join(STORE_DIRECTORY), passing: run_dir.join("files"), known: Mutex::default() }
     }
 
     /// Reads the records of earlier daemons, and returns their sets.

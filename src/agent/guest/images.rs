@@ -85,7 +85,11 @@ impl ThisHost {
         let from = if image.from.starts_with('/') { image.from.clone() } else { image.path() };
         let (format, _) = inspect(&from)?;
         let (place, said) = (&volume.record.place, self.file("progress").to_string_lossy().into_owned());
-        let to = format!("{}{}", if matches!(place, Place::Rbd(_)) { "rbd:" } else { "" }, place.source(&volume.id));
+        let to = match place {
+            Place::Folder(_) => super::volumes::unfinished(volume),
+            Place::Rbd(_) => format!("rbd:{}", place.source(&volume.id)),
+            Place::Volume { .. } | Place::Device(_) => place.source(&volume.id),
+        };
         let mut words = vec!["sh", "-c", r#"exec "$@" >"$0""#, &said, "qemu-img", "convert", "-p", "-n"];
         // A new logical volume may hold old data, so qemu-img must write the image's zeros too.
         words.extend(place.nodes().is_empty().then_some("--target-is-zero"));
@@ -110,6 +114,11 @@ impl ThisHost {
         let Some(folder) = &guest.tpm else { return Ok(()) };
         let (state, link) = (format!("{folder}/{}.tpm", self.name()), format!("{TPM_STATES}/{}", guest.uuid));
         at(&state, fs::create_dir_all(&state)).and_then(|()| open_folder(TPM_STATES))?;
+        // A guest that was taken over has its state in libvirt's directory. It is copied, and the original is kept.
+        if fs::symlink_metadata(&link).is_ok_and(|found| found.is_dir()) {
+            self.change(&["cp", "--archive", "--backup=numbered", &format!("{link}/."), &state])?;
+            at(&link, fs::rename(&link, format!("{link}.taken-over")))?;
+        }
         remove(&link).and_then(|()| at(&link, symlink(&state, &link)))
     }
 

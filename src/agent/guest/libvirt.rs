@@ -1,6 +1,6 @@
 //! The calls of `virsh`.
 
-use super::{CHANGE_TIME, ThisHost, ask, at, command, output, processes, read, remove, wait};
+use super::{CHANGE_TIME, ThisHost, ask, at, command, output, processes, read, remove, tpm, wait};
 use crate::files::if_there;
 use crate::process::Program;
 use hafen_guest::{Done, Libvirt, Move};
@@ -9,11 +9,13 @@ use hafen_model::{LogIndex, NodeId};
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, File};
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const VIRSH: [&str; 4] = ["virsh", "--quiet", "--connect", "qemu:///system"];
 /// Where libvirt stores the domains that were defined.
 const DEFINED: &str = "/etc/libvirt/qemu";
+/// The domain as it is started, if it differs from the rendered one.
+const PROTECTED_DOMAIN: &str = "domain.xml";
 
 /// The file with the ticket of the last move. `virsh` holds a lock on it while it runs.
 pub const MOVE: &str = "move";
@@ -104,9 +106,14 @@ impl ThisHost {
     }
 
     fn create(&self, guest: &Guest) -> Done {
-        let path = domain_path(self.name());
-        if !has_uuid(&at(&path, fs::read_to_string(&path))?, guest) {
+        let mut path = domain_path(self.name());
+        let xml = at(&path, fs::read_to_string(&path))?;
+        if !has_uuid(&xml, guest) {
             return Err("its `domain` lacks `<uuid>{{ params.uuid }}</uuid>`".into());
+        }
+        if let Some(protected) = tpm::protected(&xml) {
+            self.write(PROTECTED_DOMAIN, &protected)?;
+            path = self.file(PROTECTED_DOMAIN).display().to_string();
         }
         self.virsh(&["create", "--paused", &path]).or_else(|why| {
             // libvirt has not noticed yet that the last process is gone.
@@ -130,16 +137,7 @@ impl ThisHost {
             let is_domain = path.extension().is_some_and(|ending| ending == "xml");
             let Some(xml) = is_domain.then(|| read(&path)).transpose()?.flatten() else { continue };
             if has_uuid(&xml, guest) {
-                let kept = format!("{GUEST_MEDIA}/{}.undefined.xml", self.name());
-                at(&kept, fs::create_dir_all(GUEST_MEDIA).and_then(|()| fs::copy(&path, &kept)))?;
-                self.virsh(&["undefine", "--keep-nvram", "--keep-tpm", &guest.uuid]).or_else(|why| {
-                    if why.contains("keep-tpm") {
-                        self.virsh(&["undefine", "--keep-nvram", &guest.uuid])
-                    } else {
-                        Err(why)
-                    }
-                })?;
-                tracing::info!(guest = self.name(), kept, "its stored domain is undefined");
+                self.undefine_stored(guest, &path, &xml)?;
             } else if field(&xml, "name").as_deref() == Some(self.name()) {
                 return Err(namesake(&field(&xml, "uuid").unwrap_or_default()));
             }
@@ -147,9 +145,34 @@ impl ThisHost {
         Ok(())
     }
 
+    /// Removes the stored domain of the guest, so that the host never starts it by itself. If that would cost the state of
+    /// its TPM, only its autostart ends.
+    fn undefine_stored(&self, guest: &Guest, path: &Path, xml: &str) -> Done {
+        let kept = format!("{GUEST_MEDIA}/{}.undefined.xml", self.name());
+        at(&kept, fs::create_dir_all(GUEST_MEDIA).and_then(|()| fs::copy(path, &kept)))?;
+        let end_autostart = || self.virsh(&["autostart", "--disable", &guest.uuid]);
+        if tpm::is_unprotected(xml) && !processes::of(&guest.uuid)?.is_empty() {
+            return end_autostart();
+        }
+        match self.virsh(&["undefine", "--keep-nvram", "--keep-tpm", &guest.uuid]) {
+            // libvirt before 8.9 does not know the option.
+            Err(why) if why.contains("keep-tpm") && tpm::is_unprotected(xml) => return end_autostart(),
+            Err(why) if why.contains("keep-tpm") => self.virsh(&["undefine", "--keep-nvram", &guest.uuid])?,
+            other => other?,
+        }
+        tracing::info!(guest = self.name(), kept, "its stored domain is undefined");
+        Ok(())
+    }
+
     pub(super) fn migrate(&self, guest: &Guest, to: &NodeId, ticket: LogIndex) -> Done {
         if matches!(self.read_move()?, Some((_, Move::Running))) {
             return Err("the last move has not ended".into());
+        }
+        if guest.own_domain && tpm::is_unprotected(&ask_about(guest, "dumpxml")?) {
+            return Err(format!(
+                "the target would delete the state of its TPM; `hafen vm reboot {}` first",
+                self.name()
+            ));
         }
         let host = match self.address_of(to)? {
             IpAddr::V4(address) => address.to_string(),

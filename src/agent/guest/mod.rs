@@ -6,6 +6,7 @@ mod drbd;
 mod images;
 mod libvirt;
 pub mod processes;
+mod tpm;
 mod volumes;
 
 pub use drbd::{HANDLER, handler_exit, handler_script};

@@ -1,8 +1,11 @@
-//! Finds the QEMU processes of this host, without libvirt.
+//! Finds the QEMU processes of this host without libvirt, and the processes that use a file.
 
 use super::at;
 use crate::journal::Process;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 
 pub struct Qemu {
     pub pid: i32,
@@ -61,4 +64,26 @@ pub fn has_threads(stamp: &str) -> bool {
     let Some((pid, began)) = stamp.split_once(' ') else { return false };
     let others = || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|tasks| tasks.count() > 1);
     stat(pid).is_some_and(|(state, now)| now == began && (state != "Z" || others()))
+}
+
+/// Fails if a process of this host has the file open, under whatever name, or if any host has locked it, as QEMU does.
+pub fn require_unused(path: &str) -> Result<(), String> {
+    let meant = at(path, fs::metadata(path))?;
+    for process in at("/proc", fs::read_dir("/proc"))?.flatten() {
+        // Most entries are no process, and a process may end at any time.
+        let open = fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten();
+        let is_meant = |file: fs::Metadata| (file.dev(), file.ino()) == (meant.dev(), meant.ino());
+        if open.filter_map(|descriptor| fs::metadata(descriptor.path()).ok()).any(is_meant) {
+            let program = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
+            let pid = process.file_name();
+            return Err(format!("{path} is in use by {} (process {})", program.trim(), pid.display()));
+        }
+    }
+    let (file, whole) = (at(path, fs::File::open(path))?, libc::SEEK_SET as i16);
+    let mut lock = libc::flock { l_type: libc::F_WRLCK as i16, l_whence: whole, l_start: 0, l_len: 0, l_pid: 0 };
+    // A file system without locks says nothing about other hosts.
+    if fcntl(&file, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok() && lock.l_type != libc::F_UNLCK as i16 {
+        return Err(format!("{path} is locked by a process, probably on another host"));
+    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Where disks lie: files, logical volumes, and images of Ceph. Each carries a mark with the cluster's id and its stage.
 
-use super::{ThisHost, ask, ask_json, at, read, remove};
+use super::{ThisHost, ask, ask_json, at, processes, read, remove};
 use crate::files::if_there;
 use hafen_guest::{Done, Found, Stage, Volume};
 use hafen_model::guest::{Place, Size};
@@ -52,9 +52,13 @@ pub fn write_synced(path: &str, text: &str) -> Done {
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&new, path)?;
-        File::open(Path::new(path).parent().unwrap_or(Path::new("/")))?.sync_all()
+        sync_directory_of(path)
     };
     at(path, write())
+}
+
+fn sync_directory_of(path: &str) -> std::io::Result<()> {
+    File::open(Path::new(path).parent().unwrap_or(Path::new("/")))?.sync_all()
 }
 
 struct InFolder<'a> {
@@ -63,35 +67,57 @@ struct InFolder<'a> {
     path: String,
 }
 
-impl InFolder<'_> {
-    fn set_len(&self, options: &mut OpenOptions, size: Size) -> Done {
-        let file = options.write(true).mode(0o600).open(&self.path);
-        at(&self.path, file.and_then(|file| file.set_len(size.bytes()).and_then(|()| file.sync_all())))
-    }
+/// The file in which a disk in a folder is made. It gets the disk's name only when it is whole, so whatever lies under
+/// that name is never a remainder that hafen may delete.
+pub(super) fn unfinished(volume: &Volume) -> String {
+    beside(volume, "part")
+}
+
+fn set_len(path: &str, options: &mut OpenOptions, size: Size) -> Done {
+    let file = options.write(true).mode(0o600).open(path);
+    at(path, file.and_then(|file| file.set_len(size.bytes()).and_then(|()| file.sync_all())))
 }
 
 impl Storage for InFolder<'_> {
     fn find(&self) -> Result<Option<Found>, String> {
-        let Some(file) = at(&self.path, if_there(fs::metadata(&self.path)))? else { return Ok(None) };
-        let stage = read(beside(self.volume, "mark"))?.and_then(|mark| self.host.stage_in(&mark));
-        Ok(Some(Found { stage, size: Size::holding(file.len()) }))
+        if let Some(file) = at(&self.path, if_there(fs::metadata(&self.path)))? {
+            let stage = read(beside(self.volume, "mark"))?.and_then(|mark| self.host.stage_in(&mark));
+            return Ok(Some(Found { stage: stage.filter(|it| *it == Stage::Made), size: Size::holding(file.len()) }));
+        }
+        let part = unfinished(self.volume);
+        let file = at(&part, if_there(fs::metadata(&part)))?;
+        Ok(file.map(|file| Found { stage: Some(Stage::Begun), size: Size::holding(file.len()) }))
     }
 
     fn make(&self, size: Size) -> Done {
         self.set_stage(Stage::Begun)?;
-        self.set_len(OpenOptions::new().create_new(true), size)
+        set_len(&unfinished(self.volume), OpenOptions::new().create_new(true), size)
     }
 
     fn set_stage(&self, stage: Stage) -> Done {
-        write_synced(&beside(self.volume, "mark"), &self.host.mark_of(stage))
+        write_synced(&beside(self.volume, "mark"), &self.host.mark_of(stage))?;
+        let part = unfinished(self.volume);
+        if stage != Stage::Made || !Path::new(&part).exists() {
+            return Ok(());
+        }
+        if Path::new(&self.path).exists() {
+            return remove(part);
+        }
+        at(&self.path, fs::rename(&part, &self.path).and_then(|()| sync_directory_of(&self.path)))
     }
 
     fn extend(&self, size: Size) -> Done {
-        self.set_len(&mut OpenOptions::new(), size)
+        set_len(&self.path, &mut OpenOptions::new(), size)
     }
 
     fn remove(&self) -> Done {
-        [self.path.clone(), beside(self.volume, "mark"), beside(self.volume, "token")].into_iter().try_for_each(remove)
+        // Only a file that carries the mark of a whole disk is hafen's.
+        if self.find()?.is_some_and(|found| found.stage == Some(Stage::Made)) {
+            processes::require_unused(&self.path)?;
+            remove(&self.path)?;
+        }
+        let others = [unfinished(self.volume), beside(self.volume, "mark"), beside(self.volume, "token")];
+        others.into_iter().try_for_each(remove)
     }
 }
 

@@ -35,6 +35,9 @@ pub struct DiskView {
     pub filled: Option<u8>,
     /// Since when no document names it, in ms since 1970.
     pub kept_since_ms: Option<u64>,
+    /// hafen did not make it: an operator has adopted it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub adopted: bool,
     /// The nodes that have yet to destroy it.
     pub destroying: Vec<String>,
     /// The copies that no guest can start from, and what nodes could not do, in words.

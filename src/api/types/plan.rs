@@ -6,7 +6,6 @@ use super::{
 use hafen_model::{Diagnostic, Role, Severity};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 
 /// The differences between the manifests and the target, and the actions that would apply them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -44,18 +43,7 @@ pub struct PlanView {
     pub warnings: Vec<String>,
 }
 
-impl PlanView {
-    /// The instances and nodes whose interruption users may notice, each once, in the order of the actions.
-    pub fn disturbed(&self) -> Vec<String> {
-        let noticed = |action: &&PlannedAction| match action.impact {
-            Impact::Stop | Impact::Restart | Impact::Move | Impact::Demote | Impact::Fence => true,
-            Impact::Start | Impact::Reload | Impact::Migrate | Impact::Promote => false,
-        };
-        let mut seen = BTreeSet::new();
-        let names = self.actions.iter().filter(noticed).map(|action| &action.object);
-        names.filter(|name| seen.insert(*name)).cloned().collect()
-    }
-}
+impl PlanView {}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

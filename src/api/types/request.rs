@@ -144,6 +144,20 @@ pub enum Operation {
     AdoptDisk {
         disk: String,
     },
+    /// Promotes the replica of a clone with `promoteIf` on this node.
+    #[serde(rename_all = "camelCase")]
+    Promote {
+        resource: String,
+        node: String,
+        /// Also if the replica may lack writes.
+        #[serde(default)]
+        accept_loss: bool,
+    },
+    /// Lets a previous primary start again after a loss was accepted, and gives up the writes that only it has.
+    Rejoin {
+        resource: String,
+        node: String,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

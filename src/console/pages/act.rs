@@ -76,6 +76,8 @@ impl Act {
             | Operation::DestroyDisk { .. }
             | Operation::AcceptDisk { .. }
             | Operation::AdoptDisk { .. }
+            | Operation::Promote { .. }
+            | Operation::Rejoin { .. }
             | Operation::Acknowledge { .. } => return None,
         }))
     }

@@ -12,7 +12,6 @@ use crate::findings::Report;
 use crate::resolve::Chain;
 use crate::resolve::topology::Topology;
 use crate::schema::raw::RawResource;
-use crate::schema::structure::FOREIGN_DEVICE;
 use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, Operation, duration, known_agents, suggest};
 use std::collections::BTreeMap;
 
@@ -41,7 +40,7 @@ pub fn check(tree: &Tree, topology: &Topology, catalogue: &AgentCatalogue, repor
     }
     unique_params(tree, catalogue, report);
     for (doc, device) in tree.devices() {
-        if device.agent.starts_with(FOREIGN_DEVICE) {
+        if device.agent.starts_with(hafen_model::FencingDevice::FOREIGN) {
             foreign(doc, &device.agent, report);
         }
         known.installed(doc, &device.agent, report);

@@ -15,6 +15,9 @@ use hafen_model::files::is_manifest;
 
 /// Folders of the kernel, of the boot loader and of hafen itself.
 const REFUSED: [&str; 7] = ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/lib/hafen"];
+/// hafen's program and units, wherever a package or an administrator puts them.
+const OWN_FILES: [&str; 4] =
+    ["bin/hafen", "system/hafen.service", "system/hafen.service.d", "system/hafen-shutdown.service"];
 /// The longest name in a path: the usual 255 bytes, less what the name of a staged file adds.
 const MAX_NAME: usize = 240;
 
@@ -202,6 +205,9 @@ fn refused(path: &str) -> Option<String> {
         |name: &str| !matches!(name, "" | "." | "..") && name.len() <= MAX_NAME && !name.contains(char::is_control);
     if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name)) {
         return Some(format!("{path:?} is no plain absolute path of a file"));
+    }
+    if std::path::Path::new(path).ancestors().any(|above| OWN_FILES.iter().any(|own| above.ends_with(own))) {
+        return Some(format!("{path} belongs to hafen itself"));
     }
     let folder = REFUSED.iter().find(|folder| std::path::Path::new(path).starts_with(folder))?;
     Some(format!("no file is written below {folder}"))

@@ -26,7 +26,7 @@ pub fn check(tree: &Tree, catalogue: &AgentCatalogue, report: &mut Report) {
         let device = as_resolved(raw);
         missing_is_off(doc, &device, report);
         // Skip devices that are never used: planned ones, and ones that prove nothing.
-        let is_foreign = device.agent.starts_with(crate::schema::structure::FOREIGN_DEVICE) || device.agent == DUMMY;
+        let is_foreign = device.agent.starts_with(FencingDevice::FOREIGN) || device.agent == DUMMY;
         if is_foreign || no_power_cut(&raw.agent, [].iter()).is_some() {
             continue;
         }

@@ -12,6 +12,7 @@ pub mod eligibility;
 pub mod fencing;
 pub mod files;
 pub mod machines;
+pub mod node_needs;
 pub mod nodes;
 pub mod params;
 pub mod placement;

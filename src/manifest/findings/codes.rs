@@ -31,11 +31,11 @@ macro_rules! codes {
                 matches!(self as u16, 600..700)
             }
             /// Whether a comment in the file can waive the finding. Errors cannot be waived, because such manifests are
-            /// unreadable, meaningless or unsafe. The only exception are errors that come from an agent's metadata,
-            /// because the metadata can be wrong.
+            /// unreadable, meaningless or unsafe. The exceptions are errors that come from an agent's metadata,
+            /// because the metadata can be wrong, and a resource that is meant to wait for its node.
             pub fn can_be_waived(self) -> bool {
                 match self.severity() {
-                    Severity::Error => self.is_about_agents(),
+                    Severity::Error => self.is_about_agents() || self == Self::DoesNotSurvive,
                     Severity::Warning | Severity::Note => !matches!(self as u16, 900..1000),
                 }
             }
@@ -241,6 +241,8 @@ codes! {
         "Manifests are in git and in every backup of it, and what was committed once is known. Encrypt it (`sops encrypt --in-place FILE`), and change the secret itself. Files named `NAME.enc.yaml` or `NAME.sops.yaml` are taken for SOPS files."
     UnsaidStrength = 564 Warning "a Location that binds to one node without saying so"
         "Without `strength` a Location is `Required`: what it names runs on its nodes and nowhere else, so it is down while that one node is lost or drained. Write `strength: Required` if that is meant. With `strength: Preferred` it runs there while the node can run it, and elsewhere otherwise."
+    NeededByNode = 565 Error "a service that takes something that a node needs"
+        "hafen stops a service on every node where it is not assigned. If the service is the address of a node, a unit that the node or hafen needs, or a file system that holds hafen's own files, that stop cuts the node off or ends its daemon. The same holds for the address of a fencing device, and for blocking hafen's port. Give the service an address, unit or directory of its own. To only watch it, write `managed: false`."
 
     UnknownAgent = 601 Error "an agent that is not installed"
         "Other agents of this provider are installed where the manifests were checked, this one is not: most likely a typing mistake."
@@ -271,7 +273,7 @@ codes! {
         "hafen answers the calls that agents make to `crm_attribute`, `attrd_updater`, `crm_mon` and their like. This agent needs more of Pacemaker or Corosync than that, and would fail or silently do nothing. The finding says what to use instead. Waive it if your version of the agent works."
 
     DoesNotSurvive = 701 Error "a promise to survive losses that does not hold"
-        "`survive` of the Cluster says how many nodes, racks (nodes with the same label `rack`), links or fencing devices may be lost at once without anything losing its home, or the cluster its quorum. The message names a loss and what forbids a home then. Allow the resource more nodes, give them more room, add voters or another level of fencing; or promise less. `hafen simulate --survive K` shows every loss."
+        "`survive` of the Cluster says how many nodes, racks (nodes with the same label `rack`), links or fencing devices may be lost at once without anything losing its home, or the cluster its quorum. The message names a loss and what forbids a home then. Allow the resource more nodes, give them more room, add voters or another level of fencing; or promise less. If one service is meant to wait for its node, write `# hafen: ignore[HA0701] REASON` above its document: the promise then holds for all others. `hafen simulate --survive K` shows every loss."
     LongOutage = 702 Error "a service that may be down for longer than it should"
         "`maxOutage` is held against the worst case: every operation takes as long as its `timeout`, every level of fencing fails but the last, and all that the service needs is started before it. A failure may be one that only `monitorDeep` sees, so its interval and time-out count if they are longer than those of `monitor`. The message prints the sum. Shorten the time-outs that are longer than need be (`hafen output` and the events show what operations take), give fewer levels less time (`fencing.timeout`), or allow more."
 
@@ -310,7 +312,7 @@ codes! {
     WaiverWithoutReason = 904 Warning "a waiver without a reason"
         "Whoever reads it next cannot tell whether it still holds, so it has no effect. Write the reason behind the bracket."
     BadWaiver = 905 Warning "a waiver that cannot be read, or not be granted"
-        "The form is `# hafen: ignore[CODE] reason`, with several codes as `ignore[HA0518, HA0605]`. Warnings and notes can be waived, and errors about what agents say of themselves (HA06…). Other errors cannot: what they are about cannot be read, or is not safe."
+        "The form is `# hafen: ignore[CODE] reason`, with several codes as `ignore[HA0518, HA0605]`. Warnings and notes can be waived, HA0701 for single services, and errors about what agents say of themselves (HA06…). Other errors cannot: what they are about cannot be read, or is not safe."
     NoImage = 1001 Error "an image that the Cluster does not name"
         "Disks are filled only from the `images` of the Cluster, so that its signers decide which there are and `sha256` says what they hold."
     NoPlace = 1002 Error "a disk without one place"

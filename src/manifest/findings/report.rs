@@ -64,6 +64,11 @@ impl<'a> Report<'a> {
         self.waivers = waivers;
     }
 
+    /// The reason of the waiver that would cover a finding at this place. The waiver then counts as used.
+    pub fn waiver(&mut self, code: Code, file: usize, span: Span) -> Option<String> {
+        self.waivers.reason(code, span.file_or(file), span.line)
+    }
+
     /// Whether a file belongs to a base of an overlay.
     pub fn is_shared(&self, file: usize) -> bool {
         self.shared.contains(&file)
@@ -92,7 +97,7 @@ impl<'a> Report<'a> {
     /// errors become warnings.
     pub fn add(&mut self, code: Code, file: usize, span: Span, message: impl Into<String>, help: Option<String>) {
         let file = span.file_or(file);
-        let mut reason = self.waivers.reason(code, file, span.line);
+        let mut reason = self.waiver(code, file, span);
         let mut help = help;
         if let Some(via) = self.via(span).cloned() {
             let note = via.note(|file, span| self.place(file, span));

@@ -221,7 +221,8 @@ documents! {
         quorum_loss: Option<QuorumLoss>,
         /// How long a known node may stay silent after the cluster starts, before it is fenced; default 2m.
         join_grace: Option<Time>,
-        /// A push that removes more resources than this needs the push option `-o allow-removals`; default 5.
+        /// A push that stops more resources than this needs the push option `-o allow-removals`; default 5. Those that it
+        /// stops with `targetRole: Stopped` do not count.
         max_removals: Option<u32>,
         /// True: resources may run on every node unless a constraint forbids it. False: they run only on nodes that a
         /// constraint allows. Default true.
@@ -573,7 +574,8 @@ documents! {
     struct RawColocationSet {
         /// Resources, groups or clones.
         members: Vec<Name>,
-        /// True: each member is placed with the member before it. Default true.
+        /// True: each member is placed with the member before it; Forbidden and Avoid keep all members apart. Default
+        /// true.
         sequential: Option<bool>,
         /// The constraint applies only in this role.
         role: Option<Role>,

@@ -21,9 +21,6 @@ use hafen_model::{AgentRef, Instant, Kind, Span as Span_, duration, suggest, win
 use serde_json::Value as Json;
 use std::net::IpAddr;
 
-/// The prefix of fencing agents that are planned, but not used.
-pub const FOREIGN_DEVICE: &str = "stonith:";
-
 /// Checks one document against the schema of its kind. Returns true if there are no findings.
 pub fn check(schemas: &Schemas, schema: &Json, file: usize, root: &Node, report: &mut Report) -> bool {
     let for_people = root.get("kind").and_then(Node::as_str) == Some(Kind::Overlay.as_str());
@@ -387,7 +384,7 @@ fn formatted(format: &str, text: &str) -> Result<(), Fault> {
         },
         "hafen-fence-agent" => {
             let clean = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'));
-            let foreign = text.starts_with(FOREIGN_DEVICE) && text.parse::<AgentRef>().is_ok();
+            let foreign = text.starts_with(hafen_model::FencingDevice::FOREIGN) && text.parse::<AgentRef>().is_ok();
             if foreign
                 || matches!(text, "redfish" | "watchdog")
                 || (clean && text.len() > 6 && text.starts_with("fence_"))

@@ -14,7 +14,8 @@ mod reports;
 pub mod situation;
 pub mod timeline;
 
-use super::place::assign::{assign, solve};
+use super::place::assign::assign;
+use super::place::evictions::solve;
 use super::place::instances::{Unit, World};
 use super::place::links::links;
 use super::place::nodes::{Class, Unfit};
@@ -221,6 +222,8 @@ pub fn word(what: &What<'_>) -> String {
         What::NotInstalled(why) => format!("cannot run it: {why}"),
         What::FilesUnfit(why) => format!("its files cannot be used there: {why}"),
         What::AwaitsPrimary => "its copy is behind, and its `rejoin` needs a promoted one".into(),
+        What::Diverged => "its replica may have writes that the primary lacks, and waits for `hafen rejoin`".into(),
+        What::DiskBusy(busy) => busy.to_string(),
         What::CopyLacks(disk, lack) => format!("its copy of {disk} {lack}"),
         What::HasData => "has the data".into(),
         What::Capacity => "has no room".into(),
@@ -249,9 +252,13 @@ pub fn origin<'a>(spec: &'a Spec, resource: &ResourceId, what: &What<'_>) -> Opt
         What::Stickiness | What::Threshold(_) | What::Capacity | What::Moved | What::StartFailed { .. } => {
             spec.origin(Kind::Resource, resource.as_str())
         }
-        What::NotPromoted(_) | What::FilesUnfit(_) | What::AwaitsPrimary | What::CopyLacks(..) | What::HasData => {
-            spec.origin(Kind::Resource, resource.as_str())
-        }
+        What::NotPromoted(_)
+        | What::FilesUnfit(_)
+        | What::AwaitsPrimary
+        | What::Diverged
+        | What::DiskBusy(_)
+        | What::CopyLacks(..)
+        | What::HasData => spec.origin(Kind::Resource, resource.as_str()),
         What::Unfit(_) | What::Override(_) | What::NotInstalled(_) | What::Promotion(_) => None,
     }
 }

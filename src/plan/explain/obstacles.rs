@@ -9,7 +9,7 @@
 //! Deliberately absent: the choice of a node (see `assign`).
 
 use super::{by, origin};
-use crate::place::assign::solve;
+use crate::place::evictions::solve;
 use crate::place::instances::World;
 use crate::place::links::links;
 use crate::place::nodes::Unfit;
@@ -209,6 +209,14 @@ fn obstacle(world: &World<'_>, member: usize, node: usize, what: &What<'_>, of: 
             format!("{name} cannot run {resource}: {text}"),
             format!("install it there, then `hafen cleanup {resource}`"),
         ),
+        What::Diverged => (
+            format!("{resource} on {name} may have writes that the primary lacks"),
+            format!("`hafen rejoin {resource} --on {name}` drops them"),
+        ),
+        What::DiskBusy(busy @ hafen_state::BusyDisk::InUse { user, .. }) => {
+            (busy.to_string(), format!("`hafen vm reboot {user}` starts it with the disks of its document"))
+        }
+        What::DiskBusy(busy) => (busy.to_string(), "`hafen vm disk list`".to_owned()),
         What::AwaitsPrimary => {
             (format!("{resource} is behind on {name}, and no copy is promoted"), format!("`hafen why {resource}`"))
         }

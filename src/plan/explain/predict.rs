@@ -166,7 +166,12 @@ impl<'a> Dream<'a> {
         let changed = assignment.commit(&mut self.state);
         // People need not see the notices to other copies.
         let graph = order_untold(self.spec, &self.state);
-        Round { changed, waves: graph.waves(), fence: assignment.fence, awaited: assignment.awaited, graph }
+        let mut waves = graph.waves();
+        // Until a resource is probed, the plan leaves its dependants alone. The next plan may restart them.
+        if let Some(last) = waves.iter().position(|wave| wave.iter().any(|step| step.kind == StepKind::Probe)) {
+            waves.truncate(last + 1);
+        }
+        Round { changed, waves, fence: assignment.fence, awaited: assignment.awaited, graph }
     }
 
     /// Treats a step as done, whatever the plan says of it.
@@ -235,6 +240,9 @@ impl<'a> Dream<'a> {
         };
         self.state.last_epoch = claim.epoch;
         self.state.claims.insert(key.clone(), claim);
+        if let Some(guest) = self.spec.guests.all.get(&key.instance.resource) {
+            self.state.started.insert(key.instance.resource.clone(), Arc::clone(guest));
+        }
         reports::taken_over(self.spec, &mut self.state, &key);
         self.state.follow_role(self.spec, &key, ActionKind::Start);
     }

@@ -9,7 +9,7 @@
 //!
 //! Deliberately absent: the order of the actions (see `order`).
 
-use crate::place::assign::solve;
+use crate::place::evictions::solve;
 use crate::place::instances::{Live, World};
 use crate::place::links::{Link, Pair, needs};
 use crate::place::needs::position;
@@ -106,8 +106,23 @@ impl Inst<'_> {
 pub fn wants<'a>(world: &World<'a>, links: &[Link]) -> Wants<'a> {
     let mut wants = collect(world);
     judge(world, links, &mut wants);
+    note_renames(world, links, &mut wants);
     follow(world, links, &mut wants);
     wants
+}
+
+/// A renamed resource is not probed before it has stopped under its previous name. That stop is certain, so its
+/// dependants must stop first.
+fn note_renames(world: &World<'_>, links: &[Link], wants: &mut Wants<'_>) {
+    if links.is_empty() {
+        return;
+    }
+    for inst in wants.insts.iter().filter(|inst| inst.place.is_none() && inst.is_stopping()) {
+        let renamed = world.state.new_name(world.spec, &inst.id.resource);
+        if let Some(&place) = renamed.and_then(|name| world.res_ids.get(name)) {
+            wants.unknown[place] = false;
+        }
+    }
 }
 
 fn collect<'a>(world: &World<'a>) -> Wants<'a> {
@@ -254,9 +269,12 @@ fn fate<'a>(world: &World<'a>, links: &[Link], inst: &Inst<'a>, live: &Live<'a>,
     let mended = || ends_with_its_node || inst.place.is_some_and(|place| world.is_mended_around(place, live));
     let stuck = |failure: &&Failure| failure.blocked || (failure.fence && !mended());
     if let Some(failure) = claim.failure.as_ref().filter(stuck) {
-        return Fate::Stuck(Reason::FailedBlocked { what: failure.text.clone() });
+        return Fate::Stuck(world.why_blocked(failure, live.node));
     }
-    let managed = inst.place.is_none_or(|place| world.res[place].managed);
+    let managed = match inst.place {
+        Some(place) => world.res[place].managed,
+        None => !world.state.leaves_alone(world.spec, &inst.id.resource, info.id),
+    };
     if !managed || info.maintenance || inst.place.is_some_and(|place| world.maintained(place)) {
         return Fate::Stuck(Reason::Unmanaged);
     }

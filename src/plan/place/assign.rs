@@ -9,10 +9,11 @@
 //! Invariant: an assignment that differs only in its reasons is no change, so an idle cluster writes nothing to the
 //! log.
 
+use super::evictions::solve;
 use super::fencing::{FenceDecision, awaited, decide, waits_for};
 use super::instances::{Live, World};
 use super::links::{Link, links};
-use super::needs::{Firsts, enforce, facts};
+use super::needs::{Firsts, facts};
 use super::nodes::Ability;
 use super::placer::{Copy, Placer};
 use crate::Verdict;
@@ -46,13 +47,6 @@ pub fn assign_in(world: &World<'_>) -> Assignment {
     let awaited = awaited(world, &placements);
     let verdicts = verdicts(&placer, &placements);
     Assignment { placements, fence, awaited, verdicts }
-}
-
-pub fn solve<'w, 'a>(world: &'w World<'a>, links: &[Link], traced: Option<usize>) -> Placer<'w, 'a> {
-    let mut placer = Placer::new(world, traced);
-    placer.run();
-    enforce(&mut placer, links);
-    placer
 }
 
 impl Assignment {
@@ -147,6 +141,11 @@ fn verdicts(
                 let claims = world.claims_of(member, copy.number);
                 let verdict = match placements.get(&id).and_then(Option::as_ref) {
                     _ if copy.pinned => pinned_verdict(copy),
+                    // Others make room for it only after its node is proven off.
+                    None if placer.too_full.contains_key(&unit) => {
+                        let lost = claims.iter().find_map(|live| lost_verdict(world, live));
+                        lost.unwrap_or_else(|| nowhere_verdict(&copy.why, claims))
+                    }
                     None => nowhere_verdict(&copy.why, claims),
                     Some(assigned) => placed_verdict(world, assigned, claims),
                 };
@@ -156,7 +155,9 @@ fn verdicts(
     }
     for live in &world.removed {
         let lost = lost_verdict(world, live);
-        verdicts.insert(live.key.instance.clone(), lost.unwrap_or(Verdict::Act));
+        let is_left_alone = world.state.leaves_alone(world.spec, &live.key.instance.resource, &live.key.node);
+        let verdict = if is_left_alone { Verdict::Blocked(Reason::Unmanaged) } else { Verdict::Act };
+        verdicts.insert(live.key.instance.clone(), lost.unwrap_or(verdict));
     }
     verdicts
 }

@@ -77,6 +77,14 @@ impl Placer<'_, '_> {
         let settled = self.settled[unit].clone();
         let copies = self.fill(clone, (own, scores), slots, unpinned, copies);
         self.settled[unit] = settled;
+        if self.world.uses_capacity {
+            let mut without_copy = limits;
+            for node in copies.iter().filter_map(|copy| copy.node) {
+                without_copy[node] = Score::NEVER;
+            }
+            let placed = copies.iter().filter(|copy| copy.node.is_some()).count();
+            self.note_too_full(unit, &without_copy, placed < self.world.clones[clone].max);
+        }
         copies
     }
 

@@ -442,6 +442,12 @@ impl<'a> World<'a> {
         }
     }
 
+    /// The priority of a resource. A group is placed as one, so its first member's priority counts for all members.
+    pub fn priority(&self, place: usize) -> i32 {
+        let first = self.res[place].group.and_then(|group| self.first_of(group));
+        self.res[first.unwrap_or(place)].spec.priority
+    }
+
     /// A node's label as rules and colocations see it. An attribute set by an agent overrides the label in the node's
     /// document.
     pub fn label(&self, node: usize, name: &str) -> Option<&'a str> {

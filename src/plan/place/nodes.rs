@@ -12,7 +12,7 @@ use super::instances::World;
 use super::score::has_alternative_to;
 use crate::pacemaker::remote::Reach;
 use hafen_model::{DeviceId, FenceWhen, Node, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec};
-use hafen_state::{Membership, NodeState, Override, OverrideKind, Scope, State};
+use hafen_state::{Failure, Membership, NodeState, Override, OverrideKind, Scope, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub struct NodeInfo<'a> {
@@ -232,12 +232,26 @@ pub fn doom(world: &mut World<'_>) {
         }
         let heard = info.class == Class::Online;
         let others = online > usize::from(heard);
-        let failed = failed.remove(&place).filter(|_| heard);
+        let failed = failed.remove(&place).filter(|_| heard && world.state.may_fence_for_failure(info.id));
         let alone = || (heard && fences_itself).then(|| "no quorum".to_owned());
         if let Some(why) = asked.remove(info.id).or(failed).filter(|_| others || always).or_else(alone) {
             info.doomed = Some(why);
             info.unfit.get_or_insert(Unfit::Doomed);
         }
+    }
+}
+
+impl World<'_> {
+    /// Why a claim with this failure waits for an operator.
+    pub fn why_blocked(&self, failure: &Failure, node: usize) -> Reason {
+        let name = self.nodes[node].id;
+        if failure.fence && !self.state.may_fence_for_failure(name) {
+            let text = failure.text.trim_end_matches([':', ' ']);
+            return Reason::FailedBlocked {
+                what: format!("{text}; {name} is not fenced, because the quorum needs it"),
+            };
+        }
+        Reason::FailedBlocked { what: failure.text.clone() }
     }
 }
 

@@ -169,7 +169,7 @@ impl Placer<'_, '_> {
         let resets = self.world.is_mended_around(place, live);
         let why = match (&live.claim.failure, &info.ability) {
             (Some(failure), _) if failure.blocked || (failure.fence && !info.unclean() && !resets) => {
-                Reason::FailedBlocked { what: failure.text.clone() }
+                self.world.why_blocked(failure, live.node)
             }
             (_, Ability::Impossible(why)) if info.unclean() => {
                 Reason::NotProvenOff { node: info.id.clone(), why: why.clone() }

@@ -16,6 +16,7 @@
 //! `explain`).
 
 use super::instances::{Unit, World};
+use super::reservations::{Amounts, Reservations, add_amounts};
 use super::score::{Base, What, base};
 use super::ties::Tie;
 use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score, Scoring};
@@ -121,7 +122,10 @@ pub struct Placer<'w, 'a> {
     pub settled: Vec<Vec<Score>>,
     /// How many instances each node has got so far.
     pub load: Vec<u32>,
-    pub used: Vec<BTreeMap<&'a str, i64>>,
+    pub used: Vec<Amounts<'a>>,
+    pub reserved: Reservations<'a>,
+    /// The units with an instance that has no node, and the nodes that would take it if they had room.
+    pub too_full: BTreeMap<usize, Vec<usize>>,
     /// The emptiest node, if no node has room for a unit together with everything that must run with it.
     pub roomy: Option<usize>,
     /// Set only for `explain`.
@@ -169,6 +173,8 @@ impl<'w, 'a> Placer<'w, 'a> {
             settled: vec![Vec::new(); units],
             load: vec![0; world.nodes.len()],
             used: vec![BTreeMap::new(); world.nodes.len()],
+            reserved: Reservations::default(),
+            too_full: BTreeMap::new(),
             roomy: None,
             trace: traced.map(Trace::new),
         }
@@ -195,7 +201,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         }
         order.sort_by_cached_key(|unit| {
             let lead = self.lead(*unit);
-            (std::cmp::Reverse(lead.map(|lead| priority(world, lead))), self.size(*unit), world.rank(*unit), lead)
+            (std::cmp::Reverse(lead.map(|lead| world.priority(lead))), self.size(*unit), world.rank(*unit), lead)
         });
         let mut begun = vec![false; world.units.len()];
         let mut stack = Vec::new();
@@ -208,6 +214,7 @@ impl<'w, 'a> Placer<'w, 'a> {
                     _ if self.placed[top].is_some() => _ = stack.pop(),
                     Some(primary) => stack.push(primary),
                     None => {
+                        self.reserved.release(world, top);
                         let copies = match world.units[top] {
                             Unit::Plain(place) => vec![self.place_plain(top, place)],
                             Unit::Clone(clone) => self.place_clone(top, clone),
@@ -321,6 +328,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         if self.world.uses_capacity && matches!(self.world.units[unit], Unit::Plain(_)) {
             let (parts, roomy) = self.room(unit, &scores);
             self.note(unit, &parts, &What::Capacity);
+            self.note_too_full(unit, &scores, !self.any_node(&add(&scores, &parts)));
             (scores, self.roomy) = (add(&scores, &parts), roomy);
         }
         #[cfg(test)]
@@ -624,10 +632,7 @@ impl<'w, 'a> Placer<'w, 'a> {
 
     pub fn take(&mut self, place: usize, node: usize) {
         self.load[node] += 1;
-        for (what, amount) in &self.world.res[place].spec.utilization {
-            let used = self.used[node].entry(what).or_default();
-            *used = used.saturating_add(*amount);
-        }
+        add_amounts(&mut self.used[node], self.world.utilization(place));
     }
 
     /// Whether the dependant's preferences count for its primary. They do not if the colocation only concerns the
@@ -734,12 +739,6 @@ fn kinds_and_names<'a>(world: &World<'a>, tie: &Tie<'_>) -> [(u8, &'a str); 2] {
         Some((dependant, primary)) => [dependant, primary].map(kind),
         None => [tie.dependant, tie.primary].map(implied),
     }
-}
-
-/// The priority of a resource. A group is placed as one, so its first member's priority counts for all members.
-fn priority(world: &World<'_>, place: usize) -> i32 {
-    let first = world.res[place].group.and_then(|group| world.first_of(group));
-    world.res[first.unwrap_or(place)].spec.priority
 }
 
 pub fn is_mandatory(score: Score) -> bool {

@@ -86,6 +86,8 @@ pub fn why_leaves(world: &World<'_>, place: usize, from: usize) -> Reason {
             | What::NotInstalled(_)
             | What::FilesUnfit(_)
             | What::AwaitsPrimary
+            | What::Diverged
+            | What::DiskBusy(_)
             | What::CopyLacks(..)
             | What::HasData
             | What::Capacity

@@ -7,11 +7,12 @@
 //! negative sum is never promoted, so without any score no copy is. The others are ranked by this sum plus the score of
 //! their node; then copies that are promoted already come first, then lower numbers.
 
-use super::instances::{Unit, World};
+use super::instances::{Live, Unit, World};
 use super::placer::{Copy, Heard, Placer, add, difference, factor};
 use super::score::What;
 use super::ties::Tie;
 use hafen_model::{BundlePart, NodeId, QuorumLoss, Role, Score, ScoresOf, Scoring, Strength, TargetRole};
+use hafen_state::{OverrideKind, Phase};
 use std::collections::BTreeMap;
 
 impl<'a> Placer<'_, 'a> {
@@ -160,11 +161,28 @@ impl<'a> Placer<'_, 'a> {
             () if members.iter().any(|member| demoted(*member)) => Some("it failed there (onFail: Demote)"),
             () if lost => Some("the quorum is lost (quorumLoss: Demote)"),
             () if self.world.clones[clone].ticketless => Some("its ticket is not held"),
+            () if self.role_awaits_other(clone, node) => {
+                Some("an operator has moved it to a node where it is starting")
+            }
             () if copy.running < members.len() => Some("not all of its members run there"),
             () => members.iter().find_map(|member| {
                 self.world.state.behind(self.world.spec, self.world.res[*member].id, self.world.nodes[node].id)
             }),
         }
+    }
+
+    /// Whether nothing is promoted, and the copy that an operator's move names is still starting on another node.
+    /// Otherwise the copy that starts first would get the role.
+    fn role_awaits_other(&self, clone: usize, node: usize) -> bool {
+        let world = self.world;
+        let Some(lead) = world.clones[clone].members.first().map(|lead| &world.res[*lead]) else { return false };
+        let moved_to = lead.overrides.iter().find_map(|o| match &o.kind {
+            OverrideKind::Move { to } => world.node_ids.get(to).copied(),
+            _ => None,
+        });
+        let Some(to) = moved_to.filter(|to| *to != node && world.nodes[*to].fit()) else { return false };
+        let is_starting = |live: &Live<'_>| live.node == to && live.claim.phase == Phase::Starting && !live.settling();
+        lead.claims.iter().any(is_starting) && !lead.claims.iter().any(|live| live.claim.may_be_promoted())
     }
 
     fn promotion_attribute_names(&self, clone: usize) -> String {

@@ -9,9 +9,10 @@
 //! Without capacities and strategies this module has no effect.
 
 use super::placer::{Heard, Placer, add, factor as factor_of};
+use super::reservations::{Amounts, add_amounts};
 use super::score::{What, parts};
 use hafen_model::{Placement, Score, Scoring};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 impl<'a> Placer<'_, 'a> {
     /// Sort key for units where capacity decides. Empty with `Spread`.
@@ -95,18 +96,32 @@ impl<'a> Placer<'_, 'a> {
     ///
     /// If that excludes every node, only the unit itself needs room, and the emptiest node is returned too.
     pub fn room(&self, unit: usize, scores: &[Score]) -> (Vec<Score>, Option<usize>) {
-        let room = |demand: &BTreeMap<&'a str, i64>| -> Vec<Score> {
-            let full = |node| if self.fits(demand, node) { Score::ZERO } else { Score::NEVER };
-            (0..scores.len()).map(full).collect()
-        };
-        let parts = room(&self.demand(unit, true));
+        let together = self.together(unit, true);
+        let parts = self.full_nodes(&self.demand(unit, true), &together);
         if self.any_node(&add(scores, &parts)) {
             return (parts, None);
         }
-        let parts = room(&self.demand(unit, false));
+        let parts = self.full_nodes(&self.demand(unit, false), &[]);
         let may = |node: &usize| self.world.nodes[*node].fit() && self.world.admits(scores[*node]);
         let uses = !self.demand(unit, true).is_empty();
         (parts, (0..scores.len()).filter(may).min_by_key(|node| self.fuller(*node)).filter(|_| uses))
+    }
+
+    /// Excludes the nodes without room for `demand`, which includes what the units in `own` have reserved.
+    fn full_nodes(&self, demand: &Amounts<'a>, own: &[usize]) -> Vec<Score> {
+        let own = self.reserved.of_units(self.world, own);
+        let nodes = 0..self.world.nodes.len();
+        nodes.map(|node| if self.fits(demand, node, own.get(&node)) { Score::ZERO } else { Score::NEVER }).collect()
+    }
+
+    /// Records whether an instance of a unit lacks room. `scores`: the unit's scores without regard to capacity.
+    pub fn note_too_full(&mut self, unit: usize, scores: &[Score], lacks_room: bool) {
+        self.too_full.remove(&unit);
+        if lacks_room && self.any_node(scores) {
+            let world = self.world;
+            let nodes = (0..scores.len()).filter(|node| world.nodes[*node].fit() && world.admits(scores[*node]));
+            self.too_full.insert(unit, nodes.collect());
+        }
     }
 
     /// How many nodes have more room than this one. 0 means that it is the emptiest.
@@ -117,9 +132,8 @@ impl<'a> Placer<'_, 'a> {
 
     /// Whether a node has room for one more resource.
     pub fn has_room(&self, place: usize, node: usize) -> bool {
-        let demand: BTreeMap<&'a str, i64> =
-            self.world.res[place].spec.utilization.iter().map(|(what, amount)| (what.as_str(), *amount)).collect();
-        self.fits(&demand, node)
+        let demand: Amounts<'a> = self.world.utilization(place).collect();
+        self.fits(&demand, node, None)
     }
 
     /// For how many kinds of capacity node `a` has more left than node `b`.
@@ -135,40 +149,46 @@ impl<'a> Placer<'_, 'a> {
 
     /// How much capacity the first member of a unit needs. With `together`: the whole unit, and everything that must
     /// run with it and is not placed yet.
-    fn demand(&self, unit: usize, together: bool) -> BTreeMap<&'a str, i64> {
+    fn demand(&self, unit: usize, together: bool) -> Amounts<'a> {
         let world = self.world;
+        let mut demand = Amounts::new();
         if !world.uses_capacity {
-            return BTreeMap::new();
+            return demand;
         }
+        let units = if together { self.together(unit, true) } else { vec![unit] };
+        let members = units.into_iter().flat_map(|unit| world.members_of_unit(unit));
+        for member in members.take(if together { usize::MAX } else { 1 }) {
+            add_amounts(&mut demand, world.utilization(member));
+        }
+        demand
+    }
+
+    /// A unit, and all units that must run with it. With `only_unplaced`: as far as those are not placed yet.
+    pub fn together(&self, unit: usize, only_unplaced: bool) -> Vec<usize> {
         let mut units = vec![unit];
         let mut known = BTreeSet::from([unit]);
         let mut next = 0;
-        while let Some(&unit) = units.get(next).filter(|_| together) {
+        while let Some(&unit) = units.get(next) {
             let ties = self.with[unit].iter().chain(&self.dependants[unit]).map(|tie| self.ties[*tie]);
             for tie in ties.filter(|tie| tie.score.is_infinite()) {
                 let other = if tie.dependant == unit { tie.primary } else { tie.dependant };
-                if self.placed[other].is_none() && known.insert(other) {
+                if (!only_unplaced || self.placed[other].is_none()) && known.insert(other) {
                     units.push(other);
                 }
             }
             next += 1;
         }
-        let mut demand: BTreeMap<&'a str, i64> = BTreeMap::new();
-        let members = units.into_iter().flat_map(|unit| world.members_of_unit(unit));
-        for member in members.take(if together { usize::MAX } else { 1 }) {
-            for (what, amount) in &world.res[member].spec.utilization {
-                let sum = demand.entry(what).or_default();
-                *sum = sum.saturating_add(*amount);
-            }
-        }
-        demand
+        units
     }
 
-    fn fits(&self, demand: &BTreeMap<&'a str, i64>, node: usize) -> bool {
+    /// Whether a node has room for `demand`, if `freed` is added to what is neither used nor reserved.
+    pub fn fits(&self, demand: &Amounts<'a>, node: usize, freed: Option<&Amounts<'a>>) -> bool {
         let capacity = self.world.nodes[node].document.map(|document| &document.capacity);
         demand.iter().all(|(what, amount)| {
             let all = capacity.and_then(|capacity| capacity.get(*what)).copied().unwrap_or(0);
-            *amount <= all.saturating_sub(self.used[node].get(what).copied().unwrap_or(0))
+            let taken = self.used[node].get(what).copied().unwrap_or(0).saturating_add(self.reserved.on(node, what));
+            let freed = freed.and_then(|freed| freed.get(what)).copied().unwrap_or(0);
+            *amount <= all.saturating_sub(taken).saturating_add(freed)
         })
     }
 }

@@ -33,6 +33,9 @@ pub enum What<'a> {
     FilesUnfit(&'a str),
     /// The copy must run `rejoin`, and no copy is promoted.
     AwaitsPrimary,
+    /// The replica may have writes that the primary lacks, and waits for an operator.
+    Diverged,
+    DiskBusy(hafen_state::BusyDisk<'a>),
     /// The copy of this disk of a guest cannot be used, and why.
     CopyLacks(&'a DiskId, &'static str),
     /// The promotion score that hafen gives.

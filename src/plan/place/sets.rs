@@ -3,7 +3,7 @@
 use super::instances::{Live, World};
 use super::score::What;
 use hafen_model::{Fitness, NodeId, Reason, ResourceId, Role, Score, Scoring, Spec};
-use hafen_state::{Phase, State};
+use hafen_state::{BusyDisk, Phase, State};
 
 /// The promotion scores of the last primary and of a copy that has caught up. A Location with the usual weight of 100
 /// outweighs the difference and brings the role back; a small weight only names the first primary.
@@ -47,6 +47,18 @@ impl<'a> World<'a> {
         res.set.is_some_and(|set| self.state.owes_rejoin(set, res.id, node))
     }
 
+    /// How much of each kind of capacity a resource needs. A guest keeps the memory with which it was started.
+    pub fn utilization(&self, place: usize) -> impl Iterator<Item = (&'a str, i64)> + use<'a> {
+        let res = &self.res[place];
+        let goes_on = || res.claims.iter().any(|live| !live.settling() && !self.nodes[live.node].unclean());
+        let memory = match self.state.started.get(res.id).zip(self.spec.guests.all.get(res.id)) {
+            Some((started, wanted)) if goes_on() => started.memory.0 as i64 - wanted.memory.0 as i64,
+            Some(_) | None => 0,
+        };
+        let amounts = res.spec.utilization.iter();
+        amounts.map(move |(what, amount)| (what.as_str(), if what == "memory" { amount + memory } else { *amount }))
+    }
+
     /// None: nothing says that the copy on this node has the data.
     pub fn own_promotion_score(&self, place: usize, node: usize) -> Option<Score> {
         let (res, name) = (&self.res[place], self.nodes[node].id);
@@ -68,6 +80,12 @@ impl<'a> World<'a> {
         if res.set.is_none() {
             return;
         }
+        // A guest that has left git is about to let go of its disks.
+        let lasts = |busy: &BusyDisk<'_>| match busy {
+            BusyDisk::InUse { user, .. } => self.res_ids.contains_key(user),
+            BusyDisk::BeingDestroyed(_) => true,
+        };
+        let busy = self.state.busy_disk(self.spec, res.id).filter(lasts);
         for (node, info) in self.nodes.iter().enumerate() {
             let claim = res.claims.iter().find(|live| live.node == node).map(|live| live.claim);
             // `rejoin` may throw data away, so it never runs without a primary to get them from.
@@ -76,6 +94,12 @@ impl<'a> World<'a> {
                 && self.state.serving(res.id).is_none()
             {
                 sink(node, Score::NEVER, What::AwaitsPrimary);
+            }
+            if self.state.has_diverged(self.spec, res.id, info.id) {
+                sink(node, Score::NEVER, What::Diverged);
+            }
+            if let Some(busy) = busy.filter(|_| claim.is_none()) {
+                sink(node, Score::NEVER, What::DiskBusy(busy));
             }
             let pairs =
                 self.spec.guests.all.get(res.id).filter(|_| claim.is_none()).into_iter().flat_map(|it| it.pairs());

@@ -4,7 +4,9 @@
 //! its end.
 
 mod answers;
+mod capacity;
 mod copies;
+mod gate;
 mod ordering;
 mod pacemaker;
 mod placement;

@@ -76,3 +76,14 @@ fn what_git_no_longer_names_stops_in_the_reverse_of_its_start() {
     w.spec.resources.clear();
     assert_eq!(w.steps(), "!Stop db@n1, Stop fs@n1");
 }
+
+#[test]
+fn what_needs_a_renamed_resource_stops_before_it() {
+    let mut w = two();
+    w.resources(&["fs", "db"]).runs(&["fs@n1", "db@n1"]);
+    w.state.claims.get_mut(&key("db@n1")).unwrap().after = [id("fs")].into();
+    let renamed = w.spec.resources.remove("fs").unwrap();
+    w.spec.resources.insert("data".into(), renamed);
+    w.group("g", &["data", "db"]);
+    assert!(w.play().starts_with("Stop db@n1, Stop fs@n1"), "{}", w.play());
+}

@@ -53,6 +53,8 @@ impl Node {
             if self.take_unrun(key, claim, (op.kind, op.timeout), outcome) == Verdict::Again {
                 if op.kind == ActionKind::Monitor {
                     self.monitor_later(key);
+                    // The primary may well go on taking writes.
+                    return self.settles_doubt(key, op.began).then(|| self.report_of(ended));
                 }
                 return None;
             }
@@ -67,7 +69,7 @@ impl Node {
             ActionKind::Probe => self.end_probe(ended),
             ActionKind::Monitor => {
                 let expected = self.end_monitor(key, claim, outcome.reading());
-                (!expected).then(|| self.report_of(ended))
+                (!expected || self.settles_doubt(key, op.began)).then(|| self.report_of(ended))
             }
             ActionKind::Notify => self.answer_notice(ended),
             ActionKind::Start if claim.phase == Phase::Running => {

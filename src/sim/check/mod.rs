@@ -9,7 +9,9 @@ mod acknowledged;
 mod burnt;
 mod claims;
 mod clock;
+mod commits;
 mod evidence;
+mod failed_stops;
 mod fixpoint;
 mod harmless;
 mod leader;
@@ -66,8 +68,12 @@ pub enum Invariant {
     Suspicion,
     /// A healthy host is never fenced only because an action or a query could not be carried out.
     Harmless,
-    /// No unchecked file lies on a disk, and no copy is promoted before it has caught up.
+    /// No unchecked file lies on a disk, and a service is stopped with its files in place.
     Files,
+    /// Only a current replica is promoted, and no `rejoin` drops writes that an operator has not given up.
+    Data,
+    /// A commit takes no service out of a maintenance or a stop.
+    Identity,
     /// A guest runs once, with all acknowledged writes, on a disk that was made once. DRBD has two primaries only in a move.
     Guests,
     /// Without a quorum, a node begins nothing new, and stops in time the services that need a quorum.
@@ -125,6 +131,8 @@ pub struct Checks {
     /// Things whose stop, demotion or probe was made to fail on a host. Nobody can promise when such a thing is stopped
     /// there.
     pub troubled: BTreeSet<(usize, Thing)>,
+    /// The boot that was last fenced for a failed stop of each resource.
+    fenced_for_stop: BTreeMap<ResourceId, (NodeId, BootId)>,
 }
 
 impl Checks {
@@ -227,6 +235,8 @@ impl Sim {
         self.check_release(&act);
         self.check_pinned(&act);
         self.check_quorum_act(&act);
+        self.check_data(host, request);
+        self.check_stop_files(host, request);
         if !act.isolated {
             self.check_told(&act);
         }
@@ -276,5 +286,11 @@ impl Sim {
         self.check_harmless(&before, state);
         self.check_orders(&before, entry, answers);
         self.check_failed_moves(&before, state, entry, answers);
+        self.check_overrides_follow(&before, state);
+        for (command, _) in entry.commands.iter().zip(answers).filter(|(_, answer)| answer.is_ok()) {
+            self.check_judgement(&before, command);
+            self.check_failed_stops(&before, command);
+            self.note_data_decision(command);
+        }
     }
 }

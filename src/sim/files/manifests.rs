@@ -85,6 +85,10 @@ pub fn renew(spec: &mut Spec) {
     }
 }
 
+pub fn has_templates(spec: &Spec) -> bool {
+    spec.files.templates.contains_key(EDITION)
+}
+
 pub fn is_bad(spec: &Spec) -> bool {
     spec.files.templates.get(EDITION).is_some_and(|text| text.contains(FAILS_CHECK) || text.contains(FAILS_READER))
 }

@@ -6,13 +6,13 @@ mod tests;
 
 pub use manifests::{add, edit, faults, renew};
 
-use super::agents::{Doing, Mode, thing_at, thing_of};
+use super::agents::{Doing, Mode, thing_at};
 use super::check::Invariant;
 use super::faults::Fault;
 use super::world::{Sim, What};
 use hafen_files::memory::{FAILS_CHECK, FAILS_READER, Memory};
 use hafen_files::{DIED_ON_TRIAL, Job, Keeper, Laid};
-use hafen_model::{ActionKind, AgentRequest, LogIndex, ResourceId, SetId};
+use hafen_model::{ActionKind, AgentRequest, ResourceId, SetId};
 use hafen_reconcile::Event;
 use hafen_state::FitRecord;
 use std::collections::BTreeMap;
@@ -26,8 +26,6 @@ pub struct Disk {
     pub cuts_power: bool,
     /// What each service read last.
     pub read: BTreeMap<ResourceId, String>,
-    /// The promotion with which the data of each copy has caught up.
-    caught_up: BTreeMap<ResourceId, LogIndex>,
 }
 
 /// The folder of the files of a set.
@@ -67,7 +65,6 @@ impl Sim {
     pub fn lay_files(&mut self, host: usize, request: &AgentRequest, mode: &mut Mode) -> Result<Option<Laid>, ()> {
         let Some(with) = &request.files else { return Ok(None) };
         let (resource, id) = (&request.instance.resource, SetId::from(&request.instance.resource));
-        self.check_caught_up(host, request);
         let runs = self.hosts[host].services.contains_key(&thing_at(&request.instance, &request.definition));
         let reads = request.kind != ActionKind::Start || !runs;
         let laid = self.on_disk(host, |memory| {
@@ -97,39 +94,6 @@ impl Sim {
         self.on_disk(host, |memory| Keeper::open(memory, id)?.took_over(laid, with.role));
     }
 
-    /// A copy catches up whenever it can reach the promoted one.
-    pub fn ask_copy(&mut self, host: usize, life: u64, resource: ResourceId) {
-        let state = self.newest();
-        let thing =
-            state.current_definition(&resource).map(|(_, definition)| thing_of(&resource, &definition.resource));
-        let reached = state.primaries.get(&resource).filter(|primary| {
-            let (Some(other), Some(thing)) = (primary.node.as_ref().map(|node| self.host_of(node)), &thing) else {
-                return false;
-            };
-            self.hosts[other].services.get(thing).is_some_and(|service| service.promoted) && self.linked(other, host)
-        });
-        let since = reached.map(|primary| primary.since);
-        self.hosts[host].disk.caught_up.extend(since.map(|since| (resource.clone(), since)));
-        let delay = self.rng.range(10, 1_200);
-        self.at(
-            delay,
-            What::Tell { host, life, event: Box::new(Event::CopyAnswered { resource, answer: Some(since.is_some()) }) },
-        );
-    }
-
-    fn check_caught_up(&mut self, host: usize, request: &AgentRequest) {
-        let (resource, machine) = (&request.instance.resource, &self.hosts[host]);
-        let Some(primary) = self.newest().primaries.get(resource) else { return };
-        let has_data = primary.node.as_ref() == Some(&machine.name)
-            || machine.disk.caught_up.get(resource) == Some(&primary.since);
-        if request.kind == ActionKind::Promote && !has_data && !machine.is_excused() {
-            self.violated(
-                Invariant::Files,
-                format!("{resource} is promoted on n{}, which has not caught up", host + 1),
-            );
-        }
-    }
-
     /// Ends the faults of all disks, and mends a bad template.
     pub fn heal_files(&mut self) {
         for host in &mut self.hosts {
@@ -144,7 +108,7 @@ impl Sim {
     /// Why a disk or a service does not have the files of the target. None: all have them.
     pub fn unsettled_files(&self) -> Option<String> {
         let state = self.newest();
-        let spec = state.spec().filter(|spec| !spec.files.is_empty() && !manifests::is_bad(spec))?;
+        let spec = state.spec().filter(|spec| manifests::has_templates(spec) && !manifests::is_bad(spec))?;
         // A crash during a trial is blamed on the files, and only an operator or a commit ends that.
         let blames = |record: &FitRecord| record.fit.is == hafen_model::Fitness::Refused(DIED_ON_TRIAL.into());
         if state.fits.values().flat_map(BTreeMap::values).any(blames) {

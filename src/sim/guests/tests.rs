@@ -4,7 +4,8 @@ use super::schedule::cluster;
 use super::*;
 use crate::faults::Fault;
 use crate::{Schedule, run};
-use hafen_state::{Command, DiskCommand, DiskOrder};
+use hafen_model::guest::Size;
+use hafen_state::{Command, DiskCommand, DiskOrder, OverrideKind, Scope};
 
 /// A cluster whose guest runs on n1, with both copies in sync.
 fn running(pair: bool) -> Sim {
@@ -110,3 +111,26 @@ fn a_replaced_or_restored_host_gets_its_copy_anew() {
         until(&mut sim, |sim| runs_on(sim) == Some(0));
     }
 }
+
+#[test]
+fn a_disk_that_is_adopted_after_a_failed_fill_is_kept() {
+    const OWN_SIZE: Size = Size(99);
+    let (spec, levels) = (cluster(false, true), BTreeMap::new());
+    let mut sim = Sim::new(&Schedule { seed: 1, cluster: 1, early: false, spec, levels, faults: Vec::new() });
+    until(&mut sim, |sim| sim.guests.shared.is_some());
+    sim.now_happens(Fault::Wish { scope: Scope::Cluster, kind: OverrideKind::Maintenance, ms: 5_000 });
+    let filling = sim.host_of(&sim.newest().claims.keys().next().unwrap().node.clone());
+    lose(&mut sim, filling);
+    // An operator copies a disk over the unfinished one, which leaves the mark of the attempt in place.
+    sim.guests.shared.as_mut().unwrap().size = OWN_SIZE;
+    let order = DiskCommand::Order { disk: disk(), by: "ann".into(), order: DiskOrder::Adopt };
+    until(&mut sim, |sim| sim.operator(vec![Command::Disk(order.clone())]));
+    until(&mut sim, |sim| runs_on(sim).is_some());
+    assert_eq!(sim.guests.shared.as_ref().unwrap().size, OWN_SIZE);
+}
+
+hafen_model::found_by!(
+    planted_adopted_disk_remade,
+    AdoptedDiskRemade,
+    a_disk_that_is_adopted_after_a_failed_fill_is_kept
+);

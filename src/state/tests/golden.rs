@@ -87,7 +87,8 @@ fn check(format: u8, (entry, state): (Entry, State), stored: &str) {
     }
     let mut lines = stored.lines();
     let (stored_entry, stored_state) = (bytes(lines.next().unwrap()), bytes(lines.next().unwrap()));
-    assert_eq!((stored_entry[0], stored_state[0]), (format, format));
+    // Format 4 adds only commands and sections.
+    assert_eq!((stored_entry[0], stored_state[0]), (format, format.min(3)));
     assert_eq!(decode_entry(&stored_entry).unwrap(), entry, "{CHANGED}");
     assert_eq!(decode(&stored_state).unwrap(), state, "{CHANGED}");
     assert_eq!(encode(&state), stored_state);
@@ -126,11 +127,31 @@ fn sample_3() -> (Entry, State) {
     (entry, case.state)
 }
 
+/// An entry and a state that use what feature level 4 added.
+fn sample_4() -> (Entry, State) {
+    let mut case = super::replicas::replicated();
+    case.answer(false);
+    case.monitor_primary();
+    case.lose("n1");
+    case.ok(super::replicas::accept_loss());
+    case.state.fenced_for_stop.insert("db".into(), "n1".into());
+    case.state.rollout.taken_over.insert("web".into());
+    let (leader, revision) = (case.leader(), Revision::from("2"));
+    let commands = vec![
+        super::replicas::accept_loss(),
+        Command::AllowRejoin { resource: "drbd".into(), node: "n1".into(), by: "ann".into() },
+        Command::TargetRan { leader: leader.clone(), revision: revision.clone() },
+        Command::RollbackRefused { leader, revision, why: "db is down".into(), refusal: "it stops web".into() },
+    ];
+    (Entry { at_ms: 79, commands }, case.state)
+}
+
 #[test]
 fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check(1, sample(), include_str!("format1.hex"));
     check(2, sample_2(), include_str!("format2.hex"));
     check(3, sample_3(), include_str!("format3.hex"));
+    check(4, sample_4(), include_str!("format4.hex"));
 }
 
 #[test]

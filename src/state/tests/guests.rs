@@ -130,3 +130,28 @@ fn a_commit_that_would_restart_a_guest_is_refused() {
     };
     assert!(harm(&replace).contains("would be restarted"));
 }
+
+#[test]
+fn doubting_one_copy_never_proves_the_other_one_current() {
+    let mut case = running();
+    says(&mut case, "n1", DiskReport::Made(Size(8))).unwrap();
+    // What n1 wrote while n2 was off is not in the log of n2.
+    let (off, by) = (vec!["n1".into(), "n3".into()], "ann".into());
+    case.ok(Command::Recover { node: "n2".into(), generation: 1, off, by, reason: "a fire".into() });
+    case.assign("vm@n2", Role::Started);
+    assert!(case.claim("vm@n2").is_err());
+    assert!(!case.state.disks["root"].is_peer_behind(&"n2".into()), "n1 must not be overwritten");
+    orders(&mut case, DiskOrder::Accept("n2".into())).unwrap();
+    assert_eq!(case.state.disks["root"].lack(&"n2".into()), None);
+}
+
+#[test]
+fn a_disk_that_another_resource_uses_by_its_path_is_not_destroyed() {
+    let mut case = running();
+    says(&mut case, "n1", DiskReport::Made(Size(8))).unwrap();
+    case.stop("vm@n1");
+    remove(&mut case.world.spec, "vm");
+    case.world.resource("db").params.insert("device".into(), pair("vg0").source(&"root".into()));
+    case.push("3");
+    assert!(orders(&mut case, DiskOrder::Destroy).unwrap_err().to_string().starts_with("db uses /dev/"));
+}

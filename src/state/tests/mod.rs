@@ -1,6 +1,6 @@
 //! Tests of this module. `claims`, `members`, `fencing`, `target`, `rollout`, `notices`, `reload`, `watchdog`, `outbox`,
-//! `alarms` and `migration` test one topic each, `properties` tests the invariants with random commands, and `golden`
-//! tests the stored formats.
+//! `alarms`, `replicas` and `migration` test one topic each, `properties` tests the invariants with random commands, and
+//! `golden` tests the stored formats.
 
 mod alarms;
 mod attributes;
@@ -14,6 +14,7 @@ mod notices;
 mod outbox;
 mod properties;
 mod reload;
+mod replicas;
 mod rollout;
 mod target;
 mod watchdog;

@@ -44,6 +44,7 @@ impl Case {
 fn what_is_not_confirmed_in_time_is_returned_from_and_main_stays() {
     let mut case = tried(ConfirmedBy::Health);
     assert!(matches!(case.ask(case.overdue("2")), Err(Refusal::NotAllowed { .. })), "it has time left");
+    case.tick(0);
     assert_eq!(case.state.next_expiry_ms(), case.state.rollout.until_ms());
     case.time_passes(DEADLINE);
     let other = Command::Overdue { leader: incarnation("n2", 1, 1), revision: revision("2"), why: String::new() };
@@ -111,6 +112,7 @@ fn one_return_never_leads_to_another() {
 fn a_return_that_is_bad_as_well_raises_an_alarm_and_stays() {
     let mut case = tried(ConfirmedBy::Operator);
     case.ok(case.confirm("2"));
+    case.ok(Command::TargetRan { leader: case.leader(), revision: revision("2") });
     case.world.resource("db").priority = 8;
     case.push("3");
     case.time_passes(DEADLINE);
@@ -208,4 +210,27 @@ fn the_deadline_counts_from_the_push_and_not_from_the_last_tick() {
     case.state.apply(index, &Entry { at_ms: now + late, commands });
     assert_eq!(case.followed(), "3");
     assert_eq!(case.state.rollout.until_ms(), Some(now + late + DEADLINE.as_millis() as u64));
+}
+
+#[test]
+fn a_push_through_a_node_with_a_wrong_clock_changes_no_deadline() {
+    const MONTH_MS: u64 = 30 * 24 * 3_600_000;
+    let mut case = tried(ConfirmedBy::Health);
+    case.world.resource("db").priority = 8;
+    let (spec, chunks) = spec_to_chunks(&case.world.spec);
+    let chunk = |(number, bytes)| Command::SpecChunk { digest: spec, number, total: chunks.len() as u32, bytes };
+    let mut commands: Vec<Command> = (0..).zip(chunks.clone()).map(chunk).collect();
+    commands.push(Command::SetTarget { revision: revision("3"), parent: Some(revision("2")), spec, by: "b".into() });
+    case.state.apply(LogIndex(case.state.index.0 + 1), &Entry { at_ms: case.state.now_ms + MONTH_MS, commands });
+    case.tick(0);
+    assert_eq!(case.state.rollout.until_ms(), Some(case.state.now_ms + DEADLINE.as_millis() as u64));
+}
+
+#[test]
+fn a_confirmed_commit_that_never_ran_is_not_the_last_good_one() {
+    let mut case = tried(ConfirmedBy::Operator);
+    case.ok(case.confirm("2"));
+    case.world.resource("db").priority = 8;
+    case.push("3");
+    assert_eq!(case.state.last_good.as_ref().unwrap().revision.as_str(), "1");
 }

@@ -2,7 +2,7 @@
 
 use hafen_harness::checks::{etc, has, until};
 use hafen_harness::cluster::{Cluster, deploy, with_systemd};
-use hafen_harness::manifests::{Manifests, edit};
+use hafen_harness::manifests::{Manifests, document, edit};
 
 fn manifests(word: &str) -> Manifests {
     let app = include_str!("manifests/app.yaml").replace("first", word);
@@ -93,6 +93,14 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     node.off();
     node.on();
     agree(&cluster, "dark");
+
+    // /lib is a link to /usr/lib, so both paths are one file.
+    for path in ["/lib/app.conf", "/usr/lib/app.conf"] {
+        let mut linked = manifests("dark");
+        linked.insert("lib.yaml".into(), document("Files", "lib", &format!("files: {{ {path}: {{ text: one }} }}")));
+        deploy(&cluster, "n1", &linked);
+        assert_eq!(node.sh("cat /usr/lib/app.conf").ok(), "one");
+    }
 
     let mut none = manifests("");
     none.remove("app.yaml");

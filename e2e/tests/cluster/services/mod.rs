@@ -7,5 +7,6 @@ mod migration;
 mod notify;
 mod reload;
 mod relocatable;
+mod replication;
 mod shared_storage;
 mod systemd;

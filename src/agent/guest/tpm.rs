@@ -1,0 +1,50 @@
+//! Keeps the state of an emulated TPM. It holds the keys of encrypted disks, and libvirt deletes it when a transient
+//! domain ends, unless the domain says `persistent_state`.
+
+/// Where the `<backend` of an emulated TPM without `persistent_state` ends in the XML of a domain. None: the domain has
+/// no such TPM.
+fn unprotected_backend(xml: &str) -> Option<usize> {
+    let document = roxmltree::Document::parse(xml).ok()?;
+    let is_unprotected = |node: &roxmltree::Node<'_, '_>| {
+        node.has_tag_name("backend")
+            && node.parent().is_some_and(|parent| parent.has_tag_name("tpm"))
+            && node.attribute("type") == Some("emulator")
+            && !node.has_attribute("persistent_state")
+    };
+    Some(document.descendants().find(is_unprotected)?.range().start + "<backend".len())
+}
+
+/// Whether libvirt would delete the state of this domain's TPM if the domain ended while it is transient.
+pub(super) fn is_unprotected(xml: &str) -> bool {
+    unprotected_backend(xml).is_some()
+}
+
+/// The same domain with a TPM whose state lasts. None: it needs no change.
+pub(super) fn protected(xml: &str) -> Option<String> {
+    let (before, after) = xml.split_at(unprotected_backend(xml)?);
+    Some(format!("{before} persistent_state='yes'{after}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn domain(devices: &str) -> String {
+        format!("<domain><devices><rng><backend type='emulator'/></rng>{devices}</devices></domain>")
+    }
+
+    #[test]
+    fn an_emulated_tpm_gets_a_state_that_lasts() {
+        let changed = protected(&domain("<tpm><backend type='emulator' version='2.0'/></tpm>")).unwrap();
+        assert_eq!(changed, domain("<tpm><backend persistent_state='yes' type='emulator' version='2.0'/></tpm>"));
+        assert!(!is_unprotected(&changed));
+    }
+
+    #[test]
+    fn other_domains_stay_as_they_are() {
+        let chosen = "<tpm><backend type='emulator' persistent_state='no'/></tpm>";
+        for devices in ["", "<tpm><backend type='passthrough'/></tpm>", chosen] {
+            assert_eq!(protected(&domain(devices)), None);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Refuses services that would take an address, unit, file system or port from a node or from hafen itself.
+//!
+//! hafen stops a service wherever it finds it outside its assigned node, and on every node that is drained.
+
+use crate::document::Tree;
+use crate::findings::{Code, Report};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{AgentRef, DEFAULT_PORT, NodeRole, Resource, Spec, parse_host_address};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+
+/// Agents that add an address to a node and remove it again, with their parameter for it.
+const ADDRESS_AGENTS: [(&str, &str); 3] = [("IPaddr2", "ip"), ("IPaddr", "ip"), ("IPv6addr", "ipv6addr")];
+
+/// Units without which a node has no daemon or no network.
+const UNITS: [&str; 20] = [
+    "hafen.service",
+    "hafen-shutdown.service",
+    "dbus.service",
+    "dbus.socket",
+    "dbus-broker.service",
+    "systemd-journald.service",
+    "systemd-udevd.service",
+    "systemd-networkd.service",
+    "NetworkManager.service",
+    "networking.service",
+    "network.service",
+    "network.target",
+    "network-online.target",
+    "basic.target",
+    "sysinit.target",
+    "local-fs.target",
+    "multi-user.target",
+    "-.mount",
+    "var.mount",
+    "var-lib.mount",
+];
+
+/// What hafen reads or writes on every node. No service may mount a file system at or above these paths.
+const PATHS: [&str; 8] =
+    ["/var/lib/hafen", "/run/hafen", "/etc/hafen", "/usr/bin", "/usr/lib/ocf", "/proc", "/sys/fs/cgroup", "/dev"];
+
+/// What a service would take, and where its document says so.
+struct Taken {
+    field: Vec<&'static str>,
+    message: String,
+    help: &'static str,
+}
+
+pub fn check(tree: &Tree, spec: &Spec, report: &mut Report) {
+    let owners = address_owners(spec);
+    for (doc, _) in tree.resources() {
+        let Some(resource) = spec.resources.get(doc.name.as_str()).filter(|resource| resource.managed) else {
+            continue;
+        };
+        let taken = match &resource.agent {
+            AgentRef::Systemd { unit } => taken_unit(unit),
+            AgentRef::Ocf { name, .. } if name == "Filesystem" => taken_directory(resource),
+            AgentRef::Ocf { name, .. } if name == "portblock" => taken_port(resource, &owners),
+            AgentRef::Ocf { name, .. } => taken_address(name, resource, &owners),
+            AgentRef::Foreign { .. } => None,
+        };
+        if let Some(Taken { field, message, help }) = taken {
+            report.add(Code::NeededByNode, doc.file, doc.span(&field), message, Some(help.to_owned()));
+        }
+    }
+}
+
+/// The addresses of nodes and fencing devices, each with its owner in words.
+fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
+    let mut owners = BTreeMap::new();
+    for (name, device) in &spec.devices {
+        // A device at a loopback address is a program on each node.
+        let address = device.ip_address().filter(|address| !address.is_loopback());
+        owners.extend(address.map(|address| (address, format!("the fencing device `{name}`"))));
+    }
+    // A remote node may well be reached at an address that moves.
+    for (name, node) in spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote) {
+        owners.extend(node.addresses.iter().map(|address| (address.to_canonical(), format!("the node `{name}`"))));
+    }
+    owners
+}
+
+fn taken_address(agent: &str, resource: &Resource, owners: &BTreeMap<IpAddr, String>) -> Option<Taken> {
+    let (_, param) = ADDRESS_AGENTS.into_iter().find(|(name, _)| *name == agent)?;
+    let address = parse_host_address(resource.params.get(param)?)?;
+    let owner = owners.get(&address).filter(|_| !planted(Planted::NodeAddressAccepted))?;
+    Some(Taken {
+        field: vec!["params", param],
+        message: format!("{address} belongs to {owner}, which would lose it"),
+        help: "give the service an address that no machine has",
+    })
+}
+
+fn taken_unit(unit: &str) -> Option<Taken> {
+    let needed = UNITS.into_iter().find(|needed| *needed == unit || needed.strip_suffix(".service") == Some(unit))?;
+    Some(Taken {
+        field: vec!["agent"],
+        message: format!("every node needs {needed}, and hafen would stop it"),
+        help: "leave this unit to systemd; to only watch it, write `managed: false`",
+    })
+}
+
+fn taken_directory(resource: &Resource) -> Option<Taken> {
+    let directory = resource.params.get("directory")?.trim();
+    let needed = PATHS.into_iter().find(|path| !directory.is_empty() && Path::new(path).starts_with(directory))?;
+    Some(Taken {
+        field: vec!["params", "directory"],
+        message: format!("a file system at {directory} would hide or take away {needed}, which hafen needs"),
+        help: "mount it at a directory of the service alone, such as `/srv/NAME`",
+    })
+}
+
+fn taken_port(resource: &Resource, owners: &BTreeMap<IpAddr, String>) -> Option<Taken> {
+    let address = resource.params.get("ip").and_then(|ip| parse_host_address(ip));
+    let is_of_node = address.is_none_or(|address| address.is_unspecified() || owners.contains_key(&address));
+    let blocks_hafen = resource.params.get("portno")?.split(',').any(|ports| contains_port(ports, DEFAULT_PORT));
+    (is_of_node && blocks_hafen).then(|| Taken {
+        field: vec!["params", "portno"],
+        message: format!("the nodes reach each other on port {DEFAULT_PORT}, which this would block"),
+        help: "leave this port out, or block it only for the service's own address",
+    })
+}
+
+/// Whether a port or a range of iptables (`7000:8000`) contains this port.
+fn contains_port(ports: &str, port: u16) -> bool {
+    let (first, last) = ports.split_once([':', '-']).unwrap_or((ports, ports));
+    match (first.trim().parse::<u16>(), last.trim().parse::<u16>()) {
+        (Ok(first), Ok(last)) => (first..=last).contains(&port),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{SourceFile, load};
+    use hafen_model::AgentCatalogue;
+
+    const CLUSTER: &str = "
+{ apiVersion: hafen/v1alpha1, kind: Cluster, metadata: { name: c }, spec: {} }
+---
+{ apiVersion: hafen/v1alpha1, kind: FencingDevice, metadata: { name: pdu }, spec: { agent: fence_apc, params: { ip: 192.0.2.250 } } }
+---
+{ apiVersion: hafen/v1alpha1, kind: Node, metadata: { name: n1 }, spec: { addresses: [192.0.2.1, '2001:db8::1'], fencing: [[pdu]] } }
+---
+";
+
+    fn is_refused(spec: &str) -> bool {
+        let resource =
+            format!("{{ apiVersion: hafen/v1alpha1, kind: Resource, metadata: {{ name: r }}, spec: {{ {spec} }} }}");
+        let file = SourceFile { path: "all.yaml".into(), bytes: format!("{CLUSTER}{resource}").into() };
+        let loaded = load(&[file], &AgentCatalogue::default());
+        let is_refused = loaded.diagnostics.iter().any(|finding| finding.code == "HA0565" && finding.line == 8);
+        assert_eq!(loaded.spec.is_none(), is_refused, "{:?}", loaded.diagnostics);
+        is_refused
+    }
+
+    #[test]
+    fn the_address_of_a_node_or_device_is_refused_in_any_spelling() {
+        for spec in [
+            "agent: 'systemd:web', address: 192.0.2.1/24",
+            "agent: 'systemd:web', address: '2001:DB8:0::1/64'",
+            "agent: 'ocf:heartbeat:IPaddr2', params: { ip: 192.0.2.001 }",
+            "agent: 'ocf:heartbeat:IPaddr', params: { ip: 192.0.2.250 }",
+            "agent: 'ocf:heartbeat:IPv6addr', params: { ipv6addr: '2001:db8::0:1' }",
+        ] {
+            assert!(is_refused(spec), "{spec}");
+        }
+        assert!(!is_refused("agent: 'systemd:web', address: 192.0.2.80/24"));
+    }
+
+    hafen_model::found_by!(
+        planted_node_address_accepted,
+        NodeAddressAccepted,
+        the_address_of_a_node_or_device_is_refused_in_any_spelling
+    );
+
+    #[test]
+    fn units_mounts_and_ports_that_a_node_needs_are_refused() {
+        for (spec, refused) in [
+            ("agent: 'systemd:hafen'", true),
+            ("agent: 'systemd:NetworkManager.service'", true),
+            ("agent: 'systemd:NetworkManager', managed: false", false),
+            ("agent: 'ocf:heartbeat:Filesystem', params: { directory: /var/lib/ }", true),
+            ("agent: 'ocf:heartbeat:Filesystem', params: { directory: /var/lib/mysql }", false),
+            ("agent: 'ocf:heartbeat:portblock', params: { portno: '80,7000:8000' }", true),
+            ("agent: 'ocf:heartbeat:portblock', params: { portno: '7443', ip: 192.0.2.80 }", false),
+        ] {
+            assert_eq!(is_refused(spec), refused, "{spec}");
+        }
+    }
+}

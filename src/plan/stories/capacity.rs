@@ -1,0 +1,81 @@
+//! When a running service makes room for another one.
+
+use super::*;
+
+/// Three nodes with 9 units of memory each, and services of these sizes.
+fn cluster(sizes: &[(&str, i64)]) -> World {
+    let mut w = three();
+    for node in w.spec.nodes.values_mut() {
+        node.capacity.insert("memory".into(), 9);
+    }
+    for (name, size) in sizes {
+        w.resources(&[name]).resource(name).utilization.insert("memory".into(), *size);
+        w.resource(name).stickiness = 1;
+    }
+    w
+}
+
+#[test]
+fn a_service_that_must_move_takes_free_room() {
+    for placement in [Placement::Spread, Placement::Utilization, Placement::Balanced, Placement::Minimal] {
+        let mut w = cluster(&[("large", 6), ("medium", 4), ("small", 2)]);
+        w.spec.cluster.placement = placement;
+        w.resource("large").priority = 10;
+        w.runs(&["large@n1", "medium@n2", "small@n3"]).drain("n1");
+        assert_eq!(w.play(), "Stop large@n1, Start large@n3", "{placement:?}");
+    }
+}
+
+found_by!(planted_moved_service_evicts, MovedServiceEvicts, a_service_that_must_move_takes_free_room);
+
+#[test]
+fn one_service_moves_if_that_is_the_only_way() {
+    let mut w = cluster(&[("large", 6), ("a", 2), ("b", 3), ("c", 6)]);
+    w.runs(&["large@n1", "a@n2", "b@n2", "c@n3"]).drain("n1");
+    assert_eq!(w.placed(), "a@n3 b@n2 c@n3 large@n2");
+}
+
+#[test]
+fn nothing_moves_for_a_less_important_service() {
+    let mut w = cluster(&[("large", 6), ("a", 4), ("b", 4)]);
+    w.resource("large").priority = -1;
+    w.runs(&["large@n1", "a@n2", "b@n3"]).drain("n1");
+    assert_eq!(w.placed(), "a@n2 b@n3");
+}
+
+#[test]
+fn only_a_less_important_service_is_stopped() {
+    let mut w = cluster(&[("large", 6), ("a", 6), ("b", 6)]);
+    w.runs(&["large@n1", "a@n2", "b@n3"]).drain("n1");
+    assert_eq!(w.placed(), "a@n2 b@n3");
+    w.resource("b").priority = -1;
+    assert_eq!(w.placed(), "a@n2 large@n3");
+}
+
+#[test]
+fn room_is_made_only_after_the_lost_node_is_proven_off() {
+    let mut w = cluster(&[("large", 6), ("a", 4), ("b", 4)]);
+    w.runs(&["large@n1", "a@n2", "b@n3"]).suspect("n1");
+    assert_eq!(w.placed(), "a@n2 b@n3");
+    assert!(matches!(verdict(&w, "large"), Verdict::Wait(_)), "{:?}", verdict(&w, "large"));
+    w.state.claims.remove(&key("large@n1"));
+    w.state.nodes.get_mut("n1").unwrap().membership = Membership::Fenced;
+    assert_eq!(w.placed(), "a@n3 b@n3 large@n2");
+}
+
+#[test]
+fn a_group_and_a_clone_keep_their_room() {
+    let mut w = cluster(&[("large", 5), ("fs", 3), ("db", 3), ("agent", 1)]);
+    w.group("g", &["fs", "db"]).cloned("agents", "agent");
+    w.runs(&["large@n1", "fs@n2", "db@n2", "agent:0@n1", "agent:1@n2", "agent:2@n3"]).drain("n1");
+    assert_eq!(w.placed(), "agent:1@n2 agent:2@n3 db@n2 fs@n2 large@n3");
+}
+
+#[test]
+fn room_that_a_service_leaves_is_free_in_the_same_plan() {
+    let mut w = cluster(&[("a", 6), ("b", 6)]);
+    w.runs(&["a@n1", "b@n2"]).locate("a", "n2", Strength::Preferred, 10);
+    assert_eq!(w.placed(), "a@n1 b@n2", "a preference evicts nothing");
+    w.locate("b", "n3", Strength::Preferred, 10);
+    assert_eq!(w.placed(), "a@n2 b@n3");
+}
