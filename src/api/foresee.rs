@@ -15,7 +15,7 @@
 use super::error::{ApiError, ErrorCode};
 use super::operate::stopped_by_manifest;
 use super::types::Operation;
-use hafen_model::{Colocation, Fitness, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role, Spec, Strength};
+use hafen_model::{Colocation, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role, Spec, Strength};
 use hafen_plan::{self as plan, Assignment, Dream, Ground, Obstacle, Verdict};
 use hafen_state::{Command, Entry, OverrideKind, Scope, State};
 use std::collections::BTreeSet;
@@ -97,7 +97,9 @@ impl Future<'_> {
             let Some(node) = to.as_ref().map(|to| &to.node) else { continue };
             let set = resource.into();
             let arrives = self.before.claims_of(resource).next().is_some() && self.before.user_of(&set, node).is_none();
-            if let (Some(Fitness::Unfit(why)), true) = (self.before.last_fitness(&self.spec, &set, node), arrives) {
+            let mut sets = self.spec.files.read_by(resource);
+            let why = sets.find_map(|set| self.before.why_unfit(&self.spec, set, node));
+            if let (Some(why), true) = (why, arrives) {
                 return Err(unsafe_(format!("{resource} would go to {node}, where its files cannot be used: {why}"))
                     .hint("`--force` sends it there"));
             }
@@ -251,6 +253,16 @@ impl Future<'_> {
             };
             let error = unsafe_(format!("{what}: {id} stays there: {why}"));
             return Err(error.hint(format!("`hafen why {}`; `--force` goes on with the rest", id.resource)));
+        }
+        for name in on_node.iter().filter(|name| !force && self.spec.files.has_promote_if(name)) {
+            let is_here = self.before.serving(name).is_some_and(|(key, _)| key.node == *node);
+            let roles =
+                then.placements.iter().filter(|(id, _)| id.resource == **name).filter_map(|(_, to)| to.as_ref());
+            let roles: Vec<hafen_model::Role> = roles.map(|to| to.role).collect();
+            if is_here && !roles.is_empty() && !roles.contains(&hafen_model::Role::Promoted) {
+                let error = unsafe_(format!("{what}: no other replica of {name} could be promoted"));
+                return Err(error.hint(format!("`hafen why {name}`; `--force` leaves it without a primary")));
+            }
         }
         let had_home = |name: &ResourceId| now.as_ref().is_some_and(|now| placed(now, name).next().is_some());
         let homeless: Vec<&ResourceId> =

@@ -72,15 +72,15 @@ pub(super) fn promote(
     };
     let commands: Vec<Command> = members.iter().map(accept).collect();
     let after = applied(state, &commands)?;
-    let placements = plan::assign(spec, &after).placements;
-    let there = placements
-        .iter()
-        .filter(|(id, to)| members.contains(&id.resource) && to.as_ref().is_some_and(|to| to.node == node));
-    let instances: Vec<String> = there.map(|(id, _)| id.to_string()).collect();
+    let mut future = plan::Dream::new(spec, &after);
+    future.finish();
+    let promoted = future.state.claims_on(&node).filter(|(_, claim)| claim.role == hafen_model::Role::Promoted);
+    let instances = promoted.map(|(key, _)| &key.instance).filter(|instance| members.contains(&instance.resource));
+    let instances: Vec<String> = instances.map(ToString::to_string).collect();
     if instances.is_empty() {
         return Err(ApiError::new(
             ErrorCode::Unsafe,
-            format!("{name} cannot run on {node} now, so nothing is given up"),
+            format!("{name} cannot be promoted on {node} now, so nothing is given up"),
         )
         .hint(format!("`hafen why {name}`")));
     }

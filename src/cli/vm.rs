@@ -134,9 +134,13 @@ async fn await_end(context: &Context, name: &str, waiting: &Waiting) -> Result<E
     let (client, end) = (context.client()?, Instant::now() + waiting.timeout);
     loop {
         let status: StatusView = client.get("/v1/status", &[]).await?;
-        let Some(disk) = status.disks.iter().find(|disk| disk.name == name && !disk.destroying.is_empty()) else {
+        let Some(disk) = status.disks.iter().find(|disk| disk.name == name && disk.size_mib.is_some()) else {
             return Ok(Exit::Ok);
         };
+        if disk.destroying.is_empty() {
+            return Err(CliError::new(Kind::Failed, format!("{name} is in use, and is not destroyed"))
+                .hint("`hafen events` says what uses it"));
+        }
         if Instant::now() > end {
             let error = CliError::new(Kind::TimedOut, format!("{name} is still there: {}", disk.words()));
             return Err(error.hint("its nodes go on trying, also after they were away"));

@@ -97,12 +97,14 @@ fn refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -
     let next_step = match refusal {
         TargetRefusal::Held { .. } => "; fix or revert it, or if the fault was elsewhere: git push -o allow-held",
         TargetRefusal::OutsideWindow { .. } => "; if it cannot wait: git push -o outside-window",
-        TargetRefusal::StopsTooMany(_) | TargetRefusal::StopsTakenOver(_) => {
+        TargetRefusal::StopsTooMany(_) | TargetRefusal::StopsTakenOver(_) | TargetRefusal::LeavesNoPrimary(_) => {
             "; if that is meant: git push -o allow-removals"
         }
         TargetRefusal::RemovesUnmanaged(_) => "; to let go of it: -o abandon",
         TargetRefusal::Suspended(_)
         | TargetRefusal::OlderNodes
+        | TargetRefusal::RenamesAmongOlderNodes(_)
+        | TargetRefusal::ForgetsDiverged { .. }
         | TargetRefusal::Unfollowable(_)
         | TargetRefusal::NoVoter
         | TargetRefusal::NoQuorum { .. }

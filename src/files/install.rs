@@ -194,11 +194,23 @@ impl<M: Machine> Keeper<'_, M> {
         if kept.is_empty() { Ok(()) } else { self.save(|ledger| ledger.note = kept.join("; ")) }
     }
 
+    /// Keeps copies of the originals below a mount. They are not put back, because the file system may be elsewhere.
+    fn keep_unrestored(&mut self, paths: &[String]) -> Step {
+        let (ledger, mut notes) = (Arc::clone(&self.ledger), Vec::new());
+        for (path, held) in ledger.held.iter().filter(|(path, held)| held.below_mount && paths.contains(path)) {
+            if let Some(original) = &held.original {
+                notes.push(format!("{path} stays; what it replaced is kept as {}", self.machine.keep(path, original)?));
+            }
+        }
+        if notes.is_empty() { Ok(()) } else { self.save(|ledger| ledger.note = notes.join("; ")) }
+    }
+
     /// Forgets paths, and removes the folders that were made for them.
     fn give_up(&mut self, paths: &[String], files: &Entries) -> Step {
         if paths.is_empty() {
             return Ok(());
         }
+        self.keep_unrestored(paths)?;
         let used = |folder: &String| files.keys().any(|path| folders_of(path).any(|above| above == folder));
         for folder in self.ledger.folders.iter().rev().filter(|folder| !used(folder)) {
             self.machine.remove_folder(folder)?;

@@ -95,11 +95,19 @@ impl Job {
         let mut reads = Reads::default();
         let set = self.sets.sets.get(&self.set).filter(|set| set.homes.contains_key(&self.node));
         if let Some(service) = keeper.needed_for_stop(self, set) {
-            let note =
-                format!("they change when {service} has stopped here, because its stop may need the present ones");
             let has_files = keeper.ledger.usable().is_some();
-            let follows = BTreeSet::new();
-            return Done { is: Fitness::Deferred, note, follows, has_files, awaits_stop_of: Some(service) };
+            let may_stay = self.sets.services.get(&service).is_some_and(|facts| facts.homes.contains(&self.node));
+            let (is, note) = if set.is_some() && may_stay {
+                // No plan stops a service for the files of another one.
+                let why =
+                    format!("{service} needs the present ones for its stop; `hafen restart {service}` frees them");
+                (Fitness::Unfit(why), String::new())
+            } else {
+                let note =
+                    format!("they change when {service} has stopped here, because its stop may need the present ones");
+                (Fitness::Deferred, note)
+            };
+            return Done { is, note, follows: BTreeSet::new(), has_files, awaits_stop_of: Some(service) };
         }
         let is = keeper.hand_over(&self.sets, &self.node).and_then(|()| match set {
             Some(set) => keeper.tend(self, set, &mut reads),
@@ -117,11 +125,18 @@ impl<M: Machine> Keeper<'_, M> {
         let reader = |ledger: &Ledger| ledger.service.clone().filter(|service| job.claimed.contains(service));
         let Some(set) = set else {
             let stays = job.errand == Errand::Abandon || planted(Planted::FilesLeaveEarly);
-            let service = reader(&self.ledger).filter(|_| !stays)?;
+            // A ledger of an older release does not name its service.
+            let named = job.sets.sets.get(&self.id).and_then(|set| set.service.clone());
+            let named = named.filter(|service| self.ledger.service.is_none() && job.claimed.contains(service));
+            let service = reader(&self.ledger).or(named).filter(|_| !stays)?;
             let is_inherited = self.ledger.in_use().all(|path| job.has_file_for(&service, path));
             return (!is_inherited).then_some(service);
         };
         let own = self.id.resource().or(set.service.as_ref());
+        // The service was renamed, and has yet to stop under its previous name.
+        if let Some(previous) = reader(&self.ledger).filter(|service| !job.sets.services.contains_key(service)) {
+            return Some(previous);
+        }
         for other in self.machine.other_ledgers(&self.id) {
             // Between two sets of one service, a file changes as it does within a set.
             let Some(service) = reader(&other).filter(|service| Some(service) != own) else { continue };
@@ -148,6 +163,8 @@ impl<M: Machine> Keeper<'_, M> {
             (Some(version), Usage::Runs(role)) => self.tend_running(version, role, &set.on_change, cleanup)?,
             (Some(version), _) if self.id.resource().is_none() => self.tend_of_node(version, cleanup)?,
             (Some(version), _) if !version.below_mount.is_empty() || self.invocation()?.is_some() => Fitness::Deferred,
+            // A service that runs here already may be found only with the files that it was started with.
+            (Some(version), Usage::Unknown) if self.replaces_a_file(version)? => Fitness::Deferred,
             (Some(version), usage) => {
                 let is = self.renew(version, Role::Started, cleanup)?;
                 if usage == Usage::Idle {
@@ -159,6 +176,15 @@ impl<M: Machine> Keeper<'_, M> {
         };
         let refused = self.ledger.refused.clone().map(Fitness::Refused);
         Ok(if matches!(is, Fitness::Outdated | Fitness::OnTrial) { is } else { trouble.or(refused).unwrap_or(is) })
+    }
+
+    fn replaces_a_file(&self, version: &Version) -> Step<bool> {
+        for path in self.changes(version.of(Role::Started))?.keys() {
+            if self.machine.look(path)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Renders, stores and checks the newest version. Returns why it cannot be used yet.

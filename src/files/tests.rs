@@ -196,6 +196,37 @@ fn files_stay_until_their_service_has_stopped() {
 }
 
 #[test]
+fn no_file_is_replaced_before_the_first_probe() {
+    let mut memory = machine();
+    let takeover = job(&db(), sets(&db(), &[("/etc/a", "ours")]));
+    let done = Job { usage: Usage::Unknown, ..takeover.clone() }.run(&mut memory);
+    assert_eq!((done.is, memory.read("/etc/a")), (Fitness::Deferred, "mine".into()));
+    assert_eq!((takeover.run(&mut memory).is, memory.read("/etc/a")), (Fitness::Ready, "ours".into()));
+}
+
+#[test]
+fn a_files_document_waits_for_the_stop_of_a_renamed_service() {
+    let (mut memory, id) = (machine(), SetId::Files("conf".into()));
+    job(&id, sets(&id, &[("/etc/db", "one")])).run(&mut memory);
+    let mut renamed = sets(&id, &[("/etc/orders", "one")]);
+    renamed.services = renamed.services.into_values().map(|facts| ("orders".into(), facts)).collect();
+    renamed.sets.get_mut(&id).unwrap().service = Some("orders".into());
+    Job { claimed: ["db".into()].into(), ..job(&id, renamed) }.run(&mut memory);
+    assert_eq!(memory.read("/etc/db"), "one");
+}
+
+#[test]
+fn the_original_of_a_file_below_a_mount_is_kept() {
+    let (mut memory, mut mounted) = (machine(), sets(&db(), &[("/etc/a", "ours")]));
+    mounted.sets.get_mut(&db()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().below_mount = true;
+    job(&db(), mounted).run(&mut memory);
+    let with = WithFiles { role: Role::Started, reaction: None, rejoin: None, died: false };
+    Keeper::open(&mut memory, db()).unwrap().lay(ActionKind::Start, Some(Epoch(1)), &with).unwrap();
+    job(&db(), FileSets::default()).run(&mut memory);
+    assert_eq!(memory.kept, [file("mine")]);
+}
+
+#[test]
 fn a_service_that_runs_on_without_hafen_keeps_its_files() {
     let mut memory = machine();
     job(&db(), sets(&db(), &[("/etc/a", "one")])).run(&mut memory);

@@ -117,11 +117,14 @@ impl Work<'_> {
 
     /// Grows a disk that this node has open. `running`: the guest that must be told.
     pub(super) fn grow(&self, volume: &Volume, running: Option<&Guest>) -> Done {
-        let Some(size) = self.larger_size(volume) else { return Ok(()) };
+        let Some(mut size) = self.larger_size(volume) else { return Ok(()) };
         let is_pair = volume.record.place.is_pair();
         if is_pair {
             let in_sync = self.host.replica(volume)?.is_some_and(|replica| replica.is_in_sync());
             require(in_sync, || format!("it grows to {size} when both copies are in sync"))?;
+        } else if let Some(found) = self.host.find(volume)? {
+            // Somebody may have grown it by hand, and libvirt would cut it to the size that it is given.
+            size = size.max(found.size);
         }
         self.host.extend(volume, size)?;
         if is_pair {
@@ -134,6 +137,12 @@ impl Work<'_> {
     }
 
     pub(super) fn destroy(&self, volume: &Volume) -> Done {
+        let state = self.cluster.state();
+        if let Some(why) = self.host.user_of(volume, &state.named_paths(&volume.id)) {
+            // An order that stayed in force would strike at the moment when this user lets go of the disk.
+            require(state.feature_level >= STRICT_LEVEL, || why.clone())?;
+            return self.report(&volume.id, DiskReport::InUse(why));
+        }
         self.report(&volume.id, DiskReport::Destroys)?;
         self.take_down(volume)?;
         // A disk that was never made may name a place that does not exist.

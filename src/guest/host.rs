@@ -44,6 +44,8 @@ pub trait Host {
     /// Gives a volume at least this size.
     fn extend(&self, volume: &Volume, size: Size) -> Done;
     fn remove(&self, volume: &Volume) -> Done;
+    /// What uses a volume: a process, or one of these resources by a path that leads to it.
+    fn user_of(&self, volume: &Volume, named: &[(ResourceId, String)]) -> Option<String>;
     /// Fetches and checks an image, and returns the size of the disk in it.
     fn fetch(&self, image: &Image) -> Result<Size, String>;
     /// Writes a fetched image, and tells the percentage now and then.

@@ -77,6 +77,13 @@ pub struct FileSets {
 }
 
 impl FileSets {
+    /// The sets that a resource reads: those of Files documents that name it, and its own.
+    pub fn read_by<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = &'a SetId> {
+        let of_documents = self.sets.iter().take_while(|(id, _)| id.resource().is_none());
+        let named = of_documents.filter(move |(_, set)| set.service.as_ref() == Some(resource));
+        named.chain(self.sets.get_key_value(&resource.into())).map(|(id, _)| id)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.sets.is_empty()
     }

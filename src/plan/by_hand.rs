@@ -34,6 +34,9 @@ pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
         (OverrideKind::Stop, Scope::Resource(name)) => spec.primitives_of(name).into_iter().any(is_changed),
         _ => false,
     };
+    if !state.awaited_monitors.is_empty() {
+        return true;
+    }
     if !state.overrides.values().any(defers) {
         return false;
     }
@@ -49,7 +52,7 @@ pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
 fn is_outdated_in_maintenance(state: &State, key: &ClaimKey) -> bool {
     let pinned = state.claims.get(key).and_then(|claim| state.definitions.get(&claim.definition));
     let current = state.current_definition(&key.instance.resource);
-    let is_outdated = pinned.zip(current).is_some_and(|(was, (_, is))| !was.resource.is_told_the_same(&is.resource));
+    let is_outdated = pinned.zip(current).is_none_or(|(was, (_, is))| !was.resource.is_told_the_same(&is.resource));
     is_outdated && state.is_hands_off(&key.instance.resource, &key.node)
 }
 

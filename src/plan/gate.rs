@@ -9,7 +9,7 @@
 
 use crate::{PredictedKind, assign, predict};
 use hafen_model::{ChangeWindow, Closed, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole};
-use hafen_state::{ClaimKey, OverrideKind, Refusal, SECTIONS_LEVEL, State};
+use hafen_state::{ClaimKey, OverrideKind, Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State};
 use jiff::{Timestamp, Zoned};
 use std::collections::BTreeSet;
 
@@ -61,6 +61,12 @@ pub enum TargetRefusal {
     StopsTakenOver(Vec<ResourceId>),
     #[error("it removes {0}, which is unmanaged and runs")]
     RemovesUnmanaged(ClaimKey),
+    #[error("it may rename {0}, whose replicas differ; that needs this version of hafen on every node")]
+    RenamesAmongOlderNodes(ResourceId),
+    #[error("it lets {0} run only on nodes that are not known to have all writes, so that nothing is promoted")]
+    LeavesNoPrimary(ResourceId),
+    #[error("it removes the `promoteIf` of {resource} while {node} waits; `hafen rejoin {resource} --on {node}` first")]
+    ForgetsDiverged { resource: ResourceId, node: NodeId },
     #[error("no node would have a vote: at least one Node needs `role: Voter`")]
     NoVoter,
     #[error("only {reachable} of the {voters} voters it names are reachable: no quorum")]
@@ -77,9 +83,12 @@ impl TargetRefusal {
             | Self::OutsideWindow { .. }
             | Self::StopsTooMany(_)
             | Self::StopsTakenOver(_)
+            | Self::LeavesNoPrimary(_)
             | Self::RemovesUnmanaged(_) => true,
             Self::Suspended(_)
             | Self::OlderNodes
+            | Self::RenamesAmongOlderNodes(_)
+            | Self::ForgetsDiverged { .. }
             | Self::Unfollowable(_)
             | Self::NoVoter
             | Self::NoQuorum { .. }
@@ -102,6 +111,7 @@ pub fn check_target(proposal: Proposal<'_>, state: &State) -> Result<(), TargetR
     }
     state.check_followable(spec).map_err(TargetRefusal::Unfollowable)?;
     if let Some(current) = state.spec() {
+        check_replicas(current, spec, state, allowed)?;
         if !allowed.outside_window {
             check_window(current, spec, state, now_ms)?;
         }
@@ -120,6 +130,37 @@ fn state_under(next: &Spec, state: &State) -> State {
     let mut state = state.clone();
     state.foresee_new_beginning(next);
     state
+}
+
+/// Refuses a spec under which replicated data would lose its primary, or its protection.
+fn check_replicas(current: &Spec, next: &Spec, state: &State, allowed: Allowed) -> Result<(), TargetRefusal> {
+    let replicated: Vec<&ResourceId> = state.primaries.keys().filter(|it| current.files.has_promote_if(it)).collect();
+    if replicated.is_empty() {
+        return Ok(());
+    }
+    let (after, renames) = (state_under(next, state), state.renames(next).unwrap_or_default());
+    let is_new = |name: &ResourceId| !current.resources.contains_key(name) && next.files.has_promote_if(name);
+    for resource in replicated {
+        let name = renames.get(resource).unwrap_or(resource);
+        if !next.resources.contains_key(name) {
+            if state.feature_level < STRICT_LEVEL && next.resources.keys().any(is_new) {
+                return Err(TargetRefusal::RenamesAmongOlderNodes(resource.clone()));
+            }
+            continue;
+        }
+        let Some(primary) = after.primaries.get(name) else { continue };
+        let Some(set) = next.files.of(name).filter(|set| set.promote_if.is_some()) else {
+            let was_eligible =
+                |node: &&NodeId| current.files.of(resource).is_some_and(|set| set.homes.contains_key(*node));
+            let Some(node) = primary.diverged.iter().find(was_eligible) else { continue };
+            return Err(TargetRefusal::ForgetsDiverged { resource: resource.clone(), node: node.clone() });
+        };
+        if !allowed.removals && state.serving(resource).is_some() && !set.homes.keys().any(|it| primary.is_current(it))
+        {
+            return Err(TargetRefusal::LeavesNoPrimary(name.clone()));
+        }
+    }
+    Ok(())
 }
 
 /// The windows of the present target count, so that a commit cannot open its own.
@@ -186,6 +227,7 @@ fn without_explicit_stops(current: &Spec, next: &Spec) -> Spec {
 /// The resources that run, and for which a spec has no node. A maintenance only delays their stop.
 fn left_without_node(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
     state.overrides.retain(|_, o| o.kind != OverrideKind::Maintenance);
+    state.awaited_monitors.clear();
     let running = state.claims.iter().filter(|(_, claim)| claim.is_running() || claim.phase.migrates());
     let mut running: BTreeSet<ResourceId> = running.map(|(key, _)| key.instance.resource.clone()).collect();
     for (instance, assigned) in assign(spec, &state).placements {

@@ -81,6 +81,19 @@ impl Question {
 }
 
 impl Node {
+    /// Monitors the replicas on this node whose maintenance has just ended.
+    pub(super) fn monitor_after_maintenance(&mut self) {
+        if self.state.awaited_monitors.is_empty() || self.is_isolated() {
+            return;
+        }
+        let (state, me) = (Arc::clone(&self.state), self.config.node.clone());
+        for (key, claim) in state.claims_on(&me).filter(|(key, _)| state.awaited_monitor(key).is_some()) {
+            if self.own_claim(key).is_some() && self.ops.is_free(key) && !self.is_pausing(key) {
+                self.start_op(key.clone(), claim, ActionKind::Monitor);
+            }
+        }
+    }
+
     pub(super) fn ask_copies(&mut self) {
         if self.state.primaries.is_empty() || self.is_isolated() {
             return;
@@ -166,7 +179,8 @@ impl Node {
     }
 
     /// Whether the log waits for the result of a monitor that began after this entry, whatever that result is.
-    pub(super) fn settles_doubt(&self, key: &ClaimKey, began: LogIndex) -> bool {
-        self.state.unsettled_doubt(key).is_some_and(|doubted_at| doubted_at <= began)
+    pub(super) fn is_awaited_monitor(&self, key: &ClaimKey, began: LogIndex) -> bool {
+        let awaited = [self.state.unsettled_doubt(key), self.state.awaited_monitor(key)];
+        awaited.into_iter().flatten().any(|since| since <= began)
     }
 }

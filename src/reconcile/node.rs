@@ -462,6 +462,7 @@ impl Node {
             self.run_probes();
             self.run_steps();
             self.tend_sets();
+            self.monitor_after_maintenance();
             self.ask_copies();
             self.keep_guests();
             self.run_monitors();

@@ -187,6 +187,14 @@ impl Node {
         looked.is_some_and(|looked| matches!(looked.done.is, Fitness::Unfit(_)) || !looked.done.has_files)
     }
 
+    /// Whether a Files document for this resource has never been usable here. It would start with other files.
+    fn lacks_files_of_document(&self, resource: &ResourceId) -> bool {
+        let Some(spec) = self.state.spec() else { return false };
+        let documents = spec.files.read_by(resource).filter(|id| id.resource().is_none());
+        let mut jobs = documents.filter_map(|id| self.sets.all.get(id)?.as_ref());
+        jobs.any(|looked| !looked.done.has_files && matches!(looked.done.is, Fitness::Unfit(_)))
+    }
+
     /// Whether a step must wait for files.
     pub(super) fn waits_for_files(&self, kind: &StepKind, resource: &ResourceId) -> bool {
         if self.sets.all.is_empty() {
@@ -211,7 +219,8 @@ impl Node {
                         || done.awaits_stop_of.is_some()
                         || !done.has_files && matches!(done.is, Fitness::Waiting(_))
                 };
-                in_work || unseen() || looked.is_some_and(is_behind) && self.basis(&own).is_some()
+                let is_behind = looked.is_some_and(is_behind) && self.basis(&own).is_some();
+                in_work || unseen() || is_behind || self.lacks_files_of_document(resource)
             }
             StepKind::Promote | StepKind::Demote | StepKind::Reload => in_work,
             StepKind::Stop | StepKind::MigrateTo | StepKind::Fence { .. } | StepKind::Notify { .. } => false,

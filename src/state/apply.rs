@@ -61,6 +61,7 @@ impl State {
                     self.doubt_copies(&ctx, node);
                 }
                 self.expire_in_sync(&mut ctx);
+                self.expire_awaited_monitors();
             }
             answers.push(answer);
         }
@@ -117,6 +118,7 @@ impl State {
                 self.limit_fencing_for_stop(&report.key);
                 self.settle_doubts(ctx, report);
                 self.find_primary(&report.key.instance.resource);
+                self.take_awaited_monitor(report);
                 Ok(())
             }
             Command::Probe(report) => self.apply_probe(ctx, report).map(|()| self.find_primary(&report.resource)),

@@ -419,7 +419,11 @@ impl Command {
     pub fn format(&self) -> u8 {
         if matches!(
             self,
-            Self::AcceptLoss { .. } | Self::AllowRejoin { .. } | Self::TargetRan { .. } | Self::RollbackRefused { .. }
+            Self::AcceptLoss { .. }
+                | Self::AllowRejoin { .. }
+                | Self::TargetRan { .. }
+                | Self::RollbackRefused { .. }
+                | Self::Disk(super::DiskCommand::Report { report: super::DiskReport::InUse(_), .. })
         ) {
             return 4;
         }

@@ -105,6 +105,8 @@ pub enum DiskReport {
     },
     Destroys,
     Destroyed,
+    /// The disk is not destroyed, because this uses it. Needs feature level 4.
+    InUse(String),
 }
 
 /// What an operator says.
@@ -279,7 +281,8 @@ impl State {
             ctx.event(EventKind::Disk, node, Some(&InstanceId::plain(record.guest.clone())), text);
         }
         record.changed_at = ctx.index;
-        let is_gone = record.doomed.is_empty() && !self.disks[disk].doomed.is_empty();
+        let is_gone =
+            record.doomed.is_empty() && matches!(command, DiskCommand::Report { report: DiskReport::Destroyed, .. });
         self.disks.insert(disk.clone(), record);
         if let Some(spec) = self.spec().filter(|_| is_gone).cloned() {
             self.disks.remove(disk);
@@ -351,10 +354,18 @@ impl State {
                 record.note_behind(ctx, me).doubted = false;
                 Some(format!("the copy of {disk} on {me} is made anew, because it may have gone back in time"))
             }
-            DiskReport::Destroys | DiskReport::Destroyed if !record.doomed.contains(me) => {
+            DiskReport::Destroys | DiskReport::Destroyed | DiskReport::InUse(_) if !record.doomed.contains(me) => {
                 return Err(Refusal::NothingToDo);
             }
             DiskReport::Wipes { .. } | DiskReport::Destroys => None,
+            DiskReport::InUse(why) => {
+                // The other copy of a pair may be gone already.
+                if let Some(peer) = record.place.peer_of(me).filter(|peer| !record.doomed.contains(*peer)).cloned() {
+                    record.note_unusable(ctx, &peer, self.feature_level);
+                }
+                record.doomed.clear();
+                Some(format!("the disk {disk} is not destroyed: {why}"))
+            }
             DiskReport::Destroyed => {
                 record.doomed.remove(me);
                 Some(format!("the disk {disk} is destroyed on {me}"))
@@ -406,6 +417,22 @@ impl State {
                 Ok(format!("the disk {disk} {place} is to be destroyed"))
             }
         }
+    }
+
+    /// The paths that resources name, apart from this disk itself: the other disks of guests, and parameters.
+    pub fn named_paths(&self, except: &DiskId) -> Vec<(ResourceId, String)> {
+        let mut paths = Vec::new();
+        let Some(spec) = self.spec() else { return paths };
+        let running = self.started.iter().filter(|(name, _)| self.claims_of(name).next().is_some());
+        for (name, guest) in running.chain(&spec.guests.all) {
+            let others = guest.disks.iter().filter(|(id, _)| *id != except);
+            paths.extend(others.map(|(id, disk)| (name.clone(), disk.place.source(id))));
+        }
+        for (name, resource) in &spec.resources {
+            let values = resource.params.values().filter(|value| value.starts_with('/'));
+            paths.extend(values.map(|path| (name.clone(), path.clone())));
+        }
+        paths
     }
 
     /// A resource that names this path: as a disk, in a parameter or in a template. A running guest counts as it was

@@ -40,6 +40,9 @@ pub struct FitRecord {
     pub since: LogIndex,
     /// What has happened since, so that the node must report again.
     pub voided: Option<Voided>,
+    /// The resource that reads the set, once its document has left git.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<ResourceId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,9 +130,10 @@ impl State {
 
     pub fn put_fit(&mut self, set: &SetId, node: &NodeId, fit: Fit, since: LogIndex) {
         let nodes = self.fits.entry(set.clone()).or_default();
+        let service = nodes.get(node).and_then(|record| record.service.clone());
         match fit.is {
             Fitness::Removed => nodes.remove(node),
-            _ => nodes.insert(node.clone(), FitRecord { fit, since, voided: None }),
+            _ => nodes.insert(node.clone(), FitRecord { fit, since, voided: None, service }),
         };
         if nodes.is_empty() {
             self.fits.remove(set);
@@ -184,6 +188,33 @@ impl State {
         (fit.stamp == spec.files.sets.get(id)?.stamp).then_some(&fit.is)
     }
 
+    /// Why a node cannot use a set, if it has reported that.
+    pub fn why_unfit(&self, spec: &Spec, id: &SetId, node: &NodeId) -> Option<&str> {
+        match self.last_fitness(spec, id, node)? {
+            Fitness::Unfit(why) => Some(why),
+            _ => None,
+        }
+    }
+
+    /// The resource that reads a set on a node, also after the document of the set has left git.
+    pub(super) fn reader_of<'a>(&'a self, spec: &'a Spec, id: &'a SetId, node: &NodeId) -> Option<&'a ResourceId> {
+        match spec.files.sets.get(id) {
+            _ if id.resource().is_some() => id.resource(),
+            Some(set) => set.service.as_ref(),
+            None => self.fit_record(id, node)?.service.as_ref(),
+        }
+    }
+
+    /// Notes who reads the sets of Files documents that the next spec does not have.
+    pub(super) fn remember_readers(&mut self, next: &Spec) {
+        let Some(now) = self.spec().filter(|_| self.feature_level >= super::STRICT_LEVEL).cloned() else { return };
+        for (id, set) in now.files.sets.iter().filter(|(id, _)| !next.files.sets.contains_key(id)) {
+            for record in self.fits.get_mut(id).into_iter().flat_map(BTreeMap::values_mut) {
+                record.service.clone_from(&set.service);
+            }
+        }
+    }
+
     /// The node whose copy takes changed files over now. Copies do so one after the other, the promoted one last, and
     /// none follows one that failed.
     pub fn files_turn(&self, spec: &Spec, resource: &ResourceId) -> Option<NodeId> {
@@ -220,8 +251,7 @@ impl State {
 
     /// Whether a maintenance forbids to touch a set on a node.
     pub fn leaves_files_alone(&self, spec: &Spec, id: &SetId, node: &NodeId) -> bool {
-        let service = id.resource().or_else(|| spec.files.sets.get(id)?.service.as_ref());
-        match service {
+        match self.reader_of(spec, id, node) {
             Some(service) => self.leaves_alone(spec, service, node),
             None => self.maintenances().any(|o| o.scope == Scope::Cluster || o.scope.node() == Some(node)),
         }

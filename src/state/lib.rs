@@ -220,6 +220,9 @@ pub struct State {
     /// The node that was fenced because a stop of each resource failed there. Part of format 4.
     #[serde(skip)]
     pub fenced_for_stop: BTreeMap<ResourceId, NodeId>,
+    /// The replicas that were not monitored since the entry that ended their maintenance. Part of format 4.
+    #[serde(skip)]
+    pub awaited_monitors: BTreeMap<ResourceId, BTreeMap<NodeId, LogIndex>>,
     /// The online nodes of this state are no majority. Only a state that was read from a document can say so: this
     /// cluster agrees on nothing without a quorum, so its own state never does. Never stored.
     #[serde(skip)]

@@ -147,6 +147,9 @@ impl State {
             return Err(Refusal::NotAllowed { why: format!("{name} does not support feature level {level} yet") });
         }
         self.feature_level = level;
+        if let Some(spec) = self.spec().filter(|_| level >= super::STRICT_LEVEL).cloned() {
+            self.follow_primaries(&spec);
+        }
         Ok(())
     }
 

@@ -45,6 +45,9 @@ pub struct Primary {
     /// The last definition of the resource, by which it is recognised if it returns to git under another name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub definition: Option<Digest>,
+    /// The resource has been out of git since the promotion, so people may have promoted another replica.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub left_git: bool,
 }
 
 impl Primary {
@@ -62,6 +65,7 @@ impl Primary {
         self.node.take_if(|own| own == node);
         self.in_sync.remove(node);
         self.joined.remove(node);
+        self.current_until_ms.remove(node);
     }
 
     /// The cluster no longer knows which node has the newest data.
@@ -213,7 +217,7 @@ impl State {
             return;
         }
         // Such a replica takes writes already, and nothing says that another one should.
-        let is_unknown = claim.found && old.node.is_none() && old.in_sync.is_empty();
+        let is_unknown = claim.found && (old.left_git || (old.node.is_none() && old.in_sync.is_empty()));
         let is_chosen = self.feature_level >= STRICT_LEVEL && (is_unknown || self.is_hands_off(resource, &node));
         let in_sync = old.in_sync.contains(&node) && old.joined.contains(&node);
         if is_chosen || in_sync || self.behind(&spec, resource, &node).is_none() {
@@ -283,12 +287,13 @@ impl State {
         }
         let mut doubted = Vec::new();
         for (resource, primary) in &self.primaries {
-            let serves = self.serving(resource).is_some();
+            let is_unwatched = self.has_unwatched_primary(resource);
+            let serves = is_unwatched || self.serving(resource).is_some();
             let claimed = self.claims_of(resource).map(|(key, _)| &key.node);
             for node in claimed.chain(&primary.in_sync).filter(|node| primary.node.as_ref() != Some(*node)) {
                 let is_silent = !self.is_online(node) && !planted(Planted::SuspectStaysInSync);
                 let runs = self.claim_on(resource, node).is_some_and(Claim::is_running);
-                if is_silent || (serves && !runs) {
+                if is_silent || is_unwatched || (serves && !runs) {
                     doubted.push((resource.clone(), node.clone(), serves));
                 }
             }
@@ -300,6 +305,17 @@ impl State {
                 end_in_sync(ctx, primary, &resource, &node);
             }
         }
+    }
+
+    /// Whether a primary has failed, and hafen neither stops it nor has it fenced. It may take writes again at any time,
+    /// and nobody asks `promoteIf` meanwhile.
+    fn has_unwatched_primary(&self, resource: &ResourceId) -> bool {
+        self.claims_of(resource).any(|(key, claim)| {
+            let Some(failure) = claim.failure.as_ref().filter(|_| claim.role == Role::Promoted) else { return false };
+            let is_primary = self.primaries.get(resource).is_some_and(|it| it.node.as_ref() == Some(&key.node));
+            let is_stuck = failure.blocked || (failure.fence && !self.may_fence_for_failure(&key.node));
+            is_primary && self.is_online(&key.node) && (is_stuck || self.is_hands_off(resource, &key.node))
+        })
     }
 
     /// Notes that the primaries, and the replicas that are in sync with them, have all writes up to about now.
@@ -338,7 +354,10 @@ impl State {
             if !spec.files.has_promote_if(resource) && !planted(Planted::OldRecordReturns) {
                 primary.in_sync.clear();
             }
-            let Some(digest) = self.current.get(resource) else { continue };
+            let Some(digest) = self.current.get(resource) else {
+                primary.left_git = true;
+                continue;
+            };
             primary.definition = Some(*digest);
             // Without roles it takes writes wherever it runs.
             if spec.clone_of(resource).is_none_or(|(_, clone)| clone.promotable.is_none()) {

@@ -78,6 +78,13 @@ struct RolloutProgress {
     taken_over: BTreeSet<ResourceId>,
 }
 
+/// The section `maintenance` of a state.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Maintenance {
+    awaited_monitors: BTreeMap<ResourceId, BTreeMap<NodeId, hafen_model::LogIndex>>,
+}
+
 /// The section `fencing` of a state.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -165,6 +172,7 @@ impl Sections {
         sections.put("guests", records_level, &Hosted { disks: state.disks.clone(), started: state.started.clone() });
         let Rollout { untried, deadline_pending, taken_over, .. } = state.rollout.clone();
         sections.put("rollout", STRICT_LEVEL, &RolloutProgress { untried, deadline_pending, taken_over });
+        sections.put("maintenance", STRICT_LEVEL, &Maintenance { awaited_monitors: state.awaited_monitors.clone() });
         sections.put("fencing", STRICT_LEVEL, &Fencing { fenced_for_stop: state.fenced_for_stop.clone() });
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::of_spec(spec)));
         let specs = Specs { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
@@ -190,6 +198,7 @@ impl Sections {
         (state.disks, state.started) = (hosted.disks, hosted.started);
         let RolloutProgress { untried, deadline_pending, taken_over } = self.take("rollout")?;
         state.rollout = Rollout { untried, deadline_pending, taken_over, ..std::mem::take(&mut state.rollout) };
+        state.awaited_monitors = self.take::<Maintenance>("maintenance")?.awaited_monitors;
         state.fenced_for_stop = self.take::<Fencing>("fencing")?.fenced_for_stop;
         let specs: Specs = self.take("specs")?;
         for (digest, sections) in specs.sections {

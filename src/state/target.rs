@@ -177,6 +177,7 @@ impl State {
         let Accepted { revision, digest, by, returned } = accepted;
         self.probe_newly_managed(&spec);
         self.follow_renames(&spec);
+        self.remember_readers(&spec);
         self.abandon(ctx, &spec);
         let ailing = self.before_trial();
         let old = self.spec().cloned();
@@ -192,26 +193,31 @@ impl State {
     /// resource returns to git, every node must probe it before it can start anywhere.
     fn abandon(&mut self, ctx: &mut Ctx<'_>, next: &Spec) {
         let Some(now) = self.spec().cloned().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return };
-        let unmanaged = |name: &ResourceId| now.resources.get(name).is_some_and(|resource| !resource.managed);
-        let gone = |key: &ClaimKey| !next.resources.contains_key(&key.instance.resource);
-        let running = self.claims.iter().filter(|(_, claim)| claim.phase == Phase::Running).map(|(key, _)| key);
-        let ended: Vec<ClaimKey> =
-            running.filter(|key| gone(key) && unmanaged(&key.instance.resource)).cloned().collect();
         let is_strict = self.feature_level >= STRICT_LEVEL;
-        for key in ended {
+        for key in self.abandoned_claims(next) {
             self.claims.remove(&key);
             // It runs on, and people may promote any of its replicas.
             if let Some(primary) = self.primaries.get_mut(&key.instance.resource).filter(|_| is_strict) {
                 primary.distrust();
             }
-            let is_read = |id: &SetId| {
-                let service = now.files.sets.get(id).and_then(|set| set.service.as_ref()).filter(|_| is_strict);
-                id.resource().or(service) == Some(&key.instance.resource)
+            let is_read = |id: &&SetId| {
+                let reader = if is_strict { self.reader_of(&now, id, &key.node) } else { id.resource() };
+                reader == Some(&key.instance.resource)
             };
-            self.void_fits(super::Voided::Abandoned, |set, node| is_read(set) && *node == key.node);
+            let read: BTreeSet<SetId> = self.fits.keys().filter(is_read).cloned().collect();
+            self.void_fits(super::Voided::Abandoned, |set, node| read.contains(set) && *node == key.node);
             let text = format!("{key} is left as it is: it was unmanaged, and is not in git any more");
             ctx.event(EventKind::Target, Some(&key.node), Some(&key.instance), text);
         }
+    }
+
+    fn abandoned_claims(&self, next: &Spec) -> Vec<ClaimKey> {
+        let Some(now) = self.spec().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return Vec::new() };
+        let is_abandoned = |name: &ResourceId| {
+            !next.resources.contains_key(name) && now.resources.get(name).is_some_and(|resource| !resource.managed)
+        };
+        let running = self.claims.iter().filter(|(_, claim)| claim.phase == Phase::Running).map(|(key, _)| key);
+        running.filter(|key| is_abandoned(&key.instance.resource)).cloned().collect()
     }
 
     /// Takes the definitions of resources and the `Node` documents from a spec. `old`: the spec before.
@@ -249,9 +255,12 @@ impl State {
         self.forget_failures_of(&changed);
     }
 
-    /// Changes failures, overrides and the records of replicas as a push of this spec would. For predictions.
+    /// Changes claims, failures, overrides and the records of replicas as a push of this spec would. For predictions.
     pub fn foresee_new_beginning(&mut self, next: &Spec) {
         self.follow_renames(next);
+        for key in self.abandoned_claims(next) {
+            self.claims.remove(&key);
+        }
         let Some(old) = self.spec().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return };
         let failed =
             self.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| &key.instance.resource);

@@ -225,6 +225,15 @@ impl Host for ThisHost {
         self.storage(volume)?.remove()
     }
 
+    fn user_of(&self, volume: &Volume, named: &[(hafen_model::ResourceId, String)]) -> Option<String> {
+        let path = volume.record.place.source(&volume.id);
+        if let Some((user, alias)) = named.iter().find(|(_, other)| volumes::is_same_file(&path, other)) {
+            return Some(format!("{user} uses it as {alias}"));
+        }
+        std::fs::metadata(&path).ok()?;
+        processes::require_unused(&path).err()
+    }
+
     fn fetch(&self, image: &Image) -> Result<Size, String> {
         Ok(images::inspect(&self.fetch_file(image)?)?.1)
     }

@@ -79,6 +79,10 @@ pub fn require_unused(path: &str) -> Result<(), String> {
             return Err(format!("{path} is in use by {} (process {})", program.trim(), pid.display()));
         }
     }
+    // Opening a device could promote it.
+    if !meant.is_file() {
+        return Ok(());
+    }
     let (file, whole) = (at(path, fs::File::open(path))?, libc::SEEK_SET as i16);
     let mut lock = libc::flock { l_type: libc::F_WRLCK as i16, l_whence: whole, l_start: 0, l_len: 0, l_pid: 0 };
     // A file system without locks says nothing about other hosts.

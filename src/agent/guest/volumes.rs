@@ -6,7 +6,7 @@ use hafen_guest::{Done, Found, Stage, Volume};
 use hafen_model::guest::{Place, Size};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 const STAGES: [(Stage, &str); 3] = [(Stage::Begun, "begun"), (Stage::Formatted, "formatted"), (Stage::Made, "made")];
@@ -57,6 +57,15 @@ pub fn write_synced(path: &str, text: &str) -> Done {
     at(path, write())
 }
 
+/// Whether two paths lead to one file or one block device.
+pub(super) fn is_same_file(one: &str, other: &str) -> bool {
+    let (Ok(one), Ok(other)) = (fs::metadata(one), fs::metadata(other)) else { return false };
+    if one.file_type().is_block_device() && other.file_type().is_block_device() {
+        return one.rdev() == other.rdev();
+    }
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
 fn sync_directory_of(path: &str) -> std::io::Result<()> {
     File::open(Path::new(path).parent().unwrap_or(Path::new("/")))?.sync_all()
 }
@@ -70,7 +79,7 @@ struct InFolder<'a> {
 /// The file in which a disk in a folder is made. It gets the disk's name only when it is whole, so whatever lies under
 /// that name is never a remainder that hafen may delete.
 pub(super) fn unfinished(volume: &Volume) -> String {
-    beside(volume, "part")
+    beside(volume, "hafen-part")
 }
 
 fn set_len(path: &str, options: &mut OpenOptions, size: Size) -> Done {

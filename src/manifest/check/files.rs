@@ -14,10 +14,17 @@ use hafen_files::{MAX_TEMPLATE_BYTES, MAX_TEMPLATES_BYTES};
 use hafen_model::files::is_manifest;
 
 /// Folders of the kernel, of the boot loader and of hafen itself.
-const REFUSED: [&str; 7] = ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/lib/hafen"];
+const REFUSED: [&str; 8] =
+    ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/run/hafen", "/var/lib/hafen"];
 /// hafen's program and units, wherever a package or an administrator puts them.
-const OWN_FILES: [&str; 4] =
-    ["bin/hafen", "system/hafen.service", "system/hafen.service.d", "system/hafen-shutdown.service"];
+const OWN_FILES: [&str; 6] = [
+    "system/hafen-.service.d",
+    "system/hafen-shutdown.service.d",
+    "bin/hafen",
+    "system/hafen.service",
+    "system/hafen.service.d",
+    "system/hafen-shutdown.service",
+];
 /// The longest name in a path: the usual 255 bytes, less what the name of a staged file adds.
 const MAX_NAME: usize = 240;
 

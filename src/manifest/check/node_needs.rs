@@ -7,14 +7,14 @@ use crate::findings::{Code, Report};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AgentRef, DEFAULT_PORT, NodeRole, Resource, Spec, parse_host_address};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 /// Agents that add an address to a node and remove it again, with their parameter for it.
 const ADDRESS_AGENTS: [(&str, &str); 3] = [("IPaddr2", "ip"), ("IPaddr", "ip"), ("IPv6addr", "ipv6addr")];
 
 /// Units without which a node has no daemon or no network.
-const UNITS: [&str; 20] = [
+const UNITS: [&str; 17] = [
     "hafen.service",
     "hafen-shutdown.service",
     "dbus.service",
@@ -32,14 +32,14 @@ const UNITS: [&str; 20] = [
     "sysinit.target",
     "local-fs.target",
     "multi-user.target",
-    "-.mount",
-    "var.mount",
-    "var-lib.mount",
 ];
 
-/// What hafen reads or writes on every node. No service may mount a file system at or above these paths.
-const PATHS: [&str; 8] =
-    ["/var/lib/hafen", "/run/hafen", "/etc/hafen", "/usr/bin", "/usr/lib/ocf", "/proc", "/sys/fs/cgroup", "/dev"];
+/// hafen's own directories. No service may mount a file system at, above or below them.
+const OWN_PATHS: [&str; 4] = ["/var/lib/hafen", "/run/hafen", "/var/run/hafen", "/etc/hafen"];
+
+/// What else hafen reads on every node. No service may mount a file system at or above these paths.
+const PATHS: [&str; 9] =
+    ["/usr/bin", "/usr/sbin", "/usr/lib/ocf/resource.d", "/bin", "/sbin", "/lib", "/proc", "/sys/fs/cgroup", "/dev"];
 
 /// What a service would take, and where its document says so.
 struct Taken {
@@ -69,7 +69,8 @@ pub fn check(tree: &Tree, spec: &Spec, report: &mut Report) {
 
 /// The addresses of nodes and fencing devices, each with its owner in words.
 fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
-    let mut owners = BTreeMap::new();
+    let localhost: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    let mut owners: BTreeMap<IpAddr, String> = localhost.map(|address| (address, "every node".to_owned())).into();
     for (name, device) in &spec.devices {
         // A device at a loopback address is a program on each node.
         let address = device.ip_address().filter(|address| !address.is_loopback());
@@ -94,17 +95,28 @@ fn taken_address(agent: &str, resource: &Resource, owners: &BTreeMap<IpAddr, Str
 }
 
 fn taken_unit(unit: &str) -> Option<Taken> {
-    let needed = UNITS.into_iter().find(|needed| *needed == unit || needed.strip_suffix(".service") == Some(unit))?;
+    let is_listed = UNITS.into_iter().any(|needed| needed == unit || needed.strip_suffix(".service") == Some(unit));
+    let mount_point = unit.strip_suffix(".mount").map(|escaped| format!("/{}", escaped.replace('-', "/")));
+    if !is_listed && mount_point.and_then(|directory| needed_at(&directory)).is_none() {
+        return None;
+    }
     Some(Taken {
         field: vec!["agent"],
-        message: format!("every node needs {needed}, and hafen would stop it"),
+        message: format!("every node needs {unit}, and hafen would stop it"),
         help: "leave this unit to systemd; to only watch it, write `managed: false`",
     })
 }
 
+/// A path that hafen needs, and that a file system at this directory would hide or change.
+fn needed_at(directory: &str) -> Option<&'static str> {
+    let directory = Some(Path::new(directory)).filter(|directory| directory.is_absolute())?;
+    let hidden = OWN_PATHS.into_iter().chain(PATHS).find(|path| Path::new(path).starts_with(directory));
+    hidden.or_else(|| OWN_PATHS.into_iter().find(|path| directory.starts_with(path)))
+}
+
 fn taken_directory(resource: &Resource) -> Option<Taken> {
     let directory = resource.params.get("directory")?.trim();
-    let needed = PATHS.into_iter().find(|path| !directory.is_empty() && Path::new(path).starts_with(directory))?;
+    let needed = needed_at(directory)?;
     Some(Taken {
         field: vec!["params", "directory"],
         message: format!("a file system at {directory} would hide or take away {needed}, which hafen needs"),
@@ -180,6 +192,9 @@ mod tests {
     fn units_mounts_and_ports_that_a_node_needs_are_refused() {
         for (spec, refused) in [
             ("agent: 'systemd:hafen'", true),
+            ("agent: 'systemd:var-lib-hafen.mount'", true),
+            ("agent: 'systemd:srv-shop.mount'", false),
+            ("agent: 'ocf:heartbeat:Filesystem', params: { directory: /var/lib/hafen/files }", true),
             ("agent: 'systemd:NetworkManager.service'", true),
             ("agent: 'systemd:NetworkManager', managed: false", false),
             ("agent: 'ocf:heartbeat:Filesystem', params: { directory: /var/lib/ }", true),

@@ -574,8 +574,8 @@ documents! {
     struct RawColocationSet {
         /// Resources, groups or clones.
         members: Vec<Name>,
-        /// True: each member is placed with the member before it; Forbidden and Avoid keep all members apart. Default
-        /// true.
+        /// True: each member is placed with the member before it; Forbidden and Avoid keep all members apart. Only
+        /// its first member is then bound to the last one of the next set. Default true.
         sequential: Option<bool>,
         /// The constraint applies only in this role.
         role: Option<Role>,

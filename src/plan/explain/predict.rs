@@ -117,6 +117,7 @@ impl<'a> Dream<'a> {
                 node.document = Some(Arc::new(NodeDocument { node: document.clone(), devices }));
             }
         }
+        dream.state.awaited_monitors.clear();
         reports::foresee(spec, &mut dream.state);
         dream
     }

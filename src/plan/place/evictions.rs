@@ -5,7 +5,8 @@
 //! one that disturbs the fewest running instances. An instance on a lost node needs no room before that node is proven
 //! off.
 //!
-//! Packing is NP-hard, so the search is limited: it makes room on one node at a time.
+//! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then makes room on one node
+//! at a time.
 
 use super::instances::World;
 use super::links::Link;
@@ -31,7 +32,15 @@ pub fn solve<'w, 'a>(world: &'w World<'a>, links: &[Link], traced: Option<usize>
         return search.finish(placer, &[]);
     }
     let present = placer.present_room();
-    let mut best = search.settle(search.finish(placer, &present), present);
+    let mut best = search.settle(search.finish(placer, &present), present.clone());
+    if best.wanting_room().is_empty() {
+        return best;
+    }
+    let packed = Placer::new(world, None).pack_around(&present);
+    let packed = search.settle(search.place(&packed), packed);
+    if packed.improves_on(&best) {
+        best = packed;
+    }
     while let Some(better) = search.make_room(&best) {
         best = better;
     }
@@ -40,7 +49,7 @@ pub fn solve<'w, 'a>(world: &'w World<'a>, links: &[Link], traced: Option<usize>
     }
     // A placement from scratch may pack better than any change to one node.
     let fresh = search.place(&[]);
-    if fresh.places_more_than(&best) { fresh } else { best }
+    if fresh.improves_on(&best) { fresh } else { best }
 }
 
 struct Search<'w, 'a, 'l> {
@@ -84,7 +93,7 @@ impl<'w, 'a> Search<'w, 'a, '_> {
                 self.tries_left -= 1;
                 let reserved = eviction.reservations(&placed);
                 let tried = self.settle(self.place(&reserved), reserved);
-                if tried.places_more_than(present) && best.as_ref().is_none_or(|best| tried.is_better_than(best)) {
+                if tried.improves_on(present) && best.as_ref().is_none_or(|best| tried.is_better_than(best)) {
                     best = Some(tried);
                 }
             }
@@ -191,6 +200,32 @@ impl<'a> Placer<'_, 'a> {
         self.count_by_priority().values().rev().gt(other.count_by_priority().values().rev())
     }
 
+    /// Whether more runs than in `other`, and every running instance that is given up for that is less important than
+    /// one that is gained.
+    fn improves_on(&self, other: &Self) -> bool {
+        let (own, others) = (self.count_by_priority(), other.count_by_priority());
+        let Some((gained, _)) = own.iter().rev().find(|(priority, count)| others[*priority] != **count) else {
+            return false;
+        };
+        let (now, before) = (self.count_by_resource(), other.count_by_resource());
+        let mut stopped = (0..now.len()).filter(|place| now[*place] < before[*place] && other.stays(*place));
+        self.places_more_than(other) && stopped.all(|place| self.world.priority(place) < *gained)
+    }
+
+    fn count_by_resource(&self) -> Vec<usize> {
+        let mut counts = vec![0; self.world.res.len()];
+        for Reservation { place, .. } in self.placed_room() {
+            counts[place] += 1;
+        }
+        counts
+    }
+
+    /// Whether an instance of the resource goes on running where it is.
+    fn stays(&self, place: usize) -> bool {
+        let mut nodes = self.placed[self.world.unit_of[place]].iter().flatten().filter_map(|copy| copy.node);
+        nodes.any(|node| self.world.runs_on(place, node))
+    }
+
     fn is_better_than(&self, other: &Self) -> bool {
         self.places_more_than(other) || (!other.places_more_than(self) && self.undisturbed() > other.undisturbed())
     }
@@ -202,19 +237,9 @@ impl<'a> Placer<'_, 'a> {
 }
 
 impl<'a> World<'a> {
-    /// Whether an instance of the resource may still run on a lost node.
-    fn awaits_fencing(&self, place: usize) -> bool {
-        self.res[place].claims.iter().any(|live| self.nodes[live.node].unclean())
-    }
-
     fn amounts(&self, reservations: &[Reservation]) -> Amounts<'a> {
         let mut amounts = Amounts::new();
         add_amounts(&mut amounts, reservations.iter().flat_map(|reservation| self.utilization(reservation.place)));
         amounts
-    }
-
-    /// A rough size, only for sorting.
-    fn size(&self, place: usize) -> i64 {
-        self.utilization(place).fold(0, |sum, (_, amount)| sum.saturating_add(amount))
     }
 }

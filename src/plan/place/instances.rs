@@ -188,7 +188,7 @@ impl<'a> World<'a> {
                 position,
                 clone: None,
                 stopped: (resource.target_role == TargetRole::Stopped).then_some(Reason::TargetRole).or(halted),
-                managed: resource.managed && !resource.maintenance,
+                managed: resource.managed && !resource.maintenance && !self.state.awaited_monitors.contains_key(id),
                 runs: resource.agent.runs() && resource.inside.is_none(),
                 inside: resource.inside.as_ref().and_then(|inside| self.res_ids.get(inside)).copied(),
                 fillers: Vec::new(),

@@ -331,6 +331,7 @@ impl<'w, 'a> Placer<'w, 'a> {
             self.note_too_full(unit, &scores, !self.any_node(&add(&scores, &parts)));
             (scores, self.roomy) = (add(&scores, &parts), roomy);
         }
+        scores = self.spare_dependants(unit, scores);
         #[cfg(test)]
         if let Some(trace) = self.trace.as_mut().filter(|trace| trace.unit == unit) {
             trace.total = scores.clone();

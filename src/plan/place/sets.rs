@@ -77,6 +77,15 @@ impl<'a> World<'a> {
     /// Passes to the sink what speaks against starting a resource on each node.
     pub fn set_parts(&self, place: usize, sink: &mut impl FnMut(usize, Score, What<'a>)) {
         let res = &self.res[place];
+        // With Pacemaker's scoring a negative sum would bar the node.
+        for set in self.spec.files.read_by(res.id).filter(|_| self.spec.cluster.scoring == Scoring::Plain) {
+            for (node, info) in self.nodes.iter().enumerate() {
+                let why = self.state.why_unfit(self.spec, set, info.id);
+                if let Some(why) = why.filter(|_| !res.claims.iter().any(|live| live.node == node)) {
+                    sink(node, Score::new(UNFIT), What::FilesUnfit(why));
+                }
+            }
+        }
         if res.set.is_none() {
             return;
         }
@@ -105,11 +114,6 @@ impl<'a> World<'a> {
                 self.spec.guests.all.get(res.id).filter(|_| claim.is_none()).into_iter().flat_map(|it| it.pairs());
             for (disk, lack) in pairs.filter_map(|disk| Some((disk, self.state.disks.get(disk)?.lack(info.id)?))) {
                 sink(node, Score::NEVER, What::CopyLacks(disk, lack));
-            }
-            let is = self.state.last_fitness(self.spec, &res.id.into(), info.id);
-            // With Pacemaker's scoring a negative sum would bar the node.
-            if let (Some(Fitness::Unfit(why)), None, Scoring::Plain) = (is, claim, self.spec.cluster.scoring) {
-                sink(node, Score::new(UNFIT), What::FilesUnfit(why));
             }
         }
     }

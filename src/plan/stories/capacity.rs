@@ -79,3 +79,33 @@ fn room_that_a_service_leaves_is_free_in_the_same_plan() {
     w.locate("b", "n3", Strength::Preferred, 10);
     assert_eq!(w.placed(), "a@n2 b@n3");
 }
+
+#[test]
+fn services_without_a_node_are_packed_before_a_running_one_moves() {
+    let mut w = cluster(&[("a", 2), ("b", 3), ("c", 4), ("x", 4), ("y", 5)]);
+    w.runs(&["a@n1", "b@n1", "c@n1", "x@n2", "y@n3"]).drain("n1");
+    assert_eq!(w.placed(), "a@n2 b@n2 c@n3 x@n2 y@n3");
+}
+
+#[test]
+fn no_service_is_stopped_for_two_of_the_same_priority() {
+    let mut w = cluster(&[("a", 4), ("b", 4), ("x", 9), ("y", 9)]);
+    w.runs(&["a@n1", "b@n1", "x@n2", "y@n3"]).drain("n1");
+    assert_eq!(w.placed(), "x@n2 y@n3");
+}
+
+#[test]
+fn a_forbidden_colocation_drives_a_service_out_only_if_that_is_needed() {
+    let mut w = cluster(&[("a", 1), ("b", 1)]);
+    w.colocate("b", "a", Strength::Forbidden, 0);
+    w.locate("a", "n2", Strength::Preferred, 50);
+    w.resource("a").stickiness = 100;
+    w.runs(&["a@n1", "b@n2"]).drain("n1");
+    assert_eq!(w.placed(), "a@n3 b@n2");
+    w.locate("a", "n3", Strength::Forbidden, 0);
+    assert_eq!(w.placed(), "a@n2 b@n3");
+    let mut lost = w.clone();
+    assert_eq!(lost.suspect("n1").placed(), "b@n2", "not before n1 is proven off");
+    w.resource("b").priority = 1;
+    assert_eq!(w.placed(), "b@n2");
+}

@@ -54,7 +54,7 @@ impl Node {
                 if op.kind == ActionKind::Monitor {
                     self.monitor_later(key);
                     // The primary may well go on taking writes.
-                    return self.settles_doubt(key, op.began).then(|| self.report_of(ended));
+                    return self.is_awaited_monitor(key, op.began).then(|| self.report_of(ended));
                 }
                 return None;
             }
@@ -69,7 +69,7 @@ impl Node {
             ActionKind::Probe => self.end_probe(ended),
             ActionKind::Monitor => {
                 let expected = self.end_monitor(key, claim, outcome.reading());
-                (!expected || self.settles_doubt(key, op.began)).then(|| self.report_of(ended))
+                (!expected || self.is_awaited_monitor(key, op.began)).then(|| self.report_of(ended))
             }
             ActionKind::Notify => self.answer_notice(ended),
             ActionKind::Start if claim.phase == Phase::Running => {

@@ -134,13 +134,18 @@ fn a_resource_that_returns_to_git_is_promoted_where_its_data_is() {
 
 #[test]
 fn a_copy_that_was_promoted_by_hand_in_a_maintenance_becomes_the_primary() {
-    let mut sim = cluster(3);
-    let (old, new) = (host_with(&sim, Role::Promoted).unwrap(), host_with(&sim, Role::Unpromoted).unwrap());
-    sim.now_happens(Fault::Wish { scope: Scope::Cluster, kind: OverrideKind::Maintenance, ms: 10_000 });
-    sim.run_until(sim.now + 1_000).unwrap();
-    sim.hosts[old].services.remove("/run/dir");
-    sim.hosts[new].services.get_mut("/run/dir").unwrap().promoted = true;
-    until(&mut sim, |sim| sim.newest().overrides.is_empty() && sim.unsettled().is_none());
-    assert_eq!(host_with(&sim, Role::Promoted), Some(new));
-    assert_eq!(sim.newest().primaries[&ResourceId::new("dir")].node.as_ref(), Some(&sim.hosts[new].name));
+    // The short maintenance ends before any monitor has seen the change.
+    for ms in [10_000, 1_020] {
+        let mut sim = cluster(3);
+        let (old, new) = (host_with(&sim, Role::Promoted).unwrap(), host_with(&sim, Role::Unpromoted).unwrap());
+        sim.now_happens(Fault::Wish { scope: Scope::Cluster, kind: OverrideKind::Maintenance, ms });
+        sim.run_until(sim.now + 1_000).unwrap();
+        sim.hosts[old].services.remove("/run/dir");
+        sim.hosts[new].services.get_mut("/run/dir").unwrap().promoted = true;
+        sim.run_until(sim.now + ms + 5_000).unwrap();
+        sim.allow_rejoins();
+        until(&mut sim, |sim| sim.newest().overrides.is_empty() && sim.unsettled().is_none());
+        assert_eq!(host_with(&sim, Role::Promoted), Some(new));
+        assert_eq!(sim.newest().primaries[&ResourceId::new("dir")].node.as_ref(), Some(&sim.hosts[new].name));
+    }
 }

@@ -186,6 +186,10 @@ impl Host for Run<'_> {
         })
     }
 
+    fn user_of(&self, _: &Volume, _: &[(hafen_model::ResourceId, String)]) -> Option<String> {
+        None
+    }
+
     fn fetch(&self, _: &Image) -> Result<Size, String> {
         Ok(Size(1))
     }

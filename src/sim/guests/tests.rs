@@ -134,3 +134,12 @@ hafen_model::found_by!(
     AdoptedDiskRemade,
     a_disk_that_is_adopted_after_a_failed_fill_is_kept
 );
+
+#[test]
+fn a_disk_that_was_grown_by_hand_is_not_cut() {
+    let mut sim = running(false);
+    sim.guests.shared.as_mut().unwrap().size = Size(999);
+    sim.now_happens(Fault::Guest(GuestFault::Grows));
+    until(&mut sim, |sim| sim.newest().disks[DISK].size > Some(Size(8)));
+    assert_eq!(sim.newest().disks[DISK].size, Some(Size(999)));
+}

@@ -155,3 +155,16 @@ fn a_disk_that_another_resource_uses_by_its_path_is_not_destroyed() {
     case.push("3");
     assert!(orders(&mut case, DiskOrder::Destroy).unwrap_err().to_string().starts_with("db uses /dev/"));
 }
+
+#[test]
+fn a_destroy_that_finds_its_disk_in_use_ends() {
+    let mut case = running();
+    says(&mut case, "n1", DiskReport::Made(Size(8))).unwrap();
+    case.stop("vm@n1");
+    remove(&mut case.world.spec, "vm");
+    case.push("3");
+    orders(&mut case, DiskOrder::Destroy).unwrap();
+    says(&mut case, "n1", DiskReport::InUse("a backup reads it".into())).unwrap();
+    assert!(case.state.disks["root"].made);
+    assert_eq!(says(&mut case, "n2", DiskReport::Destroys), Err(Refusal::NothingToDo));
+}

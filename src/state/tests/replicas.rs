@@ -138,3 +138,26 @@ fn a_maintenance_follows_its_group_and_a_member_that_leaves_it() {
     let scopes: Vec<&Scope> = case.state.overrides.values().map(|o| &o.scope).collect();
     assert_eq!(scopes, [&Scope::Resource("store".into()), &Scope::Resource("front".into())]);
 }
+
+#[test]
+fn a_failed_primary_that_is_left_alone_may_take_writes_unseen() {
+    let mut case = replicated();
+    case.maintain("ms");
+    case.monitor("drbd:0@n1", Reading::Stopped).unwrap();
+    case.lose("n1");
+    assert!(!case.may_promote("drbd", "n2"));
+}
+
+#[test]
+fn a_primary_that_is_found_after_a_time_outside_git_counts() {
+    let mut case = replicated();
+    let spec = case.world.spec.clone();
+    case.world.spec.resources.remove("drbd");
+    (case.world.spec.clones, case.world.spec.files) = Default::default();
+    case.push("3");
+    case.state.claims.clear();
+    case.world.spec = spec;
+    case.push("4");
+    case.ok(case.probe_command("drbd", "n2", Reading::RunningPromoted));
+    assert!(case.may_promote("drbd", "n2") && case.state.has_diverged(&case.world.spec, &"drbd".into(), &"n1".into()));
+}

@@ -107,6 +107,11 @@ fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
 
     has(&hosts.deploy("shop.yaml", ""), "the disk shop-root is kept in /srv/shared");
     has(&hosts.sh("n2", "hafen vm disk destroy shop-root --dry-run"), "would destroy 3MiB in /srv/shared");
+    let locked = format!(
+        "! python3 -c \"import fcntl, os; f = open('{disk}', 'r+'); fcntl.lockf(f, fcntl.LOCK_EX); \
+         exit(os.system('hafen vm disk destroy shop-root') != 0)\""
+    );
+    has(&hosts.sh("n2", &locked), "is in use, and is not destroyed");
     hosts.sh("n2", &format!("cp {disk} {disk}.backup && hafen vm disk destroy shop-root && test ! -e {disk}"));
 
     let written = hosts.sh("n1", &format!("mv {disk}.backup {disk} && sha256sum {disk}"));

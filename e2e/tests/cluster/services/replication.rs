@@ -13,6 +13,7 @@ fn database(name: &str) -> Manifests {
         document("Resource", name, resource),
         document("Clone", "pair", &format!("resource: {name}, max: 2, promotable: {{}}")),
         document("Location", "nodes", "resource: pair, nodes: [n1, n2], strength: Required"),
+        document("Location", "first", "resource: pair, nodes: [n1], role: Promoted, strength: Preferred, weight: 10"),
     ];
     let mut manifests = basis();
     edit(&mut manifests, "cluster.yaml", "spec: {}", "spec: { fencing: { action: \"Off\" } }");
@@ -42,6 +43,7 @@ fn a_replica_that_is_behind_is_promoted_only_by_an_operator_and_the_primary_keep
     assert_eq!(cluster.hafen("n3", "promote pair --on n2 --accept-loss").status, Some(107), "n1 still serves");
 
     n1.off();
+    until_status_has(&cluster, "n1 .*Fenced");
     until_status_has(&cluster, "orders is not promoted: the newest data is on n1");
     assert_eq!(cluster.hafen("n3", "promote pair --on n2").status, Some(107));
     has(&cluster.hafen("n3", "promote pair --on n2 --accept-loss --dry-run").ok(), "may be lost");
