@@ -303,6 +303,9 @@ impl WaitFor {
                     other => other,
                 }
             }
+            Self::PromotedOn { instances, node } if instances.iter().all(|it| is_promoted_on(status, it, node)) => {
+                Progress::Reached
+            }
             Self::RunsOn { instances, node } | Self::PromotedOn { instances, node } => {
                 let elsewhere = status.resources.iter().filter(|r| {
                     let there = r.node.as_deref() == Some(node) && r.phase.as_deref() == Some("Running");
@@ -562,4 +565,16 @@ pub struct OutputView {
     /// How the action ended, such as `exit status 7` or `timed out after 20s`.
     pub status: String,
     pub output: String,
+}
+
+/// Whether a replica of the same resource as `instance` is promoted on a node. One that has yet to start there may get
+/// another number than the plan gave it.
+fn is_promoted_on(status: &StatusView, instance: &str, node: &str) -> bool {
+    let resource = instance.split(':').next();
+    status.resources.iter().any(|row| {
+        row.instance.split(':').next() == resource
+            && row.node.as_deref() == Some(node)
+            && row.phase.as_deref() == Some("Running")
+            && row.role == Some(hafen_model::Role::Promoted)
+    })
 }
