@@ -199,12 +199,12 @@ impl Node {
             }
             Cause::Blocked(key, _) => {
                 let Some(claim) = self.own_claim(key).cloned().filter(|_| self.ops.is_free(key)) else { return };
-                let (epoch, incarnation) = (claim.epoch, self.config.incarnation.clone());
-                let command = match claim.phase == Phase::Stopping {
-                    true => Command::Release { key: key.clone(), epoch, incarnation },
-                    false => self.advance(key.clone(), epoch, Phase::Stopping),
-                };
-                self.propose_once(Tag::Op(key.clone()), command);
+                if claim.phase != Phase::Stopping {
+                    let command = self.advance(key.clone(), claim.epoch, Phase::Stopping);
+                    self.propose_once(Tag::Op(key.clone()), command);
+                } else if !self.is_proposed(&Tag::Op(key.clone())) {
+                    self.begin_release(key, &claim);
+                }
             }
         }
     }

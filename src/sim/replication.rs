@@ -178,10 +178,14 @@ impl Sim {
         let is_promised = [&self.states[daemon.seen], granted.unwrap_or(self.newest())]
             .iter()
             .all(|state| state.spec().is_some_and(|spec| spec.files.has_promote_if(&request.instance.resource)));
+        let thing = thing_at(&request.instance, &request.definition);
         if !is_promised || self.hosts.iter().any(|any| any.lied_off.is_some()) || self.hosts[host].is_excused() {
+            // From now on its data is what counts.
+            if let Some(database) = self.databases.0.get_mut(&thing).filter(|_| request.kind == ActionKind::Promote) {
+                database.replica(host).is_stale = false;
+            }
             return;
         }
-        let thing = thing_at(&request.instance, &request.definition);
         let written = self.database(&thing).written;
         let Replica { has, is_stale, is_protected, .. } = self.database(&thing).replica(host).clone();
         let rejoins = request.files.as_ref().is_some_and(|files| files.rejoin.is_some());

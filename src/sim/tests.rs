@@ -91,6 +91,12 @@ fn a_script_whose_expectation_does_not_hold_says_what_is_so_instead() {
     assert!(why.starts_with("line 6: expect db on n2: db runs on [\"n1\"]"), "{why}");
 }
 
+/// The answer to the release of a blocked claim is lost, and a rollback unblocks that claim.
+#[test]
+fn nothing_runs_under_a_blocked_claim_while_its_release_is_under_way() {
+    assert_eq!(run(&Schedule::of(36_129)).err(), None);
+}
+
 /// The disk of the target stalls, and the target then loses its quorum.
 #[test]
 fn a_live_migration_waits_until_its_target_has_read_its_claim() {

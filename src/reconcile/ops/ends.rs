@@ -135,6 +135,13 @@ impl Node {
         Some(self.report_of(ended))
     }
 
+    /// Releases a blocked claim whose instance a probe has seen stopped. The release is proposed until the log answers,
+    /// and nothing else runs under the claim meanwhile, even if a commit unblocks it.
+    pub(crate) fn begin_release(&mut self, key: &ClaimKey, claim: &Claim) {
+        self.report_without_agent(key.clone(), claim, ActionKind::Stop, self.release(key, claim));
+        self.report_ops();
+    }
+
     fn release(&self, key: &ClaimKey, claim: &Claim) -> Command {
         Command::Release { key: key.clone(), epoch: claim.epoch, incarnation: self.config.incarnation.clone() }
     }
@@ -192,7 +199,12 @@ impl Node {
             duration_ms: 0,
             text,
         };
-        let stage = Stage::Reporting { command: Box::new(Command::Report(report)), proposed: false };
+        self.report_without_agent(key, claim, kind, Command::Report(report));
+    }
+
+    /// Treats a command as the report of an operation, although no agent ran.
+    fn report_without_agent(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind, command: Command) {
+        let stage = Stage::Reporting { command: Box::new(command), proposed: false };
         let (began, timeout) = (self.state.index, Operation::TIMEOUT);
         let op = Op { epoch: claim.epoch, kind, began, round: None, alone: false, timeout, stage };
         self.ops.running.insert(key, op);

@@ -61,6 +61,15 @@ impl Sim {
             let steps: Vec<_> = graph.steps().map(|step| format!("{:?} {}", step.kind, step.key)).collect();
             return Some(format!("steps are left: {steps:?} {:?}", graph.verdicts()));
         }
+        // A node releases a blocked claim by itself once its service is gone.
+        for (key, claim) in state.claims.iter().filter(|(key, _)| !spec.resources.contains_key(&key.instance.resource))
+        {
+            let thing = state.definitions.get(&claim.definition).map(|it| crate::agents::thing_at(&key.instance, it));
+            let runs = thing.is_some_and(|thing| self.hosts[self.host_of(&key.node)].services.contains_key(&thing));
+            if !runs && state.is_online(&key.node) && !state.is_hands_off(&key.instance.resource, &key.node) {
+                return Some(format!("{key} has left git and does not run, and its claim is left"));
+            }
+        }
         if !state.notices.is_empty() {
             return Some(format!("notices are left: {:?}", state.notices));
         }
