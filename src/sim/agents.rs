@@ -372,6 +372,10 @@ impl Sim {
             self.checks.troubled.insert((host, doing.thing()));
         }
         // The agent reports success although nothing runs, so services that depend on it cannot know better.
+        if kind == ActionKind::MigrateFrom {
+            // An instance that arrives has read its files on another host.
+            self.hosts[host].disk.read.remove(&doing.request.instance.resource);
+        }
         if kind == ActionKind::MigrateFrom && truth.is_none() && status == ExecStatus::Exited(0) {
             self.checks.died(host, &doing.thing());
         }

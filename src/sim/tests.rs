@@ -91,6 +91,12 @@ fn a_script_whose_expectation_does_not_hold_says_what_is_so_instead() {
     assert!(why.starts_with("line 6: expect db on n2: db runs on [\"n1\"]"), "{why}");
 }
 
+/// A rollback brings an order back while a node proposes a claim.
+#[test]
+fn a_claim_from_before_a_new_target_is_refused() {
+    assert_eq!(run(&Schedule::of(29_018_157)).err(), None);
+}
+
 /// The answer to the release of a blocked claim is lost, and a rollback unblocks that claim.
 #[test]
 fn nothing_runs_under_a_blocked_claim_while_its_release_is_under_way() {

@@ -184,9 +184,22 @@ impl State {
         self.target = Some(Target { revision, spec: digest, accepted_at: ctx.index, accepted_ms: ctx.at_ms, by });
         self.follow(&spec, old.as_deref().unwrap_or(&spec));
         self.follow_disks(ctx, &spec);
+        self.refuse_earlier_claims(ctx.index);
         self.begin_trial(ctx, &spec, ailing, returned);
         self.specs.insert(digest, spec);
         self.forget_unreferenced();
+    }
+
+    /// Makes the claims that nodes have proposed under the previous target stale. The new one may have other orders.
+    fn refuse_earlier_claims(&mut self, index: LogIndex) {
+        if self.feature_level < STRICT_LEVEL {
+            return;
+        }
+        for (instance, assignment) in &mut self.assignment {
+            if !self.claims.contains_key(&ClaimKey { instance: instance.clone(), node: assignment.to.node.clone() }) {
+                assignment.index = index;
+            }
+        }
     }
 
     /// Ends the claims on unmanaged resources that the next spec does not have. Their instances go on running. If such a

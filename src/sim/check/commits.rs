@@ -58,7 +58,8 @@ impl Sim {
             let pinned = before.definitions.get(&claim.definition);
             let current = before.current_definition(&key.instance.resource).map(|(_, definition)| definition);
             let is_current = pinned.zip(current).is_some_and(|(was, is)| was.resource.params == is.resource.params);
-            if !is_current && claim.is_running() && before.is_hands_off(&key.instance.resource, &key.node) {
+            let runs = claim.is_running() && before.is_online(&key.node);
+            if !is_current && runs && before.is_hands_off(&key.instance.resource, &key.node) {
                 self.violated(Invariant::Trial, format!("the target counts as good, and {key} runs as before it"));
             }
         }

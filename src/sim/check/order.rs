@@ -86,6 +86,11 @@ impl Sim {
         if !act.isolated && state.claims_of(resource).any(goes_on) {
             return;
         }
+        // The log has granted this action under a previous target, whose orders may have been different.
+        let granted_at = state.claims.get(&act.key).map(|claim| claim.changed_at);
+        if granted_at.zip(state.target.as_ref()).is_some_and(|(granted, target)| granted < target.accepted_at) {
+            return;
+        }
         let runs_on = act.request.kind == ActionKind::Demote;
         let ends = |first: &First| &first.resource == resource && if first.promoted { promoted } else { !runs_on };
         for then in spec.resources.keys().filter(|then| before(spec, then).iter().any(ends)) {
