@@ -12,13 +12,13 @@
 use crate::api::types::{
     CheckRequest, FenceRequest, OperateRequest, PushRequest, ShimCall, ShutdownRequest, TokenRequest,
 };
-use crate::api::{operate, view};
+use crate::api::{operate, report::status};
 use crate::manifest::{self, Purpose, SourceFile};
 use crate::model::{AgentCatalogue, Digest, LogIndex, NodeId, Revision, Spec};
 use crate::net::datagram::Codec;
 use crate::net::{JoinRequest, JoinToken};
 use crate::state::port::Leadership;
-use crate::state::{State, StateDocument, Target, snapshot};
+use crate::state::{State, StateDocument, Target, storage::snapshot};
 use crate::{agent, log, pacemaker, plan};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -140,7 +140,7 @@ pub fn snapshots(bytes: &[u8]) {
         planned(&spec, &state);
     }
     let node: NodeId = "n1".into();
-    let _ = view::status(&view::Input {
+    let _ = status::status(&status::Input {
         boots: &Default::default(),
         state: &state,
         leadership: &Leadership::default(),
@@ -149,7 +149,7 @@ pub fn snapshots(bytes: &[u8]) {
         verdicts: &BTreeMap::new(),
         conditions: &[],
         checked: &BTreeMap::new(),
-        alone: &view::Alone::default(),
+        alone: &status::Alone::default(),
         wall_ms: 0,
         signature: None,
     });

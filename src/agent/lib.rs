@@ -31,13 +31,9 @@ mod ocf;
 mod presence;
 mod process;
 mod redfish;
-mod redfish_tls;
 mod runner;
 pub mod secrets;
 pub mod shim;
-#[cfg(test)]
-mod snapshot_tests;
-mod sops;
 mod systemd;
 #[cfg(test)]
 mod tests;

@@ -4,8 +4,8 @@
 //! none.
 
 use super::error::{ApiError, ErrorView};
-use super::socket;
-use hafen_model::causes;
+use crate::transport::socket;
+use hafen_model::text::error;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
@@ -127,7 +127,7 @@ impl Client {
 }
 
 fn io_kind(error: &reqwest::Error) -> Option<std::io::ErrorKind> {
-    causes::causes(error).find_map(|cause| cause.downcast_ref::<std::io::Error>()).map(std::io::Error::kind)
+    error::causes(error).find_map(|cause| cause.downcast_ref::<std::io::Error>()).map(std::io::Error::kind)
 }
 
 /// Builds the URL. Its host name has no meaning, because every request goes to the socket.

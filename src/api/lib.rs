@@ -12,51 +12,23 @@
 //!
 //! Deliberately absent: decisions (`plan`), TLS and identity (`net`), the routes between nodes (the daemon adds them).
 
-pub mod access;
-pub mod backend;
-pub mod chain;
 pub mod client;
-mod differences;
 pub mod error;
-pub mod fence_check;
-pub mod fencing;
-pub mod file_changes;
-mod foresee;
-pub mod guests;
-mod heard;
-mod held_up;
-mod losses;
-pub mod map;
 pub mod operate;
-pub mod overview;
-pub mod past;
-pub mod planned;
-pub mod present;
-mod replicas;
-pub mod rollout;
-mod routes;
-pub mod sentences;
-pub mod sessions;
-pub mod simulation;
-pub mod socket;
+pub mod report;
+pub mod transport;
 pub mod types;
-pub mod view;
-pub mod webhook;
-mod why_file;
-pub mod words;
 
-#[cfg(test)]
-mod foresee_tests;
-#[cfg(test)]
-mod stop_tests;
-#[cfg(test)]
-mod tests;
-
-pub use access::{Access, Caller, Door};
-pub use backend::Backend;
 pub use client::Client;
-pub use differences::differences;
 pub use error::{ApiError, ErrorCode};
-pub use routes::{carry_out, router};
-pub use view::Alone;
-pub use webhook::Webhooks;
+pub use report::planned::differences::differences;
+pub use report::status::Alone;
+pub use transport::access::{Access, Caller, Door};
+pub use transport::backend::Backend;
+pub use transport::routes::{carry_out, router};
+pub use transport::webhook::Webhooks;
+
+// Released versions had these modules here.
+#[doc(hidden)]
+pub use report::planned;
+pub use transport::cache as present;

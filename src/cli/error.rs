@@ -101,12 +101,12 @@ impl CliError {
         if self.kind == Kind::BrokenPipe {
             return String::new();
         }
-        let mut text = format!("{}: {}\n", super::term::bad("error"), self.message);
+        let mut text = format!("{}: {}\n", crate::print::term::bad("error"), self.message);
         if !self.hints.is_empty() {
             text.push('\n');
         }
         for hint in &self.hints {
-            text += &format!("{}: {hint}\n", super::term::strong("hint"));
+            text += &format!("{}: {hint}\n", crate::print::term::strong("hint"));
         }
         text
     }

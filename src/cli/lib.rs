@@ -6,60 +6,15 @@
 //! Invariants: wrong usage exits 64, never 1 or 2; a panic exits 70; a closed output pipe is no error. Deliberately
 //! absent: decisions. The modules below make them, most of all `api`.
 
-mod ack;
-mod agent;
-mod changes;
-mod cib;
-mod cleanup;
-mod comment;
-mod completion;
-mod diagnostics;
-mod diff;
-mod drain;
+mod author;
+mod cluster;
 mod error;
-mod events;
-mod explain;
-mod fence;
-mod files;
-mod fmt;
-mod groups;
-mod heap;
-mod history;
-mod hook;
-mod import;
-mod init;
-mod join;
-mod keygen;
-mod leave;
-mod login;
-mod maintenance;
-mod man;
-mod move_;
-mod names;
-mod offline;
+mod help;
+mod input;
+mod inspect;
 mod operate;
-mod output;
-mod overview;
-mod plan;
-mod promote;
-mod recover;
-mod render;
-mod renumber;
-mod restart;
-mod rollout;
-mod schema;
-mod shim;
+mod print;
 mod sim;
-mod simulate;
-mod status;
-mod stop;
-mod suspend;
-mod term;
-mod token;
-mod validate;
-mod vm;
-mod wait;
-mod why;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use error::{CliError, Exit};
@@ -95,58 +50,58 @@ enum Color {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Validate(validate::Args),
-    Render(render::Args),
-    Fmt(fmt::Args),
-    Schema(schema::Args),
-    Explain(explain::Args),
-    Diff(diff::Args),
-    Plan(plan::Args),
-    Comment(comment::Args),
-    Status(status::Args),
-    Events(events::Args),
-    History(history::Args),
-    Why(why::Args),
-    Output(output::Args),
-    Wait(wait::Args),
-    Drain(drain::DrainArgs),
-    Undrain(drain::UndrainArgs),
-    Move(move_::Args),
-    Maintenance(maintenance::Args),
-    Vm(vm::Args),
-    Cleanup(cleanup::Args),
-    Confirm(rollout::ConfirmArgs),
-    Rollback(rollout::RollbackArgs),
-    Promote(promote::PromoteArgs),
-    Rejoin(promote::RejoinArgs),
-    Suspend(suspend::SuspendArgs),
-    Resume(suspend::ResumeArgs),
-    Fence(fence::Args),
-    Import(import::Args),
-    Init(init::Args),
-    Token(token::Args),
-    Keygen(keygen::Args),
-    Join(join::Args),
-    Leave(leave::Args),
-    Recover(recover::Args),
-    Renumber(renumber::Args),
-    Agent(agent::Args),
-    Simulate(simulate::Args),
+    Validate(author::validate::Args),
+    Render(author::render::Args),
+    Fmt(author::fmt::Args),
+    Schema(author::schema::Args),
+    Explain(author::explain::Args),
+    Diff(author::diff::Args),
+    Plan(author::plan::Args),
+    Comment(author::comment::Args),
+    Status(inspect::status::Args),
+    Events(inspect::events::Args),
+    History(inspect::history::Args),
+    Why(inspect::why::Args),
+    Output(inspect::output::Args),
+    Wait(inspect::wait::Args),
+    Drain(operate::drain::DrainArgs),
+    Undrain(operate::drain::UndrainArgs),
+    Move(operate::move_::Args),
+    Maintenance(operate::maintenance::Args),
+    Vm(operate::vm::Args),
+    Cleanup(operate::cleanup::Args),
+    Confirm(operate::rollout::ConfirmArgs),
+    Rollback(operate::rollout::RollbackArgs),
+    Promote(operate::promote::PromoteArgs),
+    Rejoin(operate::promote::RejoinArgs),
+    Suspend(operate::suspend::SuspendArgs),
+    Resume(operate::suspend::ResumeArgs),
+    Fence(operate::fence::Args),
+    Import(author::import::Args),
+    Init(cluster::init::Args),
+    Token(cluster::token::Args),
+    Keygen(cluster::keygen::Args),
+    Join(cluster::join::Args),
+    Leave(cluster::leave::Args),
+    Recover(cluster::recover::Args),
+    Renumber(cluster::renumber::Args),
+    Agent(cluster::agent::Args),
+    Simulate(author::simulate::Args),
     #[command(hide = true)]
     Sim(sim::Args),
-    Completion(completion::Args),
-    Man(man::Args),
+    Completion(help::completion::Args),
+    Man(help::man::Args),
     #[command(hide = true)]
-    Hook(hook::Args),
+    Hook(cluster::hook::Args),
     #[command(hide = true)]
-    Shim(shim::Args),
-    Stop(stop::StopArgs),
-    Start(stop::StartArgs),
-    Restart(restart::Args),
-    Ack(ack::Args),
-    Overview(overview::Args),
-    Login(login::LoginArgs),
-    Sessions(login::SessionsArgs),
+    Shim(cluster::shim::Args),
+    Stop(operate::stop::StopArgs),
+    Start(operate::stop::StartArgs),
+    Restart(operate::restart::Args),
+    Ack(operate::ack::Args),
+    Overview(inspect::overview::Args),
+    Login(cluster::login::LoginArgs),
+    Sessions(cluster::login::SessionsArgs),
 }
 
 /// The option `-o`, for commands that print a document.
@@ -185,7 +140,7 @@ pub fn main() -> ExitCode {
 /// Like [`main`]; `--version` also names this commit. The program passes it in, so that a new commit does not make
 /// cargo build this crate again.
 pub fn main_with_commit(commit: Option<&str>) -> ExitCode {
-    if let Some(exit) = completion::answer(command) {
+    if let Some(exit) = help::completion::answer(command) {
         return ExitCode::from(exit as u8);
     }
     error::install_panic_hook();
@@ -199,7 +154,7 @@ pub fn main_with_commit(commit: Option<&str>) -> ExitCode {
 
 /// The command line as people see it.
 fn command() -> clap::Command {
-    groups::arrange(Cli::command())
+    help::groups::arrange(Cli::command())
 }
 
 fn version(commit: Option<&str>) -> String {
@@ -233,55 +188,55 @@ fn dispatch(cli: Cli) -> u8 {
     }
     let context = Context { data_dir: cli.data_dir };
     let result = match &cli.command {
-        Command::Validate(args) => return validate::run_with(args, installed_agents),
-        Command::Fmt(args) => fmt::run(args),
-        Command::Render(args) => render::run(args),
-        Command::Schema(args) => return schema::run(args),
-        Command::Explain(args) => explain::run(args),
-        Command::Diff(args) => wait_for(diff::run(args, &context)),
-        Command::Plan(args) => wait_for(plan::run(args, &context)),
-        Command::Comment(args) => wait_for(comment::run(args, &context)),
-        Command::Status(args) => wait_for(status::run(args, &context)),
-        Command::Events(args) => wait_for(events::run(args, &context)),
-        Command::History(args) => wait_for(history::run(args, &context)),
-        Command::Why(args) => wait_for(why::run(args, &context)),
-        Command::Output(args) => wait_for(output::run(args, &context)),
-        Command::Wait(args) => wait_for(wait::run(args, &context)),
-        Command::Drain(args) => wait_for(drain::drain(args, &context)),
-        Command::Vm(args) => wait_for(vm::run(args, &context)),
-        Command::Undrain(args) => wait_for(drain::undrain(args, &context)),
-        Command::Move(args) => wait_for(move_::run(args, &context)),
-        Command::Maintenance(args) => wait_for(maintenance::run(args, &context)),
-        Command::Cleanup(args) => wait_for(cleanup::run(args, &context)),
-        Command::Confirm(args) => wait_for(rollout::confirm(args, &context)),
-        Command::Promote(args) => wait_for(promote::promote(args, &context)),
-        Command::Rejoin(args) => wait_for(promote::rejoin(args, &context)),
-        Command::Rollback(args) => wait_for(rollout::rollback(args, &context)),
-        Command::Suspend(args) => wait_for(suspend::suspend(args, &context)),
-        Command::Resume(args) => wait_for(suspend::resume(args, &context)),
-        Command::Fence(args) => wait_for(fence::run(args, &context)),
-        Command::Import(args) => import::run(args),
-        Command::Init(args) => init::run(args, &context),
-        Command::Token(args) => wait_for(token::run(args, &context)),
-        Command::Overview(args) => wait_for(overview::run(args, &context)),
-        Command::Login(args) => wait_for(login::login(args, &context)),
-        Command::Sessions(args) => wait_for(login::sessions(args, &context)),
-        Command::Keygen(args) => keygen::run(args),
-        Command::Join(args) => join::run(args, &context),
-        Command::Leave(args) => wait_for(leave::run(args, &context)),
-        Command::Recover(args) => recover::run(args, &context),
-        Command::Renumber(args) => renumber::run(args, &context),
-        Command::Agent(args) => agent::run(args, &context),
-        Command::Simulate(args) => simulate::run(args),
+        Command::Validate(args) => return author::validate::run_with(args, installed_agents),
+        Command::Fmt(args) => author::fmt::run(args),
+        Command::Render(args) => author::render::run(args),
+        Command::Schema(args) => return author::schema::run(args),
+        Command::Explain(args) => author::explain::run(args),
+        Command::Diff(args) => wait_for(author::diff::run(args, &context)),
+        Command::Plan(args) => wait_for(author::plan::run(args, &context)),
+        Command::Comment(args) => wait_for(author::comment::run(args, &context)),
+        Command::Status(args) => wait_for(inspect::status::run(args, &context)),
+        Command::Events(args) => wait_for(inspect::events::run(args, &context)),
+        Command::History(args) => wait_for(inspect::history::run(args, &context)),
+        Command::Why(args) => wait_for(inspect::why::run(args, &context)),
+        Command::Output(args) => wait_for(inspect::output::run(args, &context)),
+        Command::Wait(args) => wait_for(inspect::wait::run(args, &context)),
+        Command::Drain(args) => wait_for(operate::drain::drain(args, &context)),
+        Command::Vm(args) => wait_for(operate::vm::run(args, &context)),
+        Command::Undrain(args) => wait_for(operate::drain::undrain(args, &context)),
+        Command::Move(args) => wait_for(operate::move_::run(args, &context)),
+        Command::Maintenance(args) => wait_for(operate::maintenance::run(args, &context)),
+        Command::Cleanup(args) => wait_for(operate::cleanup::run(args, &context)),
+        Command::Confirm(args) => wait_for(operate::rollout::confirm(args, &context)),
+        Command::Promote(args) => wait_for(operate::promote::promote(args, &context)),
+        Command::Rejoin(args) => wait_for(operate::promote::rejoin(args, &context)),
+        Command::Rollback(args) => wait_for(operate::rollout::rollback(args, &context)),
+        Command::Suspend(args) => wait_for(operate::suspend::suspend(args, &context)),
+        Command::Resume(args) => wait_for(operate::suspend::resume(args, &context)),
+        Command::Fence(args) => wait_for(operate::fence::run(args, &context)),
+        Command::Import(args) => author::import::run(args),
+        Command::Init(args) => cluster::init::run(args, &context),
+        Command::Token(args) => wait_for(cluster::token::run(args, &context)),
+        Command::Overview(args) => wait_for(inspect::overview::run(args, &context)),
+        Command::Login(args) => wait_for(cluster::login::login(args, &context)),
+        Command::Sessions(args) => wait_for(cluster::login::sessions(args, &context)),
+        Command::Keygen(args) => cluster::keygen::run(args),
+        Command::Join(args) => cluster::join::run(args, &context),
+        Command::Leave(args) => wait_for(cluster::leave::run(args, &context)),
+        Command::Recover(args) => cluster::recover::run(args, &context),
+        Command::Renumber(args) => cluster::renumber::run(args, &context),
+        Command::Agent(args) => cluster::agent::run(args, &context),
+        Command::Simulate(args) => author::simulate::run(args),
         Command::Sim(args) => sim::run(args),
-        Command::Completion(args) => completion::run(args),
-        Command::Man(args) => man::run(args, command()),
-        Command::Hook(args) => wait_for(hook::run(args, &context)),
-        Command::Shim(args) => wait_for(shim::run(args, &context)),
-        Command::Stop(args) => wait_for(stop::stop(args, &context)),
-        Command::Start(args) => wait_for(stop::start(args, &context)),
-        Command::Restart(args) => wait_for(restart::run(args, &context)),
-        Command::Ack(args) => wait_for(ack::run(args, &context)),
+        Command::Completion(args) => help::completion::run(args),
+        Command::Man(args) => help::man::run(args, command()),
+        Command::Hook(args) => wait_for(cluster::hook::run(args, &context)),
+        Command::Shim(args) => wait_for(cluster::shim::run(args, &context)),
+        Command::Stop(args) => wait_for(operate::stop::stop(args, &context)),
+        Command::Start(args) => wait_for(operate::stop::start(args, &context)),
+        Command::Restart(args) => wait_for(operate::restart::run(args, &context)),
+        Command::Ack(args) => wait_for(operate::ack::run(args, &context)),
     };
     match result {
         Ok(exit) => exit as u8,
@@ -303,37 +258,4 @@ fn wait_for<T>(command: impl Future<Output = Result<T, CliError>>) -> Result<T, 
 }
 
 #[cfg(test)]
-mod export_tests;
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_arguments_of_all_commands_fit_together() {
-        command().debug_assert();
-    }
-
-    #[test]
-    fn every_command_for_people_has_examples_in_its_help() {
-        for command in Cli::command().get_subcommands_mut().filter(|command| !command.is_hide_set()) {
-            let help = command.render_long_help().to_string();
-            assert!(help.contains("Examples:"), "{} has none", command.get_name());
-        }
-    }
-
-    #[test]
-    fn the_version_names_the_commit_where_it_is_known() {
-        let printed = |commit| parse(["hafen".into(), "--version".into()], commit).unwrap_err().to_string();
-        let number = env!("CARGO_PKG_VERSION");
-        assert_eq!(printed(Some("344c330 2026-12-25")), format!("hafen {number} (344c330 2026-12-25)\n"));
-        assert_eq!(printed(None), format!("hafen {number}\n"));
-    }
-
-    #[test]
-    fn wrong_usage_is_64_and_help_is_0() {
-        let exit = |words: &[&str]| refuse_usage(&parse(words.iter().map(Into::into), None).unwrap_err()) as u8;
-        assert_eq!(exit(&["hafen", "nonsense"]), 64);
-        assert_eq!(exit(&["hafen", "drain"]), 64);
-        assert_eq!(exit(&["hafen", "--version"]), 0);
-    }
-}
+mod tests;

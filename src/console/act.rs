@@ -5,10 +5,12 @@ use super::pages::frame::Said;
 use super::{Answer, Console, The, Who, caller, read};
 use axum::Extension;
 use axum::extract::{RawQuery, State};
+use hafen_api as api;
+use hafen_api::operate::fencing;
 use hafen_api::types::{
     FenceKind, FenceRequest, Impact, OperateRequest, Operation, PushAnswer, PushRequest, SessionView,
 };
-use hafen_api::{self as api, ApiError, Backend, ErrorCode, fencing};
+use hafen_api::{ApiError, Backend, ErrorCode};
 use hafen_model::{Digest, duration};
 
 pub async fn ask<B: Backend>(State(console): The<B>, Extension(who): Who, RawQuery(form): RawQuery) -> Answer {
@@ -115,7 +117,7 @@ impl<'a, B: Backend> Asked<'a, B> {
     }
 
     fn serves(&self, instance: &str) -> bool {
-        let (state, name) = (self.console.backend.state(), api::sentences::resource_of(instance).into());
+        let (state, name) = (self.console.backend.state(), api::report::sentences::resource_of(instance).into());
         state.claims_of(&name).any(|(_, claim)| claim.is_running())
     }
 

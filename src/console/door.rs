@@ -7,8 +7,9 @@ use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Redirect, Response};
+use hafen_api::transport::sessions;
 use hafen_api::types::SessionView;
-use hafen_api::{ApiError, Backend, ErrorCode, sessions};
+use hafen_api::{ApiError, Backend, ErrorCode};
 
 const COOKIE: &str = "__Host-hafen=";
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \

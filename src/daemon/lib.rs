@@ -17,50 +17,21 @@
 //! daemon's own secrets · `try_files` the checks of a push on the nodes · `edit` commits of the console · `changes` wakes
 //! open pages · `journal` stores the last 30 days.
 
-mod addresses;
-mod admit;
-mod backend;
-mod cache;
-mod changes;
-mod compare;
-mod consoles;
-mod device_names;
-mod disk;
-mod edit;
-mod effects;
-mod event_loop;
-mod fencing;
-mod follow;
-mod guests;
-mod history;
-mod journal;
-mod members;
-mod outputs;
+mod deploy;
+mod membership;
 mod private;
-mod push;
-mod recover;
-mod report;
-mod retired;
-mod revision;
-mod rounds;
-mod routes;
 mod run;
 mod secrets;
-mod setup;
+mod serve;
 mod shared;
-mod shims;
-mod sync;
-mod transport;
-mod try_files;
-mod why;
 
-pub use addresses::RenumberOptions;
-pub use recover::RecoverOptions;
-pub use revision::manifests;
-pub use setup::{InitOptions, JoinOptions, Joined, NodeFacts};
+pub use deploy::revision::manifests;
+pub use membership::addresses::RenumberOptions;
+pub use membership::recover::RecoverOptions;
+pub use membership::setup::{InitOptions, JoinOptions, Joined, NodeFacts};
 
 use hafen_api::{ApiError, ErrorCode};
-use hafen_model::causes;
+use hafen_model::text::error;
 
 use std::path::PathBuf;
 
@@ -123,22 +94,22 @@ pub enum Ended {
 
 /// Creates the data directory of a new cluster's first node. Fails if the directory already belongs to a node.
 pub fn init(options: &InitOptions) -> Result<(), ApiError> {
-    runtime()?.block_on(setup::init(options)).map_err(to_api)
+    runtime()?.block_on(membership::setup::init(options)).map_err(to_api)
 }
 
 /// Creates the data directory of a further node, with the data that the cluster sends.
 pub fn join(options: &JoinOptions) -> Result<Joined, ApiError> {
-    runtime()?.block_on(setup::join(options)).map_err(to_api)
+    runtime()?.block_on(membership::setup::join(options)).map_err(to_api)
 }
 
 /// Makes this node the only voter of a new generation, and returns that generation. Fails while the daemon runs.
 pub fn recover(options: &RecoverOptions) -> Result<u64, ApiError> {
-    recover::recover(options).map_err(to_api)
+    membership::recover::recover(options).map_err(to_api)
 }
 
 /// Tells this node the new addresses of nodes. Fails while the daemon runs.
 pub fn renumber(options: &RenumberOptions) -> Result<NodeFacts, ApiError> {
-    addresses::renumber(options).map_err(to_api)
+    membership::addresses::renumber(options).map_err(to_api)
 }
 
 /// Runs the daemon until it ends.
@@ -176,7 +147,7 @@ fn to_api(error: DaemonError) -> ApiError {
     {
         return view.into();
     }
-    let answer = ApiError::new(ErrorCode::Refused, causes::in_words(&error));
+    let answer = ApiError::new(ErrorCode::Refused, error::in_words(&error));
     match hint(&error) {
         Some(hint) => answer.hint(hint),
         None => answer,
@@ -189,12 +160,12 @@ fn hint(error: &DaemonError) -> Option<String> {
     use hafen_net::NetError;
     use hafen_source::SourceError;
     let is_denied = |io: &std::io::Error| io.kind() == std::io::ErrorKind::PermissionDenied;
-    if causes::causes(error).any(|cause| cause.downcast_ref().is_some_and(is_denied)) {
+    if error::causes(error).any(|cause| cause.downcast_ref().is_some_and(is_denied)) {
         return Some("run it as root".into());
     }
     let is_full =
         |io: &std::io::Error| matches!(io.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded);
-    if causes::causes(error).any(|cause| cause.downcast_ref().is_some_and(is_full)) {
+    if error::causes(error).any(|cause| cause.downcast_ref().is_some_and(is_full)) {
         return Some("`df` shows what is full: free some space, then repeat the command".into());
     }
     let text = match error {

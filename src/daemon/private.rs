@@ -30,7 +30,8 @@ pub(super) fn mend(data_dir: &Path) -> Result<(), DaemonError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{InitOptions, setup};
+    use crate::InitOptions;
+    use crate::membership::setup;
 
     #[tokio::test]
     async fn what_init_writes_is_private_and_what_is_not_is_mended() {

@@ -4,7 +4,7 @@ use std::io::Read;
 
 /// The longest secret. Tokens have some hundred characters, and the limit gives an error for a file such as
 /// `/dev/zero`.
-const LONGEST: u64 = hafen_api::webhook::LONGEST_SECRET as u64;
+const LONGEST: u64 = hafen_api::transport::webhook::LONGEST_SECRET as u64;
 
 /// Reads a secret: the first line of its file.
 ///

@@ -1,18 +1,19 @@
 //! The daemon as its parts share it: the log, the repository, the published results of the core, and what this node
 //! remembers. Every module that serves a request or follows the log gets it.
 
-use super::cache::{Blamed, Signatures};
-use super::event_loop::Insight;
-use super::outputs::Outputs;
-use super::setup::NodeFacts;
-use super::transport::PeerTransport;
+use crate::membership::setup::NodeFacts;
+use crate::run::event_loop::Insight;
+use crate::run::transport::PeerTransport;
+use crate::serve::cache::{Blamed, Signatures};
+use crate::serve::outputs::Outputs;
 use hafen_agent::Runner;
 use hafen_agent::shim::Dampening;
-use hafen_api::backend::Kept;
-pub(super) use hafen_api::backend::lock;
+use hafen_api::transport::backend::Kept;
+pub(super) use hafen_api::transport::backend::lock;
 use hafen_api::{ApiError, Webhooks, operate};
 use hafen_log::RaftLog;
-use hafen_model::{BootId, LogIndex, causes};
+use hafen_model::text::error;
+use hafen_model::{BootId, LogIndex};
 use hafen_net::{self as net, Heartbeats, Identity, PeerAddr, Peers};
 use hafen_reconcile as reconcile;
 use hafen_source::{Repo, SourceError};
@@ -55,7 +56,7 @@ pub(super) struct Daemon {
     pub(super) signatures: Mutex<Signatures>,
     pub(super) webhooks: Webhooks,
     pub(super) kept: Kept,
-    pub(super) consoles: super::consoles::Consoles,
+    pub(super) consoles: crate::serve::consoles::Consoles,
     pub(super) dampening: Arc<Mutex<Dampening>>,
     /// Whether an operator asked this node to leave the cluster permanently.
     pub(super) gone_for_good: AtomicBool,
@@ -178,7 +179,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SourceError> + Send + 'static,
 ) -> Result<T, String> {
     match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result.map_err(|error| causes::in_words(&error)),
+        Ok(result) => result.map_err(|error| error::in_words(&error)),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -1,7 +1,7 @@
 //! What a node remembers about a set. It is stored as JSON, so a new field needs only a default.
 
 use super::survey::digest;
-use hafen_model::secret::HIDDEN;
+use hafen_model::text::redact::HIDDEN;
 use hafen_model::{CommandLine, Digest, Epoch, NodeId, OnChange, ResourceId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,8 @@
 //! Renders a set for one node and role, and notes what its templates read.
 
 use super::engine::{MAX_STEPS, STAND_IN, engine};
-use hafen_model::{
-    Delimiters, FileSet, FileSets, FileSource, NodeId, Places, ResourceId, Role, SecretRef, SetId, suggest,
-};
+use hafen_model::text::suggest;
+use hafen_model::{Delimiters, FileSet, FileSets, FileSource, NodeId, Places, ResourceId, Role, SecretRef, SetId};
 use minijinja::value::{Enumerator, Object};
 use minijinja::{Environment, Error, ErrorKind, Value};
 use std::collections::{BTreeMap, BTreeSet};

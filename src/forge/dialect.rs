@@ -13,7 +13,7 @@ const LONGEST_TEXT: usize = 140;
 
 /// The address of the API, derived from the address of the forge.
 pub(super) fn base(provider: Provider, url: &str) -> Result<Url, ForgeError> {
-    let bad = || ForgeError::BadUrl { url: hafen_model::secret::covered(url) };
+    let bad = || ForgeError::BadUrl { url: hafen_model::text::redact::covered(url) };
     let mut base = Url::parse(url.trim_end_matches('/')).map_err(|_| bad())?;
     if !matches!(base.scheme(), "http" | "https") || base.host_str().is_none() || base.query().is_some() {
         return Err(bad());

@@ -135,7 +135,7 @@ impl Http {
     }
 
     fn hide(&self, text: &str) -> String {
-        text.replace(&self.token.0, hafen_model::secret::HIDDEN)
+        text.replace(&self.token.0, hafen_model::text::redact::HIDDEN)
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> ForgeError {

@@ -1,8 +1,8 @@
 //! Makes a disk once, grows it, and destroys it.
 
 use super::{Done, Drbd, Found, Libvirt, Question, Stage, Volume, Work, require};
-use hafen_model::guest::{Disk, Guest, Place, Size};
 use hafen_model::planted::{Planted, planted};
+use hafen_model::spec::guest::{Disk, Guest, Place, Size};
 use hafen_model::{DiskId, NodeId};
 use hafen_state::{DiskReport, Membership, STRICT_LEVEL};
 use std::time::Duration;

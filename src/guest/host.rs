@@ -1,6 +1,6 @@
 //! What the work on a guest needs of its host and of the cluster. Every call ends in a limited time.
 
-use hafen_model::guest::{Guest, Image, Size};
+use hafen_model::spec::guest::{Guest, Image, Size};
 use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
 use hafen_state::{DiskRecord, DiskReport, Refusal, State};
 use serde::{Deserialize, Serialize};

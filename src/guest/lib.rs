@@ -25,7 +25,7 @@ mod upkeep;
 pub use host::{Cluster, Copy, Done, Drbd, Found, Host, Libvirt, Move, Question, Replica, Stage, Unheard, Volume};
 pub use pairs::Verdict;
 
-use hafen_model::guest::Guest;
+use hafen_model::spec::guest::Guest;
 use hafen_model::{ActionKind, AgentRequest, DiskId, ExecStatus, NodeId, ResourceId};
 use hafen_state::DiskReport;
 use std::time::Duration;

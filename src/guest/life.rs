@@ -2,7 +2,7 @@
 
 use super::{Done, GLANCE, Libvirt, RETRY, SETTLE, Work, require};
 use hafen_model::ActionKind;
-use hafen_model::guest::{Guest, Place};
+use hafen_model::spec::guest::{Guest, Place};
 use std::time::Duration;
 
 /// A guest that boots does not hear the power button, so it is pressed again after this time.

@@ -1,8 +1,8 @@
 //! Live moves: the source's part, and how the target gets ready. The guest goes on at the target by `go_on`.
 
 use super::{Done, Drbd, GLANCE, Libvirt, Move, Question, SETTLE, Stage, Work, require};
-use hafen_model::guest::{Guest, Place};
 use hafen_model::planted::{Planted, planted};
+use hafen_model::spec::guest::{Guest, Place};
 use hafen_model::{DiskId, InstanceId, LogIndex, NodeId};
 use hafen_state::Phase;
 use std::time::Duration;

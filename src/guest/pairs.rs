@@ -1,8 +1,8 @@
 //! Disks on two nodes: what DRBD is told, and when. `state::disks` has the rules about copies that are behind.
 
 use super::{Cluster, Copy, Done, Drbd, RETRY, Replica, SETTLE, Stage, Unheard, Volume, Work, require};
-use hafen_model::guest::Disk;
 use hafen_model::planted::{Planted, planted};
+use hafen_model::spec::guest::Disk;
 use hafen_model::{DiskId, NodeId};
 use hafen_state::{CopyIs, DiskReport, Refusal};
 use std::time::Duration;

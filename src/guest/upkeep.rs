@@ -1,7 +1,7 @@
 //! Compares a guest and its disks with the log between actions, and puts right what differs.
 
 use super::{Copy, Done, Libvirt, Move, Volume, Work};
-use hafen_model::guest::Guest;
+use hafen_model::spec::guest::Guest;
 use hafen_state::{Claim, CopyIs, DiskReport, State};
 use std::time::Duration;
 

@@ -12,7 +12,8 @@ use super::types::{
 };
 use hafen_model::LogIndex;
 use hafen_state::port::Committed;
-use hafen_state::{Event, Refusal, State, snapshot as codec};
+use hafen_state::storage::snapshot as codec;
+use hafen_state::{Event, Refusal, State};
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftLogId as _, RaftSnapshotBuilder, StorageIOError};
 use std::path::Path;

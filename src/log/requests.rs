@@ -7,7 +7,7 @@ use super::plausible::Receiver;
 use super::raft::RaftLog;
 use super::reverted::Reverted;
 use super::types::{Snapshot, TypeConfig};
-use hafen_state::snapshot::{self as codec, SnapshotError};
+use hafen_state::storage::snapshot::{self as codec, SnapshotError};
 use openraft::RaftLogId as _;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::Serialize;

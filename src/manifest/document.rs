@@ -11,7 +11,8 @@ use super::schema::json_schema::{API_VERSION, Schemas};
 use super::schema::raw::{self, RawMetadata};
 use super::schema::structure;
 use super::yaml::tree::{Node, Span, Value, YamlDocument};
-use hafen_model::{Kind, suggest};
+use hafen_model::Kind;
+use hafen_model::text::suggest;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -49,7 +49,7 @@ pub use schema::json_schema::{API_VERSION, schema};
 pub use templates::with_templates;
 
 use findings::Report;
-use hafen_model::files::PassedOver;
+use hafen_model::git::files::PassedOver;
 use hafen_model::scenario::Scenario;
 use hafen_model::{AgentCatalogue, Diagnostic, ResourceId, Spec, text};
 use resolve::topology::Topology;
@@ -171,7 +171,7 @@ fn load_all(purpose: Purpose, files: &[SourceFile], passed_over: &[PassedOver], 
     check::signatures::check(&tree, &files, &mut report);
     let secrets = check::sealed::check(&tree, &files, &mut report);
     check::agents::check(&tree, &topology, catalogue, &mut report);
-    check::machines::check(&tree, catalogue, &mut report);
+    check::fencing::machines::check(&tree, catalogue, &mut report);
     check::files::check(&tree, &topology, &files, &mut report);
     guests::check::check(&tree, &topology, &mut report);
     let mut spec = if report.has_errors() { None } else { resolve::resolve(&tree, &topology, &files, catalogue) };

@@ -6,7 +6,7 @@ use super::yaml::tree::Node;
 use super::{Purpose, SourceFile, in_order, parse_all, put_together};
 use hafen_files::{MAX_TEMPLATES_BYTES, beside, includes};
 use hafen_model::Digest;
-use hafen_model::files::{LOOKED_AT, begins_like_one, is_manifest};
+use hafen_model::git::files::{LOOKED_AT, begins_like_one, is_manifest};
 use std::collections::BTreeSet;
 
 /// Adds the templates that these manifests name, and those that the templates include. `read` returns None if a path is

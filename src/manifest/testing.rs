@@ -2,7 +2,7 @@
 //! interface.
 
 use super::{SourceFile, Tree};
-use hafen_model::files::{FileKind, PassedOver, Why, kind_of};
+use hafen_model::git::files::{FileKind, PassedOver, Why, kind_of};
 use std::convert::Infallible;
 
 /// Sorts files like a reader of folders. A file `a.yaml -> b.yaml` stands for a link.

@@ -26,8 +26,6 @@ pub mod token;
 
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod trust_tests;
 
 pub use certificate::{belongs_to, server_name};
 pub use contacts::{BootContact, Contact, Contacts, LinkContact, LinkState, OwnPace, Report};

@@ -14,7 +14,8 @@
 use super::{Contacts, Identity, LinkState, NetError, certificate, clock, tls};
 use axum::body::Bytes;
 use axum::http::Method;
-use hafen_model::{NodeId, causes};
+use hafen_model::NodeId;
+use hafen_model::text::error;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -335,5 +336,5 @@ pub(super) async fn exchange(
 
 /// The text of an error with its causes, without the URL, whose host name is only a hash.
 pub(super) fn in_words(error: &reqwest::Error) -> String {
-    causes::causes(error).next().map_or_else(|| error.to_string(), causes::in_words)
+    error::causes(error).next().map_or_else(|| error.to_string(), error::in_words)
 }

@@ -16,61 +16,40 @@
 //! state, with `migrations` and `locks` · `loss`, and `unread` with its `vocabulary`: what is left out · `manifests`:
 //! the spec as documents, in `yaml`.
 
-mod bundles;
-mod by_hand;
-mod constraints;
-mod fencers;
-mod guests;
-mod history;
-mod inside;
-mod location;
-mod locks;
+mod config;
 mod loss;
 pub mod manifests;
-mod migrations;
-mod nodes;
-mod operations;
-mod options;
 mod other;
-mod pattern;
-mod remote;
 mod renames;
-mod resources;
-mod roster;
-mod rules;
 mod status;
 #[cfg(test)]
 mod tests;
-mod tickets;
 mod unread;
-#[cfg(test)]
-mod unread_tests;
+mod values;
 mod vocabulary;
-mod words;
 mod xml;
-mod yaml;
 
-pub use by_hand::ByHand;
-pub use constraints::Sets;
+pub use config::by_hand::ByHand;
+pub use config::constraints::Sets;
 pub use loss::Loss;
 pub use xml::{MAX_BYTES, XmlError};
 
-use bundles::Names;
-use constraints::Constraints;
-use fencers::Fencer;
+use config::bundles::Names;
+use config::constraints::Constraints;
+use config::fencers::Fencer;
+use config::location::Locator;
+use config::options::{Ids, Options};
+use config::resources::{Reader, Services, Setting};
+use config::rules::{Asked, NodeFacts};
 use hafen_model::{
     BundlePart, Cluster, DeviceId, FenceWhen, FencingAction, FencingDevice, FencingPolicy, Node, NodeId, NodeRole,
     Placement, QuorumLoss, Score, Scoring, Spec,
 };
 use hafen_state::{Leader, Scope, State};
-use location::Locator;
 use loss::Losses;
-use nodes::NodeRead;
-use options::{Ids, Options};
 use renames::name_of;
-use resources::{Reader, Services, Setting};
-use rules::{Asked, NodeFacts};
 use status::StatusReader;
+use status::nodes::NodeRead;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use xml::{El, Tree};
@@ -146,7 +125,7 @@ pub fn import(text: &str, now: Option<i64>) -> Result<Import, ImportError> {
         "configuration" => root,
         tag => return Err(ImportError::NotACib { found: tag.chars().take(40).collect() }),
     };
-    let bundles = bundles::names(configuration);
+    let bundles = config::bundles::names(configuration);
     Ok(convert(text, root, configuration, &bundles, losses, now))
 }
 
@@ -174,17 +153,17 @@ fn convert<'a>(
     now: Option<i64>,
 ) -> Import {
     unread::report(root, &mut losses);
-    bundles::report(configuration, &mut losses);
+    config::bundles::report(configuration, &mut losses);
     let ids = Ids::new(configuration);
     let asked = Asked { now, ..Asked::default() };
     let crm_config = configuration.child("crm_config");
     let values = crm_config.map(|el| ids.values(el, "cluster_property_set", &asked)).unwrap_or_default();
     let options = Options(values);
-    let fencing = nodes::fencing_enabled(&options);
+    let fencing = status::nodes::fencing_enabled(&options);
     let policy = options.get(&["no-quorum-policy"]).unwrap_or("stop");
     // This attribute is set if the partition had the quorum before. A partition that never had it does not fence
     // itself.
-    let lost_quorum = rules::is_true(root.attr("no-quorum-panic"));
+    let lost_quorum = config::rules::is_true(root.attr("no-quorum-panic"));
     let quorum_loss = match policy {
         "freeze" => QuorumLoss::Freeze,
         "demote" => QuorumLoss::Demote,
@@ -206,7 +185,7 @@ fn convert<'a>(
         fencing,
         quorum_loss,
         ignores_quorum: policy == "ignore",
-        capacity: nodes::placement_counts(&options),
+        capacity: status::nodes::placement_counts(&options),
         unfencing: resources.is_some_and(|el| el.all("primitive").any(unfencing)),
         now,
     };
@@ -226,7 +205,7 @@ fn convert<'a>(
         None => Services::default(),
     };
     let dc = root.attr("dc-uuid");
-    let (facts, mut nodes) = nodes::read(&ids, configuration, status, &options, dc, &services, now);
+    let (facts, mut nodes) = status::nodes::read(&ids, configuration, status, &options, dc, &services, now);
     let listed = nodes.iter().filter(|node| node.listed).count();
     for el in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.all("node")) {
         if !nodes.iter().any(|node| node.el.place() == el.place()) {
@@ -251,24 +230,24 @@ fn convert<'a>(
         now,
     };
     let (mut unasked, sets, by_hand) = constrain(&mut spec, &ground, &mut losses);
-    remote::inside(&mut spec, &services);
+    config::remote::inside(&mut spec, &services);
     let reader = StatusReader::new(&spec, &ground, &mut nodes);
     let mut state = reader.read();
     unasked.extend(bundles.iter().flat_map(|names| {
         let inside = [names.part(BundlePart::Connection), names.part(BundlePart::Inner)].into_iter().flatten();
         inside.flat_map(|part| facts.iter().map(move |node| (part.as_str(), node.name)))
     }));
-    locks::unasked(&mut state, &spec, &services, &unasked);
-    for el in locks::shutdown_locks(&mut spec, &services, &facts, &nodes, &options, &state, now) {
+    config::locks::unasked(&mut state, &spec, &services, &unasked);
+    for el in config::locks::shutdown_locks(&mut spec, &services, &facts, &nodes, &options, &state, now) {
         losses.matters(el, "the resource waits for its node; this is written as the Location `shutdown-lock-NAME`");
     }
-    state.tickets = tickets::states(root);
+    state.tickets = config::tickets::states(root);
     state.leader = facts.iter().find(|node| node.is_dc).map(|node| {
         let incarnation = status::incarnation(node.name);
         Leader { node: NodeId::new(node.name), incarnation, term: 0, may_set_clock: false }
     });
     // Without a status all nodes are up, so they have the quorum.
-    let quorate = status.is_none() || root.attr("have-quorum").is_none_or(|value| rules::is_true(Some(value)));
+    let quorate = status.is_none() || root.attr("have-quorum").is_none_or(|value| config::rules::is_true(Some(value)));
     state.without_quorum = !quorate && policy != "ignore";
     Import { spec, state, losses: losses.finish(text), sets, by_hand }
 }
@@ -329,10 +308,10 @@ fn cluster(options: &Options<'_>, quorum_loss: QuorumLoss) -> Cluster {
         Some("off" | "poweroff") => FencingAction::Off,
         Some(_) | None => FencingAction::Reboot,
     };
-    let timeout = options.get(&["fencing-timeout", "stonith-timeout"]).and_then(words::duration_ms);
+    let timeout = options.get(&["fencing-timeout", "stonith-timeout"]).and_then(values::duration_ms);
     Cluster {
         fencing: FencingPolicy {
-            enabled: nodes::fencing_enabled(options),
+            enabled: status::nodes::fencing_enabled(options),
             timeout: Duration::from_millis(timeout.unwrap_or(60_000)),
             action,
             when: FenceWhen::Always,
@@ -363,7 +342,7 @@ fn devices<'a>(
     let device = |agent: &str| FencingDevice::new(fence_agent(agent));
     let mut devices = BTreeMap::new();
     for (name, prim) in services.prims.iter().filter(|(_, prim)| prim.is_fence_device()) {
-        devices.insert(DeviceId::new(*name), fencers::read(prim, device(prim.name), nodes, losses));
+        devices.insert(DeviceId::new(*name), config::fencers::read(prim, device(prim.name), nodes, losses));
     }
     let histories = status.into_iter().flat_map(|status| status.all("node_state"));
     let histories = histories.filter_map(|node| node.child("lrm")?.child("lrm_resources"));
@@ -375,7 +354,7 @@ fn devices<'a>(
             devices.insert(DeviceId::new(name), Fencer { device: device(agent), serves: None });
         }
     }
-    let waits = options.get(&["fencing-watchdog-timeout", "stonith-watchdog-timeout"]).and_then(words::duration_ms);
+    let waits = options.get(&["fencing-watchdog-timeout", "stonith-watchdog-timeout"]).and_then(values::duration_ms);
     if options.is(&["have-watchdog"], false) && waits.is_some_and(|ms| ms > 0) && devices.is_empty() {
         devices.insert(DeviceId::new("watchdog"), Fencer { device: device("watchdog"), serves: None });
     }
@@ -411,7 +390,7 @@ fn topology(
     let matches = |level: &El<'_>| {
         let by_name = level.attr("target").is_some_and(|target| target == facts.name);
         let by_pattern = level.attr("target-pattern").is_some_and(|pattern| {
-            pattern::matching(pattern, std::iter::once(facts.name)).is_some_and(|names| !names.is_empty())
+            config::pattern::matching(pattern, std::iter::once(facts.name)).is_some_and(|names| !names.is_empty())
         });
         let by_attribute = level
             .attr("target-attribute")
@@ -474,7 +453,7 @@ fn constrain<'a>(spec: &mut Spec, ground: &Ground<'_, 'a>, losses: &mut Losses) 
     }
     let health: BTreeMap<&str, Score> = facts
         .iter()
-        .map(|facts| (facts.name, nodes::health(facts, options)))
+        .map(|facts| (facts.name, status::nodes::health(facts, options)))
         .filter(|(_, score)| *score != Score::ZERO)
         .collect();
     if !health.is_empty() {
@@ -483,7 +462,7 @@ fn constrain<'a>(spec: &mut Spec, ground: &Ground<'_, 'a>, losses: &mut Losses) 
         for name in &services.top {
             let exempt = services.members(name).iter().all(|member| {
                 let meta = services.prims.get(member).map(|prim| &prim.meta);
-                rules::is_true(meta.and_then(|meta| meta.get("allow-unhealthy-nodes").copied()))
+                config::rules::is_true(meta.and_then(|meta| meta.get("allow-unhealthy-nodes").copied()))
             });
             if !exempt {
                 locator.add(&format!("health-{name}"), name, None, &health);

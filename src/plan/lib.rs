@@ -19,17 +19,11 @@
 //! `pacemaker` plans features that only imported clusters have.
 
 mod by_hand;
-#[cfg(test)]
-mod cases;
 mod explain;
 mod gate;
 mod order;
 mod pacemaker;
 mod place;
-#[cfg(test)]
-mod properties;
-#[cfg(test)]
-mod stories;
 #[cfg(test)]
 mod testing;
 
@@ -67,3 +61,6 @@ pub enum Verdict {
     /// Nothing can be done until an operator, or a commit in git, changes something.
     Blocked(Reason),
 }
+
+#[cfg(test)]
+mod tests;

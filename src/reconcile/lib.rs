@@ -26,48 +26,21 @@
 //!   cluster no longer counts as a part of itself.
 //! - `contacts`: which nodes are heard. `pace`: which nodes keep up with the log.
 
-mod burnt;
-mod checks;
 mod contacts;
-mod early;
+mod fencing;
+mod file_sets;
 mod guests;
-mod in_sync;
 mod isolation;
-#[cfg(test)]
-mod isolation_tests;
 mod leader;
-mod lease;
-#[cfg(test)]
-mod lease_tests;
-#[cfg(test)]
-mod life_tests;
-mod looks;
-mod migrations;
-#[cfg(test)]
-mod monitor_tests;
 mod node;
-mod notices;
 mod ops;
-mod outbox;
-mod pace;
-#[cfg(test)]
-mod probe_tests;
 mod probes;
-mod rebooted;
 mod retired;
-#[cfg(test)]
-mod retired_tests;
-mod sets;
-mod trial;
-mod unrun;
-#[cfg(test)]
-mod unrun_tests;
-mod wishes;
 pub use contacts::{Contact, Contacts};
 pub use hafen_state::local::{Checked, DeviceAnswer, DeviceAnswers, Uncommitted};
 pub use leader::desired_voters;
+pub use leader::log_progress::{Lag, Paces};
 pub use node::Node;
-pub use pace::{Lag, Paces};
 pub use retired::Retirement;
 
 use hafen_files::{Done, Job};
@@ -290,3 +263,6 @@ pub enum Effect {
         clean: bool,
     },
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,23 +1,23 @@
 //! One step of a node: it takes in events, then makes all decisions again.
 
-use super::burnt::Burnt;
-use super::checks::Checks;
-use super::early::Silences;
 use super::guests::Upkeep;
-use super::in_sync::Questions;
 use super::isolation::Isolation;
 use super::leader::LeaderDuties;
-use super::lease::Lease;
-use super::looks::Looks;
 use super::ops::Ops;
-use super::outbox::{self, Courier, Retry};
-use super::pace::Following;
 use super::probes::Probes;
-use super::rebooted::Barred;
 use super::retired::Retired;
-use super::sets::Sets;
-use super::unrun::Unrun;
 use super::{Config, Contacts, Effect, Event, LONGEST_REST, OpId, ProposalId};
+use crate::fencing::device_checks::Checks;
+use crate::fencing::early_power_check::Silences;
+use crate::fencing::fenced_boot::Burnt;
+use crate::fencing::lease::Lease;
+use crate::fencing::rebooted::Barred;
+use crate::file_sets::Sets;
+use crate::leader::log_progress::Following;
+use crate::leader::outbox::{self, Courier, Retry};
+use crate::ops::exec_retries::Unrun;
+use crate::ops::in_sync::Questions;
+use crate::probes::reprobes::Looks;
 use hafen_model::NodeId;
 use hafen_model::planted::{Planted, planted};
 use hafen_plan::{self as plan, Graph, StepKind};

@@ -15,31 +15,21 @@
 //!
 //! Deliberately absent: Raft's own messages (`log` simulates their result), real processes (`e2e/`), git.
 
-mod agents;
 pub mod build;
 mod check;
 pub mod command;
 mod commits;
-mod devices;
 mod faults;
 mod files;
-mod forge;
 mod guests;
-mod links;
-mod log;
-mod machines;
-mod mends;
 #[cfg(feature = "mutants")]
 pub mod mutants;
-mod outcasts;
-mod replication;
 mod rng;
 mod schedule;
 pub mod script;
 mod shrink;
 #[cfg(test)]
 mod tests;
-mod watchdogs;
 mod world;
 
 pub use check::{Invariant, Violation};

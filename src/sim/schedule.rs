@@ -3,10 +3,10 @@
 //! All faults are chosen before the run begins. So one can leave out some faults without changing the others, which is
 //! how a schedule is shrunk.
 
-use super::agents::Mode;
 use super::build::Builder;
 use super::faults::Fault;
 use super::rng::Rng;
+use crate::world::agents::Mode;
 use hafen_model::*;
 use hafen_state::{OverrideKind, Scope};
 use std::collections::BTreeMap;

@@ -34,7 +34,7 @@ fn check_free(tree: &git2::Tree<'_>, path: &str) -> Result<(), git2::Error> {
         path.split('/').all(|name| !name.is_empty() && !name.starts_with('.') && !name.contains(char::is_control));
     let is_file =
         |above: &std::path::Path| tree.get_path(above).is_ok_and(|entry| entry.kind() != Some(git2::ObjectType::Tree));
-    if !is_plain || !hafen_model::files::is_manifest(path.as_bytes()) {
+    if !is_plain || !hafen_model::git::files::is_manifest(path.as_bytes()) {
         Err(git2::Error::from_str(&format!("`{path}` is no name for a manifest")))
     } else if tree.get_path(path.as_ref()).is_ok() || std::path::Path::new(path).ancestors().any(is_file) {
         Err(git2::Error::from_str(&format!("git has `{path}` already")))

@@ -1,7 +1,7 @@
 //! Errors of git, and reasons why files of a tree cannot be used.
 
 use super::obstacle::Obstacle;
-use hafen_model::files::Why;
+use hafen_model::git::files::Why;
 use hafen_model::{Diagnostic, Revision, Severity};
 use std::fmt;
 use std::io;

@@ -7,7 +7,7 @@ use super::error::{FileProblem, ProblemKind, SourceError};
 use super::repo::Repo;
 use git2::{ObjectType, Repository, Tree};
 use hafen_model::Revision;
-use hafen_model::files::{
+use hafen_model::git::files::{
     self, FileKind, LOOKED_AT, MAX_DEPTH, MAX_ENTRIES, MAX_FILE_BYTES, MAX_FILES, MAX_LOOKED_INTO, MAX_TOTAL_BYTES,
     PassedOver, Why,
 };

@@ -4,8 +4,8 @@
 //! state and in the events.
 
 use super::apply::Ctx;
-use super::rollout::Trial;
 use super::{EventKind, Refusal, SECTIONS_LEVEL, State};
+use crate::deploy::rollout::Trial;
 use hafen_model::{BootId, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@
 //! node. No decision of the cluster depends on them. Failed actions are left out: their time says nothing about how
 //! long a success takes.
 
-use super::reload::RELOAD_LEVEL;
 use super::{Claim, OpReport, State};
+use crate::claims::reload::RELOAD_LEVEL;
 use hafen_model::{ActionKind, NodeId, OpName, ResourceId};
 use std::collections::BTreeMap;
 use std::time::Duration;

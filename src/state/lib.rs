@@ -27,69 +27,48 @@
 
 mod alarms;
 mod apply;
-mod attributes;
-mod claims;
+pub mod claims;
 pub mod command;
-mod data_loss;
-mod disks;
-pub mod document;
+mod data;
+pub mod deploy;
 mod durations;
 pub mod event;
-mod export;
-mod failure_fencing;
-mod fencing;
-mod fits;
-mod guests;
-mod halt;
-#[cfg(test)]
-mod life_tests;
 pub mod local;
 mod maintenance;
-mod members;
-pub mod migration;
-mod notices;
-mod outbox;
+mod nodes;
 mod overrides;
 pub mod port;
-mod primaries;
 pub mod query;
-mod reload;
-mod renames;
-mod reports;
-pub mod rollout;
-mod sections;
 mod sessions;
-pub mod snapshot;
-pub mod target;
+pub mod storage;
 #[doc(hidden)]
 pub mod testing;
 #[cfg(test)]
 mod tests;
-mod watchdog;
 
 pub use alarms::{Alarm, Cause};
+pub use claims::notices::{Announcement, Member, Notice, NoticeAnswer, NoticeStage};
+pub use claims::reload::RELOAD_LEVEL;
 pub use command::{
     AssignChange, Assigned, Command, DeviceVerdict, Entry, Fact, FactPhase, FailureKind, FenceOutcome, JoinFacts,
     OpReport, ProbeReport, Refusal, SEEN_LEVEL,
 };
-pub use disks::{Behind, CopyIs, CopyRecord, DiskCommand, DiskOrder, DiskRecord, DiskReport};
-pub use document::{DocumentError, StateDocument};
+pub use data::disks::{Behind, CopyIs, CopyRecord, DiskCommand, DiskOrder, DiskRecord, DiskReport};
+pub use data::file_reports::{Fit, FitRecord, FitReport, Fits, Unsettled, Voided, places_of};
+pub use data::guests::BusyDisk;
+pub use data::primaries::{Primary, SyncCheck};
+pub use deploy::outbox::{Failing, LONGEST_WORD, OUTBOX_LEVEL, Outbox, Sent, Word};
+pub use deploy::renames::{Record, RenameError};
+pub use deploy::rollout::Rollout;
 pub use durations::Durations;
 pub use event::{Event, EventKind};
-pub use export::TargetEntry;
-pub use fencing::PAUSE_BETWEEN_CYCLES_MS;
-pub use fits::{Fit, FitRecord, FitReport, Fits, Unsettled, Voided, places_of};
-pub use guests::BusyDisk;
-pub use notices::{Announcement, Member, Notice, NoticeAnswer, NoticeStage};
-pub use outbox::{Failing, LONGEST_WORD, OUTBOX_LEVEL, Outbox, Sent, Word};
-pub use primaries::{Primary, SyncCheck};
-pub use reload::RELOAD_LEVEL;
-pub use renames::{Record, RenameError};
-pub use rollout::Rollout;
-pub use sections::{SECTIONS_LEVEL, clear_newer};
+pub use nodes::fencing::PAUSE_BETWEEN_CYCLES_MS;
 pub use sessions::{Session, SessionChange, Sessions};
+pub use storage::document::{DocumentError, StateDocument};
+pub use storage::export::TargetEntry;
+pub use storage::sections::{SECTIONS_LEVEL, clear_newer};
 
-use hafen_model::guest::Guest;
+use hafen_model::spec::guest::Guest;
 use hafen_model::{
     ActionKind, AttemptId, BootId, Definition, DeviceId, Digest, DiskId, Epoch, ExecStatus, FencingAction,
     FencingDevice, Incarnation, InstanceId, LeaseTiming, LogIndex, Node, NodeId, OverrideId, Reading, ResourceId,

@@ -22,8 +22,6 @@
 
 mod agents;
 mod equal;
-#[cfg(test)]
-mod example_tests;
 mod findings;
 mod healthy;
 mod homes;
@@ -45,3 +43,6 @@ pub use scenario::{Tried, try_scenario};
 pub use survey::{
     Among, Found, MOST_LOSSES, Part, Runner, Survival, Terms, TooMany, one_by_one, single_losses, survey,
 };
+
+#[cfg(test)]
+mod tests;

@@ -8,7 +8,8 @@
 
 use hafen::manifest::{SourceFile, bundled, listing, load};
 use hafen::model::{AgentCatalogue, Revision};
-use hafen::state::{State, StateDocument, Target, target::spec_to_chunks};
+use hafen::state::deploy::target::spec_to_chunks;
+use hafen::state::{State, StateDocument, Target};
 use hafen_harness::paths::{installed_tool, repository_path};
 use serde_json::Value;
 use std::path::{Path, PathBuf};

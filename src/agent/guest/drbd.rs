@@ -3,7 +3,7 @@
 
 use super::{ThisHost, ask, at, open_folder, read, remove, volumes};
 use hafen_guest::{Copy, Done, Drbd, Replica, Verdict, Volume};
-use hafen_model::guest::Place;
+use hafen_model::spec::guest::Place;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 

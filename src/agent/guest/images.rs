@@ -2,7 +2,7 @@
 
 use super::{IMAGE_TIME, ThisHost, ask_json, at, command, open_folder, output, read, remove, wait};
 use hafen_guest::{Done, Volume};
-use hafen_model::guest::{GUEST_MEDIA, Guest, Image, Place, Size, seed_path, user_data_path};
+use hafen_model::spec::guest::{GUEST_MEDIA, Guest, Image, Place, Size, seed_path, user_data_path};
 use nix::fcntl::{Flock, FlockArg};
 use serde_json::Value;
 use std::fs::{self, File};

@@ -4,7 +4,7 @@ use super::{CHANGE_TIME, ThisHost, ask, at, command, output, processes, read, re
 use crate::files::if_there;
 use crate::process::Program;
 use hafen_guest::{Done, Libvirt, Move};
-use hafen_model::guest::{Connect, GUEST_MEDIA, Guest, Place, domain_path};
+use hafen_model::spec::guest::{Connect, GUEST_MEDIA, Guest, Place, domain_path};
 use hafen_model::{LogIndex, NodeId};
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, File};

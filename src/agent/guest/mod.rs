@@ -17,7 +17,7 @@ use super::files::{failure, program, wait};
 use super::journal::{Journal, JournalledOp};
 use super::process::{self, Capture, Program};
 use hafen_guest::{Cluster, Done, Drbd, Found, Host, Libvirt, Move, Replica, Stage, Volume};
-use hafen_model::guest::{Guest, GuestNetwork, Image, Size};
+use hafen_model::spec::guest::{Guest, GuestNetwork, Image, Size};
 use hafen_model::{ActionKind, ExecStatus, InstanceId, LogIndex, NodeId};
 use std::io;
 use std::net::IpAddr;

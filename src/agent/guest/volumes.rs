@@ -3,7 +3,7 @@
 use super::{ThisHost, ask, ask_json, at, processes, read, remove};
 use crate::files::if_there;
 use hafen_guest::{Done, Found, Stage, Volume};
-use hafen_model::guest::{Place, Size};
+use hafen_model::spec::guest::{Place, Size};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};

@@ -207,7 +207,7 @@ fn every_tool_that_an_agent_calls_is_answered_or_the_agent_is_refused() {
         let files = fs::read_dir(&folder).expect("`make deps` installs the agents");
         for file in files.flatten() {
             let agent = format!("ocf:{provider}:{}", file.file_name().display());
-            if hafen_model::known_agents::needs_pacemaker(&agent).is_some() {
+            if hafen_model::agent::known_agents::needs_pacemaker(&agent).is_some() {
                 continue;
             }
             let script = fs::read_to_string(file.path()).unwrap_or_default();

@@ -2,8 +2,8 @@
 
 use super::frame::Page;
 use super::parts::{SHOWN, link, plan, prose, refusal};
-use hafen_api::present::Present;
-use hafen_api::sentences::named;
+use hafen_api::report::sentences::named;
+use hafen_api::transport::cache::Present;
 use hafen_api::types::{MapRow, MapView, Mark, Operation, PlanView};
 use hafen_api::{ApiError, ErrorCode};
 use maud::html;
@@ -88,7 +88,7 @@ pub fn is_stopped(now: &Present, name: &str) -> bool {
     now.state
         .overrides
         .values()
-        .filter_map(hafen_api::overview::end_of)
+        .filter_map(hafen_api::report::overview::end_of)
         .any(|end| end == Operation::Start { resource: name.to_owned() })
 }
 

@@ -1,8 +1,8 @@
 //! What happened: events, and pictures with a time axis. Places are shares of the width, so that text keeps its size.
 
 use super::parts::{SHOWN, Sight, clock, more, prose, section};
-use hafen_api::past::{Moment, Past};
-use hafen_api::sentences::about;
+use hafen_api::report::history::{Moment, Past};
+use hafen_api::report::sentences::about;
 use hafen_api::types::{Mark, TimedAction};
 use hafen_state::{Event, EventKind};
 use maud::{Markup, html};

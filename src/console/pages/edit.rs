@@ -5,7 +5,7 @@ use super::parts::{SHOWN, link, name_of, plan, prose, refusal, section, time, ve
 use base64::Engine as _;
 use hafen_api::ApiError;
 use hafen_api::client::escape;
-use hafen_api::present::Present;
+use hafen_api::transport::cache::Present;
 use hafen_api::types::{EditView, HistoryView, Operation, SessionView, Standing, TextView};
 use hafen_manifest::excerpt::Excerpt;
 use hafen_model::Severity;

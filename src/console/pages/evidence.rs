@@ -2,7 +2,7 @@
 
 use super::parts::{Sight, name_of, prose, section};
 use hafen_api::ApiError;
-use hafen_api::sentences::line_of;
+use hafen_api::report::sentences::line_of;
 use hafen_api::types::{LineCommit, OutputView};
 use maud::{Markup, html};
 

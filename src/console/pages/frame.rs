@@ -1,7 +1,7 @@
 //! What is around every page.
 
 use super::parts::{name_of, prose, sign, time};
-use hafen_api::present::Present;
+use hafen_api::transport::cache::Present;
 use hafen_api::types::{SessionView, StatusView};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 

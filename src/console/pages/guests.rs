@@ -4,7 +4,7 @@ use super::act::{Act, is_stopped, move_link};
 use super::frame::Page;
 use super::parts::{Sight, prose, section, sign, verdict};
 use hafen_api::types::{DiskView, GuestView, Operation};
-use hafen_model::guest::{Place, Size};
+use hafen_model::spec::guest::{Place, Size};
 use hafen_model::{Kind, Spec};
 use maud::{DOCTYPE, Markup, html};
 use serde::Deserialize;

@@ -3,8 +3,8 @@
 use super::act::Act;
 use super::edit::Place;
 use hafen_api::ApiError;
-use hafen_api::present::Present;
-use hafen_api::sentences::{line_of, named, result, span, timed};
+use hafen_api::report::sentences::{line_of, named, result, span, timed};
+use hafen_api::transport::cache::Present;
 use hafen_api::types::{Operation, PlanView};
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use super::frame::Page;
 use super::map::Map;
 use super::parts::{SHOWN, Sight, link, prose, sign, verdict};
-use hafen_api::sentences::about;
+use hafen_api::report::sentences::about;
 use hafen_api::types::{LossAnswer, LossesView, MapRow, MapView};
 use maud::{Markup, html};
 

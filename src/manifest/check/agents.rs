@@ -12,7 +12,9 @@ use crate::findings::Report;
 use crate::resolve::Chain;
 use crate::resolve::topology::Topology;
 use crate::schema::raw::RawResource;
-use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, Operation, duration, known_agents, suggest};
+use hafen_model::agent::known_agents;
+use hafen_model::text::suggest;
+use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, Operation, duration};
 use std::collections::BTreeMap;
 
 pub fn check(tree: &Tree, topology: &Topology, catalogue: &AgentCatalogue, report: &mut Report) {

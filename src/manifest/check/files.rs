@@ -11,7 +11,7 @@ use crate::templates::{is_template, position, template_of};
 use crate::yaml::tree::{Entry, Node, Span, Value};
 use crate::{SourceFile, address};
 use hafen_files::{MAX_TEMPLATE_BYTES, MAX_TEMPLATES_BYTES};
-use hafen_model::files::is_manifest;
+use hafen_model::git::files::is_manifest;
 
 /// Folders of the kernel, of the boot loader and of hafen itself.
 const REFUSED: [&str; 8] =

@@ -10,7 +10,8 @@ use crate::document::Doc;
 use crate::findings::Code;
 use crate::findings::Report;
 use crate::schema::raw::{RawFencingDevice, RawResource};
-use hafen_model::{AgentCatalogue, AgentMetadata, CHECK_LEVEL, ParameterKind, ParameterMeta, suggest};
+use hafen_model::text::suggest;
+use hafen_model::{AgentCatalogue, AgentMetadata, CHECK_LEVEL, ParameterKind, ParameterMeta};
 use std::collections::BTreeMap;
 
 /// Parameters that every OCF shell agent accepts, because the shared library reads them.

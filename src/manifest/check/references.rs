@@ -8,7 +8,8 @@ use crate::findings::Code;
 use crate::findings::Report;
 use crate::schema::raw::{Name, RawSelector};
 use crate::yaml::tree::Span;
-use hafen_model::{Kind, suggest};
+use hafen_model::Kind;
+use hafen_model::text::suggest;
 use std::collections::BTreeMap;
 
 /// The most suggestions for one tree. Each compares with every name, so in a tree full of wrong names they would take

@@ -14,9 +14,8 @@ use crate::schema::raw::{RawSecret, RawSops};
 use crate::sops::{self, SopsFault, SopsFile};
 use crate::yaml::tree::Span;
 use crate::{SourceFile, armor};
-use hafen_model::{
-    AgeSecret, DeviceId, Digest, Origin, ResourceId, SecretRef, SecretRefs, SopsSecret, SopsText, Spec, suggest,
-};
+use hafen_model::text::suggest;
+use hafen_model::{AgeSecret, DeviceId, Digest, Origin, ResourceId, SecretRef, SecretRefs, SopsSecret, SopsText, Spec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

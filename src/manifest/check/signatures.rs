@@ -13,7 +13,7 @@ use crate::resolve::{rule_node, rule_span};
 use crate::schema::raw::{RawCluster, RawSignatureRule};
 use crate::yaml::tree::Span;
 use crate::{Purpose, SourceFile};
-use hafen_model::signing::{Covered, MAX_RULES, MAX_SIGNERS, pattern_fault, ssh_signer_fault};
+use hafen_model::git::signing::{Covered, MAX_RULES, MAX_SIGNERS, pattern_fault, ssh_signer_fault};
 use hafen_model::{Diagnostic, SignatureKind};
 
 const GPG_BEGINS: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";

@@ -9,7 +9,7 @@ use super::waivers::Waivers;
 use crate::overlay::Via;
 use crate::yaml::tree::Span;
 use crate::{Purpose, SourceFile, Waived};
-use hafen_model::files::{PassedOver, Why};
+use hafen_model::git::files::{PassedOver, Why};
 use hafen_model::{Diagnostic, Severity};
 use std::collections::BTreeSet;
 

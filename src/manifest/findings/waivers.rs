@@ -16,7 +16,7 @@ use super::codes::{self, Code};
 use super::report::Report;
 use crate::SourceFile;
 use crate::yaml::tree::{Node, Span, Value, YamlDocument};
-use hafen_model::suggest;
+use hafen_model::text::suggest;
 use std::collections::BTreeMap;
 
 /// The first word of such a comment, after `#` and spaces.

@@ -8,8 +8,9 @@ use crate::resolve::topology::Topology;
 use crate::schema::guest::RawDisk;
 use crate::schema::raw::{Name, RawCluster};
 use crate::yaml::tree::Span;
-use hafen_model::guest::{GUEST_AGENT, Place};
-use hafen_model::{Kind, suggest};
+use hafen_model::Kind;
+use hafen_model::spec::guest::{GUEST_AGENT, Place};
+use hafen_model::text::suggest;
 use std::collections::BTreeMap;
 
 /// The name of a disk is its serial number, which has 20 characters at most.

@@ -2,7 +2,7 @@
 
 use super::Written;
 use crate::schema::guest::{Driver, Firmware, Hardware};
-use hafen_model::guest::{Place, seed_path};
+use hafen_model::spec::guest::{Place, seed_path};
 use quick_xml::escape::escape;
 
 /// The most disks of a guest: their drives have the letters that CD-ROMs leave.

@@ -10,7 +10,7 @@ use crate::schema::guest::RawVirtualMachine;
 use crate::schema::raw::RawCluster;
 use crate::schema::structure::to_json;
 use crate::yaml::tree::{Node, Value, YamlDocument};
-use hafen_model::guest::{GUEST_AGENT, domain_path, user_data_path};
+use hafen_model::spec::guest::{GUEST_AGENT, domain_path, user_data_path};
 use hafen_model::{NodeId, duration};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;

@@ -10,7 +10,7 @@ mod tests;
 use super::document::Tree;
 use super::schema::guest::{RawDisk, RawImage, RawNetwork, RawVirtualMachine};
 use super::schema::raw::{Name, RawCluster};
-use hafen_model::guest::{Disk, Guest, GuestNetwork, Guests, Image, Place, domain_path};
+use hafen_model::spec::guest::{Disk, Guest, GuestNetwork, Guests, Image, Place, domain_path};
 use hafen_model::{Digest, DiskId, FileSets, NodeId, ResourceId};
 use std::sync::Arc;
 use std::time::Duration;

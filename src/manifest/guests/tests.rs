@@ -1,7 +1,7 @@
 //! What VirtualMachine documents expand to, and that libvirt takes their domains.
 
 use crate::{Loaded, SourceFile, load, rendered};
-use hafen_model::guest::domain_path;
+use hafen_model::spec::guest::domain_path;
 use hafen_model::{AgentCatalogue, OpName, QuorumLoss, Spec};
 use std::time::Duration;
 

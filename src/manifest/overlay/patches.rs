@@ -17,7 +17,7 @@ use crate::findings::Report;
 use crate::listing::{entries, step};
 use crate::yaml::scalar::Resolved;
 use crate::yaml::tree::{Entry, Node, Scalar, Span, Value, YamlDocument};
-use hafen_model::suggest;
+use hafen_model::text::suggest;
 use std::collections::BTreeMap;
 
 type Documents = [(usize, YamlDocument)];

@@ -15,7 +15,8 @@ use crate::findings::Code;
 use crate::findings::Report;
 use crate::yaml::scalar::{Resolved, surprise};
 use crate::yaml::tree::{Entry, Node, Scalar, Span, Value};
-use hafen_model::{duration, suggest};
+use hafen_model::duration;
+use hafen_model::text::suggest;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest text that a variable may have as its value. Parameters of agents are shorter.

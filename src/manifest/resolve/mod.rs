@@ -19,12 +19,13 @@ use super::schema::raw::{
 };
 use super::schema::source::{RawReport, RawSecretFile};
 use super::yaml::tree::{Node as YamlNode, Span as YamlSpan};
+use hafen_model::spec::sets;
 use hafen_model::{
     AgentCatalogue, AgentRef, AgentTraits, Bundle, BundleNetwork, ChangeWindow, Clone as CloneSpec, Cluster,
     Colocation, Confirmation, DeepMonitor, Depths, Detection, DeviceId, FailurePolicy, FencingDevice, FencingPolicy,
     Group, Kind, LeaseTiming, Location, Mount, Node, NodeId, NodeRole, NodeSelector, ObjectRef, OnLoss, OpName,
     Operation, Order, Origin, Promotable, QuorumLoss, ReportTo, Requires, Resource, ResourceId, SecretFile,
-    SignatureRule, Signers, Source, Spec, Ticket, sets,
+    SignatureRule, Signers, Source, Spec, Ticket,
 };
 use pairs::resource_id;
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use crate::document::Tree;
 use crate::findings::Code;
 use crate::findings::Report;
 use crate::schema::raw::{Name, RawColocation, RawColocationSet, RawOrder, RawOrderSet, Weight};
-use hafen_model::sets::{MAX_PAIRS, MAX_PAIRS_TOGETHER};
+use hafen_model::spec::sets::{MAX_PAIRS, MAX_PAIRS_TOGETHER};
 use hafen_model::{
     Colocation, ColocationEnd, ColocationSet, ColocationSets, Influence, Order, OrderAction, OrderEnd, OrderSet,
     OrderSets, OrderStrength, ResourceId, Strength,

@@ -3,7 +3,7 @@
 use super::raw::{
     Amount, Inherited, Name, Param, Quantity, RawFailure, RawOperations, RawSecret, Time, documents, inheritable,
 };
-use hafen_model::guest::Connect;
+use hafen_model::spec::guest::Connect;
 use hafen_model::{Influence, MultipleActive, QuorumLoss, Requires, TargetRole};
 use schemars::JsonSchema;
 use serde::Deserialize;

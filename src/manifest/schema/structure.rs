@@ -15,9 +15,11 @@ use crate::findings::Code;
 use crate::findings::Report;
 use crate::yaml::scalar::{Resolved, surprise};
 use crate::yaml::tree::{Entry, Node, Scalar, Span, Value};
-use hafen_model::guest::Size;
+use hafen_model::spec::guest::Size;
+use hafen_model::spec::window;
+use hafen_model::text::suggest;
 use hafen_model::text::{self, Odd};
-use hafen_model::{AgentRef, Instant, Kind, Span as Span_, duration, suggest, window};
+use hafen_model::{AgentRef, Instant, Kind, Span as Span_, duration};
 use serde_json::Value as Json;
 use std::net::IpAddr;
 

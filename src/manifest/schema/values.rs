@@ -5,8 +5,9 @@
 //!
 //! Deliberately absent: the documents that contain these values (`raw`).
 
-use hafen_model::guest::Size;
-use hafen_model::{Instant, Score, Span, duration, window};
+use hafen_model::spec::guest::Size;
+use hafen_model::spec::window;
+use hafen_model::{Instant, Score, Span, duration};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 use std::borrow::Cow;

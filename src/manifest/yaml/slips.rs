@@ -6,7 +6,7 @@
 //! A parser often notices a slip in the next line, so the lines above are looked at too. Whatever is decided here, the
 //! text is no YAML: nothing in this file changes what a valid text means.
 
-use hafen_model::suggest;
+use hafen_model::text::suggest;
 
 /// A slip of the pen. Lines and columns count from 1, columns in characters; the end is exclusive.
 #[derive(Debug, Clone, PartialEq, Eq)]

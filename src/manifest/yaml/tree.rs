@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 /// recursive function.
 pub const MAX_DEPTH: usize = 32;
 /// The largest file.
-pub const MAX_FILE_BYTES: usize = hafen_model::files::MAX_FILE_BYTES as usize;
+pub const MAX_FILE_BYTES: usize = hafen_model::git::files::MAX_FILE_BYTES as usize;
 /// How lines begin that git writes into a file with a conflict. `=======` is left out, since a text may have it.
 const CONFLICT: [&str; 3] = ["<<<<<<< ", "||||||| ", ">>>>>>> "];
 /// The most memory that anchors and aliases may take in one file. Without a limit, a few lines could become gigabytes.

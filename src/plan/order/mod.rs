@@ -25,11 +25,11 @@ use super::place::instances::{Live, World};
 use super::place::links::links;
 use super::place::nodes::{Ability, Class};
 use super::place::score::{What, parts};
-use crate::order::graph::{At, Bond, Graph, Step, StepKind, Vertex};
-use crate::order::want::{Fate, Inst, Wants, wants};
+use graph::{At, Bond, Graph, Step, StepKind, Vertex};
 use hafen_model::{ActionKind, AgentRef, InstanceId, MultipleActive, OrderStrength, Reason, Role, Spec};
 use hafen_state::{ClaimKey, Phase, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
+use want::{Fate, Inst, Wants, wants};
 
 /// Computes the actions that lead from what runs to the committed assignment. Every node runs this.
 pub fn order(spec: &Spec, state: &State) -> Graph {

@@ -15,7 +15,7 @@ use crate::place::links::{Link, Pair, needs};
 use crate::place::needs::position;
 use crate::place::reasons::why_leaves;
 use hafen_model::{InstanceId, MultipleActive, OrderAction, OrderStrength, Reason, Role};
-use hafen_state::migration::MIGRATION_LEVEL;
+use hafen_state::claims::migration::MIGRATION_LEVEL;
 use hafen_state::{Assigned, Failure, Phase};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! What the end of an operation means: a command for the log, a further operation, or nothing.
 
+use super::exec_retries::Verdict;
 use super::{Op, Stage};
 use crate::node::Tag;
-use crate::unrun::Verdict;
 use crate::{Node, OpId};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, ExecStatus, Operation, Outcome};

@@ -40,7 +40,7 @@ impl Sim {
         if !allowed {
             self.violated(Invariant::Claims, format!("{} in phase {phase:?}", act.what));
         }
-        let mine = |doing: &&super::super::agents::Doing| {
+        let mine = |doing: &&crate::world::agents::Doing| {
             doing.request.instance == request.instance && doing.request.epoch.is_some()
         };
         if self.hosts[act.host].ops.values().any(|doing| mine(&doing)) {

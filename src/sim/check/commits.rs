@@ -1,8 +1,8 @@
 //! Checks what commits and rollbacks do to services, which it knows by what they run and not by their names.
 
 use super::Invariant;
-use crate::agents::{Thing, thing_of};
 use crate::world::Sim;
+use crate::world::agents::{Thing, thing_of};
 use hafen_model::Spec;
 use hafen_state::{Command, OverrideKind, STRICT_LEVEL, Scope, State};
 use std::collections::BTreeSet;

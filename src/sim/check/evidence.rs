@@ -2,8 +2,8 @@
 //! off.
 
 use super::Invariant;
-use crate::agents::thing_at;
 use crate::world::Sim;
+use crate::world::agents::thing_at;
 use hafen_model::ResourceId;
 use hafen_state::State;
 

@@ -1,12 +1,12 @@
 //! Checks that the cluster reaches the state that its plan wants after the faults have ended, and then does nothing.
 
 use super::Invariant;
-use crate::agents::{thing_at, thing_of};
-use crate::machines::Host;
 use crate::world::Sim;
+use crate::world::agents::{thing_at, thing_of};
+use crate::world::machines::Host;
 use hafen_model::{Definition, DeviceId, NodeId, ResourceId, Role};
 use hafen_plan as plan;
-use hafen_state::rollout::Trial;
+use hafen_state::deploy::rollout::Trial;
 use hafen_state::{Membership, NodeState, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,7 +64,8 @@ impl Sim {
         // A node releases a blocked claim by itself once its service is gone.
         for (key, claim) in state.claims.iter().filter(|(key, _)| !spec.resources.contains_key(&key.instance.resource))
         {
-            let thing = state.definitions.get(&claim.definition).map(|it| crate::agents::thing_at(&key.instance, it));
+            let thing =
+                state.definitions.get(&claim.definition).map(|it| crate::world::agents::thing_at(&key.instance, it));
             let runs = thing.is_some_and(|thing| self.hosts[self.host_of(&key.node)].services.contains_key(&thing));
             if !runs && state.is_online(&key.node) && !state.is_hands_off(&key.instance.resource, &key.node) {
                 return Some(format!("{key} has left git and does not run, and its claim is left"));

@@ -2,11 +2,11 @@
 //! node becomes suspect while most voters hear it.
 
 use super::Invariant;
-use crate::agents::Mode;
 use crate::faults::Fault;
-use crate::machines::Daemon;
 use crate::schedule::Planned;
 use crate::world::Sim;
+use crate::world::agents::Mode;
+use crate::world::machines::Daemon;
 use hafen_model::Incarnation;
 use hafen_state::{Command, Entry, Membership, Refusal, SECTIONS_LEVEL, State};
 

@@ -1,9 +1,9 @@
 //! Checks that the number of instances that truly run never exceeds the limit.
 
 use super::{Act, Invariant};
-use crate::agents::Service;
-use crate::machines::{Daemon, Host};
 use crate::world::Sim;
+use crate::world::agents::Service;
+use crate::world::machines::{Daemon, Host};
 use hafen_model::{ActionKind, CloneMeta};
 use hafen_state::Membership;
 

@@ -6,12 +6,12 @@
 //! else.
 
 mod acknowledged;
-mod burnt;
 mod claims;
 mod clock;
 mod commits;
 mod evidence;
 mod failed_stops;
+mod fenced_boots;
 mod fixpoint;
 mod harmless;
 mod leader;
@@ -25,8 +25,8 @@ mod release;
 mod replicas;
 mod trial;
 
-use super::agents::{Thing, thing_at};
 use super::world::Sim;
+use crate::world::agents::{Thing, thing_at};
 use hafen_model::*;
 use hafen_reconcile::ProposalId;
 use hafen_state::port::{Applied, ProposeError};

@@ -1,8 +1,8 @@
 //! Checks the order of services: a service starts after the services that it needs, and stops before them.
 
 use super::{Act, Invariant};
-use crate::agents::thing_of;
 use crate::world::Sim;
+use crate::world::agents::thing_of;
 use hafen_model::{ActionKind, OrderAction, OrderStrength, ResourceId, Role, Spec};
 use hafen_state::{Claim, ClaimKey, Membership, Phase};
 use std::fmt;

@@ -1,8 +1,8 @@
 //! Checks nodes without a quorum: they begin nothing new, and stop in time the services that need a quorum.
 
 use super::{Act, Invariant};
-use crate::agents::Service;
 use crate::world::Sim;
+use crate::world::agents::Service;
 use hafen_model::{ActionKind, QuorumLoss};
 use hafen_state::OverrideKind;
 

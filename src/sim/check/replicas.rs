@@ -3,7 +3,7 @@
 use super::Invariant;
 use crate::world::Sim;
 use hafen_model::LogIndex;
-use hafen_state::snapshot;
+use hafen_state::storage::snapshot;
 
 /// One seed in this many is replayed from a snapshot. A replay takes half as long as the whole run.
 const ONE_IN: u64 = 8;

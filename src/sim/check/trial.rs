@@ -3,7 +3,7 @@
 
 use super::Invariant;
 use crate::world::Sim;
-use hafen_state::rollout::Trial;
+use hafen_state::deploy::rollout::Trial;
 use hafen_state::{Command, Entry, Refusal, State};
 
 impl Sim {

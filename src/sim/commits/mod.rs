@@ -4,13 +4,13 @@
 #[cfg(test)]
 mod tests;
 
-use super::agents::thing_of;
 use super::build::Builder;
 use super::check::Invariant;
 use super::faults::Fault;
 use super::rng::Rng;
 use super::schedule::{CLUSTERS, FIRST, Planned, Schedule, fault, operations_of};
 use super::world::Sim;
+use crate::world::agents::thing_of;
 use hafen_files::{facts, survey};
 use hafen_model::*;
 use hafen_plan::{Allowed, Proposal, check_target};
@@ -224,7 +224,7 @@ fn lose_primary(hosts: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
         0 => vec![(0, Fault::Cut { host: 0, other: 1, both: true, ms })],
         1 => vec![
             (0, Fault::Alone { host: 1, ms: long }),
-            (0, Fault::Device { host: 1, mode: super::agents::Mode::Fails, ms: long }),
+            (0, Fault::Device { host: 1, mode: crate::world::agents::Mode::Fails, ms: long }),
         ],
         2 => vec![(0, Fault::Commit(vec![Change::DropPromoteIf])), (long, Fault::Commit(vec![Change::DropPromoteIf]))],
         3 => vec![(0, Fault::Move { resource: "pgs".into(), host: 1 })],
@@ -316,7 +316,7 @@ impl Sim {
     }
 
     /// The thing that a resource of the first commit runs, whatever it is called by now.
-    pub fn first_thing(&self, name: &ResourceId) -> Option<super::agents::Thing> {
+    pub fn first_thing(&self, name: &ResourceId) -> Option<crate::world::agents::Thing> {
         let first = Manifests::new(&self.spec).spec();
         first.resources.get(name).map(|resource| thing_of(name, resource))
     }

@@ -1,9 +1,9 @@
 //! Stories about replicas, renames and rollbacks, and that a commit does what its plan says.
 
 use super::*;
-use crate::agents::Mode;
+use crate::world::agents::Mode;
 use hafen_plan::{PredictedKind, predict};
-use hafen_state::rollout::Trial;
+use hafen_state::deploy::rollout::Trial;
 use hafen_state::{ClaimKey, State};
 
 /// Kinds of clusters with three nodes: without and with the automatic rollback.

@@ -6,10 +6,10 @@ mod tests;
 
 pub use manifests::{add, edit, faults, renew};
 
-use super::agents::{Doing, Mode, thing_at};
 use super::check::Invariant;
 use super::faults::Fault;
 use super::world::{Sim, What};
+use crate::world::agents::{Doing, Mode, thing_at};
 use hafen_files::memory::{FAILS_CHECK, FAILS_READER, Memory};
 use hafen_files::{DIED_ON_TRIAL, Job, Keeper, Laid};
 use hafen_model::{ActionKind, AgentRequest, ResourceId, SetId};

@@ -4,7 +4,7 @@ use super::disk;
 use super::tasks::Job;
 use crate::world::Sim;
 use hafen_guest::{Copy, Done, Drbd, Replica, Stage, Verdict};
-use hafen_model::guest::Size;
+use hafen_model::spec::guest::Size;
 
 /// A volume.
 #[derive(Debug, Clone, Copy)]

@@ -6,7 +6,7 @@ use super::tasks::{Job, PATIENCE, Reply, Run};
 use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_guest::{Cluster, Done, Drbd, Found, Host, Libvirt, Move, Question, Replica, Stage, Unheard, Volume};
-use hafen_model::guest::{Guest, Image, Size};
+use hafen_model::spec::guest::{Guest, Image, Size};
 use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
 use hafen_state::{Command, DiskCommand, DiskReport, State};
 use std::sync::Arc;

@@ -14,10 +14,10 @@ mod tests;
 pub use schedule::{GuestFault, schedule};
 pub use tasks::Task;
 
-use super::agents::{Service, Thing};
 use super::check::Invariant;
-use super::machines::Host;
 use super::world::Sim;
+use crate::world::agents::{Service, Thing};
+use crate::world::machines::Host;
 use hafen_guest::Move;
 use hafen_model::{DiskId, LogIndex, ResourceId};
 use hafen_state::Phase;

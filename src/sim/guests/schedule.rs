@@ -7,7 +7,7 @@ use crate::rng::Rng;
 use crate::schedule::{CLUSTERS, FIRST, Planned, Schedule, migrates, operations_of};
 use crate::world::Sim;
 use hafen_guest::Move;
-use hafen_model::guest::{Disk, GUEST_AGENT, Guest, Image, Place, Size};
+use hafen_model::spec::guest::{Disk, GUEST_AGENT, Guest, Image, Place, Size};
 use hafen_model::{Location, MultipleActive, NodeId, NodeSelector, QuorumLoss, Spec};
 use hafen_state::{OverrideKind, Scope};
 use std::collections::BTreeMap;

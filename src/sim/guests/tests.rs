@@ -4,7 +4,7 @@ use super::schedule::cluster;
 use super::*;
 use crate::faults::Fault;
 use crate::{Schedule, run};
-use hafen_model::guest::Size;
+use hafen_model::spec::guest::Size;
 use hafen_state::{Command, DiskCommand, DiskOrder, OverrideKind, Scope};
 
 /// A cluster whose guest runs on n1, with both copies in sync.

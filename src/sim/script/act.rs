@@ -1,9 +1,9 @@
 //! Sentences that describe faults and the actions of people.
 
 use super::{Stage, host, seconds};
-use crate::agents::Mode;
 use crate::faults::{FOREVER, Fault};
 use crate::world::Sim;
+use crate::world::agents::Mode;
 use hafen_model::{ActionKind, ResourceId, Revision};
 use hafen_state::{Command, OverrideKind, Scope};
 

@@ -4,7 +4,7 @@ use super::{Stage, host};
 use crate::world::Sim;
 use hafen_model::{ResourceId, Role};
 use hafen_plan::Verdict;
-use hafen_state::rollout::Trial;
+use hafen_state::deploy::rollout::Trial;
 use hafen_state::{FenceOutcome, Membership, Phase};
 
 /// Checks whether a sentence is true. None: it is true. Otherwise, the text describes the actual state. An error means

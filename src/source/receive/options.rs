@@ -1,7 +1,8 @@
 //! The options that the pusher set with `git push -o`.
 
 use super::{ReceiveError, printable};
-use hafen_model::{PlanId, suggest};
+use hafen_model::PlanId;
+use hafen_model::text::suggest;
 
 /// More options than this are certainly a mistake.
 const MAX_OPTIONS: usize = 32;

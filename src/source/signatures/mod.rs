@@ -29,7 +29,7 @@ pub use verify::{Signature, Signer};
 use super::error::SourceError;
 use super::repo::{Repo, oid};
 use git2::Oid;
-use hafen_model::signing::Covered;
+use hafen_model::git::signing::Covered;
 use hafen_model::{Origin, Revision, SignatureKind, SignatureRule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

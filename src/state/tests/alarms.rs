@@ -1,7 +1,7 @@
 //! Tests when alarms end.
 
 use super::*;
-use crate::snapshot;
+use crate::storage::snapshot;
 
 /// A cluster at the newest feature level in which n3 was fenced too often.
 fn quarantined() -> Case {

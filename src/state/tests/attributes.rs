@@ -1,7 +1,7 @@
 //! Attributes of the whole cluster, and the numbers of nodes.
 
 use super::*;
-use crate::snapshot::{decode, encode};
+use crate::storage::snapshot::{decode, encode};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -517,7 +517,7 @@ fn how_long_the_last_actions_took_is_kept_and_bounded() {
     let before = case.state.durations.clone();
     case.report("db@n1", ActionKind::Start, 1).unwrap();
     assert_eq!(case.state.durations, before);
-    let kept = crate::snapshot::decode(&crate::snapshot::encode(&case.state)).unwrap();
+    let kept = crate::storage::snapshot::decode(&crate::storage::snapshot::encode(&case.state)).unwrap();
     assert_eq!(kept.durations, before);
 }
 

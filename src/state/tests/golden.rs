@@ -1,7 +1,7 @@
 //! Stored bytes must stay readable for ever. `formatN.hex` holds an entry and a snapshot in format N.
 
 use super::*;
-use crate::snapshot::{FORMAT, SnapshotError, decode, decode_entry, encode, encode_entry};
+use crate::storage::snapshot::{FORMAT, SnapshotError, decode, decode_entry, encode, encode_entry};
 
 fn sample() -> (Entry, State) {
     let mut case = Case::new();

@@ -1,7 +1,7 @@
 //! Guests and their disks.
 
 use super::*;
-use hafen_model::guest::{Disk, GUEST_AGENT, Guest, Place, Size};
+use hafen_model::spec::guest::{Disk, GUEST_AGENT, Guest, Place, Size};
 use std::sync::Arc;
 
 fn pair(group: &str) -> Place {

@@ -15,11 +15,12 @@ mod outbox;
 mod properties;
 mod reload;
 mod replicas;
+mod restarts;
 mod rollout;
 mod target;
 mod watchdog;
 
-use super::target::spec_to_chunks;
+use super::deploy::target::spec_to_chunks;
 use super::*;
 use crate::testing::{World, id, key};
 use hafen_model::*;

@@ -1,7 +1,7 @@
 //! Notices: which copies are notified of an operation, which are waited for, and when a notice is over.
 
 use super::*;
-use crate::snapshot::encode;
+use crate::storage::snapshot::encode;
 
 /// Both copies of `drbd` run, and operations on them must be announced.
 pub fn notifying() -> Case {

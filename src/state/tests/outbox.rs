@@ -1,7 +1,7 @@
 //! Statuses of commits that a forge must receive.
 
 use super::*;
-use crate::snapshot::{decode, encode};
+use crate::storage::snapshot::{decode, encode};
 use proptest::prelude::*;
 
 /// A cluster of feature level 2 that sends statuses of commits, and follows commit `2`.

@@ -1,7 +1,7 @@
 //! The invariants of the state hold for any commands in any order.
 
 use super::*;
-use crate::snapshot::{decode, decode_entry, encode, encode_entry};
+use crate::storage::snapshot::{decode, decode_entry, encode, encode_entry};
 use proptest::prelude::*;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];

@@ -1,7 +1,7 @@
 //! Which replica may be promoted, also after commits that rename or regroup services.
 
 use super::*;
-use crate::renames::{Record, RenameError};
+use crate::deploy::renames::{Record, RenameError};
 use std::sync::Arc;
 
 fn give_promote_if(spec: &mut Spec, resource: &str) {

@@ -1,7 +1,7 @@
 //! Commits on trial, the return to an earlier commit, and held revisions.
 
 use super::*;
-use crate::rollout::{Held, Trial};
+use crate::deploy::rollout::{Held, Trial};
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -55,7 +55,7 @@ fn what_is_not_confirmed_in_time_is_returned_from_and_main_stays() {
     assert_eq!(case.state.spec().unwrap().resources["db"].priority, 0, "its spec was kept");
     assert_eq!(case.state.last_good, None);
     assert_eq!(case.state.specs.len(), 1, "what it returned from is forgotten");
-    let read = crate::snapshot::decode(&crate::snapshot::encode(&case.state)).unwrap();
+    let read = crate::storage::snapshot::decode(&crate::storage::snapshot::encode(&case.state)).unwrap();
     assert_eq!(read, case.state, "it is stored");
 }
 

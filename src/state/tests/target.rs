@@ -1,7 +1,7 @@
 //! Specs in chunks, and the target.
 
 use super::*;
-use crate::target::CHUNK_BYTES;
+use crate::deploy::target::CHUNK_BYTES;
 
 #[test]
 fn a_target_names_the_parent_it_was_checked_against() {

@@ -1,0 +1,468 @@
+//! Turns an operator's request into commands: drain, move, stop, maintenance, cleanup, confirm.
+//!
+//! Input → output: the state and an [`OperateRequest`] → the commands, the condition to wait for, and a line of text
+//! for the operator; or a refusal. `State::apply` decides whether a command is *allowed*. This module and `foresee`
+//! only refuse requests that the operator would regret or that would never take effect. `force` overrides these
+//! refusals. Pure.
+
+pub mod fence_check;
+pub mod fencing;
+pub(crate) mod heard;
+pub(crate) mod preflight;
+pub(crate) mod replicas;
+
+use super::error::{ApiError, ErrorCode};
+use super::types::{OperateRequest, Operation, WaitFor};
+use hafen_model::text::suggest;
+use hafen_model::{InstanceId, Kind, LogIndex, NodeId, ResourceId, Revision, Spec, TargetRole};
+use hafen_plan::{Allowed, Proposal, check_target};
+use hafen_state::{Command, DiskOrder, Membership, Override, OverrideKind, SECTIONS_LEVEL, Scope, State};
+use preflight::foresee;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The smallest number of digits that may stand for a revision.
+const SHORTEST_REVISION: usize = 4;
+
+/// A leader advances the agreed time at least every 30 s, and that tick must also be committed.
+const LATE_TICK_MS: u64 = 35_000;
+
+/// An operation, ready to be proposed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ready {
+    pub commands: Vec<Command>,
+    pub wait_for: WaitFor,
+    pub summary: String,
+    /// Services that will run nowhere because of the operation, and why.
+    pub stops: Vec<String>,
+}
+
+/// Turns a request into commands, or refuses it if it can have no effect.
+pub fn prepare(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, ApiError> {
+    if let Operation::Promote { resource, node, .. } = &request.operation
+        && replicas::is_in_sync(state, resource, node)?
+    {
+        let operation = Operation::Move { resource: resource.clone(), to: node.clone() };
+        return prepare(state, &OperateRequest { operation, ..request.clone() }, by);
+    }
+    let mut ready = commands(state, request, by)?;
+    let outlook = foresee(state, &request.operation, &ready.commands, request.force)?;
+    match &mut ready.wait_for {
+        // For a clone, only one copy moves to the node, so wait only for that copy.
+        WaitFor::RunsOn { instances, .. } | WaitFor::PromotedOn { instances, .. } if !outlook.instances.is_empty() => {
+            *instances = outlook.instances
+        }
+        WaitFor::Started { instances } => *instances = outlook.instances,
+        _ => {}
+    }
+    ready.stops = outlook.stops;
+    Ok(ready)
+}
+
+fn commands(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, ApiError> {
+    let set = |scope, kind| Command::SetOverride {
+        scope,
+        kind,
+        by: by.to_owned(),
+        reason: request.reason.clone(),
+        expires_ms: request.expires_ms,
+    };
+    let one = |command, wait_for, summary| Ok(Ready { commands: vec![command], wait_for, summary, stops: Vec::new() });
+    let order = |disk, order| crate::report::guests::order(state, disk, order, by, request.dry_run);
+    match &request.operation {
+        Operation::DestroyDisk { disk } => order(disk, DiskOrder::Destroy),
+        Operation::AcceptDisk { disk, node } => order(disk, DiskOrder::Accept(known_node(state, node)?)),
+        Operation::AdoptDisk { disk } => order(disk, DiskOrder::Adopt),
+        Operation::Promote { resource, node, accept_loss } => {
+            replicas::promote(state, request, (resource, node), *accept_loss, by)
+        }
+        Operation::Rejoin { resource, node } => replicas::rejoin(state, resource, node, by, request.dry_run),
+        Operation::Drain { node } => {
+            let name = known_node(state, node)?;
+            if !request.force {
+                refuse_last_node(state, &name)?;
+            }
+            one(
+                set(Scope::Node(name), OverrideKind::Drain),
+                WaitFor::NodeEmpty { node: node.clone() },
+                format!("draining {node}"),
+            )
+        }
+        Operation::Undrain { node } => {
+            let scope = Scope::Node(known_node(state, node)?);
+            clear(state, by, &format!("{node} is not drained"), |o| o.scope == scope && o.kind == OverrideKind::Drain)
+        }
+        Operation::Move { resource, to } => {
+            let (name, node) = (known_resource(state, resource)?, known_node(state, to)?);
+            if state.nodes.get(&node).is_none_or(|n| n.membership != Membership::Online) && !request.force {
+                return Err(ApiError::new(ErrorCode::Unsafe, format!("{to} is not online"))
+                    .hint("`hafen status` shows which nodes are"));
+            }
+            let instances = instances_of(state, &name);
+            let moves_role = |member: &ResourceId| state.spec().is_some_and(|spec| spec.files.decides_roles(member));
+            let wait_for = match primitives(state, &name).iter().all(moves_role) {
+                true => WaitFor::PromotedOn { instances, node: to.clone() },
+                false => WaitFor::RunsOn { instances, node: to.clone() },
+            };
+            one(
+                set(Scope::Resource(name), OverrideKind::Move { to: node }),
+                wait_for,
+                format!("moving {resource} to {to}"),
+            )
+        }
+        Operation::Ban { resource, node } => {
+            let (name, banned) = (known_resource(state, resource)?, known_node(state, node)?);
+            let instances = instances_of(state, &name);
+            one(
+                set(Scope::Resource(name), OverrideKind::Ban { node: banned }),
+                WaitFor::GoneFrom { instances, node: node.clone() },
+                format!("moving {resource} away from {node}"),
+            )
+        }
+        Operation::Unmove { resource } => {
+            let scope = Scope::Resource(known_resource(state, resource)?);
+            clear(state, by, &format!("{resource} has no move or ban"), |o| {
+                o.scope == scope && matches!(o.kind, OverrideKind::Move { .. } | OverrideKind::Ban { .. })
+            })
+        }
+        Operation::Stop { resource } => {
+            let name = known_resource(state, resource)?;
+            let resources = primitives(state, &name).iter().map(ToString::to_string).collect();
+            one(
+                set(Scope::Resource(name), OverrideKind::Stop),
+                WaitFor::Stopped { resources },
+                format!("stopping {resource}; `hafen start {resource}` starts it again"),
+            )
+        }
+        Operation::Start { resource } => start(state, resource, by),
+        Operation::Acknowledge { about } => acknowledge(state, about.as_deref(), &request.reason, by),
+        Operation::Maintenance { node, resource } => {
+            let scope = scope_of(state, node.as_deref(), resource.as_deref())?;
+            let summary = format!("{scope} is in maintenance");
+            one(set(scope, OverrideKind::Maintenance), WaitFor::Nothing, summary)
+        }
+        Operation::EndMaintenance { node, resource } => {
+            let scope = scope_of(state, node.as_deref(), resource.as_deref())?;
+            clear(state, by, &format!("{scope} is not in maintenance"), |o| {
+                o.scope == scope && o.kind == OverrideKind::Maintenance
+            })
+        }
+        Operation::Cleanup { resource, node } => cleanup(state, resource.as_deref(), node.as_deref(), by),
+        Operation::Suspend => one(
+            set(Scope::Cluster, OverrideKind::Suspend),
+            WaitFor::Nothing,
+            "changes are suspended: pushes are refused, what runs is looked after as ever".to_owned(),
+        ),
+        Operation::Resume => clear(state, by, "changes are not suspended", |o| matches!(o.kind, OverrideKind::Suspend)),
+        Operation::Confirm { revision } => {
+            let target = named_target(state, revision.as_deref())?;
+            let command = Command::Confirm { leader: None, revision: target.clone(), by: by.to_owned() };
+            one(command, WaitFor::Nothing, format!("{} is confirmed", target.short()))
+        }
+        Operation::Rollback => {
+            let from = named_target(state, None)?;
+            let Some(to) = &state.last_good else {
+                return Err(ApiError::new(ErrorCode::NoSuchObject, "there is no earlier target that was good")
+                    .hint("`git push --force -o allow-rewind` goes back to any commit"));
+            };
+            check_rollback(state, request.force)?;
+            let (is, will_be) = (from.short(), to.revision.short());
+            let summary = match request.dry_run {
+                true => format!("the cluster follows {is}, and would return to {will_be}"),
+                false => format!("the cluster returns from {is} to {will_be}"),
+            };
+            let reason = if request.reason.is_empty() { "by hand" } else { &request.reason };
+            let command = Command::Rollback { from, by: by.to_owned(), reason: reason.to_owned() };
+            one(command, WaitFor::Nothing, summary)
+        }
+        Operation::ConfirmOff { node, boot } => {
+            let name = known_node(state, node)?;
+            let Some(member) = state.nodes.get(&name) else {
+                return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{node} never joined: it holds nothing")));
+            };
+            let current = &member.incarnation.boot;
+            if let Some(seen) = boot.as_ref().filter(|seen| seen.as_str() != current.as_str()) {
+                let message = format!("{node} has booted since you looked: its boot is {current}, not {seen}");
+                return Err(ApiError::new(ErrorCode::Refused, message).hint("look again, then say it of this boot"));
+            }
+            let command = Command::ConfirmOff {
+                node: name,
+                boot: current.clone(),
+                by: by.to_owned(),
+                reason: request.reason.clone(),
+            };
+            one(command, WaitFor::Nothing, format!("{node} is taken to be off, as {by} states"))
+        }
+    }
+}
+
+/// A rollback passes the checks of a push. `force` waives what the options of a push can waive.
+fn check_rollback(state: &State, force: bool) -> Result<(), ApiError> {
+    let Some(spec) = state.last_good_spec() else { return Ok(()) };
+    let allowed = if force { Allowed::ALL } else { Allowed::default() };
+    let Err(refusal) = check_target(Proposal { spec, allowed, via: None, now_ms: state.now_ms }, state) else {
+        return Ok(());
+    };
+    let message = format!("the rollback is refused: {refusal}");
+    if refusal.can_be_waived() {
+        return Err(ApiError::new(ErrorCode::Unsafe, message).hint("if that is meant: `hafen rollback --force`"));
+    }
+    Err(ApiError::new(ErrorCode::Refused, message))
+}
+
+/// Estimates the present agreed time. `agreed_ms` is the last agreed time that this node knows, which may be one tick
+/// old. The wall clock fills this gap if its value is plausible.
+pub fn agreed_now(agreed_ms: u64, wall_ms: u64) -> u64 {
+    let fits = (agreed_ms..=agreed_ms.saturating_add(LATE_TICK_MS)).contains(&wall_ms);
+    // 0 means that no leader has set the agreed time yet.
+    if fits || agreed_ms == 0 { wall_ms } else { agreed_ms }
+}
+
+/// The agreed time when `since` has passed after `agreed_ms`. It stays 0 until a leader sets the time.
+pub fn later(agreed_ms: u64, since: Duration) -> u64 {
+    if agreed_ms == 0 { 0 } else { agreed_ms.saturating_add(since.as_millis() as u64) }
+}
+
+/// Converts the end times of commands from the wall clock to agreed time. An override then lasts as long as requested,
+/// even if this node's clock is wrong. If the clocks are right, both times are equal.
+pub fn in_agreed_time(commands: Vec<Command>, agreed_ms: u64, wall_ms: u64) -> Vec<Command> {
+    let agreed = |at: u64| agreed_now(agreed_ms, wall_ms).saturating_add(at.saturating_sub(wall_ms));
+    let adapt = |mut command: Command| {
+        if let Command::SetOverride { expires_ms, .. } | Command::FenceBoot { expires_ms, .. } = &mut command {
+            *expires_ms = expires_ms.map(agreed);
+        }
+        command
+    };
+    commands.into_iter().map(adapt).collect()
+}
+
+/// The revision of the target. If the request names a revision, it must be the target.
+fn named_target(state: &State, named: Option<&str>) -> Result<Revision, ApiError> {
+    let none = |message: String| ApiError::new(ErrorCode::NoSuchObject, message);
+    let Some(target) = &state.target else { return Err(none("no manifests were pushed yet".into())) };
+    match named {
+        Some(named) if named.len() < SHORTEST_REVISION || !target.revision.as_str().starts_with(named) => {
+            Err(none(format!("the target is {}, not `{named}`", target.revision.short()))
+                .hint(format!("at least {SHORTEST_REVISION} digits of it; `hafen status` shows it")))
+        }
+        Some(_) | None => Ok(target.revision.clone()),
+    }
+}
+
+fn cleanup(state: &State, resource: Option<&str>, node: Option<&str>, by: &str) -> Result<Ready, ApiError> {
+    let node = node.map(|node| known_node(state, node)).transpose()?;
+    let has_files = |name: &str| state.fits.keys().any(|set| set.name() == name);
+    let resource =
+        resource.map(|name| if has_files(name) { Ok(name.into()) } else { known_resource(state, name) }).transpose()?;
+    let summary = match (&resource, &node) {
+        (Some(resource), Some(node)) => format!("failures of {resource} on {node} are forgotten"),
+        (Some(resource), None) => format!("failures of {resource} are forgotten"),
+        (None, Some(node)) => format!("failures on {node} are forgotten"),
+        (None, None) => "all failures are forgotten".to_owned(),
+    };
+    let files = resource.as_ref().is_some_and(|name| has_files(name.as_str()));
+    let summary = if files { summary + ", and its files are brought up to date" } else { summary };
+    let resources: Vec<Option<ResourceId>> = match &resource {
+        None => vec![None],
+        Some(name) => primitives(state, name).into_iter().map(Some).collect(),
+    };
+    let command = |resource| Command::ClearFailures { resource, node: node.clone(), by: by.to_owned() };
+    let commands = resources.into_iter().map(command).collect();
+    Ok(Ready { commands, wait_for: WaitFor::Nothing, summary, stops: Vec::new() })
+}
+
+/// Ends every override that matches.
+fn clear(state: &State, by: &str, none: &str, fits: impl Fn(&Override) -> bool) -> Result<Ready, ApiError> {
+    let found: Vec<_> = state.overrides.iter().filter(|(_, o)| fits(o)).collect();
+    let summary = match found.first() {
+        None => return Err(ApiError::new(ErrorCode::NoSuchObject, none)),
+        Some((_, first)) => {
+            format!("{} of {} has ended", crate::report::status::override_words(&first.kind), first.scope)
+        }
+    };
+    let commands = found.iter().map(|(id, _)| Command::ClearOverride { id: **id, by: by.to_owned() }).collect();
+    Ok(Ready { commands, wait_for: WaitFor::Nothing, summary, stops: Vec::new() })
+}
+
+/// Ends the stops of a resource and of its members.
+fn start(state: &State, resource: &str, by: &str) -> Result<Ready, ApiError> {
+    let name = known_resource(state, resource)?;
+    let members: BTreeSet<ResourceId> = primitives(state, &name).into_iter().collect();
+    let stops: Vec<_> = state
+        .overrides
+        .iter()
+        .filter_map(|(id, o)| match &o.scope {
+            Scope::Resource(of) if o.kind == OverrideKind::Stop => Some((*id, o, of, primitives(state, of))),
+            Scope::Resource(_) | Scope::Cluster | Scope::Node(_) => None,
+        })
+        .collect();
+    let ended = stops.iter().filter(|(.., them)| them.iter().all(|one| members.contains(one)));
+    let commands: Vec<Command> = ended.map(|(id, ..)| Command::ClearOverride { id: *id, by: by.to_owned() }).collect();
+    if !commands.is_empty() {
+        let wait_for = WaitFor::Started { instances: Vec::new() };
+        return Ok(Ready { commands, wait_for, summary: format!("starting {resource}"), stops: Vec::new() });
+    }
+    let refuse = |message: String| ApiError::new(ErrorCode::Refused, message);
+    if let Some((_, o, of, _)) = stops.iter().find(|(.., them)| them.iter().any(|one| members.contains(one))) {
+        return Err(
+            refuse(format!("{} stopped {of}, and {resource} with it", o.by)).hint(format!("`hafen start {of}`"))
+        );
+    }
+    if let Some((member, at)) = target_spec(state).and_then(|spec| stopped_by_manifest(spec, &members)) {
+        return Err(refuse(format!("{member} is stopped by its manifest{at}"))
+            .hint("change `targetRole: Stopped` there, commit and push"));
+    }
+    // The service may be down for another reason. `hafen start` waits for it, and so reports the reason.
+    let summary = format!("nothing to do: nobody stopped {resource}");
+    Ok(Ready { commands, wait_for: WaitFor::Started { instances: Vec::new() }, summary, stops: Vec::new() })
+}
+
+/// A resource with `targetRole: Stopped`, and the place of its manifest as text.
+pub(super) fn stopped_by_manifest<'a>(
+    spec: &Spec,
+    names: impl IntoIterator<Item = &'a ResourceId>,
+) -> Option<(&'a ResourceId, String)> {
+    let is_stopped = |name: &ResourceId| {
+        spec.resources.get(name).is_some_and(|resource| resource.target_role == TargetRole::Stopped)
+    };
+    let name = names.into_iter().find(|name| is_stopped(name))?;
+    let at = spec.origin(Kind::Resource, name.as_str()).map_or_else(String::new, |at| format!(" ({at})"));
+    Some((name, at))
+}
+
+/// Acknowledges the open alarms, or those that name this node or resource.
+fn acknowledge(state: &State, about: Option<&str>, reason: &str, by: &str) -> Result<Ready, ApiError> {
+    if state.feature_level < SECTIONS_LEVEL {
+        return Err(ApiError::new(ErrorCode::Refused, "not every node can acknowledge alarms yet")
+            .hint("update hafen on the other nodes; `hafen status` is degraded by an alarm for no more than a day"));
+    }
+    let names: Option<BTreeSet<String>> = match about {
+        None => None,
+        Some(name) if known_node(state, name).is_ok() => Some(BTreeSet::from([name.to_owned()])),
+        Some(name) => {
+            let resource = known_resource(state, name)
+                .map_err(|error| ApiError { message: format!("no node or resource `{name}`"), ..error })?;
+            let members = primitives(state, &resource).into_iter().map(|member| member.to_string());
+            Some(members.chain([name.to_owned()]).collect())
+        }
+    };
+    let is_name = |letter: char| letter.is_alphanumeric() || "-_.".contains(letter);
+    let is_meant = |text: &str| {
+        let mut words = text.split(|letter| !is_name(letter)).map(|word| word.trim_end_matches('.'));
+        names.as_ref().is_none_or(|names| words.any(|word| names.contains(word)))
+    };
+    let open = state.alarms.iter().filter(|alarm| state.end_of_alarm(alarm).is_none() && is_meant(&alarm.text));
+    let alarms: Vec<LogIndex> = open.map(|alarm| alarm.at).collect();
+    let (commands, summary) = match alarms.len() {
+        0 => {
+            let which = about.map_or_else(String::new, |name| format!(" about {name}"));
+            (Vec::new(), format!("nothing to do: there is no open alarm{which}"))
+        }
+        count => {
+            let summary = if count == 1 { "1 alarm".to_owned() } else { format!("{count} alarms") };
+            let command = Command::Acknowledge { alarms, by: by.to_owned(), reason: reason.to_owned() };
+            (vec![command], format!("acknowledged {summary}"))
+        }
+    };
+    Ok(Ready { commands, wait_for: WaitFor::Nothing, summary, stops: Vec::new() })
+}
+
+fn scope_of(state: &State, node: Option<&str>, resource: Option<&str>) -> Result<Scope, ApiError> {
+    match (node, resource) {
+        (None, None) => Ok(Scope::Cluster),
+        (Some(node), None) => known_node(state, node).map(Scope::Node),
+        (None, Some(resource)) => known_resource(state, resource).map(Scope::Resource),
+        (Some(_), Some(_)) => Err(ApiError::new(ErrorCode::Usage, "name a node or a resource, not both")),
+    }
+}
+
+/// Refuses to drain the last node that can run services, because the drain would stop them instead of moving them.
+fn refuse_last_node(state: &State, node: &NodeId) -> Result<(), ApiError> {
+    let drained = |name: &NodeId| {
+        let scope = Scope::Node(name.clone());
+        state.overrides.values().any(|o| o.scope == scope && o.kind == OverrideKind::Drain)
+    };
+    let runs = |name: &NodeId, member: &hafen_state::NodeState| match target_spec(state) {
+        Some(spec) => spec.nodes.get(name).is_some_and(|n| n.role.runs_resources()),
+        None => member.listed,
+    };
+    let holds_something = state.claims.keys().any(|key| &key.node == node);
+    let other = state.nodes.iter().any(|(name, member)| {
+        name != node && member.membership == Membership::Online && runs(name, member) && !drained(name)
+    });
+    if other || !holds_something {
+        return Ok(());
+    }
+    Err(ApiError::new(ErrorCode::Unsafe, format!("no other online node could run what runs on {node}"))
+        .hint("bring another node up or undrain it first, or add `--force` to stop the services"))
+}
+
+/// Refuses to switch a node off if the remaining voters would have no quorum. The result of the attempt could then not
+/// be recorded, and the node would not be switched on again.
+pub(super) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), ApiError> {
+    let voters = state.voters();
+    let left = voters.iter().filter(|name| **name != node && state.is_online(name)).count();
+    if left > voters.len() / 2 || voters.is_empty() {
+        return Ok(());
+    }
+    let message = format!("without {node} only {left} of {} voters would be up: no quorum", voters.len());
+    Err(ApiError::new(ErrorCode::Unsafe, message).hint("wait until the others are back: `hafen status`"))
+}
+
+pub(super) fn target_spec(state: &State) -> Option<&Arc<Spec>> {
+    state.specs.get(&state.target.as_ref()?.spec)
+}
+
+pub(super) fn known_node(state: &State, name: &str) -> Result<NodeId, ApiError> {
+    let listed = target_spec(state).into_iter().flat_map(|spec| spec.nodes.keys());
+    let names: BTreeSet<&str> = listed.chain(state.nodes.keys()).map(NodeId::as_str).collect();
+    if names.contains(name) { Ok(NodeId::new(name)) } else { Err(unknown("node", name, names)) }
+}
+
+pub fn known_resource(state: &State, name: &str) -> Result<ResourceId, ApiError> {
+    let mut names: BTreeSet<&str> = state.claims.keys().map(|key| key.instance.resource.as_str()).collect();
+    if let Some(spec) = target_spec(state) {
+        names.extend(spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys()).map(ResourceId::as_str));
+    }
+    // An override stays when its resource leaves git, and must be ended by its name.
+    for o in state.overrides.values() {
+        if let Scope::Resource(name) = &o.scope {
+            names.insert(name.as_str());
+        }
+    }
+    let file = || state.spec()?.files.sets.get(&hafen_model::SetId::Files(name.into()))?.files().next();
+    match (names.contains(name), file()) {
+        (true, _) => Ok(ResourceId::new(name)),
+        (false, None) => Err(unknown("resource", name, names)),
+        (false, Some((path, _))) => {
+            Err(ApiError::new(ErrorCode::NoSuchObject, format!("`{name}` is a Files document, and no resource"))
+                .hint(format!("`hafen why {path}`")))
+        }
+    }
+}
+
+fn unknown(kind: &str, name: &str, names: BTreeSet<&str>) -> ApiError {
+    let error = ApiError::new(ErrorCode::NoSuchObject, format!("no {kind} `{name}`"));
+    match suggest::nearest(name, names.iter().copied()) {
+        Some(near) => error.hint(format!("did you mean `{near}`?")),
+        None => error.hint("`hafen status` lists them"),
+    }
+}
+
+fn primitives(state: &State, name: &ResourceId) -> Vec<ResourceId> {
+    match target_spec(state) {
+        Some(spec) => spec.primitives_of(name).into_iter().cloned().collect(),
+        None => vec![name.clone()],
+    }
+}
+
+/// The assigned instances of a resource, group or clone.
+fn instances_of(state: &State, name: &ResourceId) -> Vec<String> {
+    let primitives = primitives(state, name);
+    let mine = |instance: &&InstanceId| primitives.contains(&instance.resource);
+    state.assignment.keys().filter(mine).map(ToString::to_string).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,427 @@
+//! The handlers of the routes: read a request, call the [`Backend`], and write the answer.
+//!
+//! [`access`](super::access) defines who may call each route. This module enforces it for all routes in one place.
+
+mod console;
+
+use super::access::{Access, Caller, Door, Route, allowed, refusal};
+use super::backend::Backend;
+use super::socket;
+use super::webhook::{self, Refused};
+use crate::error::{ApiError, ErrorCode};
+use crate::operate;
+use crate::operate::heard::refuse_if_heard;
+use crate::report::status;
+use crate::types::{
+    ApiVersion, CheckRequest, CheckView, DiffView, EventView, EventWhyView, EventsKind, EventsView, FenceCheckRequest,
+    FenceCheckView, FenceRequest, FenceView, FileWhyView, HistoryView, OperateRequest, OperationKind, OperationView,
+    OutputView, PushRequest, PushView, ShimCall, ShimView, ShutdownRequest, StatusView, TokenRequest, TokenView,
+    WhyView,
+};
+use axum::body::{Body, Bytes};
+use axum::extract::{ConnectInfo, DefaultBodyLimit, Extension, Path, Query, Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get, post};
+use axum::{Json, Router};
+use futures_util::StreamExt;
+use hafen_model::git::files::MAX_TOTAL_BYTES;
+use hafen_model::{Detection, InstanceId, LogIndex, NodeId, ResourceId};
+use hafen_net::Endless;
+use hafen_state::Command;
+use serde::Deserialize;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The largest request, which is a tree of manifests. As JSON they are a little longer.
+const BODY_LIMIT: usize = (MAX_TOTAL_BYTES + MAX_TOTAL_BYTES / 4) as usize;
+/// The largest request from a caller without a token. A join request has about 2 KiB. Webhooks have their own limit.
+const STRANGER_BODY_LIMIT: usize = 64 * 1024;
+/// The largest number of events in one answer. The client requests more with `after`.
+const EVENTS_LIMIT: usize = 10_000;
+/// The number of events if the request sets no limit.
+const EVENTS_DEFAULT: usize = 100;
+/// The number of commits in a history if the request sets no limit.
+const HISTORY_DEFAULT: usize = 20;
+/// How often an endless answer checks that its token is still valid.
+const TOKEN_CHECK: Duration = Duration::from_secs(1);
+
+/// All routes, for one door.
+pub fn router<B: Backend>(backend: Arc<B>, door: Door) -> Router {
+    let mut router = Router::new();
+    for (route, _, path, access) in Route::TABLE {
+        let guard = Guard { backend: backend.clone(), door, access };
+        let limit = if access == Access::Anyone { STRANGER_BODY_LIMIT } else { BODY_LIMIT };
+        // Check the access before the body is read.
+        let handler = handler::<B>(route).layer(DefaultBodyLimit::max(limit));
+        let handler = handler.layer(middleware::from_fn_with_state(guard, check_access::<B>));
+        router = router.route(path, handler);
+    }
+    router.with_state(backend)
+}
+
+fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
+    match route {
+        Route::Status => get(status::<B>),
+        Route::Events => get(events::<B>),
+        Route::FollowEvents => get(follow_events::<B>),
+        Route::Why => get(why::<B>),
+        Route::WhyFile => get(why_file::<B>),
+        Route::WhyEvent => get(why_event::<B>),
+        Route::History => get(history::<B>),
+        Route::Plan => post(plan::<B>),
+        Route::Diff => post(diff::<B>),
+        Route::Check => post(check::<B>),
+        Route::Export => get(export::<B>),
+        Route::Operate => post(operate_::<B>),
+        Route::Fence => post(fence::<B>),
+        Route::FenceCheck => post(fence_check::<B>),
+        Route::Token => post(token::<B>),
+        Route::Push => post(push::<B>),
+        Route::Output => get(output::<B>),
+        Route::Shim => post(shim::<B>),
+        Route::Shutdown => post(shutdown::<B>),
+        Route::Join => post(join::<B>),
+        Route::Webhook => post(take_webhook::<B>),
+        Route::Overview => get(console::overview::<B>),
+        Route::FollowStatus => get(console::follow_status::<B>),
+        Route::Losses => get(console::losses::<B>),
+        Route::Text => get(console::text::<B>),
+        Route::Edit => post(console::edit::<B>),
+        Route::Login => post(console::login::<B>),
+        Route::Sessions => get(console::list_sessions::<B>),
+        Route::EndSession => post(console::end_session::<B>),
+        Route::OpenConsole => post(console::open_console::<B>),
+        Route::SendKeys => post(console::send_keys::<B>),
+    }
+}
+
+struct Guard<B> {
+    backend: Arc<B>,
+    door: Door,
+    access: Access,
+}
+
+impl<B> Clone for Guard<B> {
+    fn clone(&self) -> Self {
+        Self { backend: self.backend.clone(), door: self.door, access: self.access }
+    }
+}
+
+async fn check_access<B: Backend>(State(guard): State<Guard<B>>, mut request: Request, next: Next) -> Response {
+    let token = bearer(request.headers()).filter(|_| guard.door == Door::Network);
+    let caller = match guard.door {
+        Door::Local => {
+            let peer = request.extensions().get::<ConnectInfo<socket::Peer>>().map(|info| info.0.clone());
+            Ok(socket::caller(peer.as_ref(), request.headers()))
+        }
+        Door::Network => match &token {
+            Some(token) => guard.backend.bearer(token).await,
+            None => Err("no token was shown".to_owned()),
+        },
+    };
+    if !allowed(guard.door, caller.as_ref().ok(), guard.access) {
+        let (reason, hint) = refusal(guard.access, caller.as_ref());
+        return ApiError::new(ErrorCode::Forbidden, format!("not allowed: {reason}")).hint(hint).into_response();
+    }
+    let caller = caller.unwrap_or(Caller { name: "unknown".into(), access: Access::Anyone });
+    request.extensions_mut().insert(caller);
+    let answer = next.run(request).await;
+    let Some(token) = token.filter(|_| answer.extensions().get::<Endless>().is_some()) else { return answer };
+    let expired = async move {
+        while guard.backend.bearer(&token).await.is_ok() {
+            tokio::time::sleep(TOKEN_CHECK).await;
+        }
+    };
+    answer.map(|body| Body::from_stream(body.into_data_stream().take_until(expired)))
+}
+
+fn bearer(headers: &HeaderMap) -> Option<String> {
+    headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ").map(|token| token.trim().to_owned())
+}
+
+/// The present status, as this node knows it.
+pub fn status_of<B: Backend>(backend: &B) -> StatusView {
+    let (state, leadership) = (backend.state(), backend.leadership());
+    let signature = state.target.as_ref().and_then(|target| backend.signature(&target.revision));
+    let status = status::status(&status::Input {
+        state: &state,
+        leadership: &leadership,
+        node: &backend.node(),
+        links: &backend.links(),
+        boots: &backend.contacts().boots(),
+        verdicts: &backend.verdicts(),
+        conditions: &backend.conditions(),
+        checked: &backend.checked(),
+        alone: &backend.alone(),
+        wall_ms: backend.wall_ms(),
+        signature: signature.as_ref(),
+    });
+    StatusView { webhook: backend.webhooks().view(), ..status }
+}
+
+async fn status<B: Backend>(State(backend): State<Arc<B>>) -> Json<StatusView> {
+    Json(status_of(&*backend))
+}
+
+#[derive(Deserialize)]
+struct EventsQuery {
+    after: Option<u64>,
+    limit: Option<usize>,
+}
+
+async fn events<B: Backend>(State(backend): State<Arc<B>>, Query(query): Query<EventsQuery>) -> Json<EventsView> {
+    let limit = query.limit.unwrap_or(EVENTS_DEFAULT).min(EVENTS_LIMIT);
+    let events = match query.after {
+        Some(after) => backend.events(LogIndex(after), limit),
+        None => backend.recent_events(limit),
+    };
+    let events = events.iter().map(EventView::from).collect();
+    Json(EventsView { api_version: ApiVersion::default(), kind: EventsKind::default(), events })
+}
+
+/// Sends each event as a line of JSON when it happens, until the client disconnects.
+async fn follow_events<B: Backend>(State(backend): State<Arc<B>>, Query(query): Query<EventsQuery>) -> Response {
+    let after = LogIndex(query.after.unwrap_or_else(|| backend.state().index.0));
+    let stream = futures_util::stream::unfold((backend, after), |(backend, after)| async move {
+        loop {
+            let events = backend.events(after, EVENTS_DEFAULT);
+            let Some(last) = events.last().map(|event| event.index) else {
+                backend.events_after(after).await;
+                continue;
+            };
+            let lines: String = events
+                .iter()
+                .filter_map(|event| serde_json::to_string(&EventView::from(event)).ok())
+                .map(|line| line + "\n")
+                .collect();
+            return Some((Ok::<_, std::convert::Infallible>(Bytes::from(lines)), (backend, last)));
+        }
+    });
+    // This answer may be silent for hours, so mark it as endless: the idle time-out must not close it.
+    (Extension(Endless), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream)).into_response()
+}
+
+#[derive(Deserialize)]
+struct WhyQuery {
+    not: Option<String>,
+}
+
+async fn why<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Path(resource): Path<String>,
+    Query(query): Query<WhyQuery>,
+) -> Result<Json<WhyView>, ApiError> {
+    backend.why(ResourceId::new(resource), query.not.map(NodeId::new)).await.map(Json)
+}
+
+async fn why_file<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Path(path): Path<String>,
+) -> Result<Json<FileWhyView>, ApiError> {
+    crate::report::why::file::why_file(&backend.state(), &path).map(Json)
+}
+
+async fn why_event<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Path(index): Path<String>,
+) -> Result<Json<EventWhyView>, ApiError> {
+    let index = index.parse().map_err(|_| {
+        ApiError::new(ErrorCode::Usage, format!("`{index}` is not the index of an event"))
+            .hint("`hafen events` shows it")
+    })?;
+    backend.why_event(LogIndex(index)).await.map(Json)
+}
+
+#[derive(Deserialize)]
+struct HistoryQuery {
+    limit: Option<usize>,
+}
+
+async fn history<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Query(query): Query<HistoryQuery>,
+) -> Result<Json<HistoryView>, ApiError> {
+    backend.history(query.limit.unwrap_or(HISTORY_DEFAULT)).await.map(Json)
+}
+
+async fn plan<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Extension(caller): Extension<Caller>,
+    Json(request): Json<CheckRequest>,
+) -> Result<Json<CheckView>, ApiError> {
+    let mut check = backend.check(request).await?;
+    // The fields are what `diff` shows, and that is for operators.
+    for plan in check.plan.iter_mut().filter(|_| caller.access < Access::Operator) {
+        plan.changes.iter_mut().for_each(|change| change.fields.clear());
+        plan.files.iter_mut().for_each(|change| change.lines.clear());
+    }
+    Ok(Json(check))
+}
+
+async fn diff<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Json(request): Json<CheckRequest>,
+) -> Result<Json<DiffView>, ApiError> {
+    backend.diff(request).await.map(Json)
+}
+
+async fn check<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Json(request): Json<PushRequest>,
+) -> Result<Json<CheckView>, ApiError> {
+    backend.check_push(request).await.map(Json)
+}
+
+async fn export<B: Backend>(State(backend): State<Arc<B>>) -> Result<Vec<u8>, ApiError> {
+    backend.export().await
+}
+
+async fn operate_<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Extension(caller): Extension<Caller>,
+    Json(request): Json<OperateRequest>,
+) -> Result<Json<OperationView>, ApiError> {
+    carry_out(&*backend, request, &caller).await.map(Json)
+}
+
+/// Commits an operation, or predicts it.
+pub async fn carry_out(
+    backend: &impl Backend,
+    mut request: OperateRequest,
+    caller: &Caller,
+) -> Result<OperationView, ApiError> {
+    let state = backend.state();
+    if let Some(lasts) = request.lasts_ms {
+        request.expires_ms = Some(backend.wall_ms().saturating_add(lasts));
+    }
+    let ready = operate::prepare(&state, &request, &caller.name)?;
+    for command in &ready.commands {
+        if let Command::ConfirmOff { node, boot, .. } = command {
+            let detection = state.spec().map_or(Detection::DEFAULT, |spec| spec.cluster.detection);
+            let leader = backend.leadership().leader;
+            refuse_if_heard(&backend.contacts(), leader.as_ref(), node, boot, detection.suspect_after)?;
+        }
+    }
+    let mut view = OperationView {
+        api_version: ApiVersion::default(),
+        kind: OperationKind::default(),
+        index: None,
+        summary: ready.summary,
+        wait_for: ready.wait_for,
+        stops: ready.stops,
+        plan: None,
+    };
+    if request.dry_run {
+        view.plan = Some(backend.predict(ready.commands).await?);
+        return Ok(view);
+    }
+    if ready.commands.is_empty() {
+        return Ok(view);
+    }
+    let applied = backend.propose(ready.commands).await?;
+    for answer in applied.answers {
+        answer?;
+    }
+    view.index = Some(applied.index.0);
+    Ok(view)
+}
+
+async fn fence<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Extension(caller): Extension<Caller>,
+    Json(request): Json<FenceRequest>,
+) -> Result<Json<FenceView>, ApiError> {
+    backend.fence(request, caller).await.map(Json)
+}
+
+async fn fence_check<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Json(request): Json<FenceCheckRequest>,
+) -> Result<Json<FenceCheckView>, ApiError> {
+    backend.fence_check(request).await.map(Json)
+}
+
+async fn token<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Extension(caller): Extension<Caller>,
+    Json(request): Json<TokenRequest>,
+) -> Result<Json<TokenView>, ApiError> {
+    backend.token(request, caller).await.map(Json)
+}
+
+async fn push<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Extension(caller): Extension<Caller>,
+    Json(request): Json<PushRequest>,
+) -> Result<Json<PushView>, ApiError> {
+    backend.push(request, caller).await.map(Json)
+}
+
+#[derive(Deserialize)]
+struct OutputQuery {
+    node: Option<NodeId>,
+}
+
+async fn output<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Path(instance): Path<String>,
+    Query(query): Query<OutputQuery>,
+) -> Result<Json<OutputView>, ApiError> {
+    let parsed: InstanceId = instance.parse().map_err(|_| {
+        ApiError::new(ErrorCode::Usage, format!("`{instance}` is not a resource or a copy like `web:0`"))
+    })?;
+    backend.output(parsed, query.node).await.map(Json)
+}
+
+async fn shim<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Json(call): Json<ShimCall>,
+) -> Result<Json<ShimView>, ApiError> {
+    backend.shim(call).await.map(Json)
+}
+
+async fn shutdown<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Json(request): Json<ShutdownRequest>,
+) -> Result<Json<()>, ApiError> {
+    backend.shutdown(request.what).await.map(Json)
+}
+
+/// Handles a webhook. Every message only means "fetch the source". Without a secret its body is not even read.
+async fn take_webhook<B: Backend>(State(backend): State<Arc<B>>, request: Request) -> Response {
+    let outcome = signed(&*backend, request).await;
+    backend.webhooks().count(outcome, Instant::now(), backend.wall_ms());
+    match outcome {
+        Ok(()) => {
+            backend.source_changed();
+            StatusCode::ACCEPTED.into_response()
+        }
+        Err(why) => {
+            let mut answer = (why.status(), format!("refused: {why}\n")).into_response();
+            if why == Refused::TooMany {
+                answer.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
+            }
+            answer
+        }
+    }
+}
+
+async fn signed<B: Backend>(backend: &B, request: Request) -> Result<(), Refused> {
+    backend.webhooks().admit(Instant::now())?;
+    let secret = backend.webhook_secret().await.map_err(|why| {
+        tracing::error!("webhooks are refused: {why}");
+        Refused::NoSecret
+    })?;
+    let Some(secret) = secret else { return Ok(()) };
+    let _room = backend.webhooks().room.try_acquire().map_err(|_| Refused::TooMany)?;
+    let (head, body) = request.into_parts();
+    let read = axum::body::to_bytes(body, webhook::BODY_LIMIT);
+    let body = tokio::time::timeout(webhook::BODY_TIMEOUT, read).await.map_err(|_| Refused::TooSlow)?;
+    webhook::verify(&secret, &head.headers, &body.map_err(|_| Refused::TooLarge)?).map(|_| ())
+}
+
+async fn join<B: Backend>(State(backend): State<Arc<B>>, body: Bytes) -> Result<Vec<u8>, ApiError> {
+    backend.join(body.to_vec()).await
+}

@@ -1,0 +1,20 @@
+//! `hafen explain`: explains the code of a finding.
+
+use crate::error::{CliError, Exit};
+
+/// Explain the code of a finding, and how to fix it
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen explain HA0101")]
+pub struct Args {
+    /// The code: `HA` and four digits
+    code: String,
+}
+
+pub fn run(args: &Args) -> Result<Exit, CliError> {
+    match hafen_manifest::codes::explain(&args.code) {
+        Some(text) => crate::print::term::print(&text)?,
+        None => return Err(CliError::usage(format!("no finding has the code `{}`", args.code))),
+    }
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,185 @@
+//! `hafen plan`: shows what a push of these manifests would do, and which outages it would cause.
+//!
+//! Input → output: manifests, and the running cluster (also by way of git), a State document or a CIB → changes, actions
+//! and outages, on stdout or in a file. With a file, stdout gets the id of the plan. Exit codes: 0 planned; 1
+//! `--fail-on` matched; 2 there is no plan; 113 a resource would have no node. For the running cluster also 107, if a
+//! push would be refused.
+
+use crate::Context;
+use crate::error::{CliError, Exit, Kind};
+use crate::input::offline::{self, Elsewhere, Lines};
+use crate::print::changes::Detail;
+use crate::print::term;
+use hafen_api::types::{CheckRequest, CheckView, FailOn, FileText, PlanView};
+use hafen_model::{Diagnostic, Severity};
+use std::path::{Path, PathBuf};
+
+pub use picture::{markdown, text};
+
+mod picture;
+mod remote;
+
+/// Show what these manifests would do if they were pushed now
+///
+/// Nothing is changed. Exits 0 also if there are changes; 1 if `--fail-on` matches; 2 if the manifests are not valid;
+/// 107 if a push of them would be refused as unsafe; 113 if a resource would have no node.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen plan
+  hafen plan manifests/ --fail-on outage,fence
+  hafen plan -o md > comment.md
+  hafen plan --out plan.txt && git push -o plan=ID
+  hafen plan --remote origin
+  hafen plan --cib /var/lib/pacemaker/cib/cib.xml
+  hafen plan manifests/ --state state.json -o transition")]
+pub struct Args {
+    /// A folder of manifests, or one file
+    #[arg(default_value = ".")]
+    path: PathBuf,
+    #[command(flatten)]
+    elsewhere: Elsewhere,
+    /// Ask the cluster behind this git remote for the plan of the current commit; for machines that reach it only with
+    /// git. Nothing is changed there
+    #[arg(long, value_name = "REMOTE", conflicts_with_all = ["path", "cib", "state", "now"])]
+    remote: Option<String>,
+    /// Exit with 1 if the plan contains any of these
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "WHAT")]
+    fail_on: Vec<FailOn>,
+    /// Show all fields, also of added and removed objects
+    #[arg(short, long)]
+    verbose: bool,
+    /// Output format
+    #[arg(short = 'o', long = "output", value_enum, default_value = "text", value_name = "FORMAT")]
+    output: PlanFormat,
+    /// Write the plan to this file, and its id to stdout; `git push -o plan=ID` is refused if the cluster or the
+    /// manifests have changed since
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum PlanFormat {
+    /// Text for people
+    Text,
+    /// The JSON document of the API
+    Json,
+    /// Markdown, for a comment on a merge request
+    Md,
+    /// With `--cib` or `--state`: placement and actions in a form that is the same for every planner
+    Transition,
+}
+
+impl Args {
+    fn detail(&self) -> Detail {
+        if self.verbose { Detail::All } else { Detail::Concise }
+    }
+}
+
+pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    let lines = if args.output == PlanFormat::Transition { Lines::Untold } else { Lines::Told };
+    if let Some(other) = args.elsewhere.read_all(&args.path, lines)? {
+        // The process ends next, and freeing a large state takes a twentieth of its time.
+        let other = std::mem::ManuallyDrop::new(other);
+        return match args.output {
+            PlanFormat::Transition => offline::transition(&other.spec, &other.state),
+            PlanFormat::Text | PlanFormat::Json | PlanFormat::Md => alone(args, &offline::plan(&other)),
+        };
+    }
+    if args.output == PlanFormat::Transition {
+        return Err(CliError::usage("`-o transition` needs `--cib` or `--state`"));
+    }
+    let check: CheckView = match &args.remote {
+        Some(remote) => remote::ask(Path::new("."), remote)?,
+        None => context.client()?.post("/v1/plan", &CheckRequest { files: read(&args.path)? }).await?,
+    };
+    for found in &check.diagnostics {
+        term::say(&diagnostic(found));
+    }
+    let Some(plan) = &check.plan else {
+        if args.output == PlanFormat::Json {
+            term::print_json(&check)?;
+        }
+        return Err(CliError::new(Kind::CouldNotTell, "the manifests are not valid, so there is no plan")
+            .hint("`hafen explain CODE` says more about a finding"));
+    };
+    write(args, plan)?;
+    verdict(&check, plan, &args.fail_on)
+}
+
+/// Prints a plan that was made without a daemon, and returns its exit code.
+fn alone(args: &Args, plan: &PlanView) -> Result<Exit, CliError> {
+    write(args, plan)?;
+    outcome(plan, &args.fail_on)
+}
+
+/// Writes the plan in the chosen format, to stdout or to the file of `--out`.
+fn write(args: &Args, plan: &PlanView) -> Result<(), CliError> {
+    let document = match args.output {
+        PlanFormat::Text | PlanFormat::Transition => text(plan, args.detail()),
+        PlanFormat::Md => markdown(plan),
+        PlanFormat::Json => {
+            let text =
+                serde_json::to_string_pretty(plan).map_err(|error| CliError::new(Kind::Bug, error.to_string()))?;
+            // Removing styles would remove this character too.
+            text.replace('\u{7F}', "\\u007f") + "\n"
+        }
+    };
+    match &args.out {
+        None => term::print(&document),
+        Some(file) => {
+            std::fs::write(file, anstream::adapter::strip_str(&document).to_string()).map_err(|error| {
+                CliError::new(Kind::CouldNotTell, format!("failed to write `{}`: {error}", file.display()))
+            })?;
+            match &plan.id {
+                Some(id) => term::print(&format!("{id}\n")),
+                None => Ok(()),
+            }
+        }
+    }
+}
+
+fn verdict(check: &CheckView, plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
+    if let Some(refusal) = &check.refusal {
+        return Err(CliError::new(Kind::Unsafe, format!("a push of this would be refused: {refusal}")));
+    }
+    outcome(plan, fail_on)
+}
+
+/// The exit code for a plan, whoever made it.
+fn outcome(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
+    if let Some(danger) = plan.dangers.first() {
+        return Err(CliError::new(Kind::Unsafe, format!("this is unsafe: {danger}")));
+    }
+    if let Some(unplaced) = plan.unplaced.first() {
+        return Err(CliError::new(Kind::NotPlaced, unplaced.words()));
+    }
+    Ok(if fail_on.iter().any(|what| plan.does(*what)) { Exit::No } else { Exit::Ok })
+}
+
+/// Reads the manifests below a path, the same files as `hafen validate`.
+fn read(path: &Path) -> Result<Vec<FileText>, CliError> {
+    let files = crate::input::files::read_from_here(path)
+        .map_err(|error| CliError::new(Kind::CouldNotTell, error.to_string()))?;
+    let text = |file: hafen_manifest::SourceFile| match file.text() {
+        Some(text) => Ok(FileText { path: file.path, text }),
+        None => Err(CliError::new(Kind::CouldNotTell, format!("`{}` is no text", file.path))
+            .hint(format!("`hafen validate {}` shows where", path.display()))),
+    };
+    files.into_iter().map(text).collect()
+}
+
+/// Formats a finding about the manifests of a plan.
+pub fn diagnostic(found: &Diagnostic) -> String {
+    let word = match found.severity {
+        Severity::Error => term::bad("error"),
+        Severity::Warning => term::warn("warning"),
+        Severity::Note => term::busy("note"),
+    };
+    let help = found.help.as_ref().map(|help| format!("\n  help: {help}")).unwrap_or_default();
+    let place =
+        if found.line == 0 { found.file.clone() } else { format!("{}:{}:{}", found.file, found.line, found.column) };
+    format!("{word}[{}]: {}\n  at {place}{help}", found.code, found.message)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,100 @@
+//! `hafen agent`: runs the daemon in the foreground, or stops a running one.
+
+use super::leave;
+use crate::error::{CliError, Exit};
+use crate::print::term;
+use crate::{Context, wait_for};
+use hafen_api::types::ShutdownKind;
+use hafen_daemon::{self as daemon, Ended, RunOptions};
+use std::time::Duration;
+
+/// Run the daemon in the foreground
+///
+/// SIGTERM ends the daemon and leaves the resources running. The next daemon takes over their management. `hafen agent
+/// --stop` drains the node first, as a shutdown of the machine does.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen agent
+  hafen --data-dir /tmp/n1 agent
+  hafen agent --stop
+
+Environment:
+  HAFEN_OCF_ROOT      where OCF agents are, instead of /usr/lib/ocf
+  HAFEN_FENCE_DIRS    where fence agents are, separated by colons, instead of /usr/sbin
+  HAFEN_BOOT_ID_FILE  a file with the boot id, instead of the kernel's: for tests of several nodes on one machine")]
+pub struct Args {
+    /// Tell the running daemon to drain this node, record in the log that the node left, and exit
+    #[arg(long)]
+    stop: bool,
+    /// What to log: one level, or a level for each module
+    #[arg(
+        long,
+        env = "HAFEN_LOG",
+        default_value = "info,openraft=error,openraft::replication=off,openraft::core::raft_core=off",
+        value_name = "FILTER"
+    )]
+    log: String,
+    /// Format of the log
+    #[arg(long, env = "HAFEN_LOG_FORMAT", value_enum, default_value = "text", value_name = "FORMAT")]
+    log_format: LogFormat,
+    /// With `--stop`: how long to wait before giving up with exit code 124
+    #[arg(long, default_value = "10m", value_parser = term::parse_duration, value_name = "TIME", requires = "stop")]
+    timeout: Duration,
+}
+
+/// How the daemon writes its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum LogFormat {
+    /// One line of text per message
+    Text,
+    /// One JSON object per message
+    Json,
+}
+
+/// Users name a module as `hafen::daemon`, but the target of its messages is the name of its crate, `hafen_daemon`.
+fn with_crate_names(filter: &str) -> String {
+    filter.replace("hafen::", "hafen_")
+}
+
+fn start_logging(format: LogFormat, filter: &str) -> Result<(), CliError> {
+    let filter = tracing_subscriber::EnvFilter::try_new(with_crate_names(filter))
+        .map_err(|error| CliError::usage(format!("`--log {filter}` is no filter: {error}")))?;
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(false);
+    match format {
+        LogFormat::Text => builder.with_ansi(false).init(),
+        LogFormat::Json => builder.json().flatten_event(true).init(),
+    }
+    Ok(())
+}
+
+pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    if args.stop {
+        return wait_for(leave::shut_down(context, ShutdownKind::Stop, args.timeout));
+    }
+    start_logging(args.log_format, &args.log)?;
+    match daemon::run(&RunOptions { data_dir: context.data_dir.clone() })? {
+        Ended::Left => Ok(Exit::Ok),
+        // With its own exit code, the unit's `Restart=always` restarts the daemon after a stray SIGTERM, but not after
+        // a requested stop.
+        Ended::Terminated => Ok(Exit::Terminated),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tracing::Level;
+
+    fn logs_debug_messages_of_this_module(filter: &str) -> bool {
+        let subscriber = tracing_subscriber::fmt().with_env_filter(with_crate_names(filter)).finish();
+        tracing::subscriber::with_default(subscriber, || tracing::enabled!(Level::DEBUG))
+    }
+
+    #[test]
+    fn a_filter_names_modules_by_their_paths_in_hafen() {
+        for filter in ["hafen=debug", "info,hafen::cli=debug", "hafen::cli::agent=debug"] {
+            assert!(logs_debug_messages_of_this_module(filter), "{filter}");
+        }
+        assert!(!logs_debug_messages_of_this_module("info,hafen::daemon=debug"));
+    }
+}

@@ -1,0 +1,55 @@
+//! `hafen join`: makes this machine a node of an existing cluster.
+
+use super::init::{parse_name, warn_of_hostname};
+use crate::Context;
+use crate::error::{CliError, Exit};
+use crate::print::term;
+use hafen_daemon::{self as daemon, JoinOptions};
+use std::net::IpAddr;
+
+/// Make this machine a node of an existing cluster
+///
+/// `hafen token` on any node prints the token. `-` reads it from stdin, so that it does not appear in process lists.
+///
+/// The name may be that of a dead node: this machine then takes its place. If nothing proves yet that the node is off, the
+/// command says how to prove it. A join that failed or was interrupted can be repeated with the same token.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen join TOKEN --name n2 --addresses 192.0.2.2
+  ssh n1 hafen token | hafen join - --name n2 --addresses 192.0.2.2,198.51.100.2")]
+pub struct Args {
+    /// The output of `hafen token`, or `-`
+    token: String,
+    /// This node's name, the same as in its Node document
+    #[arg(long, value_parser = parse_name)]
+    name: String,
+    /// This node's addresses, one per network, the most important first
+    #[arg(long, value_delimiter = ',', required = true, value_name = "A[,B]")]
+    addresses: Vec<IpAddr>,
+    /// The port for the other nodes and for the API
+    #[arg(long, default_value_t = hafen_model::DEFAULT_PORT, value_name = "PORT")]
+    listen: u16,
+}
+
+pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    let token = match args.token.as_str() {
+        "-" => std::io::read_to_string(std::io::stdin())?.trim().to_owned(),
+        token => token.to_owned(),
+    };
+    let joined = daemon::join(&JoinOptions {
+        data_dir: context.data_dir.clone(),
+        token,
+        name: args.name.clone(),
+        addresses: args.addresses.clone(),
+        port: args.listen,
+    })?;
+    if let Some(earlier) = &joined.earlier {
+        term::say(earlier);
+    }
+    if let Some(aside) = &joined.aside {
+        term::say(&format!("the data of the earlier join is in {}, and may be deleted", aside.display()));
+    }
+    warn_of_hostname(&args.name);
+    term::say(&format!("{} may join; next: `systemctl enable --now hafen`", args.name));
+    Ok(Exit::Ok)
+}

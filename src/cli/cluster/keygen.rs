@@ -1,0 +1,55 @@
+//! `hafen keygen`: creates this node's key for secrets in git.
+
+use crate::error::{CliError, Exit, Kind};
+use crate::print::term;
+use crate::{Format, OutputFormat};
+use hafen_agent::secrets::{self, Keys};
+use hafen_api::types::KeyView;
+use std::path::PathBuf;
+
+/// Create this node's key for secrets in git, and print its recipient
+///
+/// Secrets in manifests can be encrypted with age or SOPS: `secrets: { password: { age: … } }` or `{ sops: { file: …,
+/// key: … } }`. A node can decrypt them only if they were encrypted for its key. This command creates the key in a file
+/// that only root can read, unless the node has one already. It prints the recipient (`age1…`), the public part of the
+/// key, to encrypt secrets for this node. `hafen status -o json` shows the recipients of all nodes. A running daemon
+/// uses a new key at once, but publishes its recipient only at the next start.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen keygen
+  printf %s \"$PASSWORD\" | age --armor -r \"$(hafen keygen)\" -r \"$(ssh n2 hafen keygen)\"
+  hafen keygen --another      # from now on; what older keys open stays open until you remove them
+  sops encrypt --age \"$(hafen keygen)\" --in-place secrets.enc.yaml")]
+pub struct Args {
+    /// Create one more key and make it the first; older keys are kept
+    #[arg(long)]
+    another: bool,
+    /// Print the recipient of the existing key; create none
+    #[arg(long, conflicts_with = "another")]
+    show: bool,
+    /// The file with the keys
+    #[arg(long, value_name = "FILE", env = secrets::KEY_FILE_VARIABLE, default_value = secrets::KEY_FILE)]
+    file: PathBuf,
+    #[command(flatten)]
+    format: Format,
+}
+
+pub fn run(args: &Args) -> Result<Exit, CliError> {
+    let keys = if args.show { Keys::read(&args.file) } else { secrets::make_key(&args.file, args.another) };
+    let recipients = keys.map_err(|error| CliError::new(Kind::CouldNotTell, error.to_string()))?.recipients();
+    match args.format.output {
+        OutputFormat::Json => {
+            let file = args.file.display().to_string();
+            term::print_json(&KeyView { file, recipients, ..KeyView::default() })?;
+        }
+        OutputFormat::Text => {
+            // Print only the first recipient, so that scripts can pass the output to age.
+            term::print(&format!("{}\n", recipients.first().map_or("", String::as_str)))?;
+            match recipients.len() {
+                0 | 1 => term::say(&format!("the key is in {}", args.file.display())),
+                more => term::say(&format!("the first of {more} keys in {}", args.file.display())),
+            }
+        }
+    }
+    Ok(Exit::Ok)
+}

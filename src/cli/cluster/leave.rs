@@ -1,0 +1,63 @@
+//! `hafen leave`, and the function with which it and `hafen agent --stop` stop the daemon.
+
+use crate::Context;
+use crate::error::{CliError, Exit, Kind};
+use crate::operate::request::POLL;
+use crate::print::term;
+use hafen_api::client::ClientError;
+use hafen_api::types::{Progress, ShutdownKind, ShutdownRequest, StatusView, WaitFor};
+use hafen_log as log;
+use std::time::{Duration, Instant};
+
+/// Take this node out of the cluster for good
+///
+/// First remove its Node document from git, and push. The command then drains the node, stops the daemon and removes
+/// the node from the voters. The node's old data is moved to a folder in its data directory. `hafen join` makes the
+/// machine a node again.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen leave
+  hafen leave --timeout 30m")]
+pub struct Args {
+    /// How long to wait for the daemon to end before giving up with exit code 124
+    #[arg(long, default_value = "10m", value_parser = term::parse_duration, value_name = "TIME")]
+    timeout: Duration,
+}
+
+pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    shut_down(context, ShutdownKind::Leave, args.timeout).await
+}
+
+/// Asks the daemon to end, and waits until it has ended.
+pub async fn shut_down(context: &Context, what: ShutdownKind, timeout: Duration) -> Result<Exit, CliError> {
+    let client = context.client()?;
+    let () = client.post("/v1/shutdown", &ShutdownRequest { what }).await?;
+    let deadline = Instant::now() + timeout;
+    let mut said = String::new();
+    loop {
+        let missing = match client.get::<StatusView>("/v1/status", &[]).await {
+            // The socket is closed a moment before the process ends. A service manager would not start a new daemon yet.
+            Err(ClientError::Unreachable { .. } | ClientError::Broken(_)) if log::is_open(&context.data_dir) => {
+                "the daemon is ending".to_owned()
+            }
+            Err(ClientError::Unreachable { .. } | ClientError::Broken(_)) => return Ok(Exit::Ok),
+            Err(ClientError::TimedOut { .. }) => "the daemon does not answer".to_owned(),
+            Err(error @ (ClientError::Denied { .. } | ClientError::BadAnswer(_) | ClientError::Refused(_))) => {
+                return Err(error.into());
+            }
+            Ok(status) => match (WaitFor::NodeEmpty { node: status.node.clone() }).progress(&status) {
+                Progress::Reached => "everything is stopped here, leaving".to_owned(),
+                Progress::Missing(missing) | Progress::Stuck(missing) => missing,
+            },
+        };
+        if missing != said {
+            term::say(&term::faint(&missing));
+            said.clone_from(&missing);
+        }
+        if Instant::now() >= deadline {
+            let waited = hafen_model::duration::format(timeout);
+            return Err(CliError::new(Kind::TimedOut, format!("the daemon still runs after {waited}: {missing}")));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}

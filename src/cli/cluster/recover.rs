@@ -1,0 +1,71 @@
+//! `hafen recover`: lets this node continue alone after the quorum is lost for good.
+
+use crate::Context;
+use crate::error::{CliError, Exit};
+use crate::print::term;
+use hafen_daemon::{self as daemon, RecoverOptions};
+use std::io::IsTerminal;
+
+/// Continue with this node alone, after the other voters are lost for good
+///
+/// For a cluster that has lost its quorum and will not get it back. Stop the daemon of the node that shall continue,
+/// and run this command there. With `--off` you confirm that a node is powered off: this node then starts the services
+/// that ran there. If such a node is not off, its services run twice and data is lost. This node becomes the only
+/// voter, in a new generation. The other nodes cannot return with their old data; they join again with `hafen join` and
+/// an empty data directory.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen recover --alone --off n2 --reason 'burnt down; unplugged it myself'
+  hafen recover --alone --off n2 --off n3 --reason 'the other room has no power'")]
+pub struct Args {
+    /// Make this node the only voter
+    #[arg(long, required = true)]
+    alone: bool,
+    /// A node that is powered off; repeat the option for each node
+    #[arg(long, value_name = "NODE")]
+    off: Vec<String>,
+    /// How you know that they are off
+    #[arg(long, value_name = "TEXT")]
+    reason: String,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    debug_assert!(args.alone, "clap requires it");
+    if args.reason.trim().is_empty() {
+        return Err(CliError::usage("`--reason` is empty: it stays in the log for those who ask later"));
+    }
+    if !args.yes {
+        confirm(args)?;
+    }
+    let by = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_else(|_| "root".into());
+    let options =
+        RecoverOptions { data_dir: context.data_dir.clone(), off: args.off.clone(), by, reason: args.reason.clone() };
+    let generation = daemon::recover(&options)?;
+    term::say(&format!("This node goes on alone, in generation {generation}, as soon as its daemon runs:"));
+    term::say("  systemctl start hafen        # or: hafen agent");
+    match args.off.as_slice() {
+        [] => term::say(
+            "You named no node as powered off. The services of the other nodes start after `hafen fence confirm NODE --reason WHY`.",
+        ),
+        off => term::say(&format!("What {} ran is started here then.", off.join(", "))),
+    }
+    term::say("The others come back with an empty data directory: `hafen token` here, `hafen join` there.");
+    Ok(Exit::Ok)
+}
+
+/// Asks the operator to type the names of the nodes that are off, to prevent mistakes.
+fn confirm(args: &Args) -> Result<(), CliError> {
+    let wanted = if args.off.is_empty() { "alone".to_owned() } else { args.off.join(" ") };
+    if !std::io::stdin().is_terminal() {
+        return Err(CliError::usage("not confirmed").hint("without a terminal, add `--yes`"));
+    }
+    term::say("This node becomes the only voter. The other nodes can only return by joining again.");
+    if !args.off.is_empty() {
+        let off = args.off.join(", ");
+        term::say(&format!("You state that {off} is powered off. If not, services run twice and data is lost."));
+    }
+    term::confirm(&wanted)
+}

@@ -1,0 +1,56 @@
+//! `hafen renumber`: tells a stopped node the new addresses of the cluster's nodes.
+
+use super::init::parse_name;
+use crate::Context;
+use crate::error::{CliError, Exit};
+use crate::print::term;
+use hafen_daemon::{self as daemon, RenumberOptions};
+use std::net::IpAddr;
+
+/// Tell this node new addresses of nodes, while its daemon is stopped
+///
+/// For machines that got new addresses before git named them: the nodes do not reach each other, so nothing can be pushed.
+/// Stop the daemon on every node, run the same command on every node, and start the daemons. Then change `addresses` in
+/// the Node documents and push. The command can be repeated, and changes nothing else.
+///
+/// To change addresses while the nodes reach each other, only push the changed Node documents.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen renumber n1=192.0.2.11 n2=192.0.2.12 n3=192.0.2.13
+  hafen renumber n1=192.0.2.11,198.51.100.11 n2=192.0.2.12,198.51.100.12")]
+pub struct Args {
+    /// The name of a node, and its addresses in the order of its Node document
+    #[arg(required = true, value_parser = parse_node, value_name = "NODE=A[,B]")]
+    nodes: Vec<(String, Vec<IpAddr>)>,
+}
+
+fn parse_node(text: &str) -> Result<(String, Vec<IpAddr>), String> {
+    let (name, addresses) = text.split_once('=').ok_or("expected NODE=ADDRESS, such as n1=192.0.2.11")?;
+    let parse = |address: &str| address.parse().map_err(|_| format!("`{address}` is no IP address"));
+    Ok((parse_name(name)?, addresses.split(',').map(parse).collect::<Result<_, _>>()?))
+}
+
+pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    let addresses = args.nodes.iter().map(|(name, addresses)| (name.as_str().into(), addresses.clone())).collect();
+    let node = daemon::renumber(&RenumberOptions { data_dir: context.data_dir.clone(), addresses })?;
+    let list = |addresses: &[IpAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    term::say(&format!("{} listens on {}", node.name, list(&node.addresses)));
+    for (name, addresses) in node.moved.iter().filter(|(name, _)| **name != node.name) {
+        term::say(&format!("{} expects {name} at {}", node.name, list(addresses)));
+    }
+    term::say("next: the same command on every other node, then `systemctl start hafen` on each");
+    term::say("then change `addresses` in the Node documents and push");
+    Ok(Exit::Ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_node;
+
+    #[test]
+    fn a_node_has_a_name_and_addresses() {
+        let (name, addresses) = parse_node("n1=192.0.2.1,2001:db8::1").unwrap();
+        assert_eq!((name.as_str(), addresses.len()), ("n1", 2));
+        assert!(["n1", "n1=", "=192.0.2.1", "n1=192.0.2.1,", "n1=host"].iter().all(|text| parse_node(text).is_err()));
+    }
+}

@@ -1,0 +1,63 @@
+//! `hafen shim`: stands in for Pacemaker's helper programs (`crm_attribute`, `crm_master` and others) that agents call.
+//!
+//! Passes the call to the daemon, prints the daemon's answer, and exits with the code in it. The parameters of the
+//! agent can contain secrets, so they are not sent.
+
+use crate::Context;
+use crate::error::{CliError, Exit};
+use hafen_api::client::Client;
+use hafen_api::types::{ShimCall, ShimView};
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::PathBuf;
+
+/// Act as a helper program of agents (agents call this, not people)
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The daemon's socket
+    #[arg(long, env = "HAFEN_SOCKET", value_name = "PATH")]
+    socket: Option<PathBuf>,
+    /// The name of the helper program
+    name: String,
+    /// The arguments of the helper program
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    arguments: Vec<String>,
+}
+
+/// Whether to send this environment variable to the daemon. The daemon needs to know whose call it is, but no parameter
+/// of the agent.
+fn is_shared(name: &str) -> bool {
+    name.starts_with("HAFEN_")
+        || name.starts_with("OCF_RESKEY_CRM_meta_")
+        || (name.starts_with("OCF_") && !name.starts_with("OCF_RESKEY_"))
+}
+
+pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    let client = match &args.socket {
+        Some(socket) => Client::at(socket.clone())?,
+        None => context.client()?,
+    };
+    let environment: BTreeMap<String, String> = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .filter(|(name, _)| is_shared(name))
+        .collect();
+    let call = ShimCall { name: args.name.clone(), arguments: args.arguments.clone(), environment };
+    let answer: ShimView = client.post("/v1/shim", &call).await?;
+    std::io::stdout().write_all(answer.stdout.as_bytes())?;
+    std::io::stderr().write_all(answer.stderr.as_bytes())?;
+    // Exit with the helper's own code, because agents compare it.
+    std::process::exit(i32::from(answer.exit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_shared;
+
+    #[test]
+    fn parameters_of_agents_are_not_passed_on() {
+        assert!(
+            is_shared("OCF_RESOURCE_INSTANCE") && is_shared("HAFEN_EPOCH") && is_shared("OCF_RESKEY_CRM_meta_clone")
+        );
+        assert!(!is_shared("OCF_RESKEY_password") && !is_shared("PATH"));
+    }
+}

@@ -1,0 +1,38 @@
+//! `hafen token`: creates a token for a new node or for a user of the API.
+
+use crate::error::{CliError, Exit};
+use crate::print::term;
+use crate::{Context, Format, OutputFormat};
+use hafen_api::types::{TokenRequest, TokenRoleName, TokenView};
+use std::time::Duration;
+
+/// Create a token that lets a machine join, or a person use the API
+///
+/// Only the token is printed on stdout. Keep it secret until it is used or has expired.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen token
+  hafen token --role viewer --ttl 30d > viewer.token")]
+pub struct Args {
+    /// What the token allows
+    #[arg(long, value_enum, default_value = "node")]
+    role: TokenRoleName,
+    /// How long the token is valid
+    #[arg(long, default_value = "1h", value_parser = term::parse_duration, value_name = "TIME")]
+    ttl: Duration,
+    #[command(flatten)]
+    format: Format,
+}
+
+pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    let request = TokenRequest { role: args.role, ttl_ms: args.ttl.as_millis() as u64 };
+    let answer: TokenView = context.client()?.post("/v1/token", &request).await?;
+    match args.format.output {
+        OutputFormat::Json => term::print_json(&answer)?,
+        OutputFormat::Text => {
+            term::print(&format!("{}\n", answer.token))?;
+            term::say(&format!("valid until {}", term::time(answer.expires_ms)));
+        }
+    }
+    Ok(Exit::Ok)
+}

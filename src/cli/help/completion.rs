@@ -1,0 +1,74 @@
+//! `hafen completion`: prints completion scripts for shells, and answers them.
+//!
+//! A script calls `hafen` with the words of the line and the variable [`ASKED`]. So it needs no change when commands
+//! are added, and names come from the cluster ([`names`]).
+//!
+//! Invariant: an answer is a list of candidates or nothing. An error message would end up in the line that is being
+//! typed.
+
+use super::names;
+use crate::error::{CliError, Exit};
+use crate::print::term;
+use clap_complete::env::{CompleteEnv, Shells};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// The variable with which a script asks. It names the shell.
+const ASKED: &str = "HAFEN_COMPLETE";
+
+/// zsh runs a file of its `fpath` at the first completion. Without this line, the first Tab would only load it.
+const ZSH_FIRST: &str = "\n[[ ${funcstack[1]} == _hafen ]] && _clap_dynamic_completer_hafen \"$@\"\n";
+
+/// Print a shell's completion script
+///
+/// It completes commands, options, and the names of nodes, resources, groups, clones and fencing devices. Names come
+/// from the daemon on this machine, or from the manifests in this folder if it is in a git repository.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen completion bash > /etc/bash_completion.d/hafen")]
+pub struct Args {
+    #[arg(value_enum)]
+    shell: clap_complete::Shell,
+}
+
+pub fn run(args: &Args) -> Result<Exit, CliError> {
+    term::print_as_is(&script(args.shell)?)?;
+    Ok(Exit::Ok)
+}
+
+fn script(shell: clap_complete::Shell) -> Result<String, CliError> {
+    let (name, shells) = (shell.to_string(), Shells::builtins());
+    let writer = shells.completer(&name).ok_or_else(|| CliError::usage(format!("no completion for {name}")))?;
+    let mut script = Vec::new();
+    writer.write_registration(ASKED, "hafen", "hafen", "hafen", &mut script)?;
+    if shell == clap_complete::Shell::Zsh {
+        script.extend_from_slice(ZSH_FIRST.as_bytes());
+    }
+    Ok(String::from_utf8_lossy(&script).into_owned())
+}
+
+/// Answers a shell's question. None if this is a normal call.
+pub fn answer(command: fn() -> clap::Command) -> Option<Exit> {
+    std::env::var_os(ASKED)?;
+    std::panic::set_hook(Box::new(|_| {}));
+    let folder = std::env::current_dir().ok();
+    let asked = CompleteEnv::with_factory(|| names::attach(command(), names::known)).var(ASKED);
+    match catch_unwind(AssertUnwindSafe(|| asked.try_complete(std::env::args_os(), folder.as_deref()))) {
+        Ok(Ok(true)) => Some(Exit::Ok),
+        Ok(Ok(false)) => None,
+        Ok(Err(_)) | Err(_) => Some(Exit::No),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::ValueEnum;
+
+    #[test]
+    fn every_shell_that_was_ever_offered_has_a_script_that_asks_hafen() {
+        for shell in clap_complete::Shell::value_variants() {
+            let script = script(*shell).unwrap();
+            assert!(script.contains(ASKED) && script.contains("hafen"), "{shell}: {script}");
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! `hafen cleanup`: forgets failures, so that the cluster tries again.
+
+use super::request::{Remark, operate};
+use crate::Context;
+use crate::error::{CliError, Exit};
+use hafen_api::types::Operation;
+
+/// Forget failures, so that the cluster tries again what they ban or block
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen cleanup db
+  hafen cleanup db --node n1
+  hafen cleanup --all")]
+pub struct Args {
+    /// The resource, group or clone
+    #[arg(required_unless_present_any = ["all", "node"])]
+    resource: Option<String>,
+    /// Only failures on this node
+    #[arg(long)]
+    node: Option<String>,
+    /// All failures
+    #[arg(long, conflicts_with = "resource")]
+    all: bool,
+    #[command(flatten)]
+    remark: Remark,
+}
+
+pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    let operation = Operation::Cleanup { resource: args.resource.clone(), node: args.node.clone() };
+    operate(context, operation, &args.remark.wish(), false, None).await
+}

@@ -1,0 +1,44 @@
+//! `hafen maintenance`: makes the cluster start, stop and move nothing.
+
+use super::request::{Wish, operate};
+use crate::Context;
+use crate::error::{CliError, Exit};
+use hafen_api::types::Operation;
+
+/// Start, stop and move nothing, while people work on the cluster
+///
+/// Applies to the whole cluster, a node or a resource. Running services keep running. When maintenance ends, the
+/// cluster checks everything again.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen maintenance on --until 30m --reason 'switch upgrade'
+  hafen maintenance on --resource db
+  hafen maintenance off --resource db")]
+pub struct Args {
+    /// Begin maintenance, or end it
+    #[arg(value_enum)]
+    state: OnOff,
+    /// Only this node
+    #[arg(long, conflicts_with = "resource")]
+    node: Option<String>,
+    /// Only this resource, group or clone
+    #[arg(long)]
+    resource: Option<String>,
+    #[command(flatten)]
+    wish: Wish,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum OnOff {
+    On,
+    Off,
+}
+
+pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    let (node, resource) = (args.node.clone(), args.resource.clone());
+    let operation = match args.state {
+        OnOff::On => Operation::Maintenance { node, resource },
+        OnOff::Off => Operation::EndMaintenance { node, resource },
+    };
+    operate(context, operation, &args.wish, false, None).await
+}

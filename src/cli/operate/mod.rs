@@ -1,0 +1,15 @@
+//! The commands with which an operator acts on a running cluster without a commit.
+
+pub(crate) mod ack;
+pub(crate) mod cleanup;
+pub(crate) mod drain;
+pub(crate) mod fence;
+pub(crate) mod maintenance;
+pub(crate) mod move_;
+pub(crate) mod promote;
+pub(crate) mod request;
+pub(crate) mod restart;
+pub(crate) mod rollout;
+pub(crate) mod stop;
+pub(crate) mod suspend;
+pub(crate) mod vm;

@@ -1,0 +1,53 @@
+//! `hafen move`: moves a resource to another node.
+
+use super::request::{Waiting, Wish, operate};
+use crate::Context;
+use crate::error::{CliError, Exit};
+use hafen_api::types::Operation;
+
+/// Move a resource, group or clone to another node
+///
+/// Waits until it runs there. If that node cannot run it now, the move is refused (exit code 107) with a hint what
+/// would help. With `--until` the resource stays there until that time. Otherwise only its stickiness keeps it there.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen move db --to n2 --reason 'balance'
+  hafen move db --away-from n1 --until 1h
+  hafen move db --clear")]
+pub struct Args {
+    /// The resource, group or clone
+    resource: String,
+    #[command(flatten)]
+    place: Place,
+    /// Move it even if it cannot run there now, or if the move stops it
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    wish: Wish,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct Place {
+    /// The node to move it to
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// The node to move it away from
+    #[arg(long, value_name = "NODE")]
+    away_from: Option<String>,
+    /// End earlier moves of this resource
+    #[arg(long)]
+    clear: bool,
+}
+
+pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+    let resource = args.resource.clone();
+    let operation = match (&args.place.to, &args.place.away_from) {
+        (Some(to), _) => Operation::Move { resource, to: to.clone() },
+        (None, Some(node)) => Operation::Ban { resource, node: node.clone() },
+        (None, None) => Operation::Unmove { resource },
+    };
+    operate(context, operation, &args.wish, args.force, Some(&args.waiting)).await
+}

@@ -1,0 +1,59 @@
+//! `hafen promote` and `hafen rejoin`: an operator's decisions about replicas that do not have the same data.
+
+use super::request::{Remark, Waiting, operate};
+use crate::Context;
+use crate::error::{CliError, Exit};
+use hafen_api::types::Operation;
+
+/// Promote a replica, also if it lacks writes
+///
+/// For a clone with `promoteIf`. If the replica is in sync, this is a planned change of roles, as with `hafen move`.
+/// Otherwise it is refused (exit code 107) unless you accept the loss, and it says since when writes may be lost. The
+/// previous primary then keeps its data, and stays stopped until `hafen rejoin`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen promote db-pair --on n2 --accept-loss --dry-run
+  hafen promote db-pair --on n2 --accept-loss --reason 'n1 has burnt down'")]
+pub struct PromoteArgs {
+    /// The clone, or its resource
+    resource: String,
+    /// The node of the replica
+    #[arg(long, value_name = "NODE")]
+    on: String,
+    /// Promote it although it may lack writes
+    #[arg(long)]
+    accept_loss: bool,
+    #[command(flatten)]
+    remark: Remark,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+/// Let a previous primary rejoin after a loss was accepted
+///
+/// After `hafen promote --accept-loss`, the previous primary may have writes that no other replica has. Save them
+/// first: its `rejoin` drops them.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen rejoin db-pair --on n1 --dry-run
+  hafen rejoin db-pair --on n1")]
+pub struct RejoinArgs {
+    /// The clone, or its resource
+    resource: String,
+    /// The node of the previous primary
+    #[arg(long, value_name = "NODE")]
+    on: String,
+    #[command(flatten)]
+    remark: Remark,
+}
+
+pub async fn promote(args: &PromoteArgs, context: &Context) -> Result<Exit, CliError> {
+    let operation =
+        Operation::Promote { resource: args.resource.clone(), node: args.on.clone(), accept_loss: args.accept_loss };
+    operate(context, operation, &args.remark.wish(), false, Some(&args.waiting)).await
+}
+
+pub async fn rejoin(args: &RejoinArgs, context: &Context) -> Result<Exit, CliError> {
+    let operation = Operation::Rejoin { resource: args.resource.clone(), node: args.on.clone() };
+    operate(context, operation, &args.remark.wish(), false, None).await
+}

@@ -1,0 +1,53 @@
+//! `hafen confirm` and `hafen rollback`: keep the target, or return to the last good one.
+
+use super::request::{Waiting, Wish, operate};
+use crate::Context;
+use crate::error::{CliError, Exit};
+use hafen_api::types::Operation;
+
+/// Confirm that the target is good
+///
+/// If `Cluster.spec.confirmation` is set, the cluster returns to the last good target unless a new commit is confirmed
+/// in time. With `by: Health` the cluster confirms a commit by itself; this command confirms it at once.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen confirm
+  hafen confirm 3f2a91c0")]
+pub struct ConfirmArgs {
+    /// Confirm only if this commit is the target; at least four digits
+    revision: Option<String>,
+}
+
+/// Return to the last good target
+///
+/// Works without git and without the remote repository, because the cluster keeps the manifests of that target. The
+/// branch `main` does not move. The cluster then refuses the commit that it returned from, and other commits with
+/// equivalent manifests. To continue, fix or revert that commit with a new one, or push it again with `git push -o
+/// allow-held`. A rollback passes the checks of a push. `--dry-run` shows what would happen.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen rollback --dry-run
+  hafen rollback --reason 'web answers 500'")]
+pub struct RollbackArgs {
+    /// Your reason, shown in the status
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    reason: String,
+    /// Show what would happen, but do nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Return even if a push with this effect would need an option, such as `allow-removals`
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+pub async fn confirm(args: &ConfirmArgs, context: &Context) -> Result<Exit, CliError> {
+    let wish = Wish { reason: String::new(), until: None, dry_run: false };
+    operate(context, Operation::Confirm { revision: args.revision.clone() }, &wish, false, None).await
+}
+
+pub async fn rollback(args: &RollbackArgs, context: &Context) -> Result<Exit, CliError> {
+    let wish = Wish { reason: args.reason.clone(), until: None, dry_run: args.dry_run };
+    operate(context, Operation::Rollback, &wish, args.force, Some(&args.waiting)).await
+}

@@ -1,0 +1,57 @@
+//! `hafen stop` and `hafen start`: stop a service for a while without a commit, and let it run again.
+
+use super::request::{Waiting, Wish, operate};
+use crate::Context;
+use crate::error::{CliError, Exit};
+use hafen_api::types::Operation;
+
+/// Stop a resource, group or clone
+///
+/// Waits until it is stopped. What needs it stops first, and is named. The service stays stopped until `hafen start` or
+/// until the time of `--until`, also after a push. This is no fault: `hafen status` stays healthy and says who stopped
+/// it. If the service would not stop, the command is refused (exit code 107).
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen stop db --reason 'new schema'
+  hafen stop db --until 18:00
+  hafen stop db --until 2h --dry-run")]
+pub struct StopArgs {
+    /// The resource, group or clone
+    resource: String,
+    /// Ask for the stop even if the service cannot stop now
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    wish: Wish,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+/// Start a resource, group or clone that was stopped with `hafen stop`
+///
+/// Waits until it runs, and what needs it too. Exits 113 if no node may run it. A service with `targetRole: Stopped`
+/// starts only with a commit that changes this.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen start db
+  hafen start db --no-wait")]
+pub struct StartArgs {
+    /// The resource, group or clone
+    resource: String,
+    /// Show what would happen, but do nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+pub async fn stop(args: &StopArgs, context: &Context) -> Result<Exit, CliError> {
+    let operation = Operation::Stop { resource: args.resource.clone() };
+    operate(context, operation, &args.wish, args.force, Some(&args.waiting)).await
+}
+
+pub async fn start(args: &StartArgs, context: &Context) -> Result<Exit, CliError> {
+    let wish = Wish { reason: String::new(), until: None, dry_run: args.dry_run };
+    let operation = Operation::Start { resource: args.resource.clone() };
+    operate(context, operation, &wish, false, Some(&args.waiting)).await
+}

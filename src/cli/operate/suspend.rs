@@ -1,0 +1,40 @@
+//! `hafen suspend` and `hafen resume`: refuse new targets for a while, and accept them again.
+
+use super::request::{Wish, operate};
+use crate::Context;
+use crate::error::{CliError, Exit, Kind};
+use hafen_api::types::Operation;
+
+/// Accept no new target for a while
+///
+/// Pushes are refused with your reason, and the cluster does not follow the source repository. Everything else
+/// continues: the cluster recovers from failures and fences nodes, operators can move resources, and the cluster
+/// returns from a commit on trial if it fails.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen suspend --until 18:30 --reason 'storage is being migrated'
+  hafen suspend --until 2h --reason audit
+  hafen resume")]
+pub struct SuspendArgs {
+    #[command(flatten)]
+    wish: Wish,
+}
+
+/// Accept new targets again
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen resume")]
+pub struct ResumeArgs {}
+
+pub async fn suspend(args: &SuspendArgs, context: &Context) -> Result<Exit, CliError> {
+    if args.wish.reason.is_empty() {
+        return Err(CliError::new(Kind::Usage, "a suspension needs a reason")
+            .hint("hafen suspend --until 2h --reason 'storage is being migrated'"));
+    }
+    operate(context, Operation::Suspend, &args.wish, false, None).await
+}
+
+pub async fn resume(_: &ResumeArgs, context: &Context) -> Result<Exit, CliError> {
+    let wish = Wish { reason: String::new(), until: None, dry_run: false };
+    operate(context, Operation::Resume, &wish, false, None).await
+}

@@ -1,0 +1,5 @@
+//! Formats the output that several commands share.
+
+pub(crate) mod changes;
+pub(crate) mod diagnostics;
+pub(crate) mod term;

@@ -1,0 +1,144 @@
+//! Lets a node go on alone after the cluster has lost its quorum. `hafen recover` works offline and records the
+//! operator's statement about which nodes are off. At the next start the daemon commits this statement to the log.
+//!
+//! Order: first the log and its snapshot are checked, and left unchanged if the daemon could not start with them. Then
+//! the statement is written to disk. Then the log is changed in one transaction. When this node leads, the statement is
+//! committed as evidence. After a power cut in between, either nothing was done, and a statement for a generation that
+//! does not exist is ignored; or everything is there, and the daemon continues.
+//!
+//! Invariants: nothing is committed while a node that was stated to be off is still heard. Until the commit, no node is
+//! admitted to the log again, and this node starts and promotes nothing.
+
+use super::setup::{NodeFacts, log_identity};
+use crate::DaemonError;
+use crate::shared::Daemon;
+use hafen_log::{self as log, RaftNode};
+use hafen_model::{BootId, NodeId};
+use hafen_net::{Heartbeats, Identity};
+use hafen_state::port::Log;
+use hafen_state::{Command, Membership, NodeState};
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The file with the statement in the data directory. It stays there until the statement is committed.
+const STATEMENT: &str = "recover.json";
+/// Pause between two checks whether this node leads, and between two proposals.
+const PAUSE: Duration = Duration::from_millis(200);
+/// How long to listen for the nodes that were stated to be off. A living machine sends many heartbeats in this time.
+const LISTEN: Duration = Duration::from_secs(2);
+/// The key of the condition that this node was left behind, or that a statement is not true.
+pub(crate) const CONDITION: &str = "recover";
+
+/// The operator's statement.
+#[derive(Debug, Clone)]
+pub struct RecoverOptions {
+    pub data_dir: PathBuf,
+    /// The nodes that are off.
+    pub off: Vec<String>,
+    pub by: String,
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct Statement {
+    pub generation: u64,
+    off: Vec<NodeId>,
+    by: String,
+    reason: String,
+}
+
+pub(crate) fn recover(options: &RecoverOptions) -> Result<u64, DaemonError> {
+    let dir = &options.data_dir;
+    let identity = Identity::load(dir)?;
+    let facts = NodeFacts::load(dir)?;
+    let off: Vec<NodeId> = options.off.iter().map(|name| NodeId::new(name.as_str())).collect();
+    if off.contains(&facts.name) {
+        return Err(DaemonError::Other(format!("{} is this node: it goes on, and is not off", facts.name)));
+    }
+    let old = log_identity(&identity, log::generation_of(dir)?.unwrap_or(facts.generation));
+    let generation = old.generation.saturating_add(1);
+    let statement = Statement { generation, off, by: options.by.clone(), reason: options.reason.clone() };
+    let node = RaftNode { name: facts.name, addresses: facts.addresses, port: facts.port };
+    let alone = log::Alone::prepare(dir, &old, node)?;
+    let text = serde_json::to_vec_pretty(&statement).expect("plain data always serialises");
+    super::setup::write_durably(&dir.join(STATEMENT), &text)?;
+    Ok(alone.go_on()?.generation)
+}
+
+/// The statement that is still to be committed for this generation of the log.
+pub(crate) fn pending_statement(dir: &Path, generation: u64) -> Option<Statement> {
+    let path = dir.join(STATEMENT);
+    let text = std::fs::read(&path).ok()?;
+    match serde_json::from_slice::<Statement>(&text) {
+        Ok(statement) if statement.generation == generation => return Some(statement),
+        Ok(statement) => tracing::warn!(
+            generation = statement.generation,
+            "a statement for a recovery that was not carried out is ignored"
+        ),
+        Err(error) => tracing::error!(path = %path.display(), %error, "the statement cannot be read"),
+    }
+    None
+}
+
+/// Proposes the statement until it is committed. `boot` is the present boot of this node.
+pub(crate) async fn commit_statement(
+    daemon: &Arc<Daemon>,
+    dir: &Path,
+    statement: Statement,
+    boot: &BootId,
+    heartbeats: &Heartbeats,
+) {
+    let (log, path) = (daemon.log(), dir.join(STATEMENT));
+    tokio::time::sleep(LISTEN).await;
+    while log.state().generation < statement.generation {
+        tokio::time::sleep(PAUSE).await;
+        if !log.leadership().is_self {
+            continue;
+        }
+        let state = log.state();
+        // The claims of an earlier boot of this node must end first: others may have taken its services over.
+        let is_earlier = |own: &NodeState| own.incarnation.boot != *boot && own.membership != Membership::Fenced;
+        let me = &log.identity().node;
+        if state.nodes.get(me).is_some_and(is_earlier) && state.claims_on(me).next().is_some() {
+            continue;
+        }
+        let contacts = heartbeats.contacts();
+        let lives = |name: &&NodeId| {
+            let Some(node) = state.nodes.get(*name) else { return false };
+            let contact = contacts.peers.get(*name).and_then(|contact| contact.boot(&node.incarnation.boot));
+            contact.is_some_and(|boot| contacts.as_of.saturating_sub(boot.last_heard) < LISTEN)
+        };
+        if let Some(name) = statement.off.iter().find(lives) {
+            let text = format!(
+                "{name} was stated to be off, and is heard: switch it off; until then this node takes over no services"
+            );
+            daemon.set_condition(CONDITION, Some(text));
+            continue;
+        }
+        daemon.set_condition(CONDITION, None);
+        let Statement { generation, off, by, reason } = statement.clone();
+        let node = log.identity().node.clone();
+        let command = Command::Recover { node, generation, off, by, reason };
+        if let Err(error) = log.propose(vec![command]).await {
+            tracing::info!(%error, "the recovery could not be committed yet");
+        }
+    }
+    if let Err(error) = std::fs::remove_file(&path) {
+        tracing::warn!(%error, "the statement of the recovery stays behind");
+    }
+}
+
+/// Shows in `status` that peers say that this node was left behind. Only messages about this node's own generation
+/// count. The log handles a newer generation, and a peer that reports an older one was itself left behind.
+pub(crate) async fn tell_when_left_behind(daemon: Arc<Daemon>, mut left: watch::Receiver<Option<(u64, String)>>) {
+    while left.changed().await.is_ok() {
+        let said = left.borrow_and_update().clone();
+        if let Some((_, words)) = said.filter(|(generation, _)| *generation == daemon.log().identity().generation) {
+            daemon.set_condition(CONDITION, Some(words));
+        }
+    }
+}

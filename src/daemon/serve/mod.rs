@@ -1,0 +1,12 @@
+//! Answers the requests of people, git's hooks, agents and other nodes.
+
+pub(crate) mod backend;
+pub(crate) mod cache;
+pub(crate) mod changes;
+pub(crate) mod consoles;
+pub(crate) mod guests;
+pub(crate) mod history_file;
+pub(crate) mod outputs;
+pub(crate) mod routes;
+pub(crate) mod shims;
+pub(crate) mod why;

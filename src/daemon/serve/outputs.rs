@@ -1,0 +1,206 @@
+//! Keeps what agents printed on this node, for `hafen output`.
+//!
+//! It may tell more than the log should, so it stays out of the log. Another node gets it only when an operator asks.
+
+use crate::shared::Daemon;
+use hafen_api::types::OutputView;
+use hafen_api::{ApiError, ErrorCode, operate};
+use hafen_model::duration;
+use hafen_model::{ActionKind, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, Outcome, ResourceId};
+use hafen_state::State;
+use hafen_state::port::Log;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+pub(crate) const ROUTE: &str = "/node/output/{instance}";
+/// A page waits for the answer, and the node that failed may be dead.
+const ASK_TIME: std::time::Duration = std::time::Duration::from_millis(500);
+/// For how many instances the last output is kept.
+const MAX_OUTPUTS: usize = 2_000;
+
+/// The output of each instance's agent on this node that matters most, without secrets: of the last failure, until the
+/// instance runs again, else of the last action.
+#[derive(Clone, Default)]
+pub(crate) struct Outputs(Arc<Mutex<BTreeMap<InstanceId, LastRun>>>);
+
+#[derive(Clone)]
+pub(crate) struct LastRun {
+    pub request: AgentRequest,
+    pub outcome: Outcome,
+    pub at_ms: u64,
+}
+
+impl LastRun {
+    fn failed(&self) -> bool {
+        match self.request.kind {
+            // A probe may find anything.
+            ActionKind::Probe => false,
+            kind => !self.outcome.succeeded(kind),
+        }
+    }
+
+    fn warning(&self) -> Option<String> {
+        let looked = matches!(self.request.kind, ActionKind::Monitor | ActionKind::Probe);
+        let unit = matches!(self.request.definition.resource.agent, AgentRef::Systemd { .. });
+        let text = self.outcome.output.trim();
+        let warns = looked && unit && self.outcome.status == ExecStatus::Exited(0) && !text.is_empty();
+        warns.then(|| format!("{}: {}", self.request.instance, text.replace("this node", self.request.node.as_str())))
+    }
+
+    /// Whether this failure is still of interest after the next action. A stop and a probe follow each failure.
+    fn outlasts(&self, next: &Self) -> bool {
+        self.failed() && !next.failed() && matches!(next.request.kind, ActionKind::Stop | ActionKind::Probe)
+    }
+}
+
+impl Outputs {
+    /// What to show for a name: the output of this instance. If there is none, that of the member or copy behind the
+    /// name that failed last, or else ran last, and the names of the others.
+    pub fn of(&self, name: &InstanceId, members: &[&ResourceId]) -> Option<(LastRun, Vec<InstanceId>)> {
+        let runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(run) = runs.get(name) {
+            return Some((run.clone(), Vec::new()));
+        }
+        let is_meant = |run: &&LastRun| name.number.is_none() && members.contains(&&run.request.instance.resource);
+        let meant = || runs.values().filter(is_meant);
+        let shown = meant().max_by_key(|run| (run.failed(), run.at_ms))?;
+        let names = meant().map(|run| &run.request.instance).filter(|other| **other != shown.request.instance);
+        Some((shown.clone(), names.cloned().collect()))
+    }
+
+    /// Warnings about running units. A look at a unit that runs says nothing else.
+    pub fn warnings(&self) -> Vec<String> {
+        let runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        runs.values().filter_map(LastRun::warning).collect()
+    }
+
+    pub fn keep(&self, request: AgentRequest, outcome: &Outcome) {
+        let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if runs.len() < MAX_OUTPUTS || runs.contains_key(&request.instance) {
+            let run = LastRun { request, outcome: outcome.clone(), at_ms: hafen_net::clock::wall_ms() };
+            match runs.get(&run.request.instance).is_some_and(|last| last.outlasts(&run)) {
+                true => {}
+                false => _ = runs.insert(run.request.instance.clone(), run),
+            }
+        }
+    }
+}
+
+pub(crate) fn here(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
+    let state = daemon.log().state();
+    let members = match state.spec() {
+        Some(spec) => spec.primitives_of(&instance.resource),
+        None => vec![&instance.resource],
+    };
+    let Some((run, others)) = daemon.parts.outputs.of(&instance, &members) else {
+        return Err(nothing(&state, &instance, &members, &daemon.facts().name));
+    };
+    let status = match run.outcome.status {
+        ExecStatus::Exited(code) => format!("exit status {code}"),
+        ExecStatus::TimedOut => format!("timed out after {}", duration::format(run.request.timeout)),
+        ExecStatus::NotInstalled => "not installed".into(),
+        ExecStatus::Failed => "killed".into(),
+        ExecStatus::NotRun => "not run".into(),
+        ExecStatus::Lingering => "processes of an earlier operation live on".into(),
+    };
+    Ok(OutputView {
+        api_version: Default::default(),
+        kind: Default::default(),
+        instance: run.request.instance.to_string(),
+        others: others.iter().map(ToString::to_string).collect(),
+        node: daemon.facts().name.to_string(),
+        action: run.request.kind.to_string(),
+        at_ms: run.at_ms,
+        status,
+        output: run.outcome.output,
+    })
+}
+
+pub(crate) async fn of_other(daemon: &Daemon, instance: &InstanceId, node: &NodeId) -> Result<OutputView, ApiError> {
+    let path = ROUTE.replace("{instance}", &hafen_api::client::escape(&instance.to_string()));
+    let answer = daemon.peers().get(node, &path, ASK_TIME).await;
+    let answer =
+        answer.map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("{node} could not be asked: {error}")))?;
+    let found: Result<OutputView, String> = serde_json::from_slice(&answer).map_err(ApiError::internal)?;
+    found.map_err(|why| ApiError::new(ErrorCode::NoSuchObject, why))
+}
+
+/// The error if there is no output on the node `me`. It names the node that has some.
+pub(crate) fn nothing(state: &State, name: &InstanceId, members: &[&ResourceId], me: &NodeId) -> ApiError {
+    if let Err(unknown) = operate::known_resource(state, name.resource.as_str()) {
+        return unknown;
+    }
+    let is_meant = |instance: &InstanceId| match name.number {
+        Some(_) => instance == name,
+        None => members.contains(&&instance.resource),
+    };
+    let there = state.history.iter().filter(|(key, _)| &key.node != me && is_meant(&key.instance));
+    let last = there.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms));
+    let why = format!("no agent of `{name}` ran on {me} since its daemon started");
+    ApiError::new(ErrorCode::NoSuchObject, why).hint(match last {
+        Some((key, _)) => format!("`hafen output {}` on {} may have it", key.instance, key.node),
+        None => "`hafen status` shows on which node it runs".to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hafen_model::{Definition, Epoch, Resource};
+    use hafen_state::testing::World;
+    use std::time::Duration;
+
+    fn ran(outputs: &Outputs, instance: &str, kind: ActionKind, code: i32) {
+        let resource = Resource::new("ocf:pacemaker:Dummy".parse().unwrap());
+        let request = AgentRequest {
+            kind,
+            instance: instance.parse().unwrap(),
+            definition: Arc::new(Definition { resource, clone: None }),
+            epoch: Some(Epoch(1)),
+            node: "n1".into(),
+            timeout: Duration::from_secs(20),
+            interval: Duration::ZERO,
+            depth: None,
+            peer: None,
+            notice: None,
+            legacy_reload: false,
+            files: None,
+        };
+        let outcome = Outcome {
+            status: ExecStatus::Exited(code),
+            output: format!("{instance} says {code}"),
+            duration: Duration::ZERO,
+        };
+        outputs.keep(request, &outcome);
+    }
+
+    #[test]
+    fn a_group_shows_the_member_that_failed_last_and_names_the_others() {
+        let outputs = Outputs::default();
+        let members: Vec<ResourceId> = vec!["ip".into(), "db".into()];
+        let members: Vec<&ResourceId> = members.iter().collect();
+        let shown = |name: &str| {
+            let (run, others) = outputs.of(&name.parse().unwrap(), &members)?;
+            let others: Vec<String> = others.iter().map(ToString::to_string).collect();
+            Some((run.outcome.output, others.join(" ")))
+        };
+        assert_eq!(shown("g"), None);
+        ran(&outputs, "db", ActionKind::Start, 1);
+        ran(&outputs, "ip", ActionKind::Monitor, 0);
+        ran(&outputs, "mail", ActionKind::Start, 1);
+        assert_eq!(shown("g"), Some(("db says 1".into(), "ip".into())));
+        assert_eq!(shown("ip"), Some(("ip says 0".into(), String::new())), "a member is asked for by its own name");
+        assert_eq!(shown("g:1"), None);
+    }
+
+    #[test]
+    fn without_an_output_the_node_that_may_have_one_is_named() {
+        let mut w = World::new(&["n1", "n2"]);
+        w.resources(&["ip", "db"]).group("g", &["ip", "db"]).runs(&["ip@n2"]).record("db@n2", 1);
+        let (ip, db) = ("ip".into(), "db".into());
+        let told = |name: &str| nothing(&w.state, &name.parse().unwrap(), &[&ip, &db], &"n1".into());
+        // The state of this world has no target, so only what runs is known.
+        assert_eq!(told("ip").hints, ["`hafen output db` on n2 may have it"]);
+        assert_eq!(told("ipp").hints, ["did you mean `ip`?"]);
+    }
+}

@@ -1,0 +1,214 @@
+//! The routes for other nodes: Raft and git objects. Only members may use them.
+
+use super::{consoles, guests, outputs};
+use crate::deploy::try_files;
+use crate::run::transport::REPLACED;
+use crate::shared::Daemon;
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
+use axum::handler::Handler;
+use axum::http::StatusCode;
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use hafen_log::{HandleError, RpcKind};
+use hafen_model::{NodeId, Revision};
+use hafen_net::{PeerCert, belongs_to};
+use hafen_source::{Arrived, PART_BYTES, SourceError};
+use hafen_state::port::Log;
+use serde::Deserialize;
+use std::sync::Arc;
+
+/// The largest text about the state of `source.url`.
+const CONDITION_LIMIT: usize = 64 * 1024;
+
+pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
+    Router::new()
+        .route("/node/raft/{kind}", post(raft))
+        .route(
+            "/node/git/pack",
+            get(give_pack).post(take_pack.layer(DefaultBodyLimit::max(hafen_source::MAX_PACK_BYTES as usize))),
+        )
+        .route(
+            try_files::ROUTE,
+            post(try_sets.layer(DefaultBodyLimit::max(hafen_model::git::files::MAX_TOTAL_BYTES as usize))),
+        )
+        .route(guests::ROUTE, post(answer_about_guest))
+        .route(consoles::OPEN_ROUTE, post(open_console))
+        .route(consoles::KEYS_ROUTE, post(take_keys))
+        .route(outputs::ROUTE, get(give_output))
+        .route("/node/source/hint", post(take_hint))
+        .route("/node/source/condition", post(take_condition.layer(DefaultBodyLimit::max(CONDITION_LIMIT))))
+        // Check the certificate before any body is read, so that strangers cannot fill the memory.
+        .layer(middleware::from_fn_with_state(daemon.clone(), only_members))
+        .with_state(daemon)
+}
+
+async fn only_members(State(daemon): State<Arc<Daemon>>, request: Request, next: Next) -> Response {
+    let refusal = match request.extensions().get::<PeerCert>() {
+        Some(certificate) if is_member(&daemon, certificate) => return next.run(request).await,
+        // The certificate belongs to this cluster, but its node is not a member any more.
+        Some(PeerCert(Some(_))) if daemon.log().identity().generation > 0 => {
+            return left_behind(daemon.log().identity().generation);
+        }
+        Some(PeerCert(Some(_))) => {
+            "only members of the cluster may ask this, and this certificate is of none (any more)"
+        }
+        Some(PeerCert(None)) | None => "only members of the cluster may ask this, and no certificate was shown",
+    };
+    (StatusCode::FORBIDDEN, refusal).into_response()
+}
+
+/// Whether the certificate belongs to a member. While this node knows no members yet, it accepts every certificate of
+/// the cluster. Otherwise it could never learn the members.
+fn is_member(daemon: &Daemon, certificate: &PeerCert) -> bool {
+    let Some(names) = &certificate.0 else { return false };
+    let state = daemon.log().state();
+    state.admitted.is_empty() || state.admitted.keys().any(|node| belongs_to(names, node))
+}
+
+#[derive(Deserialize)]
+struct Sender {
+    /// The number of the machine that sends. Machines that joined with an earlier release send none.
+    #[serde(default)]
+    machine: u64,
+}
+
+async fn raft(
+    State(daemon): State<Arc<Daemon>>,
+    Path(kind): Path<String>,
+    Query(sender): Query<Sender>,
+    request: Request,
+) -> Response {
+    let generation = daemon.log().identity().generation;
+    let names = request.extensions().get::<PeerCert>().and_then(|certificate| certificate.0.clone());
+    if let Some(node) = names.and_then(|names| replaced(&daemon.log().state(), &names, sender.machine)) {
+        return (StatusCode::GONE, format!("{REPLACED}{node}")).into_response();
+    }
+    let Some(kind) = RpcKind::ALL.into_iter().find(|known| known.as_str() == kind) else {
+        return (StatusCode::NOT_FOUND, "no such request").into_response();
+    };
+    // Limit the body by the kind of request: a vote is much smaller than a snapshot.
+    let body = match axum::body::to_bytes(request.into_body(), kind.max_bytes()).await {
+        Ok(body) => body,
+        Err(error) => return (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()).into_response(),
+    };
+    match daemon.log().handle(kind, body).await {
+        Ok(answer) => answer.into_response(),
+        // A member of this cluster uses another generation. The older generation is the one that was left behind.
+        Err(HandleError::Foreign) if generation > 0 => left_behind(generation),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
+    }
+}
+
+/// The node whose certificate a machine shows although another machine has joined under that name since. A member that
+/// has not applied this yet knows a lower number, and answers as usual.
+fn replaced(state: &hafen_state::State, names: &[String], machine: u64) -> Option<NodeId> {
+    let (name, _) =
+        state.nodes.iter().find(|(name, node)| node.incarnation.boot.machine() > machine && belongs_to(names, name))?;
+    Some(name.clone())
+}
+
+/// The answer to a node of an earlier generation. It has a certificate of this cluster, but no other node follows its
+/// log any more.
+fn left_behind(generation: u64) -> Response {
+    let text = format!(
+        "the cluster goes on in generation {generation}, without this node: it was stated to be off, or was not there. \
+         Stop its daemon, move its data directory away, and `hafen join` it with a new token"
+    );
+    (StatusCode::GONE, text).into_response()
+}
+
+#[derive(Deserialize)]
+struct PackQuery {
+    revision: Revision,
+    /// Comma-separated revisions that the other node already has.
+    #[serde(default)]
+    have: String,
+    /// The pack of which the other node has `from` bytes.
+    #[serde(default)]
+    pack: String,
+    /// Absent in release 0.1, which takes only whole packs.
+    from: Option<u64>,
+}
+
+async fn give_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<PackQuery>) -> Response {
+    let repo = daemon.repo().clone();
+    let have: Vec<Revision> = query.have.split(',').filter(|text| !text.is_empty()).map(Revision::from).collect();
+    let pack = move || match query.from {
+        Some(bytes) => repo.pack_part(&query.revision, &have, &Arrived { pack: query.pack, bytes }, PART_BYTES),
+        None => repo.pack(&query.revision, &have),
+    };
+    let packed = tokio::task::spawn_blocking(pack).await;
+    match packed {
+        Ok(Ok(bytes)) => bytes.into_response(),
+        Ok(Err(error)) => failed(&error),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+async fn take_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<PackQuery>, body: Bytes) -> Response {
+    let repo = daemon.repo().clone();
+    let installed = tokio::task::spawn_blocking(move || repo.install_pack(&body, &query.revision)).await;
+    match installed {
+        Ok(Ok(())) => StatusCode::NO_CONTENT.into_response(),
+        Ok(Err(error)) => failed(&error),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+/// Handles a hint from another node that `source.url` has changed. Only the leader fetches, so that hints do not go in
+/// circles.
+async fn take_hint(State(daemon): State<Arc<Daemon>>) -> Response {
+    if daemon.log().leadership().is_self {
+        daemon.hint_to_fetch();
+    }
+    StatusCode::NO_CONTENT.into_response()
+}
+
+/// Handles the leader's message about a problem with `source.url`, or about its end.
+async fn take_condition(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+    let Ok(condition) = serde_json::from_slice::<Option<String>>(&body) else {
+        return (StatusCode::BAD_REQUEST, "not a condition").into_response();
+    };
+    daemon.set_condition(crate::deploy::follow::CONDITION, condition);
+    StatusCode::NO_CONTENT.into_response()
+}
+
+async fn try_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+    match serde_json::from_slice(&body) {
+        Ok(request) => axum::Json(try_files::here(&daemon, request).await).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
+    }
+}
+
+async fn answer_about_guest(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+    match serde_json::from_slice::<guests::Request>(&body) {
+        Ok(asked) => axum::Json(daemon.runner().answer_about(&asked.guest, asked.question).await).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
+    }
+}
+
+async fn open_console(State(daemon): State<Arc<Daemon>>, Path((guest, screen)): Path<(String, bool)>) -> Response {
+    let opened = consoles::open_here(&daemon, &guest.into(), screen).await;
+    opened.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
+}
+
+async fn take_keys(State(daemon): State<Arc<Daemon>>, Path(id): Path<String>, keys: Bytes) -> Response {
+    consoles::send_keys(&daemon, &id, keys).await.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
+}
+
+async fn give_output(State(daemon): State<Arc<Daemon>>, Path(instance): Path<String>) -> Response {
+    let Ok(instance) = instance.parse() else { return StatusCode::BAD_REQUEST.into_response() };
+    axum::Json(outputs::here(&daemon, instance).map_err(|error| error.message)).into_response()
+}
+
+fn failed(error: &SourceError) -> Response {
+    let code = match error {
+        SourceError::NotFound { .. } => StatusCode::NOT_FOUND,
+        SourceError::DiskFull { .. } => StatusCode::INSUFFICIENT_STORAGE,
+        _ => StatusCode::UNPROCESSABLE_ENTITY,
+    };
+    (code, error.to_string()).into_response()
+}

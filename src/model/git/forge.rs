@@ -1,0 +1,139 @@
+//! Forges (GitHub, GitLab, Gitea) and the commit statuses that hafen sends to them.
+
+use crate::{Revision, SecretFile};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The API that a forge has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum Provider {
+    GitHub,
+    GitLab,
+    /// Gitea, or Forgejo, which has the same API.
+    Gitea,
+}
+
+impl Provider {
+    pub const ALL: [Self; 3] = [Self::GitHub, Self::GitLab, Self::Gitea];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::GitHub => "GitHub",
+            Self::GitLab => "GitLab",
+            Self::Gitea => "Gitea",
+        }
+    }
+    /// The address of the public service. Gitea has none.
+    pub fn usual_url(self) -> Option<&'static str> {
+        match self {
+            Self::GitHub => Some("https://github.com"),
+            Self::GitLab => Some("https://gitlab.com"),
+            Self::Gitea => None,
+        }
+    }
+    /// Whether `project` is a valid project name for this forge: `OWNER/REPOSITORY`. GitLab also allows deeper paths
+    /// and numbers.
+    pub fn is_project(self, project: &str) -> bool {
+        // Other characters could change the path of the request's URL.
+        let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        let part = |part: &str| !matches!(part, "" | "." | "..") && part.chars().all(allowed);
+        let parts: Vec<&str> = project.split('/').collect();
+        let number = parts.len() == 1 && project.bytes().all(|b| b.is_ascii_digit());
+        parts.iter().all(|text| part(text))
+            && match self {
+                Self::GitHub | Self::Gitea => parts.len() == 2,
+                Self::GitLab => parts.len() >= 2 || number,
+            }
+    }
+}
+
+impl fmt::Display for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// A project on a forge, and how hafen reports the status of commits there (`source.report` of the Cluster).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportTo {
+    pub provider: Provider,
+    /// The address as in a browser, without the path of the API.
+    pub url: String,
+    pub project: String,
+    /// The node that sends a status reads this file each time.
+    pub token: SecretFile,
+    /// The name of the status. A new status replaces an older one with the same name.
+    pub context: String,
+    pub target_url: Option<String>,
+    /// A PEM file with CAs to trust in addition to those of the machine.
+    pub ca: Option<String>,
+}
+
+/// The state of a commit, as reported to a forge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum CommitState {
+    /// The cluster is still changing to this commit.
+    Pending,
+    /// The cluster was healthy with this commit.
+    Success,
+    /// The commit was refused, or the cluster did not become healthy in time.
+    Failure,
+    /// Another commit came before the cluster was healthy with this one.
+    Superseded,
+}
+
+impl fmt::Display for CommitState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Pending => "pending",
+            Self::Success => "success",
+            Self::Failure => "failure",
+            Self::Superseded => "superseded",
+        })
+    }
+}
+
+/// A status of one commit that is waiting to be sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommitStatus {
+    pub revision: Revision,
+    pub state: CommitState,
+    /// One line for people. It never contains a secret.
+    pub text: String,
+}
+
+/// The result of sending a status.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Delivery {
+    /// The forge accepted the status.
+    Acknowledged,
+    /// The forge does not know the commit, so the status is not sent again. The text gives the reason in one line.
+    GivenUp(String),
+    /// Sending failed and is tried again later. The text gives the reason in one line.
+    Failing(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn projects_stay_within_their_part_of_an_address() {
+        for (provider, project, fits) in [
+            (Provider::GitHub, "ops/cluster", true),
+            (Provider::GitHub, "cluster", false),
+            (Provider::GitHub, "a/b/c", false),
+            (Provider::GitHub, "../cluster", false),
+            (Provider::GitHub, "ops/clu?ster", false),
+            (Provider::GitHub, "12", false),
+            (Provider::GitLab, "a/b/c", true),
+            (Provider::GitLab, "4711", true),
+            (Provider::GitLab, "ops", false),
+            (Provider::GitLab, "a//b", false),
+            (Provider::Gitea, "ops/.cluster", true),
+            (Provider::Gitea, "ops/..", false),
+        ] {
+            assert_eq!(provider.is_project(project), fits, "{provider} {project}");
+        }
+    }
+}

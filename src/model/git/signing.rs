@@ -1,0 +1,221 @@
+//! Rules of the Cluster document that say whose signature a change needs, depending on the changed paths.
+//!
+//! Pure: this module finds the rules for a path. `source` checks the signatures themselves, with the programs of SSH
+//! and GnuPG.
+
+use crate::Origin;
+use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
+use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+/// The longest allowed pattern. Paths in git have at most 4 KiB.
+pub const MAX_PATTERN_BYTES: usize = 1024;
+/// The most signers of one rule, keys and files together.
+pub const MAX_SIGNERS: usize = 1000;
+/// The most rules of one cluster.
+pub const MAX_RULES: usize = 100;
+
+/// Every commit that changes one of these paths must be signed by one of these signers. If the changed paths match
+/// several rules, the commit must satisfy each of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignatureRule {
+    /// Patterns, relative to the root of the repository. `*` and `?` match within a name, `**` matches across folders.
+    /// A folder such as `prod/` stands for everything below it.
+    pub paths: Vec<String>,
+    pub require: SignatureKind,
+    pub signers: Signers,
+    /// Where the rule is written.
+    pub origin: Origin,
+}
+
+/// Which form of signature a rule accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum SignatureKind {
+    /// Both forms.
+    #[default]
+    Any,
+    /// An SSH signature: `git -c gpg.format=ssh commit -S`.
+    Ssh,
+    /// An OpenPGP signature: `git commit -S`.
+    Gpg,
+}
+
+/// The accepted signers. All of this is public.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signers {
+    /// Lines of an `allowed_signers` file (ssh-keygen(1), ALLOWED SIGNERS).
+    pub ssh: Vec<String>,
+    /// Armored OpenPGP public keys.
+    pub gpg: Vec<String>,
+    /// Files of the repository with such lines or keys. Paths are relative to its root. The files are read at the same
+    /// commit as the rule.
+    pub files: Vec<String>,
+}
+
+impl SignatureRule {
+    /// The paths that the rule applies to.
+    pub fn covered(&self) -> Covered {
+        Covered::new(&self.paths)
+    }
+}
+
+/// The paths that some patterns match. Make it once for many paths.
+#[derive(Debug, Clone)]
+pub struct Covered(Option<GlobSet>);
+
+impl Covered {
+    pub fn new<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Self {
+        let mut all = GlobSetBuilder::new();
+        for pattern in patterns {
+            let pattern = pattern.strip_prefix('/').unwrap_or(pattern);
+            let all_below = pattern.strip_suffix('/').map(|folder| format!("{folder}/**"));
+            let mut glob = GlobBuilder::new(all_below.as_deref().unwrap_or(pattern));
+            match glob.literal_separator(true).backslash_escape(false).build() {
+                Ok(glob) => _ = all.add(glob),
+                Err(_) => return Self(None),
+            }
+        }
+        Self(all.build().ok())
+    }
+
+    /// Whether a pattern matches this path. The path is relative to the root of the repository, in the bytes that git
+    /// stores. A pattern that cannot be read matches every path, so that the rule protects more and not less.
+    /// `pattern_fault` refuses such patterns.
+    pub fn has(&self, path: &[u8]) -> bool {
+        self.0.as_ref().is_none_or(|patterns| patterns.is_match(OsStr::from_bytes(path)))
+    }
+}
+
+/// The fault in a pattern, and a suggestion. None: the pattern is valid.
+pub fn pattern_fault(pattern: &str) -> Option<(String, &'static str)> {
+    let parts: Vec<&str> = pattern.strip_suffix('/').unwrap_or(pattern).split('/').collect();
+    if pattern.is_empty() || pattern.len() > MAX_PATTERN_BYTES {
+        return Some((format!("a pattern has 1 to {MAX_PATTERN_BYTES} characters"), "`**` is every file"));
+    }
+    if pattern.starts_with('/') || parts.iter().any(|part| matches!(*part, "" | "." | "..")) {
+        return Some((format!("`{pattern}` is no path in a repository"), "write it from the root, like `prod/**`"));
+    }
+    if parts.iter().any(|part| part.contains("**") && *part != "**") {
+        return Some((
+            format!("`**` in `{pattern}` stands beside other characters"),
+            "`**` is a whole part: `prod/**/*.yaml`",
+        ));
+    }
+    if pattern.contains(['[', ']', '{', '}', '!', '\\']) {
+        return Some((format!("`{pattern}` uses more than `*`, `**` and `?`"), "write a pattern for each"));
+    }
+    None
+}
+
+/// The fault in a line of an `allowed_signers` file. None: the line looks valid.
+pub fn ssh_signer_fault(line: &str) -> Option<String> {
+    if line.lines().count() > 1 {
+        return Some("it is more than one line".into());
+    }
+    let words = signer_words(line);
+    let key = words.iter().position(|word| is_key_type(word));
+    match (key, words.get(key.unwrap_or(0) + 1)) {
+        (None, _) => Some("it has no type of key, such as `ssh-ed25519`".into()),
+        (Some(0), _) => Some("nothing says whose key it is".into()),
+        (Some(place), _) if place > 2 => Some("there is more before the key than a name and options".into()),
+        (Some(place), Some(blob)) if is_key(&words[place], blob) => words[1..place].iter().find_map(|options| {
+            let namespaces = options.split("namespaces=\"").nth(1)?.split('"').next()?;
+            let git = namespaces.split(',').any(|name| matches!(name, "git" | "*"));
+            (!git).then(|| format!("it is not for git, but for {namespaces}"))
+        }),
+        (Some(_), Some(_) | None) => Some("the key is not whole".into()),
+    }
+}
+
+/// Splits a line at spaces, but not inside quotes.
+fn signer_words(line: &str) -> Vec<String> {
+    let (mut words, mut quoted) = (vec![String::new()], false);
+    for c in line.trim().chars() {
+        quoted ^= c == '"';
+        match (c.is_whitespace() && !quoted, words.last_mut()) {
+            (true, Some(last)) if !last.is_empty() => words.push(String::new()),
+            (false, Some(last)) => last.push(c),
+            (true, _) | (false, None) => {}
+        }
+    }
+    words
+}
+
+fn is_key_type(word: &str) -> bool {
+    word.strip_prefix("sk-").unwrap_or(word).starts_with("ssh-")
+        || word.trim_start_matches("sk-").starts_with("ecdsa-sha2-")
+}
+
+/// Whether the data is a key of this type: it must begin with the length and the name of the type (RFC 4253, 6.6).
+fn is_key(kind: &str, blob: &str) -> bool {
+    use base64::Engine;
+    let Ok(bytes) = base64::engine::general_purpose::STANDARD.decode(blob) else { return false };
+    let length = bytes.first_chunk::<4>().map_or(0, |length| u32::from_be_bytes(*length) as usize);
+    bytes.get(4..4usize.saturating_add(length)).is_some_and(|name| name == kind.as_bytes()) && bytes.len() > length + 4
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_match_from_the_root_within_names_and_across_folders() {
+        for (pattern, path, expected) in [
+            ("**", "a/b/c.yaml", true),
+            ("*", "a.yaml", true),
+            ("*", "a/b.yaml", false),
+            ("prod/**", "prod/a/b.yaml", true),
+            ("prod/**", "prod", false),
+            ("prod/**", "product/a.yaml", false),
+            ("prod/", "prod/a/b.yaml", true),
+            ("prod/", "prod", false),
+            ("prod", "prod/a.yaml", false),
+            ("**/db.yaml", "db.yaml", true),
+            ("**/db.yaml", "a/b/db.yaml", true),
+            ("**/db.yaml", "a/mydb.yaml", false),
+            ("a/**/z.yaml", "a/z.yaml", true),
+            ("a/**/z.yaml", "a/b/c/z.yaml", true),
+            ("a/**/z.yaml", "ab/z.yaml", false),
+            ("db-?.yaml", "db-1.yaml", true),
+            ("db-?.yaml", "db-/.yaml", false),
+            ("*.yaml", "a.yaml.bak", false),
+            ("*a*a*b", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaac", false),
+        ] {
+            assert_eq!(Covered::new(&[pattern.to_owned()]).has(path.as_bytes()), expected, "{pattern} {path}");
+        }
+        assert!(Covered::new(&["prod/*.yaml".to_owned()]).has(b"prod/\xff.yaml"));
+    }
+
+    #[test]
+    fn mistakes_in_patterns_and_signers_are_told() {
+        for good in ["**", "prod/**", "prod/", "**/a*.yaml", "a?c"] {
+            assert_eq!(pattern_fault(good), None, "{good}");
+        }
+        for bad in ["", "/prod", "../x", "a//b", "prod**", "a/**b/c", "a[bc]", "!a", "{a,b}"] {
+            assert!(pattern_fault(bad).is_some(), "{bad}");
+        }
+        let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHJ7Ya5kZ0lZcWpYc0d6R2tVdkV4bWJvM2pPd1J6a3hC";
+        let with = |before: &str| format!("{before}{key}");
+        for good in [
+            with("ada@x "),
+            with("ada@x,bob@x namespaces=\"git, file\" "),
+            with("* valid-before=\"20300101\" ") + " ada",
+        ] {
+            assert_eq!(ssh_signer_fault(&good.replace("git, file", "git,file")), None, "{good}");
+        }
+        for (bad, why) in [
+            (with(""), "whose key"),
+            (with("ada@x namespaces=\"file\" "), "not for git"),
+            (with("ada@x of the team "), "more before the key"),
+            ("ada@x ssh-ed25519".to_owned(), "not whole"),
+            ("ada@x ssh-ed25519 AAAA".to_owned(), "not whole"),
+            (with("ada@x ").replace("ssh-ed25519 ", "ssh-rsa "), "not whole"),
+            ("ada@x".to_owned(), "no type of key"),
+            (with("ada@x ") + "\n" + &with("bob@x "), "more than one line"),
+        ] {
+            let found = ssh_signer_fault(&bad).unwrap_or_default();
+            assert!(found.contains(why), "{bad}: {found}");
+        }
+    }
+}

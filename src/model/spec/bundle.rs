@@ -1,0 +1,237 @@
+//! Bundles: replicated containers. Each replica has its own address, its own connection and one copy of a resource
+//! inside.
+//!
+//! The planner does not know bundles: a bundle expands to a Clone of a Group, with one copy for each replica. Both
+//! builders of a [`Spec`] (`manifest::load` and the importer) call this module for that. The spec also keeps the bundle
+//! itself, because it gives the parts their names. Pacemaker Explained, "Bundles".
+//!
+//! [`Spec`]: crate::Spec
+
+use crate::{AgentRef, Clone as CloneSpec, Group, Promotable, Resource, ResourceId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+
+/// The largest number of replicas in one bundle. Each replica adds up to four instances to every plan, so a larger
+/// number is surely a mistake. Manifests with more replicas are refused.
+pub const MOST_REPLICAS: u32 = 1_000;
+
+/// A bundle, as its document describes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bundle {
+    pub runtime: Runtime,
+    pub image: String,
+    /// At least 1.
+    pub replicas: u32,
+    /// The most replicas on one node; at least 1.
+    pub per_host: u32,
+    /// The most promoted copies of the resource inside. None: that resource is not promotable.
+    pub promoted: Option<u32>,
+    /// Extra options for the command that runs the container. Usually empty.
+    pub run_options: String,
+    /// The command to run in the container instead of the image's own command.
+    pub command: Option<String>,
+    pub network: BundleNetwork,
+    pub storage: Vec<Mount>,
+    /// The resource inside each container. None: the container runs only the command of its image.
+    pub resource: Option<ResourceId>,
+    /// Resources that depend on the bundle wait only for the replica on their own node.
+    pub interleave: bool,
+    /// Whose node attributes hold the promotion scores of the resource inside.
+    pub scores: ScoresOf,
+    /// See [`Resource::rank`].
+    pub rank: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum Runtime {
+    Docker,
+    Podman,
+    Rkt,
+}
+
+impl fmt::Display for Runtime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Docker => "docker",
+            Self::Podman => "podman",
+            Self::Rkt => "rkt",
+        })
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct BundleNetwork {
+    /// The address of the first replica; the other replicas get the addresses after it. None: the containers have no
+    /// address of their own.
+    pub address: Option<IpAddr>,
+    /// Prefix length of the addresses.
+    pub prefix: Option<u8>,
+    /// The network interface that gets the addresses. None: the interface that is already in their network.
+    pub interface: Option<String>,
+    /// The port of the connection into each container.
+    pub port: Option<u16>,
+    /// The network mode of the container runtime, such as `host`.
+    pub mode: Option<String>,
+    /// Ports of each address that lead into the container, as `80` or `8080:80`.
+    pub publish: Vec<String>,
+}
+
+/// A folder or file of the host that is mounted in each container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mount {
+    pub from: String,
+    pub to: String,
+    /// Each replica mounts its own folder below `from`. The folder is named after the replica.
+    pub per_replica: bool,
+    /// Mount options for the container runtime. Usually empty.
+    pub options: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum ScoresOf {
+    /// The resource inside sets the scores for its own copy.
+    #[default]
+    Inside,
+    /// The scores are attributes of the node on which the container runs.
+    Host,
+}
+
+/// The parts of a replica, in the order in which they start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BundlePart {
+    Address,
+    Container,
+    Connection,
+    /// The resource inside the container.
+    Inner,
+}
+
+/// The group, clone and resources that the planner uses for a bundle.
+#[derive(Debug, Clone)]
+pub struct Expanded {
+    /// All parts except the resource inside, which has its own document.
+    pub parts: Vec<(ResourceId, Resource)>,
+    pub group: (ResourceId, Group),
+    pub clone: CloneSpec,
+}
+
+impl Bundle {
+    /// Whether the cluster can connect into the containers. Only then can a resource run inside.
+    pub fn is_reachable(&self) -> bool {
+        self.network.address.is_some() || self.network.port.is_some()
+    }
+
+    /// The resources of which each replica has a copy, in the order in which they start.
+    pub fn parts(&self, name: &ResourceId) -> Vec<(BundlePart, ResourceId)> {
+        let part = |part, suffix: &str| (part, ResourceId::new(format!("{name}-{suffix}")));
+        let mut parts = Vec::new();
+        if self.network.address.is_some() {
+            parts.push(part(BundlePart::Address, "ip"));
+        }
+        parts.push(part(BundlePart::Container, &self.runtime.to_string()));
+        if let Some(inner) = self.resource.as_ref().filter(|_| self.is_reachable()) {
+            parts.push(part(BundlePart::Connection, "remote"));
+            parts.push((BundlePart::Inner, inner.clone()));
+        }
+        parts
+    }
+
+    /// The names of everything that has no document of its own: the generated resources, the group and the clone. The
+    /// clone has the bundle's name.
+    pub fn made(&self, name: &ResourceId) -> Vec<ResourceId> {
+        let parts = self.parts(name).into_iter().filter(|(part, _)| *part != BundlePart::Inner).map(|(_, id)| id);
+        parts.chain([self.group(name), name.clone()]).collect()
+    }
+
+    fn group(&self, name: &ResourceId) -> ResourceId {
+        ResourceId::new(format!("{name}-replica"))
+    }
+
+    /// The name that Pacemaker gives to this part of one replica. Messages for people use it too.
+    pub fn call(&self, name: &ResourceId, part: BundlePart, number: u32) -> String {
+        match part {
+            BundlePart::Address => match self.network.address {
+                Some(first) => format!("{name}-ip-{}", plus(first, number)),
+                None => format!("{name}-ip-{number}"),
+            },
+            BundlePart::Container => format!("{name}-{}-{number}", self.runtime),
+            BundlePart::Connection => format!("{name}-{number}"),
+            BundlePart::Inner => {
+                format!("{}:{number}", self.resource.as_ref().map_or(name.as_str(), ResourceId::as_str))
+            }
+        }
+    }
+
+    /// Makes the group and the clone for the planner. `settings` holds the settings that all generated parts share.
+    pub fn expand(&self, name: &ResourceId, settings: &Resource) -> Expanded {
+        let group = self.group(name);
+        let parts = self.parts(name);
+        let container = parts.iter().find(|(part, _)| *part == BundlePart::Container).map(|(_, id)| id.clone());
+        let resource = |part| {
+            let (provider, kind) = match part {
+                BundlePart::Address => ("heartbeat", "IPaddr2".to_owned()),
+                BundlePart::Container => ("heartbeat", self.runtime.to_string()),
+                BundlePart::Connection | BundlePart::Inner => ("pacemaker", "remote".to_owned()),
+            };
+            Resource {
+                agent: AgentRef::Ocf { provider: provider.into(), name: kind },
+                params: self.params(part),
+                secrets: BTreeMap::new(),
+                utilization: BTreeMap::new(),
+                rank: self.rank,
+                inside: if part == BundlePart::Connection { container.clone() } else { None },
+                migratable: false,
+                ..settings.clone()
+            }
+        };
+        let own = parts.iter().filter(|(part, _)| *part != BundlePart::Inner);
+        let clone = CloneSpec {
+            max: Some(self.replicas),
+            per_node: self.per_host,
+            promotable: self.promoted.map(|max| Promotable { max, per_node: 1 }),
+            interleave: self.interleave,
+            globally_unique: true,
+            rank: self.rank,
+            ..CloneSpec::of(group.clone())
+        };
+        Expanded {
+            parts: own.map(|(part, id)| (id.clone(), resource(*part))).collect(),
+            group: (group, Group { members: parts.into_iter().map(|(_, id)| id).collect(), rank: self.rank }),
+            clone,
+        }
+    }
+
+    /// The parameters of a generated part's agent. Addresses are those of the first replica.
+    fn params(&self, part: BundlePart) -> BTreeMap<String, String> {
+        let mut params = BTreeMap::new();
+        let mut say = |name: &str, value: Option<String>| {
+            if let Some(value) = value.filter(|value| !value.is_empty()) {
+                params.insert(name.to_owned(), value);
+            }
+        };
+        match part {
+            BundlePart::Address => {
+                say("ip", self.network.address.map(|ip| ip.to_string()));
+                say("cidr_netmask", self.network.prefix.map(|prefix| prefix.to_string()));
+                say("nic", self.network.interface.clone());
+            }
+            BundlePart::Container => {
+                say("image", Some(self.image.clone()));
+                say("run_opts", Some(self.run_options.clone()));
+                say("run_cmd", self.command.clone());
+            }
+            BundlePart::Connection => say("port", self.network.port.map(|port| port.to_string())),
+            BundlePart::Inner => {}
+        }
+        params
+    }
+}
+
+fn plus(address: IpAddr, number: u32) -> IpAddr {
+    match address {
+        IpAddr::V4(v4) => IpAddr::V4(u32::from(v4).wrapping_add(number).into()),
+        IpAddr::V6(v6) => IpAddr::V6(u128::from(v6).wrapping_add(number.into()).into()),
+    }
+}

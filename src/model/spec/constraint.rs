@@ -1,0 +1,206 @@
+//! Constraints: the order of resources, which resources run together, and on which nodes they run.
+
+use crate::{Influence, NodeId, ResourceId, Role, Rule, Score};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// `then` happens after `first`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    pub first: OrderEnd,
+    pub then: OrderEnd,
+    pub strength: OrderStrength,
+    /// The opposite actions happen in the opposite order.
+    pub symmetric: bool,
+    /// Alternatives to `first`: one of them, or `first` itself, is enough. Usually empty.
+    pub or: Vec<OrderEnd>,
+    /// If `first` is a clone, one of its copies is enough; `then` does not wait for the others.
+    pub any_copy: bool,
+}
+
+impl Order {
+    /// An order whose document sets only the two ends.
+    pub fn new(first: OrderEnd, then: OrderEnd) -> Self {
+        Self { first, then, strength: OrderStrength::Required, symmetric: true, or: Vec::new(), any_copy: false }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderEnd {
+    /// A resource, group or clone.
+    pub resource: ResourceId,
+    pub action: OrderAction,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum OrderAction {
+    Start,
+    Stop,
+    Promote,
+    Demote,
+}
+
+impl OrderAction {
+    /// The action that reverses this one.
+    pub fn opposite(self) -> Self {
+        match self {
+            Self::Start => Self::Stop,
+            Self::Stop => Self::Start,
+            Self::Promote => Self::Demote,
+            Self::Demote => Self::Promote,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum OrderStrength {
+    /// `then` runs only while `first` runs, and stops when `first` stops.
+    Required,
+    /// The order is kept if both actions happen. Neither action needs the other.
+    Advisory,
+    /// The two actions never happen at the same time. Either may be first.
+    Serialize,
+}
+
+/// `resource` runs where `with` runs, or keeps away from it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Colocation {
+    pub resource: ColocationEnd,
+    pub with: ColocationEnd,
+    pub strength: Strength,
+    /// For `Preferred` and `Avoid`: 1 to 1,000,000. 1,000,000 counts as infinite.
+    pub weight: u32,
+    /// None: both are compared by node. Otherwise two nodes count as the same place if they have the same value of this
+    /// label or attribute, or if both have none.
+    pub node_label: Option<String>,
+    pub influence: Influence,
+}
+
+impl Colocation {
+    /// A colocation whose document sets only the two resources.
+    pub fn new(resource: impl Into<ResourceId>, with: impl Into<ResourceId>) -> Self {
+        Self {
+            resource: ColocationEnd { resource: resource.into(), role: None },
+            with: ColocationEnd { resource: with.into(), role: None },
+            strength: Strength::Required,
+            weight: 1,
+            node_label: None,
+            influence: Influence::default(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColocationEnd {
+    pub resource: ResourceId,
+    /// None: any role.
+    pub role: Option<Role>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Location {
+    pub resource: ResourceId,
+    pub nodes: NodeSelector,
+    pub strength: Strength,
+    /// For `Preferred` and `Avoid`: 1 to 1,000,000, which counts as infinite. `Preferred` with 1,000,000 still allows
+    /// the other nodes as a fallback; `Required` does not.
+    pub weight: u32,
+    /// None: any role.
+    pub role: Option<Role>,
+    /// Takes the weight from this label or attribute of each node, as a score. A node without it may not run the
+    /// resource.
+    pub weight_from: Option<String>,
+    pub discovery: Discovery,
+}
+
+impl Location {
+    /// A location whose document sets only the resource and the nodes.
+    pub fn new(resource: impl Into<ResourceId>, nodes: NodeSelector) -> Self {
+        Self {
+            resource: resource.into(),
+            nodes,
+            strength: Strength::Required,
+            weight: 1,
+            role: None,
+            weight_from: None,
+            discovery: Discovery::default(),
+        }
+    }
+
+    /// The score that this constraint adds to a node that it selects. `label` looks up the node's labels and
+    /// attributes.
+    pub fn score<'l>(&self, label: impl Fn(&str) -> Option<&'l str>) -> Score {
+        match &self.weight_from {
+            Some(name) => label(name).and_then(Score::parse).unwrap_or(Score::NEVER),
+            // A limit is no preference.
+            None if self.strength == Strength::Required => Score::ZERO,
+            None => self.strength.score(self.weight),
+        }
+    }
+}
+
+/// Whether nodes are probed for a resource before it is started (Pacemaker's `resource-discovery`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum Discovery {
+    #[default]
+    Always,
+    /// Do not probe the selected nodes: the resource never runs there. A running cluster probes them all the same.
+    Never,
+    /// Probe only the selected nodes. The resource runs on no other node.
+    Exclusive,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeSelector {
+    Names(Vec<NodeId>),
+    /// The node must have all these labels with these values.
+    Labels(BTreeMap<String, String>),
+    Rule(Rule),
+}
+
+impl NodeSelector {
+    /// Whether this selects a node. `labels`: the labels in the Node document; `label`: looks up labels and also the
+    /// attributes that agents set; `now`: seconds since 1970.
+    pub fn matches<'l>(
+        &self,
+        name: &NodeId,
+        labels: &BTreeMap<String, String>,
+        label: &dyn Fn(&str) -> Option<&'l str>,
+        now: i64,
+    ) -> bool {
+        match self {
+            Self::Names(names) => names.contains(name),
+            Self::Labels(wanted) => wanted.iter().all(|(key, value)| labels.get(key) == Some(value)),
+            Self::Rule(rule) => rule.holds(label, now),
+        }
+    }
+}
+
+/// How strongly a constraint is meant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum Strength {
+    /// Only there. Between the places that this allows, it prefers none.
+    Required,
+    /// Rather there.
+    Preferred,
+    /// Rather not there, but there if nothing else is left.
+    Avoid,
+    /// Never there.
+    Forbidden,
+}
+
+/// The largest weight of `Avoid`. One more would be minus infinity, which excludes a node.
+const MOST_AVOIDED: u32 = 999_999;
+
+impl Strength {
+    /// The score that this word stands for.
+    pub fn score(self, weight: u32) -> Score {
+        match self {
+            Self::Required => Score::INFINITY,
+            Self::Preferred => Score::new(i64::from(weight)),
+            // A wish never excludes a node.
+            Self::Avoid => -Score::new(i64::from(weight.min(MOST_AVOIDED))),
+            Self::Forbidden => Score::NEVER,
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! The files that hafen renders and puts on nodes, as a commit describes them.
+//!
+//! All files of one owner are a *set*. These types are stored as JSON in a section (`state::sections`), so a new field
+//! needs only a default.
+
+use crate::{Digest, NodeId, ResourceId, Role, SecretRefs};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// A program and its arguments. No shell reads them.
+pub type CommandLine = Vec<String>;
+
+/// The owner of a set: `Files/hosts` or `Resource/ldap`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub enum SetId {
+    /// These sort first, because a node writes them first.
+    Files(String),
+    Resource(ResourceId),
+}
+
+impl SetId {
+    pub fn resource(&self) -> Option<&ResourceId> {
+        match self {
+            Self::Files(_) => None,
+            Self::Resource(resource) => Some(resource),
+        }
+    }
+
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Files(name) => name,
+            Self::Resource(resource) => resource.as_str(),
+        }
+    }
+}
+
+impl fmt::Display for SetId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", if self.resource().is_some() { "Resource" } else { "Files" }, self.name())
+    }
+}
+
+impl From<&ResourceId> for SetId {
+    fn from(resource: &ResourceId) -> Self {
+        Self::Resource(resource.clone())
+    }
+}
+
+impl From<SetId> for String {
+    fn from(id: SetId) -> Self {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for SetId {
+    type Error = String;
+    fn try_from(text: String) -> Result<Self, String> {
+        match text.split_once('/') {
+            Some(("Files", name)) => Ok(Self::Files(name.into())),
+            Some(("Resource", name)) => Ok(Self::Resource(name.into())),
+            _ => Err(format!("`{text}` owns no files")),
+        }
+    }
+}
+
+/// All sets of a commit, and all that their templates can see of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FileSets {
+    pub sets: BTreeMap<SetId, FileSet>,
+    /// By path in the repository. A `text` of a manifest has the manifest's path, `#` and a digest.
+    pub templates: BTreeMap<String, String>,
+    pub nodes: BTreeMap<NodeId, NodeFacts>,
+    pub services: BTreeMap<ResourceId, ServiceFacts>,
+}
+
+impl FileSets {
+    /// The sets that a resource reads: those of Files documents that name it, and its own.
+    pub fn read_by<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = &'a SetId> {
+        let of_documents = self.sets.iter().take_while(|(id, _)| id.resource().is_none());
+        let named = of_documents.filter(move |(_, set)| set.service.as_ref() == Some(resource));
+        named.chain(self.sets.get_key_value(&resource.into())).map(|(id, _)| id)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.sets.is_empty()
+    }
+
+    pub fn of(&self, resource: &ResourceId) -> Option<&FileSet> {
+        if self.is_empty() { None } else { self.sets.get(&resource.into()) }
+    }
+
+    /// Whether the cluster asks the replicas of a resource whether they are in sync.
+    pub fn has_promote_if(&self, resource: &ResourceId) -> bool {
+        self.of(resource).is_some_and(|set| set.promote_if.is_some())
+    }
+
+    /// Whether hafen gives the promotion scores of a resource, and not its agent. A move of it then moves the role.
+    pub fn decides_roles(&self, resource: &ResourceId) -> bool {
+        self.of(resource).is_some_and(|set| set.promotable && (set.unit.is_some() || set.promote_if.is_some()))
+    }
+
+    /// What the planner needs: no templates, parameters, secrets or arguments of commands.
+    pub fn outline(&self) -> Self {
+        let program = |command: &CommandLine| command.iter().take(1).cloned().collect();
+        let bare = |set: &FileSet| FileSet {
+            parts: Vec::new(),
+            on_change: match &set.on_change {
+                OnChange::Command(command) => OnChange::Command(program(command)),
+                other => other.clone(),
+            },
+            promote_if: set.promote_if.as_ref().map(program),
+            rejoin: set.rejoin.as_ref().map(program),
+            ..set.clone()
+        };
+        Self { sets: self.sets.iter().map(|(id, set)| (id.clone(), bare(set))).collect(), ..Self::default() }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FileSet {
+    /// One for each document that adds files.
+    pub parts: Vec<FilePart>,
+    /// What `service()` without a name means.
+    pub service: Option<ResourceId>,
+    /// The systemd unit that reads the files.
+    pub unit: Option<String>,
+    pub promotable: bool,
+    pub on_change: OnChange,
+    pub promote_if: Option<CommandLine>,
+    pub rejoin: Option<CommandLine>,
+    /// The nodes that get the set. Each has the digest of a sample rendering for each role, from which a plan tells what
+    /// a commit changes.
+    pub homes: BTreeMap<NodeId, Vec<Digest>>,
+    /// Changes with everything in the commit that the set depends on.
+    pub stamp: Digest,
+}
+
+impl FileSet {
+    /// The roles for which the set is rendered. A service starts in the first.
+    pub fn roles(&self) -> &'static [Role] {
+        if self.promotable { &[Role::Unpromoted, Role::Promoted] } else { &[Role::Started] }
+    }
+
+    pub fn sample(&self, node: &NodeId, role: Role) -> Option<Digest> {
+        self.homes.get(node)?.get(usize::from(role == Role::Promoted)).copied()
+    }
+
+    pub fn files(&self) -> impl Iterator<Item = (&String, &FileSource)> {
+        self.parts.iter().flat_map(|part| &part.files)
+    }
+}
+
+/// The files of one document. Their templates see its parameters and secrets.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FilePart {
+    pub params: BTreeMap<String, String>,
+    pub secrets: SecretRefs,
+    /// By absolute path.
+    pub files: BTreeMap<String, FileSource>,
+    pub check: Option<CommandLine>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FileSource {
+    /// A key of [`FileSets::templates`].
+    pub template: String,
+    pub delimiters: Delimiters,
+    /// None: root.
+    pub owner: Option<String>,
+    pub group: Option<String>,
+    /// None: 0644, or 0600 if the template reads a secret.
+    pub mode: Option<u32>,
+    pub adopt: bool,
+    /// The file lies on a file system that another resource mounts.
+    pub below_mount: bool,
+}
+
+/// How a template marks its expressions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum Delimiters {
+    /// `{{ }}`, `{% %}` and `{# #}`.
+    #[default]
+    Braces,
+    /// `[[ ]]`, `[% %]` and `[# #]`, for files that use braces themselves.
+    Brackets,
+    /// The text is taken as it is.
+    None,
+}
+
+/// What makes a running service read its files again.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OnChange {
+    #[default]
+    Restart,
+    Reload,
+    /// Nothing: it reads them at its next start.
+    Ignore,
+    Command(CommandLine),
+}
+
+impl OnChange {
+    /// Whether the service takes its files over without a stop.
+    pub fn is_in_place(&self) -> bool {
+        matches!(self, Self::Reload | Self::Command(_))
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeFacts {
+    pub addresses: Vec<String>,
+    pub labels: BTreeMap<String, String>,
+}
+
+/// A resource, group or clone, as templates see it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceFacts {
+    /// The resource whose place counts. Of a group it is the last member.
+    pub resource: ResourceId,
+    pub address: Option<String>,
+    pub params: BTreeMap<String, String>,
+    pub homes: Vec<NodeId>,
+    /// A clone without roles: no copy is "the one".
+    pub many: bool,
+}
+
+/// Where a resource is placed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placed {
+    /// Where its copies are assigned, by name.
+    pub nodes: Vec<NodeId>,
+    /// Where the only copy runs, or the promoted one. None until it has arrived.
+    pub node: Option<NodeId>,
+}
+
+pub type Places = BTreeMap<ResourceId, Placed>;
+
+/// How a set stands on a node. Commands of the log contain it: new variants go to the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fitness {
+    /// The files are in place, and a running service has taken them over.
+    Ready,
+    /// Nothing is wrong, but the files cannot be changed before the service starts or stops here.
+    Deferred,
+    /// New files have passed their check. The running service has yet to take them over.
+    Outdated,
+    /// A template names the node of this resource, which has not arrived anywhere yet.
+    Waiting(ResourceId),
+    /// The files cannot be rendered, checked or written.
+    Unfit(String),
+    /// The service did not take the new files, and has the former ones again.
+    Refused(String),
+    /// Somebody changed this file by hand.
+    Edited(String),
+    /// The files are gone, and what they replaced is back.
+    Removed,
+    /// The service has just taken new files over, and has yet to show that it stays up.
+    OnTrial,
+}
+
+/// What an action does about the files of its resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WithFiles {
+    /// The role after the action.
+    pub role: Role,
+    /// Runs in place of the agent's action.
+    pub reaction: Option<OnChange>,
+    /// The last run of the service on this node ended in a failure, a moment ago.
+    pub died: bool,
+    /// Runs before a start.
+    pub rejoin: Option<CommandLine>,
+}

@@ -1,0 +1,272 @@
+//! Guests: what a VirtualMachine document says beyond the Resource that it expands to.
+//!
+//! These types are stored as JSON in a section (`state::sections`), so a new field needs only a default.
+
+use crate::{AgentRef, Digest, DiskId, NodeId, ResourceId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The agent of every guest. It is a part of the daemon.
+pub const GUEST_AGENT: &str = "ocf:hafen:VirtualMachine";
+/// The folder of the rendered files of guests.
+pub const GUEST_FILES: &str = "/run/hafen-vm";
+/// Downloaded images and generated CD-ROMs. libvirt's security profiles let guests read from here.
+pub const GUEST_MEDIA: &str = "/var/lib/libvirt/images/hafen";
+
+impl AgentRef {
+    pub fn is_guest(&self) -> bool {
+        matches!(self, Self::Ocf { provider, name } if provider == "hafen" && name == "VirtualMachine")
+    }
+}
+
+/// All guests of a commit.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Guests {
+    pub all: BTreeMap<ResourceId, Arc<Guest>>,
+    /// The names of the images.
+    pub images: Vec<String>,
+    pub network: GuestNetwork,
+}
+
+/// How hosts reach each other for replication and live moves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GuestNetwork {
+    /// The position among the addresses of a node.
+    pub link: usize,
+    pub connect: Connect,
+    /// DRBD's port for the first pair. Each further pair takes the next free one.
+    pub first_port: u16,
+}
+
+impl Default for GuestNetwork {
+    fn default() -> Self {
+        Self { link: 0, connect: Connect::Ssh, first_port: 7900 }
+    }
+}
+
+/// How one libvirt daemon connects to another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum Connect {
+    /// As root, with the host's SSH key.
+    Ssh,
+    /// With libvirt's certificates. The guest's memory is encrypted too.
+    Tls,
+    /// Without encryption.
+    Tcp,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Guest {
+    pub uuid: String,
+    pub memory: Size,
+    pub cpus: u32,
+    pub disks: BTreeMap<DiskId, Disk>,
+    pub bridges: Vec<String>,
+    pub cdroms: Vec<Image>,
+    pub cloud_init: bool,
+    /// The folder with the state of its TPM.
+    pub tpm: Option<String>,
+    /// The domain comes from a template of the admin, so it may have disks that `disks` does not list.
+    pub own_domain: bool,
+    pub shutdown_timeout: Duration,
+    /// The digest of the domain's text. A running guest keeps the domain that it was started with.
+    pub domain: Digest,
+}
+
+impl Guest {
+    /// Whether one of its disks lies at this path, under whatever name.
+    pub fn has_disk_at(&self, path: &str) -> bool {
+        self.disks.iter().any(|(id, disk)| disk.place.source(id) == path)
+    }
+
+    /// What a guest that was started as `running` gets at its next start. None: it has everything.
+    pub fn awaits(&self, running: &Self) -> Option<String> {
+        let mut changes = Vec::new();
+        if self.memory != running.memory {
+            changes.push(format!("{} of memory", self.memory));
+        }
+        if self.cpus != running.cpus {
+            changes.push(format!("{} CPU{}", self.cpus, if self.cpus == 1 { "" } else { "s" }));
+        }
+        if !self.disks.keys().eq(running.disks.keys()) {
+            changes.push("other disks".into());
+        }
+        if changes.is_empty() && self.domain != running.domain {
+            changes.push("a changed domain".into());
+        }
+        (!changes.is_empty()).then(|| changes.join(", "))
+    }
+
+    pub fn pairs(&self) -> impl Iterator<Item = &DiskId> {
+        self.disks.iter().filter(|(_, disk)| disk.place.is_pair()).map(|(id, _)| id)
+    }
+
+    /// Whether both write to one disk.
+    pub fn shares_a_disk(&self, other: &Self) -> bool {
+        let is_used = |(id, disk): (&DiskId, &Disk)| match disk.place {
+            Place::Device(_) => other.disks.values().any(|its| its.place == disk.place),
+            Place::Folder(_) | Place::Volume { .. } | Place::Rbd(_) => other.disks.contains_key(id),
+        };
+        self.disks.iter().any(is_used)
+    }
+}
+
+/// The rendered domain of a guest.
+pub fn domain_path(guest: &str) -> String {
+    format!("{GUEST_FILES}/{guest}.xml")
+}
+
+/// The rendered `cloudInit` of a guest.
+pub fn user_data_path(guest: &str) -> String {
+    format!("{GUEST_FILES}/{guest}.user-data")
+}
+
+/// The CD-ROM from which cloud-init reads.
+pub fn seed_path(guest: &str) -> String {
+    format!("{GUEST_MEDIA}/{guest}.seed.iso")
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    pub place: Place,
+    /// The least size. None: that of the image.
+    pub size: Option<Size>,
+    pub image: Option<Image>,
+}
+
+/// Where a disk lies.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Place {
+    /// A raw file in this folder.
+    Folder(String),
+    /// A logical volume on one node, or on two that DRBD keeps equal: a *pair*.
+    Volume { group: String, nodes: Vec<NodeId> },
+    /// An image in this pool of Ceph.
+    Rbd(String),
+    /// A file or block device that hafen never makes, grows or destroys.
+    Device(String),
+}
+
+impl Place {
+    /// The nodes with a copy. Empty: all nodes reach the disk.
+    pub fn nodes(&self) -> &[NodeId] {
+        match self {
+            Self::Volume { nodes, .. } => nodes,
+            Self::Folder(_) | Self::Rbd(_) | Self::Device(_) => &[],
+        }
+    }
+
+    pub fn is_reached_by(&self, node: &NodeId) -> bool {
+        self.nodes().is_empty() || self.nodes().contains(node)
+    }
+
+    pub fn is_pair(&self) -> bool {
+        self.nodes().len() == 2
+    }
+
+    /// The other node of a pair.
+    pub fn peer_of(&self, node: &NodeId) -> Option<&NodeId> {
+        self.nodes().iter().find(|other| *other != node).filter(|_| self.nodes().contains(node))
+    }
+
+    /// What a guest opens: a path, or `POOL/IMAGE` of Ceph.
+    pub fn source(&self, disk: &DiskId) -> String {
+        match self {
+            Self::Folder(folder) => format!("{folder}/{disk}.raw"),
+            // A link to DRBD's device, whose number the manifests do not know.
+            Self::Volume { .. } if self.is_pair() => format!("/dev/hafen/{disk}"),
+            Self::Volume { group, .. } => format!("/dev/{group}/hafen-{disk}"),
+            Self::Rbd(pool) => format!("{pool}/hafen-{disk}"),
+            Self::Device(path) => path.clone(),
+        }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Folder(folder) => write!(f, "in {folder}"),
+            Self::Volume { group, nodes } => {
+                write!(f, "in {group} on {}", nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(" and "))
+            }
+            Self::Rbd(pool) => write!(f, "in the pool {pool}"),
+            Self::Device(path) => write!(f, "at {path}"),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Image {
+    /// A URL, or an absolute path on the hosts.
+    pub from: String,
+    pub sha256: String,
+}
+
+impl Image {
+    /// The checked copy on a host.
+    pub fn path(&self) -> String {
+        format!("{GUEST_MEDIA}/{}", self.sha256)
+    }
+}
+
+/// A size in MiB.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Size(pub u64);
+
+impl Size {
+    const UNITS: [(&str, u64); 3] = [("TiB", 1 << 20), ("GiB", 1 << 10), ("MiB", 1)];
+    /// 1 PiB, the most that DRBD takes.
+    const MOST: u64 = 1 << 30;
+
+    /// The smallest size that holds so many bytes.
+    pub fn holding(bytes: u64) -> Self {
+        Self(bytes.div_ceil(1 << 20))
+    }
+
+    pub fn bytes(self) -> u64 {
+        self.0 << 20
+    }
+}
+
+impl fmt::Display for Size {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let whole = |(_, factor): &(&str, u64)| self.0 >= *factor && self.0.is_multiple_of(*factor);
+        let (unit, factor) = Self::UNITS.into_iter().find(whole).unwrap_or(("MiB", 1));
+        f.pad(&format!("{}{unit}", self.0 / factor))
+    }
+}
+
+impl FromStr for Size {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let read = |(unit, factor): (&str, u64)| {
+            let digits = text.strip_suffix(unit).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+            digits.parse::<u64>().ok()?.checked_mul(factor)
+        };
+        Self::UNITS.into_iter().find_map(read).filter(|mib| (1..=Self::MOST).contains(mib)).map(Self).ok_or_else(|| {
+            format!("`{text}` is not a size: write a whole number with MiB, GiB or TiB, from `1MiB` to `1024TiB`")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_is_printed_as_it_can_be_written() {
+        for text in ["1MiB", "1536MiB", "2GiB", "1024TiB"] {
+            assert_eq!(text.parse::<Size>().unwrap().to_string(), text);
+        }
+        for text in ["", "2", "2G", "2GB", "2 GiB", "1.5GiB", "+2GiB", "0MiB", "1025TiB", "99999999999999999999TiB"] {
+            assert!(text.parse::<Size>().is_err(), "{text}");
+        }
+    }
+}

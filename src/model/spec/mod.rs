@@ -1,0 +1,294 @@
+//! The complete desired state: the resolved manifests of one commit.
+
+pub mod bundle;
+pub mod constraint;
+pub(crate) mod depth;
+pub(crate) mod file_sets;
+pub mod guest;
+pub mod node;
+pub(crate) mod power_control;
+pub mod resource;
+pub mod rule;
+pub mod score;
+pub mod sets;
+pub(crate) mod ticket;
+pub mod window;
+
+use super::{
+    AgentRef, AgentTraits, Bundle, Clone as CloneSpec, Cluster, Colocation, Depths, DeviceId, FencingDevice, FileSets,
+    Group, Influence, Location, Node, NodeId, Order, Reload, Resource, ResourceId, Ticket,
+};
+use guest::Guests;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+/// The complete desired state. Every default is filled in, and every reference resolves.
+///
+/// Built by `manifest::load` (or by a test). All maps are ordered, so that equal manifests give equal bytes.
+///
+/// The types in it are stored without names of fields, in the log of every released version: add no field to them. New fields
+/// go into a section of `state::sections`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Spec {
+    pub cluster: Cluster,
+    pub nodes: BTreeMap<NodeId, Node>,
+    pub devices: BTreeMap<DeviceId, FencingDevice>,
+    pub resources: BTreeMap<ResourceId, Resource>,
+    pub groups: BTreeMap<ResourceId, Group>,
+    pub clones: BTreeMap<ResourceId, CloneSpec>,
+    /// The bundles. `groups` and `clones` also contain what each bundle expands to ([`Bundle::expand`]).
+    pub bundles: BTreeMap<ResourceId, Bundle>,
+    pub orders: BTreeMap<String, Order>,
+    pub colocations: BTreeMap<String, Colocation>,
+    pub locations: BTreeMap<String, Location>,
+    pub tickets: BTreeMap<String, Ticket>,
+    /// The place of each document, for refusals, plans and `why`.
+    #[serde(with = "in_a_list")]
+    pub origins: BTreeMap<ObjectRef, Origin>,
+    /// Properties from the agents' metadata at the time of the push. An agent without an entry had no known metadata.
+    /// Stored and sent after the other fields (`state::target`, `state::snapshot`).
+    #[serde(skip)]
+    pub agents: BTreeMap<AgentRef, AgentTraits>,
+    /// How deeply monitors look. A resource without an entry sets nothing. Nodes read this from the target and not from
+    /// the definition of a claim, so that a change needs no restart. Stored in a section (`state::sections`).
+    #[serde(skip)]
+    pub depths: BTreeMap<ResourceId, Depths>,
+    /// Stored in a section. No claim pins them: each node remembers what its services have taken over.
+    #[serde(skip)]
+    pub files: Arc<FileSets>,
+    /// Stored in a section. The state remembers what each guest was started with.
+    #[serde(skip)]
+    pub guests: Guests,
+}
+
+/// Serialises a map as a list of pairs, because JSON allows only strings as keys. In postcard both forms have the same
+/// bytes.
+mod in_a_list {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+    use std::collections::BTreeMap;
+
+    pub fn serialize<K: Serialize, V: Serialize, S: Serializer>(
+        map: &BTreeMap<K, V>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(map)
+    }
+
+    pub fn deserialize<'de, K, V, D>(deserializer: D) -> Result<BTreeMap<K, V>, D::Error>
+    where
+        K: Deserialize<'de> + Ord,
+        V: Deserialize<'de>,
+        D: Deserializer<'de>,
+    {
+        Ok(Vec::<(K, V)>::deserialize(deserializer)?.into_iter().collect())
+    }
+}
+
+impl Spec {
+    /// A cluster without nodes and resources.
+    pub fn new(cluster: Cluster) -> Self {
+        Self {
+            cluster,
+            nodes: BTreeMap::new(),
+            devices: BTreeMap::new(),
+            resources: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            clones: BTreeMap::new(),
+            bundles: BTreeMap::new(),
+            orders: BTreeMap::new(),
+            colocations: BTreeMap::new(),
+            locations: BTreeMap::new(),
+            tickets: BTreeMap::new(),
+            origins: BTreeMap::new(),
+            agents: BTreeMap::new(),
+            depths: BTreeMap::new(),
+            files: Arc::default(),
+            guests: Guests::default(),
+        }
+    }
+
+    /// Nodes that may run resources, in order of name.
+    pub fn resource_nodes(&self) -> impl Iterator<Item = &NodeId> {
+        self.nodes.iter().filter(|(_, node)| node.role.runs_resources()).map(|(name, _)| name)
+    }
+
+    /// The group that lists this resource as a member, if any. A resource is in one group at most.
+    pub fn group_of(&self, resource: &ResourceId) -> Option<&ResourceId> {
+        self.groups.iter().find(|(_, group)| group.members.contains(resource)).map(|(name, _)| name)
+    }
+
+    /// The clone of this resource, or of its group.
+    pub fn clone_of(&self, resource: &ResourceId) -> Option<(&ResourceId, &CloneSpec)> {
+        let group = self.group_of(resource);
+        self.clones.iter().find(|(_, clone)| &clone.resource == resource || Some(&clone.resource) == group)
+    }
+
+    /// The clone of every resource that has one, for callers that look many of them up ([`Self::clone_of`] searches).
+    pub fn clones_by_resource(&self) -> BTreeMap<&ResourceId, &CloneSpec> {
+        let mut clones = BTreeMap::new();
+        for (name, clone) in self.clones.iter().rev() {
+            self.primitives_of(name).into_iter().for_each(|member| _ = clones.insert(member, clone));
+        }
+        clones
+    }
+
+    /// The single resources behind a name: the resource itself, the members of a group in order, or the same for the
+    /// resource or group that a clone copies.
+    pub fn primitives_of<'a>(&'a self, name: &'a ResourceId) -> Vec<&'a ResourceId> {
+        if let Some(clone) = self.clones.get(name) {
+            return self.primitives_of(&clone.resource);
+        }
+        match self.groups.get(name) {
+            Some(group) => group.members.iter().collect(),
+            None => vec![name],
+        }
+    }
+
+    /// The influence of a resource, group or clone. It is `Always` only if all resources in it have `Always`.
+    pub fn influence_of(&self, name: &ResourceId) -> Influence {
+        let members = self.primitives_of(name).into_iter().filter_map(|member| self.resources.get(member));
+        match members.map(|resource| resource.influence).all(|influence| influence == Influence::Always) {
+            true => Influence::Always,
+            false => Influence::WhileStopped,
+        }
+    }
+
+    /// How an instance changes from `old` to `new` without a restart. None: it must be stopped and started.
+    pub fn reload(&self, old: &Resource, new: &Resource) -> Option<&Reload> {
+        let traits = self.agents.get(&new.agent).filter(|_| old.agent == new.agent)?;
+        if old.secrets.is_empty() && new.secrets.is_empty() {
+            return traits.reload(&old.params, &new.params);
+        }
+        traits.reload(&old.comparable(), &new.comparable())
+    }
+
+    /// Whether two resources are the same service under two names ([`AgentTraits::is_same`]). If the agent has no known
+    /// metadata, one equal parameter is enough.
+    pub fn is_same_service(&self, old: &Resource, new: &Resource) -> bool {
+        old.agent == new.agent
+            && match self.agents.get(&new.agent) {
+                Some(traits) => traits.is_same(&old.params, &new.params),
+                None => {
+                    let shared = |(name, value): (&String, &String)| new.params.get(name) == Some(value);
+                    old.params == new.params || old.params.iter().any(shared)
+                }
+            }
+    }
+
+    /// Whether two specs agree on what a resource has outside of its definition: depths of monitors, files, a guest.
+    pub fn has_same_extras(&self, other: &Self, resource: &ResourceId) -> bool {
+        let stamp = |spec: &Self| spec.files.of(resource).map(|set| set.stamp);
+        self.depths.get(resource) == other.depths.get(resource)
+            && stamp(self) == stamp(other)
+            && self.guests.all.get(resource) == other.guests.all.get(resource)
+    }
+
+    /// The bundle that contains this resource, as a generated part or as the resource inside.
+    pub fn bundle_of(&self, resource: &ResourceId) -> Option<(&ResourceId, &Bundle)> {
+        self.bundles.iter().find(|(name, bundle)| bundle.parts(name).iter().any(|(_, part)| part == resource))
+    }
+
+    /// Why this version plans for a resource, but never runs it. None: it can run.
+    pub fn unrun(&self, name: &ResourceId, resource: &Resource) -> Option<String> {
+        if let Some((bundle, _)) = self.bundle_of(name) {
+            return Some(format!("what belongs to a Bundle ({bundle})"));
+        }
+        resource.unrun()
+    }
+
+    pub fn origin(&self, kind: Kind, name: &str) -> Option<&Origin> {
+        self.origins.get(&ObjectRef { kind, name: name.to_owned() })
+    }
+}
+
+/// The kinds of documents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum Kind {
+    Cluster,
+    Node,
+    FencingDevice,
+    Resource,
+    Group,
+    Clone,
+    Bundle,
+    Order,
+    Colocation,
+    Location,
+    Ticket,
+    /// Only `hafen simulate` reads it. A cluster ignores it.
+    Scenario,
+    /// Adapts a base that several clusters share to one cluster. It is applied first; later steps see only the result.
+    Overlay,
+    Files,
+    VirtualMachine,
+}
+
+impl Kind {
+    pub const ALL: [Self; 15] = [
+        Self::Cluster,
+        Self::Node,
+        Self::FencingDevice,
+        Self::Resource,
+        Self::Group,
+        Self::Clone,
+        Self::Bundle,
+        Self::VirtualMachine,
+        Self::Files,
+        Self::Order,
+        Self::Colocation,
+        Self::Location,
+        Self::Ticket,
+        Self::Scenario,
+        Self::Overlay,
+    ];
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Cluster => "Cluster",
+            Self::Node => "Node",
+            Self::FencingDevice => "FencingDevice",
+            Self::Resource => "Resource",
+            Self::Group => "Group",
+            Self::Clone => "Clone",
+            Self::Bundle => "Bundle",
+            Self::Order => "Order",
+            Self::Colocation => "Colocation",
+            Self::Location => "Location",
+            Self::Ticket => "Ticket",
+            Self::Scenario => "Scenario",
+            Self::Overlay => "Overlay",
+            Self::Files => "Files",
+            Self::VirtualMachine => "VirtualMachine",
+        }
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// A document by kind and name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ObjectRef {
+    pub kind: Kind,
+    pub name: String,
+}
+
+/// Where a document's name is written.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Origin {
+    pub file: String,
+    /// Counts from 1.
+    pub line: u32,
+    /// Counts from 1.
+    pub column: u32,
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}:{}", self.file, self.line, self.column)
+    }
+}

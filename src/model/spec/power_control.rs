@@ -1,0 +1,433 @@
+//! Tells from a fencing device's settings what its "off" proves: does the device cut power, of which machine, and is
+//! the memory of that machine then lost?
+//!
+//! An agent that leaves the power on proves nothing about what still runs on the node. So such a device may be in no
+//! fencing level: `validate` refuses it (HA0512), and hafen refuses to run its agent. All agent names are those of
+//! Debian's `fence-agents`.
+//!
+//! Input → output: a [`FencingDevice`] → these answers; the devices of all nodes → the devices that switch another
+//! node's machine. Deliberately absent: what a device reported while it ran (`State::distrusted`).
+
+use crate::{DeviceId, FencingDevice, NodeId, SecretRef, Spec};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// Says what an agent does instead of cutting power. `params`: the names of its parameters and secrets. None: the agent
+/// cuts power, or hafen does not know it.
+pub fn no_power_cut<'a>(agent: &str, mut params: impl Iterator<Item = &'a String>) -> Option<&'static str> {
+    const STORAGE: &str = "takes the storage away";
+    const SWITCH: &str = "closes ports of a switch";
+    const CLOUD: &str = "moves what the hypervisor ran";
+    const AGENTS: [(&str, &str); 13] = [
+        ("fence_ack_manual", "asks a person (`hafen fence confirm` does that)"),
+        ("fence_brocade", SWITCH),
+        ("fence_cisco_mds", SWITCH),
+        ("fence_compute", CLOUD),
+        // This agent decides by one ping, so a live node behind a cut cable reads "off".
+        ("fence_crosslink", "pings over a cable"),
+        ("fence_evacuate", CLOUD),
+        ("fence_heuristics_ping", "pings"),
+        ("fence_ifmib", SWITCH),
+        ("fence_kdump", "waits for a crash message"),
+        ("fence_mpath", STORAGE),
+        ("fence_sanbox2", SWITCH),
+        // This agent only reads back its own message. It does not know whether an sbd daemon on the node obeys, and
+        // hafen neither runs nor checks such a daemon.
+        ("fence_sbd", "writes a message to a shared disk"),
+        ("fence_scsi", STORAGE),
+    ];
+    // With this parameter a virtual machine reads "off" as soon as its network is blocked. The agent looks only at
+    // whether the parameter exists, not at its value. Agents accept `-` and `_` in names.
+    if agent == "fence_azure_arm" && params.any(|name| name.replace('_', "-") == "network-fencing") {
+        return Some("blocks the network (`network-fencing`)");
+    }
+    AGENTS.iter().find(|(name, _)| *name == agent).map(|(_, instead)| *instead)
+}
+
+/// Agents that talk to the controller of one machine (a BMC). They have no plugs, whatever their protocol.
+const ONE_MACHINE: [&str; 21] = [
+    "fence_alom",
+    "fence_amt",
+    "fence_drac",
+    "fence_idrac",
+    "fence_ilo",
+    "fence_ilo2",
+    "fence_ilo3",
+    "fence_ilo3_ssh",
+    "fence_ilo4",
+    "fence_ilo4_ssh",
+    "fence_ilo5",
+    "fence_ilo5_ssh",
+    "fence_ilo_mp",
+    "fence_ilo_ssh",
+    "fence_imm",
+    "fence_ipmilan",
+    "fence_ipmilanplus",
+    "fence_redfish",
+    "fence_rsa",
+    "fence_rsb",
+    REDFISH,
+];
+/// Agents whose device cuts the supply of electricity, so that the machine also loses its memory.
+const OUTLETS: [&str; 22] = [
+    "fence_apc",
+    "fence_apc_snmp",
+    "fence_bladecenter",
+    "fence_cdu",
+    "fence_cisco_ucs",
+    "fence_cyberpower_ssh",
+    "fence_drac5",
+    "fence_eaton_snmp",
+    "fence_emerson",
+    "fence_eps",
+    "fence_hpblade",
+    "fence_ibmblade",
+    "fence_ilo_moonshot",
+    "fence_intelmodular",
+    "fence_ipdu",
+    "fence_lindypdu",
+    "fence_netio",
+    "fence_powerman",
+    "fence_raritan",
+    "fence_raritan_px3",
+    "fence_tripplite_snmp",
+    "fence_wti",
+];
+const REDFISH: &str = "redfish";
+/// Parameters that say how to talk to a device, not which machine it switches. A difference in any other parameter
+/// means two different devices.
+const HOW: [&str; 46] = [
+    "action",
+    "auth",
+    "ca",
+    "cipher",
+    "cmd_prompt",
+    "command_prompt",
+    "community",
+    "debug",
+    "debug_file",
+    "delay",
+    "disable_timeout",
+    "hexadecimal_kg",
+    "identity_file",
+    "inet4_only",
+    "inet6_only",
+    "insecure",
+    "lanplus",
+    "login",
+    "login_timeout",
+    "method",
+    "missing_as_off",
+    "notls",
+    "passwd",
+    "passwd_script",
+    "password",
+    "password_script",
+    "power_timeout",
+    "power_wait",
+    "privlvl",
+    "quiet",
+    "retry_on",
+    "secure",
+    "shell_timeout",
+    "snmp_version",
+    "ssh",
+    "ssh_options",
+    "ssl",
+    "ssl_insecure",
+    "ssl_secure",
+    "stonith_status_sleep",
+    "sudo",
+    "tls1.0",
+    "use_sudo",
+    "username",
+    "verbose",
+    "verbose_level",
+];
+/// Default ports of the protocols that these devices speak. An address with such a port equals the same address without
+/// a port.
+const USUAL_PORTS: [&str; 6] = ["22", "23", "80", "161", "443", "623"];
+
+/// The thing that a device switches for one node.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Unit {
+    /// The machine that contains the controller.
+    Only,
+    /// The only system of a Redfish service.
+    Sole,
+    /// An outlet, a virtual machine or a system, by its name.
+    Named(String),
+}
+
+impl FencingDevice {
+    /// Whether the agent reports "off" for a node that its hypervisor does not know. Agents accept `1`, `yes`, `on` and
+    /// `true` as yes. Any value that is not a clear "no" counts as yes here, to be safe.
+    pub fn takes_missing_for_off(&self) -> bool {
+        let no = ["", "0", "no", "off", "false"];
+        let is_yes = |value: &String| !no.contains(&value.trim().trim_matches('"').to_ascii_lowercase().as_str());
+        self.params.iter().any(|(name, value)| plain(name) == "missing_as_off" && is_yes(value))
+            || self.secrets.keys().any(|name| plain(name) == "missing_as_off")
+    }
+
+    /// Whether a machine that reads "off" may still have its memory: a hypervisor can save a virtual machine to disk
+    /// and continue it at the next power-on. For unknown agents the answer is yes.
+    pub fn may_keep_memory(&self) -> bool {
+        !ONE_MACHINE.contains(&self.agent.as_str()) && !OUTLETS.contains(&self.agent.as_str())
+    }
+
+    /// Whether the agent controls only one machine, judged by the agent's name.
+    pub fn knows_one_machine(&self) -> bool {
+        ONE_MACHINE.contains(&self.agent.as_str())
+    }
+
+    fn param(&self, names: &[&str]) -> Option<&str> {
+        let named = |wanted: &&str| self.params.iter().find(|(name, _)| plain(name) == **wanted);
+        names.iter().find_map(named).map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
+    }
+
+    /// The address of the device, if its parameters give one that is no host name.
+    pub fn ip_address(&self) -> Option<IpAddr> {
+        parse_host_address(self.param(&["ip", "ipaddr", "url"])?)
+    }
+
+    /// The outlet or virtual machine of a node.
+    fn plug<'a>(&'a self, node: &'a NodeId) -> &'a str {
+        let target = self.targets.get(node).map(String::as_str);
+        self.param(&["plug", "port", "nodename"]).or(target).unwrap_or(node.as_str())
+    }
+
+    /// Where the agent connects to for this node, as it is written.
+    fn address<'a>(&'a self, node: &'a NodeId, one_machine: bool) -> Option<&'a str> {
+        match self.param(&["port_as_ip"]).filter(|_| one_machine) {
+            Some(_) => Some(self.plug(node)),
+            None => self.param(&["ip", "ipaddr", "url"]),
+        }
+    }
+
+    /// Returns a key for the device, and what the device switches for `node`. Different spellings of the same device
+    /// give the same key.
+    fn switches(&self, node: &NodeId, name: &DeviceId, one_machine: bool, aliases: &Aliases) -> (String, Vec<Unit>) {
+        let (target, plug) = (self.targets.get(node).map(String::as_str), self.plug(node));
+        let is_redfish = matches!(self.agent.as_str(), REDFISH | "fence_redfish");
+        let (host, port) =
+            self.address(node, one_machine).map_or_else(|| (self.hidden_address(name), None), host_and_port);
+        let host = aliases.get(&host).unwrap_or(&host);
+        let port = self.param(&["ipport"]).map(str::to_owned).or(port).filter(|port| !USUAL_PORTS.contains(&&**port));
+        let units = match (one_machine, is_redfish) {
+            (true, true) => {
+                let system = target.filter(|_| self.agent == REDFISH).or(self.param(&["system", "systems_uri"]));
+                let id = |path: &str| Unit::Named(path.trim_end_matches('/').rsplit('/').next().unwrap_or(path).into());
+                vec![system.map_or(Unit::Sole, id)]
+            }
+            (true, false) => vec![Unit::Only],
+            // One node may have several outlets, one for each power supply. Agents take them as a list.
+            (false, _) => plug.split(',').map(|plug| Unit::Named(outlet(plug))).collect(),
+        };
+        let known = ONE_MACHINE.contains(&self.agent.as_str()) || OUTLETS.contains(&self.agent.as_str());
+        let mut device = format!("{host} {}", port.unwrap_or_default());
+        if !known {
+            device += &format!(" {}", self.agent);
+        }
+        let where_it_is =
+            ["ip", "ipaddr", "ipport", "url", "plug", "port", "nodename", "port_as_ip", "system", "systems_uri"];
+        let tells = |name: &str| !HOW.contains(&name) && !where_it_is.contains(&name);
+        for (name, value) in self.params.iter().map(|(name, value)| (plain(name), value)) {
+            if tells(&name) {
+                device += &format!(" {name}={}", value.trim());
+            }
+        }
+        (device, units)
+    }
+
+    /// A key for a device whose address is secret. Two such addresses count as equal only if they are in the same file.
+    fn hidden_address(&self, name: &DeviceId) -> String {
+        let secret = self.secrets.iter().find(|(name, _)| matches!(plain(name).as_str(), "ip" | "ipaddr" | "url"));
+        match secret {
+            Some((_, SecretRef::File { file })) => format!("in {file}"),
+            Some((_, SecretRef::Age(_) | SecretRef::Sops(_))) => format!("of {name}"),
+            None => String::new(),
+        }
+    }
+
+    /// Finds the devices that switch the machine of another node. `all` has one entry for each device in a fencing
+    /// level of a node. Each result is a pair of positions in `all`: the device, and the first entry that switches the
+    /// same machine for another node. `one_machine` says whether a device controls only one machine.
+    pub fn shared(
+        all: &[(&NodeId, &DeviceId, &FencingDevice)],
+        one_machine: impl Fn(&FencingDevice) -> bool,
+    ) -> Vec<(usize, usize)> {
+        Self::shared_under(all, one_machine, &Aliases::new())
+    }
+
+    fn shared_under(
+        all: &[(&NodeId, &DeviceId, &FencingDevice)],
+        one_machine: impl Fn(&FencingDevice) -> bool,
+        aliases: &Aliases,
+    ) -> Vec<(usize, usize)> {
+        let mut devices: BTreeMap<String, BTreeMap<Unit, usize>> = BTreeMap::new();
+        let mut shared = Vec::new();
+        for (place, (node, name, device)) in all.iter().enumerate().filter(|(_, (_, _, device))| !device.is_watchdog())
+        {
+            let (asked, units) = device.switches(node, name, one_machine(device), aliases);
+            let taken = devices.entry(asked).or_default();
+            let anothers = |other: &&usize| all[**other].0 != *node;
+            let first = units.iter().find_map(|unit| match unit {
+                Unit::Named(_) => [taken.get(unit), taken.get(&Unit::Sole)].into_iter().flatten().find(anothers),
+                Unit::Only => [taken.get(unit), taken.get(&Unit::Sole)].into_iter().flatten().find(anothers),
+                Unit::Sole => taken.values().find(anothers),
+            });
+            shared.extend(first.map(|first| (place, *first)));
+            for unit in units {
+                taken.entry(unit).or_insert(place);
+            }
+        }
+        shared
+    }
+}
+
+impl Spec {
+    /// Devices whose "off" proves nothing, with the reason. A push with such a device is refused. A target that was
+    /// accepted earlier stays in force, but without these devices.
+    ///
+    /// The agreed state stores these texts, so every node must compute the same ones: change no word of a released text.
+    pub fn unproven_devices(&self) -> BTreeMap<DeviceId, String> {
+        let mut found = BTreeMap::new();
+        for (name, _) in self.devices.iter().filter(|(_, device)| device.takes_missing_for_off()) {
+            found.insert(
+                name.clone(),
+                "with `missing_as_off` it reports \"off\" for a node that it does not know".to_owned(),
+            );
+        }
+        found.extend(self.shared_devices());
+        found
+    }
+
+    /// Devices that two nodes share although each device switches only one machine. It is unknown whose machine that
+    /// is, so these devices are never even tried.
+    pub fn shared_devices(&self) -> BTreeMap<DeviceId, String> {
+        self.shared_devices_with(&BTreeMap::new())
+    }
+
+    /// The host names of the fencing devices in use. Only a node can resolve them.
+    pub fn device_host_names(&self) -> BTreeSet<String> {
+        let uses = self.device_uses();
+        let addresses = uses.iter().filter_map(|(node, _, device)| device.address(node, device.knows_one_machine()));
+        let hosts = addresses.map(|address| host_and_port(address).0);
+        hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect()
+    }
+
+    /// Each device of each node.
+    fn device_uses(&self) -> Vec<(&NodeId, &DeviceId, &FencingDevice)> {
+        let levels = self.nodes.iter().flat_map(|(node, document)| {
+            let names: BTreeSet<&DeviceId> = document.fencing.iter().flatten().collect();
+            names.into_iter().map(move |name| (node, name))
+        });
+        levels.filter_map(|(node, name)| Some((node, name, self.devices.get(name)?))).collect()
+    }
+
+    /// Like [`Self::shared_devices`], if host names have these addresses.
+    pub fn shared_devices_with(&self, resolved: &BTreeMap<String, Vec<IpAddr>>) -> BTreeMap<DeviceId, String> {
+        let (all, aliases) = (self.device_uses(), aliases(resolved));
+        let mut found = BTreeMap::new();
+        for (one, other) in FencingDevice::shared_under(&all, FencingDevice::knows_one_machine, &aliases) {
+            let ((node, name, _), (other_node, other_name, _)) = (all[one], all[other]);
+            let why = format!("it switches the same machine for {node} and {other_node}");
+            found.entry(name.clone()).or_insert_with(|| why.clone());
+            found.entry(other_name.clone()).or_insert(why);
+        }
+        found
+    }
+}
+
+/// For each name or address of a host, the one name under which that host is compared.
+type Aliases = BTreeMap<String, String>;
+
+fn aliases(resolved: &BTreeMap<String, Vec<IpAddr>>) -> Aliases {
+    let mut aliases = Aliases::new();
+    for (name, addresses) in resolved {
+        let addresses: Vec<String> = addresses.iter().map(|address| address.to_canonical().to_string()).collect();
+        let known = addresses.iter().find_map(|address| aliases.get(address)).unwrap_or(name).clone();
+        for spelling in addresses.into_iter().chain([name.clone()]) {
+            aliases.entry(spelling).or_insert_with(|| known.clone());
+        }
+    }
+    aliases
+}
+
+/// Reads an address as agents do: with leading zeros, a prefix length, a port, or inside a URL.
+pub fn parse_host_address(text: &str) -> Option<IpAddr> {
+    host_and_port(text.trim()).0.parse().ok()
+}
+
+/// Agents accept `-` and `_` in parameter names, so compare them with `_`.
+fn plain(name: &str) -> String {
+    name.replace('-', "_")
+}
+
+/// `01` and `1` are the same outlet. Names of virtual machines stay as they are.
+fn outlet(plug: &str) -> String {
+    let plug = plug.trim();
+    plug.parse::<u32>().map_or_else(|_| plug.to_owned(), |number| number.to_string())
+}
+
+/// The host in its usual spelling, and the port if the text has one.
+fn host_and_port(text: &str) -> (String, Option<String>) {
+    let text = text.split_once("://").map_or(text, |(_, rest)| rest);
+    let text = text.split('/').next().unwrap_or(text);
+    let text = text.rsplit_once('@').map_or(text, |(_, host)| host);
+    let is_port = |port: &str| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+    let (host, port) = match (text.strip_prefix('['), text.rsplit_once(':')) {
+        (Some(inner), _) => {
+            let (host, rest) = inner.split_once(']').unwrap_or((inner, ""));
+            (host, rest.strip_prefix(':').filter(|port| is_port(port)))
+        }
+        (None, Some((host, port))) if !host.contains(':') && is_port(port) => (host, Some(port)),
+        (None, _) => (text, None),
+    };
+    (canonical(host), port.map(str::to_owned))
+}
+
+fn canonical(host: &str) -> String {
+    let host = host.trim().trim_end_matches('.').to_ascii_lowercase();
+    let (address, zone) = host.split_once('%').map_or((host.as_str(), None), |(address, zone)| (address, Some(zone)));
+    if let Ok(address) = address.parse::<IpAddr>() {
+        let address = address.to_canonical();
+        return zone.map_or_else(|| address.to_string(), |zone| format!("{address}%{zone}"));
+    }
+    // Also accept leading zeros, as in `192.0.2.021`: the standard library refuses them.
+    let parts: Vec<Option<u8>> = host.split('.').map(|part| part.parse().ok()).collect();
+    match parts.as_slice() {
+        [Some(a), Some(b), Some(c), Some(d)] => format!("{a}.{b}.{c}.{d}"),
+        _ => host,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(agent: &str, params: &[&str]) -> Option<&'static str> {
+        let params: Vec<String> = params.iter().map(ToString::to_string).collect();
+        no_power_cut(agent, params.iter())
+    }
+
+    #[test]
+    fn switches_and_storage_cut_no_power_and_bmcs_do() {
+        for agent in ["fence_scsi", "fence_mpath", "fence_brocade", "fence_cisco_mds", "fence_heuristics_ping"] {
+            assert!(with(agent, &[]).is_some(), "{agent}");
+        }
+        for agent in ["fence_ipmilan", "fence_redfish", "fence_cisco_ucs", "fence_apc", "redfish", "fence_dummy"] {
+            assert_eq!(with(agent, &["ip", "network-fencing"]), None, "{agent}");
+        }
+    }
+
+    #[test]
+    fn a_ping_a_message_and_a_blocked_network_are_no_power_cut() {
+        assert!(with("fence_crosslink", &["crosscableip"]).is_some());
+        assert!(with("fence_sbd", &["devices"]).is_some());
+        assert_eq!(with("fence_azure_arm", &["resourceGroup"]), None);
+        for name in ["network-fencing", "network_fencing"] {
+            assert!(with("fence_azure_arm", &["resourceGroup", name]).is_some(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,424 @@
+//! Resources, groups and clones: what the cluster runs.
+
+use crate::{ResourceId, SecretRefs, sealed};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// One service, as its Resource document describes it. Settings that the document leaves out come from its Group, its
+/// Clone and the Cluster.
+/// Stored without names of fields, in the log of every released version: add no field here. New fields go into a section of
+/// `state::sections`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resource {
+    pub agent: AgentRef,
+    pub params: BTreeMap<String, String>,
+    /// Secret parameters. The node that runs the agent reads or decrypts them. Their clear text is never in the log.
+    pub secrets: SecretRefs,
+    /// Always has `Start`, `Stop` and `Monitor`. Other operations are there only if the document configures them.
+    pub operations: BTreeMap<OpName, Operation>,
+    pub failure: FailurePolicy,
+    pub stickiness: i32,
+    pub priority: i32,
+    pub target_role: TargetRole,
+    pub managed: bool,
+    pub maintenance: bool,
+    pub requires: Requires,
+    pub quorum_loss: QuorumLoss,
+    pub migratable: bool,
+    pub multiple_active: MultipleActive,
+    /// How much of a node's capacity the resource needs.
+    pub utilization: BTreeMap<String, i64>,
+    /// The position among all documents. Of two resources with the same priority, the one with the lower rank is placed
+    /// first.
+    pub rank: u32,
+    /// Whether this resource may move the resources that it is colocated with while they run (`critical` in Pacemaker).
+    /// Used for the members of a group, and for a Colocation that does not set it.
+    pub influence: Influence,
+    /// The resource (a virtual machine or a container) inside which this one runs. This one runs on the same node,
+    /// starts later, and recovers from a failure by a restart of the outer resource. This version plans for it, but
+    /// does not run it.
+    pub inside: Option<ResourceId>,
+    /// The longest time that the resource may be down after a failure (see `whatif::outage`). None: no limit.
+    pub max_outage: Option<Duration>,
+}
+
+impl Resource {
+    /// A resource whose document sets only the agent, in a cluster with fencing that sets no defaults.
+    pub fn new(agent: AgentRef) -> Self {
+        let operations = [OpName::Start, OpName::Stop, OpName::Monitor].map(|name| (name, Operation::new(name, true)));
+        Self {
+            agent,
+            params: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            operations: operations.into(),
+            failure: FailurePolicy::DEFAULT,
+            stickiness: 1,
+            priority: 0,
+            target_role: TargetRole::Started,
+            managed: true,
+            maintenance: false,
+            requires: Requires::Fencing,
+            quorum_loss: QuorumLoss::Stop,
+            migratable: false,
+            multiple_active: MultipleActive::StopStart,
+            utilization: BTreeMap::new(),
+            rank: 0,
+            influence: Influence::default(),
+            inside: None,
+            max_outage: None,
+        }
+    }
+
+    /// Whether an agent gets the same parameters from both, as far as that is known without decrypting secrets.
+    pub fn is_told_the_same(&self, other: &Self) -> bool {
+        self.agent == other.agent
+            && self.params == other.params
+            && self.secrets.len() == other.secrets.len()
+            && self.secrets.iter().all(|(name, secret)| other.secrets.get(name).is_some_and(|its| its.is_like(secret)))
+    }
+
+    /// Whether both are run in the same way. If so, earlier failures of one also count for the other.
+    pub fn is_run_the_same(&self, other: &Self) -> bool {
+        self.is_told_the_same(other) && self.operations == other.operations && self.failure == other.failure
+    }
+
+    /// Parameters and secrets in a form for comparison. Secrets are replaced by their file name or digest.
+    pub fn comparable(&self) -> BTreeMap<String, String> {
+        sealed::comparable(&self.params, &self.secrets)
+    }
+
+    /// Why this version plans for the resource, but never runs it. None: nothing in this definition prevents it.
+    pub fn unrun(&self) -> Option<String> {
+        match (&self.inside, self.requires) {
+            _ if !self.agent.runs() => Some(format!("`{}`", self.agent)),
+            (Some(container), _) => Some(format!("`inside: {container}`")),
+            (None, Requires::Unfencing) => Some("`requires: Unfencing`".into()),
+            (None, Requires::Nothing | Requires::Quorum | Requires::Fencing) => None,
+        }
+    }
+}
+
+/// Whether a dependent resource influences where the resource it depends on is placed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum Influence {
+    /// The dependent resource may cause a move of the resource that it depends on.
+    #[default]
+    Always,
+    /// The dependent resource never moves a resource that already runs. It stays stopped instead.
+    WhileStopped,
+}
+
+/// `ocf:PROVIDER:TYPE` or `systemd:UNIT`. For the other classes of Pacemaker: `CLASS:TYPE`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum AgentRef {
+    Ocf {
+        provider: String,
+        name: String,
+    },
+    Systemd {
+        unit: String,
+    },
+    /// An agent of another class. This version plans for it, but never grants a claim, so it never runs.
+    Foreign {
+        /// In a manifest: one of [`AgentRef::FOREIGN`]. In a CIB: any text.
+        class: String,
+        provider: Option<String>,
+        name: String,
+    },
+}
+
+impl AgentRef {
+    /// Classes of agents that hafen plans for, but does not run.
+    pub const FOREIGN: [&str; 7] = ["stonith", "lsb", "service", "heartbeat", "upstart", "nagios", "other"];
+
+    /// Whether this version can run the agent.
+    pub fn runs(&self) -> bool {
+        match self {
+            Self::Ocf { .. } | Self::Systemd { .. } => true,
+            Self::Foreign { .. } => false,
+        }
+    }
+}
+
+impl fmt::Display for AgentRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ocf { provider, name } => write!(f, "ocf:{provider}:{name}"),
+            Self::Systemd { unit } => write!(f, "systemd:{unit}"),
+            Self::Foreign { class, provider: Some(provider), name } => write!(f, "{class}:{provider}:{name}"),
+            Self::Foreign { class, provider: None, name } => write!(f, "{class}:{name}"),
+        }
+    }
+}
+
+impl FromStr for AgentRef {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        // The parts become names of files and units. Refuse separators, and names that lead out of the agents' folder.
+        let clean = |part: &&str| {
+            !part.is_empty()
+                && !part.starts_with('.')
+                && part.chars().all(|c| c.is_ascii_alphanumeric() || "_-.@\\".contains(c))
+        };
+        // An agent that never runs may have a path as its name, such as `stonith:external/ipmi`.
+        let named = |part: &&str| part.strip_prefix('/').unwrap_or(part).split('/').all(|part| clean(&part));
+        let parts: Vec<&str> = text.split(':').collect();
+        match parts.as_slice() {
+            ["ocf", provider, name] if clean(provider) && clean(name) => {
+                Ok(Self::Ocf { provider: (*provider).into(), name: (*name).into() })
+            }
+            ["systemd", unit @ ..] if !unit.is_empty() && unit.iter().all(clean) => {
+                Ok(Self::Systemd { unit: unit.join(":") })
+            }
+            [class, provider @ .., name]
+                if Self::FOREIGN.contains(class) && provider.len() < 2 && provider.iter().all(clean) && named(name) =>
+            {
+                let provider = provider.first().map(|provider| (*provider).to_owned());
+                Ok(Self::Foreign { class: (*class).into(), provider, name: (*name).into() })
+            }
+            _ => Err(format!("`{text}` is not an agent: write `ocf:PROVIDER:TYPE` or `systemd:UNIT`")),
+        }
+    }
+}
+impl Serialize for AgentRef {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+impl<'de> Deserialize<'de> for AgentRef {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+    }
+}
+
+/// The operations a manifest can configure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum OpName {
+    Start,
+    Stop,
+    Monitor,
+    /// The monitor for promoted instances, if they need a different one.
+    MonitorPromoted,
+    Promote,
+    Demote,
+    Notify,
+    MigrateTo,
+    MigrateFrom,
+    Reload,
+}
+
+impl fmt::Display for OpName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Start => "start",
+            Self::Stop => "stop",
+            Self::Monitor => "monitor",
+            Self::MonitorPromoted => "monitorPromoted",
+            Self::Promote => "promote",
+            Self::Demote => "demote",
+            Self::Notify => "notify",
+            Self::MigrateTo => "migrateTo",
+            Self::MigrateFrom => "migrateFrom",
+            Self::Reload => "reload",
+        })
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Operation {
+    /// Zero: the operation is not repeated. Only monitors are repeated.
+    pub interval: Duration,
+    pub timeout: Duration,
+    pub on_fail: OnFail,
+}
+
+impl Operation {
+    /// The time-out of operations that do not set one.
+    pub const TIMEOUT: Duration = Duration::from_secs(20);
+    /// The same for the stop of a systemd unit, to which systemd gives 90 s by default. This value is extended for a unit
+    /// with a longer `TimeoutStopSec`.
+    pub const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(100);
+    /// The interval of monitors that do not set one.
+    pub const INTERVAL: Duration = Duration::from_secs(10);
+
+    /// The time-out of an operation of this agent, if no document sets one.
+    pub fn usual_timeout(agent: &AgentRef, name: OpName) -> Duration {
+        let stops_unit = name == OpName::Stop && matches!(agent, AgentRef::Systemd { .. });
+        if stops_unit { Self::UNIT_STOP_TIMEOUT } else { Self::TIMEOUT }
+    }
+
+    /// An operation for which no document sets anything.
+    pub fn new(name: OpName, fencing: bool) -> Self {
+        let repeats = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
+        let on_fail = match (name == OpName::Stop, fencing) {
+            (true, true) => OnFail::Fence,
+            (true, false) => OnFail::Block,
+            (false, _) => OnFail::Restart,
+        };
+        Self { interval: if repeats { Self::INTERVAL } else { Duration::ZERO }, timeout: Self::TIMEOUT, on_fail }
+    }
+}
+
+/// What happens after an operation fails (Pacemaker Explained, `on-fail`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum OnFail {
+    /// Stop the resource and start it again. It stays on the same node until it reaches the failure threshold.
+    Restart,
+    /// Count a failed start or promotion as done. The next monitor shows the real condition. A failed demotion or reload is
+    /// followed by a stop.
+    Ignore,
+    /// Leave the resource alone until an operator runs a cleanup.
+    Block,
+    /// Stop the resource and keep it stopped.
+    Stop,
+    /// Demote the resource.
+    Demote,
+    /// Move all resources away from the node.
+    Standby,
+    /// Fence the node.
+    Fence,
+    /// Move the resource to another node after the first failure.
+    Move,
+}
+
+/// When repeated failures ban a resource from a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailurePolicy {
+    /// The number of failures on one node after which the resource leaves it. 0: it never leaves.
+    pub threshold: u32,
+    /// Failures older than this are forgotten. Zero: they are never forgotten.
+    pub timeout: Duration,
+}
+
+impl FailurePolicy {
+    pub const DEFAULT: Self = Self { threshold: 3, timeout: Duration::from_secs(600) };
+}
+
+/// The current or wanted role of an instance. `Started` is the only running role of a resource that is not promotable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum Role {
+    Started,
+    Unpromoted,
+    Promoted,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Started => "Started",
+            Self::Unpromoted => "Unpromoted",
+            Self::Promoted => "Promoted",
+        })
+    }
+}
+
+/// The highest role that a manifest allows for a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum TargetRole {
+    Started,
+    Stopped,
+    /// The same as `Started`: a promotable clone promotes its copies in both cases.
+    Promoted,
+    Unpromoted,
+}
+
+/// What must be true before a resource starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum Requires {
+    /// The same as `Quorum`, because every start needs a committed log entry.
+    Nothing,
+    Quorum,
+    /// All lost nodes must be fenced first.
+    Fencing,
+    /// This version plans for it, but does not run it.
+    Unfencing,
+}
+
+/// What a node does with a resource when the node has lost the quorum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum QuorumLoss {
+    /// Stop the resource.
+    Stop,
+    /// Keep it running. If it fails, restart it in place, unless it is `migratable`.
+    Freeze,
+    /// Stop it if it is promoted. Otherwise keep it running.
+    Demote,
+    /// Stop it. A node with a watchdog is reset at once.
+    Fence,
+}
+
+/// What happens when more copies run than are allowed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum MultipleActive {
+    /// Stop all instances, and start one.
+    StopStart,
+    /// Stop all instances, and start none until an operator runs a cleanup.
+    StopOnly,
+    /// Leave all instances alone until an operator runs a cleanup.
+    Block,
+    /// Stop only the instances that should not run.
+    StopUnexpected,
+}
+
+/// Resources that run together on one node. They start in order and stop in reverse order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    pub members: Vec<ResourceId>,
+    /// See [`Resource::rank`].
+    pub rank: u32,
+}
+
+/// The most copies that one clone may have. 64 nodes with a hundred copies each are far more than anybody needs, and
+/// the limit keeps a mistyped `max` from filling the memory. Manifests that ask for more are refused.
+pub const MOST_COPIES: u32 = 10_000;
+
+/// Several copies of one resource or group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Clone {
+    /// A Resource or a Group.
+    pub resource: ResourceId,
+    /// None: one copy for each node that may run resources.
+    pub max: Option<u32>,
+    pub per_node: u32,
+    pub promotable: Option<Promotable>,
+    pub notify: bool,
+    /// Resources that depend on the clone wait only for the copy on their own node.
+    pub interleave: bool,
+    /// Copies start one after the other.
+    pub ordered: bool,
+    /// Each copy is a different service, identified by its number.
+    pub globally_unique: bool,
+    /// See [`Resource::rank`].
+    pub rank: u32,
+    /// The number of running copies after which dependent resources may start. None: they wait for all copies that are
+    /// starting.
+    pub enough: Option<u32>,
+}
+
+impl Clone {
+    /// A clone whose document sets only the resource.
+    pub fn of(resource: impl Into<ResourceId>) -> Self {
+        Self {
+            resource: resource.into(),
+            max: None,
+            per_node: 1,
+            promotable: None,
+            notify: false,
+            interleave: false,
+            ordered: false,
+            globally_unique: false,
+            rank: 0,
+            enough: None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Promotable {
+    /// The most promoted copies in the cluster.
+    pub max: u32,
+    pub per_node: u32,
+}

@@ -1,0 +1,34 @@
+//! Tickets, for clusters at several sites: a ticket is a permission that a site holds or does not hold.
+
+use crate::{ResourceId, Role};
+use serde::{Deserialize, Serialize};
+
+/// Resources that may run, or be promoted, only while this site holds the ticket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ticket {
+    /// The ticket's name, as the ticket manager knows it.
+    pub ticket: String,
+    /// Resources, groups or clones.
+    pub resources: Vec<ResourceId>,
+    /// `Promoted`: only promotion needs the ticket. None: running needs it.
+    pub role: Option<Role>,
+    pub on_loss: OnLoss,
+}
+
+/// What happens to the resources when the site loses the ticket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum OnLoss {
+    Stop,
+    Demote,
+    /// Fence the nodes on which the resources run. This is the fastest way to be sure that they stopped.
+    Fence,
+    /// Leave running resources alone, but start no others.
+    Freeze,
+}
+
+impl OnLoss {
+    /// The default for this role.
+    pub fn usual(role: Option<Role>) -> Self {
+        if role == Some(Role::Promoted) { Self::Demote } else { Self::Stop }
+    }
+}

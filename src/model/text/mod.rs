@@ -1,0 +1,140 @@
+//! Text from bytes, whatever system it was saved on; text in quotes; and characters that are not what they look like.
+
+pub mod error;
+pub mod redact;
+pub mod suggest;
+
+use std::fmt;
+
+/// Reads UTF-8, or UTF-16 with a byte order mark. In the result no line begins with a mark, and lines end with `\n`.
+/// None: the bytes are no text.
+pub fn decode(bytes: Vec<u8>) -> Option<String> {
+    let mut text = match bytes.as_slice() {
+        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
+        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        _ => String::from_utf8(bytes).ok()?,
+    };
+    // Most texts need no change, and some are large.
+    if memchr::memchr2(b'\r', "\u{FEFF}".as_bytes()[0], text.as_bytes()).is_none() {
+        return Some(text);
+    }
+    if text.starts_with('\u{FEFF}') {
+        text.remove(0);
+    }
+    // `cat` keeps the mark of every file that it joins.
+    Some(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{FEFF}", "\n"))
+}
+
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
+    let (pairs, []) = bytes.as_chunks::<2>() else { return None };
+    char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect::<Result<String, _>>().ok()
+}
+
+/// A text in double quotes, for JSON and for YAML. Characters that YAML refuses in a file are written as escapes.
+pub fn quoted(text: &str) -> String {
+    let refused = |c: char| matches!(c, '\u{7F}'..='\u{9F}' | '\u{FEFF}' | '\u{FFFE}' | '\u{FFFF}');
+    let mut quoted = String::with_capacity(text.len() + 2);
+    for c in serde_json::Value::from(text).to_string().chars() {
+        if refused(c) {
+            quoted += &format!("\\u{:04x}", c as u32);
+        } else {
+            quoted.push(c);
+        }
+    }
+    quoted
+}
+
+/// A character that people take for another one, or do not see. Word processors and web pages put it into copied text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Odd {
+    /// The position in the text, in characters from 1.
+    pub place: usize,
+    pub character: char,
+    looks: &'static str,
+}
+
+impl fmt::Display for Odd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "character {} is U+{:04X}, which {}", self.place, self.character as u32, self.looks)
+    }
+}
+
+/// The first odd character of a text.
+pub fn odd(text: &str) -> Option<Odd> {
+    if text.is_ascii() {
+        return None;
+    }
+    let mut before = ' ';
+    for (place, (offset, character)) in (1..).zip(text.char_indices()) {
+        let after = text[offset + character.len_utf8()..].chars().next().unwrap_or(' ');
+        if let Some(looks) = looks(before, character, after) {
+            return Some(Odd { place, character, looks });
+        }
+        before = character;
+    }
+    None
+}
+
+/// None: the character is what it looks like, such as an apostrophe in a word or a dash between two words.
+fn looks(before: char, character: char, after: char) -> Option<&'static str> {
+    match character {
+        '\u{AD}' | '\u{61C}' | '\u{180E}' | '\u{FEFF}' => Some("is invisible"),
+        '\u{200B}'..='\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2060}'..='\u{2069}' => Some("is invisible"),
+        '\u{2018}'..='\u{201F}' if !(before.is_alphanumeric() && after.is_alphanumeric()) => Some("is no plain quote"),
+        '\u{2010}'..='\u{2015}' | '\u{2212}' if before.is_whitespace() && !after.is_whitespace() => Some("is no `-`"),
+        other if !other.is_ascii() && other.is_whitespace() => Some("looks like a space"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_encodings_and_line_ends_make_no_difference() {
+        let text = "<a>\n<ä/>\n𝄞\n";
+        let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            "\u{FEFF}".encode_utf16().chain(text.encode_utf16()).flat_map(unit).collect()
+        };
+        let ways = [
+            text.as_bytes().to_vec(),
+            format!("\u{FEFF}{text}").into_bytes(),
+            text.replace('\n', "\r\n").into_bytes(),
+            text.replace('\n', "\r").into_bytes(),
+            text.replace("\n<", "\r\n\u{FEFF}<").into_bytes(),
+            utf16(u16::to_le_bytes),
+            utf16(u16::to_be_bytes),
+        ];
+        for bytes in ways {
+            assert_eq!(decode(bytes.clone()).as_deref(), Some(text), "{bytes:x?}");
+        }
+    }
+
+    #[test]
+    fn what_is_quoted_has_no_character_that_a_file_may_not_have() {
+        assert_eq!(quoted("a\"\n\u{7F}\u{85}\u{9F}\u{A0}ä"), "\"a\\\"\\n\\u007f\\u0085\\u009f\u{A0}ä\"");
+        assert_eq!(quoted("\u{FEFF}\u{FFFE}\u{FFFF}\u{FFFD}"), "\"\\ufeff\\ufffe\\uffff\u{FFFD}\"");
+        let all: String = ('\0'..='\u{FFFF}').collect();
+        assert_eq!(serde_json::from_str::<String>(&quoted(&all)).unwrap(), all);
+    }
+
+    #[test]
+    fn odd_characters_are_found_and_words_of_any_language_are_not() {
+        let found = |text: &str| odd(text).map(|odd| odd.to_string()).unwrap_or_default();
+        assert_eq!(found("40\u{A0}s"), "character 3 is U+00A0, which looks like a space");
+        assert_eq!(found("ä\u{200B}"), "character 2 is U+200B, which is invisible");
+        assert_eq!(found("“on”"), "character 1 is U+201C, which is no plain quote");
+        assert_eq!(found("-a –o"), "character 4 is U+2013, which is no `-`");
+        for text in ["", "a b-c 'd'", "l’été – à 5 €", "Größe", "データ", "9–17"] {
+            assert_eq!(odd(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_text_is_none() {
+        let broken: [&[u8]; 3] = [b"\xFF\xFEa", b"\xFF\xFE\x00\xD8", b"a\x80"];
+        assert!(broken.into_iter().all(|bytes| decode(bytes.to_vec()).is_none()));
+        assert_eq!(decode(Vec::new()).as_deref(), Some(""));
+    }
+}

@@ -1,0 +1,262 @@
+//! Lets what the cluster knows about a service follow it when a commit renames or regroups it: overrides, failures, and
+//! which replica has the data.
+//!
+//! Claims do not follow, because an agent may derive its files from the name of its resource. The service stops under
+//! the previous name and starts under the new one.
+//!
+//! Invariant: a commit never takes a service out of a maintenance or a stop that an operator has set.
+
+use crate::{ClaimKey, Override, OverrideKind, STRICT_LEVEL, Scope, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{InstanceId, Resource, ResourceId, Role, Spec};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The new name of each renamed resource about which the cluster knows something.
+pub type Renames = BTreeMap<ResourceId, ResourceId>;
+
+/// Why the cluster cannot let its records follow a commit.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RenameError {
+    #[error(
+        "{old} {record}, and it is not certain whether {new} is the same service; rename {old} in a commit that \
+         changes nothing else, or remove it in a commit of its own"
+    )]
+    Uncertain { old: ResourceId, new: ResourceId, record: Record },
+    #[error(
+        "{old} is replicated and in maintenance, so it cannot be renamed to {new}; end the maintenance, then push again"
+    )]
+    InMaintenance { old: ResourceId, new: ResourceId },
+    #[error("{old} is being promoted, so it cannot be renamed to {new} now; `hafen wait`, then push again")]
+    BeingPromoted { old: ResourceId, new: ResourceId },
+}
+
+/// Knowledge about a service that must not be lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Record {
+    #[error("has replicas of which only some have the newest data")]
+    Replication,
+    #[error("is in maintenance")]
+    Maintenance,
+    #[error("was stopped by an operator")]
+    Stop,
+}
+
+impl State {
+    /// The resources that the next spec has under another name.
+    pub fn renames(&self, next: &Spec) -> Result<Renames, RenameError> {
+        let mut renames = Renames::new();
+        let Some(spec) = self.spec().filter(|_| self.feature_level >= STRICT_LEVEL) else { return Ok(renames) };
+        for (old, record) in self.resources_with_records(spec) {
+            let Some(resource) = self.last_definition(spec, &old) else { continue };
+            if next.resources.get(&old).is_some_and(|now| next.is_same_service(resource, now)) {
+                continue;
+            }
+            let candidates = same_services(spec, next, &old, resource);
+            let is_free = |new: &ResourceId| !spec.resources.contains_key(new) && !renames.values().any(|it| it == new);
+            match (candidates.as_slice(), record) {
+                ([new], _) if is_free(new) && !next.resources.contains_key(&old) => {
+                    self.check_renamable(&old, new)?;
+                    renames.insert(old, (*new).clone());
+                }
+                ([new, ..], Some(record)) => return Err(RenameError::Uncertain { old, new: (*new).clone(), record }),
+                ([], Some(record)) => {
+                    if let Some(new) = possible_successor(spec, next, &old, record) {
+                        return Err(RenameError::Uncertain { old, new: new.clone(), record });
+                    }
+                }
+                (_, None) => {}
+            }
+        }
+        Ok(renames)
+    }
+
+    /// The resources about which something would follow a rename. None: nothing that is worth a refusal.
+    fn resources_with_records(&self, spec: &Spec) -> BTreeMap<ResourceId, Option<Record>> {
+        let failed = self.history.iter().filter(|(_, record)| record.fail_count > 0);
+        let failed = failed.map(|(key, _)| &key.instance.resource).chain(&self.halted);
+        let mut all: BTreeMap<ResourceId, Option<Record>> = failed.map(|name| (name.clone(), None)).collect();
+        for o in self.overrides.values() {
+            let Scope::Resource(name) = &o.scope else { continue };
+            let record = match o.kind {
+                OverrideKind::Maintenance => Some(Record::Maintenance),
+                OverrideKind::Stop => Some(Record::Stop),
+                _ => None,
+            };
+            for member in spec.primitives_of(name) {
+                let known = all.entry(member.clone()).or_default();
+                *known = known.or(record);
+            }
+        }
+        for name in self.primaries.keys() {
+            let known = all.entry(name.clone()).or_default();
+            if spec.files.has_promote_if(name) {
+                *known = Some(Record::Replication);
+            }
+        }
+        all
+    }
+
+    /// A resource as the target has it, or as it was when it left git with its data.
+    fn last_definition<'a>(&'a self, spec: &'a Spec, name: &ResourceId) -> Option<&'a Resource> {
+        if let Some(resource) = spec.resources.get(name) {
+            return Some(resource);
+        }
+        let digest = self.primaries.get(name)?.definition?;
+        Some(&self.definitions.get(&digest)?.resource)
+    }
+
+    /// The record of a replicated resource would miss a promotion that ends under the previous name.
+    fn check_renamable(&self, old: &ResourceId, new: &ResourceId) -> Result<(), RenameError> {
+        for (key, claim) in self.claims_of(old).filter(|_| self.primaries.contains_key(old)) {
+            if self.is_hands_off(old, &key.node) {
+                return Err(RenameError::InMaintenance { old: old.clone(), new: new.clone() });
+            }
+            if claim.may_be_promoted() && claim.role != Role::Promoted {
+                return Err(RenameError::BeingPromoted { old: old.clone(), new: new.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves overrides and records to the names of the next spec. Call it while the previous spec is still the target.
+    pub(crate) fn follow_renames(&mut self, next: &Spec) {
+        let Some(spec) = self.spec().filter(|_| self.feature_level >= STRICT_LEVEL).cloned() else { return };
+        let renames = self.renames(next).unwrap_or_default();
+        if !planted(Planted::RenameEndsOverride) {
+            self.follow_overrides(&spec, next, &renames);
+        }
+        for (old, new) in &renames {
+            if !planted(Planted::RenameForgetsReplicas) {
+                self.rename_primary(old, new);
+            }
+            if self.halted.remove(old) {
+                self.halted.insert(new.clone());
+            }
+            if let Some(node) = self.fenced_for_stop.remove(old) {
+                self.fenced_for_stop.insert(new.clone(), node);
+            }
+            let both = spec.resources.get(old).zip(next.resources.get(new));
+            if both.is_some_and(|(was, is)| was.is_run_the_same(is)) {
+                self.rename_history(old, new);
+            }
+        }
+    }
+
+    fn rename_primary(&mut self, old: &ResourceId, new: &ResourceId) {
+        let Some(mut primary) = self.primaries.remove(old) else { return };
+        // Nobody asks `promoteIf` under the previous name, and the primary takes writes until it has stopped.
+        if self.claims_of(old).any(|(_, claim)| claim.role == Role::Promoted && claim.failure.is_none()) {
+            primary.in_sync.clear();
+        }
+        self.primaries.insert(new.clone(), primary);
+    }
+
+    fn rename_history(&mut self, old: &ResourceId, new: &ResourceId) {
+        let keys: Vec<ClaimKey> = self.history.keys().filter(|key| key.instance.resource == *old).cloned().collect();
+        for key in keys {
+            let Some(record) = self.history.remove(&key) else { continue };
+            let instance = InstanceId { resource: new.clone(), number: key.instance.number };
+            self.history.insert(ClaimKey { instance, node: key.node }, record);
+        }
+    }
+
+    fn follow_overrides(&mut self, spec: &Spec, next: &Spec, renames: &Renames) {
+        for (id, o) in self.overrides.clone() {
+            let Scope::Resource(name) = &o.scope else { continue };
+            let members = spec.primitives_of(name).into_iter().map(|member| renames.get(member).unwrap_or(member));
+            let members: BTreeSet<&ResourceId> = members.collect();
+            let successor = successor_of(spec, next, name, &members);
+            let covered = successor.map(|name| next.primitives_of(name)).unwrap_or_default();
+            let mut uncovered = Vec::new();
+            for member in members.iter().filter(|member| !covered.contains(*member)) {
+                let is_left_alone = o.kind == OverrideKind::Maintenance && self.claims_of(member).next().is_some();
+                if next.resources.contains_key(*member) || is_left_alone {
+                    uncovered.push((*member).clone());
+                }
+            }
+            match successor {
+                Some(name) => {
+                    self.overrides.insert(id, Override { scope: Scope::Resource(name.clone()), ..o.clone() });
+                }
+                // Everything has left git. The override waits for a rollback that brings it back.
+                None if uncovered.is_empty() || uncovered == [name.clone()] => continue,
+                None => _ = self.overrides.remove(&id),
+            }
+            // A move binds a group by its first member, so it says nothing about a member that leaves.
+            if !matches!(o.kind, OverrideKind::Move { .. }) {
+                for member in uncovered {
+                    self.add_override(Override { scope: Scope::Resource(member), ..o.clone() });
+                }
+            }
+        }
+    }
+
+    fn add_override(&mut self, new: Override) {
+        if !self.overrides.values().any(|o| o.scope == new.scope && o.kind == new.kind) {
+            self.last_override.0 += 1;
+            self.overrides.insert(self.last_override, new);
+        }
+    }
+
+    /// The name that this spec has for a service which still has a claim under a name that has left git.
+    pub fn new_name<'s>(&self, spec: &'s Spec, old: &ResourceId) -> Option<&'s ResourceId> {
+        if spec.resources.contains_key(old) {
+            return None;
+        }
+        let (_, claim) = self.claims_of(old).next()?;
+        let pinned = &self.definitions.get(&claim.definition)?.resource;
+        let mut same = spec.resources.iter().filter(|(_, resource)| spec.is_same_service(pinned, resource));
+        same.find(|(name, _)| self.claims_of(name).next().is_none()).map(|(name, _)| name)
+    }
+}
+
+/// The other names under which the next spec brings this service. Equal parameters decide between several.
+fn same_services<'n>(spec: &Spec, next: &'n Spec, old: &ResourceId, resource: &Resource) -> Vec<&'n ResourceId> {
+    let mut same = Vec::new();
+    let mut equal = Vec::new();
+    for (name, new) in next.resources.iter().filter(|(name, _)| *name != old) {
+        let was_there = spec.resources.get(name).is_some_and(|was| next.is_same_service(was, new));
+        if !was_there && next.is_same_service(resource, new) {
+            same.push(name);
+            if new.params == resource.params {
+                equal.push(name);
+            }
+        }
+    }
+    if equal.is_empty() { same } else { equal }
+}
+
+/// A new resource that may be a removed one with other parameters.
+fn possible_successor<'n>(spec: &Spec, next: &'n Spec, old: &ResourceId, record: Record) -> Option<&'n ResourceId> {
+    let agent = &spec.resources.get(old).filter(|_| !next.resources.contains_key(old))?.agent;
+    for (name, new) in next.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name)) {
+        let is_similar = new.agent == *agent || (record == Record::Replication && next.files.has_promote_if(name));
+        let mut removed = spec.resources.iter().filter(|(name, _)| !next.resources.contains_key(*name));
+        if is_similar && !removed.any(|(_, other)| next.is_same_service(other, new)) {
+            return Some(name);
+        }
+    }
+    None
+}
+
+/// What a resource, group or clone is called in the next spec. `members`: its resources, by their next names.
+fn successor_of<'n>(
+    spec: &Spec,
+    next: &'n Spec,
+    name: &ResourceId,
+    members: &BTreeSet<&ResourceId>,
+) -> Option<&'n ResourceId> {
+    let shares = |other: &&ResourceId| next.primitives_of(other).iter().any(|member| members.contains(member));
+    let groups = next.groups.keys().filter(shares);
+    let clones = next.clones.keys().filter(shares);
+    if let Some(same) = groups.clone().chain(clones.clone()).find(|other| *other == name) {
+        return Some(same);
+    }
+    if spec.groups.contains_key(name) {
+        return groups.into_iter().find(|group| !spec.groups.contains_key(*group));
+    }
+    if spec.clones.contains_key(name) {
+        return clones.into_iter().find(|clone| !spec.clones.contains_key(*clone));
+    }
+    next.resources.get_key_value(*members.first()?).map(|(name, _)| name)
+}

@@ -1,0 +1,81 @@
+//! What agents store in the cluster and read from it: attributes, and the numbers of nodes.
+
+use crate::{Refusal, SECTIONS_LEVEL, State};
+use hafen_model::{BootId, NodeId};
+use std::collections::BTreeMap;
+
+/// The most attributes of one node, or of the cluster. Agents usually write only a few.
+const MAX_ATTRIBUTES: usize = 1_000;
+const MAX_ATTRIBUTE_BYTES: usize = 4_096;
+
+impl State {
+    pub(crate) fn apply_set_attribute(
+        &mut self,
+        node: &NodeId,
+        boot: Option<&BootId>,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), Refusal> {
+        let state = self.nodes.get_mut(node).ok_or_else(|| Refusal::UnknownNode { node: node.clone() })?;
+        // The next boot would inherit what a peer writes for one that is over.
+        let is_over = |boot| self.feature_level >= SECTIONS_LEVEL && state.burnt.contains(boot);
+        if boot.is_some_and(|boot| *boot != state.incarnation.boot || is_over(boot)) {
+            return Err(Refusal::StaleIncarnation { node: node.clone() });
+        }
+        let attributes = if boot.is_some() { &mut state.attributes } else { &mut state.permanent_attributes };
+        set(attributes, node.as_str(), name, value)
+    }
+
+    /// A boot that was proven off may not write: databases keep the name of their primary here.
+    pub(crate) fn apply_set_cluster_attribute(
+        &mut self,
+        node: &NodeId,
+        boot: &BootId,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), Refusal> {
+        self.check_cluster_attributes()?;
+        self.check_boot(node, boot)?;
+        set(&mut self.cluster_attributes, "the cluster", name, value)
+    }
+
+    /// Whether every member can store attributes of the whole cluster.
+    pub fn check_cluster_attributes(&self) -> Result<(), Refusal> {
+        if self.feature_level < SECTIONS_LEVEL {
+            let why = "attributes of the whole cluster need this version of hafen on every node".into();
+            return Err(Refusal::NotAllowed { why });
+        }
+        Ok(())
+    }
+
+    /// The number of a node, from 1. Agents use it as the key of SCSI reservations, so it never changes.
+    pub fn node_number(&self, name: &NodeId) -> Option<u32> {
+        let place = || self.nodes.keys().zip(1..).find(|(other, _)| *other == name).map(|(_, number)| number);
+        self.node_numbers.get(name).copied().or_else(place)
+    }
+
+    /// Stores the numbers before this node is added or removed. Until the first such change, a node's number is its
+    /// place in the order of names, as in release 0.1. No other name ever gets the number of a removed node.
+    pub(crate) fn keep_node_numbers(&mut self, changed: &NodeId) {
+        if self.feature_level < SECTIONS_LEVEL {
+            return;
+        }
+        for name in self.nodes.keys().chain([changed]) {
+            let next = self.node_numbers.len() as u32 + 1;
+            self.node_numbers.entry(name.clone()).or_insert(next);
+        }
+    }
+}
+
+fn set(attributes: &mut BTreeMap<String, String>, owner: &str, name: &str, value: Option<&str>) -> Result<(), Refusal> {
+    let Some(value) = value else {
+        attributes.remove(name);
+        return Ok(());
+    };
+    let fits = name.len() + value.len() <= MAX_ATTRIBUTE_BYTES;
+    if !fits || (attributes.len() >= MAX_ATTRIBUTES && !attributes.contains_key(name)) {
+        return Err(Refusal::TooLarge { what: format!("attribute `{name}` of {owner}") });
+    }
+    attributes.insert(name.to_owned(), value.to_owned());
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! Limits on fencing a healthy node because an operation failed there. The agent may be broken on all nodes, and then
+//! fencing helps nowhere.
+//!
+//! Invariants:
+//! - the failed stops of one resource fence one node, until a stop succeeds, the resource changes or it is cleaned up;
+//! - a failed operation never fences a node without which the others have no quorum.
+
+use crate::{ClaimKey, Failure, STRICT_LEVEL, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, NodeId};
+
+impl State {
+    /// Blocks a claim whose failed stop would fence a second node for the same resource.
+    pub(crate) fn limit_fencing_for_stop(&mut self, key: &ClaimKey) {
+        let resource = &key.instance.resource;
+        if self.feature_level < STRICT_LEVEL || planted(Planted::FailedStopFencesAgain) {
+            return;
+        }
+        let pending = self
+            .claims_of(resource)
+            .find(|(other, claim)| other.node != key.node && claim.failure.as_ref().is_some_and(fences_for_stop));
+        let first = pending.map(|(other, _)| &other.node).or(self.fenced_for_stop.get(resource)).cloned();
+        let failure = self.claims.get_mut(key).and_then(|claim| claim.failure.as_mut());
+        if let (Some(first), Some(failure)) = (first, failure.filter(|failure| fences_for_stop(failure))) {
+            (failure.fence, failure.blocked) = (false, true);
+            let text = failure.text.trim_end_matches([':', ' ']);
+            failure.text = format!("{text}; {} is not fenced, because the stop failed on {first} too", key.node);
+        }
+    }
+
+    /// Remembers the failed stops for which a node is fenced. Call it before its claims end.
+    pub(crate) fn note_fenced_for_stop(&mut self, node: &NodeId) {
+        if self.feature_level < STRICT_LEVEL {
+            return;
+        }
+        for (key, claim) in self.claims.iter().filter(|(key, _)| key.node == *node) {
+            if claim.failure.as_ref().is_some_and(fences_for_stop) {
+                self.fenced_for_stop.insert(key.instance.resource.clone(), node.clone());
+            }
+        }
+    }
+
+    /// Whether the voters keep their quorum if this node is fenced for a failed operation. Of several nodes with such
+    /// failures, the first by name are fenced, as long as a quorum is left.
+    pub fn may_fence_for_failure(&self, node: &NodeId) -> bool {
+        // A state from a document is planned as Pacemaker would.
+        if self.feature_level < STRICT_LEVEL || !self.is_acted_on() || planted(Planted::FailedStopLosesQuorum) {
+            return true;
+        }
+        let voters = self.voters();
+        if !voters.contains(&node) {
+            return true;
+        }
+        let mut remaining = 0;
+        for other in voters.iter().filter(|other| **other != node && self.is_online(other)) {
+            let goes_first = *other < node && self.failure_that_fences(other).is_some();
+            if !goes_first && self.fence_ordered(other).is_none() {
+                remaining += 1;
+            }
+        }
+        remaining > voters.len() / 2
+    }
+
+    /// A failure that asks for its node to be fenced.
+    pub(crate) fn failure_that_fences<'a>(&'a self, node: &'a NodeId) -> Option<&'a Failure> {
+        self.claims_on(node).find_map(|(_, claim)| claim.failure.as_ref().filter(|failure| failure.fence))
+    }
+}
+
+fn fences_for_stop(failure: &Failure) -> bool {
+    failure.fence && failure.action == ActionKind::Stop
+}

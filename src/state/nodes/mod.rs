@@ -1,0 +1,7 @@
+//! Nodes: their membership, their attributes, and the evidence that one of them is off.
+
+pub(crate) mod attributes;
+pub(crate) mod failure_fencing;
+pub(crate) mod fencing;
+pub(crate) mod members;
+pub(crate) mod watchdog;

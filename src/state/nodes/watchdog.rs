@@ -1,0 +1,209 @@
+//! Evidence by time alone: the lease of a boot has run out, and its watchdog has fired by then.
+//!
+//! Input: the watchdog reports of nodes, and the leader's statement that it waited. Output: the boot is burnt, or the
+//! reason why not.
+//!
+//! Invariants:
+//! - a report counts only for the boot that made it;
+//! - a boot without a report, or whose lease is too short for its watchdog, is never proven off this way;
+//! - the leader must have waited for the longer of two leases: the one that the node uses and the one in git;
+//! - the leader's statement names one suspicion. If the node was heard in between, there is a new suspicion, and the
+//!   statement is refused;
+//! - during maintenance time proves nothing. After it, time proves nothing until the node has reported its watchdog
+//!   again.
+//!
+//! Deliberately absent: waiting. The leader counts the time, and before that it stops acknowledging heartbeats
+//! (`reconcile::lease`).
+
+use super::members::Evidence;
+use crate::apply::Ctx;
+use crate::storage::sections::SECTIONS_LEVEL;
+use crate::{
+    EventKind, FenceOutcome, Membership, NodeState, OverrideKind, Phase, Refusal, Scope, State, WatchdogReport,
+};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::watchdog::MIN_WATCHDOG_VOTERS;
+use hafen_model::{BootId, DeviceId, FencingDevice, Incarnation, LeaseTiming, NodeId, ResourceId, WatchdogKind};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+impl State {
+    /// How long after its last acknowledged heartbeat the current boot of a node is over. The error says why time
+    /// proves nothing for this node.
+    pub fn lease_evidence(&self, name: &NodeId) -> Result<Duration, String> {
+        if self.watchdog_of(name).is_none() {
+            return Err(format!("{name} has no level of fencing that is its watchdog alone"));
+        }
+        let voters = self.spec().map_or(0, |spec| spec.nodes.values().filter(|node| node.role.votes()).count());
+        if voters < MIN_WATCHDOG_VOTERS {
+            return Err(format!("{voters} voters are too few: without {name} no majority is left"));
+        }
+        if self.is_disarmed(name) {
+            return Err(format!("the watchdog of {name} is disarmed"));
+        }
+        if self.time_stands_still(name) {
+            return Err(format!("{name} is in maintenance, where nobody has to be off after a time"));
+        }
+        if let Some((key, _)) = self.claims_on(name).find(|(_, claim)| claim.phase == Phase::MigratingFrom) {
+            return Err(format!("{} may still arrive on {name}", key.instance));
+        }
+        let Some(report) = self.nodes.get(name).and_then(|node| node.watchdog.as_ref()) else {
+            return Err(format!("{name} has not reported an armed watchdog"));
+        };
+        if report.facts.kind == WatchdogKind::SoftwareInGuest {
+            let what = &report.facts.identity;
+            return Err(format!("the watchdog of {name} ({what}) is a timer of a guest, which stands still with it"));
+        }
+        let sum = report.timing.sum(report.facts.timeout);
+        if !sum.holds() {
+            return Err(format!("the lease of {name} is too short: {sum}"));
+        }
+        Ok(report.timing.lease_ttl.max(self.lease_timing().lease_ttl))
+    }
+
+    /// The lease times in git.
+    pub fn lease_timing(&self) -> LeaseTiming {
+        self.spec().map_or(LeaseTiming::DEFAULT, |spec| spec.cluster.watchdog)
+    }
+
+    /// The watchdog device that forms a whole fencing level of this node. The node's stored document decides, or the
+    /// spec if there is none.
+    pub fn watchdog_of(&self, name: &NodeId) -> Option<DeviceId> {
+        let kept = self.nodes.get(name).and_then(|node| node.document.as_ref());
+        let spec = self.spec().filter(|spec| spec.cluster.fencing.enabled)?;
+        let levels = kept.map(|kept| &kept.node.fencing).or(spec.nodes.get(name).map(|node| &node.fencing))?;
+        let is_watchdog = |device: &DeviceId| {
+            let known = kept.and_then(|kept| kept.devices.get(device)).or_else(|| spec.devices.get(device));
+            known.is_some_and(FencingDevice::is_watchdog)
+        };
+        levels.iter().find(|level| !level.is_empty() && level.iter().all(is_watchdog))?.first().cloned()
+    }
+
+    /// Whether this node runs on a lease, so that time alone may prove it off.
+    pub fn is_leased(&self, name: &NodeId) -> bool {
+        self.watchdog_of(name).is_some() || self.nodes.get(name).is_some_and(|node| node.watchdog.is_some())
+    }
+
+    /// Whether fencing this node can succeed at all. If the node has only a watchdog and that is not armed, no attempt
+    /// can succeed, and a suspect node cannot arm it.
+    pub fn may_be_proven_off(&self, name: &NodeId) -> bool {
+        let document = self.nodes.get(name).and_then(|node| node.document.as_ref());
+        let switched = document.is_some_and(|document| {
+            let mut devices = document.node.fencing.iter().flatten().filter_map(|device| document.devices.get(device));
+            devices.any(|device| !device.is_watchdog())
+        });
+        switched || self.lease_evidence(name).is_ok()
+    }
+
+    pub fn is_disarmed(&self, name: &NodeId) -> bool {
+        let scope = Scope::Node(name.clone());
+        self.overrides.values().any(|o| o.scope == scope && matches!(o.kind, OverrideKind::Disarm))
+    }
+
+    /// Whether the whole node is in maintenance: through the cluster, the node, or each single resource.
+    pub fn is_maintained(&self, name: &NodeId) -> bool {
+        let begun = self.overrides.values().filter(|o| matches!(o.kind, OverrideKind::Maintenance));
+        let mut by_hand: BTreeSet<&ResourceId> = BTreeSet::new();
+        let Some(spec) = self.spec() else { return false };
+        for o in begun {
+            match &o.scope {
+                Scope::Cluster => return true,
+                Scope::Node(node) if node == name => return true,
+                Scope::Node(_) => {}
+                Scope::Resource(resource) => by_hand.extend(spec.primitives_of(resource)),
+            }
+        }
+        !spec.resources.is_empty()
+            && spec.resources.iter().all(|(name, resource)| resource.maintenance || by_hand.contains(name))
+    }
+
+    /// Whether time proves nothing because the node is in maintenance. Programs of the last release do not have this
+    /// rule.
+    fn time_stands_still(&self, name: &NodeId) -> bool {
+        self.feature_level >= SECTIONS_LEVEL && self.is_maintained(name) && !planted(Planted::MaintenanceElapses)
+    }
+
+    /// Deletes watchdog reports when maintenance begins: they prove nothing, and nodes must report again afterwards. A
+    /// suspect node keeps its report, because it may never learn of the maintenance and still keeps to its lease.
+    pub(crate) fn withdraw_watchdogs(&mut self) {
+        let heard = |node: &NodeState| node.watchdog.is_some() && node.membership != Membership::Suspect;
+        let names: Vec<NodeId> =
+            self.nodes.iter().filter(|(_, node)| heard(node)).map(|(name, _)| name.clone()).collect();
+        for name in names.into_iter().filter(|name| self.time_stands_still(name)).collect::<Vec<_>>() {
+            if let Some(node) = self.nodes.get_mut(&name) {
+                node.watchdog = None;
+            }
+        }
+    }
+
+    /// A node reports the watchdog that it has armed, and its lease times. None: it could not arm one.
+    pub(crate) fn apply_watchdog(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        name: &NodeId,
+        incarnation: &Incarnation,
+        report: Option<&WatchdogReport>,
+    ) -> Result<(), Refusal> {
+        self.check_incarnation(name, incarnation)?;
+        if report.is_some() && self.time_stands_still(name) {
+            return Err(Refusal::NotAllowed { why: format!("{name} is in maintenance: its watchdog proves nothing") });
+        }
+        let Some(node) = self.nodes.get_mut(name) else { return Err(Refusal::UnknownNode { node: name.clone() }) };
+        if node.watchdog.as_ref() == report {
+            return Err(Refusal::NothingToDo);
+        }
+        node.watchdog = report.cloned();
+        let proves = self.lease_evidence(name);
+        let but = proves.err().map(|why| format!("; it proves nothing: {why}")).unwrap_or_default();
+        let text = match report {
+            Some(report) => format!(
+                "{name} has armed its watchdog ({}, {} s), lease {} ms{but}",
+                report.facts.identity,
+                report.facts.timeout.as_secs(),
+                report.timing.lease_ttl.as_millis()
+            ),
+            None => format!("{name} has no armed watchdog"),
+        };
+        ctx.event(EventKind::FenceCheck, Some(name), None, text);
+        Ok(())
+    }
+
+    pub(crate) fn apply_watchdog_elapsed(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        leader: &Incarnation,
+        name: &NodeId,
+        boot: &BootId,
+        suspicion: u64,
+        waited_ms: u64,
+    ) -> Result<(), Refusal> {
+        self.check_leader(leader)?;
+        let node = self.nodes.get(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
+        if node.incarnation.boot != *boot {
+            return Err(Refusal::StaleIncarnation { node: name.clone() });
+        }
+        if node.burnt.contains(boot) {
+            return Err(Refusal::BurntBoot { node: name.clone(), boot: boot.clone() });
+        }
+        // If the node was heard and lost again, this is a new suspicion, and the time counted for the old one does not
+        // count.
+        let counted = node.suspicion.as_ref().is_some_and(|s| s.number == suspicion && s.boot == *boot);
+        if node.membership != Membership::Suspect || !counted {
+            return Err(Refusal::NotAllowed { why: format!("{name} was heard meanwhile") });
+        }
+        let lease = self.lease_evidence(name).map_err(|why| Refusal::NotAllowed { why })?;
+        if u128::from(waited_ms) < lease.as_millis() {
+            let why = format!("the lease of {name} runs for {} ms, not {waited_ms}", lease.as_millis());
+            return Err(Refusal::NotAllowed { why });
+        }
+        // Open fencing attempts against this node do not matter any more: the proof is already here.
+        for attempt in self.attempts.values_mut().filter(|a| &a.node == name && a.outcome.is_none()) {
+            attempt.outcome = Some(FenceOutcome::Unknown("its watchdog was faster".into()));
+        }
+        self.prove_off(ctx, name, boot, &Evidence::WatchdogElapsed { waited_ms });
+        if let Some(node) = self.nodes.get_mut(name) {
+            node.lease_over = Some(boot.clone());
+        }
+        Ok(())
+    }
+}

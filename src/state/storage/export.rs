@@ -1,0 +1,210 @@
+//! Exports a running cluster as a document that may be given away: with its manifests, and without secrets.
+//!
+//! Input → output: a [`State`] and the documents of the target's manifests → a [`StateDocument`] in which [`HIDDEN`]
+//! replaces three things: every value whose name says that it is a secret, every password within an address or a
+//! setting, and every repetition of these anywhere else. And back: a hidden value is taken from the manifests that the
+//! document is read with, if the rest of its text matches.
+//!
+//! Invariant: read together with the target's own manifests, the document gives the same state again, as far as a
+//! document can hold it.
+//!
+//! Deliberately absent: finding secrets whose names do not say that they are secrets.
+
+use crate::deploy::target::spec_to_chunks;
+use crate::query::definition_of;
+use crate::{DiskRecord, DocumentError, Fits, Primary, State, StateDocument, Target};
+use hafen_model::spec::guest::{Guest, Guests};
+use hafen_model::text::redact::{HIDDEN, Secrets};
+use hafen_model::{
+    AgentRef, AgentTraits, Definition, Depths, DiskId, FileSets, Listing, LogIndex, ResourceId, Revision, Spec,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Names of fields with text from people or agents. Such text may repeat a secret.
+const WORDS: [&str; 10] =
+    ["Unfit", "Refused", "text", "reason", "why", "lastFailure", "last_failure", "Failed", "Unknown", "by"];
+
+/// The target that a cluster follows, with its manifests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct TargetEntry {
+    pub revision: Revision,
+    pub accepted_at: LogIndex,
+    pub accepted_ms: u64,
+    pub by: String,
+    /// The resolved manifests.
+    pub spec: Spec,
+    /// The metadata of the agents that the manifests name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub agents: BTreeMap<AgentRef, AgentTraits>,
+    /// How deeply monitors look.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub depths: BTreeMap<ResourceId, Depths>,
+    /// The sets of files, without their texts.
+    #[serde(default, skip_serializing_if = "FileSets::is_empty")]
+    pub files: FileSets,
+    /// How these stand on each node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fits: Fits,
+    /// Which copies have the data.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub primaries: BTreeMap<ResourceId, Primary>,
+    /// What VirtualMachines say beyond their Resources.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub guests: BTreeMap<ResourceId, Arc<Guest>>,
+    /// What each guest was started with.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub started: BTreeMap<ResourceId, Arc<Guest>>,
+    /// The disks of guests.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub disks: BTreeMap<DiskId, DiskRecord>,
+    /// The documents of the manifests as they are written, with their file positions.
+    #[serde(default)]
+    pub documents: Listing,
+}
+
+impl TargetEntry {
+    /// Makes this the target of a state.
+    pub(crate) fn enter(&self, state: &mut State) -> Spec {
+        let spec = Spec {
+            agents: self.agents.clone(),
+            depths: self.depths.clone(),
+            files: Arc::new(self.files.clone()),
+            guests: Guests { all: self.guests.clone(), ..Guests::default() },
+            ..self.spec.clone()
+        };
+        (state.fits, state.primaries) = (self.fits.clone(), self.primaries.clone());
+        (state.started, state.disks) = (self.started.clone(), self.disks.clone());
+        for name in spec.resources.keys() {
+            if let Some(definition) = definition_of(&spec, name) {
+                let digest = state.define(definition);
+                state.current.insert(name.clone(), digest);
+            }
+        }
+        let (digest, _) = spec_to_chunks(&spec);
+        state.target = Some(Target {
+            revision: self.revision.clone(),
+            spec: digest,
+            accepted_at: self.accepted_at,
+            accepted_ms: self.accepted_ms,
+            by: self.by.clone(),
+        });
+        state.specs.insert(digest, Arc::new(spec.clone()));
+        spec
+    }
+}
+
+impl StateDocument {
+    /// A state with its target, without secrets. `documents`: the documents of the target's manifests.
+    ///
+    /// # Errors
+    ///
+    /// Hiding a secret has changed a text that must have a fixed form, so that the document cannot be read again.
+    pub fn export(state: &State, documents: &Listing) -> Result<Self, DocumentError> {
+        let mut document = Self::of(state);
+        document.target = state.target.as_ref().zip(state.spec()).map(|(target, spec)| TargetEntry {
+            revision: target.revision.clone(),
+            accepted_at: target.accepted_at,
+            accepted_ms: target.accepted_ms,
+            by: target.by.clone(),
+            spec: Spec::clone(spec),
+            agents: spec.agents.clone(),
+            depths: spec.depths.clone(),
+            files: spec.files.outline(),
+            fits: state.fits.clone(),
+            primaries: state.primaries.clone(),
+            guests: spec.guests.all.clone(),
+            started: state.started.clone(),
+            disks: state.disks.clone(),
+            documents: documents.redacted(),
+        });
+        let params = state.definitions.values().flat_map(|definition| &definition.resource.params);
+        let devices = state.spec().into_iter().flat_map(|spec| spec.devices.values());
+        let pairs = params.chain(devices.flat_map(|device| &device.params));
+        let fields = pairs.map(|(name, text)| (name.as_str(), text.as_str())).chain(documents.fields());
+        let secrets = Secrets::among(fields);
+        let json = |error: serde_json::Error| DocumentError::Json(error.to_string());
+        document.unseal();
+        let mut covered = serde_json::to_value(&document).map_err(json)?;
+        cover(&mut covered, "", Place::Field, &secrets);
+        serde_json::from_value(covered).map_err(json)
+    }
+
+    /// Removes encrypted secrets: somebody could keep them until a key is found. The part by which two secrets are
+    /// compared stays.
+    fn unseal(&mut self) {
+        let definitions = self.claims.iter_mut().flat_map(|claim| claim.definition.iter_mut().chain(&mut claim.reload));
+        let claimed = definitions.map(|definition| &mut definition.resource.secrets);
+        let specs = self.target.iter_mut().map(|target| &mut target.spec);
+        let followed = specs.flat_map(|spec| {
+            let resources = spec.resources.values_mut().map(|resource| &mut resource.secrets);
+            resources.chain(spec.devices.values_mut().map(|device| &mut device.secrets))
+        });
+        let documents = self.nodes.values_mut().filter_map(|node| node.document.as_mut());
+        let devices = documents.flat_map(|document| document.devices.values_mut().map(|device| &mut device.secrets));
+        for secret in claimed.chain(followed).chain(devices).flat_map(|secrets| secrets.values_mut()) {
+            *secret = secret.redacted();
+        }
+    }
+
+    /// Replaces hidden values with those of these manifests.
+    pub(crate) fn reveal(&mut self, spec: &Spec) {
+        let definitions = self.claims.iter_mut().flat_map(|claim| {
+            let name = claim.instance.resource.clone();
+            let all = claim.definition.iter_mut().chain(&mut claim.reload);
+            all.map(move |definition| (name.clone(), definition)).collect::<Vec<(_, &mut Definition)>>()
+        });
+        let claimed = definitions.map(|(name, definition)| (name, &mut definition.resource.params));
+        let followed = self.target.iter_mut().flat_map(|target| &mut target.spec.resources);
+        let followed = followed.map(|(name, resource)| (name.clone(), &mut resource.params));
+        for (name, params) in claimed.chain(followed) {
+            if let Some(now) = spec.resources.get(&name) {
+                reveal(params, &now.params);
+            }
+        }
+        for (name, device) in self.target.iter_mut().flat_map(|target| &mut target.spec.devices) {
+            if let Some(now) = spec.devices.get(name) {
+                reveal(&mut device.params, &now.params);
+            }
+        }
+    }
+}
+
+fn reveal(params: &mut BTreeMap<String, String>, now: &BTreeMap<String, String>) {
+    let secrets = Secrets::among(now.iter().map(|(name, text)| (name.as_str(), text.as_str())));
+    for (name, text) in params.iter_mut().filter(|(_, text)| text.contains(HIDDEN)) {
+        if let Some(known) = now.get(name).filter(|known| secrets.shown(name, known) == *text) {
+            *text = known.clone();
+        }
+    }
+}
+
+/// Where a text in a document comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// A field of a hafen type.
+    Field,
+    /// A value in a map such as `params`, whose keys and values come from people or agents.
+    Given,
+}
+
+/// Hides the secrets in a JSON value. The recursion is bounded, because hafen's types have a limited depth.
+fn cover(value: &mut Value, name: &str, place: Place, secrets: &Secrets) {
+    match value {
+        Value::String(text) if place == Place::Given || WORDS.contains(&name) => *text = secrets.shown(name, text),
+        // The other fields hold names, states and file positions. Only passwords in addresses and settings are hidden
+        // there.
+        Value::String(text) => *text = hafen_model::text::redact::covered(text),
+        Value::Array(items) => items.iter_mut().for_each(|item| cover(item, name, place, secrets)),
+        Value::Object(fields) => {
+            for (key, value) in fields {
+                let given = matches!(name, "params" | "attributes" | "permanentAttributes" | "permanent_attributes");
+                cover(value, key, if given { Place::Given } else { Place::Field }, secrets);
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}

@@ -1,0 +1,6 @@
+//! The forms in which a state is stored or exported.
+
+pub mod document;
+pub(crate) mod export;
+pub(crate) mod sections;
+pub mod snapshot;
