@@ -64,3 +64,7 @@ pub enum Verdict {
 
 #[cfg(test)]
 mod tests;
+
+// Released versions used these names.
+#[doc(hidden)]
+pub use situation as standing;

@@ -2,6 +2,7 @@
 
 mod bmc;
 mod ci;
+mod entry_points;
 mod rootless;
 mod tree;
 mod validate;
