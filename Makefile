@@ -31,7 +31,7 @@ fix: ## may write: format, lints, schemas and the tables of the manual
 	UPDATE_EXPECT=1 $(CARGO) test --quiet --workspace --lib schema
 
 agents: deps-test ## write the snapshot of agents' metadata from the packages installed here: src/manifest/agents.txt
-	UPDATE_EXPECT=1 $(CARGO) test --quiet --package hafen-agent --lib snapshot_of_agents
+	$(CARGO) test --quiet --package hafen-agent --lib write_the_snapshot_of_agents -- --ignored
 
 test: ## all tests, or those whose names contain ONLY=WORD; without root, those with real clusters are skipped
 	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take about 13." >&2)

@@ -2,6 +2,7 @@
 
 use super::testing::tree;
 use super::*;
+use expect_test::expect_file;
 use hafen_model::{
     ActionMeta, AgentMetadata, DeepMonitor, Depths, Kind, ObjectRef, OnFail, OpName, ParameterMeta, QuorumLoss,
     Requires, Resource, Severity,
@@ -53,10 +54,9 @@ fn cases_end_as_they_say() {
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
     paths.sort();
     assert!(paths.len() > 20);
-    let mut wrong = Vec::new();
     for path in paths {
         let story = std::fs::read_to_string(&path).unwrap();
-        let (input, expected) = story.split_once("==> expected\n").unwrap_or((&story, ""));
+        let (input, _) = story.split_once("==> expected\n").unwrap_or((&story, ""));
         let mut sections = input.split("==> ");
         let header = sections.next().unwrap();
         let mut files: Vec<SourceFile> = Vec::new();
@@ -77,13 +77,8 @@ fn cases_end_as_they_say() {
         let loaded = load_tree(&tree(files.clone()), &catalogue);
         assert_eq!(loaded.spec.is_none(), loaded.diagnostics.iter().any(|found| found.severity == Severity::Error));
         let shown = show(&files, &loaded.diagnostics);
-        if std::env::var_os("UPDATE_EXPECT").is_some() {
-            std::fs::write(&path, format!("{input}==> expected\n{shown}")).unwrap();
-        } else if shown != expected {
-            wrong.push(format!("{}\n--- expected\n{expected}--- found\n{shown}", path.display()));
-        }
+        expect_file![&path].assert_eq(&format!("{input}==> expected\n{shown}"));
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 /// Two OCF agents and three fence agents, with a little of their real metadata.

@@ -1,7 +1,7 @@
 //! Runs the seeds of every test run, and tests the simulator itself.
 
 use super::*;
-use std::path::Path;
+use expect_test::expect_file;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -62,25 +62,12 @@ fn every_script_tells_its_story() {
     files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
     files.sort();
     assert!(!files.is_empty());
-    let wrong: Vec<String> = files.iter().filter_map(|file| plays_otherwise(file)).collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-fn plays_otherwise(file: &Path) -> Option<String> {
-    let text = std::fs::read_to_string(file).unwrap();
-    let update = std::env::var_os("UPDATE_EXPECT").is_some();
-    match script::play(&text) {
-        Ok(told) if told == text => None,
-        Ok(told) if update => {
-            std::fs::write(file, told).unwrap();
-            None
+    for file in files {
+        let text = std::fs::read_to_string(&file).unwrap();
+        match script::play(&text) {
+            Ok(story) => expect_file![&file].assert_eq(&story),
+            Err(error) => panic!("{}: {error}", file.display()),
         }
-        Ok(told) => {
-            let line = told.lines().zip(text.lines()).position(|(a, b)| a != b).unwrap_or_default();
-            let now = told.lines().nth(line).unwrap_or_default();
-            Some(format!("{}:{}: now: {now}", file.display(), line + 1))
-        }
-        Err(why) => Some(format!("{}: {why}", file.display())),
     }
 }
 

@@ -7,9 +7,12 @@
 use crate::catalogue::catalogue;
 use hafen_manifest::bundled;
 use hafen_model::AgentMetadata;
+use hafen_model::testing::repository_path;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
+
+const SNAPSHOT: &str = "src/manifest/agents.txt";
 
 /// The package of each file, with its version. Files that dpkg does not know are left out.
 fn package_of(files: &[String]) -> BTreeMap<String, String> {
@@ -35,38 +38,43 @@ fn file_of(agent: &str) -> String {
     }
 }
 
-#[tokio::test]
-async fn the_snapshot_of_agents_is_what_the_packages_of_its_version_say() {
+/// Asks the installed agents whose package is `wanted` for their metadata. Returns how many were asked, and the package
+/// and the metadata of each that answered.
+async fn installed_agents(wanted: fn(&str) -> bool) -> (usize, BTreeMap<String, (String, AgentMetadata)>) {
     let root = Path::new("/usr/lib/ocf");
     let fence = ["/usr/sbin".into()];
-    let installed = catalogue(&BTreeSet::new(), root, &fence).await.installed;
-    let packages = package_of(&installed.iter().map(|agent| file_of(agent)).collect::<Vec<_>>());
-    let update = std::env::var_os("UPDATE_EXPECT").is_some();
-    let wanted = |agent: &&String| {
-        let package = packages.get(&file_of(agent));
-        package.is_some_and(|package| update || bundled::packages().contains(package.as_str()))
-    };
-    let names: BTreeSet<String> = installed.iter().filter(wanted).cloned().collect();
-    let said = catalogue(&names, root, &fence).await.metadata;
-    let said: BTreeMap<String, (String, AgentMetadata)> = said
-        .into_iter()
-        .map(|(name, metadata)| (name.clone(), (packages[&file_of(&name)].clone(), metadata)))
-        .collect();
-    let path = hafen_model::testing::repository_path("src/manifest/agents.txt");
-    if update {
-        assert!(
-            said.len() > 200,
-            "only {} agents answered: are resource-agents and fence-agents installed?",
-            said.len()
-        );
-        std::fs::write(&path, bundled::write(&said)).unwrap();
-        return;
+    let mut names = catalogue(&BTreeSet::new(), root, &fence).await.installed;
+    let packages = package_of(&names.iter().map(|agent| file_of(agent)).collect::<Vec<_>>());
+    names.retain(|agent| packages.get(&file_of(agent)).is_some_and(|package| wanted(package)));
+    let mut answers = BTreeMap::new();
+    for (name, metadata) in catalogue(&names, root, &fence).await.metadata {
+        let package = packages[&file_of(&name)].clone();
+        answers.insert(name, (package, metadata));
     }
-    assert!(!names.is_empty(), "the installed agents are not those of {:?}", bundled::packages());
+    (names.len(), answers)
+}
+
+#[tokio::test]
+#[ignore = "writes a source file; `make agents` runs it"]
+async fn write_the_snapshot_of_agents() {
+    let (_, answers) = installed_agents(|_| true).await;
+    let count = answers.len();
+    assert!(count > 200, "only {count} agents answered: are resource-agents and fence-agents installed?");
+    std::fs::write(repository_path(SNAPSHOT), bundled::write(&answers)).unwrap();
+}
+
+#[tokio::test]
+async fn the_snapshot_of_agents_is_what_the_packages_of_its_version_say() {
+    let (asked, answers) = installed_agents(|package| bundled::packages().contains(package)).await;
+    assert!(asked > 0, "the installed agents are not those of {:?}", bundled::packages());
     // On a busy machine some agents may not answer in time. The answers that do arrive must match.
-    assert!(said.len() * 2 >= names.len(), "{} of {} agents answered", said.len(), names.len());
-    let stored = std::fs::read_to_string(&path).unwrap();
-    let blocks = |text: &str| -> BTreeSet<String> { text.replace("\n ", "\t").lines().map(str::to_owned).collect() };
-    let missing: Vec<String> = blocks(&bundled::write(&said)).difference(&blocks(&stored)).cloned().collect();
+    assert!(answers.len() * 2 >= asked, "{} of {asked} agents answered", answers.len());
+    let stored = std::fs::read_to_string(repository_path(SNAPSHOT)).unwrap();
+    let missing: Vec<String> = entries(&bundled::write(&answers)).difference(&entries(&stored)).cloned().collect();
     assert!(missing.is_empty(), "the snapshot is out of date, run `make agents`:\n{}", missing.join("\n"));
+}
+
+/// The entry of each agent in a snapshot, as one line.
+fn entries(snapshot: &str) -> BTreeSet<String> {
+    snapshot.replace("\n ", "\t").lines().map(str::to_owned).collect()
 }

@@ -1,6 +1,7 @@
 //! Tests that the schemas in the repository match the types.
 
 use super::*;
+use expect_test::expect_file;
 
 #[test]
 fn the_schemas_of_the_outputs_are_current() {
@@ -8,13 +9,7 @@ fn the_schemas_of_the_outputs_are_current() {
     for (name, schema) in schemas() {
         let path = folder.join(format!("output-{name}.json"));
         let text = serde_json::to_string_pretty(&schema).unwrap() + "\n";
-        if std::env::var_os("UPDATE_EXPECT").is_some() {
-            std::fs::create_dir_all(&folder).unwrap();
-            std::fs::write(&path, text).unwrap();
-        } else {
-            let found = std::fs::read_to_string(&path).unwrap_or_default();
-            assert_eq!(found, text, "{} is stale: run the tests with UPDATE_EXPECT=1", path.display());
-        }
+        expect_file![path].assert_eq(&text);
     }
 }
 

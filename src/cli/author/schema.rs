@@ -69,17 +69,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn written_schemas_are_those_of_the_repository() {
-        // Another test is writing the folder that this one reads.
-        if std::env::var_os("UPDATE_EXPECT").is_some() {
-            return;
-        }
+    fn every_schema_is_written() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(run(&Args { kind: None, out: Some(folder.path().join("schemas")) }), 0);
-        let stored = hafen_model::testing::repository_path("schemas");
-        for name in manifest::schema().keys() {
-            let written = std::fs::read(folder.path().join("schemas").join(name)).unwrap();
-            assert!(written == std::fs::read(stored.join(name)).unwrap(), "{name}");
+        for (name, schema) in manifest::schema() {
+            let written = std::fs::read_to_string(folder.path().join("schemas").join(&name)).unwrap();
+            assert_eq!(written, serde_json::to_string_pretty(&schema).unwrap() + "\n", "{name}");
         }
         assert_eq!(run(&Args { kind: None, out: Some("/dev/null/x".into()) }), 2);
         assert_eq!(kind("resource"), Ok(Kind::Resource));

@@ -100,7 +100,11 @@ mod tests {
         let visible: BTreeSet<&str> =
             command.get_subcommands().filter(|sub| !sub.is_hide_set()).map(Command::get_name).collect();
         let listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
-        assert_eq!(listed.iter().copied().collect::<BTreeSet<_>>(), visible, "add it to a group in src/cli/groups.rs");
+        assert_eq!(
+            listed.iter().copied().collect::<BTreeSet<_>>(),
+            visible,
+            "add it to a group in src/cli/help/groups.rs"
+        );
         assert_eq!(listed.len(), visible.len(), "a command is listed twice: {listed:?}");
     }
 

@@ -207,32 +207,25 @@ fn forbid_null(schema: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect_file;
 
     #[test]
     fn schemas_in_the_repository_are_current() {
         let folder = hafen_model::testing::repository_path("schemas");
         for (name, schema) in schema() {
             let text = serde_json::to_string_pretty(&schema).unwrap() + "\n";
-            let path = folder.join(&name);
-            if std::env::var_os("UPDATE_EXPECT").is_some() {
-                std::fs::write(&path, &text).unwrap();
-            }
-            let stored = std::fs::read_to_string(&path).unwrap_or_default();
-            assert!(stored == text, "schemas/{name} is out of date: run this test with UPDATE_EXPECT=1");
+            expect_file![folder.join(&name)].assert_eq(&text);
         }
     }
+
     #[test]
     fn the_field_tables_of_the_manual_are_current() {
         const MARK: &str = "<!-- The rest of this page is generated from the types: make fix -->\n";
         let path = hafen_model::testing::repository_path("docs/manifests.md");
         let stored = std::fs::read_to_string(&path).unwrap();
-        let (guide, tables) = stored.split_once(MARK).unwrap();
+        let (guide, _) = stored.split_once(MARK).unwrap();
         let current = super::super::reference::reference();
         assert!(current.len() > 10_000, "the tables are nearly empty");
-        if std::env::var_os("UPDATE_EXPECT").is_some() {
-            std::fs::write(&path, format!("{guide}{MARK}{current}")).unwrap();
-        } else {
-            assert!(tables == current, "docs/manifests.md is out of date: run this test with UPDATE_EXPECT=1");
-        }
+        expect_file![path].assert_eq(&format!("{guide}{MARK}{current}"));
     }
 }

@@ -9,6 +9,7 @@
 
 use crate::testing::World;
 use crate::{Roles, transition};
+use expect_test::expect_file;
 use hafen_manifest::{Purpose, SourceFile, load_for};
 use hafen_model::{AgentCatalogue, NodeId, Role, Spec};
 use hafen_state::{FailureKind, Membership, OverrideKind, Phase, Scope};
@@ -21,21 +22,12 @@ fn every_case_has_the_plan_it_shows() {
     let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     assert!(!files.is_empty());
-    let mut wrong = String::new();
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
-        let (story, expected) = text.split_once("[plan]\n").unwrap_or((&text, ""));
+        let (story, _) = text.split_once("[plan]\n").unwrap_or((&text, ""));
         let plan = plan(story, &file);
-        if plan == expected {
-            continue;
-        }
-        if std::env::var_os("UPDATE_EXPECT").is_some() {
-            std::fs::write(&file, format!("{story}[plan]\n{plan}")).unwrap();
-        } else {
-            writeln!(wrong, "{}\nexpected\n{expected}\ngot\n{plan}", file.display()).unwrap();
-        }
+        expect_file![&file].assert_eq(&format!("{story}[plan]\n{plan}"));
     }
-    assert!(wrong.is_empty(), "{wrong}");
 }
 
 fn plan(story: &str, file: &Path) -> String {

@@ -79,12 +79,13 @@ fn sample_2() -> (Entry, State) {
 const CHANGED: &str = "a stored type changed: undo that, and put the new field into state/sections.rs";
 
 fn check(format: u8, (entry, state): (Entry, State), stored: &str) {
-    let path = hafen_model::testing::repository_path(&format!("src/state/tests/format{format}.hex"));
-    // Released versions stored these bytes, so they are written once and never changed.
-    if stored.is_empty() && std::env::var_os("UPDATE_EXPECT").is_some() {
-        std::fs::write(path, format!("{}\n{}\n", hex(&encode_entry(&entry)), hex(&encode(&state)))).unwrap();
-        return;
-    }
+    // Released versions stored these bytes, so no tool may rewrite them. A new format starts with an empty file.
+    assert!(
+        !stored.is_empty(),
+        "put this into format{format}.hex:\n{}\n{}",
+        hex(&encode_entry(&entry)),
+        hex(&encode(&state))
+    );
     let mut lines = stored.lines();
     let (stored_entry, stored_state) = (bytes(lines.next().unwrap()), bytes(lines.next().unwrap()));
     // Format 4 adds only commands and sections.

@@ -6,9 +6,9 @@
 //! documents with check-jsonschema and yaml-language-server, which `make deps` installs, and compare their results
 //! with hafen's.
 
+use expect_test::expect_file;
 use hafen_harness::paths::{installed_tool, repository_path};
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
@@ -47,10 +47,9 @@ fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
 fn typical_mistakes_are_told_as_the_golden_files_say() {
     let stories = files("e2e/tests/local/validate/mistakes", "txt");
     assert!(stories.len() > 20);
-    let mut wrong = String::new();
     for path in stories {
         let story = std::fs::read_to_string(&path).unwrap();
-        let (input, expected) = story.split_once("==> hafen validate\n").unwrap();
+        let (input, _) = story.split_once("==> hafen validate\n").unwrap();
         let folder = tempfile::tempdir().unwrap();
         std::fs::copy(repository_path("e2e/tests/local/validate/mistakes/base.yaml"), folder.path().join("base.yaml"))
             .unwrap();
@@ -63,15 +62,10 @@ fn typical_mistakes_are_told_as_the_golden_files_say() {
         let output = validate(folder.path(), &[]);
         let exit = output.status.code().unwrap();
         let found = format!("{}{}exit {exit}\n", text(&output.stdout), text(&output.stderr));
-        if std::env::var_os("UPDATE_EXPECT").is_some() {
-            std::fs::write(&path, format!("{input}==> hafen validate\n{found}")).unwrap();
-        } else if found != expected {
-            writeln!(wrong, "{}\n--- expected\n{expected}--- found\n{found}", path.display()).unwrap();
-        }
+        expect_file![&path].assert_eq(&format!("{input}==> hafen validate\n{found}"));
         // Every mistake must give a finding with a place in the file that contains it.
         assert!(found.contains("shop.yaml:"), "{}: {found}", path.display());
     }
-    assert!(wrong.is_empty(), "{wrong}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Compares the text of a status with `golden/*.txt`. `UPDATE_EXPECT=1` rewrites these files.
 
 use super::*;
+use expect_test::expect_file;
 use hafen_api::types::{AlarmView, LevelView, LinkView, OverrideView, TargetView, TrustView, VerdictView};
 use hafen_model::{FencingAction, NodeRole, Role};
 
@@ -10,13 +11,7 @@ const NOW_MS: u64 = 1_777_636_800_000;
 pub fn expect(name: &str, text: &str) {
     let plain = anstream::adapter::strip_str(text).to_string();
     let path = hafen_model::testing::repository_path("src/cli/golden").join(name);
-    if std::env::var_os("UPDATE_EXPECT").is_some() {
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(&path, plain).unwrap();
-        return;
-    }
-    let expected = std::fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(plain, expected, "{} differs: run with UPDATE_EXPECT=1 and read the change", path.display());
+    expect_file![path].assert_eq(&plain);
 }
 
 fn node(name: &str, membership: MembershipView, up: bool) -> NodeView {
