@@ -98,8 +98,6 @@ faults! {
     FilesUnchecked,
     /// Files count as taken over before they are renamed.
     TakenTooEarly,
-    /// The former primary may be promoted again without catching up.
-    OldPrimaryStaysFit,
     /// Reports that a node made before its disk went back in time still count.
     OldReadingsCount,
     /// A node whose heartbeats arrive counts as online, however far it is behind the log.

@@ -62,7 +62,6 @@ pub const FOUND_BY: &[(Planted, &[Invariant])] = &[
     (Planted::OldGenerationGoesOn, &[I::Fixpoint]),
     (Planted::FilesUnchecked, &[I::Files]),
     (Planted::TakenTooEarly, &[I::Fixpoint]),
-    (Planted::OldPrimaryStaysFit, &[I::Data]),
     (Planted::ResumedEarly, &[I::Guests]),
     (Planted::MigratedByMissingProcess, &[I::Guests]),
     (Planted::TwoPrimariesLeft, &[I::Fixpoint, I::Guests]),

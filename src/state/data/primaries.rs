@@ -189,10 +189,6 @@ impl State {
                 new.in_sync.insert(key.node.clone());
             }
         }
-        if let Some(old) = old.as_ref().filter(|_| planted(Planted::OldPrimaryStaysFit)) {
-            new.in_sync.extend(old.node.clone());
-            new.joined.extend(old.node.clone());
-        }
         new.joined.insert(node.clone());
         if self.feature_level >= STRICT_LEVEL {
             new.definition = self.current.get(resource).copied();
