@@ -355,10 +355,10 @@ fn the_hook_of_git_looks_at_what_is_staged() {
     assert!(text(&output.stdout).contains("shop.yaml:6:"), "{}", text(&output.stdout));
     let elsewhere = [("HAFEN_MANIFESTS".to_owned(), "nowhere".to_owned())];
     assert_eq!(repository.sh(".git/hooks/pre-commit", &elsewhere).status.code(), Some(2));
-    assert_eq!(
-        std::fs::read_dir("/tmp").unwrap().flatten().filter(|entry| entry.path().join("shop.yaml").exists()).count(),
-        0
-    );
+    // The hook removes its copy of the staged files.
+    let temporary = tempfile::tempdir().unwrap();
+    assert_eq!(commit(&[("TMPDIR".to_owned(), temporary.path().display().to_string())]), 1);
+    assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0);
 }
 
 #[test]

@@ -290,11 +290,11 @@ mod tests {
     fn paths_are_relative_to_where_the_command_was_run() {
         let file = SourceFile { path: "x.yaml".into(), bytes: Vec::new() };
         let path = |root: &str| from_here(Path::new(root), vec![file.clone()], Vec::new()).0[0].path.clone();
-        // Tests run in the directory of their crate, which has a directory `plan`.
+        // Tests run in the directory of their crate, which has a directory `author`.
         assert_eq!(
-            (path("."), path("plan"), path("./plan/")),
-            ("x.yaml".into(), "plan/x.yaml".into(), "plan/x.yaml".into())
+            (path("."), path("author"), path("./author/")),
+            ("x.yaml".into(), "author/x.yaml".into(), "author/x.yaml".into())
         );
-        assert_eq!(path("plan/x.yaml"), "plan/x.yaml");
+        assert_eq!(path("author/x.yaml"), "author/x.yaml");
     }
 }

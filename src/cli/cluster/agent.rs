@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_filter_names_modules_by_their_paths_in_hafen() {
-        for filter in ["hafen=debug", "info,hafen::cli=debug", "hafen::cli::agent=debug"] {
+        for filter in ["hafen=debug", "info,hafen::cli=debug", "hafen::cli::cluster::agent=debug"] {
             assert!(logs_debug_messages_of_this_module(filter), "{filter}");
         }
         assert!(!logs_debug_messages_of_this_module("info,hafen::daemon=debug"));
