@@ -15,7 +15,7 @@
 
 use hafen::model::*;
 use hafen::state::{
-    Assigned, Assignment, Claim, ClaimKey, Membership, NodeDocument, NodeState, Phase, Probe, ProbeKey, State,
+    AssignedPlacement, Assignment, Claim, ClaimKey, Membership, NodeDocument, NodeState, Phase, Probe, ProbeKey, State,
     Suspicion,
 };
 use std::collections::BTreeMap;
@@ -63,10 +63,10 @@ impl Builder {
         let name = NodeId::new(format!("node{:03}", number + 1));
         let device = DeviceId::new(format!("pdu-{name}"));
         let described = FencingDevice::new("fence_dummy");
-        let node = Node {
+        let node = NodeDefinition {
             labels: BTreeMap::from([("zone".to_owned(), zone(number).to_owned())]),
             fencing: vec![vec![device.clone()]],
-            ..Node::new(NodeRole::Voter)
+            ..NodeDefinition::new(NodeRole::Voter)
         };
         let document =
             NodeDocument { node: node.clone(), devices: BTreeMap::from([(device.clone(), described.clone())]) };
@@ -82,17 +82,17 @@ impl Builder {
             recipient: None,
             attributes: BTreeMap::new(),
             permanent_attributes: BTreeMap::new(),
-            burnt: Default::default(),
-            contradicted: Default::default(),
+            fenced_boots: Default::default(),
+            contradicted_boots: Default::default(),
             restarting: false,
             suspicion: None,
             last_suspicion: 0,
             document: Some(Arc::new(document)),
             listed: true,
-            fenced_ms: Vec::new(),
+            fence_times_ms: Vec::new(),
             bad_devices: Default::default(),
             watchdog: None,
-            lease_over: None,
+            lease_expired_boot: None,
         };
         self.cluster.spec.nodes.insert(name.clone(), node);
         self.cluster.spec.devices.insert(device, described);
@@ -173,7 +173,7 @@ impl Builder {
     }
 
     fn resource(&mut self, name: &str, agent: &str) {
-        let monitor = |interval| Operation {
+        let monitor = |interval| OperationSettings {
             interval: Duration::from_secs(interval),
             timeout: Duration::from_secs(20),
             on_fail: OnFail::Restart,
@@ -190,8 +190,9 @@ impl Builder {
     }
 
     fn runs(&mut self, instance: InstanceId, node: usize, role: Role) {
-        let definition = Definition { resource: self.cluster.spec.resources[&instance.resource].clone(), clone: None };
-        let digest = State::identity(&definition);
+        let definition =
+            InstanceDefinition { resource: self.cluster.spec.resources[&instance.resource].clone(), clone: None };
+        let digest = State::identity_digest(&definition);
         self.cluster.state.definitions.entry(digest).or_insert_with(|| Arc::new(definition));
         // Share the names in memory, as they are after reading a file.
         let resource = self.cluster.spec.resources.get_key_value(&instance.resource).map(|(name, _)| name.clone());
@@ -207,13 +208,13 @@ impl Builder {
             changed_at: LogIndex(3),
             since_ms: 0,
             after: Vec::new(),
-            found: false,
+            found_by_probe: false,
             failure: None,
         };
         let key = ClaimKey { instance: instance.clone(), node: node.clone() };
         self.cluster.state.claims.insert(key, claim);
         let reason = Reason::Placed;
-        let to = Assigned { node, role, reason, after: Vec::new(), after_promote: Vec::new() };
+        let to = AssignedPlacement { node, role, reason, after: Vec::new(), after_promote: Vec::new() };
         self.cluster.state.assignment.insert(instance, Assignment { to, index: LogIndex(2), since_ms: 0 });
     }
 
@@ -240,13 +241,13 @@ impl Builder {
     fn probe(&mut self) {
         let Cluster { spec, state } = &mut self.cluster;
         for (name, resource) in &spec.resources {
-            let identity = State::identity(&Definition { resource: resource.clone(), clone: None });
+            let identity = State::identity_digest(&InstanceDefinition { resource: resource.clone(), clone: None });
             let holders: Vec<NodeId> = state.claims_of(name).map(|(key, _)| key.node.clone()).collect();
             for (node, info) in state.nodes.iter().filter(|(node, _)| !holders.contains(node)) {
                 let probe = Probe {
                     incarnation: info.incarnation.clone(),
                     identity,
-                    reading: Reading::Stopped,
+                    reading: MonitorResult::Stopped,
                     at: LogIndex(5),
                     text: String::new(),
                 };
@@ -269,8 +270,8 @@ fn zone(node: usize) -> &'static str {
     ["a", "b"][node % 2]
 }
 
-fn copies(of: &str, max: Option<u32>, promotable: Option<Promotable>, rank: u32) -> hafen::model::Clone {
-    hafen::model::Clone { max, promotable, interleave: true, rank, ..hafen::model::Clone::of(of) }
+fn copies(of: &str, max: Option<u32>, promotable: Option<Promotable>, rank: u32) -> hafen::model::CloneSpec {
+    hafen::model::CloneSpec { max, promotable, interleave: true, rank, ..hafen::model::CloneSpec::new(of) }
 }
 
 fn empty() -> Spec {

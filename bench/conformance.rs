@@ -7,7 +7,7 @@
 
 use hafen::manifest::{Purpose, SourceFile, load_for};
 use hafen::model::{AgentCatalogue, Severity, Spec};
-use hafen::pacemaker::{Import, import, manifests};
+use hafen::pacemaker::{CibImport, import, manifests};
 use hafen::plan::transition;
 use hafen::state::StateDocument;
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,7 +68,7 @@ impl Tally {
         println!("WRONG {name}: {why}");
     }
 
-    fn case(&mut self, name: &str, import: &Import) {
+    fn case(&mut self, name: &str, import: &CibImport) {
         let difference = difference(import);
         if import.is_lossy() {
             let losses = import.losses.iter().filter(|loss| loss.changes_plan).map(ToString::to_string).collect();
@@ -98,8 +98,8 @@ impl Tally {
 }
 
 /// How a cluster differs after it was written as manifests and state and read again; None: not at all.
-fn difference(import: &Import) -> Option<String> {
-    let files = manifests::write(&import.spec, &import.sets).into_iter();
+fn difference(import: &CibImport) -> Option<String> {
+    let files = manifests::to_manifests(&import.spec, &import.sets).into_iter();
     let files: Vec<SourceFile> =
         files.map(|(name, text)| SourceFile { path: name.into(), bytes: text.into_bytes() }).collect();
     let loaded = load_for(Purpose::Plan, &files, &AgentCatalogue::default());
@@ -113,12 +113,12 @@ fn difference(import: &Import) -> Option<String> {
     if spec != import.spec {
         return Some(format!("spec: {}", first_difference(&import.spec, &spec)));
     }
-    let text = StateDocument::of(&import.state).text();
+    let text = StateDocument::from_state(&import.state).to_json();
     let document = match StateDocument::parse(&text) {
         Ok(document) => document,
         Err(error) => return Some(format!("its state cannot be read: {error}")),
     };
-    let state = document.state(&spec);
+    let state = document.to_state(&spec);
     if state != import.state {
         return Some(format!("state: {}", first_difference(&import.state, &state)));
     }

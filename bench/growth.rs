@@ -94,10 +94,10 @@ fn nothing_runs(file: &Path) -> std::io::Result<String> {
     let files = [SourceFile { path: "cluster.yaml".into(), bytes: std::fs::read(file)? }];
     let loaded = manifest::load_for(Purpose::Plan, &files, &AgentCatalogue::default());
     let spec = loaded.spec.ok_or_else(|| std::io::Error::other(format!("{:?}", loaded.diagnostics.last())))?;
-    let mut state = whatif::healthy(&spec);
+    let mut state = whatif::healthy_state(&spec);
     state.claims.clear();
     state.assignment.clear();
-    Ok(StateDocument::of(&state).text())
+    Ok(StateDocument::from_state(&state).to_json())
 }
 
 fn manifests(shape: Shape, size: usize) -> Vec<String> {

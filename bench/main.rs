@@ -130,7 +130,7 @@ fn one(nodes: usize, resources: usize) -> String {
 fn survive(nodes: usize, resources: usize, losses: usize) -> String {
     let Cluster { spec, .. } = cluster(nodes, resources);
     let begun = Instant::now();
-    let state = whatif::healthy(&spec);
+    let state = whatif::healthy_state(&spec);
     let placed = begun.elapsed();
     let begun = Instant::now();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -149,13 +149,13 @@ fn survive(nodes: usize, resources: usize, losses: usize) -> String {
             }
         });
     };
-    match whatif::survey(&spec, &state, &whatif::Terms::any(losses), &on_all_cores) {
+    match whatif::survey(&spec, &state, &whatif::SurveyOptions::all_kinds(losses), &on_all_cores) {
         Ok(told) => format!(
             "{nodes} nodes, {resources} resources, {losses} lost: {} losses, {} planned, {} told; a healthy cluster {:.2} s, \
              the losses {:.2} s on {cores} cores",
-            told.losses,
-            told.tried,
-            told.found.len() + told.without_quorum.len(),
+            told.loss_count,
+            told.planned_count,
+            told.harmful_losses.len() + told.quorum_losses.len(),
             placed.as_secs_f64(),
             begun.elapsed().as_secs_f64()
         ),

@@ -9,12 +9,14 @@ fn main() {
     if !Path::new(".git").exists() {
         return;
     }
-    let Some(commit) = git(&["log", "-1", "--no-show-signature", "--abbrev=7", "--format=%h %cs"]) else { return };
+    let Some(commit) = git_output(&["log", "-1", "--no-show-signature", "--abbrev=7", "--format=%h %cs"]) else {
+        return;
+    };
     println!("cargo::rustc-env=HAFEN_COMMIT={commit}");
 
     // A checkout changes HEAD. A commit changes a branch, which is a file below refs/heads or an entry of a reftable.
     for name in ["HEAD", "refs/heads", "reftable"] {
-        if let Some(path) = git(&["rev-parse", "--git-path", name])
+        if let Some(path) = git_output(&["rev-parse", "--git-path", name])
             && Path::new(&path).exists()
         {
             println!("cargo::rerun-if-changed={path}");
@@ -23,7 +25,7 @@ fn main() {
 }
 
 /// The output of git; `None` if git is missing or fails.
-fn git(arguments: &[&str]) -> Option<String> {
+fn git_output(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
     if !output.status.success() {
         return None;

@@ -15,7 +15,7 @@ use crate::api::types::{
 use crate::api::{operate, report::status};
 use crate::manifest::{self, Purpose, SourceFile};
 use crate::model::{AgentCatalogue, Digest, LogIndex, NodeId, Revision, Spec};
-use crate::net::datagram::Codec;
+use crate::net::datagram::HeartbeatCodec;
 use crate::net::{JoinRequest, JoinToken};
 use crate::state::port::Leadership;
 use crate::state::{State, StateDocument, Target, storage::snapshot};
@@ -26,24 +26,25 @@ use std::sync::Arc;
 use tokio_util::bytes::Bytes;
 
 /// The time for rules that depend on dates: 2026-01-01.
-const NOW: i64 = 1_767_225_600;
+const FIXED_UNIX_TIME: i64 = 1_767_225_600;
 /// Specs and states with more objects than this are decoded but not planned. `make bench-plan` measures large plans.
-const MOST_PLANNED: usize = 40;
+const MAX_PLANNED_OBJECTS: usize = 40;
 /// Separates the files in the input of [`manifests`].
-const NEXT_FILE: &str = "\n=== next file\n";
+const FILE_SEPARATOR: &str = "\n=== next file\n";
 
 /// Loads manifest files. The line `=== next file` separates them in the input.
 pub fn manifests(bytes: &[u8]) {
-    let files = split(bytes, NEXT_FILE.as_bytes());
-    let file = |(place, part): (usize, &[u8])| SourceFile { path: format!("{place}.yaml"), bytes: part.to_vec() };
-    let files: Vec<SourceFile> = files.into_iter().enumerate().map(file).collect();
+    let files = split_by(bytes, FILE_SEPARATOR.as_bytes());
+    let source_file =
+        |(index, part): (usize, &[u8])| SourceFile { path: format!("{index}.yaml"), bytes: part.to_vec() };
+    let files: Vec<SourceFile> = files.into_iter().enumerate().map(source_file).collect();
     let catalogue = AgentCatalogue::default();
     let _ = manifest::agents_named(&files);
     for purpose in [Purpose::Run, Purpose::Plan] {
         let loaded = manifest::load_for(purpose, &files, &catalogue);
         assert!(loaded.spec.is_some() || !loaded.diagnostics.is_empty(), "nothing came of it, and nobody is told why");
         if let Some(spec) = loaded.spec {
-            planned(&spec, &State::default());
+            plan_if_small(&spec, &State::default());
         }
     }
 }
@@ -51,13 +52,13 @@ pub fn manifests(bytes: &[u8]) {
 /// Imports a CIB, plans it, and writes it as manifests.
 pub fn cib(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    let Ok(import) = pacemaker::import(text, Some(NOW)) else { return };
-    planned(&import.spec, &import.state);
-    let files = pacemaker::manifests::write(&import.spec, &import.sets);
+    let Ok(import) = pacemaker::import(text, Some(FIXED_UNIX_TIME)) else { return };
+    plan_if_small(&import.spec, &import.state);
+    let files = pacemaker::manifests::to_manifests(&import.spec, &import.sets);
     let files: Vec<SourceFile> =
         files.into_iter().map(|(path, text)| SourceFile { path: path.to_owned(), bytes: text.into_bytes() }).collect();
     let _ = manifest::load_for(Purpose::Plan, &files, &AgentCatalogue::default());
-    let document = StateDocument::of(&import.state).text();
+    let document = StateDocument::from_state(&import.state).to_json();
     if let Err(error) = StateDocument::parse(&document) {
         panic!("a state that was written cannot be read: {error}\n{document}");
     }
@@ -70,26 +71,26 @@ pub fn metadata(bytes: &[u8]) {
 
 /// Decodes a request body. The first byte selects the type of the request.
 pub fn bodies(bytes: &[u8]) {
-    let Some((which, body)) = bytes.split_first() else { return };
-    match which {
+    let Some((request_type, body)) = bytes.split_first() else { return };
+    match request_type {
         b'o' => {
-            if let Some(request) = json::<OperateRequest>(body) {
-                let _ = operate::prepare(&sample(), &request, "fuzz");
+            if let Some(request) = parse_json::<OperateRequest>(body) {
+                let _ = operate::prepare(&sample_state(), &request, "fuzz");
             }
         }
         b'c' => {
-            if let Some(request) = json::<CheckRequest>(body) {
+            if let Some(request) = parse_json::<CheckRequest>(body) {
                 let file = |file: crate::api::types::FileText| SourceFile { path: file.path, bytes: file.text.into() };
                 let files: Vec<SourceFile> = request.files.into_iter().map(file).collect();
                 let _ = manifest::load(&files, &AgentCatalogue::default());
             }
         }
-        b'p' => drop(json::<PushRequest>(body)),
-        b'f' => drop(json::<FenceRequest>(body)),
-        b't' => drop(json::<TokenRequest>(body)),
-        b's' => drop(json::<ShimCall>(body)),
-        b'd' => drop(json::<ShutdownRequest>(body)),
-        b'j' => drop(json::<JoinRequest>(body)),
+        b'p' => drop(parse_json::<PushRequest>(body)),
+        b'f' => drop(parse_json::<FenceRequest>(body)),
+        b't' => drop(parse_json::<TokenRequest>(body)),
+        b's' => drop(parse_json::<ShimCall>(body)),
+        b'd' => drop(parse_json::<ShutdownRequest>(body)),
+        b'j' => drop(parse_json::<JoinRequest>(body)),
         b'k' => {
             let text = String::from_utf8_lossy(body);
             if let Ok(token) = text.parse::<JoinToken>() {
@@ -98,12 +99,12 @@ pub fn bodies(bytes: &[u8]) {
             }
         }
         // A heartbeat with a valid signature: only a member can send it, not a stranger.
-        b'h' => drop(Codec::new("fuzz", &[7; 32]).decode_signed(body)),
+        b'h' => drop(HeartbeatCodec::new("fuzz", &[7; 32]).decode_signed(body)),
         b'r' => log::decode_requests(body),
         b'y' => {
             if let Ok(document) = StateDocument::parse(&String::from_utf8_lossy(body)) {
                 let spec = sample_spec();
-                planned(&spec, &document.state(&spec));
+                plan_if_small(&spec, &document.to_state(&spec));
             }
         }
         _ => {}
@@ -112,11 +113,11 @@ pub fn bodies(bytes: &[u8]) {
 
 /// Applies log entries to a state, one after the other. Each entry follows its length, a 16-bit big-endian number.
 pub fn entries(bytes: &[u8]) {
-    let mut state = sample();
+    let mut state = sample_state();
     let mut rest = bytes;
-    while let Some(([a, b], after)) = rest.split_first_chunk().map(|(length, after)| (*length, after)) {
-        let length = usize::from(u16::from_be_bytes([a, b])).min(after.len());
-        let (entry, next) = after.split_at(length);
+    while let Some(([a, b], remaining)) = rest.split_first_chunk().map(|(length, remaining)| (*length, remaining)) {
+        let length = usize::from(u16::from_be_bytes([a, b])).min(remaining.len());
+        let (entry, next) = remaining.split_at(length);
         rest = next;
         let Ok(entry) = snapshot::decode_entry(entry) else { continue };
         assert_eq!(snapshot::decode_entry(&snapshot::encode_entry(&entry)), Ok(entry.clone()), "an entry changes");
@@ -124,9 +125,9 @@ pub fn entries(bytes: &[u8]) {
         let (answers, _) = state.apply(index, &entry);
         assert_eq!(answers.len(), entry.commands.len(), "every command has an answer");
     }
-    written_and_read(&state);
+    assert_snapshot_round_trips(&state);
     if let Some(spec) = state.spec().cloned() {
-        planned(&spec, &state);
+        plan_if_small(&spec, &state);
     }
 }
 
@@ -134,13 +135,13 @@ pub fn entries(bytes: &[u8]) {
 pub fn snapshots(bytes: &[u8]) {
     log::decode_snapshot(&Bytes::copy_from_slice(bytes));
     let Ok(state) = snapshot::decode(bytes) else { return };
-    written_and_read(&state);
-    let _ = StateDocument::of(&state).text();
+    assert_snapshot_round_trips(&state);
+    let _ = StateDocument::from_state(&state).to_json();
     if let Some(spec) = state.spec().cloned() {
-        planned(&spec, &state);
+        plan_if_small(&spec, &state);
     }
     let node: NodeId = "n1".into();
-    let _ = status::status(&status::Input {
+    let _ = status::status_view(&status::StatusInput {
         boots: &Default::default(),
         state: &state,
         leadership: &Leadership::default(),
@@ -148,26 +149,27 @@ pub fn snapshots(bytes: &[u8]) {
         links: &[],
         verdicts: &BTreeMap::new(),
         conditions: &[],
-        checked: &BTreeMap::new(),
-        alone: &status::Alone::default(),
+        device_checks: &BTreeMap::new(),
+        local_knowledge: &status::LocalKnowledge::default(),
         wall_ms: 0,
         signature: None,
     });
 }
 
-fn written_and_read(state: &State) {
+fn assert_snapshot_round_trips(state: &State) {
     let bytes = snapshot::encode(state);
     match snapshot::decode(&bytes) {
-        Ok(read) => assert!(snapshot::encode(&read) == bytes, "a state is read as it was written"),
+        Ok(decoded) => assert!(snapshot::encode(&decoded) == bytes, "a state is read as it was written"),
         Err(error) => panic!("a state that was written cannot be read: {error}"),
     }
 }
 
 /// Plans a spec and a state if both are small enough to plan quickly.
-fn planned(spec: &Spec, state: &State) {
-    let copies = spec.clones.values().map(|clone| clone.max.unwrap_or(0) as usize).fold(0, usize::saturating_add);
-    let size = [spec.resources.len(), spec.nodes.len(), copies, state.nodes.len(), state.claims.len()];
-    if size.into_iter().any(|size| size > MOST_PLANNED) || state.assignment.len() > MOST_PLANNED {
+fn plan_if_small(spec: &Spec, state: &State) {
+    let instance_count =
+        spec.clones.values().map(|clone| clone.max.unwrap_or(0) as usize).fold(0, usize::saturating_add);
+    let sizes = [spec.resources.len(), spec.nodes.len(), instance_count, state.nodes.len(), state.claims.len()];
+    if sizes.into_iter().any(|size| size > MAX_PLANNED_OBJECTS) || state.assignment.len() > MAX_PLANNED_OBJECTS {
         return;
     }
     let _ = plan::assign(spec, state);
@@ -175,42 +177,43 @@ fn planned(spec: &Spec, state: &State) {
 }
 
 /// Parses JSON; `None` if it does not fit the type.
-fn json<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     serde_json::from_slice(bytes).ok()
 }
 
-fn split<'a>(bytes: &'a [u8], separator: &[u8]) -> Vec<&'a [u8]> {
+fn split_by<'a>(bytes: &'a [u8], separator: &[u8]) -> Vec<&'a [u8]> {
     let mut parts = Vec::new();
     let mut rest = bytes;
-    while let Some(at) = rest.windows(separator.len()).position(|window| window == separator) {
-        parts.push(&rest[..at]);
-        rest = &rest[at + separator.len()..];
+    while let Some(index) = rest.windows(separator.len()).position(|window| window == separator) {
+        parts.push(&rest[..index]);
+        rest = &rest[index + separator.len()..];
     }
     parts.push(rest);
     parts
 }
 
-fn sample() -> State {
+fn sample_state() -> State {
     static SAMPLE: std::sync::OnceLock<State> = std::sync::OnceLock::new();
-    let made = || {
-        let mut state = imported().state;
+    let build_state = || {
+        let mut state = import_sample_cib().state;
         let spec = Digest::default();
         state.specs.insert(spec, sample_spec());
         let (revision, by) = (Revision::new("0123456789"), "fuzz".to_owned());
         state.target = Some(Target { revision, spec, accepted_at: LogIndex(1), accepted_ms: 1, by });
         state
     };
-    SAMPLE.get_or_init(made).clone()
+    SAMPLE.get_or_init(build_state).clone()
 }
 
 fn sample_spec() -> Arc<Spec> {
     static SAMPLE: std::sync::OnceLock<Arc<Spec>> = std::sync::OnceLock::new();
-    SAMPLE.get_or_init(|| Arc::new(imported().spec)).clone()
+    SAMPLE.get_or_init(|| Arc::new(import_sample_cib().spec)).clone()
 }
 
 /// Three nodes, a group, a promotable clone, a fencing device, and the instances that run.
-fn imported() -> pacemaker::Import {
-    pacemaker::import(include_str!("../fuzz/corpus/cib/small.xml"), Some(NOW)).expect("the corpus holds a CIB")
+fn import_sample_cib() -> pacemaker::CibImport {
+    pacemaker::import(include_str!("../fuzz/corpus/cib/small.xml"), Some(FIXED_UNIX_TIME))
+        .expect("the corpus holds a CIB")
 }
 
 #[cfg(test)]
@@ -219,57 +222,59 @@ mod tests {
     use std::time::{Duration, Instant};
 
     /// Time limit for one corpus entry. Entries are small: a debug build on a busy machine needs a fraction of this.
-    const LONGEST: Duration = Duration::from_secs(10);
+    const MAX_RUN_TIME: Duration = Duration::from_secs(10);
 
     /// Runs a fuzz target's function on every file of its stored corpus.
     fn replay(target: &str, run: fn(&[u8])) {
-        let folder = crate::model::testing::repository_path("fuzz/corpus").join(target);
-        let mut paths: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+        let dir = crate::model::testing::repository_path("fuzz/corpus").join(target);
+        let mut paths: Vec<_> = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
         paths.sort();
-        assert!(paths.len() > 3, "{}: the corpus is lost", folder.display());
+        assert!(paths.len() > 3, "{}: the corpus is lost", dir.display());
         for path in paths {
             let bytes = std::fs::read(&path).unwrap();
-            let began = Instant::now();
+            let started_at = Instant::now();
             if std::panic::catch_unwind(|| run(&bytes)).is_err() {
                 panic!("{} makes it panic, see above", path.display());
             }
-            assert!(began.elapsed() < LONGEST, "{} takes {:?}", path.display(), began.elapsed());
+            assert!(started_at.elapsed() < MAX_RUN_TIME, "{} takes {:?}", path.display(), started_at.elapsed());
         }
     }
 
     #[test]
-    fn kept_manifests_do_no_harm() {
+    fn the_manifest_corpus_causes_no_panic() {
         replay("manifests", manifests);
     }
 
     #[test]
-    fn kept_cibs_do_no_harm() {
+    fn the_cib_corpus_causes_no_panic() {
         replay("cib", cib);
     }
 
     #[test]
-    fn kept_metadata_does_no_harm() {
+    fn the_metadata_corpus_causes_no_panic() {
         replay("metadata", metadata);
     }
 
     #[test]
-    fn kept_bodies_do_no_harm() {
+    fn the_request_body_corpus_causes_no_panic() {
         replay("bodies", bodies);
     }
 
     #[test]
-    fn kept_entries_do_no_harm() {
+    fn the_log_entry_corpus_causes_no_panic() {
         replay("entries", entries);
     }
 
     #[test]
-    fn kept_snapshots_do_no_harm() {
+    fn the_snapshot_corpus_causes_no_panic() {
         replay("snapshots", snapshots);
     }
 
     #[test]
-    fn the_corpus_reaches_what_it_is_for() {
-        assert!(sample().spec().is_some(), "operations are judged against a spec");
-        assert!(!sample().claims.is_empty() && !plan::assign(&sample_spec(), &sample()).placements.is_empty());
+    fn the_sample_state_has_a_spec_claims_and_placements() {
+        assert!(sample_state().spec().is_some(), "operations are judged against a spec");
+        assert!(
+            !sample_state().claims.is_empty() && !plan::assign(&sample_spec(), &sample_state()).placements.is_empty()
+        );
     }
 }

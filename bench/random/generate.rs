@@ -60,13 +60,13 @@ struct Unit {
 pub fn cib(seed: u64, all: bool) -> Option<String> {
     let mut rng = Rng::new(seed);
     let mut cluster = Builder { rng: &mut rng, all, cluster: Cluster::default(), names: Vec::new() }.build();
-    if rng.percent(80) {
+    if rng.chance_percent(80) {
         let mut before = cluster.clone();
-        if rng.percent(50) && !before.constraints.is_empty() {
-            before.constraints.remove(rng.below(before.constraints.len()));
+        if rng.chance_percent(50) && !before.constraints.is_empty() {
+            before.constraints.remove(rng.index_below(before.constraints.len()));
         }
-        if rng.percent(20) {
-            let node = rng.below(before.nodes.len());
+        if rng.chance_percent(20) {
+            let node = rng.index_below(before.nodes.len());
             before.nodes[node].standby = true;
         }
         let ran = running(&pacemaker(&before.write()).ok()?).into_iter();
@@ -81,7 +81,7 @@ pub fn cib(seed: u64, all: bool) -> Option<String> {
 
 /// Something happens to the running cluster.
 fn disturb(cluster: &mut Cluster, rng: &mut Rng, all: bool) {
-    let node = rng.below(cluster.nodes.len());
+    let node = rng.index_below(cluster.nodes.len());
     let places: Vec<(String, String)> = cluster.past.keys().cloned().collect();
     let victim = (!places.is_empty()).then(|| rng.pick(&places).clone());
     match (rng.range(0, 100), victim) {
@@ -108,9 +108,9 @@ fn cut_migration(cluster: &mut Cluster, rng: &mut Rng, node: usize) {
         return;
     };
     let route = Route { from: from.clone(), to: to.clone() };
-    let left = rng.percent(80);
-    if left && rng.percent(50) {
-        cluster.past.insert((name.clone(), to), Past::Arrived { route: route.clone(), well: rng.percent(50) });
+    let left = rng.chance_percent(80);
+    if left && rng.chance_percent(50) {
+        cluster.past.insert((name.clone(), to), Past::Arrived { route: route.clone(), well: rng.chance_percent(50) });
     }
     cluster.past.insert((name, from), Past::Left { route, well: left });
 }
@@ -127,7 +127,7 @@ impl Builder<'_> {
     fn build(mut self) -> Cluster {
         self.names = ('a'..='t').collect();
         let nodes = *self.rng.pick(&[2, 3, 3, 3, 4]);
-        let capacity = self.all && self.rng.percent(15);
+        let capacity = self.all && self.rng.chance_percent(15);
         for number in 1..=nodes {
             let capacity = capacity.then(|| self.rng.range(2, 9));
             self.cluster.nodes.push(Node { name: format!("n{number}"), capacity, ..Node::default() });
@@ -136,7 +136,7 @@ impl Builder<'_> {
             let strategy = *self.rng.pick(&["utilization", "balanced", "minimal"]);
             self.cluster.options.push(("placement-strategy", strategy.into()));
         }
-        self.cluster.fencing = self.all && self.rng.percent(25);
+        self.cluster.fencing = self.all && self.rng.chance_percent(25);
         self.cluster.options.push(("stonith-enabled", self.cluster.fencing.to_string()));
         match *self.rng.pick(&[0, 0, 1, 100, 100, 1000]) {
             0 => {}
@@ -155,7 +155,7 @@ impl Builder<'_> {
         let unit = match kind {
             0..50 => {
                 let name = self.primitive(&mut text, "Dummy", false);
-                if self.all && self.rng.percent(12) {
+                if self.all && self.rng.chance_percent(12) {
                     self.inside(&mut text, &name);
                 }
                 Unit { name, promotable: false, members: Vec::new() }
@@ -171,7 +171,7 @@ impl Builder<'_> {
                 let (name, promotable, grouped) = (self.name("k", number), (100..120).contains(&kind), kind >= 120);
                 _ = writeln!(text, "<clone id=\"{name}\">");
                 let mut meta = vec![("interleave", self.rng.one_in(2).to_string())];
-                if self.rng.percent(40) {
+                if self.rng.chance_percent(40) {
                     meta.push(("clone-max", self.rng.range(1, self.cluster.nodes.len() as u64 + 1).to_string()));
                 }
                 if promotable {
@@ -201,19 +201,19 @@ impl Builder<'_> {
 
     fn promotion_scores(&mut self, member: &str, promotable: bool) {
         for node in &mut self.cluster.nodes {
-            if promotable && self.rng.percent(80) {
+            if promotable && self.rng.chance_percent(80) {
                 node.scores.push((member.to_owned(), *self.rng.pick(&[5, 10, 100, 1000])));
             }
         }
     }
 
     fn primitive(&mut self, text: &mut String, agent: &'static str, cloned: bool) -> String {
-        let name = self.names.swap_remove(self.rng.below(self.names.len())).to_string();
+        let name = self.names.swap_remove(self.rng.index_below(self.names.len())).to_string();
         let mut meta = Vec::new();
         let mut on_fail = "";
         if self.all {
             let mut rarely = |percent: u64, name: &'static str, values: &[&str]| {
-                if self.rng.percent(percent) {
+                if self.rng.chance_percent(percent) {
                     meta.push((name, (*self.rng.pick(values)).to_owned()));
                 }
             };
@@ -224,7 +224,7 @@ impl Builder<'_> {
             if !cloned {
                 rarely(15, "allow-migrate", &["true"]);
             }
-            if self.rng.percent(8) {
+            if self.rng.chance_percent(8) {
                 on_fail = " on-fail=\"block\"";
             }
         }
@@ -245,7 +245,7 @@ impl Builder<'_> {
 
     /// Adds a resource that runs inside another one, such as the check of a service in a virtual machine.
     fn inside(&mut self, text: &mut String, container: &str) {
-        let name = self.names.swap_remove(self.rng.below(self.names.len())).to_string();
+        let name = self.names.swap_remove(self.rng.index_below(self.names.len())).to_string();
         _ = writeln!(text, "<primitive id=\"{name}\" class=\"ocf\" provider=\"pacemaker\" type=\"Dummy\">");
         values(text, &name, "meta_attributes", &[("container", container.to_owned())]);
         _ = writeln!(text, "<operations>\n<op id=\"{name}-m10\" name=\"monitor\" interval=\"10s\"/>");
@@ -258,8 +258,8 @@ impl Builder<'_> {
             let unit = self.rng.pick(units);
             let node = &self.rng.pick(&self.cluster.nodes).name;
             let score = self.rng.pick(&["INFINITY", "-INFINITY", "-INFINITY", "100", "50", "-50", "500", "0"]);
-            let role = if unit.promotable && self.rng.percent(40) { " role=\"Promoted\"" } else { "" };
-            let discovery = match self.all && self.rng.percent(10) {
+            let role = if unit.promotable && self.rng.chance_percent(40) { " role=\"Promoted\"" } else { "" };
+            let discovery = match self.all && self.rng.chance_percent(10) {
                 true => *self.rng.pick(&[" resource-discovery=\"exclusive\"", " resource-discovery=\"never\""]),
                 false => "",
             };
@@ -283,23 +283,23 @@ impl Builder<'_> {
             }
             joined.push((first, then));
             let (first, then) = (&units[first], &units[then]);
-            let of_member = self.rng.percent(10) && !then.members.is_empty();
+            let of_member = self.rng.chance_percent(10) && !then.members.is_empty();
             let what = if of_member { self.rng.pick(&then.members) } else { &then.name };
             let score = *self.rng.pick(&["INFINITY", "INFINITY", "INFINITY", "-INFINITY", "100", "500", "-100"]);
-            let promoted = first.promotable && self.rng.percent(60);
+            let promoted = first.promotable && self.rng.chance_percent(60);
             let with_role = if promoted { " with-rsc-role=\"Promoted\"" } else { "" };
-            let role = if then.promotable && self.rng.percent(30) { " rsc-role=\"Promoted\"" } else { "" };
+            let role = if then.promotable && self.rng.chance_percent(30) { " rsc-role=\"Promoted\"" } else { "" };
             self.cluster.constraints.push(format!(
                 "<rsc_colocation id=\"c{number}\" rsc=\"{what}\" with-rsc=\"{}\" score=\"{score}\"{role}{with_role}/>",
                 first.name
             ));
-            if self.rng.percent(60) && !score.starts_with('-') {
+            if self.rng.chance_percent(60) && !score.starts_with('-') {
                 let actions = if promoted { " first-action=\"promote\" then-action=\"start\"" } else { "" };
                 let kind = *self.rng.pick(&["Mandatory", "Mandatory", "Optional"]);
                 self.order(&format!("o{number}"), (&first.name, what), kind, actions);
             }
         }
-        if self.rng.percent(25) {
+        if self.rng.chance_percent(25) {
             let (first, then) = self.pair(units.len());
             let kind = *self.rng.pick(&["Mandatory", "Optional", "Serialize"]);
             self.order("last", (&units[first].name, &units[then].name), kind, "");
@@ -308,7 +308,7 @@ impl Builder<'_> {
 
     /// Two different units, the earlier one first.
     fn pair(&mut self, units: usize) -> (usize, usize) {
-        let (one, other) = (self.rng.below(units), self.rng.below(units - 1));
+        let (one, other) = (self.rng.index_below(units), self.rng.index_below(units - 1));
         let other = other + usize::from(other >= one);
         (one.min(other), one.max(other))
     }

@@ -4,7 +4,7 @@
 
 use hafen::model::Role;
 use hafen::pacemaker::import;
-use hafen::plan::{Action, Op, Outcome, Roles, transition};
+use hafen::plan::{NodeRoles, TransitionAction, TransitionOp, TransitionOutcome, transition};
 use roxmltree::{Document, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Command, Stdio};
@@ -160,14 +160,14 @@ impl Planned {
     }
 }
 
-fn ours(outcome: &Outcome) -> Planned {
+fn ours(outcome: &TransitionOutcome) -> Planned {
     let mut planned =
         Planned { fenced: outcome.fenced.iter().map(ToString::to_string).collect(), ..Planned::default() };
     for (what, nodes) in &outcome.placement {
         for (node, roles) in nodes {
             let roles = match roles {
-                Roles::One(role) => vec![*role],
-                Roles::Several(roles) => roles.clone(),
+                NodeRoles::One(role) => vec![*role],
+                NodeRoles::Several(roles) => roles.clone(),
             };
             let here = |role: &Role| (unnumbered(what), node.to_string(), *role == Role::Promoted);
             planned.placed.extend(roles.iter().map(here));
@@ -182,20 +182,24 @@ fn ours(outcome: &Outcome) -> Planned {
     planned.tidied()
 }
 
-fn steps(action: &Action, steps: &mut Vec<(&'static str, String, String)>) {
+fn steps(action: &TransitionAction, steps: &mut Vec<(&'static str, String, String)>) {
     let mut step = |what: &'static str, node: &Option<hafen::model::NodeId>| {
         steps.extend(node.iter().map(|node| (what, unnumbered(&action.resource), node.to_string())));
     };
     match action.op {
-        Op::Start | Op::Stop | Op::Move | Op::Recover | Op::Restart => {
+        TransitionOp::Start
+        | TransitionOp::Stop
+        | TransitionOp::Move
+        | TransitionOp::Recover
+        | TransitionOp::Restart => {
             step("stop", &action.from);
             step("start", &action.to);
         }
-        Op::Migrate => step("migrate", &action.to),
-        Op::Promote if action.from.is_none() => step("start", &action.to),
-        Op::Demote | Op::Repromote => step("demote", &action.from),
-        Op::Reload => step("reload", &action.from),
-        Op::Promote => {}
+        TransitionOp::Migrate => step("migrate", &action.to),
+        TransitionOp::Promote if action.from.is_none() => step("start", &action.to),
+        TransitionOp::Demote | TransitionOp::Repromote => step("demote", &action.from),
+        TransitionOp::Reload => step("reload", &action.from),
+        TransitionOp::Promote => {}
     }
     if action.to_role == Some(Role::Promoted) {
         step("promote", &action.to);

@@ -7,7 +7,7 @@
 
 use super::metadata;
 use super::ocf;
-use super::process::{self, Capture, Program};
+use super::process::{self, OutputCapture, Program};
 use futures_util::StreamExt;
 use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, ExecStatus};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,91 +21,91 @@ use std::time::{Duration, SystemTime};
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many agents print their metadata at the same time. This keeps a small machine busy without stalling its
 /// services.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_QUERIES: usize = 8;
 
 /// The folders of agents, and the metadata read so far. Clones share this metadata.
 #[derive(Clone)]
 pub struct Catalogue {
     ocf_root: PathBuf,
     fence_dirs: Vec<PathBuf>,
-    remembered: Arc<Mutex<Remembered>>,
+    cache: Arc<Mutex<MetadataCache>>,
 }
 
 /// Modification time and size of an agent's file. If either changes, the metadata is read again.
-type Stamp = (SystemTime, u64);
+type AgentFileStamp = (SystemTime, u64);
 
-type Remembered = BTreeMap<PathBuf, (Stamp, Arc<AgentMetadata>)>;
+type MetadataCache = BTreeMap<PathBuf, (AgentFileStamp, Arc<AgentMetadata>)>;
 
 /// Reads the catalogue once and keeps nothing: see [`Catalogue::read`].
-pub async fn catalogue(names: &BTreeSet<String>, ocf_root: &Path, fence_dirs: &[PathBuf]) -> AgentCatalogue {
+pub async fn read_catalogue(names: &BTreeSet<String>, ocf_root: &Path, fence_dirs: &[PathBuf]) -> AgentCatalogue {
     Catalogue::new(ocf_root.to_owned(), fence_dirs.to_vec()).read(names).await
 }
 
 impl Catalogue {
     pub fn new(ocf_root: PathBuf, fence_dirs: Vec<PathBuf>) -> Self {
-        Self { ocf_root, fence_dirs, remembered: Arc::default() }
+        Self { ocf_root, fence_dirs, cache: Arc::default() }
     }
 
     /// All installed agents, and the metadata of the named ones. Names of agents that are not installed are skipped.
     pub async fn read(&self, names: &BTreeSet<String>) -> AgentCatalogue {
         let names: Vec<String> = names.iter().cloned().collect();
-        let asked = names.into_iter().map(|name| async move {
+        let queries = names.into_iter().map(|name| async move {
             let metadata = self.metadata(&name).await?;
             Some((name, (*metadata).clone()))
         });
-        let answers: Vec<_> = futures_util::stream::iter(asked).buffered(AT_ONCE).collect().await;
+        let results: Vec<_> = futures_util::stream::iter(queries).buffered(MAX_CONCURRENT_QUERIES).collect().await;
         AgentCatalogue {
-            metadata: answers.into_iter().flatten().collect(),
-            installed: self.installed(),
+            metadata: results.into_iter().flatten().collect(),
+            installed: self.installed_agents(),
             ..AgentCatalogue::default()
         }
     }
 
     /// The metadata of one agent. None if the agent is not installed or does not answer.
     pub async fn metadata(&self, name: &str) -> Option<Arc<AgentMetadata>> {
-        let path = self.path_of(name)?;
-        let stamp = stamp_of(&path)?;
-        if let Some((known, metadata)) = self.remembered().get(&path)
-            && *known == stamp
+        let path = self.agent_path(name)?;
+        let stamp = file_stamp(&path)?;
+        if let Some((cached_stamp, metadata)) = self.lock_cache().get(&path)
+            && *cached_stamp == stamp
         {
             return Some(metadata.clone());
         }
-        let metadata = Arc::new(self.ask(name, &path).await?);
-        self.remembered().insert(path, (stamp, metadata.clone()));
+        let metadata = Arc::new(self.query_metadata(name, &path).await?);
+        self.lock_cache().insert(path, (stamp, metadata.clone()));
         Some(metadata)
     }
 
     /// The file of an agent, if it is installed.
-    pub fn path_of(&self, name: &str) -> Option<PathBuf> {
+    pub fn agent_path(&self, name: &str) -> Option<PathBuf> {
         match name.parse::<AgentRef>() {
             Ok(AgentRef::Ocf { provider, name }) => {
-                Some(self.ocf_root.join("resource.d").join(provider).join(name)).filter(|path| is_program(path))
+                Some(self.ocf_root.join("resource.d").join(provider).join(name)).filter(|path| is_executable(path))
             }
             Ok(AgentRef::Systemd { .. } | AgentRef::Foreign { .. }) => None,
-            Err(_) if is_fence_name(name) => {
-                self.fence_dirs.iter().map(|folder| folder.join(name)).find(|path| is_program(path))
+            Err(_) if is_fence_agent_name(name) => {
+                self.fence_dirs.iter().map(|dir| dir.join(name)).find(|path| is_executable(path))
             }
             Err(_) => None,
         }
     }
 
-    fn installed(&self) -> BTreeSet<String> {
-        let providers = names_in(&self.ocf_root.join("resource.d"));
-        let ocf = providers.iter().flat_map(|provider| {
-            let folder = self.ocf_root.join("resource.d").join(provider);
-            names_in(&folder).into_iter().filter_map(move |name| {
-                (!name.starts_with('.') && is_program(&folder.join(&name))).then(|| format!("ocf:{provider}:{name}"))
+    fn installed_agents(&self) -> BTreeSet<String> {
+        let providers = file_names_in(&self.ocf_root.join("resource.d"));
+        let ocf_agents = providers.iter().flat_map(|provider| {
+            let dir = self.ocf_root.join("resource.d").join(provider);
+            file_names_in(&dir).into_iter().filter_map(move |name| {
+                (!name.starts_with('.') && is_executable(&dir.join(&name))).then(|| format!("ocf:{provider}:{name}"))
             })
         });
-        let fence = self.fence_dirs.iter().flat_map(|folder| {
-            names_in(folder).into_iter().filter(|name| is_fence_name(name) && is_program(&folder.join(name)))
+        let fence_agents = self.fence_dirs.iter().flat_map(|dir| {
+            file_names_in(dir).into_iter().filter(|name| is_fence_agent_name(name) && is_executable(&dir.join(name)))
         });
-        ocf.chain(fence).collect()
+        ocf_agents.chain(fence_agents).collect()
     }
 
-    async fn ask(&self, name: &str, path: &Path) -> Option<AgentMetadata> {
-        let args: &[&str] = if is_fence_name(name) { &["-o", "metadata"] } else { &["meta-data"] };
-        let mut env = ocf::base(&self.ocf_root, Path::new("/usr/sbin"));
+    async fn query_metadata(&self, name: &str, path: &Path) -> Option<AgentMetadata> {
+        let args: &[&str] = if is_fence_agent_name(name) { &["-o", "metadata"] } else { &["meta-data"] };
+        let mut env = ocf::base_environment(&self.ocf_root, Path::new("/usr/sbin"));
         if let Ok(AgentRef::Ocf { provider, name }) = name.parse::<AgentRef>() {
             env.insert("OCF_RESOURCE_TYPE".into(), name);
             env.insert("OCF_RESOURCE_PROVIDER".into(), provider);
@@ -114,42 +114,42 @@ impl Catalogue {
             path: path.to_owned(),
             args: args.iter().map(|arg| (*arg).to_owned()).collect(),
             env,
-            input: None,
+            stdin: None,
             timeout: METADATA_TIMEOUT,
-            capture: Capture::Metadata,
+            capture: OutputCapture::StdoutOnly,
             cgroup: None,
-            view: None,
-            journal: None,
+            mount_namespace: None,
+            journal_file: None,
         })
         .await;
-        let read = match finished.status {
+        let parsed = match finished.status {
             ExecStatus::Exited(0) => metadata::parse(&finished.output),
             status => Err(format!("it ended with {status:?}")),
         };
-        read.inspect_err(|why| tracing::debug!(agent = name, why, "an agent printed no metadata")).ok()
+        parsed.inspect_err(|why| tracing::debug!(agent = name, why, "an agent printed no metadata")).ok()
     }
 
-    fn remembered(&self) -> std::sync::MutexGuard<'_, Remembered> {
+    fn lock_cache(&self) -> std::sync::MutexGuard<'_, MetadataCache> {
         // Each entry is inserted in one step, so the map is consistent even after another thread panicked.
-        self.remembered.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn is_fence_name(name: &str) -> bool {
+fn is_fence_agent_name(name: &str) -> bool {
     name.starts_with("fence_") && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
 }
 
-fn is_program(path: &Path) -> bool {
+fn is_executable(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
 }
 
-fn stamp_of(path: &Path) -> Option<Stamp> {
+fn file_stamp(path: &Path) -> Option<AgentFileStamp> {
     let meta = fs::metadata(path).ok()?;
     Some((meta.modified().ok()?, meta.len()))
 }
 
-fn names_in(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn file_names_in(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
@@ -158,23 +158,23 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn real_agents_are_listed_and_say_what_they_are() {
+    async fn real_agents_are_listed_with_their_metadata() {
         let names = ["ocf:heartbeat:IPaddr2", "ocf:heartbeat:Nonsense", "fence_apc", "systemd:nginx", "x"];
         let names = names.map(str::to_owned).into();
-        let read = catalogue(&names, Path::new("/usr/lib/ocf"), &["/usr/sbin".into()]).await;
-        assert!(read.installed.contains("ocf:heartbeat:Dummy") && read.installed.contains("fence_ipmilan"));
-        assert!(read.metadata["ocf:heartbeat:IPaddr2"].parameters["ip"].required);
-        assert!(read.metadata["fence_apc"].actions.contains_key("status"));
-        assert_eq!(read.metadata.len(), 2);
+        let catalogue = read_catalogue(&names, Path::new("/usr/lib/ocf"), &["/usr/sbin".into()]).await;
+        assert!(catalogue.installed.contains("ocf:heartbeat:Dummy") && catalogue.installed.contains("fence_ipmilan"));
+        assert!(catalogue.metadata["ocf:heartbeat:IPaddr2"].parameters["ip"].required);
+        assert!(catalogue.metadata["fence_apc"].actions.contains_key("status"));
+        assert_eq!(catalogue.metadata.len(), 2);
     }
 
     #[tokio::test]
-    async fn an_agent_is_asked_again_only_when_its_file_changed() {
+    async fn metadata_is_cached_until_the_agent_file_changes() {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join("resource.d/test");
-        fs::create_dir_all(&folder).unwrap();
-        let agent = folder.join("a");
-        let write = |shortdesc: &str| {
+        let dir = root.path().join("resource.d/test");
+        fs::create_dir_all(&dir).unwrap();
+        let agent = dir.join("a");
+        let write_agent = |shortdesc: &str| {
             let script = format!(
                 "#!/bin/sh\necho x >>{}/asked\necho '<resource-agent name=\"a\"><shortdesc>{shortdesc}</shortdesc></resource-agent>'\n",
                 root.path().display()
@@ -183,11 +183,11 @@ mod tests {
             fs::set_permissions(&agent, fs::Permissions::from_mode(0o755)).unwrap();
         };
         let catalogue = Catalogue::new(root.path().into(), vec![]);
-        write("one");
+        write_agent("one");
         for _ in 0..2 {
             assert_eq!(catalogue.metadata("ocf:test:a").await.unwrap().shortdesc, "one");
         }
-        write("another");
+        write_agent("another");
         assert_eq!(catalogue.metadata("ocf:test:a").await.unwrap().shortdesc, "another");
         assert_eq!(fs::read_to_string(root.path().join("asked")).unwrap().lines().count(), 2);
     }

@@ -17,7 +17,7 @@
 //! Without cgroup v2, or without write access to it, everything works, but only the next monitor detects that a service
 //! died. The log says so once.
 
-use super::journal::Process;
+use super::journal::ProcessInfo;
 use hafen_model::{ActionKind, Digest, InstanceId};
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -27,48 +27,48 @@ use std::sync::Once;
 
 /// How many levels below `run` are searched for processes. Some services, such as container managers, create cgroups of
 /// their own.
-const DEPTH_MAX: u32 = 4;
+const MAX_DEPTH: u32 = 4;
 
 /// The kernel's default timer slack, in ns.
-const USUAL_SLACK: u32 = 50_000;
+const DEFAULT_TIMER_SLACK_NS: u32 = 50_000;
 /// The cgroup of all login sessions.
-const SESSIONS: &str = "user.slice";
+const SESSIONS_CGROUP: &str = "user.slice";
 
 /// The cgroup that an action enters.
-pub struct Place {
+pub struct CgroupHandle {
     /// Its `cgroup.procs`, open for writing.
-    pub procs: File,
+    pub procs_file: File,
     /// The timer slack that marks its processes.
-    pub mark: u32,
+    pub timer_slack: u32,
 }
 
 /// The folder that holds the cgroups of all instances. None if there is no cgroup v2.
 pub struct Cgroups {
-    base: Option<PathBuf>,
-    warned: Once,
+    base_dir: Option<PathBuf>,
+    warn_once: Once,
 }
 
 impl Cgroups {
     /// Uses the given folder, or finds one. `key` is the data directory: it separates several daemons on one kernel.
-    pub fn find(given: Option<PathBuf>, key: &Path) -> Self {
-        let base = given.or_else(|| {
-            let digest = Digest::of(key.as_os_str().as_encoded_bytes());
-            Some(root()?.join("hafen").join(digest.short()))
+    pub fn new(configured_dir: Option<PathBuf>, data_dir: &Path) -> Self {
+        let base_dir = configured_dir.or_else(|| {
+            let digest = Digest::of(data_dir.as_os_str().as_encoded_bytes());
+            Some(mount_point()?.join("hafen").join(digest.short()))
         });
-        let cgroups = Self { base, warned: Once::new() };
-        match &cgroups.base {
-            None => cgroups.warn(None, &io::Error::from(io::ErrorKind::NotFound)),
-            Some(base) => match fs::create_dir_all(base) {
+        let cgroups = Self { base_dir, warn_once: Once::new() };
+        match &cgroups.base_dir {
+            None => cgroups.warn_unavailable(None, &io::Error::from(io::ErrorKind::NotFound)),
+            Some(base_dir) => match fs::create_dir_all(base_dir) {
                 Ok(()) => {}
-                Err(error) => cgroups.warn(Some(base), &error),
+                Err(error) => cgroups.warn_unavailable(Some(base_dir), &error),
             },
         }
         cgroups
     }
 
     /// Opens the cgroup for this kind of action. None if there are no cgroups.
-    pub fn place(&self, instance: &InstanceId, kind: ActionKind) -> Option<Place> {
-        let folder = self.folder(instance)?.join(match kind {
+    pub fn open_for_action(&self, instance: &InstanceId, kind: ActionKind) -> Option<CgroupHandle> {
+        let dir = self.instance_dir(instance)?.join(match kind {
             ActionKind::Start
             | ActionKind::Promote
             | ActionKind::Demote
@@ -78,34 +78,34 @@ impl Cgroups {
             ActionKind::Probe | ActionKind::Monitor | ActionKind::Stop | ActionKind::MigrateTo => "op",
         });
         let opened =
-            fs::create_dir_all(&folder).and_then(|()| OpenOptions::new().write(true).open(folder.join("cgroup.procs")));
-        let procs = opened.inspect_err(|error| self.warn(Some(&folder), error)).ok()?;
-        Some(Place { procs, mark: mark_of(&folder) })
+            fs::create_dir_all(&dir).and_then(|()| OpenOptions::new().write(true).open(dir.join("cgroup.procs")));
+        let procs_file = opened.inspect_err(|error| self.warn_unavailable(Some(&dir), error)).ok()?;
+        Some(CgroupHandle { procs_file, timer_slack: timer_slack_of(&dir) })
     }
 
     /// The cgroup that holds the long-lived processes of the instance.
-    pub fn run_folder(&self, instance: &InstanceId) -> Option<PathBuf> {
-        Some(self.folder(instance)?.join("run"))
+    pub fn run_dir(&self, instance: &InstanceId) -> Option<PathBuf> {
+        Some(self.instance_dir(instance)?.join("run"))
     }
 
     /// The cgroup that holds all processes of the instance.
-    pub fn whole_folder(&self, instance: &InstanceId) -> Option<PathBuf> {
-        self.folder(instance)
+    pub fn top_dir(&self, instance: &InstanceId) -> Option<PathBuf> {
+        self.instance_dir(instance)
     }
 
     /// Removes the empty cgroups of an instance after its stop.
     pub fn remove(&self, instance: &InstanceId) {
-        if let Some(folder) = self.folder(instance) {
-            remove_empty(&folder);
+        if let Some(dir) = self.instance_dir(instance) {
+            remove_empty_cgroups(&dir);
         }
     }
 
-    fn folder(&self, instance: &InstanceId) -> Option<PathBuf> {
-        Some(self.base.as_ref()?.join(instance.to_string()))
+    fn instance_dir(&self, instance: &InstanceId) -> Option<PathBuf> {
+        Some(self.base_dir.as_ref()?.join(instance.to_string()))
     }
 
-    fn warn(&self, folder: Option<&Path>, error: &io::Error) {
-        self.warned.call_once(|| {
+    fn warn_unavailable(&self, folder: Option<&Path>, error: &io::Error) {
+        self.warn_once.call_once(|| {
             let folder = folder.map(|folder| folder.display().to_string());
             tracing::warn!(folder, %error, "no cgroup v2: a service that dies is noticed by its next monitor only");
         });
@@ -115,75 +115,78 @@ impl Cgroups {
 /// Removes the empty folders when the daemon ends.
 impl Drop for Cgroups {
     fn drop(&mut self) {
-        let Some(base) = &self.base else { return };
-        for entry in fs::read_dir(base).into_iter().flatten().flatten() {
+        let Some(base_dir) = &self.base_dir else { return };
+        for entry in fs::read_dir(base_dir).into_iter().flatten().flatten() {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                remove_empty(&entry.path());
+                remove_empty_cgroups(&entry.path());
             }
         }
-        let _ = fs::remove_dir(base);
+        let _ = fs::remove_dir(base_dir);
     }
 }
 
-fn remove_empty(folder: &Path) {
-    for part in [folder.join("run"), folder.join("op"), folder.to_owned()] {
+fn remove_empty_cgroups(dir: &Path) {
+    for cgroup_dir in [dir.join("run"), dir.join("op"), dir.to_owned()] {
         // The kernel refuses to remove a cgroup that still has processes, so it stays until they end.
-        let _ = fs::remove_dir(part);
+        let _ = fs::remove_dir(cgroup_dir);
     }
 }
 
 /// Where cgroup v2 is mounted.
-pub fn root() -> Option<PathBuf> {
-    mount_of(&fs::read_to_string("/proc/self/mountinfo").ok()?)
+pub fn mount_point() -> Option<PathBuf> {
+    parse_mount_point(&fs::read_to_string("/proc/self/mountinfo").ok()?)
 }
 
 /// The mount point of cgroup v2 in the text of `/proc/self/mountinfo` (proc(5)).
-fn mount_of(mounts: &str) -> Option<PathBuf> {
-    mounts.lines().find_map(|line| {
-        let (left, right) = line.split_once(" - ")?;
-        (right.split(' ').next() == Some("cgroup2")).then(|| left.split(' ').nth(4).map(PathBuf::from))?
+fn parse_mount_point(mountinfo: &str) -> Option<PathBuf> {
+    mountinfo.lines().find_map(|line| {
+        let (mount_fields, filesystem_fields) = line.split_once(" - ")?;
+        (filesystem_fields.split(' ').next() == Some("cgroup2"))
+            .then(|| mount_fields.split(' ').nth(4).map(PathBuf::from))?
     })
 }
 
 /// The processes in a cgroup and below it.
-pub fn processes(folder: &Path) -> BTreeSet<i32> {
-    let mut found = BTreeSet::new();
-    collect(folder, DEPTH_MAX, &mut found);
-    found
+pub fn pids_in(dir: &Path) -> BTreeSet<i32> {
+    let mut pids = BTreeSet::new();
+    collect_pids(dir, MAX_DEPTH, &mut pids);
+    pids
 }
 
 /// Two cgroups may get the same mark. So it only decides when a monitor runs, and never what is killed.
-fn mark_of(folder: &Path) -> u32 {
-    let [high, low, ..] = Digest::of(folder.as_os_str().as_encoded_bytes()).0;
-    USUAL_SLACK + 1 + u32::from(u16::from_be_bytes([high, low]))
+fn timer_slack_of(dir: &Path) -> u32 {
+    let [high, low, ..] = Digest::of(dir.as_os_str().as_encoded_bytes()).0;
+    DEFAULT_TIMER_SLACK_NS + 1 + u32::from(u16::from_be_bytes([high, low]))
 }
 
 /// The processes that began in a cgroup and are in login sessions now.
-fn in_sessions(folder: &Path) -> BTreeSet<i32> {
-    let mark = mark_of(folder).to_string();
-    let mut all = root().map(|root| processes(&root.join(SESSIONS))).unwrap_or_default();
-    all.retain(|pid| fs::read_to_string(format!("/proc/{pid}/timerslack_ns")).is_ok_and(|slack| slack.trim() == mark));
-    all
+fn pids_in_login_sessions(dir: &Path) -> BTreeSet<i32> {
+    let timer_slack = timer_slack_of(dir).to_string();
+    let mut pids = mount_point().map(|mount| pids_in(&mount.join(SESSIONS_CGROUP))).unwrap_or_default();
+    pids.retain(|pid| {
+        fs::read_to_string(format!("/proc/{pid}/timerslack_ns")).is_ok_and(|slack| slack.trim() == timer_slack)
+    });
+    pids
 }
 
 /// The processes of an instance whose parent is none of its processes. If one of them ends, the service has ended, not
 /// only a worker of it.
-pub fn main_processes(folder: &Path) -> BTreeSet<i32> {
-    let all = &processes(folder) | &in_sessions(folder);
-    let is_main = |pid: &i32| Process::read(*pid).is_some_and(|process| !all.contains(&process.parent));
-    all.iter().copied().filter(is_main).collect()
+pub fn main_pids(dir: &Path) -> BTreeSet<i32> {
+    let pids = &pids_in(dir) | &pids_in_login_sessions(dir);
+    let is_main = |pid: &i32| ProcessInfo::read(*pid).is_some_and(|process| !pids.contains(&process.parent));
+    pids.iter().copied().filter(is_main).collect()
 }
 
-fn collect(folder: &Path, depth: u32, found: &mut BTreeSet<i32>) {
-    if let Ok(text) = fs::read_to_string(folder.join("cgroup.procs")) {
-        found.extend(text.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0));
+fn collect_pids(dir: &Path, depth: u32, pids: &mut BTreeSet<i32>) {
+    if let Ok(text) = fs::read_to_string(dir.join("cgroup.procs")) {
+        pids.extend(text.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0));
     }
     if depth == 0 {
         return;
     }
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            collect(&entry.path(), depth - 1, found);
+            collect_pids(&entry.path(), depth - 1, pids);
         }
     }
 }
@@ -193,11 +196,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mount_is_found_among_old_hierarchies() {
+    fn the_cgroup2_mount_is_found_among_v1_hierarchies() {
         let mounts = "31 23 0:28 / /sys/fs/cgroup rw,relatime - tmpfs tmpfs rw,mode=755\n\
                       32 31 0:29 / /sys/fs/cgroup/cpu rw,relatime - cgroup cgroup rw,cpu\n\
                       41 31 0:38 / /sys/fs/cgroup/unified rw,relatime shared:9 - cgroup2 cgroup2 rw\n";
-        assert_eq!(mount_of(mounts), Some("/sys/fs/cgroup/unified".into()));
-        assert_eq!(mount_of("23 1 0:1 / / rw - ext4 /dev/vda rw\n"), None);
+        assert_eq!(parse_mount_point(mounts), Some("/sys/fs/cgroup/unified".into()));
+        assert_eq!(parse_mount_point("23 1 0:1 / / rw - ext4 /dev/vda rw\n"), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Fence agents: switch a node off or on, or read its power state.
 //!
-//! [`FenceRequest`] → [`FenceReport`]. The agents run unmodified (ClusterLabs, FenceAgentAPI). They get `key=value`
+//! [`FenceAgentRequest`] → [`FenceReport`]. The agents run unmodified (ClusterLabs, FenceAgentAPI). They get `key=value`
 //! lines on standard input. Secrets are read and decrypted just before the agent runs. `status` exits with 0 for on and
 //! with 2 for off.
 //!
@@ -14,12 +14,12 @@
 //! answer.
 
 use super::catalogue::Catalogue;
-use super::journal::{Journal, JournalledOp};
-use super::ocf::{SEARCH_PATH, inherited, scrub, secret_values};
-use super::process::{self, Capture, Finished, Program};
+use super::journal::{JournalledOp, OperationJournal};
+use super::ocf::{SEARCH_PATH, inherited_variables, redact, secret_values};
+use super::process::{self, OutputCapture, Program, ProgramResult};
 use super::redfish;
-use super::secrets::{self, Opened};
-use hafen_model::{AgentMetadata, DeviceId, ExecStatus, FencingDevice, NodeId, no_power_cut};
+use super::secrets::{self, DecryptedSecrets};
+use hafen_model::{AgentMetadata, DeviceId, ExecStatus, FencingDevice, NodeId, non_power_fencing_method};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -33,27 +33,27 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Pause between two readings while a machine goes off. ACPI and BMCs take from a few milliseconds to seconds.
 const VERIFY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a device may still read on after `off` succeeded, before `off` is sent again.
-const VERIFY_PATIENCE: Duration = Duration::from_secs(10);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much output is kept, for all tries together.
 const OUTPUT_LIMIT: usize = process::CAPTURE_LIMIT;
 /// A failure quotes at most this many characters of the agent's output, because the log keeps it.
-const MAX_WORDS: usize = 200;
+const MAX_ERROR_CHARS: usize = 200;
 /// The parameters for the time-outs within an agent.
-const OWN_TIMEOUTS: [&str; 4] = ["power_timeout", "shell_timeout", "login_timeout", "disable_timeout"];
+const AGENT_TIMEOUT_PARAMS: [&str; 4] = ["power_timeout", "shell_timeout", "login_timeout", "disable_timeout"];
 
 /// One request to one device about one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FenceRequest {
-    pub name: DeviceId,
+pub struct FenceAgentRequest {
+    pub device_id: DeviceId,
     pub device: FencingDevice,
     pub target: NodeId,
-    pub verb: Verb,
-    /// The time for everything except the device's `delay`. The delay comes first, and only for [`Verb::Off`].
+    pub action: FenceAgentAction,
+    /// The time for everything except the device's `delay`. The delay comes first, and only for [`FenceAgentAction::Off`].
     pub timeout: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verb {
+pub enum FenceAgentAction {
     On,
     Off,
     /// Reads whether the node is on.
@@ -62,8 +62,8 @@ pub enum Verb {
     Monitor,
 }
 
-impl Verb {
-    fn action(self) -> &'static str {
+impl FenceAgentAction {
+    fn as_str(self) -> &'static str {
         match self {
             Self::On => "on",
             Self::Off => "off",
@@ -78,7 +78,7 @@ impl Verb {
 pub enum FenceReading {
     /// The device reads on.
     PoweredOn,
-    /// The device reads off. After [`Verb::Off`] this also means that `off` succeeded.
+    /// The device reads off. After [`FenceAgentAction::Off`] this also means that `off` succeeded.
     PoweredOff,
     /// The request succeeded, and no power state was read.
     Done,
@@ -97,55 +97,55 @@ pub struct FenceReport {
 
 /// Runs the agent as often as necessary, within the time-out.
 pub(super) async fn run(
-    request: FenceRequest,
+    request: FenceAgentRequest,
     catalogue: &Catalogue,
-    journal: &Arc<Journal>,
+    journal: &Arc<OperationJournal>,
     key_file: &Path,
 ) -> FenceReport {
-    let began = Instant::now();
-    if request.device.agent == redfish::AGENT {
-        return natively(request, began, key_file).await;
+    let started_at = Instant::now();
+    if request.device.agent == redfish::AGENT_NAME {
+        return run_redfish(request, started_at, key_file).await;
     }
-    let mut run = match Run::prepare(&request, catalogue, journal.clone(), key_file).await {
+    let mut session = match FenceAgentSession::prepare(&request, catalogue, journal.clone(), key_file).await {
         Ok(run) => run,
-        Err(why) => {
-            let reading = FenceReading::Failed(why);
-            log(&request, &reading, began);
-            return FenceReport { reading, output: String::new(), duration: began.elapsed() };
+        Err(reason) => {
+            let reading = FenceReading::Failed(reason);
+            log_result(&request, &reading, started_at);
+            return FenceReport { reading, output: String::new(), duration: started_at.elapsed() };
         }
     };
-    if request.verb == Verb::Off {
+    if request.action == FenceAgentAction::Off {
         tokio::time::sleep(request.device.delay).await;
     }
-    run.deadline = Instant::now() + request.timeout;
-    let reading = match request.verb {
-        Verb::Off => run.off().await,
-        Verb::On => run.on().await,
-        Verb::Status => run.status().await,
-        Verb::Monitor => run.monitor().await,
+    session.deadline = Instant::now() + request.timeout;
+    let reading = match request.action {
+        FenceAgentAction::Off => session.power_off().await,
+        FenceAgentAction::On => session.power_on().await,
+        FenceAgentAction::Status => session.read_power().await,
+        FenceAgentAction::Monitor => session.monitor().await,
     };
-    log(&request, &reading, began);
-    FenceReport { reading, output: run.output, duration: began.elapsed() }
+    log_result(&request, &reading, started_at);
+    FenceReport { reading, output: session.output, duration: started_at.elapsed() }
 }
 
 /// Handles a request by Redfish, without an agent. It needs no journal entry: an HTTP request ends with the daemon.
-async fn natively(request: FenceRequest, began: Instant, key_file: &Path) -> FenceReport {
-    let (reading, output) = match secrets::open_all(&request.device.secrets, key_file) {
-        Err(why) => (FenceReading::Failed(why), String::new()),
+async fn run_redfish(request: FenceAgentRequest, started_at: Instant, key_file: &Path) -> FenceReport {
+    let (reading, output) = match secrets::decrypt_all(&request.device.secrets, key_file) {
+        Err(reason) => (FenceReading::Failed(reason), String::new()),
         Ok(secrets) => {
-            if request.verb == Verb::Off {
+            if request.action == FenceAgentAction::Off {
                 tokio::time::sleep(request.device.delay).await;
             }
             redfish::run(&request, &secrets).await
         }
     };
-    log(&request, &reading, began);
-    FenceReport { reading, output, duration: began.elapsed() }
+    log_result(&request, &reading, started_at);
+    FenceReport { reading, output, duration: started_at.elapsed() }
 }
 
-struct Run<'a> {
-    request: &'a FenceRequest,
-    journal: Arc<Journal>,
+struct FenceAgentSession<'a> {
+    request: &'a FenceAgentRequest,
+    journal: Arc<OperationJournal>,
     path: PathBuf,
     /// None if the agent prints no metadata. It is then used like most agents.
     metadata: Option<Arc<AgentMetadata>>,
@@ -155,34 +155,35 @@ struct Run<'a> {
     deadline: Instant,
     output: String,
     /// What the agent said last, in one line.
-    words: String,
+    last_message: String,
 }
 
-impl<'a> Run<'a> {
+impl<'a> FenceAgentSession<'a> {
     async fn prepare(
-        request: &'a FenceRequest,
+        request: &'a FenceAgentRequest,
         catalogue: &Catalogue,
-        journal: Arc<Journal>,
+        journal: Arc<OperationJournal>,
         key_file: &Path,
     ) -> Result<Self, String> {
         let agent = &request.device.agent;
         let params = request.device.params.keys().chain(request.device.secrets.keys());
-        if let Some(instead) = no_power_cut(agent, params) {
-            return Err(format!("`{agent}` {instead} and does not cut power: it proves nothing, and is not run"));
+        if let Some(actual_effect) = non_power_fencing_method(agent, params) {
+            return Err(format!("`{agent}` {actual_effect} and does not cut power: it proves nothing, and is not run"));
         }
-        let path =
-            catalogue.path_of(agent).ok_or_else(|| format!("fence agent `{agent}` is not installed on this node"))?;
+        let path = catalogue
+            .agent_path(agent)
+            .ok_or_else(|| format!("fence agent `{agent}` is not installed on this node"))?;
         let metadata = catalogue.metadata(agent).await;
         // An agent without metadata is used like most agents. If it cannot read the power state, `status` fails.
-        if metadata.as_ref().is_some_and(|metadata| !metadata.reads_power()) {
+        if metadata.as_ref().is_some_and(|metadata| !metadata.can_read_power_state()) {
             return Err(format!(
                 "`{agent}` has no action `status`, so nothing reads whether the node is off: it proves nothing, and is not run"
             ));
         }
-        let secrets = secrets::open_all(&request.device.secrets, key_file)?;
-        let input = input(request, metadata.as_deref(), &secrets)?;
-        let mut hidden = secret_values(&request.device.params);
-        hidden.extend(secrets::hidden(&secrets));
+        let secrets = secrets::decrypt_all(&request.device.secrets, key_file)?;
+        let input = build_stdin(request, metadata.as_deref(), &secrets)?;
+        let mut redacted_values = secret_values(&request.device.params);
+        redacted_values.extend(secrets::values_to_redact(&secrets));
         let deadline = Instant::now();
         Ok(Self {
             request,
@@ -190,74 +191,78 @@ impl<'a> Run<'a> {
             path,
             metadata,
             input,
-            secrets: hidden,
+            secrets: redacted_values,
             deadline,
             output: String::new(),
-            words: String::new(),
+            last_message: String::new(),
         })
     }
 
-    async fn off(&mut self) -> FenceReading {
-        let mut last = FenceReading::TimedOut;
+    async fn power_off(&mut self) -> FenceReading {
+        let mut reading = FenceReading::TimedOut;
         for _ in 0..=self.request.device.retries {
-            last = match self.wake().await {
-                Ok(()) => self.off_once().await,
-                Err(reading) => reading,
+            reading = match self.power_on_if_hibernated().await {
+                Ok(()) => self.try_power_off().await,
+                Err(failure) => failure,
             };
-            match last {
-                FenceReading::PoweredOff | FenceReading::TimedOut => return last,
+            match reading {
+                FenceReading::PoweredOff | FenceReading::TimedOut => return reading,
                 FenceReading::PoweredOn | FenceReading::Done | FenceReading::Failed(_) => {}
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        match last {
+        match reading {
             FenceReading::PoweredOn => {
                 FenceReading::Failed("off returned success, but the device still reads on".into())
             }
-            FenceReading::PoweredOff | FenceReading::Done | FenceReading::Failed(_) | FenceReading::TimedOut => last,
+            FenceReading::PoweredOff | FenceReading::Done | FenceReading::Failed(_) | FenceReading::TimedOut => reading,
         }
     }
 
-    async fn off_once(&mut self) -> FenceReading {
-        let before = self.output.len();
+    async fn try_power_off(&mut self) -> FenceReading {
+        let output_start = self.output.len();
         match self.execute("off").await {
             // `off` reports that the machine was off already, although it read on before. It may have been saved to
             // disk in between.
-            ExecStatus::Exited(0) if self.request.device.may_keep_memory() && self.was_off_already(before) => {
+            ExecStatus::Exited(0) if self.request.device.may_keep_memory() && self.was_off_already(output_start) => {
                 FenceReading::Failed("it went off by itself, and may have been saved to disk".into())
             }
             ExecStatus::Exited(0) => self.verify_off().await,
-            status => self.failure("off", status),
+            status => self.failure_reading("off", status),
         }
     }
 
     /// Whether the agent reported that the machine was off already. All agents of ClusterLabs use this text.
-    fn was_off_already(&self, before: usize) -> bool {
-        self.output.get(before..).is_some_and(|said| said.to_ascii_lowercase().contains("success: already off"))
+    fn was_off_already(&self, output_start: usize) -> bool {
+        self.output
+            .get(output_start..)
+            .is_some_and(|output| output.to_ascii_lowercase().contains("success: already off"))
     }
 
     /// Switches on a machine that is off and may have been saved to disk. Otherwise it could resume later with all that
     /// it ran, after its services were started elsewhere. A device that never reads on proves nothing.
-    async fn wake(&mut self) -> Result<(), FenceReading> {
-        if !self.request.device.may_keep_memory() || self.status().await != FenceReading::PoweredOff {
+    async fn power_on_if_hibernated(&mut self) -> Result<(), FenceReading> {
+        if !self.request.device.may_keep_memory() || self.read_power().await != FenceReading::PoweredOff {
             return Ok(());
         }
-        let cannot = |why: &str| {
-            let text = format!("it was off before `off`, so that it may have been saved to disk, and {why}");
+        let fail = |reason: &str| {
+            let text = format!("it was off before `off`, so that it may have been saved to disk, and {reason}");
             Err(FenceReading::Failed(text))
         };
         match self.execute("on").await {
             ExecStatus::Exited(0) => {}
             ExecStatus::TimedOut => return Err(FenceReading::TimedOut),
             status => {
-                let FenceReading::Failed(why) = self.failure("on", status) else { return cannot("`on` failed") };
-                return cannot(&why);
+                let FenceReading::Failed(reason) = self.failure_reading("on", status) else {
+                    return fail("`on` failed");
+                };
+                return fail(&reason);
             }
         }
-        let patience = Instant::now() + VERIFY_PATIENCE;
-        while self.status().await != FenceReading::PoweredOn {
-            if Instant::now() >= patience.min(self.deadline) {
-                return cannot("does not read on after `on`");
+        let verify_deadline = Instant::now() + VERIFY_TIMEOUT;
+        while self.read_power().await != FenceReading::PoweredOn {
+            if Instant::now() >= verify_deadline.min(self.deadline) {
+                return fail("does not read on after `on`");
             }
             tokio::time::sleep(VERIFY_PAUSE).await;
         }
@@ -265,39 +270,39 @@ impl<'a> Run<'a> {
     }
 
     async fn verify_off(&mut self) -> FenceReading {
-        let patience = Instant::now() + VERIFY_PATIENCE;
+        let verify_deadline = Instant::now() + VERIFY_TIMEOUT;
         loop {
-            let reading = self.status().await;
-            if reading != FenceReading::PoweredOn || Instant::now() >= patience {
+            let reading = self.read_power().await;
+            if reading != FenceReading::PoweredOn || Instant::now() >= verify_deadline {
                 return reading;
             }
             tokio::time::sleep(VERIFY_PAUSE).await;
         }
     }
 
-    async fn on(&mut self) -> FenceReading {
-        self.tries("on").await
+    async fn power_on(&mut self) -> FenceReading {
+        self.execute_with_retries("on").await
     }
 
-    async fn status(&mut self) -> FenceReading {
+    async fn read_power(&mut self) -> FenceReading {
         match self.execute("status").await {
             ExecStatus::Exited(0) => FenceReading::PoweredOn,
             ExecStatus::Exited(2) => FenceReading::PoweredOff,
-            status => self.failure("status", status),
+            status => self.failure_reading("status", status),
         }
     }
 
     async fn monitor(&mut self) -> FenceReading {
-        if self.has("monitor") {
-            return self.tries("monitor").await;
+        if self.supports_action("monitor") {
+            return self.execute_with_retries("monitor").await;
         }
-        match self.status().await {
+        match self.read_power().await {
             FenceReading::PoweredOn | FenceReading::PoweredOff => FenceReading::Done,
             other => other,
         }
     }
 
-    async fn tries(&mut self, action: &str) -> FenceReading {
+    async fn execute_with_retries(&mut self, action: &str) -> FenceReading {
         let mut status = self.execute(action).await;
         for _ in 0..self.request.device.retries {
             match status {
@@ -307,108 +312,110 @@ impl<'a> Run<'a> {
             tokio::time::sleep(RETRY_PAUSE).await;
             status = self.execute(action).await;
         }
-        if status == ExecStatus::Exited(0) { FenceReading::Done } else { self.failure(action, status) }
+        if status == ExecStatus::Exited(0) { FenceReading::Done } else { self.failure_reading(action, status) }
     }
 
-    fn has(&self, action: &str) -> bool {
+    fn supports_action(&self, action: &str) -> bool {
         self.metadata.as_ref().is_none_or(|metadata| metadata.actions.contains_key(action))
     }
 
     async fn execute(&mut self, action: &str) -> ExecStatus {
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let time_left = self.deadline.saturating_duration_since(Instant::now());
+        if time_left.is_zero() {
             return ExecStatus::TimedOut;
         }
         let op = JournalledOp::Fence {
-            device: self.request.name.clone(),
+            device: self.request.device_id.clone(),
             target: self.request.target.clone(),
             action: action.to_owned(),
         };
         // Readings change nothing, so the next daemon need not end them.
-        let journalled = if matches!(action, "on" | "off") { self.journal.begin(op).map(Some) } else { Ok(None) };
-        let (entry, journal) = match journalled {
-            Ok(journalled) => journalled.unzip(),
+        let begin_result = if matches!(action, "on" | "off") { self.journal.begin(op).map(Some) } else { Ok(None) };
+        let (entry, journal_file) = match begin_result {
+            Ok(begin_result) => begin_result.unzip(),
             Err(error) => {
-                self.say(action, &format!("failed to write the journal: {error}"));
+                self.record_output(action, &format!("failed to write the journal: {error}"));
                 return ExecStatus::NotRun;
             }
         };
-        let Finished { status, output, lingering, .. } = process::run(Program {
+        let ProgramResult { status, output, stuck_child: lingering, .. } = process::run(Program {
             path: self.path.clone(),
             args: Vec::new(),
             env: environment(),
-            input: Some(Zeroizing::new(format!("action={action}\n{}", self.input.as_str()))),
-            timeout: left,
-            capture: Capture::Both,
+            stdin: Some(Zeroizing::new(format!("action={action}\n{}", self.input.as_str()))),
+            timeout: time_left,
+            capture: OutputCapture::StdoutAndStderr,
             cgroup: None,
-            view: None,
-            journal,
+            mount_namespace: None,
+            journal_file,
         })
         .await;
         if let Some(entry) = entry {
-            entry.done_with(lingering);
+            entry.finish_after_exit(lingering);
         }
-        self.say(action, &output);
+        self.record_output(action, &output);
         status
     }
 
-    fn say(&mut self, action: &str, output: &str) {
-        let output = scrub(output.to_owned(), &self.secrets);
-        self.words = own_words(&output);
+    fn record_output(&mut self, action: &str, output: &str) {
+        let output = redact(output.to_owned(), &self.secrets);
+        self.last_message = error_line(&output);
         // Writing to a String does not fail.
         let _ = writeln!(self.output, "{action}: {output}");
         if self.output.len() > OUTPUT_LIMIT {
-            let cut = self.output.len() - OUTPUT_LIMIT;
-            let cut = (cut..self.output.len()).find(|at| self.output.is_char_boundary(*at)).unwrap_or(0);
-            self.output.drain(..cut);
+            let cut_index = self.output.len() - OUTPUT_LIMIT;
+            let cut_index =
+                (cut_index..self.output.len()).find(|index| self.output.is_char_boundary(*index)).unwrap_or(0);
+            self.output.drain(..cut_index);
         }
     }
 
-    fn failure(&self, action: &str, status: ExecStatus) -> FenceReading {
-        let what = match status {
+    fn failure_reading(&self, action: &str, status: ExecStatus) -> FenceReading {
+        let description = match status {
             ExecStatus::TimedOut => return FenceReading::TimedOut,
             ExecStatus::Exited(code) => format!("`{action}` exited with {code}"),
             ExecStatus::NotInstalled => "the agent or its interpreter is not installed".into(),
             ExecStatus::Failed | ExecStatus::Lingering => format!("`{action}` died by a signal"),
             ExecStatus::NotRun => format!("`{action}` could not be run"),
         };
-        match self.words.is_empty() {
-            true => FenceReading::Failed(what),
-            false => FenceReading::Failed(format!("{what}: {}", self.words)),
+        match self.last_message.is_empty() {
+            true => FenceReading::Failed(description),
+            false => FenceReading::Failed(format!("{description}: {}", self.last_message)),
         }
     }
 }
 
 /// The line of an agent's output that says why it failed: its first error, else its last line. Agents of ClusterLabs
 /// put the time and `ERROR: ` before an error, and end with a hint about `-h`.
-fn own_words(output: &str) -> String {
+fn error_line(output: &str) -> String {
     let error = output.lines().find_map(|line| line.split_once("ERROR: ")).map(|(_, error)| error);
-    let said = || output.lines().rev().find(|line| !line.trim().is_empty() && !line.contains("use '-h'"));
-    error.or_else(said).unwrap_or_default().trim().chars().take(MAX_WORDS).collect()
+    let last_line = || output.lines().rev().find(|line| !line.trim().is_empty() && !line.contains("use '-h'"));
+    error.or_else(last_line).unwrap_or_default().trim().chars().take(MAX_ERROR_CHARS).collect()
 }
 
 /// The lines for standard input, without `action`. The node's name goes into the parameter that the agent declares for
 /// it. Values from the manifest take precedence.
-fn input(
-    request: &FenceRequest,
+fn build_stdin(
+    request: &FenceAgentRequest,
     metadata: Option<&AgentMetadata>,
-    secrets: &Opened,
+    secrets: &DecryptedSecrets,
 ) -> Result<Zeroizing<String>, String> {
     let device = &request.device;
     let plug = device.targets.get(&request.target).map_or(request.target.as_str(), String::as_str);
     let mut lines: BTreeMap<&str, &str> = BTreeMap::new();
-    let declared = |name: &str| metadata.is_none_or(|metadata| metadata.parameters.contains_key(name));
+    let is_declared = |name: &str| metadata.is_none_or(|metadata| metadata.parameters.contains_key(name));
     // `plug` replaces `port`. Agents that know `plug` declare both.
-    if let Some(name) = ["plug", "port"].into_iter().find(|name| declared(name)) {
+    if let Some(name) = ["plug", "port"].into_iter().find(|name| is_declared(name)) {
         lines.insert(name, plug);
     }
-    if declared("nodename") {
+    if is_declared("nodename") {
         lines.insert("nodename", plug);
     }
     // As under Pacemaker, only the device's time-out counts: the agent's own ones are too short for slow BMCs. This
     // would also override those that the manifest sets.
-    let has_own = device.params.keys().any(|name| OWN_TIMEOUTS.contains(&name.replace('-', "_").as_str()));
-    if metadata.is_some() && declared("disable_timeout") && !has_own {
+    let sets_agent_timeout =
+        device.params.keys().any(|name| AGENT_TIMEOUT_PARAMS.contains(&name.replace('-', "_").as_str()));
+    if metadata.is_some() && is_declared("disable_timeout") && !sets_agent_timeout {
         lines.insert("disable_timeout", "true");
     }
     lines.extend(device.params.iter().map(|(name, value)| (name.as_str(), value.as_str())));
@@ -433,17 +440,17 @@ fn environment() -> BTreeMap<String, String> {
         // Python's deprecation warnings would hide the agent's own output.
         ("PYTHONWARNINGS".to_owned(), "ignore".to_owned()),
     ]);
-    env.extend(inherited());
+    env.extend(inherited_variables());
     env
 }
 
-fn log(request: &FenceRequest, reading: &FenceReading, began: Instant) {
+fn log_result(request: &FenceAgentRequest, reading: &FenceReading, started_at: Instant) {
     tracing::info!(
-        device = %request.name,
+        device = %request.device_id,
         target = %request.target,
-        op = request.verb.action(),
+        op = request.action.as_str(),
         ?reading,
-        ms = began.elapsed().as_millis() as u64,
+        ms = started_at.elapsed().as_millis() as u64,
         "a fence agent ended"
     );
 }
@@ -457,7 +464,7 @@ mod tests {
     use std::path::Path;
 
     /// A script in the style of fence-agents whose device is a file. The argument `off` is what the action `off` does.
-    fn agent(folder: &Path, off: &str, actions: &str) {
+    fn write_agent(dir: &Path, off_script: &str, actions: &str) {
         let script = format!(
             r#"#!/bin/sh
 D={folder}
@@ -473,161 +480,183 @@ XML
 fi
 cat >$D/input; . $D/input; echo "$action $plug" >>$D/log
 case $action in
-off) {off} ;;
+off) {off_script} ;;
 on) rm -f $D/isoff ;;
 status) [ -e $D/isoff ] && exit 2; exit 0 ;;
 monitor) exit 0 ;;
 esac
 "#,
-            folder = folder.display()
+            folder = dir.display()
         );
-        let path = folder.join("fence_test");
+        let path = dir.join("fence_test");
         fs::write(&path, script).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    const ALL: &str = r#"<action name="off"/><action name="on"/><action name="status"/><action name="monitor"/>"#;
+    const ALL_ACTIONS: &str =
+        r#"<action name="off"/><action name="on"/><action name="status"/><action name="monitor"/>"#;
 
-    async fn fence(folder: &Path, verb: Verb, timeout_ms: u64, change: impl FnOnce(&mut FencingDevice)) -> FenceReport {
+    async fn run_fence(
+        dir: &Path,
+        action: FenceAgentAction,
+        timeout_ms: u64,
+        configure: impl FnOnce(&mut FencingDevice),
+    ) -> FenceReport {
         let mut device = FencingDevice {
             params: BTreeMap::from([("action".into(), "reboot".into()), ("ip".into(), "192.0.2.1".into())]),
             retries: 1,
             ..FencingDevice::new("fence_test")
         };
-        change(&mut device);
+        configure(&mut device);
         let timeout = Duration::from_millis(timeout_ms);
-        let request = FenceRequest { name: "pdu".into(), device, target: "n2".into(), verb, timeout };
-        let catalogue = Catalogue::new("/usr/lib/ocf".into(), vec![folder.into(), "/usr/sbin".into()]);
-        let journal = Arc::new(Journal::open(folder.join("journal")).unwrap());
+        let request = FenceAgentRequest { device_id: "pdu".into(), device, target: "n2".into(), action, timeout };
+        let catalogue = Catalogue::new("/usr/lib/ocf".into(), vec![dir.into(), "/usr/sbin".into()]);
+        let journal = Arc::new(OperationJournal::open(dir.join("journal")).unwrap());
         run(request, &catalogue, &journal, Path::new("/nowhere/age.key")).await
     }
 
-    fn log_of(folder: &Path) -> Vec<String> {
-        fs::read_to_string(folder.join("log")).unwrap_or_default().lines().map(str::to_owned).collect()
+    fn logged_calls(dir: &Path) -> Vec<String> {
+        fs::read_to_string(dir.join("log")).unwrap_or_default().lines().map(str::to_owned).collect()
     }
 
     #[tokio::test]
-    async fn off_is_verified_and_on_and_status_tell_the_rest() {
-        let folder = tempfile::tempdir().unwrap();
-        agent(folder.path(), "touch $D/isoff", ALL);
+    async fn off_is_verified_and_the_other_actions_report_their_result() {
+        let dir = tempfile::tempdir().unwrap();
+        write_agent(dir.path(), "touch $D/isoff", ALL_ACTIONS);
         let mut readings = Vec::new();
-        for verb in [Verb::Status, Verb::Off, Verb::Status, Verb::On, Verb::Status, Verb::Monitor] {
-            readings.push(fence(folder.path(), verb, 20_000, |_| {}).await.reading);
+        for action in [
+            FenceAgentAction::Status,
+            FenceAgentAction::Off,
+            FenceAgentAction::Status,
+            FenceAgentAction::On,
+            FenceAgentAction::Status,
+            FenceAgentAction::Monitor,
+        ] {
+            readings.push(run_fence(dir.path(), action, 20_000, |_| {}).await.reading);
         }
         use FenceReading::{Done, PoweredOff, PoweredOn};
         assert_eq!(readings, [PoweredOn, PoweredOff, PoweredOff, Done, PoweredOn, Done]);
-        assert_eq!(log_of(folder.path())[1..4], ["status n2", "off n2", "status n2"]);
-        assert_eq!(fs::read_dir(folder.path().join("journal")).unwrap().count(), 0);
+        assert_eq!(logged_calls(dir.path())[1..4], ["status n2", "off n2", "status n2"]);
+        assert_eq!(fs::read_dir(dir.path().join("journal")).unwrap().count(), 0);
     }
 
     #[tokio::test]
     async fn a_failed_off_is_tried_again() {
-        let folder = tempfile::tempdir().unwrap();
-        agent(folder.path(), "[ -e $D/once ] && touch $D/isoff || { touch $D/once; exit 1; }", ALL);
-        assert_eq!(fence(folder.path(), Verb::Off, 20_000, |_| {}).await.reading, FenceReading::PoweredOff);
-        assert_eq!(log_of(folder.path()), ["status n2", "off n2", "status n2", "off n2", "status n2"]);
+        let dir = tempfile::tempdir().unwrap();
+        write_agent(dir.path(), "[ -e $D/once ] && touch $D/isoff || { touch $D/once; exit 1; }", ALL_ACTIONS);
+        assert_eq!(
+            run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading,
+            FenceReading::PoweredOff
+        );
+        assert_eq!(logged_calls(dir.path()), ["status n2", "off n2", "status n2", "off n2", "status n2"]);
     }
 
     #[tokio::test]
-    async fn what_a_host_saved_to_disk_is_used_up_before_it_counts_as_off() {
-        let folder = tempfile::tempdir().unwrap();
-        agent(folder.path(), "touch $D/isoff", ALL);
-        fs::write(folder.path().join("isoff"), "").unwrap();
-        assert_eq!(fence(folder.path(), Verb::Off, 20_000, |_| {}).await.reading, FenceReading::PoweredOff);
-        assert_eq!(log_of(folder.path()), ["status n2", "on n2", "status n2", "off n2", "status n2"]);
+    async fn a_possibly_hibernated_machine_is_powered_on_before_it_is_fenced() {
+        let dir = tempfile::tempdir().unwrap();
+        write_agent(dir.path(), "touch $D/isoff", ALL_ACTIONS);
+        fs::write(dir.path().join("isoff"), "").unwrap();
+        assert_eq!(
+            run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading,
+            FenceReading::PoweredOff
+        );
+        assert_eq!(logged_calls(dir.path()), ["status n2", "on n2", "status n2", "off n2", "status n2"]);
     }
 
     #[tokio::test]
     async fn a_device_that_never_reads_on_proves_nothing() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         // Behaves like `fence_virsh` when `virsh` is not in its path: everything reads off, and nothing can be switched
         // on.
-        agent(folder.path(), "exit 0 ;; on) exit 1", ALL);
-        fs::write(folder.path().join("isoff"), "").unwrap();
-        let reading = fence(folder.path(), Verb::Off, 20_000, |_| {}).await.reading;
-        let FenceReading::Failed(why) = reading else { panic!("{reading:?}") };
-        assert!(why.contains("may have been saved to disk, and `on` exited with 1"), "{why}");
-        assert!(!log_of(folder.path()).contains(&"off n2".to_owned()));
+        write_agent(dir.path(), "exit 0 ;; on) exit 1", ALL_ACTIONS);
+        fs::write(dir.path().join("isoff"), "").unwrap();
+        let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
+        let FenceReading::Failed(reason) = reading else { panic!("{reading:?}") };
+        assert!(reason.contains("may have been saved to disk, and `on` exited with 1"), "{reason}");
+        assert!(!logged_calls(dir.path()).contains(&"off n2".to_owned()));
         // The machine read on a moment ago, and its host saved it to disk in between.
-        agent(folder.path(), "echo 'Success: Already OFF'", ALL);
-        fs::remove_file(folder.path().join("isoff")).unwrap();
-        let reading = fence(folder.path(), Verb::Off, 20_000, |_| {}).await.reading;
-        assert!(matches!(&reading, FenceReading::Failed(why) if why.contains("went off by itself")), "{reading:?}");
+        write_agent(dir.path(), "echo 'Success: Already OFF'", ALL_ACTIONS);
+        fs::remove_file(dir.path().join("isoff")).unwrap();
+        let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
+        assert!(
+            matches!(&reading, FenceReading::Failed(reason) if reason.contains("went off by itself")),
+            "{reading:?}"
+        );
     }
 
     #[tokio::test]
     async fn a_lying_or_slow_device_is_never_off() {
-        let folder = tempfile::tempdir().unwrap();
-        agent(folder.path(), "true", ALL);
-        assert_eq!(fence(folder.path(), Verb::Off, 1_500, |_| {}).await.reading, FenceReading::TimedOut);
-        agent(folder.path(), "touch $D/isoff; exit 1", ALL);
-        let reading = fence(folder.path(), Verb::Off, 20_000, |_| {}).await.reading;
+        let dir = tempfile::tempdir().unwrap();
+        write_agent(dir.path(), "true", ALL_ACTIONS);
+        assert_eq!(run_fence(dir.path(), FenceAgentAction::Off, 1_500, |_| {}).await.reading, FenceReading::TimedOut);
+        write_agent(dir.path(), "touch $D/isoff; exit 1", ALL_ACTIONS);
+        let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
         assert_eq!(reading, FenceReading::Failed("`off` exited with 1".into()));
-        agent(
-            folder.path(),
+        write_agent(
+            dir.path(),
             "echo '2026-01-01 10:00:00,123 ERROR: Unable to connect'; echo \"use '-h' for help\"; exit 1",
-            ALL,
+            ALL_ACTIONS,
         );
-        let reading = fence(folder.path(), Verb::Off, 20_000, |_| {}).await.reading;
+        let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
         assert_eq!(reading, FenceReading::Failed("`off` exited with 1: Unable to connect".into()));
-        agent(folder.path(), "touch $D/isoff; sleep 60", ALL);
-        assert_eq!(fence(folder.path(), Verb::Off, 1_500, |_| {}).await.reading, FenceReading::TimedOut);
+        write_agent(dir.path(), "touch $D/isoff; sleep 60", ALL_ACTIONS);
+        assert_eq!(run_fence(dir.path(), FenceAgentAction::Off, 1_500, |_| {}).await.reading, FenceReading::TimedOut);
     }
 
     #[tokio::test]
     async fn an_agent_that_cannot_read_the_power_is_not_run() {
-        let folder = tempfile::tempdir().unwrap();
-        agent(folder.path(), "touch $D/isoff", r#"<action name="off"/><action name="monitor"/>"#);
-        for verb in [Verb::Off, Verb::Monitor] {
-            let reading = fence(folder.path(), verb, 20_000, |_| {}).await.reading;
-            let FenceReading::Failed(why) = reading else { panic!("{verb:?}: {reading:?}") };
-            assert!(why.contains("has no action `status`"), "{why}");
+        let dir = tempfile::tempdir().unwrap();
+        write_agent(dir.path(), "touch $D/isoff", r#"<action name="off"/><action name="monitor"/>"#);
+        for action in [FenceAgentAction::Off, FenceAgentAction::Monitor] {
+            let reading = run_fence(dir.path(), action, 20_000, |_| {}).await.reading;
+            let FenceReading::Failed(reason) = reading else { panic!("{action:?}: {reading:?}") };
+            assert!(reason.contains("has no action `status`"), "{reason}");
         }
-        assert!(log_of(folder.path()).is_empty());
+        assert!(logged_calls(dir.path()).is_empty());
     }
 
     #[tokio::test]
     async fn an_agent_that_leaves_the_power_on_is_not_run() {
-        let folder = tempfile::tempdir().unwrap();
-        let report = fence(folder.path(), Verb::Off, 4_000, |device| {
+        let dir = tempfile::tempdir().unwrap();
+        let report = run_fence(dir.path(), FenceAgentAction::Off, 4_000, |device| {
             device.agent = "fence_azure_arm".into();
             device.params = BTreeMap::from([("network_fencing".into(), "0".into())]);
         })
         .await;
         assert!(
-            matches!(&report.reading, FenceReading::Failed(why) if why.contains("blocks the network")),
+            matches!(&report.reading, FenceReading::Failed(reason) if reason.contains("blocks the network")),
             "{report:?}"
         );
     }
 
     #[tokio::test]
     async fn secrets_reach_the_agent_and_nobody_else() {
-        let folder = tempfile::tempdir().unwrap();
-        agent(folder.path(), "touch $D/isoff; echo \"tried $password\"", ALL);
-        let file = folder.path().join("secret");
+        let dir = tempfile::tempdir().unwrap();
+        write_agent(dir.path(), "touch $D/isoff; echo \"tried $password\"", ALL_ACTIONS);
+        let file = dir.path().join("secret");
         fs::write(&file, "hunter2\n").unwrap();
         let secret = SecretRef::File { file: file.display().to_string() };
-        let report = fence(folder.path(), Verb::Off, 20_000, |device| {
+        let report = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |device| {
             device.secrets.insert("password".into(), secret);
             device.targets.insert("n2".into(), "outlet-7".into());
         })
         .await;
         assert_eq!(report.reading, FenceReading::PoweredOff);
         assert!(report.output.contains("tried ********"), "{}", report.output);
-        let input = fs::read_to_string(folder.path().join("input")).unwrap();
+        let input = fs::read_to_string(dir.path().join("input")).unwrap();
         assert_eq!(input, "action=status\nip=192.0.2.1\npassword=hunter2\nplug=outlet-7\n");
-        let lost = SecretRef::File { file: "/nowhere/secret".into() };
-        let report = fence(folder.path(), Verb::Off, 20_000, |device| {
-            device.secrets.insert("password".into(), lost);
+        let missing_secret = SecretRef::File { file: "/nowhere/secret".into() };
+        let report = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |device| {
+            device.secrets.insert("password".into(), missing_secret);
         })
         .await;
-        assert!(matches!(report.reading, FenceReading::Failed(why) if why.contains("/nowhere/secret")));
+        assert!(matches!(report.reading, FenceReading::Failed(reason) if reason.contains("/nowhere/secret")));
     }
 
     #[tokio::test]
     async fn a_real_agent_without_its_device_fails_or_times_out() {
-        let folder = tempfile::tempdir().unwrap();
-        let report = fence(folder.path(), Verb::Status, 4_000, |device| {
+        let dir = tempfile::tempdir().unwrap();
+        let report = run_fence(dir.path(), FenceAgentAction::Status, 4_000, |device| {
             device.agent = "fence_ipmilan".into();
             device.params = BTreeMap::from([("ip".into(), "127.0.0.1".into()), ("username".into(), "u".into())]);
             device.params.extend([("password".into(), "p".into()), ("ipport".into(), "1".into())]);
@@ -641,9 +670,18 @@ esac
         let mut metadata = AgentMetadata::default();
         metadata.parameters.insert("disable_timeout".into(), Default::default());
         let (name, device, target) = ("bmc".into(), FencingDevice::new("fence_ipmilan"), "n2".into());
-        let mut request = FenceRequest { name, device, target, verb: Verb::Off, timeout: Duration::ZERO };
-        assert_eq!(*input(&request, Some(&metadata), &Opened::new()).unwrap(), "disable_timeout=true\n");
+        let mut request = FenceAgentRequest {
+            device_id: name,
+            device,
+            target,
+            action: FenceAgentAction::Off,
+            timeout: Duration::ZERO,
+        };
+        assert_eq!(
+            *build_stdin(&request, Some(&metadata), &DecryptedSecrets::new()).unwrap(),
+            "disable_timeout=true\n"
+        );
         request.device.params.insert("login_timeout".into(), "9".into());
-        assert_eq!(*input(&request, Some(&metadata), &Opened::new()).unwrap(), "login_timeout=9\n");
+        assert_eq!(*build_stdin(&request, Some(&metadata), &DecryptedSecrets::new()).unwrap(), "login_timeout=9\n");
     }
 }

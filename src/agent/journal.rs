@@ -3,7 +3,7 @@
 //!
 //! Each action except monitors has a file `DATA_DIR/journal/…` while it runs. The file has two lines: a line of JSON
 //! that describes the operation, written before the program starts, and the program's own `/proc` line (process id,
-//! start time). The child writes the second line itself before it executes the program. [`Journal::settle`] ends the
+//! start time). The child writes the second line itself before it executes the program. [`OperationJournal::clean_up_interrupted`] ends the
 //! operations of earlier daemons, waits for their end, and returns their entries.
 //!
 //! Invariants: no program runs whose process id is not in its file (a child whose daemon dies before that line is
@@ -12,7 +12,7 @@
 //! The files are not synced to disk: the journal must outlive the daemon, not the machine. After a power cut nothing
 //! runs, and the remaining files belong to an earlier boot.
 
-use super::leftovers::{Leftovers, family_of};
+use super::leftovers::{LeftoverProcesses, descendants_of};
 use super::process::pidfd_open;
 use hafen_model::{ActionKind, DeviceId, Epoch, InstanceId, NodeId};
 use nix::sys::signal::{Signal, killpg};
@@ -25,9 +25,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Time between SIGTERM and SIGKILL for an operation that an earlier daemon left running.
-const TERM_GRACE: Duration = Duration::from_secs(1);
+const SIGTERM_GRACE: Duration = Duration::from_secs(1);
 /// How long a killed process may take to go away before it is reported as stuck.
-const KILL_WAIT: Duration = Duration::from_secs(5);
+const SIGKILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The operation that a journal entry describes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,21 +51,21 @@ pub enum JournalledOp {
     },
     /// The `onChange` of a Files document.
     Reaction {
-        set: hafen_model::SetId,
+        set: hafen_model::FileSetId,
     },
 }
 
 /// An operation that was still in the journal when this daemon started.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JournalEntry {
+pub struct InterruptedOp {
     pub op: JournalledOp,
-    pub fate: Fate,
+    pub fate: InterruptedOpFate,
 }
 
 /// What happened to an operation of an earlier daemon. Except for `NeverRan`, it is unknown whether the operation had
 /// its effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum InterruptedOpFate {
     /// The daemon died before the program was executed.
     NeverRan,
     /// The program had ended by itself before this daemon looked for it.
@@ -77,48 +77,49 @@ pub enum Fate {
 }
 
 /// The folder of the entries, and the present boot.
-pub struct Journal {
-    folder: PathBuf,
-    boot: String,
+pub struct OperationJournal {
+    dir: PathBuf,
+    boot_id: String,
     counter: AtomicU64,
 }
 
-/// The journal entry of a running operation. Dropping this value keeps the file: call [`Entry::done`] to remove it.
+/// The journal entry of a running operation. Dropping this value keeps the file: call [`OpenJournalEntry::finish`] to remove it.
 #[must_use]
-pub struct Entry {
+pub struct OpenJournalEntry {
     path: PathBuf,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Header {
+struct JournalHeader {
     /// The kernel's boot id, which may differ from the boot id that the node reports. Process ids are valid only on the
     /// same kernel boot.
     boot: String,
     op: JournalledOp,
 }
 
-impl Journal {
-    pub fn open(folder: PathBuf) -> io::Result<Self> {
-        fs::create_dir_all(&folder)?;
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
-        Ok(Self { folder, boot, counter: AtomicU64::new(0) })
+impl OperationJournal {
+    pub fn open(dir: PathBuf) -> io::Result<Self> {
+        fs::create_dir_all(&dir)?;
+        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
+        Ok(Self { dir, boot_id, counter: AtomicU64::new(0) })
     }
 
     /// The kernel's id of the present boot.
-    pub fn boot(&self) -> &str {
-        &self.boot
+    pub fn boot_id(&self) -> &str {
+        &self.boot_id
     }
 
     /// Writes the first line, and returns the file to which the child must write the second line.
-    pub fn begin(&self, op: JournalledOp) -> io::Result<(Entry, File)> {
-        let header = serde_json::to_string(&Header { boot: self.boot.clone(), op }).map_err(io::Error::other)?;
+    pub fn begin(&self, op: JournalledOp) -> io::Result<(OpenJournalEntry, File)> {
+        let header =
+            serde_json::to_string(&JournalHeader { boot: self.boot_id.clone(), op }).map_err(io::Error::other)?;
         loop {
             let number = self.counter.fetch_add(1, Ordering::Relaxed);
-            let path = self.folder.join(format!("{}-{number}.json", std::process::id()));
+            let path = self.dir.join(format!("{}-{number}.json", std::process::id()));
             match OpenOptions::new().append(true).create_new(true).open(&path) {
                 Ok(mut file) => {
                     writeln!(file, "{header}")?;
-                    return Ok((Entry { path }, file));
+                    return Ok((OpenJournalEntry { path }, file));
                 }
                 // An earlier daemon with the same process id left this file, which happens mostly in containers. Keep
                 // it and take the next number.
@@ -130,70 +131,71 @@ impl Journal {
 
     /// Ends all operations of earlier daemons in parallel and waits for their end. Call it before the first
     /// [`Self::begin`]. Processes that an operation on an instance left behind are noted in `leftovers`.
-    pub async fn settle(&self, leftovers: &Leftovers) -> Vec<JournalEntry> {
-        let mut paths: Vec<PathBuf> = match fs::read_dir(&self.folder) {
+    pub async fn clean_up_interrupted(&self, leftovers: &LeftoverProcesses) -> Vec<InterruptedOp> {
+        let mut paths: Vec<PathBuf> = match fs::read_dir(&self.dir) {
             Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
             Err(error) => {
-                tracing::error!(folder = %self.folder.display(), %error, "failed to read the journal");
+                tracing::error!(folder = %self.dir.display(), %error, "failed to read the journal");
                 return Vec::new();
             }
         };
         paths.sort();
-        let settled = futures_util::future::join_all(paths.iter().map(|path| self.settle_one(path, leftovers))).await;
-        settled.into_iter().flatten().collect()
+        let interrupted =
+            futures_util::future::join_all(paths.iter().map(|path| self.clean_up_entry(path, leftovers))).await;
+        interrupted.into_iter().flatten().collect()
     }
 
-    async fn settle_one(&self, path: &Path, leftovers: &Leftovers) -> Option<JournalEntry> {
+    async fn clean_up_entry(&self, path: &Path, leftovers: &LeftoverProcesses) -> Option<InterruptedOp> {
         let text = fs::read_to_string(path).unwrap_or_default();
         let mut lines = text.lines();
-        let header: Option<Header> = lines.next().and_then(|line| serde_json::from_str(line).ok());
-        let Some(header) = header.filter(|header| header.boot == self.boot) else {
+        let header: Option<JournalHeader> = lines.next().and_then(|line| serde_json::from_str(line).ok());
+        let Some(header) = header.filter(|header| header.boot == self.boot_id) else {
             // The entry is from another boot, or a crash of the machine cut it off. Its program cannot be running.
-            discard(path);
+            remove_entry_file(path);
             return None;
         };
-        let fate = match lines.next().and_then(Process::parse) {
+        let fate = match lines.next().and_then(ProcessInfo::parse) {
             Some(process) => {
                 // Read the descendants while the process lives: until its end it adopts the orphans of its children.
-                let family = if process.lives() { family_of(&[process.pid]) } else { Vec::new() };
-                let fate = end(process).await;
+                let descendants = if process.is_alive() { descendants_of(&[process.pid]) } else { Vec::new() };
+                let fate = terminate_group(process).await;
                 if let JournalledOp::Action { instance, kind, .. } = &header.op
                     && *kind != ActionKind::Notify
                 {
-                    leftovers.note(instance, &family);
+                    leftovers.record(instance, &descendants);
                 }
                 fate
             }
             None => match header.op {
-                JournalledOp::Unit { .. } => Fate::HadEnded,
+                JournalledOp::Unit { .. } => InterruptedOpFate::HadEnded,
                 JournalledOp::Action { .. } | JournalledOp::Fence { .. } | JournalledOp::Reaction { .. } => {
-                    Fate::NeverRan
+                    InterruptedOpFate::NeverRan
                 }
             },
         };
         tracing::warn!(op = ?header.op, ?fate, "settled an operation of an earlier daemon");
-        if fate != Fate::Stuck {
-            discard(path);
+        if fate != InterruptedOpFate::Stuck {
+            remove_entry_file(path);
         }
-        Some(JournalEntry { op: header.op, fate })
+        Some(InterruptedOp { op: header.op, fate })
     }
 }
 
-impl Entry {
+impl OpenJournalEntry {
     /// Removes the entry: the operation has ended.
-    pub fn done(self) {
-        discard(&self.path);
+    pub fn finish(self) {
+        remove_entry_file(&self.path);
     }
 
     /// Removes the entry when the operation has ended. If a killed process still lingers, waits for its end first.
-    pub fn done_with(self, lingering: Option<tokio::process::Child>) {
+    pub fn finish_after_exit(self, lingering: Option<tokio::process::Child>) {
         match lingering {
-            None => self.done(),
+            None => self.finish(),
             Some(mut child) => {
                 tracing::error!(pid = child.id(), "a killed agent has not gone away: it sleeps in the kernel");
                 tokio::spawn(async move {
                     let _ = child.wait().await;
-                    self.done();
+                    self.finish();
                 });
             }
         }
@@ -202,7 +204,7 @@ impl Entry {
 
 /// A process, identified by its id and its start time, because the kernel reuses ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Process {
+pub struct ProcessInfo {
     pub pid: i32,
     pub parent: i32,
     /// The process has ended, but its parent has not reaped it yet.
@@ -211,7 +213,7 @@ pub struct Process {
     started: u64,
 }
 
-impl Process {
+impl ProcessInfo {
     /// Reads a line of `/proc/PID/stat` (proc(5)). The program's name may contain any character, so fields are counted
     /// from the last `)`.
     pub fn parse(line: &str) -> Option<Self> {
@@ -227,13 +229,13 @@ impl Process {
     }
 
     /// Whether the process still runs. A zombie does not.
-    pub fn lives(self) -> bool {
-        Self::read(self.pid).is_some_and(|now| now.started == self.started && !now.is_zombie)
+    pub fn is_alive(self) -> bool {
+        Self::read(self.pid).is_some_and(|current| current.started == self.started && !current.is_zombie)
     }
 
     /// Sends a signal, unless the process id belongs to another process by now.
     pub fn kill(self, signal: Signal) {
-        if self.pid > 1 && self.lives() {
+        if self.pid > 1 && self.is_alive() {
             let _ = nix::sys::signal::kill(Pid::from_raw(self.pid), signal);
         }
     }
@@ -241,26 +243,26 @@ impl Process {
 
 /// Ends the process group that this process leads. If the leader has already ended, the rest of the group is the
 /// service that it started, and must run on.
-async fn end(process: Process) -> Fate {
+async fn terminate_group(process: ProcessInfo) -> InterruptedOpFate {
     // Open the descriptor before the check: it keeps referring to this process even if the id is reused.
-    let Ok(pidfd) = pidfd_open(process.pid) else { return Fate::HadEnded };
-    if !process.lives() || process.pid <= 1 {
-        return Fate::HadEnded;
+    let Ok(pidfd) = pidfd_open(process.pid) else { return InterruptedOpFate::HadEnded };
+    if !process.is_alive() || process.pid <= 1 {
+        return InterruptedOpFate::HadEnded;
     }
     let group = Pid::from_raw(process.pid);
-    for (signal, patience) in [(Signal::SIGTERM, TERM_GRACE), (Signal::SIGKILL, KILL_WAIT)] {
+    for (signal, timeout) in [(Signal::SIGTERM, SIGTERM_GRACE), (Signal::SIGKILL, SIGKILL_TIMEOUT)] {
         let _ = killpg(group, signal);
-        if tokio::time::timeout(patience, pidfd.readable()).await.is_ok() {
+        if tokio::time::timeout(timeout, pidfd.readable()).await.is_ok() {
             // Kill the rest of the group, which may have ignored SIGTERM. The kernel does not reuse the group's number
             // while a member lives.
             let _ = killpg(group, Signal::SIGKILL);
-            return Fate::Killed;
+            return InterruptedOpFate::Killed;
         }
     }
-    Fate::Stuck
+    InterruptedOpFate::Stuck
 }
 
-fn discard(path: &Path) {
+fn remove_entry_file(path: &Path) {
     if let Err(error) = fs::remove_file(path) {
         tracing::warn!(path = %path.display(), %error, "failed to remove a journal entry");
     }
@@ -268,11 +270,11 @@ fn discard(path: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::process::{Capture, Program, run};
+    use super::super::process::{OutputCapture, Program, run};
     use super::*;
     use std::collections::BTreeMap;
 
-    fn op() -> JournalledOp {
+    fn start_op() -> JournalledOp {
         JournalledOp::Action { instance: InstanceId::numbered("db", 1), kind: ActionKind::Start, epoch: Some(Epoch(7)) }
     }
 
@@ -281,45 +283,53 @@ mod tests {
             path: "/bin/sh".into(),
             args: vec!["-c".into(), script.into()],
             env: BTreeMap::from([("PATH".into(), "/usr/bin:/bin".into())]),
-            input: None,
+            stdin: None,
             timeout: Duration::from_secs(30),
-            capture: Capture::Both,
+            capture: OutputCapture::StdoutAndStderr,
             cgroup: None,
-            view: None,
-            journal: Some(journal),
+            mount_namespace: None,
+            journal_file: Some(journal),
         }
     }
 
     #[tokio::test]
     async fn an_operation_left_running_is_ended_and_reported() {
-        let (folder, notes) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let leftovers = Leftovers::open(notes.path().into(), "b1".into(), notes.path()).unwrap();
-        let journal = Journal::open(folder.path().into()).unwrap();
-        let (entry, file) = journal.begin(op()).unwrap();
+        let (dir, leftovers_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let leftovers =
+            LeftoverProcesses::open(leftovers_dir.path().into(), "b1".into(), leftovers_dir.path()).unwrap();
+        let journal = OperationJournal::open(dir.path().into()).unwrap();
+        let (entry, file) = journal.begin(start_op()).unwrap();
         // Nothing reads the result of this task, just as if the daemon that started the program had died.
         let path = entry.path.clone();
-        let left = tokio::spawn(run(program("sleep 60", file)));
+        let orphaned_run = tokio::spawn(run(program("sleep 60", file)));
         while fs::read_to_string(&path).unwrap().lines().count() < 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let next = Journal::open(folder.path().into()).unwrap();
-        assert_eq!(next.settle(&leftovers).await, [JournalEntry { op: op(), fate: Fate::Killed }]);
-        assert_eq!(left.await.unwrap().status, hafen_model::ExecStatus::Failed);
-        assert_eq!(next.settle(&leftovers).await, []);
+        let next_journal = OperationJournal::open(dir.path().into()).unwrap();
+        assert_eq!(
+            next_journal.clean_up_interrupted(&leftovers).await,
+            [InterruptedOp { op: start_op(), fate: InterruptedOpFate::Killed }]
+        );
+        assert_eq!(orphaned_run.await.unwrap().status, hafen_model::ExecStatus::Failed);
+        assert_eq!(next_journal.clean_up_interrupted(&leftovers).await, []);
     }
 
     #[tokio::test]
     async fn a_recycled_process_id_is_left_alone() {
-        let (folder, notes) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let leftovers = Leftovers::open(notes.path().into(), "b1".into(), notes.path()).unwrap();
-        let journal = Journal::open(folder.path().into()).unwrap();
+        let (dir, leftovers_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let leftovers =
+            LeftoverProcesses::open(leftovers_dir.path().into(), "b1".into(), leftovers_dir.path()).unwrap();
+        let journal = OperationJournal::open(dir.path().into()).unwrap();
         let mut bystander = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let pid = bystander.id();
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        let process = Process::parse(&stat).unwrap();
-        let (_, mut file) = journal.begin(op()).unwrap();
+        let process = ProcessInfo::parse(&stat).unwrap();
+        let (_, mut file) = journal.begin(start_op()).unwrap();
         file.write_all(stat.replace(&format!(" {} ", process.started), " 1 ").as_bytes()).unwrap();
-        assert_eq!(journal.settle(&leftovers).await, [JournalEntry { op: op(), fate: Fate::HadEnded }]);
+        assert_eq!(
+            journal.clean_up_interrupted(&leftovers).await,
+            [InterruptedOp { op: start_op(), fate: InterruptedOpFate::HadEnded }]
+        );
         assert!(bystander.try_wait().unwrap().is_none(), "it still runs");
         bystander.kill().unwrap();
         bystander.wait().unwrap();
@@ -327,22 +337,29 @@ mod tests {
 
     #[tokio::test]
     async fn an_entry_without_a_process_never_ran_and_one_of_another_boot_is_dropped() {
-        let (folder, notes) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let leftovers = Leftovers::open(notes.path().into(), "b1".into(), notes.path()).unwrap();
-        let journal = Journal::open(folder.path().into()).unwrap();
-        let (_, _) = journal.begin(op()).unwrap();
-        assert_eq!(journal.settle(&leftovers).await, [JournalEntry { op: op(), fate: Fate::NeverRan }]);
-        let (entry, _) = journal.begin(op()).unwrap();
-        let text = fs::read_to_string(&entry.path).unwrap().replace(&journal.boot, "another");
+        let (dir, leftovers_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let leftovers =
+            LeftoverProcesses::open(leftovers_dir.path().into(), "b1".into(), leftovers_dir.path()).unwrap();
+        let journal = OperationJournal::open(dir.path().into()).unwrap();
+        let (_, _) = journal.begin(start_op()).unwrap();
+        assert_eq!(
+            journal.clean_up_interrupted(&leftovers).await,
+            [InterruptedOp { op: start_op(), fate: InterruptedOpFate::NeverRan }]
+        );
+        let (entry, _) = journal.begin(start_op()).unwrap();
+        let text = fs::read_to_string(&entry.path).unwrap().replace(&journal.boot_id, "another");
         fs::write(&entry.path, text).unwrap();
-        assert_eq!(journal.settle(&leftovers).await, []);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert_eq!(journal.clean_up_interrupted(&leftovers).await, []);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 
     #[test]
-    fn a_process_line_is_read_whatever_the_name_holds() {
+    fn a_stat_line_is_parsed_whatever_the_process_name() {
         let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 123456 0 0";
-        assert_eq!(Process::parse(line), Some(Process { pid: 42, parent: 7, is_zombie: false, started: 123_456 }));
-        assert_eq!(Process::parse("nonsense"), None);
+        assert_eq!(
+            ProcessInfo::parse(line),
+            Some(ProcessInfo { pid: 42, parent: 7, is_zombie: false, started: 123_456 })
+        );
+        assert_eq!(ProcessInfo::parse("nonsense"), None);
     }
 }

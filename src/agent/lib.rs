@@ -1,8 +1,8 @@
 //! Agents: run one action, return one outcome.
 //!
 //! Answers: what is the result of this start, stop, monitor, promotion or power cut, and has a process of an instance
-//! ended? [`AgentRequest`](hafen_model::AgentRequest) → [`Outcome`](hafen_model::Outcome) by [`Runner::run`];
-//! [`FenceRequest`] → [`FenceReport`] by [`Runner::fence`]. When processes or units end by themselves, a [`Death`]
+//! ended? [`AgentRequest`](hafen_model::AgentRequest) → [`Outcome`](hafen_model::Outcome) by [`AgentRunner::run`];
+//! [`FenceAgentRequest`] → [`FenceReport`] by [`AgentRunner::fence`]. When processes or units end by themselves, a [`ProcessDeath`]
 //! arrives on a channel.
 //!
 //! Reading order: `process` (one child process: group, time-out, bounded output), `journal` (records running operations
@@ -40,13 +40,13 @@ mod tests;
 mod watch;
 mod watchdog;
 
-pub use catalogue::{Catalogue, catalogue};
-pub use fence::{FenceReading, FenceReport, FenceRequest, Verb};
+pub use catalogue::{Catalogue, read_catalogue};
+pub use fence::{FenceAgentAction, FenceAgentRequest, FenceReading, FenceReport};
 pub use files::STORE_DIRECTORY as FILES_DIRECTORY;
-pub use journal::{Fate, JournalEntry, JournalledOp};
-pub use runner::{Config, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, Runner};
-pub use shim::{ShimAnswer, ShimCall, install_shims};
-pub use watch::Death;
+pub use journal::{InterruptedOp, InterruptedOpFate, JournalledOp};
+pub use runner::{AgentRunner, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RunnerConfig};
+pub use shim::{ShimRequest, ShimResponse, install_shims};
+pub use watch::ProcessDeath;
 pub use watchdog::{Watchdog, WatchdogError};
 
 use std::path::PathBuf;
@@ -55,7 +55,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     #[error("failed to create `{path}`")]
-    CreateFolder { path: PathBuf, source: std::io::Error },
+    CreateDir { path: PathBuf, source: std::io::Error },
     #[error("failed to read `{path}`")]
     Read { path: PathBuf, source: std::io::Error },
     #[error("failed to write `{path}`")]

@@ -18,21 +18,21 @@ pub fn parse(xml: &str) -> Result<AgentMetadata, String> {
         return Err(format!("the root element is `{}`, not `resource-agent`", root.tag_name().name()));
     }
     let mut metadata = AgentMetadata {
-        name: attribute(root, "name"),
+        name: attribute_or_empty(root, "name"),
         // Fence agents have the short description as an attribute, OCF agents as an element.
-        shortdesc: root.attribute("shortdesc").map_or_else(|| text_of(root, "shortdesc"), str::to_owned),
-        ocf_1_1: is_1_1(&text_of(root, "version")),
+        shortdesc: root.attribute("shortdesc").map_or_else(|| child_text(root, "shortdesc"), str::to_owned),
+        ocf_1_1: is_ocf_1_1_or_later(&child_text(root, "version")),
         ..AgentMetadata::default()
     };
     for parameter in root.descendants().filter(|node| node.has_tag_name("parameter")) {
         if let Some(name) = parameter.attribute("name") {
-            metadata.parameters.insert(name.to_owned(), parameter_of(parameter));
+            metadata.parameters.insert(name.to_owned(), parse_parameter(parameter));
         }
     }
     for action in root.descendants().filter(|node| node.has_tag_name("action")) {
-        let duration = |name| action.attribute(name).and_then(duration_of);
+        let duration_attribute = |name| action.attribute(name).and_then(parse_duration);
         if let Some(name) = action.attribute("name") {
-            let meta = ActionMeta { timeout: duration("timeout"), interval: duration("interval") };
+            let meta = ActionMeta { timeout: duration_attribute("timeout"), interval: duration_attribute("interval") };
             // Keep the first monitor: it is the plain one. Later monitors have a role or a depth.
             metadata.actions.entry(name.to_owned()).or_insert(meta);
         }
@@ -40,22 +40,22 @@ pub fn parse(xml: &str) -> Result<AgentMetadata, String> {
     Ok(metadata)
 }
 
-fn parameter_of(parameter: Node<'_, '_>) -> ParameterMeta {
+fn parse_parameter(parameter: Node<'_, '_>) -> ParameterMeta {
     let content = parameter.children().find(|node| node.has_tag_name("content"));
     let default = content.and_then(|content| content.attribute("default")).map(str::to_owned);
     ParameterMeta {
-        kind: content.map_or(ParameterKind::Text, |content| kind_of(content, default.as_deref())),
-        required: is_true(parameter, "required"),
-        unique: is_true(parameter, "unique") || parameter.has_attribute("unique-group"),
+        kind: content.map_or(ParameterKind::Text, |content| parse_parameter_kind(content, default.as_deref())),
+        required: is_attribute_true(parameter, "required"),
+        unique: is_attribute_true(parameter, "unique") || parameter.has_attribute("unique-group"),
         unique_group: parameter.attribute("unique-group").map(str::to_owned),
-        reloadable: is_true(parameter, "reloadable"),
+        reloadable: is_attribute_true(parameter, "reloadable"),
         default,
-        shortdesc: text_of(parameter, "shortdesc"),
+        shortdesc: child_text(parameter, "shortdesc"),
     }
 }
 
 /// The type of a parameter's value. If the agent's own default does not fit the declared type, the type is ignored.
-fn kind_of(content: Node<'_, '_>, default: Option<&str>) -> ParameterKind {
+fn parse_parameter_kind(content: Node<'_, '_>, default: Option<&str>) -> ParameterKind {
     let kind = match content.attribute("type") {
         Some("integer") => ParameterKind::Integer,
         Some("boolean") => ParameterKind::Boolean,
@@ -66,34 +66,34 @@ fn kind_of(content: Node<'_, '_>, default: Option<&str>) -> ParameterKind {
         }
         _ => ParameterKind::Text,
     };
-    let contradicted = default.is_some_and(|default| !default.is_empty() && !kind.takes(default));
-    if contradicted || kind == ParameterKind::Choice(Vec::new()) { ParameterKind::Text } else { kind }
+    let default_contradicts_kind = default.is_some_and(|default| !default.is_empty() && !kind.accepts(default));
+    if default_contradicts_kind || kind == ParameterKind::Choice(Vec::new()) { ParameterKind::Text } else { kind }
 }
 
 /// Whether the element `version` says OCF 1.1 or later. Older agents put their own version there, mostly 1.0.
-fn is_1_1(version: &str) -> bool {
+fn is_ocf_1_1_or_later(version: &str) -> bool {
     let mut parts = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
     (parts.next().unwrap_or(0), parts.next().unwrap_or(0)) >= (1, 1)
 }
 
-fn is_true(node: Node<'_, '_>, name: &str) -> bool {
+fn is_attribute_true(node: Node<'_, '_>, name: &str) -> bool {
     matches!(node.attribute(name), Some("1" | "true" | "yes"))
 }
 
-fn attribute(node: Node<'_, '_>, name: &str) -> String {
+fn attribute_or_empty(node: Node<'_, '_>, name: &str) -> String {
     node.attribute(name).unwrap_or_default().to_owned()
 }
 
-fn text_of(node: Node<'_, '_>, child: &str) -> String {
+fn child_text(node: Node<'_, '_>, child: &str) -> String {
     let text = node.children().find(|node| node.has_tag_name(child)).and_then(|node| node.text()).unwrap_or_default();
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Reads `20s`, `20`, `20000ms` or `2m` (OCF 1.1, "timeout"). A number without a unit is in seconds.
-fn duration_of(text: &str) -> Option<Duration> {
+fn parse_duration(text: &str) -> Option<Duration> {
     let text = text.trim();
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
+    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = text.split_at(digit_count);
     let number: u64 = number.parse().ok()?;
     let unit_ms = match unit.trim() {
         "ms" | "msec" => 1,
@@ -121,7 +121,7 @@ mod tests {
             <action name="start" timeout="2000ms"/></actions></resource-agent>"#;
         let ocf = parse(ocf).unwrap();
         assert_eq!((ocf.name.as_str(), ocf.shortdesc.as_str()), ("IPaddr2", "An address"));
-        assert!(ocf.parameters["ip"].must_be_given() && ocf.parameters["ip"].unique && !ocf.ocf_1_1);
+        assert!(ocf.parameters["ip"].must_be_set() && ocf.parameters["ip"].unique && !ocf.ocf_1_1);
         assert_eq!(ocf.actions["monitor"].interval, Some(Duration::from_secs(10)));
         assert_eq!(ocf.actions["start"].timeout, Some(Duration::from_secs(2)));
         let fence = r#"<?xml version="1.0" ?><resource-agent name="fence_x" shortdesc="Switch"><parameters>
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_metadata_is_an_error() {
+    fn text_that_is_not_metadata_is_an_error() {
         for text in ["", "hello", "<a/>", "<resource-agent>"] {
             assert!(parse(text).is_err(), "{text}");
         }

@@ -1,15 +1,15 @@
 //! The environment and the argument of an OCF agent (OCF 1.1, "Resource Agent Actions" and "Parameter passing").
 //!
-//! A request and this node's folders → environment variables. Pure, except for [`inherited`].
+//! A request and this node's folders → environment variables. Pure, except for [`inherited_variables`].
 //!
 //! The variables are the same as Pacemaker's, because agents are written for Pacemaker: `OCF_RESKEY_*` for parameters,
 //! `OCF_RESKEY_CRM_meta_*` for meta attributes, interval 0 for a probe. The agent sees the instance as `db`, and as
 //! `db:0` only if the clone is globally unique: agents use this name for cluster-wide attributes, which the copies of
 //! an anonymous clone share.
 
-use super::process::CUT;
-use super::secrets::Opened;
-use hafen_model::{ActionKind, AgentRequest, CHECK_LEVEL, CloneMeta, Moment, NoticeView};
+use super::process::TRUNCATION_MARKER;
+use super::secrets::DecryptedSecrets;
+use hafen_model::{ActionKind, AgentRequest, CHECK_LEVEL_VARIABLE, CloneMeta, NotifyData, NotifyPhase};
 use std::collections::BTreeMap;
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -20,17 +20,17 @@ const CRM_FEATURE_SET: &str = "3.16.2";
 pub const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The folders and files of this node that an agent needs to know.
-pub struct Surroundings<'a> {
+pub struct OcfContext<'a> {
     pub ocf_root: &'a Path,
     pub shim_dir: &'a Path,
     pub socket: &'a Path,
     /// Folder for state that must not survive a boot (`HA_RSCTMP`).
-    pub scratch: &'a Path,
-    pub extra: &'a [(String, String)],
+    pub scratch_dir: &'a Path,
+    pub extra_env: &'a [(String, String)],
 }
 
 /// The name of an action in OCF 1.1.
-fn argument(kind: ActionKind) -> &'static str {
+fn action_name(kind: ActionKind) -> &'static str {
     match kind {
         ActionKind::Probe | ActionKind::Monitor => "monitor",
         ActionKind::Start => "start",
@@ -45,10 +45,10 @@ fn argument(kind: ActionKind) -> &'static str {
 }
 
 /// The agent's only argument for this request.
-pub fn argument_of(request: &AgentRequest) -> &'static str {
+pub fn action_argument(request: &AgentRequest) -> &'static str {
     match request.kind {
         ActionKind::Reload if request.legacy_reload => "reload",
-        kind => argument(kind),
+        kind => action_name(kind),
     }
 }
 
@@ -65,48 +65,48 @@ pub fn environment(
     request: &AgentRequest,
     provider: &str,
     name: &str,
-    around: &Surroundings<'_>,
-    secrets: &Opened,
+    ctx: &OcfContext<'_>,
+    secrets: &DecryptedSecrets,
 ) -> BTreeMap<String, String> {
-    let mut env = base(around.ocf_root, around.shim_dir);
-    let mut set = |name: &str, value: String| {
+    let mut env = base_environment(ctx.ocf_root, ctx.shim_dir);
+    let mut set_var = |name: &str, value: String| {
         env.insert(name.to_owned(), value);
     };
-    set("OCF_RESOURCE_INSTANCE", instance_name(request));
-    set("OCF_RESOURCE_TYPE", name.to_owned());
-    set("OCF_RESOURCE_PROVIDER", provider.to_owned());
-    set("HA_RSCTMP", around.scratch.display().to_string());
-    set("HAFEN_SOCKET", around.socket.display().to_string());
-    set("HAFEN_NODE", request.node.to_string());
-    set("HAFEN_INSTANCE", request.instance.to_string());
+    set_var("OCF_RESOURCE_INSTANCE", instance_name(request));
+    set_var("OCF_RESOURCE_TYPE", name.to_owned());
+    set_var("OCF_RESOURCE_PROVIDER", provider.to_owned());
+    set_var("HA_RSCTMP", ctx.scratch_dir.display().to_string());
+    set_var("HAFEN_SOCKET", ctx.socket.display().to_string());
+    set_var("HAFEN_NODE", request.node.to_string());
+    set_var("HAFEN_INSTANCE", request.instance.to_string());
     if let Some(epoch) = request.epoch {
-        set("HAFEN_EPOCH", epoch.to_string());
+        set_var("HAFEN_EPOCH", epoch.to_string());
     }
     if let Some(depth) = request.depth {
-        set(CHECK_LEVEL, depth.to_string());
+        set_var(CHECK_LEVEL_VARIABLE, depth.to_string());
     }
     for (param, value) in &request.definition.resource.params {
-        set(&format!("OCF_RESKEY_{param}"), value.clone());
+        set_var(&format!("OCF_RESKEY_{param}"), value.clone());
     }
     for (param, value) in secrets {
-        set(&format!("OCF_RESKEY_{param}"), value.to_string());
+        set_var(&format!("OCF_RESKEY_{param}"), value.to_string());
     }
     // Set after the parameters, so that no parameter can overwrite these variables.
-    set("OCF_RESKEY_crm_feature_set", CRM_FEATURE_SET.to_owned());
-    let mut meta = |name: &str, value: String| {
+    set_var("OCF_RESKEY_crm_feature_set", CRM_FEATURE_SET.to_owned());
+    let mut set_meta = |name: &str, value: String| {
         env.insert(format!("OCF_RESKEY_CRM_meta_{name}"), value);
     };
-    meta("name", argument_of(request).to_owned());
-    meta("timeout", request.timeout.as_millis().to_string());
+    set_meta("name", action_argument(request).to_owned());
+    set_meta("timeout", request.timeout.as_millis().to_string());
     let interval = if request.kind == ActionKind::Monitor { request.interval.as_millis() } else { 0 };
-    meta("interval", interval.to_string());
-    meta("on_node", request.node.to_string());
-    meta("on_node_uuid", request.node.to_string());
+    set_meta("interval", interval.to_string());
+    set_meta("on_node", request.node.to_string());
+    set_meta("on_node_uuid", request.node.to_string());
     if let Some(clone) = &request.definition.clone {
-        about_clone(clone, request.instance.number, &mut meta);
+        set_clone_variables(clone, request.instance.number, &mut set_meta);
     }
     if let Some(notice) = &request.notice {
-        about_notice(notice, &mut meta);
+        set_notify_variables(notice, &mut set_meta);
     }
     if let Some(peer) = &request.peer {
         let (source, target) = match request.kind {
@@ -121,15 +121,15 @@ pub fn environment(
             | ActionKind::Notify
             | ActionKind::Reload => (&request.node, peer),
         };
-        meta("migrate_source", source.to_string());
-        meta("migrate_target", target.to_string());
+        set_meta("migrate_source", source.to_string());
+        set_meta("migrate_target", target.to_string());
     }
-    env.extend(around.extra.iter().cloned());
+    env.extend(ctx.extra_env.iter().cloned());
     env
 }
 
 /// The environment of every program that hafen runs, also of metadata runs.
-pub fn base(ocf_root: &Path, shim_dir: &Path) -> BTreeMap<String, String> {
+pub fn base_environment(ocf_root: &Path, shim_dir: &Path) -> BTreeMap<String, String> {
     let mut env = BTreeMap::from([
         ("OCF_ROOT".to_owned(), ocf_root.display().to_string()),
         ("OCF_RA_VERSION_MAJOR".to_owned(), "1".to_owned()),
@@ -144,116 +144,125 @@ pub fn base(ocf_root: &Path, shim_dir: &Path) -> BTreeMap<String, String> {
         // ocf-shellfuncs calls `crm_mon` through this shell, in the syntax of bash.
         ("SHELL".to_owned(), "/bin/bash".to_owned()),
     ]);
-    env.extend(inherited());
+    env.extend(inherited_variables());
     env
 }
 
 /// Variables that programs expect: a home directory, which systemd does not set for a service, and the time zone.
-pub fn inherited() -> impl Iterator<Item = (String, String)> {
+pub fn inherited_variables() -> impl Iterator<Item = (String, String)> {
     let home = std::env::var("HOME").unwrap_or_else(|_| "/root".to_owned());
-    let zone = std::env::var("TZ").ok().map(|zone| ("TZ".to_owned(), zone));
-    [("HOME".to_owned(), home)].into_iter().chain(zone)
+    let time_zone = std::env::var("TZ").ok().map(|time_zone| ("TZ".to_owned(), time_zone));
+    [("HOME".to_owned(), home)].into_iter().chain(time_zone)
 }
 
-fn about_clone(clone: &CloneMeta, number: Option<u32>, meta: &mut impl FnMut(&str, String)) {
-    meta("clone", number.unwrap_or(0).to_string());
-    meta("clone_max", clone.max.to_string());
-    meta("clone_node_max", clone.per_node.to_string());
-    meta("notify", clone.notify.to_string());
-    meta("globally_unique", clone.globally_unique.to_string());
-    meta("interleave", clone.interleave.to_string());
-    meta("ordered", clone.ordered.to_string());
-    meta("promotable", clone.promoted_max.is_some().to_string());
+fn set_clone_variables(clone: &CloneMeta, number: Option<u32>, set_meta: &mut impl FnMut(&str, String)) {
+    set_meta("clone", number.unwrap_or(0).to_string());
+    set_meta("clone_max", clone.max.to_string());
+    set_meta("clone_node_max", clone.per_node.to_string());
+    set_meta("notify", clone.notify.to_string());
+    set_meta("globally_unique", clone.globally_unique.to_string());
+    set_meta("interleave", clone.interleave.to_string());
+    set_meta("ordered", clone.ordered.to_string());
+    set_meta("promotable", clone.promoted_max.is_some().to_string());
     if let Some(max) = clone.promoted_max {
         // Set both names: those of OCF 1.1, and those that older agents read.
         for name in ["promoted_max", "master_max"] {
-            meta(name, max.to_string());
+            set_meta(name, max.to_string());
         }
         for name in ["promoted_node_max", "master_node_max"] {
-            meta(name, clone.promoted_per_node.to_string());
+            set_meta(name, clone.promoted_per_node.to_string());
         }
     }
 }
 
 /// Which copies are active and which will be, in the variables of Pacemaker Explained, "Clone notifications".
-fn about_notice(notice: &NoticeView, meta: &mut impl FnMut(&str, String)) {
-    if let Some((moment, operation)) = notice.about {
+fn set_notify_variables(notice: &NotifyData, set_meta: &mut impl FnMut(&str, String)) {
+    if let Some((moment, operation)) = notice.announced_action {
         let moment = match moment {
-            Moment::Before => "pre",
-            Moment::After => "post",
+            NotifyPhase::Before => "pre",
+            NotifyPhase::After => "post",
         };
-        meta("notify_type", moment.to_owned());
-        meta("notify_operation", argument(operation).to_owned());
+        set_meta("notify_type", moment.to_owned());
+        set_meta("notify_operation", action_name(operation).to_owned());
     }
-    let copies = &notice.copies;
+    let instances = &notice.instances;
     let lists = [
-        ("start", &copies.start),
-        ("stop", &copies.stop),
-        ("promote", &copies.promote),
-        ("demote", &copies.demote),
-        ("active", &copies.active),
-        ("promoted", &copies.promoted),
-        ("master", &copies.promoted),
-        ("unpromoted", &copies.unpromoted),
-        ("slave", &copies.unpromoted),
+        ("start", &instances.start),
+        ("stop", &instances.stop),
+        ("promote", &instances.promote),
+        ("demote", &instances.demote),
+        ("active", &instances.active),
+        ("promoted", &instances.promoted),
+        ("master", &instances.promoted),
+        ("unpromoted", &instances.unpromoted),
+        ("slave", &instances.unpromoted),
     ];
     for (name, list) in lists {
-        meta(&format!("notify_{name}_resource"), words(list.iter().map(|(instance, _)| instance.to_string())));
-        meta(&format!("notify_{name}_uname"), words(list.iter().map(|(_, node)| node.to_string())));
+        set_meta(&format!("notify_{name}_resource"), join_names(list.iter().map(|(instance, _)| instance.to_string())));
+        set_meta(&format!("notify_{name}_uname"), join_names(list.iter().map(|(_, node)| node.to_string())));
     }
-    meta("notify_inactive_resource", words(copies.inactive.iter().map(ToString::to_string)));
-    let available = words(copies.available.iter().map(ToString::to_string));
+    set_meta("notify_inactive_resource", join_names(instances.inactive.iter().map(ToString::to_string)));
+    let available = join_names(instances.available.iter().map(ToString::to_string));
     for name in ["notify_available_uname", "notify_all_uname", "notify_all_hosts"] {
-        meta(name, available.clone());
+        set_meta(name, available.clone());
     }
 }
 
 /// Joins names as Pacemaker does. An empty list is one space, because agents compare with that.
-fn words(names: impl Iterator<Item = String>) -> String {
+fn join_names(names: impl Iterator<Item = String>) -> String {
     let joined = names.collect::<Vec<_>>().join(" ");
     if joined.is_empty() { " ".to_owned() } else { joined }
 }
 
 /// The values of parameters whose names suggest a secret.
 pub fn secret_values<'a>(params: impl IntoIterator<Item = (&'a String, &'a String)>) -> Vec<Zeroizing<String>> {
-    let speaks = |name: &str| {
+    let looks_like_secret = |name: &str| {
         let name = name.to_ascii_lowercase();
-        ["passw", "passwd", "secret", "token", "credential", "apikey", "api_key"].iter().any(|word| name.contains(word))
+        ["passw", "passwd", "secret", "token", "credential", "apikey", "api_key"]
+            .iter()
+            .any(|keyword| name.contains(keyword))
     };
-    params.into_iter().filter(|(name, _)| speaks(name)).map(|(_, value)| Zeroizing::new(value.clone())).collect()
+    params
+        .into_iter()
+        .filter(|(name, _)| looks_like_secret(name))
+        .map(|(_, value)| Zeroizing::new(value.clone()))
+        .collect()
 }
 
 /// Replaces the secrets in a text, also the rest of a secret where the text was cut off at its beginning or end. Very
 /// short secrets stay, because they occur in any text by chance.
-pub fn scrub(text: String, secrets: &[Zeroizing<String>]) -> String {
+pub fn redact(text: String, secrets: &[Zeroizing<String>]) -> String {
     let mut secrets: Vec<&str> = secrets.iter().map(|secret| secret.as_str()).collect();
     // Replace longer secrets first. If one secret is part of another, the rest of the longer one would stay visible.
     secrets.sort_unstable_by_key(|secret| std::cmp::Reverse(secret.len()));
-    secrets.retain(|secret| secret.len() >= SECRET_LENGTH_MIN);
-    secrets.into_iter().fold(text, |text, secret| cover_ends(text.replace(secret, COVER), secret))
+    secrets.retain(|secret| secret.len() >= MIN_SECRET_LENGTH);
+    secrets.into_iter().fold(text, |text, secret| redact_cut_ends(text.replace(secret, REDACTED), secret))
 }
 
 /// Covers a partial secret at either end of the text. Long output loses its beginning, and a killed program's output
 /// loses its end.
-fn cover_ends(mut text: String, secret: &str) -> String {
-    let parts = || secret.char_indices().map(|(at, _)| at).filter(|at| *at > 0);
-    let begin = if text.starts_with(CUT) { CUT.len() } else { 0 };
+fn redact_cut_ends(mut text: String, secret: &str) -> String {
+    let split_points = || secret.char_indices().map(|(index, _)| index).filter(|index| *index > 0);
+    let text_start = if text.starts_with(TRUNCATION_MARKER) { TRUNCATION_MARKER.len() } else { 0 };
     // Skip the replacement character that is left where the cut went through a character.
-    let begin = begin + text[begin..].len() - text[begin..].trim_start_matches(char::REPLACEMENT_CHARACTER).len();
-    let rest = parts().find(|at| secret.len() - at >= SECRET_LENGTH_MIN && text[begin..].starts_with(&secret[*at..]));
-    if let Some(at) = rest.filter(|_| begin > 0) {
-        text.replace_range(begin..begin + secret.len() - at, COVER);
+    let text_start = text_start + text[text_start..].len()
+        - text[text_start..].trim_start_matches(char::REPLACEMENT_CHARACTER).len();
+    let leading_fragment = split_points()
+        .find(|index| secret.len() - index >= MIN_SECRET_LENGTH && text[text_start..].starts_with(&secret[*index..]));
+    if let Some(index) = leading_fragment.filter(|_| text_start > 0) {
+        text.replace_range(text_start..text_start + secret.len() - index, REDACTED);
     }
-    let start = parts().rev().find(|at| *at >= SECRET_LENGTH_MIN && text.ends_with(&secret[..*at]));
-    if let Some(at) = start {
-        text.truncate(text.len() - at);
-        text.push_str(COVER);
+    let trailing_fragment =
+        split_points().rev().find(|index| *index >= MIN_SECRET_LENGTH && text.ends_with(&secret[..*index]));
+    if let Some(index) = trailing_fragment {
+        text.truncate(text.len() - index);
+        text.push_str(REDACTED);
     }
     text
 }
 
-const COVER: &str = "********";
-const SECRET_LENGTH_MIN: usize = 3;
+const REDACTED: &str = "********";
+const MIN_SECRET_LENGTH: usize = 3;
 
 #[cfg(test)]
 pub mod tests {
@@ -280,7 +289,7 @@ pub mod tests {
         AgentRequest {
             kind,
             instance,
-            definition: Arc::new(Definition { resource, clone }),
+            definition: Arc::new(InstanceDefinition { resource, clone }),
             epoch: (kind != ActionKind::Probe).then_some(Epoch(7)),
             node: "n1".into(),
             timeout: Duration::from_secs(20),
@@ -293,7 +302,7 @@ pub mod tests {
         }
     }
 
-    pub fn promotable() -> CloneMeta {
+    pub fn promotable_clone() -> CloneMeta {
         CloneMeta {
             max: 2,
             per_node: 1,
@@ -307,20 +316,21 @@ pub mod tests {
     }
 
     fn env_of(request: &AgentRequest) -> BTreeMap<String, String> {
-        let around = Surroundings {
+        let ctx = OcfContext {
             ocf_root: Path::new("/usr/lib/ocf"),
             shim_dir: Path::new("/run/hafen/shims"),
             socket: Path::new("/var/lib/hafen/hafen.sock"),
-            scratch: Path::new("/run/hafen/scratch"),
-            extra: &[],
+            scratch_dir: Path::new("/run/hafen/scratch"),
+            extra_env: &[],
         };
-        environment(request, "heartbeat", "Stateful", &around, &Opened::new())
+        environment(request, "heartbeat", "Stateful", &ctx, &DecryptedSecrets::new())
     }
 
     #[test]
-    fn an_agent_is_told_what_pacemaker_would_tell_it() {
+    fn an_agent_gets_the_same_variables_as_under_pacemaker() {
         let resource = resource("ocf:heartbeat:Stateful", &[("state", "/tmp/x"), ("CRM_meta_timeout", "forged")]);
-        let env = env_of(&request(ActionKind::Monitor, InstanceId::numbered("db", 1), resource, Some(promotable())));
+        let env =
+            env_of(&request(ActionKind::Monitor, InstanceId::numbered("db", 1), resource, Some(promotable_clone())));
         for (name, value) in [
             ("OCF_RESOURCE_INSTANCE", "db"),
             ("OCF_RESKEY_state", "/tmp/x"),
@@ -357,7 +367,7 @@ pub mod tests {
     }
 
     #[test]
-    fn both_ends_of_a_migration_know_where_from_and_where_to() {
+    fn both_ends_of_a_migration_get_source_and_target() {
         for (kind, source, target) in [(ActionKind::MigrateTo, "n1", "n2"), (ActionKind::MigrateFrom, "n2", "n1")] {
             let mut request =
                 request(kind, InstanceId::plain("vm"), resource("ocf:heartbeat:VirtualDomain", &[]), None);
@@ -369,27 +379,30 @@ pub mod tests {
     }
 
     #[test]
-    fn only_a_globally_unique_copy_has_its_number_in_its_name() {
-        let unique = CloneMeta { globally_unique: true, ..promotable() };
+    fn only_a_globally_unique_instance_has_its_number_in_its_name() {
+        let unique = CloneMeta { globally_unique: true, ..promotable_clone() };
         let resource = resource("ocf:heartbeat:IPaddr2", &[]);
         let env = env_of(&request(ActionKind::Start, InstanceId::numbered("ip", 1), resource, Some(unique)));
         assert_eq!(env["OCF_RESOURCE_INSTANCE"], "ip:1");
     }
 
     #[test]
-    fn a_notified_agent_is_told_of_what_and_about_whom() {
+    fn a_notification_names_the_operation_and_the_instances() {
         let resource = resource("ocf:heartbeat:Stateful", &[]);
-        let mut request = request(ActionKind::Notify, InstanceId::numbered("db", 1), resource, Some(promotable()));
-        let at = |number, node: &str| (InstanceId::numbered("db", number), NodeId::from(node));
-        let copies = Copies {
-            promote: vec![at(1, "n1")],
-            active: vec![at(0, "n2"), at(1, "n1")],
+        let mut request =
+            request(ActionKind::Notify, InstanceId::numbered("db", 1), resource, Some(promotable_clone()));
+        let instance_on = |number, node: &str| (InstanceId::numbered("db", number), NodeId::from(node));
+        let instances = NotifyInstances {
+            promote: vec![instance_on(1, "n1")],
+            active: vec![instance_on(0, "n2"), instance_on(1, "n1")],
             inactive: vec![InstanceId::numbered("db", 2)],
             available: vec!["n1".into(), "n2".into()],
-            ..Copies::default()
+            ..NotifyInstances::default()
         };
-        request.notice =
-            Some(Arc::new(NoticeView { about: Some((Moment::Before, ActionKind::Promote)), copies: copies.clone() }));
+        request.notice = Some(Arc::new(NotifyData {
+            announced_action: Some((NotifyPhase::Before, ActionKind::Promote)),
+            instances: instances.clone(),
+        }));
         let env = env_of(&request);
         for (name, value) in [
             ("type", "pre"),
@@ -408,29 +421,38 @@ pub mod tests {
         }
         // The promotion itself gets the same lists, but it is not a notification.
         request.kind = ActionKind::Promote;
-        request.notice = Some(Arc::new(NoticeView { about: None, copies }));
+        request.notice = Some(Arc::new(NotifyData { announced_action: None, instances }));
         let env = env_of(&request);
         assert_eq!(env["OCF_RESKEY_CRM_meta_notify_promote_uname"], "n1");
         assert!(!env.contains_key("OCF_RESKEY_CRM_meta_notify_type"));
     }
 
     #[test]
-    fn secrets_are_scrubbed() {
+    fn secrets_are_redacted() {
         let params =
             BTreeMap::from([("passwd".to_owned(), "hunter2".to_owned()), ("user".to_owned(), "admin".to_owned())]);
-        assert_eq!(scrub("admin:hunter2 refused".into(), &secret_values(&params)), "admin:******** refused");
+        assert_eq!(redact("admin:hunter2 refused".into(), &secret_values(&params)), "admin:******** refused");
     }
 
     #[test]
-    fn what_is_left_of_a_secret_at_the_ends_of_a_text_is_scrubbed_too() {
+    fn a_secret_cut_off_at_either_end_of_a_text_is_redacted() {
         let secrets = ["correct horse", "horse", "pässword"].map(|secret| Zeroizing::new(secret.to_owned()));
-        let scrubbed = |text: &str| scrub(text.to_owned(), &secrets);
-        assert_eq!(scrubbed("a correct horse, a horse"), "a ********, a ********");
-        assert_eq!(scrubbed(&format!("{CUT}ect horse said no")), format!("{CUT}******** said no"));
-        assert_eq!(scrubbed("killed at passwd=corre"), "killed at passwd=********");
-        assert_eq!(scrubbed(&format!("{CUT}ssword and pässw")), format!("{CUT}******** and ********"));
-        assert_eq!(scrubbed(&format!("{CUT}\u{fffd}ssword")), format!("{CUT}\u{fffd}********"));
-        assert_eq!(scrubbed("horses co"), "********s co", "two letters are there by chance");
-        assert_eq!(scrubbed("ect horse"), "ect ********", "nothing was cut off here");
+        let redacted = |text: &str| redact(text.to_owned(), &secrets);
+        assert_eq!(redacted("a correct horse, a horse"), "a ********, a ********");
+        assert_eq!(
+            redacted(&format!("{TRUNCATION_MARKER}ect horse said no")),
+            format!("{TRUNCATION_MARKER}******** said no")
+        );
+        assert_eq!(redacted("killed at passwd=corre"), "killed at passwd=********");
+        assert_eq!(
+            redacted(&format!("{TRUNCATION_MARKER}ssword and pässw")),
+            format!("{TRUNCATION_MARKER}******** and ********")
+        );
+        assert_eq!(
+            redacted(&format!("{TRUNCATION_MARKER}\u{fffd}ssword")),
+            format!("{TRUNCATION_MARKER}\u{fffd}********")
+        );
+        assert_eq!(redacted("horses co"), "********s co", "two letters are there by chance");
+        assert_eq!(redacted("ect horse"), "ect ********", "nothing was cut off here");
     }
 }

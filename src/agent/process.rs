@@ -1,20 +1,20 @@
 //! One child process: how hafen starts it, limits it, reads its output and ends it.
 //!
-//! [`Program`] → [`Finished`]. The child leads its own session and process group. Its standard input is the given text
+//! [`Program`] → [`ProgramResult`]. The child leads its own session and process group. Its standard input is the given text
 //! or `/dev/null`. Before it executes the program, it enters its cgroup and writes itself into its journal entry.
 //!
 //! Invariants: the result arrives when the program itself ends or its time is up, even if a daemon that it started
 //! keeps the pipe open. The pipe is always drained, so that no writer blocks on a full pipe. At most [`CAPTURE_LIMIT`]
 //! bytes are kept ([`METADATA_LIMIT`] for metadata). After a time-out every process of the group has been sent SIGKILL,
-//! and [`Finished::left`] names the processes that had left the group.
+//! and [`ProgramResult::survivors`] names the processes that had left the group.
 //!
 //! Not here: what the exit code means, secrets, environment.
 
 #![allow(unsafe_code, reason = "std has no safe form of these system calls")]
 
-use super::cgroup::Place;
-use super::journal::Process;
-use super::leftovers::family_of;
+use super::cgroup::CgroupHandle;
+use super::journal::ProcessInfo;
+use super::leftovers::descendants_of;
 use hafen_model::ExecStatus;
 use nix::libc;
 use nix::sys::signal::{Signal, killpg};
@@ -36,25 +36,25 @@ use zeroize::Zeroizing;
 /// How much of an agent's output is kept. It is the end of the output, where the reason of a failure is.
 pub const CAPTURE_LIMIT: usize = 64 * 1024;
 /// Marks output whose beginning was dropped.
-pub const CUT: &str = "… (cut)\n";
+pub const TRUNCATION_MARKER: &str = "… (cut)\n";
 /// The limit for metadata, which is XML and must be complete. The longest metadata of Debian's agents has 40 KiB.
 pub const METADATA_LIMIT: usize = 1024 * 1024;
 /// Time between SIGTERM and SIGKILL for a group whose time is up. It is long enough for a shell's trap. Every second
 /// adds a second of outage, because fencing follows a stop that timed out.
-const TERM_GRACE: Duration = Duration::from_secs(1);
+const SIGTERM_GRACE: Duration = Duration::from_secs(1);
 /// How long a killed process may take to go away. A process in uninterruptible sleep, for example on a dead NFS server,
 /// takes longer.
-const KILL_WAIT: Duration = Duration::from_secs(2);
+const SIGKILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often, and with which pause, hafen checks whether killed processes have gone: a tenth of a second in all.
-const DYING_LOOKS: u32 = 10;
-const DYING_PAUSE: Duration = Duration::from_millis(10);
+const EXIT_POLL_COUNT: u32 = 10;
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How much is read after the program ended. It is more than a pipe holds, and limited so that a daemon that keeps
 /// writing cannot delay the result.
 const DRAIN_LIMIT: usize = 1024 * 1024;
 /// How often, and with which pause, hafen tries again to execute a program file that is open for writing.
-const BUSY_TRIES: u32 = 10;
-const BUSY_PAUSE: Duration = Duration::from_millis(10);
-const CHUNK: usize = 8 * 1024;
+const BUSY_FILE_RETRIES: u32 = 10;
+const BUSY_FILE_PAUSE: Duration = Duration::from_millis(10);
+const READ_CHUNK_BYTES: usize = 8 * 1024;
 
 /// A program to run, and how to run it.
 pub struct Program {
@@ -63,77 +63,77 @@ pub struct Program {
     /// The whole environment. Nothing is inherited.
     pub env: BTreeMap<String, String>,
     /// The text for standard input. None: `/dev/null`.
-    pub input: Option<Zeroizing<String>>,
+    pub stdin: Option<Zeroizing<String>>,
     pub timeout: Duration,
-    pub capture: Capture,
-    pub cgroup: Option<Place>,
+    pub capture: OutputCapture,
+    pub cgroup: Option<CgroupHandle>,
     /// The journal entry, open for appending.
-    pub journal: Option<File>,
+    pub journal_file: Option<File>,
     /// A mount namespace to run in.
-    pub view: Option<File>,
+    pub mount_namespace: Option<File>,
 }
 
 /// Which output is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Capture {
+pub enum OutputCapture {
     /// Standard output and standard error in one stream: the last [`CAPTURE_LIMIT`] bytes.
-    Both,
+    StdoutAndStderr,
     /// Only standard output: the last [`METADATA_LIMIT`] bytes.
-    Metadata,
+    StdoutOnly,
 }
 
 /// The result of a program.
-pub struct Finished {
+pub struct ProgramResult {
     pub status: ExecStatus,
     pub output: String,
     /// The killed program, if it does not go away because it sleeps in the kernel.
-    pub lingering: Option<Child>,
+    pub stuck_child: Option<Child>,
     /// After a time-out: processes that the program started and that still run, because they are in sessions of their
     /// own.
-    pub left: Vec<Process>,
+    pub survivors: Vec<ProcessInfo>,
 }
 
 /// Why there is no process to wait for.
-enum NotWatched {
+enum SpawnError {
     /// Nothing was executed.
-    NotBegun(io::Error),
+    NotExecuted(io::Error),
     /// The program was executed, but hafen could not watch it. It was killed, because hafen could not enforce its
     /// time-out.
     Killed(io::Error),
 }
 
 /// Runs a program until it ends or its time is up.
-pub async fn run(program: Program) -> Finished {
+pub async fn run(program: Program) -> ProgramResult {
     let timeout = program.timeout;
     let limit = match program.capture {
-        Capture::Both => CAPTURE_LIMIT,
-        Capture::Metadata => METADATA_LIMIT,
+        OutputCapture::StdoutAndStderr => CAPTURE_LIMIT,
+        OutputCapture::StdoutOnly => METADATA_LIMIT,
     };
-    let input = program.input.clone();
+    let input = program.stdin.clone();
     let path = program.path.clone();
     // Run this on a thread that may block: the child opens files before it executes the program, and `spawn` waits for
     // that.
     let spawned = match tokio::task::spawn_blocking(move || spawn(program)).await {
         Ok(spawned) => spawned,
-        Err(error) => Err(NotWatched::Killed(io::Error::other(error))),
+        Err(error) => Err(SpawnError::Killed(io::Error::other(error))),
     };
     let (mut child, mut pipe, pidfd) = match spawned {
         Ok(spawned) => spawned,
-        Err(error) => return not_started(&path, error),
+        Err(error) => return spawn_failure(&path, error),
     };
     if let Some(input) = input {
-        feed(&mut child, input);
+        feed_stdin(&mut child, input);
     }
-    let mut tail = Tail::new(limit);
-    let (status, lingering) = match wait(&pidfd, &mut pipe, &mut tail, timeout).await {
-        Ended::ByItself => (child.wait().await, None),
-        Ended::NotInTime => {
+    let mut tail = OutputTail::new(limit);
+    let (status, stuck_child) = match wait_for_exit(&pidfd, &mut pipe, &mut tail, timeout).await {
+        WaitOutcome::Exited => (child.wait().await, None),
+        WaitOutcome::TimedOut => {
             // Read the descendants before the kill: until it dies, the program adopts the orphans of its children.
-            let family = child.id().map(|pid| family_of(&[pid as i32])).unwrap_or_default();
-            let lingering = end_group(child, &pidfd).await;
+            let descendants = child.id().map(|pid| descendants_of(&[pid as i32])).unwrap_or_default();
+            let stuck_child = terminate_group(child, &pidfd).await;
             drain(pipe, &mut tail);
-            let left = survivors(family).await;
-            return Finished { status: ExecStatus::TimedOut, output: tail.into_text(), lingering, left };
+            let survivors = wait_for_survivors(descendants).await;
+            return ProgramResult { status: ExecStatus::TimedOut, output: tail.into_text(), stuck_child, survivors };
         }
     };
     drain(pipe, &mut tail);
@@ -148,7 +148,7 @@ pub async fn run(program: Program) -> Finished {
             ExecStatus::Failed
         }
     };
-    Finished { status, output: tail.into_text(), lingering, left: Vec::new() }
+    ProgramResult { status, output: tail.into_text(), stuck_child, survivors: Vec::new() }
 }
 
 /// Opens a descriptor that becomes readable when the process ends. Fails with ESRCH if there is no such process.
@@ -165,23 +165,23 @@ pub fn pidfd_open(pid: i32) -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }?)
 }
 
-enum Ended {
-    ByItself,
-    NotInTime,
+enum WaitOutcome {
+    Exited,
+    TimedOut,
 }
 
-type Spawned = (Child, Option<pipe::Receiver>, AsyncFd<OwnedFd>);
+type SpawnedChild = (Child, Option<pipe::Receiver>, AsyncFd<OwnedFd>);
 
-fn spawn(program: Program) -> Result<Spawned, NotWatched> {
-    let (mut child, reader) = execute(program).map_err(NotWatched::NotBegun)?;
-    match watch(&child, reader) {
+fn spawn(program: Program) -> Result<SpawnedChild, SpawnError> {
+    let (mut child, reader) = execute(program).map_err(SpawnError::NotExecuted)?;
+    match open_pipe_and_pidfd(&child, reader) {
         Ok((pipe, pidfd)) => Ok((child, Some(pipe), pidfd)),
         Err(error) => {
             if let Some(pid) = child.id().filter(|pid| *pid > 1) {
                 let _ = killpg(Pid::from_raw(pid as i32), Signal::SIGKILL);
             }
             let _ = child.start_kill();
-            Err(NotWatched::Killed(error))
+            Err(SpawnError::Killed(error))
         }
     }
 }
@@ -190,32 +190,32 @@ fn execute(program: Program) -> io::Result<(Child, io::PipeReader)> {
     let (reader, writer) = io::pipe()?;
     let mut command = tokio::process::Command::new(&program.path);
     command.args(&program.args).env_clear().envs(&program.env).current_dir("/");
-    command.stdin(if program.input.is_some() { Stdio::piped() } else { Stdio::null() });
+    command.stdin(if program.stdin.is_some() { Stdio::piped() } else { Stdio::null() });
     match program.capture {
-        Capture::Both => command.stderr(writer.try_clone()?),
-        Capture::Metadata => command.stderr(Stdio::null()),
+        OutputCapture::StdoutAndStderr => command.stderr(writer.try_clone()?),
+        OutputCapture::StdoutOnly => command.stderr(Stdio::null()),
     };
     command.stdout(writer);
-    let cgroup = program.cgroup.as_ref().map(|place| (place.procs.as_raw_fd(), place.mark));
-    let journal = program.journal.as_ref().map(AsRawFd::as_raw_fd);
-    let view = program.view.as_ref().map(AsRawFd::as_raw_fd);
-    let parent = std::process::id() as i32;
+    let cgroup = program.cgroup.as_ref().map(|handle| (handle.procs_file.as_raw_fd(), handle.timer_slack));
+    let journal = program.journal_file.as_ref().map(AsRawFd::as_raw_fd);
+    let mount_namespace = program.mount_namespace.as_ref().map(AsRawFd::as_raw_fd);
+    let parent_pid = std::process::id() as i32;
     // SAFETY: between fork and exec only system calls that are async-signal-safe, on memory of the stack.
-    unsafe { command.pre_exec(move || before_exec(parent, cgroup, journal, view)) };
-    Ok((spawn_settled(&mut command)?, reader))
+    unsafe { command.pre_exec(move || before_exec(parent_pid, cgroup, journal, mount_namespace)) };
+    Ok((spawn_retrying_if_busy(&mut command)?, reader))
 }
 
-fn watch(child: &Child, reader: io::PipeReader) -> io::Result<(pipe::Receiver, AsyncFd<OwnedFd>)> {
+fn open_pipe_and_pidfd(child: &Child, reader: io::PipeReader) -> io::Result<(pipe::Receiver, AsyncFd<OwnedFd>)> {
     let pid = child.id().ok_or_else(|| io::Error::other("the child has ended before it was looked at"))?;
     Ok((pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?, pidfd_open(pid as i32)?))
 }
 
 /// Starts the program, and tries again while the file is busy. While a package manager installs an agent, the file is
 /// open for writing for a moment and cannot be executed.
-fn spawn_settled(command: &mut tokio::process::Command) -> io::Result<Child> {
-    for _ in 0..BUSY_TRIES {
+fn spawn_retrying_if_busy(command: &mut tokio::process::Command) -> io::Result<Child> {
+    for _ in 0..BUSY_FILE_RETRIES {
         match command.spawn() {
-            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::sleep(BUSY_PAUSE),
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::sleep(BUSY_FILE_PAUSE),
             other => return other,
         }
     }
@@ -224,14 +224,21 @@ fn spawn_settled(command: &mut tokio::process::Command) -> io::Result<Child> {
 
 /// Runs in the child. Until its journal entry is complete, the child dies together with the daemon, so that no program
 /// runs without a journal entry.
-fn before_exec(parent: i32, cgroup: Option<(i32, u32)>, journal: Option<i32>, view: Option<i32>) -> io::Result<()> {
+fn before_exec(
+    parent_pid: i32,
+    cgroup: Option<(i32, u32)>,
+    journal: Option<i32>,
+    mount_namespace: Option<i32>,
+) -> io::Result<()> {
     // SAFETY: plain system calls; buffers outlive them.
     unsafe {
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
-        if libc::getppid() != parent {
+        if libc::getppid() != parent_pid {
             return Err(io::Error::from_raw_os_error(libc::EOWNERDEAD));
         }
-        if libc::setsid() < 0 || view.is_some_and(|view| libc::setns(view, libc::CLONE_NEWNS) < 0) {
+        if libc::setsid() < 0
+            || mount_namespace.is_some_and(|mount_namespace| libc::setns(mount_namespace, libc::CLONE_NEWNS) < 0)
+        {
             return Err(io::Error::last_os_error());
         }
         // Make the agent adopt the orphans of its children, even from sessions of their own. After a time-out hafen
@@ -240,42 +247,42 @@ fn before_exec(parent: i32, cgroup: Option<(i32, u32)>, journal: Option<i32>, vi
         // Services expect the usual umask, not the daemon's stricter one.
         libc::umask(0o022);
         // Only the daemon is protected from the OOM killer. Otherwise a leaking service would outlive everything else.
-        let score = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
-        libc::write(score, c"0".as_ptr().cast(), 1);
-        if let Some((cgroup, mark)) = cgroup {
-            libc::prctl(libc::PR_SET_TIMERSLACK, libc::c_ulong::from(mark));
+        let oom_score_fd = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
+        libc::write(oom_score_fd, c"0".as_ptr().cast(), 1);
+        if let Some((cgroup, timer_slack)) = cgroup {
+            libc::prctl(libc::PR_SET_TIMERSLACK, libc::c_ulong::from(timer_slack));
             // Ignore a failure: without a cgroup the next monitor detects the end of the service.
             libc::write(cgroup, c"0".as_ptr().cast(), 1);
         }
         if let Some(journal) = journal {
             // Copy `/proc/self/stat`, which holds the process id and the start time. Its order of fields never changes.
-            let stat = libc::open(c"/proc/self/stat".as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
+            let stat_fd = libc::open(c"/proc/self/stat".as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
             let mut line = [0_u8; 1024];
-            let length = libc::read(stat, line.as_mut_ptr().cast(), line.len());
+            let length = libc::read(stat_fd, line.as_mut_ptr().cast(), line.len());
             if length <= 0 || libc::write(journal, line.as_ptr().cast(), length as usize) != length {
                 // Use an error code that cannot be mistaken for a missing program.
                 return Err(io::Error::from_raw_os_error(libc::EPROTO));
             }
-            libc::close(stat);
+            libc::close(stat_fd);
         }
         libc::prctl(libc::PR_SET_PDEATHSIG, 0);
     }
     Ok(())
 }
 
-fn not_started(path: &std::path::Path, error: NotWatched) -> Finished {
+fn spawn_failure(path: &std::path::Path, error: SpawnError) -> ProgramResult {
     let (status, error) = match error {
         // The program is missing, or the interpreter in its first line.
-        NotWatched::NotBegun(error) if error.kind() == io::ErrorKind::NotFound => (ExecStatus::NotInstalled, error),
-        NotWatched::NotBegun(error) => (ExecStatus::NotRun, error),
-        NotWatched::Killed(error) => (ExecStatus::Failed, error),
+        SpawnError::NotExecuted(error) if error.kind() == io::ErrorKind::NotFound => (ExecStatus::NotInstalled, error),
+        SpawnError::NotExecuted(error) => (ExecStatus::NotRun, error),
+        SpawnError::Killed(error) => (ExecStatus::Failed, error),
     };
     let output = format!("failed to start `{}`: {error}", path.display());
-    Finished { status, output, lingering: None, left: Vec::new() }
+    ProgramResult { status, output, stuck_child: None, survivors: Vec::new() }
 }
 
 /// Writes the input in the background, because the program may print before it reads, or read nothing.
-fn feed(child: &mut Child, input: Zeroizing<String>) {
+fn feed_stdin(child: &mut Child, input: Zeroizing<String>) {
     if let Some(mut stdin) = child.stdin.take() {
         tokio::spawn(async move {
             // Ignore a failure: a program may end without reading all of its input.
@@ -284,20 +291,20 @@ fn feed(child: &mut Child, input: Zeroizing<String>) {
     }
 }
 
-async fn wait(
+async fn wait_for_exit(
     pidfd: &AsyncFd<OwnedFd>,
     pipe: &mut Option<pipe::Receiver>,
-    tail: &mut Tail,
+    tail: &mut OutputTail,
     timeout: Duration,
-) -> Ended {
+) -> WaitOutcome {
     let deadline = tokio::time::sleep(timeout);
     tokio::pin!(deadline);
     loop {
         tokio::select! {
-            _ = pidfd.readable() => return Ended::ByItself,
-            () = &mut deadline => return Ended::NotInTime,
-            () = readable(pipe) => {
-                if let Some(receiver) = pipe && read_some(receiver, tail) == Read::End {
+            _ = pidfd.readable() => return WaitOutcome::Exited,
+            () = &mut deadline => return WaitOutcome::TimedOut,
+            () = wait_readable(pipe) => {
+                if let Some(receiver) = pipe && read_some(receiver, tail) == PipeRead::Eof {
                     *pipe = None;
                 }
             }
@@ -305,7 +312,7 @@ async fn wait(
     }
 }
 
-async fn readable(pipe: &Option<pipe::Receiver>) {
+async fn wait_readable(pipe: &Option<pipe::Receiver>) {
     match pipe {
         // Ignore an error here: the next read returns it and ends the loop.
         Some(pipe) => drop(pipe.readable().await),
@@ -314,112 +321,112 @@ async fn readable(pipe: &Option<pipe::Receiver>) {
 }
 
 #[derive(PartialEq, Eq)]
-enum Read {
-    Some(usize),
-    NothingNow,
-    End,
+enum PipeRead {
+    Bytes(usize),
+    WouldBlock,
+    Eof,
 }
 
-fn read_some(pipe: &pipe::Receiver, tail: &mut Tail) -> Read {
-    let mut chunk = [0; CHUNK];
+fn read_some(pipe: &pipe::Receiver, tail: &mut OutputTail) -> PipeRead {
+    let mut chunk = [0; READ_CHUNK_BYTES];
     match pipe.try_read(&mut chunk) {
-        Ok(0) => Read::End,
+        Ok(0) => PipeRead::Eof,
         Ok(length) => {
             tail.push(&chunk[..length]);
-            Read::Some(length)
+            PipeRead::Bytes(length)
         }
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Read::NothingNow,
-        Err(_) => Read::End,
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => PipeRead::WouldBlock,
+        Err(_) => PipeRead::Eof,
     }
 }
 
 /// Reads what is left in the pipe. If a daemon that the agent started still holds the pipe, a task keeps it open and
 /// empties it: closing it would kill that daemon with SIGPIPE at its next write.
-fn drain(pipe: Option<pipe::Receiver>, tail: &mut Tail) {
+fn drain(pipe: Option<pipe::Receiver>, tail: &mut OutputTail) {
     let Some(pipe) = pipe else { return };
-    let mut taken = 0;
-    while taken < DRAIN_LIMIT {
+    let mut bytes_read = 0;
+    while bytes_read < DRAIN_LIMIT {
         // tokio's remembered readiness may be older than the last output, so read the descriptor directly.
-        let mut chunk = [0; CHUNK];
+        let mut chunk = [0; READ_CHUNK_BYTES];
         // SAFETY: reads into a buffer of that length, from a descriptor that `pipe` keeps open.
         match unsafe { libc::read(pipe.as_raw_fd(), chunk.as_mut_ptr().cast(), chunk.len()) } {
             0 => return,
             length if length > 0 => {
                 tail.push(&chunk[..length as usize]);
-                taken += length as usize;
+                bytes_read += length as usize;
             }
             _ => break,
         }
     }
     tokio::spawn(async move {
-        let mut unheard = Tail::new(0);
-        while pipe.readable().await.is_ok() && read_some(&pipe, &mut unheard) != Read::End {}
+        let mut discarded = OutputTail::new(0);
+        while pipe.readable().await.is_ok() && read_some(&pipe, &mut discarded) != PipeRead::Eof {}
     });
 }
 
 /// Ends a process group. Returns the leader if even SIGKILL did not end it in time.
-async fn end_group(mut child: Child, pidfd: &AsyncFd<OwnedFd>) -> Option<Child> {
+async fn terminate_group(mut child: Child, pidfd: &AsyncFd<OwnedFd>) -> Option<Child> {
     let group = Pid::from_raw(child.id().map_or(0, |pid| pid as i32));
     if group.as_raw() <= 1 {
         return None;
     }
     // Do not reap the leader before the last signal is sent, so that the kernel cannot reuse its number.
     let _ = killpg(group, Signal::SIGTERM);
-    let _ = tokio::time::timeout(TERM_GRACE, pidfd.readable()).await;
+    let _ = tokio::time::timeout(SIGTERM_GRACE, pidfd.readable()).await;
     let _ = killpg(group, Signal::SIGKILL);
-    match tokio::time::timeout(KILL_WAIT, child.wait()).await {
+    match tokio::time::timeout(SIGKILL_TIMEOUT, child.wait()).await {
         Ok(_) => None,
         Err(_) => Some(child),
     }
 }
 
 /// Returns the processes that still live. Waits a moment, because killed processes need time to go away.
-async fn survivors(mut family: Vec<Process>) -> Vec<Process> {
-    for _ in 0..DYING_LOOKS {
-        family.retain(|process| process.lives());
-        if family.is_empty() {
+async fn wait_for_survivors(mut descendants: Vec<ProcessInfo>) -> Vec<ProcessInfo> {
+    for _ in 0..EXIT_POLL_COUNT {
+        descendants.retain(|process| process.is_alive());
+        if descendants.is_empty() {
             break;
         }
-        tokio::time::sleep(DYING_PAUSE).await;
+        tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
-    family
+    descendants
 }
 
 /// The last bytes of a stream.
-struct Tail {
-    kept: Vec<u8>,
+struct OutputTail {
+    buffer: Vec<u8>,
     limit: usize,
-    cut: bool,
+    is_truncated: bool,
 }
 
-impl Tail {
+impl OutputTail {
     fn new(limit: usize) -> Self {
-        Self { kept: Vec::new(), limit, cut: false }
+        Self { buffer: Vec::new(), limit, is_truncated: false }
     }
 
     fn push(&mut self, bytes: &[u8]) {
         if self.limit == 0 {
             return;
         }
-        self.kept.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         // Trim only at twice the limit, so that each byte is moved once on average.
-        if self.kept.len() > self.limit * 2 {
+        if self.buffer.len() > self.limit * 2 {
             self.trim();
         }
     }
 
     fn trim(&mut self) {
-        if self.kept.len() > self.limit {
-            self.kept.drain(..self.kept.len() - self.limit);
-            self.cut = true;
+        if self.buffer.len() > self.limit {
+            self.buffer.drain(..self.buffer.len() - self.limit);
+            self.is_truncated = true;
         }
     }
 
     fn into_text(mut self) -> String {
         self.trim();
-        let text = String::from_utf8_lossy(&self.kept);
+        let text = String::from_utf8_lossy(&self.buffer);
         let text = text.trim_end();
-        if self.cut { format!("{CUT}{text}") } else { text.to_owned() }
+        if self.is_truncated { format!("{TRUNCATION_MARKER}{text}") } else { text.to_owned() }
     }
 }
 
@@ -433,12 +440,12 @@ mod tests {
             path: "/bin/sh".into(),
             args: vec!["-c".into(), script.into()],
             env: BTreeMap::from([("PATH".into(), "/usr/bin:/bin".into())]),
-            input: None,
+            stdin: None,
             timeout: Duration::from_millis(timeout_ms),
-            capture: Capture::Both,
+            capture: OutputCapture::StdoutAndStderr,
             cgroup: None,
-            view: None,
-            journal: None,
+            mount_namespace: None,
+            journal_file: None,
         }
     }
 
@@ -449,20 +456,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_hanging_group_is_killed_at_its_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let pid_file = folder.path().join("pid");
+    async fn a_hanging_process_group_is_killed_at_its_timeout() {
+        let dir = tempfile::tempdir().unwrap();
+        let pid_file = dir.path().join("pid");
         // The grandchild ignores SIGTERM and its parent waits for it, so only SIGKILL to the group ends both.
         let script = format!(
             "sh -c 'trap \"\" TERM; echo $$ >{}; while :; do sleep 1; done' & echo hung; wait",
             pid_file.display()
         );
-        let began = Instant::now();
+        let started_at = Instant::now();
         let finished = run(sh(&script, 300)).await;
         assert_eq!((finished.status, finished.output.as_str()), (ExecStatus::TimedOut, "hung"));
-        assert!(finished.left.is_empty());
-        assert!(finished.lingering.is_none());
-        assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
+        assert!(finished.survivors.is_empty());
+        assert!(finished.stuck_child.is_none());
+        assert!(started_at.elapsed() < Duration::from_secs(4), "{:?}", started_at.elapsed());
         let pid: i32 = std::fs::read_to_string(pid_file).unwrap().trim().parse().unwrap();
         if let Ok(grandchild) = pidfd_open(pid) {
             tokio::time::timeout(Duration::from_secs(5), grandchild.readable()).await.unwrap().map(drop).unwrap();
@@ -470,30 +477,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_has_left_its_group_is_told_of_after_a_time_out() {
+    async fn processes_that_left_the_group_are_reported_after_a_timeout() {
         // The `sleep` is a grandchild in a session of its own, and its parents have ended. Only its adoption by the
         // agent connects the two.
         let script = "setsid sh -c 'sh -c \"sleep 61\" & exit 0' >/dev/null 2>&1 & wait; echo alone; sleep 60";
         let finished = run(sh(script, 500)).await;
         assert_eq!((finished.status, finished.output.as_str()), (ExecStatus::TimedOut, "alone"));
-        assert!(!finished.left.is_empty() && finished.left.iter().all(|process| process.lives()));
-        finished.left.iter().for_each(|process| process.kill(Signal::SIGKILL));
+        assert!(!finished.survivors.is_empty() && finished.survivors.iter().all(|process| process.is_alive()));
+        finished.survivors.iter().for_each(|process| process.kill(Signal::SIGKILL));
     }
 
     #[tokio::test]
     async fn a_program_that_cannot_be_executed_was_not_run() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut program = sh("", 1_000);
-        program.path = folder.path().join("agent");
+        program.path = dir.path().join("agent");
         std::fs::write(&program.path, "no program").unwrap();
         assert_eq!(run(program).await.status, ExecStatus::NotRun);
     }
 
     #[tokio::test]
     async fn a_daemon_that_keeps_the_pipe_open_delays_nothing_and_lives_on() {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let finished = run(sh("(sleep 30; echo late) & echo $!", 10_000)).await;
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+        assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
         let daemon = Pid::from_raw(finished.output.parse().unwrap());
         nix::sys::signal::kill(daemon, Signal::SIGKILL).expect("it lives on");
     }
@@ -509,7 +516,7 @@ mod tests {
     async fn input_is_given_and_nothing_is_inherited() {
         let mut program =
             sh("cat; env | cut -d= -f1 | sort | tr '\\n' ' '; ps -o sid= -p $$ | tr -d ' '; echo $$", 10_000);
-        program.input = Some("action=off\n".to_owned().into());
+        program.stdin = Some("action=off\n".to_owned().into());
         let output = run(program).await.output;
         let lines: Vec<&str> = output.lines().collect();
         assert_eq!(lines[0], "action=off");

@@ -1,19 +1,19 @@
 //! Reports at once when a main process of an instance ends, without polling.
 //!
-//! [`Watches::arm`] starts a task for an instance. The task sleeps on the pidfds of the instance's main processes and
+//! [`DeathWatches::watch_cgroup`] starts a task for an instance. The task sleeps on the pidfds of the instance's main processes and
 //! on its `cgroup.events`. Both are needed: if only the main process of nginx is killed, its workers live on, and the
-//! cgroup does not become empty. When one ends, the task sends a [`Death`] and watches the remaining processes. An
+//! cgroup does not become empty. When one ends, the task sends a [`ProcessDeath`] and watches the remaining processes. An
 //! instance without processes, such as an address, is not watched. Instances that are systemd units are watched by
 //! `systemd`.
 //!
 //! Invariants: while nothing ends, the task does no work. Processes that end together cause one event. An end is
-//! reported at once, then at most every [`QUIET`], and is never lost. If process 1 reaps slowly, an end is reported
+//! reported at once, then at most every [`MIN_EVENT_INTERVAL`], and is never lost. If process 1 reaps slowly, an end is reported
 //! twice: at once, and when the process id is free.
 
 #![allow(unsafe_code, reason = "tokio trusts the caller to keep a file open")]
 
-use super::cgroup::{main_processes, processes};
-use super::journal::Process;
+use super::cgroup::{main_pids, pids_in};
+use super::journal::ProcessInfo;
 use super::process::pidfd_open;
 use hafen_model::InstanceId;
 use std::collections::BTreeMap;
@@ -32,52 +32,52 @@ use tokio::time::Instant;
 const DEBOUNCE: Duration = Duration::from_millis(3);
 /// The shortest time between two events of an instance. A service that forks and ends all the time then causes at most
 /// five monitors a second.
-const QUIET: Duration = Duration::from_millis(200);
+const MIN_EVENT_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an event waits until the parent of the ended process, mostly process 1, has reaped it.
-const REAP_AT_ONCE: Duration = Duration::from_millis(8);
+const FIRST_REAP_TIMEOUT: Duration = Duration::from_millis(8);
 /// How long a second event then waits for the reaping. After this time there is no second event.
-const REAP_LATER: Duration = Duration::from_secs(5);
-const REAP_PAUSE_MAX: Duration = Duration::from_millis(20);
+const SECOND_REAP_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_REAP_PAUSE: Duration = Duration::from_millis(20);
 /// How many main processes of an instance are watched. Most services have one; `cgroup.events` covers the rest.
-const MAINS_MAX: usize = 256;
+const MAX_MAIN_PROCESSES: usize = 256;
 
 /// A process of an instance has ended, so the instance must be monitored at once. Only the monitor decides whether the
 /// instance has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Death {
+pub struct ProcessDeath {
     pub instance: InstanceId,
     /// A text for operators.
-    pub what: String,
+    pub description: String,
 }
 
 /// The watches of this node, at most one per instance.
-pub struct Watches {
-    deaths: mpsc::Sender<Death>,
+pub struct DeathWatches {
+    deaths: mpsc::Sender<ProcessDeath>,
     tasks: Mutex<BTreeMap<InstanceId, JoinHandle<()>>>,
 }
 
-impl Watches {
-    pub fn new(deaths: mpsc::Sender<Death>) -> Self {
+impl DeathWatches {
+    pub fn new(deaths: mpsc::Sender<ProcessDeath>) -> Self {
         Self { deaths, tasks: Mutex::default() }
     }
 
     /// Watches the processes in a cgroup. Replaces an earlier watch of the instance.
-    pub fn arm(&self, instance: &InstanceId, run_folder: PathBuf) {
+    pub fn watch_cgroup(&self, instance: &InstanceId, cgroup_dir: PathBuf) {
         // Open the processes before this function returns, so that no later end is missed.
-        let targets = Targets::of(&run_folder);
-        self.put(instance, watch(instance.clone(), run_folder, targets, self.deaths.clone()));
+        let watched = WatchedProcesses::open(&cgroup_dir);
+        self.replace_task(instance, report_deaths(instance.clone(), cgroup_dir, watched, self.deaths.clone()));
     }
 
     /// Runs another kind of watch for an instance. `watch` gets the channel for its events.
-    pub fn arm_with<F>(&self, instance: &InstanceId, watch: impl FnOnce(mpsc::Sender<Death>) -> F)
+    pub fn watch_with<F>(&self, instance: &InstanceId, watch: impl FnOnce(mpsc::Sender<ProcessDeath>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.put(instance, watch(self.deaths.clone()));
+        self.replace_task(instance, watch(self.deaths.clone()));
     }
 
     /// Ends the watch. Returns whether there was one.
-    pub fn disarm(&self, instance: &InstanceId) -> bool {
+    pub fn unwatch(&self, instance: &InstanceId) -> bool {
         match self.lock().remove(instance) {
             Some(task) => {
                 task.abort();
@@ -87,9 +87,9 @@ impl Watches {
         }
     }
 
-    fn put(&self, instance: &InstanceId, watch: impl Future<Output = ()> + Send + 'static) {
-        if let Some(before) = self.lock().insert(instance.clone(), tokio::spawn(watch)) {
-            before.abort();
+    fn replace_task(&self, instance: &InstanceId, watch: impl Future<Output = ()> + Send + 'static) {
+        if let Some(previous) = self.lock().insert(instance.clone(), tokio::spawn(watch)) {
+            previous.abort();
         }
     }
 
@@ -99,7 +99,7 @@ impl Watches {
     }
 }
 
-impl Drop for Watches {
+impl Drop for DeathWatches {
     fn drop(&mut self) {
         for task in self.lock().values() {
             task.abort();
@@ -107,62 +107,67 @@ impl Drop for Watches {
     }
 }
 
-struct Targets {
-    mains: Vec<(i32, AsyncFd<OwnedFd>)>,
+struct WatchedProcesses {
+    main_pidfds: Vec<(i32, AsyncFd<OwnedFd>)>,
     /// A main process that ended while the list was read.
-    gone: Option<i32>,
-    events: Option<AsyncFd<File>>,
+    exited_pid: Option<i32>,
+    cgroup_events: Option<AsyncFd<File>>,
 }
 
-impl Targets {
+impl WatchedProcesses {
     /// None: the cgroup has no processes.
-    fn of(folder: &Path) -> Option<Self> {
+    fn open(cgroup_dir: &Path) -> Option<Self> {
         // Open the file before reading it: a later change then wakes the first wait.
-        let events = File::open(folder.join("cgroup.events")).ok();
-        let populated = events.as_ref().is_some_and(is_populated);
+        let cgroup_events = File::open(cgroup_dir.join("cgroup.events")).ok();
+        let populated = cgroup_events.as_ref().is_some_and(is_populated);
         // A service in a login session leaves its cgroup empty.
-        let events = events.filter(|_| populated);
+        let cgroup_events = cgroup_events.filter(|_| populated);
         // SAFETY: the file belongs to the AsyncFd, and is open for as long as that.
-        let events = events.and_then(|file| unsafe { AsyncFd::register_with_interest(file, Interest::PRIORITY) }.ok());
-        let (mut mains, mut gone) = (Vec::new(), None);
-        for pid in main_processes(folder).into_iter().take(MAINS_MAX) {
+        let cgroup_events =
+            cgroup_events.and_then(|file| unsafe { AsyncFd::register_with_interest(file, Interest::PRIORITY) }.ok());
+        let (mut main_pidfds, mut exited_pid) = (Vec::new(), None);
+        for pid in main_pids(cgroup_dir).into_iter().take(MAX_MAIN_PROCESSES) {
             match pidfd_open(pid) {
-                Ok(pidfd) => mains.push((pid, pidfd)),
-                Err(_) => gone = Some(pid),
+                Ok(pidfd) => main_pidfds.push((pid, pidfd)),
+                Err(_) => exited_pid = Some(pid),
             }
         }
-        (populated || gone.is_some() || !mains.is_empty()).then_some(Self { mains, gone, events })
+        (populated || exited_pid.is_some() || !main_pidfds.is_empty()).then_some(Self {
+            main_pidfds,
+            exited_pid,
+            cgroup_events,
+        })
     }
 
     /// Waits for the first end. Returns the main process that ended, or None if the last process of the cgroup ended.
-    async fn end(&self) -> Option<i32> {
-        if self.gone.is_some() {
-            return self.gone;
+    async fn wait_for_exit(&self) -> Option<i32> {
+        if self.exited_pid.is_some() {
+            return self.exited_pid;
         }
-        let mains = self.mains.iter().map(|(pid, pidfd)| {
+        let main_exits = self.main_pidfds.iter().map(|(pid, pidfd)| {
             Box::pin(async move {
                 let _ = pidfd.readable().await;
                 Some(*pid)
             })
         });
-        let main = async {
-            if self.mains.is_empty() {
+        let first_main_exit = async {
+            if self.main_pidfds.is_empty() {
                 return std::future::pending().await;
             }
-            futures_util::future::select_all(mains).await.0
+            futures_util::future::select_all(main_exits).await.0
         };
         tokio::select! {
-            pid = main => pid,
-            () = self.emptied() => None,
+            pid = first_main_exit => pid,
+            () = self.wait_until_empty() => None,
         }
     }
 
-    async fn emptied(&self) {
-        let Some(events) = &self.events else { return std::future::pending().await };
+    async fn wait_until_empty(&self) {
+        let Some(cgroup_events) = &self.cgroup_events else { return std::future::pending().await };
         loop {
-            match events.ready(Interest::PRIORITY).await {
+            match cgroup_events.ready(Interest::PRIORITY).await {
                 Ok(mut guard) => {
-                    if !is_populated(events.get_ref()) {
+                    if !is_populated(cgroup_events.get_ref()) {
                         return;
                     }
                     guard.clear_ready();
@@ -180,48 +185,53 @@ fn is_populated(mut file: &File) -> bool {
     file.rewind().and_then(|()| file.read_to_string(&mut text)).is_ok() && text.contains("populated 1")
 }
 
-async fn watch(instance: InstanceId, folder: PathBuf, targets: Option<Targets>, deaths: mpsc::Sender<Death>) {
-    let mut targets = targets;
-    let mut told: Option<Instant> = None;
-    while let Some(now) = targets {
-        let pid = now.end().await;
-        let ended = Instant::now();
+async fn report_deaths(
+    instance: InstanceId,
+    cgroup_dir: PathBuf,
+    watched: Option<WatchedProcesses>,
+    deaths: mpsc::Sender<ProcessDeath>,
+) {
+    let mut watched = watched;
+    let mut last_reported_at: Option<Instant> = None;
+    while let Some(current) = watched {
+        let pid = current.wait_for_exit().await;
+        let ended_at = Instant::now();
         tokio::time::sleep(DEBOUNCE).await;
-        if let Some(told) = told {
-            tokio::time::sleep_until(told + QUIET).await;
+        if let Some(last_reported_at) = last_reported_at {
+            tokio::time::sleep_until(last_reported_at + MIN_EVENT_INTERVAL).await;
         }
-        let reaped = gone_within(pid, REAP_AT_ONCE).await;
+        let reaped = wait_until_reaped(pid, FIRST_REAP_TIMEOUT).await;
         // Watch again before the event is sent, so that no end in between is missed.
-        targets = Targets::of(&folder);
-        let left = processes(&folder).len();
+        watched = WatchedProcesses::open(&cgroup_dir);
+        let remaining = pids_in(&cgroup_dir).len();
         let what = match pid {
-            Some(pid) => format!("main process {pid} ended; {left} left"),
-            None => format!("the last process ended; {left} left"),
+            Some(pid) => format!("main process {pid} ended; {remaining} left"),
+            None => format!("the last process ended; {remaining} left"),
         };
-        tracing::info!(%instance, what, after_ms = ended.elapsed().as_millis() as u64, "a process of an instance ended");
-        let death = Death { instance: instance.clone(), what };
+        tracing::info!(%instance, what, after_ms = ended_at.elapsed().as_millis() as u64, "a process of an instance ended");
+        let death = ProcessDeath { instance: instance.clone(), description: what };
         if deaths.send(death.clone()).await.is_err() {
             return;
         }
-        if !reaped && gone_within(pid, REAP_LATER).await && deaths.send(death).await.is_err() {
+        if !reaped && wait_until_reaped(pid, SECOND_REAP_TIMEOUT).await && deaths.send(death).await.is_err() {
             return;
         }
-        told = Some(Instant::now());
+        last_reported_at = Some(Instant::now());
     }
 }
 
 /// Waits until the process has been reaped. `kill -0` still finds a zombie, so a monitor could take it for a running
 /// process.
-async fn gone_within(pid: Option<i32>, patience: Duration) -> bool {
+async fn wait_until_reaped(pid: Option<i32>, timeout: Duration) -> bool {
     let Some(pid) = pid else { return true };
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     let mut pause = Duration::from_millis(1);
-    while Process::read(pid).is_some_and(|process| process.is_zombie) {
+    while ProcessInfo::read(pid).is_some_and(|process| process.is_zombie) {
         if Instant::now() >= deadline {
             return false;
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(REAP_PAUSE_MAX);
+        pause = (pause * 2).min(MAX_REAP_PAUSE);
     }
     true
 }
@@ -235,22 +245,23 @@ mod tests {
     use std::process::Command;
 
     #[tokio::test]
-    async fn as_root_an_emptied_cgroup_is_told_by_the_kernel() {
-        let key = tempfile::tempdir().unwrap();
-        let cgroups = Cgroups::find(None, key.path());
+    async fn as_root_the_kernel_reports_an_emptied_cgroup() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let cgroups = Cgroups::new(None, data_dir.path());
         let instance = InstanceId::plain("emptied");
-        let mut place = cgroups.place(&instance, ActionKind::Start).expect("this test needs root and cgroup v2");
-        let folder = cgroups.run_folder(&instance).unwrap();
-        assert!(Targets::of(&folder).is_none(), "nothing to watch in an empty one");
+        let mut cgroup =
+            cgroups.open_for_action(&instance, ActionKind::Start).expect("this test needs root and cgroup v2");
+        let cgroup_dir = cgroups.run_dir(&instance).unwrap();
+        assert!(WatchedProcesses::open(&cgroup_dir).is_none(), "nothing to watch in an empty one");
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
-        place.procs.write_all(child.id().to_string().as_bytes()).unwrap();
-        let targets = Targets::of(&folder).unwrap();
-        assert!(tokio::time::timeout(Duration::from_millis(20), targets.emptied()).await.is_err());
+        cgroup.procs_file.write_all(child.id().to_string().as_bytes()).unwrap();
+        let watched = WatchedProcesses::open(&cgroup_dir).unwrap();
+        assert!(tokio::time::timeout(Duration::from_millis(20), watched.wait_until_empty()).await.is_err());
         child.kill().unwrap();
-        tokio::time::timeout(Duration::from_secs(5), targets.emptied()).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(5), watched.wait_until_empty()).await.unwrap();
         child.wait().unwrap();
-        drop(targets);
+        drop(watched);
         cgroups.remove(&instance);
-        assert!(!folder.exists());
+        assert!(!cgroup_dir.exists());
     }
 }

@@ -66,55 +66,63 @@ impl Client {
     }
 
     pub async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)]) -> Result<T, ClientError> {
-        let response = self.send(self.http.get(address(path, query)), READ_TIMEOUT).await?;
-        read(response, READ_TIMEOUT).await
+        let response = self.send(self.http.get(build_url(path, query)), READ_TIMEOUT).await?;
+        read_json(response, READ_TIMEOUT).await
     }
 
     pub async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ClientError> {
-        let response = self.send(self.http.post(address(path, &[])).json(body), WRITE_TIMEOUT).await?;
-        read(response, WRITE_TIMEOUT).await
+        let response = self.send(self.http.post(build_url(path, &[])).json(body), WRITE_TIMEOUT).await?;
+        read_json(response, WRITE_TIMEOUT).await
     }
 
     /// Gets an answer as raw bytes.
     pub async fn bytes(&self, path: &str) -> Result<Vec<u8>, ClientError> {
-        let response = self.send(self.http.get(address(path, &[])), WRITE_TIMEOUT).await?;
-        let bytes = response.bytes().await.map_err(|error| self.failed(error, WRITE_TIMEOUT))?;
+        let response = self.send(self.http.get(build_url(path, &[])), WRITE_TIMEOUT).await?;
+        let bytes = response.bytes().await.map_err(|error| self.classify_error(error, WRITE_TIMEOUT))?;
         Ok(bytes.to_vec())
     }
 
     /// Opens an endless answer, which the caller reads piece by piece.
     pub async fn stream(&self, path: &str, query: &[(&str, String)]) -> Result<reqwest::Response, ClientError> {
-        match tokio::time::timeout(READ_TIMEOUT, self.request(self.http.get(address(path, query))).send()).await {
-            Ok(sent) => accepted(sent.map_err(|error| self.failed(error, READ_TIMEOUT))?).await,
+        match tokio::time::timeout(READ_TIMEOUT, self.with_sudo_user(self.http.get(build_url(path, query))).send())
+            .await
+        {
+            Ok(result) => check_status(result.map_err(|error| self.classify_error(error, READ_TIMEOUT))?).await,
             Err(_) => Err(ClientError::TimedOut { after: READ_TIMEOUT }),
         }
     }
 
     /// Posts nothing, and returns the answer as soon as it begins.
     pub async fn open(&self, path: &str) -> Result<reqwest::Response, ClientError> {
-        match tokio::time::timeout(WRITE_TIMEOUT, self.request(self.http.post(address(path, &[]))).send()).await {
-            Ok(sent) => accepted(sent.map_err(|error| self.failed(error, WRITE_TIMEOUT))?).await,
+        match tokio::time::timeout(WRITE_TIMEOUT, self.with_sudo_user(self.http.post(build_url(path, &[]))).send())
+            .await
+        {
+            Ok(result) => check_status(result.map_err(|error| self.classify_error(error, WRITE_TIMEOUT))?).await,
             Err(_) => Err(ClientError::TimedOut { after: WRITE_TIMEOUT }),
         }
     }
 
     pub async fn send_bytes(&self, path: &str, bytes: Vec<u8>) -> Result<(), ClientError> {
-        self.send(self.http.post(address(path, &[])).body(bytes), WRITE_TIMEOUT).await.map(drop)
+        self.send(self.http.post(build_url(path, &[])).body(bytes), WRITE_TIMEOUT).await.map(drop)
     }
 
-    fn request(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
+    fn with_sudo_user(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
         match std::env::var("SUDO_USER") {
-            Ok(user) => request.header(socket::ON_BEHALF, user),
+            Ok(user) => request.header(socket::SUDO_USER_HEADER, user),
             Err(_) => request,
         }
     }
 
-    async fn send(&self, request: reqwest::RequestBuilder, after: Duration) -> Result<reqwest::Response, ClientError> {
-        let sent = self.request(request).timeout(after).send().await;
-        accepted(sent.map_err(|error| self.failed(error, after))?).await
+    async fn send(
+        &self,
+        request: reqwest::RequestBuilder,
+        timeout: Duration,
+    ) -> Result<reqwest::Response, ClientError> {
+        let result = self.with_sudo_user(request).timeout(timeout).send().await;
+        check_status(result.map_err(|error| self.classify_error(error, timeout))?).await
     }
 
-    fn failed(&self, error: reqwest::Error, after: Duration) -> ClientError {
+    fn classify_error(&self, error: reqwest::Error, timeout: Duration) -> ClientError {
         let socket = self.socket.clone();
         if error.is_connect() {
             return match io_kind(&error) {
@@ -122,7 +130,7 @@ impl Client {
                 Some(_) | None => ClientError::Unreachable { socket },
             };
         }
-        if error.is_timeout() { ClientError::TimedOut { after } } else { ClientError::Broken(error) }
+        if error.is_timeout() { ClientError::TimedOut { after: timeout } } else { ClientError::Broken(error) }
     }
 }
 
@@ -131,22 +139,22 @@ fn io_kind(error: &reqwest::Error) -> Option<std::io::ErrorKind> {
 }
 
 /// Builds the URL. Its host name has no meaning, because every request goes to the socket.
-fn address(path: &str, query: &[(&str, String)]) -> String {
-    let mut address = format!("http://hafen{path}");
-    for (place, (key, value)) in query.iter().enumerate() {
-        address.push(if place == 0 { '?' } else { '&' });
-        address += &format!("{key}={}", escape(value));
+fn build_url(path: &str, query: &[(&str, String)]) -> String {
+    let mut url = format!("http://hafen{path}");
+    for (index, (key, value)) in query.iter().enumerate() {
+        url.push(if index == 0 { '?' } else { '&' });
+        url += &format!("{key}={}", escape(value));
     }
-    address
+    url
 }
 
 /// Percent-encodes a text for paths and queries.
 pub fn escape(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    text.bytes().map(|b| if is_unreserved(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
 }
 
-async fn accepted(response: reqwest::Response) -> Result<reqwest::Response, ClientError> {
+async fn check_status(response: reqwest::Response) -> Result<reqwest::Response, ClientError> {
     if response.status().is_success() {
         return Ok(response);
     }
@@ -158,9 +166,9 @@ async fn accepted(response: reqwest::Response) -> Result<reqwest::Response, Clie
     }
 }
 
-async fn read<T: DeserializeOwned>(response: reqwest::Response, after: Duration) -> Result<T, ClientError> {
+async fn read_json<T: DeserializeOwned>(response: reqwest::Response, timeout: Duration) -> Result<T, ClientError> {
     let bytes = response.bytes().await.map_err(|error| {
-        if error.is_timeout() { ClientError::TimedOut { after } } else { ClientError::Broken(error) }
+        if error.is_timeout() { ClientError::TimedOut { after: timeout } } else { ClientError::Broken(error) }
     })?;
     serde_json::from_slice(&bytes).map_err(|error| ClientError::BadAnswer(error.to_string()))
 }

@@ -22,10 +22,10 @@ pub mod types;
 pub use client::Client;
 pub use error::{ApiError, ErrorCode};
 pub use report::planned::differences::differences;
-pub use report::status::Alone;
-pub use transport::access::{Access, Caller, Door};
+pub use report::status::LocalKnowledge;
+pub use transport::access::{Access, ApiListener, Caller};
 pub use transport::backend::Backend;
-pub use transport::routes::{carry_out, router};
+pub use transport::routes::{execute_operation, router};
 pub use transport::webhook::Webhooks;
 
 // Released versions had these modules here.

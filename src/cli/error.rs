@@ -34,7 +34,7 @@ pub enum Exit {
 }
 
 /// The list of exit codes in `hafen --help`.
-pub const EXIT_CODES: &str = "Exit codes:
+pub const EXIT_CODES_HELP: &str = "Exit codes:
     0  done, as desired          64  wrong usage             107  refused as unsafe
     1  the answer is no          69  daemon not reachable    113  a resource has no node
     2  answer unknown           70  a bug in hafen          124  timed out
@@ -46,14 +46,14 @@ The manual: /usr/share/doc/hafen/install.md and the pages beside it.";
 /// The reason why a command failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CliError {
-    pub kind: Kind,
+    pub kind: CliErrorKind,
     pub message: String,
     /// What the user can do next.
     pub hints: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum CliErrorKind {
     Failed,
     CouldNotTell,
     Usage,
@@ -69,11 +69,11 @@ pub enum Kind {
 }
 
 impl CliError {
-    pub fn new(kind: Kind, message: impl Into<String>) -> Self {
+    pub fn new(kind: CliErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), hints: Vec::new() }
     }
     pub fn usage(message: impl Into<String>) -> Self {
-        Self::new(Kind::Usage, message)
+        Self::new(CliErrorKind::Usage, message)
     }
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());
@@ -82,31 +82,31 @@ impl CliError {
 
     pub fn exit(&self) -> Exit {
         match self.kind {
-            Kind::BrokenPipe => Exit::Ok,
-            Kind::Failed => Exit::No,
-            Kind::CouldNotTell => Exit::CouldNotTell,
-            Kind::Usage => Exit::Usage,
-            Kind::Unreachable => Exit::Unreachable,
-            Kind::Bug => Exit::Bug,
-            Kind::NoSuchObject => Exit::NoSuchObject,
-            Kind::NoQuorum => Exit::NoQuorum,
-            Kind::Unsafe => Exit::Unsafe,
-            Kind::NotPlaced => Exit::NotPlaced,
-            Kind::TimedOut => Exit::TimedOut,
+            CliErrorKind::BrokenPipe => Exit::Ok,
+            CliErrorKind::Failed => Exit::No,
+            CliErrorKind::CouldNotTell => Exit::CouldNotTell,
+            CliErrorKind::Usage => Exit::Usage,
+            CliErrorKind::Unreachable => Exit::Unreachable,
+            CliErrorKind::Bug => Exit::Bug,
+            CliErrorKind::NoSuchObject => Exit::NoSuchObject,
+            CliErrorKind::NoQuorum => Exit::NoQuorum,
+            CliErrorKind::Unsafe => Exit::Unsafe,
+            CliErrorKind::NotPlaced => Exit::NotPlaced,
+            CliErrorKind::TimedOut => Exit::TimedOut,
         }
     }
 
     /// The styled text for stderr. Empty for a broken pipe.
     pub fn render(&self) -> String {
-        if self.kind == Kind::BrokenPipe {
+        if self.kind == CliErrorKind::BrokenPipe {
             return String::new();
         }
-        let mut text = format!("{}: {}\n", crate::print::term::bad("error"), self.message);
+        let mut text = format!("{}: {}\n", crate::print::term::style_error("error"), self.message);
         if !self.hints.is_empty() {
             text.push('\n');
         }
         for hint in &self.hints {
-            text += &format!("{}: {hint}\n", crate::print::term::strong("hint"));
+            text += &format!("{}: {hint}\n", crate::print::term::bold("hint"));
         }
         text
     }
@@ -122,8 +122,8 @@ impl CliError {
 impl From<std::io::Error> for CliError {
     fn from(error: std::io::Error) -> Self {
         match error.kind() {
-            std::io::ErrorKind::BrokenPipe => Self::new(Kind::BrokenPipe, ""),
-            _ => Self::new(Kind::CouldNotTell, error.to_string()),
+            std::io::ErrorKind::BrokenPipe => Self::new(CliErrorKind::BrokenPipe, ""),
+            _ => Self::new(CliErrorKind::CouldNotTell, error.to_string()),
         }
     }
 }
@@ -131,15 +131,15 @@ impl From<std::io::Error> for CliError {
 impl From<ApiError> for CliError {
     fn from(error: ApiError) -> Self {
         let kind = match error.code {
-            ErrorCode::Usage => Kind::Usage,
-            ErrorCode::Forbidden | ErrorCode::Refused => Kind::Failed,
-            ErrorCode::NoSuchObject => Kind::NoSuchObject,
-            ErrorCode::NoQuorum => Kind::NoQuorum,
-            ErrorCode::Unsafe => Kind::Unsafe,
-            ErrorCode::Unknown => Kind::CouldNotTell,
-            ErrorCode::TimedOut => Kind::TimedOut,
-            ErrorCode::NotPlaced => Kind::NotPlaced,
-            ErrorCode::Internal => Kind::Bug,
+            ErrorCode::Usage => CliErrorKind::Usage,
+            ErrorCode::Forbidden | ErrorCode::Refused => CliErrorKind::Failed,
+            ErrorCode::NoSuchObject => CliErrorKind::NoSuchObject,
+            ErrorCode::NoQuorum => CliErrorKind::NoQuorum,
+            ErrorCode::Unsafe => CliErrorKind::Unsafe,
+            ErrorCode::Unknown => CliErrorKind::CouldNotTell,
+            ErrorCode::TimedOut => CliErrorKind::TimedOut,
+            ErrorCode::NotPlaced => CliErrorKind::NotPlaced,
+            ErrorCode::Internal => CliErrorKind::Bug,
         };
         Self { kind, message: error.message, hints: error.hints }
     }
@@ -150,19 +150,17 @@ impl From<ClientError> for CliError {
         let text = error.to_string();
         match error {
             ClientError::Refused(error) => error.into(),
-            ClientError::Unreachable { .. } => {
-                Self::new(Kind::Unreachable, text).hint("start it with `systemctl start hafen` or `hafen agent`")
-            }
+            ClientError::Unreachable { .. } => Self::new(CliErrorKind::Unreachable, text)
+                .hint("start it with `systemctl start hafen` or `hafen agent`"),
             ClientError::Denied { .. } => {
-                Self::new(Kind::Unreachable, text).hint("use sudo, or become a member of the group `hafen`")
+                Self::new(CliErrorKind::Unreachable, text).hint("use sudo, or become a member of the group `hafen`")
             }
-            ClientError::TimedOut { .. } => {
-                Self::new(Kind::TimedOut, text).hint("what was asked may still happen: look with `hafen status`")
-            }
-            ClientError::Broken(_) => Self::new(Kind::Unreachable, text)
+            ClientError::TimedOut { .. } => Self::new(CliErrorKind::TimedOut, text)
+                .hint("what was asked may still happen: look with `hafen status`"),
+            ClientError::Broken(_) => Self::new(CliErrorKind::Unreachable, text)
                 .hint("what was asked may still happen: look with `hafen status`")
                 .hint("`journalctl -u hafen` shows why the daemon ended, if it did"),
-            ClientError::BadAnswer(_) => Self::new(Kind::Unreachable, text)
+            ClientError::BadAnswer(_) => Self::new(CliErrorKind::Unreachable, text)
                 .hint("is the daemon of another version? `systemctl restart hafen` starts the installed one"),
         }
     }
@@ -171,13 +169,13 @@ impl From<ClientError> for CliError {
 /// Makes a panic print its message, its place in the source, and a request to report this bug in hafen.
 pub fn install_panic_hook() {
     std::panic::set_hook(Box::new(|info| {
-        let place = info.location().map(ToString::to_string).unwrap_or_default();
+        let location = info.location().map(ToString::to_string).unwrap_or_default();
         let text = match (info.payload().downcast_ref::<&str>(), info.payload().downcast_ref::<String>()) {
             (Some(text), _) => (*text).to_owned(),
             (None, Some(text)) => text.clone(),
             (None, None) => "a panic".to_owned(),
         };
-        let error = CliError::new(Kind::Bug, format!("{text} ({place})"))
+        let error = CliError::new(CliErrorKind::Bug, format!("{text} ({location})"))
             .hint(format!("this is a bug in hafen {}; please report it with this message", env!("CARGO_PKG_VERSION")));
         error.report();
     }));
@@ -202,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_is_not_there_is_69_and_says_how_to_start_it() {
+    fn an_unreachable_daemon_exits_69_and_hints_how_to_start_it() {
         let error = CliError::from(ClientError::Unreachable { socket: "/x/hafen.sock".into() });
         assert_eq!(error.exit() as u8, 69);
         assert_eq!(error.message, "the daemon is not running on this node (/x/hafen.sock)");

@@ -3,7 +3,7 @@
 //! The help does not list this command. It was released, so it stays in this program.
 
 use super::error::{CliError, Exit};
-use hafen_sim::command::{self, CommandError, Outcome};
+use hafen_sim::command::{self, CommandError, SimOutcome};
 
 /// Simulate clusters with faults: replay one seed, run many seeds, or play a script
 #[derive(Debug, clap::Args)]
@@ -12,15 +12,15 @@ use hafen_sim::command::{self, CommandError, Outcome};
   hafen sim replay 4711 --only 2,5     with these of its faults alone
   hafen sim run --seeds 10000          seeds 1 to 10000, on all processors
   hafen sim script FILE                a situation written as prose")]
-pub struct Args {
+pub struct SimCommandArgs {
     #[command(flatten)]
-    simulator: command::Args,
+    simulator: command::SimArgs,
 }
 
-pub fn run(args: &Args) -> Result<Exit, CliError> {
+pub fn run(args: &SimCommandArgs) -> Result<Exit, CliError> {
     match command::run(&args.simulator, "hafen sim") {
-        Ok(Outcome::Passed) => Ok(Exit::Ok),
-        Ok(Outcome::Failed) => Ok(Exit::No),
+        Ok(SimOutcome::Passed) => Ok(Exit::Ok),
+        Ok(SimOutcome::Failed) => Ok(Exit::No),
         Err(error @ CommandError::ReadScript { .. }) => Err(CliError::usage(error.to_string())),
         Err(CommandError::WriteOutput(error)) => Err(error.into()),
     }

@@ -1,8 +1,8 @@
 //! Shows the plan of an operation, and carries it out if that plan is still true.
 
-use super::pages::act::{Act, Outlook, Wish, page};
-use super::pages::frame::Said;
-use super::{Answer, Console, The, Who, caller, read};
+use super::pages::act::{ActionOptions, ActionPreview, ConsoleAction, action_page};
+use super::pages::frame::FlashMessage;
+use super::{ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use axum::Extension;
 use axum::extract::{RawQuery, State};
 use hafen_api as api;
@@ -13,58 +13,69 @@ use hafen_api::types::{
 use hafen_api::{ApiError, Backend, ErrorCode};
 use hafen_model::{Digest, duration};
 
-pub async fn ask<B: Backend>(State(console): The<B>, Extension(who): Who, RawQuery(form): RawQuery) -> Answer {
-    let asked = Asked::new(&console, &who, &form.unwrap_or_default())?;
-    asked.show(asked.outlook().await, false).await
+pub async fn show_preview<B: Backend>(
+    State(console): ConsoleState<B>,
+    Extension(session): CurrentSession,
+    RawQuery(form): RawQuery,
+) -> PageResult {
+    let request = ActionRequest::new(&console, &session, &form.unwrap_or_default())?;
+    request.show_form(request.preview_plan().await, false).await
 }
 
-pub async fn carry_out<B: Backend>(State(console): The<B>, Extension(who): Who, form: String) -> Answer {
-    let asked = Asked::new(&console, &who, &form)?;
-    let outlook = asked.outlook().await;
-    if !outlook.as_ref().is_ok_and(|outlook| outlook.id == asked.wish.seen) {
-        return asked.show(outlook, true).await;
+pub async fn execute<B: Backend>(
+    State(console): ConsoleState<B>,
+    Extension(session): CurrentSession,
+    form: String,
+) -> PageResult {
+    let request = ActionRequest::new(&console, &session, &form)?;
+    let preview = request.preview_plan().await;
+    if !preview.as_ref().is_ok_and(|current| current.id == request.options.seen) {
+        return request.show_form(preview, true).await;
     }
-    let undo = asked.act.undo(&*console.now().await?, &asked.wish).map(|act| act.link());
-    match asked.commit().await {
-        Ok(text) => console.say(&who, Said { text, undo }),
-        Err(error) => asked.show(Err(error), false).await,
+    let undo =
+        request.action.undo(&*console.current_status().await?, &request.options).map(|undo_action| undo_action.link());
+    match request.commit().await {
+        Ok(text) => console.redirect_with_flash(&session, FlashMessage { text, undo_link: undo }),
+        Err(error) => request.show_form(Err(error), false).await,
     }
 }
 
-struct Asked<'a, B> {
-    console: &'a Console<B>,
-    who: &'a SessionView,
-    act: Act,
-    wish: Wish,
+struct ActionRequest<'a, B> {
+    console: &'a WebConsole<B>,
+    session: &'a SessionView,
+    action: ConsoleAction,
+    options: ActionOptions,
     /// The boot of the node that is to be switched off, or is said to be off. The plan holds only for this one.
     boot: Option<String>,
 }
 
-impl<'a, B: Backend> Asked<'a, B> {
-    fn new(console: &'a Console<B>, who: &'a SessionView, form: &str) -> Result<Self, ApiError> {
-        let (act, state) = (read(form)?, console.backend.state());
-        let boot = match &act {
-            Act::Fence { fence: node } | Act::Operate(Operation::ConfirmOff { node, .. }) => {
+impl<'a, B: Backend> ActionRequest<'a, B> {
+    fn new(console: &'a WebConsole<B>, session: &'a SessionView, form: &str) -> Result<Self, ApiError> {
+        let (action, state) = (parse_form(form)?, console.backend.state());
+        let boot = match &action {
+            ConsoleAction::Fence { fence: node } | ConsoleAction::Operate(Operation::ConfirmOff { node, .. }) => {
                 state.nodes.get(node.as_str()).map(|node| node.incarnation.boot.to_string())
             }
-            Act::Operate(_) | Act::Retry { .. } => None,
+            ConsoleAction::Operate(_) | ConsoleAction::Retry { .. } => None,
         };
-        Ok(Self { console, who, act, wish: read(form)?, boot })
+        Ok(Self { console, session, action, options: parse_form(form)?, boot })
     }
 
-    async fn show(&self, outlook: Result<Outlook, ApiError>, moved_on: bool) -> Answer {
-        let page = page(&*self.console.now().await?, &self.act, &self.wish, &outlook, moved_on);
-        self.console.show(self.who, &page).await
+    async fn show_form(&self, preview: Result<ActionPreview, ApiError>, plan_changed: bool) -> PageResult {
+        let page =
+            action_page(&*self.console.current_status().await?, &self.action, &self.options, &preview, plan_changed);
+        self.console.show(self.session, &page).await
     }
 
-    async fn outlook(&self) -> Result<Outlook, ApiError> {
-        let (backend, by) = (&*self.console.backend, caller(self.who));
+    async fn preview_plan(&self) -> Result<ActionPreview, ApiError> {
+        let (backend, operator) = (&*self.console.backend, caller_of(self.session));
         if backend.leadership().leader.is_none() {
             return Err(hafen_state::port::ProposeError::NoLeader.into());
         }
-        let (plan, stops) = match &self.act {
-            Act::Operate(operation) => {
-                let mut view = api::carry_out(backend, self.operation(operation, true)?, &by).await?;
+        let (plan, stops) = match &self.action {
+            ConsoleAction::Operate(operation) => {
+                let mut view =
+                    api::execute_operation(backend, self.operate_request(operation, true)?, &operator).await?;
                 // What no plan says.
                 match operation {
                     Operation::Rollback
@@ -77,9 +88,10 @@ impl<'a, B: Backend> Asked<'a, B> {
                         view.stops.push("Until it ends, nothing that fails there is recovered.".into())
                     }
                     Operation::Acknowledge { .. } => {
-                        let now = self.console.now().await?;
+                        let current = self.console.current_status().await?;
                         view.stops.extend(
-                            now.status
+                            current
+                                .status
                                 .alarms
                                 .iter()
                                 .filter(|alarm| alarm.over.is_none())
@@ -90,60 +102,70 @@ impl<'a, B: Backend> Asked<'a, B> {
                 }
                 (view.plan.unwrap_or_default(), view.stops)
             }
-            Act::Fence { fence } => (
-                backend.predict(fencing::prepare(&backend.state(), &self.fence(fence), &by.name)?.commands).await?,
+            ConsoleAction::Fence { fence } => (
+                backend
+                    .predict(fencing::prepare(&backend.state(), &self.fence_request(fence), &operator.name)?.commands)
+                    .await?,
                 Vec::new(),
             ),
-            Act::Retry { retry } => {
-                let check = backend.check_push(push(retry)).await?;
-                (check.plan.filter(|_| check.refusal.is_none()).ok_or_else(|| refused(check.refusal))?, Vec::new())
+            ConsoleAction::Retry { retry } => {
+                let check = backend.check_push(retry_push_request(retry)).await?;
+                (
+                    check.plan.filter(|_| check.refusal.is_none()).ok_or_else(|| refusal_error(check.refusal))?,
+                    Vec::new(),
+                )
             }
         };
         // What goes on anyhow, such as the retries of a start, must not keep an operator from acting.
-        let harms: Vec<_> = plan
+        let outages: Vec<_> = plan
             .outages
             .iter()
-            .filter(|outage| self.serves(&outage.object))
+            .filter(|outage| self.is_running(&outage.object))
             .map(|outage| {
-                (&outage.object, outage.role, outage.lasts.map(|lasts| (lasts.basis, lasts.ms.max(1_000).ilog2())))
+                (
+                    &outage.object,
+                    outage.role,
+                    outage.lasts.map(|duration| (duration.basis, duration.ms.max(1_000).ilog2())),
+                )
             })
             .collect();
         let fenced: Vec<_> =
             plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object).collect();
-        let id =
-            Digest::of(format!("{:?}", (self.act.link(), &plan.from, harms, fenced, &stops, &self.boot)).as_bytes())
-                .short();
-        Ok(Outlook { plan, stops, id })
+        let id = Digest::of(
+            format!("{:?}", (self.action.link(), &plan.from, outages, fenced, &stops, &self.boot)).as_bytes(),
+        )
+        .short();
+        Ok(ActionPreview { plan, warnings: stops, id })
     }
 
-    fn serves(&self, instance: &str) -> bool {
+    fn is_running(&self, instance: &str) -> bool {
         let (state, name) = (self.console.backend.state(), api::report::sentences::resource_of(instance).into());
         state.claims_of(&name).any(|(_, claim)| claim.is_running())
     }
 
     async fn commit(&self) -> Result<String, ApiError> {
-        let (backend, by) = (&*self.console.backend, caller(self.who));
-        match &self.act {
-            Act::Operate(operation) => {
-                Ok(api::carry_out(backend, self.operation(operation, false)?, &by).await?.summary)
+        let (backend, operator) = (&*self.console.backend, caller_of(self.session));
+        match &self.action {
+            ConsoleAction::Operate(operation) => {
+                Ok(api::execute_operation(backend, self.operate_request(operation, false)?, &operator).await?.summary)
             }
-            Act::Fence { fence } => Ok(backend.fence(self.fence(fence), by).await?.summary),
-            Act::Retry { retry } => match backend.push(push(retry), by).await? {
+            ConsoleAction::Fence { fence } => Ok(backend.fence(self.fence_request(fence), operator).await?.summary),
+            ConsoleAction::Retry { retry } => match backend.push(retry_push_request(retry), operator).await? {
                 view if view.answer == PushAnswer::Accepted => Ok(format!("the cluster follows {retry:.8} again")),
                 view if view.answer == PushAnswer::Unknown => {
                     Err(hafen_state::port::ProposeError::Unknown(view.reason.unwrap_or_default()).into())
                 }
-                view => Err(refused(view.reason)),
+                view => Err(refusal_error(view.reason)),
             },
         }
     }
 
-    fn operation(&self, operation: &Operation, dry_run: bool) -> Result<OperateRequest, ApiError> {
-        let Wish { reason, until, force, .. } = self.wish.clone();
-        let lasts = (!until.is_empty())
+    fn operate_request(&self, operation: &Operation, dry_run: bool) -> Result<OperateRequest, ApiError> {
+        let ActionOptions { reason, until, force, .. } = self.options.clone();
+        let duration = (!until.is_empty())
             .then(|| duration::parse(&until))
             .transpose()
-            .map_err(|why| ApiError::new(ErrorCode::Usage, why))?;
+            .map_err(|error| ApiError::new(ErrorCode::Usage, error))?;
         let operation = match operation.clone() {
             Operation::ConfirmOff { node, .. } => Operation::ConfirmOff { node, boot: self.boot.clone() },
             other => other,
@@ -153,17 +175,17 @@ impl<'a, B: Backend> Asked<'a, B> {
             operation,
             reason,
             expires_ms: None,
-            lasts_ms: lasts.map(|long| long.as_millis() as u64),
+            lasts_ms: duration.map(|length| length.as_millis() as u64),
             dry_run,
             force,
         })
     }
 
-    fn fence(&self, node: &str) -> FenceRequest {
+    fn fence_request(&self, node: &str) -> FenceRequest {
         FenceRequest {
             node: node.to_owned(),
             what: FenceKind::Fence,
-            reason: self.wish.reason.clone(),
+            reason: self.options.reason.clone(),
             level: None,
             boot: self.boot.clone(),
         }
@@ -171,7 +193,7 @@ impl<'a, B: Backend> Asked<'a, B> {
 }
 
 /// Pushes the tip of `main` once more.
-fn push(tip: &str) -> PushRequest {
+fn retry_push_request(tip: &str) -> PushRequest {
     PushRequest {
         revision: tip.to_owned(),
         parent: Some(tip.to_owned()),
@@ -180,6 +202,6 @@ fn push(tip: &str) -> PushRequest {
     }
 }
 
-fn refused(why: Option<String>) -> ApiError {
-    ApiError::new(ErrorCode::Refused, why.unwrap_or_else(|| "the manifests have errors".into()))
+fn refusal_error(reason: Option<String>) -> ApiError {
+    ApiError::new(ErrorCode::Refused, reason.unwrap_or_else(|| "the manifests have errors".into()))
 }

@@ -1,107 +1,119 @@
 //! Opens a document of git, and sends its changed text on as a commit.
 
-use super::pages::edit::{self, Draft, OPTIONS, Place};
-use super::pages::frame::Said;
-use super::{Answer, Console, The, Who, caller, read};
+use super::pages::edit::{self, EditDraft, EditQuery, PUSH_OPTIONS};
+use super::pages::frame::FlashMessage;
+use super::{ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use axum::Extension;
 use axum::extract::{Path, Query, State};
 use hafen_api::types::{EditRequest, SessionView, TextView};
 use hafen_api::{ApiError, Backend, ErrorCode};
-use hafen_manifest::excerpt::Excerpt;
+use hafen_manifest::excerpt::DocumentExcerpt;
 use std::collections::BTreeMap;
 
-pub async fn list<B: Backend>(State(console): The<B>, Extension(who): Who) -> Answer {
-    let page = edit::list(&*console.now().await?, &console.backend.history(edit::COMMITS_SHOWN).await?);
-    console.show(&who, &page).await
+pub async fn list_manifests<B: Backend>(
+    State(console): ConsoleState<B>,
+    Extension(session): CurrentSession,
+) -> PageResult {
+    let page = edit::manifest_list_page(
+        &*console.current_status().await?,
+        &console.backend.history(edit::MAX_COMMITS_SHOWN).await?,
+    );
+    console.show(&session, &page).await
 }
 
-pub async fn open<B: Backend>(
-    State(console): The<B>,
-    Extension(who): Who,
+pub async fn open_file<B: Backend>(
+    State(console): ConsoleState<B>,
+    Extension(session): CurrentSession,
     Path(path): Path<String>,
-    Query(place): Query<Place>,
-) -> Answer {
-    let tip = console.backend.state().tip().cloned();
+    Query(query): Query<EditQuery>,
+) -> PageResult {
+    let tip = console.backend.state().git_tip().cloned();
     let tip = tip.ok_or_else(|| ApiError::new(ErrorCode::NoSuchObject, "no manifests were pushed yet"))?;
-    let mut typed = BTreeMap::new();
-    if let Some(earlier) = &place.from {
-        typed.insert("text".into(), console.backend.text(earlier.as_str().into(), path.clone()).await?.text);
-        typed.insert("message".into(), format!("Take {path} back to {earlier:.8}"));
+    let mut form_fields = BTreeMap::new();
+    if let Some(earlier_revision) = &query.from {
+        form_fields.insert(
+            "text".into(),
+            console.backend.read_file(earlier_revision.as_str().into(), path.clone()).await?.text,
+        );
+        form_fields.insert("message".into(), format!("Take {path} back to {earlier_revision:.8}"));
     }
-    console.work_on(&who, console.backend.text(tip, path).await?, place, typed).await
+    console.process_edit(&session, console.backend.read_file(tip, path).await?, query, form_fields).await
 }
 
-pub async fn send<B: Backend>(
-    State(console): The<B>,
-    Extension(who): Who,
+pub async fn submit_edit<B: Backend>(
+    State(console): ConsoleState<B>,
+    Extension(session): CurrentSession,
     Path(path): Path<String>,
-    Query(place): Query<Place>,
+    Query(query): Query<EditQuery>,
     form: String,
-) -> Answer {
-    let typed: BTreeMap<String, String> = read(&form)?;
-    let revision = typed.get("base").cloned().unwrap_or_default();
-    let file = match place.new {
+) -> PageResult {
+    let form_fields: BTreeMap<String, String> = parse_form(&form)?;
+    let revision = form_fields.get("base").cloned().unwrap_or_default();
+    let file = match query.new {
         Some(true) => TextView { path, revision, ..TextView::default() },
-        Some(false) | None => console.backend.text(revision.into(), path).await?,
+        Some(false) | None => console.backend.read_file(revision.into(), path).await?,
     };
-    console.work_on(&who, file, place, typed).await
+    console.process_edit(&session, file, query, form_fields).await
 }
 
-impl<B: Backend> Console<B> {
-    pub(super) async fn work_on(
+impl<B: Backend> WebConsole<B> {
+    pub(super) async fn process_edit(
         &self,
-        who: &SessionView,
+        session: &SessionView,
         file: TextView,
-        place: Place,
-        typed: BTreeMap<String, String>,
-    ) -> Answer {
+        query: EditQuery,
+        form_fields: BTreeMap<String, String>,
+    ) -> PageResult {
         if file.text.replace("\r\n", "").contains(['\r', '\0']) {
-            let why = format!("{} has control characters that a browser would change", file.path);
-            return Err(ApiError::new(ErrorCode::Refused, why).hint("edit it in a clone of the repository").into());
+            let message = format!("{} has control characters that a browser would change", file.path);
+            return Err(ApiError::new(ErrorCode::Refused, message).hint("edit it in a clone of the repository").into());
         }
-        let excerpt = Excerpt::of(&file.text, place.at);
-        let text = match typed.get("text") {
+        let excerpt = DocumentExcerpt::at_line(&file.text, query.at);
+        let text = match form_fields.get("text") {
             Some(text) => excerpt.with_text(text),
-            None => excerpt.with_values(|place| typed.get(&format!("v{place}")).map(String::as_str)),
+            None => excerpt.with_values(|index| form_fields.get(&format!("v{index}")).map(String::as_str)),
         };
         let request = EditRequest {
             path: file.path.clone(),
             base: file.revision.clone(),
             text: text.clone(),
-            author: who.author.clone(),
-            message: typed.get("message").cloned().unwrap_or_default(),
-            options: OPTIONS
+            author: session.author.clone(),
+            message: form_fields.get("message").cloned().unwrap_or_default(),
+            options: PUSH_OPTIONS
                 .iter()
-                .filter(|(name, _)| typed.contains_key(*name))
+                .filter(|(name, _)| form_fields.contains_key(*name))
                 .map(|(name, _)| (*name).to_owned())
                 .collect(),
-            plan: typed.get("apply").cloned(),
-            new: place.new == Some(true),
+            plan: form_fields.get("apply").cloned(),
+            new: query.new == Some(true),
         };
-        let outcome = if text == file.text { None } else { Some(self.backend.edit(request, caller(who)).await) };
+        let outcome = if text == file.text { None } else { Some(self.backend.edit(request, caller_of(session)).await) };
         let page = match &outcome {
             Some(Ok(view)) if view.applied => {
-                let done = format!(
+                let summary = format!(
                     "{:.8} is {}",
                     view.revision,
                     if view.forge.is_some() { "on the forge" } else { "applied" }
                 );
-                let undo = place
+                let undo = query
                     .new
                     .is_none()
-                    .then(|| Place { from: Some(file.revision), ..Place::default() }.link(&file.path));
-                return self.say(who, Said { text: [&[done], view.warnings.as_slice()].concat().join("; "), undo });
+                    .then(|| EditQuery { from: Some(file.revision), ..EditQuery::default() }.link(&file.path));
+                return self.redirect_with_flash(
+                    session,
+                    FlashMessage { text: [&[summary], view.warnings.as_slice()].concat().join("; "), undo_link: undo },
+                );
             }
-            Some(Ok(view)) if view.patch.is_some() => edit::proposed(view),
-            _ => edit::page(&Draft {
+            Some(Ok(view)) if view.patch.is_some() => edit::proposal_page(view),
+            _ => edit::edit_page(&EditDraft {
                 file: &file,
-                place: &place,
-                typed: &typed,
+                query: &query,
+                form_fields: &form_fields,
                 text: &text,
                 outcome: outcome.as_ref(),
-                who,
+                session,
             }),
         };
-        self.show(who, &page).await
+        self.show(session, &page).await
     }
 }

@@ -22,69 +22,74 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use hafen_api::transport::backend::lock;
-use hafen_api::transport::cache::{Present, present};
+use hafen_api::transport::cache::{CachedStatus, present};
 use hafen_api::types::SessionView;
 use hafen_api::{Access, ApiError, Backend, Caller};
-use pages::frame::{self, Page, Said};
+use pages::frame::{self, FlashMessage, Page};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// The largest form: a file of 4 MiB, in which each byte may take three.
 const BODY_LIMIT: usize = 12 << 20;
 
-struct Console<B> {
+struct WebConsole<B> {
     backend: Arc<B>,
-    shared: live::Shared,
+    page_cache: live::PageCache,
     /// What the next page of each session says about its last act.
-    said: Mutex<BTreeMap<String, Said>>,
+    flash_messages: Mutex<BTreeMap<String, FlashMessage>>,
 }
 
-type The<B> = State<Arc<Console<B>>>;
-type Who = Extension<SessionView>;
-type Answer = Result<Response, Failed>;
+type ConsoleState<B> = State<Arc<WebConsole<B>>>;
+type CurrentSession = Extension<SessionView>;
+type PageResult = Result<Response, ErrorPage>;
 
 /// An error as a page.
-struct Failed(ApiError);
+struct ErrorPage(ApiError);
 
-impl From<ApiError> for Failed {
+impl From<ApiError> for ErrorPage {
     fn from(error: ApiError) -> Self {
         Self(error)
     }
 }
 
-impl IntoResponse for Failed {
+impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
-        (self.0.code.status(), Html(frame::bare(&pages::door::error(&self.0)).0)).into_response()
+        (self.0.code.status(), Html(frame::bare_document(&pages::door::error(&self.0)).0)).into_response()
     }
 }
 
 pub fn router<B: Backend>(backend: Arc<B>) -> Router {
-    let console = Arc::new(Console { backend, shared: live::Shared::default(), said: Mutex::default() });
-    let asset =
-        |kind: &'static str, text: &'static str| get(move || async move { ([(header::CONTENT_TYPE, kind)], text) });
+    let console =
+        Arc::new(WebConsole { backend, page_cache: live::PageCache::default(), flash_messages: Mutex::default() });
+    let asset = |content_type: &'static str, text: &'static str| {
+        get(move || async move { ([(header::CONTENT_TYPE, content_type)], text) })
+    };
     let (css, script) = ("text/css; charset=utf-8", "text/javascript; charset=utf-8");
     Router::new()
-        .route("/act", get(act::ask::<B>).post(act::carry_out::<B>))
-        .route("/edit", get(edit::list::<B>))
-        .route("/edit/{*path}", get(edit::open::<B>).post(edit::send::<B>).layer(DefaultBodyLimit::max(BODY_LIMIT)))
-        .route("/sessions", get(door::list::<B>))
-        .route("/sessions/{id}/end", post(door::end::<B>))
-        .route("/new-machine", get(guests::new::<B>))
-        .route("/machines/{name}/frame", get(guests::frame))
-        .route("/machines/{name}/console", post(guests::open::<B>))
+        .route("/act", get(act::show_preview::<B>).post(act::execute::<B>))
+        .route("/edit", get(edit::list_manifests::<B>))
+        .route(
+            "/edit/{*path}",
+            get(edit::open_file::<B>).post(edit::submit_edit::<B>).layer(DefaultBodyLimit::max(BODY_LIMIT)),
+        )
+        .route("/sessions", get(door::list_sessions::<B>))
+        .route("/sessions/{id}/end", post(door::end_session::<B>))
+        .route("/new-machine", get(guests::new_guest::<B>))
+        .route("/machines/{name}/frame", get(guests::viewer_frame))
+        .route("/machines/{name}/console", post(guests::open_console::<B>))
         .route("/keys/{id}", post(guests::keys::<B>))
-        .route_layer(from_fn(door::only_operators))
-        .route("/machines", get(live::page::<B>))
-        .route("/machines/{name}", get(live::page::<B>))
-        .route("/", get(live::page::<B>))
-        .route("/s/{name}", get(live::page::<B>))
-        .route("/what-if", get(live::page::<B>))
-        .route("/go", get(live::go::<B>))
-        .route("/live", get(live::stream::<B>))
+        .route_layer(from_fn(door::require_operator))
+        .route("/machines", get(live::live_page::<B>))
+        .route("/machines/{name}", get(live::live_page::<B>))
+        .route("/", get(live::live_page::<B>))
+        .route("/s/{name}", get(live::live_page::<B>))
+        .route("/what-if", get(live::live_page::<B>))
+        .route("/go", get(live::go_to_name::<B>))
+        .route("/live", get(live::event_stream::<B>))
         .route("/logout", post(door::sign_out::<B>))
-        .route_layer(from_fn_with_state(Arc::clone(&console), door::only_signed_in::<B>))
-        .route("/login", get(door::how::<B>))
-        .route("/login/{link}", get(door::greet::<B>).post(door::sign_in::<B>))
+        .route_layer(from_fn_with_state(Arc::clone(&console), door::require_session::<B>))
+        .route("/login", get(door::sign_in_help::<B>))
+        .route("/login/{link}", get(door::confirm_sign_in::<B>).post(door::sign_in::<B>))
         .route("/console.css", asset(css, include_str!("assets/console.css")))
         .route("/console.js", asset(script, include_str!("assets/console.js")))
         .route("/screen.js", asset(script, include_str!("assets/screen.js")))
@@ -92,38 +97,38 @@ pub fn router<B: Backend>(backend: Arc<B>) -> Router {
         .route("/vendor/xterm.js", asset(script, include_str!("assets/vendor/xterm.js")))
         .route("/vendor/xterm.css", asset(css, include_str!("assets/vendor/xterm.css")))
         .route("/icon.svg", asset("image/svg+xml", include_str!("assets/icon.svg")))
-        .route_layer(from_fn(door::protect))
+        .route_layer(from_fn(door::enforce_same_origin))
         .with_state(console)
 }
 
-impl<B: Backend> Console<B> {
-    async fn now(&self) -> Result<Arc<Present>, ApiError> {
+impl<B: Backend> WebConsole<B> {
+    async fn current_status(&self) -> Result<Arc<CachedStatus>, ApiError> {
         present(&self.backend).await
     }
 
-    async fn show(&self, who: &SessionView, page: &Page) -> Answer {
-        let now = self.now().await?;
-        let said = lock(&self.said).remove(&who.id);
-        Ok(Html(frame::whole(&now, who, page, said).0).into_response())
+    async fn show(&self, session: &SessionView, page: &Page) -> PageResult {
+        let current = self.current_status().await?;
+        let flash = lock(&self.flash_messages).remove(&session.id);
+        Ok(Html(frame::full_document(&current, session, page, flash).0).into_response())
     }
 
     /// Goes to the first page, which says what was done.
-    fn say(&self, who: &SessionView, said: Said) -> Answer {
-        lock(&self.said).insert(who.id.clone(), said);
+    fn redirect_with_flash(&self, session: &SessionView, flash: FlashMessage) -> PageResult {
+        lock(&self.flash_messages).insert(session.id.clone(), flash);
         Ok(Redirect::to("/").into_response())
     }
 }
 
 /// Anybody can claim any author, so the log also names the user who made the link.
-fn caller(who: &SessionView) -> Caller {
-    let name = pages::parts::name_of(&who.author);
+fn caller_of(session: &SessionView) -> Caller {
+    let name = pages::parts::author_name(&session.author);
     Caller {
-        name: if name == who.user { name.to_owned() } else { format!("{name} ({})", who.user) },
+        name: if name == session.user { name.to_owned() } else { format!("{name} ({})", session.user) },
         access: Access::Operator,
     }
 }
 
-fn read<T: serde::de::DeserializeOwned>(form: &str) -> Result<T, ApiError> {
+fn parse_form<T: serde::de::DeserializeOwned>(form: &str) -> Result<T, ApiError> {
     serde_urlencoded::from_str(form)
         .map_err(|_| ApiError::new(hafen_api::ErrorCode::Usage, "this address or form is not complete"))
 }

@@ -25,10 +25,10 @@ mod secrets;
 mod serve;
 mod shared;
 
-pub use deploy::revision::manifests;
+pub use deploy::revision::read_manifests;
 pub use membership::addresses::RenumberOptions;
 pub use membership::recover::RecoverOptions;
-pub use membership::setup::{InitOptions, JoinOptions, Joined, NodeFacts};
+pub use membership::setup::{InitOptions, JoinOptions, JoinOutcome, LocalNodeConfig};
 
 use hafen_api::{ApiError, ErrorCode};
 use hafen_model::text::error;
@@ -85,7 +85,7 @@ pub struct RunOptions {
 
 /// Why a daemon ended without an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum DaemonExit {
     /// An operator asked the node to leave.
     Left,
     /// A signal ended the daemon. Its services run on.
@@ -94,44 +94,44 @@ pub enum Ended {
 
 /// Creates the data directory of a new cluster's first node. Fails if the directory already belongs to a node.
 pub fn init(options: &InitOptions) -> Result<(), ApiError> {
-    runtime()?.block_on(membership::setup::init(options)).map_err(to_api)
+    build_runtime()?.block_on(membership::setup::init(options)).map_err(to_api_error)
 }
 
 /// Creates the data directory of a further node, with the data that the cluster sends.
-pub fn join(options: &JoinOptions) -> Result<Joined, ApiError> {
-    runtime()?.block_on(membership::setup::join(options)).map_err(to_api)
+pub fn join(options: &JoinOptions) -> Result<JoinOutcome, ApiError> {
+    build_runtime()?.block_on(membership::setup::join(options)).map_err(to_api_error)
 }
 
 /// Makes this node the only voter of a new generation, and returns that generation. Fails while the daemon runs.
 pub fn recover(options: &RecoverOptions) -> Result<u64, ApiError> {
-    membership::recover::recover(options).map_err(to_api)
+    membership::recover::recover(options).map_err(to_api_error)
 }
 
 /// Tells this node the new addresses of nodes. Fails while the daemon runs.
-pub fn renumber(options: &RenumberOptions) -> Result<NodeFacts, ApiError> {
-    membership::addresses::renumber(options).map_err(to_api)
+pub fn renumber(options: &RenumberOptions) -> Result<LocalNodeConfig, ApiError> {
+    membership::addresses::renumber(options).map_err(to_api_error)
 }
 
 /// Runs the daemon until it ends.
-pub fn run(options: &RunOptions) -> Result<Ended, ApiError> {
-    let runtime = runtime()?;
+pub fn run(options: &RunOptions) -> Result<DaemonExit, ApiError> {
+    let runtime = build_runtime()?;
     let options = options.clone();
     // Run the main task on the worker threads, like the tasks that wake it. On this thread every wake-up would have to
     // cross threads.
-    let run = runtime.spawn(async move { run::run(&options).await });
-    let left = match runtime.block_on(run) {
-        Ok(ended) => ended.map_err(to_api)?,
+    let main_task = runtime.spawn(async move { run::run(&options).await });
+    let has_left = match runtime.block_on(main_task) {
+        Ok(result) => result.map_err(to_api_error)?,
         Err(error) => return Err(ApiError::new(ErrorCode::Internal, format!("the daemon ended: {error}"))),
     };
     // Do not wait for tasks that wait for agents. The agents outlive the daemon, and the next daemon settles them.
-    runtime.shutdown_timeout(SHUTDOWN);
-    Ok(if left { Ended::Left } else { Ended::Terminated })
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    Ok(if has_left { DaemonExit::Left } else { DaemonExit::Terminated })
 }
 
 /// How long tasks may take to end when the daemon ends.
-const SHUTDOWN: std::time::Duration = std::time::Duration::from_millis(200);
+const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(200);
 
-fn runtime() -> Result<tokio::runtime::Runtime, ApiError> {
+fn build_runtime() -> Result<tokio::runtime::Runtime, ApiError> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -140,22 +140,22 @@ fn runtime() -> Result<tokio::runtime::Runtime, ApiError> {
 }
 
 /// Turns an error and all its causes into a message for people.
-fn to_api(error: DaemonError) -> ApiError {
+fn to_api_error(error: DaemonError) -> ApiError {
     // An error from another node already has its own message.
     if let DaemonError::Net(hafen_net::NetError::Status { body, .. }) = &error
         && let Ok(view) = serde_json::from_slice::<hafen_api::error::ErrorView>(body)
     {
         return view.into();
     }
-    let answer = ApiError::new(ErrorCode::Refused, error::in_words(&error));
-    match hint(&error) {
-        Some(hint) => answer.hint(hint),
-        None => answer,
+    let api_error = ApiError::new(ErrorCode::Refused, error::error_chain(&error));
+    match hint_for(&error) {
+        Some(hint) => api_error.hint(hint),
+        None => api_error,
     }
 }
 
 /// A hint that could help, unless the message already contains it.
-fn hint(error: &DaemonError) -> Option<String> {
+fn hint_for(error: &DaemonError) -> Option<String> {
     use hafen_log::LogError;
     use hafen_net::NetError;
     use hafen_source::SourceError;

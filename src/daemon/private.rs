@@ -11,14 +11,15 @@ pub(super) const RUN_DIR: &str = "run";
 
 /// Takes the rights of others from all files and folders in the data directory. A group keeps its rights only where an
 /// admin has chosen that group. The socket has rules of its own.
-pub(super) fn mend(data_dir: &Path) -> Result<(), DaemonError> {
+pub(super) fn restrict_permissions(data_dir: &Path) -> Result<(), DaemonError> {
     for entry in fs::read_dir(data_dir).map_err(DaemonError::file(data_dir))?.flatten() {
-        let Ok(about) = entry.metadata() else { continue };
-        let closed = if about.gid() == nix::unistd::getegid().as_raw() { 0o077 } else { 0o007 };
-        let is_data = (about.is_file() || about.is_dir()) && entry.file_name() != RUN_DIR;
+        let Ok(metadata) = entry.metadata() else { continue };
+        let forbidden_bits = if metadata.gid() == nix::unistd::getegid().as_raw() { 0o077 } else { 0o007 };
+        let is_data = (metadata.is_file() || metadata.is_dir()) && entry.file_name() != RUN_DIR;
         if is_data
-            && about.mode() & closed != 0
-            && let Err(error) = fs::set_permissions(entry.path(), Permissions::from_mode(about.mode() & !closed))
+            && metadata.mode() & forbidden_bits != 0
+            && let Err(error) =
+                fs::set_permissions(entry.path(), Permissions::from_mode(metadata.mode() & !forbidden_bits))
         {
             // A daemon that does not start would cost more.
             tracing::warn!(path = %entry.path().display(), %error, "other users may read this");
@@ -34,18 +35,21 @@ mod tests {
     use crate::membership::setup;
 
     #[tokio::test]
-    async fn what_init_writes_is_private_and_what_is_not_is_mended() {
-        let folder = tempfile::tempdir().unwrap();
-        let (data_dir, addresses) = (folder.path().join("data"), vec![[127, 0, 0, 1].into()]);
+    async fn init_writes_private_files_and_wider_permissions_are_restricted() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data_dir, addresses) = (dir.path().join("data"), vec![[127, 0, 0, 1].into()]);
         let options = InitOptions { data_dir, cluster: "c".into(), name: "n1".into(), addresses, port: 7443 };
         setup::init(&options).await.unwrap();
-        let open = || -> Vec<_> {
-            let all = fs::read_dir(&options.data_dir).unwrap().flatten();
-            all.filter(|entry| entry.metadata().unwrap().mode() & 0o077 != 0).map(|entry| entry.file_name()).collect()
+        let exposed_files = || -> Vec<_> {
+            let entries = fs::read_dir(&options.data_dir).unwrap().flatten();
+            entries
+                .filter(|entry| entry.metadata().unwrap().mode() & 0o077 != 0)
+                .map(|entry| entry.file_name())
+                .collect()
         };
         fs::set_permissions(options.data_dir.join("node.json"), Permissions::from_mode(0o644)).unwrap();
-        assert_eq!(open(), ["node.json"]);
-        mend(&options.data_dir).unwrap();
-        assert!(open().is_empty());
+        assert_eq!(exposed_files(), ["node.json"]);
+        restrict_permissions(&options.data_dir).unwrap();
+        assert!(exposed_files().is_empty());
     }
 }

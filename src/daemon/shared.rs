@@ -1,20 +1,20 @@
 //! The daemon as its parts share it: the log, the repository, the published results of the core, and what this node
 //! remembers. Every module that serves a request or follows the log gets it.
 
-use crate::membership::setup::NodeFacts;
-use crate::run::event_loop::Insight;
+use crate::membership::setup::LocalNodeConfig;
+use crate::run::event_loop::CoreStatus;
 use crate::run::transport::PeerTransport;
-use crate::serve::cache::{Blamed, Signatures};
-use crate::serve::outputs::Outputs;
-use hafen_agent::Runner;
+use crate::serve::cache::{BlameCache, SignatureCache};
+use crate::serve::outputs::AgentOutputs;
+use hafen_agent::AgentRunner;
 use hafen_agent::shim::Dampening;
-use hafen_api::transport::backend::Kept;
+use hafen_api::transport::backend::ApiCache;
 pub(super) use hafen_api::transport::backend::lock;
 use hafen_api::{ApiError, Webhooks, operate};
 use hafen_log::RaftLog;
 use hafen_model::text::error;
 use hafen_model::{BootId, LogIndex};
-use hafen_net::{self as net, Heartbeats, Identity, PeerAddr, Peers};
+use hafen_net::{self as net, HeartbeatService, NodeIdentity, PeerAddr, PeerClients};
 use hafen_reconcile as reconcile;
 use hafen_source::{Repo, SourceError};
 use hafen_state::port::{Applied, Log};
@@ -29,55 +29,55 @@ use tokio_util::sync::CancellationToken;
 /// How many events are kept in memory. This covers days of a quiet cluster, and all events of a bad night.
 pub(super) const MAX_EVENTS: usize = 10_000;
 
-pub(super) struct Parts {
-    pub facts: NodeFacts,
+pub(super) struct DaemonParts {
+    pub node_config: LocalNodeConfig,
     pub boot: BootId,
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     pub log: RaftLog<PeerTransport>,
-    pub peers: Peers,
-    pub heartbeats: Arc<Heartbeats>,
-    pub runner: Runner,
+    pub peers: PeerClients,
+    pub heartbeats: Arc<HeartbeatService>,
+    pub runner: AgentRunner,
     pub repo: Repo,
-    pub outputs: Outputs,
-    pub insight: watch::Receiver<Insight>,
+    pub outputs: AgentOutputs,
+    pub core_status: watch::Receiver<CoreStatus>,
     pub events: mpsc::UnboundedSender<reconcile::Event>,
-    pub end: CancellationToken,
+    pub shutdown: CancellationToken,
 }
 
 /// The daemon, as everything except the core sees it.
 pub(super) struct Daemon {
-    pub(super) parts: Parts,
-    pub(super) history: Mutex<VecDeque<Event>>,
-    pub(super) newest: watch::Sender<LogIndex>,
+    pub(super) parts: DaemonParts,
+    pub(super) event_buffer: Mutex<VecDeque<Event>>,
+    pub(super) newest_event_index: watch::Sender<LogIndex>,
     pub(super) conditions: Mutex<BTreeMap<&'static str, String>>,
-    pushing: tokio::sync::Mutex<()>,
-    hint: OnceLock<mpsc::Sender<()>>,
-    blamed: tokio::sync::Mutex<Blamed>,
-    pub(super) signatures: Mutex<Signatures>,
+    push_lock: tokio::sync::Mutex<()>,
+    fetch_hint: OnceLock<mpsc::Sender<()>>,
+    blame_cache: tokio::sync::Mutex<BlameCache>,
+    pub(super) signatures: Mutex<SignatureCache>,
     pub(super) webhooks: Webhooks,
-    pub(super) kept: Kept,
-    pub(super) consoles: crate::serve::consoles::Consoles,
+    pub(super) api_cache: ApiCache,
+    pub(super) consoles: crate::serve::consoles::OpenConsoles,
     pub(super) dampening: Arc<Mutex<Dampening>>,
     /// Whether an operator asked this node to leave the cluster permanently.
-    pub(super) gone_for_good: AtomicBool,
+    pub(super) leaves_permanently: AtomicBool,
 }
 
 impl Daemon {
-    pub fn new(parts: Parts) -> Self {
+    pub fn new(parts: DaemonParts) -> Self {
         Self {
             parts,
-            history: Mutex::default(),
-            newest: watch::Sender::new(LogIndex(0)),
+            event_buffer: Mutex::default(),
+            newest_event_index: watch::Sender::new(LogIndex(0)),
             conditions: Mutex::default(),
-            pushing: tokio::sync::Mutex::default(),
-            hint: OnceLock::new(),
-            blamed: tokio::sync::Mutex::default(),
+            push_lock: tokio::sync::Mutex::default(),
+            fetch_hint: OnceLock::new(),
+            blame_cache: tokio::sync::Mutex::default(),
             signatures: Mutex::default(),
             webhooks: Webhooks::default(),
-            kept: Kept::default(),
+            api_cache: ApiCache::default(),
             consoles: Default::default(),
             dampening: Arc::default(),
-            gone_for_good: AtomicBool::new(false),
+            leaves_permanently: AtomicBool::new(false),
         }
     }
     pub fn log(&self) -> &RaftLog<PeerTransport> {
@@ -86,51 +86,51 @@ impl Daemon {
     pub fn repo(&self) -> &Repo {
         &self.parts.repo
     }
-    pub fn peers(&self) -> &Peers {
+    pub fn peers(&self) -> &PeerClients {
         &self.parts.peers
     }
-    pub fn runner(&self) -> &Runner {
+    pub fn runner(&self) -> &AgentRunner {
         &self.parts.runner
     }
-    pub fn facts(&self) -> &NodeFacts {
-        &self.parts.facts
+    pub fn node_config(&self) -> &LocalNodeConfig {
+        &self.parts.node_config
     }
     /// Where this node listened when its daemon started.
     pub fn own_address(&self) -> PeerAddr {
-        PeerAddr::new(self.facts().addresses.clone(), self.facts().port)
+        PeerAddr::new(self.node_config().addresses.clone(), self.node_config().port)
     }
-    pub fn end(&self) -> &CancellationToken {
-        &self.parts.end
+    pub fn shutdown_token(&self) -> &CancellationToken {
+        &self.parts.shutdown
     }
     /// Allows one push at a time on this node. The log decides between pushes on two nodes.
-    pub fn pushing(&self) -> &tokio::sync::Mutex<()> {
-        &self.pushing
+    pub fn push_lock(&self) -> &tokio::sync::Mutex<()> {
+        &self.push_lock
     }
     /// The cached commits for `why`. The holder of this lock is the one question that is being answered.
-    pub fn blamed(&self) -> &tokio::sync::Mutex<Blamed> {
-        &self.blamed
+    pub fn blame_cache(&self) -> &tokio::sync::Mutex<BlameCache> {
+        &self.blame_cache
     }
     /// The signatures that this node has checked. Hold this lock only briefly.
-    pub fn signatures(&self) -> MutexGuard<'_, Signatures> {
+    pub fn signatures(&self) -> MutexGuard<'_, SignatureCache> {
         lock(&self.signatures)
     }
     /// The newest action graph of this node.
     pub fn graph(&self) -> Arc<hafen_plan::Graph> {
-        self.parts.insight.borrow().graph.clone()
+        self.parts.core_status.borrow().graph.clone()
     }
-    pub fn leaves_for_good(&self) -> bool {
-        self.gone_for_good.load(Ordering::SeqCst)
+    pub fn is_leaving_permanently(&self) -> bool {
+        self.leaves_permanently.load(Ordering::SeqCst)
     }
     pub fn is_isolated(&self) -> bool {
-        self.parts.insight.borrow().isolated
+        self.parts.core_status.borrow().is_isolated
     }
-    pub fn set_fetch_hint(&self, hint: mpsc::Sender<()>) {
-        let _ = self.hint.set(hint);
+    pub fn set_fetch_hint_sender(&self, hint: mpsc::Sender<()>) {
+        let _ = self.fetch_hint.set(hint);
     }
     /// Makes this node fetch `source.url`, or tell the leader to do so. Hints that arrive while one is pending are
     /// dropped.
-    pub fn hint_to_fetch(&self) {
-        if let Some(hint) = self.hint.get() {
+    pub fn request_fetch(&self) {
+        if let Some(hint) = self.fetch_hint.get() {
             let _ = hint.try_send(());
         }
     }
@@ -160,14 +160,18 @@ impl Daemon {
     /// The present agreed time. Tokens and overrides end by this time, and not by the clock of one node.
     pub fn agreed_ms(&self) -> u64 {
         let state = self.log().state();
-        let (seen_ms, at) = self.parts.insight.borrow().agreed;
-        let since = if seen_ms == state.now_ms { net::clock::boot_time().saturating_sub(at) } else { Duration::ZERO };
-        operate::agreed_now(operate::later(state.now_ms, since), net::clock::wall_ms())
+        let (seen_ms, seen_at) = self.parts.core_status.borrow().agreed_time;
+        let elapsed = if seen_ms == state.now_ms {
+            net::clock::time_since_boot().saturating_sub(seen_at)
+        } else {
+            Duration::ZERO
+        };
+        operate::agreed_now(operate::advance_agreed_time(state.now_ms, elapsed), net::clock::wall_ms())
     }
 
     pub async fn commit(&self, commands: Vec<Command>) -> Result<Applied, ApiError> {
         let applied = self.log().propose(commands).await?;
-        match applied.answers.iter().find_map(|answer| answer.as_ref().err()) {
+        match applied.answers.iter().find_map(|result| result.as_ref().err()) {
             Some(refusal) => Err(refusal.clone().into()),
             None => Ok(applied),
         }
@@ -175,21 +179,21 @@ impl Daemon {
 }
 
 /// Runs work with git on a thread of its own. The error is a text for people.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(super) async fn run_blocking_git<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SourceError> + Send + 'static,
 ) -> Result<T, String> {
     match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result.map_err(|error| error::in_words(&error)),
+        Ok(result) => result.map_err(|error| error::error_chain(&error)),
         Err(error) => Err(error.to_string()),
     }
 }
 
 /// Collects events for `hafen events`.
-pub(super) async fn keep_events(daemon: Arc<Daemon>) {
-    let mut committed = daemon.log().committed();
+pub(super) async fn collect_events(daemon: Arc<Daemon>) {
+    let mut committed = daemon.log().subscribe_committed();
     loop {
         let batch = tokio::select! {
-            () = daemon.end().cancelled() => return,
+            () = daemon.shutdown_token().cancelled() => return,
             batch = committed.recv() => batch,
         };
         match batch {
@@ -197,14 +201,14 @@ pub(super) async fn keep_events(daemon: Arc<Daemon>) {
                 for event in batch.events.iter() {
                     tracing::info!(index = event.index.0, kind = ?event.kind, "{}", event.text);
                 }
-                let mut history = lock(&daemon.history);
+                let mut buffer = lock(&daemon.event_buffer);
                 // After a start, the log applies entries again whose events are remembered.
-                let known = history.back().map(|event| event.index);
-                history.extend(batch.events.iter().filter(|event| Some(event.index) > known).cloned());
-                let surplus = history.len().saturating_sub(MAX_EVENTS);
-                history.drain(..surplus);
-                drop(history);
-                daemon.newest.send_replace(batch.state.index);
+                let last_index = buffer.back().map(|event| event.index);
+                buffer.extend(batch.events.iter().filter(|event| Some(event.index) > last_index).cloned());
+                let surplus = buffer.len().saturating_sub(MAX_EVENTS);
+                buffer.drain(..surplus);
+                drop(buffer);
+                daemon.newest_event_index.send_replace(batch.state.index);
             }
             Err(tokio::sync::broadcast::error::RecvError::Lagged(lost)) => {
                 tracing::warn!(lost, "events were lost: this node was too slow to take them");

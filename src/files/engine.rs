@@ -12,67 +12,69 @@ pub(super) const MAX_STEPS: u64 = 1_000_000;
 /// Allows ten levels of includes: the engine counts ten for each, and one for each loop.
 const MAX_DEPTH: usize = 120;
 /// How the text begins that stands for a secret where no key opens it.
-pub(super) const STAND_IN: &str = "(secret ";
+pub(super) const SECRET_PLACEHOLDER_PREFIX: &str = "(secret ";
 
-pub(super) fn engine(sets: &Arc<FileSets>, delimiters: Delimiters) -> Environment<'static> {
+pub(super) fn template_environment(sets: &Arc<FileSets>, delimiters: Delimiters) -> Environment<'static> {
     let mut syntax = SyntaxConfig::builder();
     syntax.trim_blocks(true).keep_trailing_newline(true);
     if delimiters == Delimiters::Brackets {
         syntax.block_delimiters("[%", "%]").variable_delimiters("[[", "]]").comment_delimiters("[#", "#]");
     }
-    let mut engine = Environment::new();
-    engine.set_syntax(syntax.build().expect("the delimiters differ"));
-    engine.set_undefined_behavior(UndefinedBehavior::Strict);
-    engine.set_fuel(Some(MAX_STEPS));
-    engine.set_recursion_limit(MAX_DEPTH);
-    engine.set_debug(false);
-    engine.remove_global("debug");
+    let mut environment = Environment::new();
+    environment.set_syntax(syntax.build().expect("the delimiters differ"));
+    environment.set_undefined_behavior(UndefinedBehavior::Strict);
+    environment.set_fuel(Some(MAX_STEPS));
+    environment.set_recursion_limit(MAX_DEPTH);
+    environment.set_debug(false);
+    environment.remove_global("debug");
     let sets = Arc::clone(sets);
-    engine.set_loader(move |name| Ok(sets.templates.get(name).cloned()));
-    engine.set_path_join_callback(|name, parent| beside(parent, name).unwrap_or_else(|| name.to_owned()).into());
+    environment.set_loader(move |name| Ok(sets.templates.get(name).cloned()));
+    environment.set_path_join_callback(|name, parent| {
+        resolve_relative_path(parent, name).unwrap_or_else(|| name.to_owned()).into()
+    });
     // Only with an escape mode does the output of a macro count as safe.
-    engine.set_auto_escape_callback(|_| AutoEscape::Custom("lines".into()));
-    engine.set_formatter(|out, _, value| Ok(out.write_str(&printed(value)?)?));
-    let escaping = |escape: fn(&str) -> String| move |text: String| Value::from_safe_string(escape(&text));
-    engine.add_filter("quote", escaping(|text| format!("'{}'", text.replace('\'', r"'\''"))));
-    engine.add_filter("sql", escaping(|text| text.replace('\'', "''")));
-    engine.add_filter("b64encode", escaping(|text| base64::engine::general_purpose::STANDARD.encode(text)));
+    environment.set_auto_escape_callback(|_| AutoEscape::Custom("lines".into()));
+    environment.set_formatter(|out, _, value| Ok(out.write_str(&format_value(value)?)?));
+    let escape_filter = |escape: fn(&str) -> String| move |text: String| Value::from_safe_string(escape(&text));
+    environment.add_filter("quote", escape_filter(|text| format!("'{}'", text.replace('\'', r"'\''"))));
+    environment.add_filter("sql", escape_filter(|text| text.replace('\'', "''")));
+    environment.add_filter("b64encode", escape_filter(|text| base64::engine::general_purpose::STANDARD.encode(text)));
     for name in ["xml", "escape", "e"] {
-        engine.add_filter(name, escaping(|text| quick_xml::escape::escape(text).into_owned()));
+        environment.add_filter(name, escape_filter(|text| quick_xml::escape::escape(text).into_owned()));
     }
-    engine.add_filter(
+    environment.add_filter(
         "join",
-        |state: &mut State, list: &Value, joiner: Option<StringInput<'_>>, field: Option<&str>, named: Kwargs| {
-            if let Some(field) = field.or(named.peek("attribute")?) {
+        |state: &mut State, list: &Value, joiner: Option<StringInput<'_>>, field: Option<&str>, kwargs: Kwargs| {
+            if let Some(field) = field.or(kwargs.peek("attribute")?) {
                 let by_field = Kwargs::from_iter([("attribute", Value::from(field))]);
-                all_defined(&state.apply_filter("map", &[list.clone(), by_field.into()])?)?;
+                require_all_defined(&state.apply_filter("map", &[list.clone(), by_field.into()])?)?;
             }
-            filters::join(state, all_defined(list)?, joiner, field, named)
+            filters::join(state, require_all_defined(list)?, joiner, field, kwargs)
         },
     );
     // Only the node knows whether a secret is a number.
-    engine.add_filter("int", |state: &State, value: &Value, default, base, named| match value.as_str() {
-        Some(text) if text.starts_with(STAND_IN) => Ok(value.clone()),
-        _ => filters::int(state, value, default, base, named),
+    environment.add_filter("int", |state: &State, value: &Value, default, base, kwargs| match value.as_str() {
+        Some(text) if text.starts_with(SECRET_PLACEHOLDER_PREFIX) => Ok(value.clone()),
+        _ => filters::int(state, value, default, base, kwargs),
     });
-    engine.add_filter("tojson", |value: &Value, indent: Option<Value>, named: Kwargs| {
-        filters::tojson(all_defined(value)?, indent, named)
+    environment.add_filter("tojson", |value: &Value, indent: Option<Value>, kwargs: Kwargs| {
+        filters::tojson(require_all_defined(value)?, indent, kwargs)
     });
-    engine
+    environment
 }
 
 /// The engine's own filters would write an undefined item as nothing, or as `null`.
-fn all_defined(value: &Value) -> Result<&Value, Error> {
-    let (mut open, mut steps) = (vec![value.clone()], 0);
-    while let Some(next) = open.pop() {
-        let before = open.len();
-        match next.kind() {
+fn require_all_defined(value: &Value) -> Result<&Value, Error> {
+    let (mut pending, mut steps) = (vec![value.clone()], 0);
+    while let Some(item) = pending.pop() {
+        let previous_len = pending.len();
+        match item.kind() {
             ValueKind::Undefined => return Err(ErrorKind::UndefinedError.into()),
-            ValueKind::Seq | ValueKind::Iterable => open.extend(next.try_iter()?.take(MAX_STEPS as usize)),
-            ValueKind::Map => open.extend(next.try_iter()?.filter_map(|key| next.get_item(&key).ok())),
+            ValueKind::Seq | ValueKind::Iterable => pending.extend(item.try_iter()?.take(MAX_STEPS as usize)),
+            ValueKind::Map => pending.extend(item.try_iter()?.filter_map(|key| item.get_item(&key).ok())),
             _ => {}
         }
-        steps += (open.len() - before) as u64;
+        steps += (pending.len() - previous_len) as u64;
         if steps >= MAX_STEPS {
             return Err(ErrorKind::OutOfFuel.into());
         }
@@ -81,22 +83,22 @@ fn all_defined(value: &Value) -> Result<&Value, Error> {
 }
 
 /// Refuses line breaks, so that no parameter adds a line to a file by accident.
-fn printed(value: &Value) -> Result<String, Error> {
+fn format_value(value: &Value) -> Result<String, Error> {
     // `a if false` is undefined too, and is written as nothing.
-    let text = if value.is_undefined() { String::new() } else { all_defined(value)?.to_string() };
-    let why = if value.is_none() {
+    let text = if value.is_undefined() { String::new() } else { require_all_defined(value)?.to_string() };
+    let message = if value.is_none() {
         "this is `none`, which cannot be written"
     } else if !value.is_safe() && text.contains(|c: char| c.is_control() && c != '\t') {
         "this value has a line break or another control character; if that is meant, add `| safe`"
     } else {
         return Ok(text);
     };
-    Err(Error::new(ErrorKind::InvalidOperation, why))
+    Err(Error::new(ErrorKind::InvalidOperation, message))
 }
 
 /// The path that `path` means in the file `from`. None: it is absolute.
-pub fn beside(from: &str, path: &str) -> Option<String> {
-    let mut parts: Vec<&str> = from.split('/').collect();
+pub fn resolve_relative_path(including_file: &str, path: &str) -> Option<String> {
+    let mut parts: Vec<&str> = including_file.split('/').collect();
     parts.pop();
     for part in path.split('/') {
         match part {
@@ -111,14 +113,14 @@ pub fn beside(from: &str, path: &str) -> Option<String> {
 
 /// The paths that a template includes, imports or extends, in either kind of delimiters. Only constant paths count, so
 /// that a push knows what to take along.
-pub fn includes(name: &str, text: &str) -> Vec<String> {
+pub fn included_paths(name: &str, text: &str) -> Vec<String> {
     let tags = text.split("{%").skip(1).chain(text.split("[%").skip(1));
-    let path = |tag: &str| {
+    let included_path = |tag: &str| {
         let tag = tag.trim_start_matches(['-', '+']).trim_start();
         let rest =
-            ["include", "import", "from", "extends"].iter().find_map(|word| tag.strip_prefix(word))?.trim_start();
+            ["include", "import", "from", "extends"].iter().find_map(|keyword| tag.strip_prefix(keyword))?.trim_start();
         let quote = rest.chars().next().filter(|c| matches!(c, '"' | '\''))?;
-        beside(name, rest[1..].split_once(quote)?.0)
+        resolve_relative_path(name, rest[1..].split_once(quote)?.0)
     };
-    tags.filter_map(path).collect()
+    tags.filter_map(included_path).collect()
 }

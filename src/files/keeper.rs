@@ -1,79 +1,97 @@
-//! The files of a set around an action. The runner calls [`Keeper::lay`], and then [`Keeper::took_over`] or
-//! [`Keeper::fall_back`]. A job has prepared them, so a failover renders nothing and checks nothing.
+//! The files of a set around an action. The runner calls [`Installer::install_for_action`], and then [`Installer::confirm_loaded`] or
+//! [`Installer::fall_back`]. A job has prepared them, so a failover renders nothing and checks nothing.
 
-use super::machine::Step;
-use super::survey::digest;
-use super::{Ledger, Machine, Progress, Records};
-use hafen_model::{ActionKind, Digest, Epoch, Role, SetId, WithFiles};
+use super::machine::FileResult;
+use super::survey::digest_of;
+use super::{FileHost, FileLedger, FileSetRecords, InstallProgress};
+use hafen_model::{ActionFiles, ActionKind, Digest, Epoch, FileSetId, Role};
 use std::sync::Arc;
 
-pub const DIED_ON_TRIAL: &str = "the service failed right after it took them";
+pub const FAILED_ON_TRIAL_MESSAGE: &str = "the service failed right after it took them";
 
 /// The files that a service will have read once its action has succeeded. None: it is unknown.
 #[derive(Debug, Clone, Copy)]
-pub struct Laid(Option<Digest>);
+pub struct InstalledFiles(Option<Digest>);
 
-pub struct Keeper<'a, M> {
-    pub(super) machine: &'a mut M,
-    pub(super) id: SetId,
-    pub(super) ledger: Arc<Ledger>,
-    pub(super) progress: Progress,
+pub struct Installer<'a, M> {
+    pub(super) host: &'a mut M,
+    pub(super) id: FileSetId,
+    pub(super) ledger: Arc<FileLedger>,
+    pub(super) progress: InstallProgress,
 }
 
-impl<'a, M: Machine> Keeper<'a, M> {
-    pub fn open(machine: &'a mut M, id: SetId) -> Step<Self> {
-        let Records { ledger, progress } = machine.records(&id)?;
-        Ok(Self { machine, id, ledger, progress })
+impl<'a, M: FileHost> Installer<'a, M> {
+    pub fn open(host: &'a mut M, id: FileSetId) -> FileResult<Self> {
+        let FileSetRecords { ledger, progress } = host.records(&id)?;
+        Ok(Self { host, id, ledger, progress })
     }
 
     /// Puts the files in place for an action under the claim with this epoch.
-    pub fn lay(&mut self, kind: ActionKind, epoch: Option<Epoch>, with: &WithFiles) -> Step<Laid> {
-        let starts = kind == ActionKind::Start;
-        if starts && with.died && self.progress.trying && self.progress.started != epoch && self.has_files_on_trial() {
-            self.fall_back(DIED_ON_TRIAL)?;
+    pub fn install_for_action(
+        &mut self,
+        kind: ActionKind,
+        epoch: Option<Epoch>,
+        action_files: &ActionFiles,
+    ) -> FileResult<InstalledFiles> {
+        let is_start = kind == ActionKind::Start;
+        if is_start
+            && action_files.just_failed
+            && self.progress.on_trial
+            && self.progress.start_epoch != epoch
+            && self.has_files_on_trial()
+        {
+            self.fall_back(FAILED_ON_TRIAL_MESSAGE)?;
         }
         // A check may pass only now, with the address up or the file system mounted.
-        let approved = if starts { self.approve() } else { Ok(()) };
+        let check_result = if is_start { self.check_newest() } else { Ok(()) };
         let ledger = Arc::clone(&self.ledger);
         // A new role brings no new version with it: a failover is no time to try one.
-        let present = ledger.former.as_ref().filter(|former| {
-            matches!(kind, ActionKind::Promote | ActionKind::Demote) && self.progress.version == Some(digest(former))
+        let installed_previous = ledger.previous.as_ref().filter(|previous| {
+            matches!(kind, ActionKind::Promote | ActionKind::Demote)
+                && self.progress.version == Some(digest_of(previous))
         });
-        let Some(version) = present.or(ledger.usable()) else {
-            return approved.and(Err("its files could not be prepared; `hafen status` says why".into()));
+        let Some(version) = installed_previous.or(ledger.usable_version()) else {
+            return check_result.and(Err("its files could not be prepared; `hafen status` says why".into()));
         };
-        let agreed = version.roles().any(|files| self.progress.taken == Some(digest(files)));
-        self.install(version, with.role)?;
-        if starts && self.progress.started != epoch {
+        let has_loaded_version =
+            version.files_by_role().any(|files| self.progress.loaded_digest == Some(digest_of(files)));
+        self.install(version, action_files.role)?;
+        if is_start && self.progress.start_epoch != epoch {
             // Only the first try counts: a repeated start may find the service running with other files.
-            self.note(|now| (now.started, now.taken, now.promoted) = (epoch, now.laid, None))?;
+            self.update_progress(|progress| {
+                (progress.start_epoch, progress.loaded_digest, progress.promoted_invocation) =
+                    (epoch, progress.installed_digest, None)
+            })?;
         }
-        let reads = !starts && (agreed || with.reaction.is_some());
-        Ok(Laid(if reads { self.progress.laid } else { self.progress.taken }))
+        let will_load_files = !is_start && (has_loaded_version || action_files.on_change.is_some());
+        Ok(InstalledFiles(if will_load_files { self.progress.installed_digest } else { self.progress.loaded_digest }))
     }
 
     /// The action has succeeded.
-    pub fn took_over(&mut self, laid: Laid, role: Role) -> Step {
-        let promoted = if role == Role::Promoted { self.invocation()? } else { None };
-        let trying = self.has_files_on_trial();
-        self.note(|progress| (progress.taken, progress.promoted, progress.trying) = (laid.0, promoted, trying))
+    pub fn confirm_loaded(&mut self, installed: InstalledFiles, role: Role) -> FileResult {
+        let promoted_invocation = if role == Role::Promoted { self.unit_invocation_id()? } else { None };
+        let on_trial = self.has_files_on_trial();
+        self.update_progress(|progress| {
+            (progress.loaded_digest, progress.promoted_invocation, progress.on_trial) =
+                (installed.0, promoted_invocation, on_trial)
+        })
     }
 
     fn has_files_on_trial(&self) -> bool {
-        self.ledger.is_on_trial() && self.progress.version == self.ledger.newest.as_ref().map(digest)
+        self.ledger.is_on_trial() && self.progress.version == self.ledger.newest.as_ref().map(digest_of)
     }
 
     /// The action has failed; after a start, the service was stopped. True: try once more, with the former files.
-    pub fn fall_back(&mut self, why: &str) -> Step<bool> {
+    pub fn fall_back(&mut self, reason: &str) -> FileResult<bool> {
         let on_trial = self.has_files_on_trial();
-        self.note(|progress| progress.started = progress.started.filter(|_| !on_trial))?;
+        self.update_progress(|progress| progress.start_epoch = progress.start_epoch.filter(|_| !on_trial))?;
         // If the former files fail too, the new ones are not to blame.
-        self.save(|ledger| ledger.refused = on_trial.then(|| ledger.scrub(why.to_owned())))?;
+        self.update_ledger(|ledger| ledger.refused = on_trial.then(|| ledger.redact(reason.to_owned())))?;
         Ok(on_trial)
     }
 
-    pub(super) fn invocation(&self) -> Step<Option<String>> {
+    pub(super) fn unit_invocation_id(&self) -> FileResult<Option<String>> {
         let unit = self.ledger.newest.as_ref().and_then(|version| version.unit.as_ref());
-        unit.map_or(Ok(None), |unit| self.machine.invocation(unit))
+        unit.map_or(Ok(None), |unit| self.host.unit_invocation_id(unit))
     }
 }

@@ -1,22 +1,22 @@
 //! What a node remembers about a set. It is stored as JSON, so a new field needs only a default.
 
-use super::survey::digest;
-use hafen_model::text::redact::HIDDEN;
+use super::survey::digest_of;
+use hafen_model::text::redact::REDACTED;
 use hafen_model::{CommandLine, Digest, Epoch, NodeId, OnChange, ResourceId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Records {
-    pub ledger: Arc<Ledger>,
-    pub progress: Progress,
+pub struct FileSetRecords {
+    pub ledger: Arc<FileLedger>,
+    pub progress: InstallProgress,
 }
 
 /// A file or a symbolic link.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Entry {
+pub struct FileEntry {
     /// The content, or the target of the link.
     #[serde(with = "in_base64")]
     pub bytes: Vec<u8>,
@@ -27,30 +27,36 @@ pub struct Entry {
 }
 
 /// By path.
-pub(super) type Entries = BTreeMap<String, Entry>;
+pub(super) type FileEntries = BTreeMap<String, FileEntry>;
 
 /// What must outlive a power cut. It changes with the text of the files, and not in a failover.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Ledger {
-    pub(super) newest: Option<Version>,
+pub struct FileLedger {
+    pub(super) newest: Option<FileSetVersion>,
     /// Whether `newest` has passed its check.
     pub(super) checked: bool,
     /// Why the service did not take `newest`.
     pub(super) refused: Option<String>,
     /// Another node has refused `newest`, so it is no version to return to.
-    pub(super) doubted: bool,
+    #[serde(rename = "doubted")]
+    pub(super) refused_elsewhere: bool,
     /// The stamp of the set from which `newest` comes.
     stamp: Digest,
     /// `newest` differs from `former` only because a service has moved.
-    only_moved: bool,
+    #[serde(rename = "only_moved")]
+    only_placement_changed: bool,
     /// The version to return to, until the service has taken `newest`.
-    pub(super) former: Option<Version>,
-    pub(super) held: BTreeMap<String, Held>,
+    #[serde(rename = "former")]
+    pub(super) previous: Option<FileSetVersion>,
+    #[serde(rename = "held")]
+    pub(super) managed_paths: BTreeMap<String, ManagedPath>,
     /// Folders that were made for the files.
-    pub(super) folders: BTreeSet<String>,
+    #[serde(rename = "folders")]
+    pub(super) created_dirs: BTreeSet<String>,
     /// Where the resources that the templates name ran last.
-    pub(super) arrived: BTreeMap<ResourceId, NodeId>,
+    #[serde(rename = "arrived")]
+    pub(super) last_nodes: BTreeMap<ResourceId, NodeId>,
     /// The resource that reads the files. It is kept here, because they must outlast their document while it runs.
     pub(super) service: Option<ResourceId>,
     /// Says where the last edits by hand were put.
@@ -60,9 +66,10 @@ pub struct Ledger {
 /// A set, rendered for each of its roles.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Version {
-    pub first_role: Entries,
-    pub promoted: Option<Entries>,
+pub(super) struct FileSetVersion {
+    #[serde(rename = "first_role")]
+    pub start_files: FileEntries,
+    pub promoted: Option<FileEntries>,
     pub checks: Vec<CommandLine>,
     pub on_change: OnChange,
     pub unit: Option<String>,
@@ -75,9 +82,9 @@ pub(super) struct Version {
 /// A path that the set uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Held {
+pub(super) struct ManagedPath {
     /// What lay there before.
-    pub original: Option<Entry>,
+    pub original: Option<FileEntry>,
     /// What hafen may have written there. Anything else is an edit by hand.
     pub written: BTreeSet<Digest>,
     pub below_mount: bool,
@@ -86,94 +93,104 @@ pub(super) struct Held {
 /// How far the files have come. That of a service ends with the boot, as the service does.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Progress {
+pub struct InstallProgress {
     /// The digest of the files in place. None while they are being replaced.
-    pub(super) laid: Option<Digest>,
+    #[serde(rename = "laid")]
+    pub(super) installed_digest: Option<Digest>,
     /// The digest of their version.
     pub(super) version: Option<Digest>,
     /// The digest of the files that the service has read. None: it is unknown.
-    pub(super) taken: Option<Digest>,
+    #[serde(rename = "taken")]
+    pub(super) loaded_digest: Option<Digest>,
     /// The claim whose start has begun.
-    pub(super) started: Option<Epoch>,
+    #[serde(rename = "started")]
+    pub(super) start_epoch: Option<Epoch>,
     /// The service has just taken new files. If it fails now, they are to blame.
-    pub(super) trying: bool,
+    #[serde(rename = "trying")]
+    pub(super) on_trial: bool,
     /// systemd has yet to read changed units.
     pub(super) units_changed: bool,
     /// systemd's id of the run of the unit that was promoted.
-    pub promoted: Option<String>,
+    #[serde(rename = "promoted")]
+    pub promoted_invocation: Option<String>,
 }
 
-impl Ledger {
+impl FileLedger {
     /// The version that may be put in place.
-    pub(super) fn usable(&self) -> Option<&Version> {
-        self.newest.as_ref().filter(|_| self.checked && self.refused.is_none()).or(self.former.as_ref())
+    pub(super) fn usable_version(&self) -> Option<&FileSetVersion> {
+        self.newest.as_ref().filter(|_| self.checked && self.refused.is_none()).or(self.previous.as_ref())
     }
 
     /// Whether there are former files to return to if the service does not take the newest.
     pub fn is_on_trial(&self) -> bool {
-        self.checked && self.refused.is_none() && self.former.is_some()
+        self.checked && self.refused.is_none() && self.previous.is_some()
     }
 
     pub(super) fn end_trial(&mut self) {
         if self.is_on_trial() {
-            self.former = None;
+            self.previous = None;
         }
     }
 
-    pub(super) fn receive(&mut self, version: Version, stamp: Digest, in_place: Option<Digest>) {
-        let same_commit = std::mem::replace(&mut self.stamp, stamp) == stamp;
+    pub(super) fn set_newest(&mut self, version: FileSetVersion, stamp: Digest, installed_version: Option<Digest>) {
+        let is_same_commit = std::mem::replace(&mut self.stamp, stamp) == stamp;
         if self.newest.as_ref() == Some(&version) {
             return;
         }
-        let same_secrets = self.newest.as_ref().is_some_and(|newest| newest.secrets == version.secrets);
-        self.only_moved = same_commit && same_secrets && (self.former.is_none() || self.only_moved);
+        let has_same_secrets = self.newest.as_ref().is_some_and(|newest| newest.secrets == version.secrets);
+        self.only_placement_changed =
+            is_same_commit && has_same_secrets && (self.previous.is_none() || self.only_placement_changed);
         // The former version stays if the service has yet to leave it.
-        if self.former.as_ref().is_none_or(|former| !self.doubted && in_place != Some(digest(former))) {
-            self.former = self.usable().cloned();
+        if self
+            .previous
+            .as_ref()
+            .is_none_or(|previous| !self.refused_elsewhere && installed_version != Some(digest_of(previous)))
+        {
+            self.previous = self.usable_version().cloned();
         }
-        self.checked = self.former.take_if(|former| *former == version).is_some();
-        (self.newest, self.refused, self.doubted) = (Some(version), None, false);
+        self.checked = self.previous.take_if(|previous| *previous == version).is_some();
+        (self.newest, self.refused, self.refused_elsewhere) = (Some(version), None, false);
     }
 
     /// Files that name a node which their service has left are nothing to return to.
-    pub(super) fn pass_check(&mut self) {
+    pub(super) fn mark_checked(&mut self) {
         self.checked = true;
-        self.former.take_if(|_| self.only_moved);
+        self.previous.take_if(|_| self.only_placement_changed);
     }
 
     /// The paths that the set has rendered and still holds. A path that it has only inherited is none of them.
-    pub(super) fn in_use(&self) -> impl Iterator<Item = &String> {
-        self.held.keys().filter(|path| self.versions().any(|version| version.first_role.contains_key(*path)))
+    pub(super) fn paths_in_use(&self) -> impl Iterator<Item = &String> {
+        self.managed_paths.keys().filter(|path| self.versions().any(|version| version.start_files.contains_key(*path)))
     }
 
-    pub(super) fn versions(&self) -> impl Iterator<Item = &Version> {
-        self.newest.iter().chain(&self.former)
+    pub(super) fn versions(&self) -> impl Iterator<Item = &FileSetVersion> {
+        self.newest.iter().chain(&self.previous)
     }
 
     /// The output of a command, without the secrets of the set.
-    pub fn scrub(&self, output: String) -> String {
-        self.versions().fold(output, |output, version| version.scrub(output))
+    pub fn redact(&self, output: String) -> String {
+        self.versions().fold(output, |output, version| version.redact(output))
     }
 }
 
-impl Version {
-    pub fn of(&self, role: Role) -> &Entries {
-        self.promoted.as_ref().filter(|_| role == Role::Promoted).unwrap_or(&self.first_role)
+impl FileSetVersion {
+    pub fn files_for(&self, role: Role) -> &FileEntries {
+        self.promoted.as_ref().filter(|_| role == Role::Promoted).unwrap_or(&self.start_files)
     }
 
-    pub fn roles(&self) -> impl Iterator<Item = &Entries> {
-        [&self.first_role].into_iter().chain(self.promoted.as_ref().filter(|promoted| **promoted != self.first_role))
+    pub fn files_by_role(&self) -> impl Iterator<Item = &FileEntries> {
+        [&self.start_files].into_iter().chain(self.promoted.as_ref().filter(|promoted| **promoted != self.start_files))
     }
 
-    pub fn scrub(&self, output: String) -> String {
-        self.secrets.iter().fold(output, |output, secret| output.replace(secret, HIDDEN))
+    pub fn redact(&self, output: String) -> String {
+        self.secrets.iter().fold(output, |output, secret| output.replace(secret, REDACTED))
     }
 }
 
-impl Held {
+impl ManagedPath {
     /// Whether nothing is lost if this is replaced. A power cut can leave a file empty.
-    pub fn knows(&self, entry: &Entry) -> bool {
-        entry.bytes.is_empty() || self.original.as_ref() == Some(entry) || self.written.contains(&digest(entry))
+    pub fn is_known_content(&self, entry: &FileEntry) -> bool {
+        entry.bytes.is_empty() || self.original.as_ref() == Some(entry) || self.written.contains(&digest_of(entry))
     }
 }
 

@@ -10,7 +10,7 @@
 //! - a file is replaced only after a copy of it is safe;
 //! - a service counts as having its files only after it has read them.
 //!
-//! Deliberately absent: IO, which a [`Machine`] does, and restarts and reloads of services, which the plan orders.
+//! Deliberately absent: IO, which a [`FileHost`] does, and restarts and reloads of services, which the plan orders.
 
 mod attempt;
 mod engine;
@@ -26,19 +26,21 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
-pub use attempt::{Tried, try_sets};
-pub use engine::{beside, includes};
-pub use facts::facts;
-pub use job::{Done, Errand, Job, Usage};
-pub use keeper::{DIED_ON_TRIAL, Keeper, Laid};
-pub use ledger::{Entry, Ledger, Progress, Records};
-pub use machine::{Changes, Machine};
-pub use render::{Fault, Reads, Rendered, RenderedFile, Renderer, Sight, stand_ins};
-pub use survey::{Surveyed, sample_places, survey};
+pub use attempt::{FileSetProblem, check_file_sets};
+pub use engine::{included_paths, resolve_relative_path};
+pub use facts::template_facts;
+pub use job::{FileJobResult, Job, JobKind, ServiceActivity};
+pub use keeper::{FAILED_ON_TRIAL_MESSAGE, InstalledFiles, Installer};
+pub use ledger::{FileEntry, FileLedger, FileSetRecords, InstallProgress};
+pub use machine::{FileHost, PathChanges};
+pub use render::{
+    RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, TemplateReads, secret_placeholders,
+};
+pub use survey::{FileSetAnalysis, analyze_file_sets, sample_placements};
 
 /// The largest template. Configuration files have a few KiB, and every node holds all templates in memory.
 pub const MAX_TEMPLATE_BYTES: usize = 256 << 10;
 /// The largest sum of the templates of a commit: a quarter of the largest target.
-pub const MAX_TEMPLATES_BYTES: usize = 16 << 20;
+pub const MAX_TOTAL_TEMPLATE_BYTES: usize = 16 << 20;
 /// The most files in a set. A start compares them all.
-pub const MAX_SET_FILES: usize = 1_000;
+pub const MAX_FILES_PER_SET: usize = 1_000;

@@ -1,8 +1,10 @@
 //! Renders a set for one node and role, and notes what its templates read.
 
-use super::engine::{MAX_STEPS, STAND_IN, engine};
+use super::engine::{MAX_STEPS, SECRET_PLACEHOLDER_PREFIX, template_environment};
 use hafen_model::text::suggest;
-use hafen_model::{Delimiters, FileSet, FileSets, FileSource, NodeId, Places, ResourceId, Role, SecretRef, SetId};
+use hafen_model::{
+    Delimiters, FileSet, FileSetId, FileSets, FileSource, NodeId, ResourceId, Role, SecretRef, ServicePlacements,
+};
 use minijinja::value::{Enumerator, Object};
 use minijinja::{Environment, Error, ErrorKind, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +16,7 @@ const MAX_FILE_BYTES: usize = 1 << 20;
 const MAX_SET_BYTES: usize = 4 << 20;
 
 /// The files of a set, by path.
-pub type Rendered = BTreeMap<String, RenderedFile>;
+pub type RenderedFiles = BTreeMap<String, RenderedFile>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 pub struct RenderedFile {
@@ -27,7 +29,7 @@ pub struct RenderedFile {
 
 impl RenderedFile {
     /// Such as `root:openldap 0640`.
-    pub fn access(&self) -> String {
+    pub fn owner_and_mode(&self) -> String {
         format!(
             "{}:{} {:04o}",
             self.owner.as_deref().unwrap_or("root"),
@@ -39,32 +41,32 @@ impl RenderedFile {
 
 /// What a rendering depends on, apart from the commit.
 #[derive(Clone, Copy)]
-pub struct Sight<'a> {
+pub struct RenderContext<'a> {
     pub node: &'a NodeId,
     pub role: Role,
-    pub places: &'a Arc<Places>,
+    pub placements: &'a Arc<ServicePlacements>,
     /// For each part of the set.
     pub secrets: &'a [BTreeMap<String, String>],
 }
 
 /// What templates have read.
 #[derive(Debug, Clone, Default)]
-pub struct Reads {
+pub struct TemplateReads {
     /// The text may differ from node to node.
-    pub own_node: bool,
+    pub depends_on_node: bool,
     pub services: BTreeSet<ResourceId>,
     /// The resources whose place they read.
-    pub places: BTreeSet<ResourceId>,
+    pub placements_of: BTreeSet<ResourceId>,
     /// One of these that has not arrived.
-    pub absent: Option<ResourceId>,
-    secret: bool,
+    pub unplaced: Option<ResourceId>,
+    has_read_secret: bool,
     /// The last name that was not found, and the names beside it.
-    missed: Option<(String, Vec<String>)>,
+    undefined_name: Option<(String, Vec<String>)>,
 }
 
 /// A mistake in a template.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fault {
+pub struct TemplateError {
     /// The file that was rendered.
     pub path: String,
     pub template: String,
@@ -72,78 +74,88 @@ pub struct Fault {
     pub line: u32,
     pub column: u32,
     pub width: u32,
-    pub words: String,
+    pub message: String,
     pub help: Option<String>,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for TemplateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} cannot be rendered: {}:{}: {}", self.path, self.template, self.line, self.words)
+        write!(f, "{} cannot be rendered: {}:{}: {}", self.path, self.template, self.line, self.message)
     }
 }
 
 /// Texts in place of the secrets of a set. Each changes when its secret changes in git.
-pub fn stand_ins(set: &FileSet) -> Vec<BTreeMap<String, String>> {
-    let text = |(name, secret): (&String, &SecretRef)| {
-        (name.clone(), format!("{STAND_IN}{name}, {})", secret.comparable().trim_matches(['(', ')'])))
+pub fn secret_placeholders(set: &FileSet) -> Vec<BTreeMap<String, String>> {
+    let placeholder = |(name, secret): (&String, &SecretRef)| {
+        (
+            name.clone(),
+            format!("{SECRET_PLACEHOLDER_PREFIX}{name}, {})", secret.comparison_key().trim_matches(['(', ')'])),
+        )
     };
-    set.parts.iter().map(|part| part.secrets.iter().map(text).collect()).collect()
+    set.parts.iter().map(|part| part.secrets.iter().map(placeholder).collect()).collect()
 }
 
 /// Renders the sets of one commit. It compiles each template once.
 pub struct Renderer {
-    world: Arc<World>,
+    values: Arc<TemplateValues>,
     braces: Environment<'static>,
     brackets: Environment<'static>,
 }
 
 impl Renderer {
     pub fn new(sets: &Arc<FileSets>) -> Self {
-        let mut world = World { sets: Arc::clone(sets), nodes: BTreeMap::new(), reads: Arc::default() };
+        let mut values = TemplateValues { sets: Arc::clone(sets), nodes: BTreeMap::new(), reads: Arc::default() };
         for (name, node) in &sets.nodes {
             let fields = [
                 ("name", Some(name.as_str().into())),
                 ("address", node.addresses.first().cloned().map(Value::from)),
                 ("addresses", Some(node.addresses.iter().cloned().collect())),
-                ("labels", Some(world.texts(&node.labels))),
+                ("labels", Some(values.string_map(&node.labels))),
             ];
-            world.nodes.insert(name.clone(), world.record(Of::Other, fields));
+            values.nodes.insert(name.clone(), values.tracked_map(TrackedMapKind::Other, fields));
         }
-        let (braces, brackets) = (engine(sets, Delimiters::Braces), engine(sets, Delimiters::Brackets));
-        Self { world: Arc::new(world), braces, brackets }
+        let (braces, brackets) =
+            (template_environment(sets, Delimiters::Braces), template_environment(sets, Delimiters::Brackets));
+        Self { values: Arc::new(values), braces, brackets }
     }
 
     /// What the templates have read since the last call.
-    pub fn take_reads(&self) -> Reads {
-        std::mem::take(&mut lock(&self.world.reads))
+    pub fn take_reads(&self) -> TemplateReads {
+        std::mem::take(&mut lock(&self.values.reads))
     }
 
-    pub fn render(&self, id: &SetId, sight: Sight<'_>) -> Result<Rendered, Fault> {
-        let (world, mut rendered, mut bytes) = (&self.world, Rendered::new(), 0);
-        let Some(set) = world.sets.sets.get(id) else { return Ok(rendered) };
+    pub fn render(&self, id: &FileSetId, context: RenderContext<'_>) -> Result<RenderedFiles, TemplateError> {
+        let (values, mut rendered, mut total_bytes) = (&self.values, RenderedFiles::new(), 0);
+        let Some(set) = values.sets.sets.get(id) else { return Ok(rendered) };
         // A copy that is about to run here, or to be promoted, does not wait for its own arrival.
-        let own = id.resource().filter(|_| sight.role != Role::Unpromoted).map(|own| (own.clone(), sight.node.clone()));
-        let (shared, places, default) = (Arc::clone(world), Arc::clone(sight.places), set.service.clone());
+        let own_placement = id
+            .resource()
+            .filter(|_| context.role != Role::Unpromoted)
+            .map(|own_placement| (own_placement.clone(), context.node.clone()));
+        let (shared_values, placements, default_service) =
+            (Arc::clone(values), Arc::clone(context.placements), set.service.clone());
         let service = Value::from_function(move |name: Option<String>| {
-            let name = name.map(ResourceId::from).or_else(|| default.clone());
-            shared.service(name, &places, own.as_ref()).map_err(|why| Error::new(ErrorKind::InvalidOperation, why))
+            let name = name.map(ResourceId::from).or_else(|| default_service.clone());
+            shared_values
+                .service(name, &placements, own_placement.as_ref())
+                .map_err(|message| Error::new(ErrorKind::InvalidOperation, message))
         });
-        for (part, secrets) in set.parts.iter().zip(sight.secrets) {
-            let names = [
-                ("node", world.nodes.get(sight.node).cloned()),
-                ("nodes", Some(world.nodes.values().cloned().collect())),
-                ("params", Some(world.texts(&part.params))),
-                ("secrets", Some(world.texts(secrets))),
-                ("promoted", id.resource().map(|_| (sight.role == Role::Promoted).into())),
+        for (part, secrets) in set.parts.iter().zip(context.secrets) {
+            let variables = [
+                ("node", values.nodes.get(context.node).cloned()),
+                ("nodes", Some(values.nodes.values().cloned().collect())),
+                ("params", Some(values.string_map(&part.params))),
+                ("secrets", Some(values.string_map(secrets))),
+                ("promoted", id.resource().map(|_| (context.role == Role::Promoted).into())),
                 ("service", Some(service.clone())),
             ];
-            let names = world.record(Of::Template, names);
+            let variables = values.tracked_map(TrackedMapKind::Template, variables);
             for (path, source) in &part.files {
                 let text = self
-                    .text(source, &names, MAX_SET_BYTES - bytes)
-                    .map_err(|error| self.fault(path, source, &error))?;
-                bytes += text.len();
-                let has_secret = std::mem::take(&mut lock(&world.reads).secret);
+                    .render_file(source, &variables, MAX_SET_BYTES - total_bytes)
+                    .map_err(|error| self.template_error(path, source, &error))?;
+                total_bytes += text.len();
+                let has_secret = std::mem::take(&mut lock(&values.reads).has_read_secret);
                 let mode = source.mode.unwrap_or(if has_secret { 0o600 } else { 0o644 });
                 let (owner, group) = (source.owner.clone(), source.group.clone());
                 rendered.insert(path.clone(), RenderedFile { text, owner, group, mode, has_secret });
@@ -152,133 +164,159 @@ impl Renderer {
         Ok(rendered)
     }
 
-    fn text(&self, source: &FileSource, names: &Value, room: usize) -> Result<String, Error> {
+    fn render_file(&self, source: &FileSource, variables: &Value, remaining_bytes: usize) -> Result<String, Error> {
         let text = match source.delimiters {
-            Delimiters::Braces => self.braces.get_template(&source.template)?.render(names.clone())?,
-            Delimiters::Brackets => self.brackets.get_template(&source.template)?.render(names.clone())?,
+            Delimiters::Braces => self.braces.get_template(&source.template)?.render(variables.clone())?,
+            Delimiters::Brackets => self.brackets.get_template(&source.template)?.render(variables.clone())?,
             Delimiters::None => {
-                self.world.sets.templates.get(&source.template).ok_or(ErrorKind::TemplateNotFound)?.clone()
+                self.values.sets.templates.get(&source.template).ok_or(ErrorKind::TemplateNotFound)?.clone()
             }
         };
-        if text.len() > MAX_FILE_BYTES.min(room) {
-            let why = format!("a file may have {} MiB, and a set {} MiB", MAX_FILE_BYTES >> 20, MAX_SET_BYTES >> 20);
-            return Err(Error::new(ErrorKind::InvalidOperation, why));
+        if text.len() > MAX_FILE_BYTES.min(remaining_bytes) {
+            let message =
+                format!("a file may have {} MiB, and a set {} MiB", MAX_FILE_BYTES >> 20, MAX_SET_BYTES >> 20);
+            return Err(Error::new(ErrorKind::InvalidOperation, message));
         }
         Ok(text)
     }
 
-    fn fault(&self, path: &str, source: &FileSource, mut error: &Error) -> Fault {
+    fn template_error(&self, path: &str, source: &FileSource, mut error: &Error) -> TemplateError {
         // The mistake may be in an included template.
         while let Some(inner) = std::error::Error::source(error).and_then(|inner| inner.downcast_ref()) {
             error = inner;
         }
         let template = error.name().unwrap_or(&source.template).to_owned();
-        let text = self.world.sets.templates.get(&template).map_or("", String::as_str);
+        let text = self.values.sets.templates.get(&template).map_or("", String::as_str);
         let range = error.range().unwrap_or_default();
-        let before = text.get(..range.start).unwrap_or_default().rsplit('\n').next().unwrap_or_default();
-        let marked = text.get(range).unwrap_or_default().lines().next().unwrap_or_default();
-        let said = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
-        let (words, help) = match (error.kind(), lock(&self.world.reads).missed.take()) {
-            (ErrorKind::UndefinedError, Some((name, known))) => {
-                let help = match suggest::nearest(&name, known.iter().map(String::as_str)) {
-                    Some(near) => format!("did you mean `{near}`?"),
-                    None if known.is_empty() => "define it in the manifest, or add `| default(…)`".to_owned(),
-                    None => format!("there are: {}", known.join(", ")),
+        let line_prefix = text.get(..range.start).unwrap_or_default().rsplit('\n').next().unwrap_or_default();
+        let error_span = text.get(range).unwrap_or_default().lines().next().unwrap_or_default();
+        let detail = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
+        let (message, help) = match (error.kind(), lock(&self.values.reads).undefined_name.take()) {
+            (ErrorKind::UndefinedError, Some((name, defined_names))) => {
+                let help = match suggest::closest_match(&name, defined_names.iter().map(String::as_str)) {
+                    Some(suggestion) => format!("did you mean `{suggestion}`?"),
+                    None if defined_names.is_empty() => "define it in the manifest, or add `| default(…)`".to_owned(),
+                    None => format!("there are: {}", defined_names.join(", ")),
                 };
                 (format!("`{name}` is not defined"), Some(help))
             }
             (ErrorKind::OutOfFuel, _) => (format!("the template takes more than {MAX_STEPS} steps"), None),
-            (ErrorKind::TemplateNotFound, _) => (said, Some("write a constant path, relative to this file".to_owned())),
-            (ErrorKind::SyntaxError, _) => {
-                (said, Some("if the file has such braces itself, set `delimiters`".to_owned()))
+            (ErrorKind::TemplateNotFound, _) => {
+                (detail, Some("write a constant path, relative to this file".to_owned()))
             }
-            (ErrorKind::UnknownMethod, _) => (said, Some("use a filter, such as `| items` or `| upper`".to_owned())),
-            _ => (said, None),
+            (ErrorKind::SyntaxError, _) => {
+                (detail, Some("if the file has such braces itself, set `delimiters`".to_owned()))
+            }
+            (ErrorKind::UnknownMethod, _) => (detail, Some("use a filter, such as `| items` or `| upper`".to_owned())),
+            _ => (detail, None),
         };
-        let (line, column) =
-            (error.line().unwrap_or(1).clamp(1, text.lines().count().max(1)) as u32, before.chars().count() as u32 + 1);
-        Fault { path: path.to_owned(), template, line, column, width: marked.chars().count() as u32, words, help }
+        let (line, column) = (
+            error.line().unwrap_or(1).clamp(1, text.lines().count().max(1)) as u32,
+            line_prefix.chars().count() as u32 + 1,
+        );
+        TemplateError {
+            path: path.to_owned(),
+            template,
+            line,
+            column,
+            width: error_span.chars().count() as u32,
+            message,
+            help,
+        }
     }
 }
 
 /// The values that templates see.
-struct World {
+struct TemplateValues {
     sets: Arc<FileSets>,
     nodes: BTreeMap<NodeId, Value>,
-    reads: Arc<Mutex<Reads>>,
+    reads: Arc<Mutex<TemplateReads>>,
 }
 
-impl World {
+impl TemplateValues {
     /// A field without a value is not defined.
-    fn record<'a>(&self, of: Of, fields: impl IntoIterator<Item = (&'a str, Option<Value>)>) -> Value {
+    fn tracked_map<'a>(
+        &self,
+        kind: TrackedMapKind,
+        fields: impl IntoIterator<Item = (&'a str, Option<Value>)>,
+    ) -> Value {
         let fields = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-        Value::from_object(Record { of, fields, reads: Arc::clone(&self.reads) })
+        Value::from_object(TrackedMap { kind, fields, reads: Arc::clone(&self.reads) })
     }
 
-    fn texts(&self, texts: &BTreeMap<String, String>) -> Value {
-        self.record(Of::Other, texts.iter().map(|(name, text)| (name.as_str(), Some(text.as_str().into()))))
+    fn string_map(&self, string_map: &BTreeMap<String, String>) -> Value {
+        self.tracked_map(
+            TrackedMapKind::Other,
+            string_map.iter().map(|(name, text)| (name.as_str(), Some(text.as_str().into()))),
+        )
     }
 
     fn service(
         &self,
         name: Option<ResourceId>,
-        places: &Places,
-        own: Option<&(ResourceId, NodeId)>,
+        placements: &ServicePlacements,
+        own_placement: Option<&(ResourceId, NodeId)>,
     ) -> Result<Value, String> {
         let name = name.ok_or("these files belong to no service: write `service(\"NAME\")`")?;
         let Some(facts) = self.sets.services.get(&name) else {
-            let near = suggest::nearest(name.as_str(), self.sets.services.keys().map(ResourceId::as_str));
+            let suggestion = suggest::closest_match(name.as_str(), self.sets.services.keys().map(ResourceId::as_str));
             return Err(format!(
                 "there is no service `{name}`{}",
-                near.map(|near| format!("; did you mean `{near}`?")).unwrap_or_default()
+                suggestion.map(|suggestion| format!("; did you mean `{suggestion}`?")).unwrap_or_default()
             ));
         };
         lock(&self.reads).services.insert(name.clone());
-        let placed = places.get(&facts.resource).cloned().unwrap_or_default();
-        let here = own.filter(|(own, _)| *own == facts.resource).map(|(_, node)| node);
-        let node = here.or(placed.node.as_ref()).and_then(|node| self.nodes.get(node)).cloned();
-        let list = |names: &[NodeId]| names.iter().filter_map(|name| self.nodes.get(name)).cloned().collect();
+        let placement = placements.get(&facts.resource).cloned().unwrap_or_default();
+        let local_node =
+            own_placement.filter(|(own_resource, _)| *own_resource == facts.resource).map(|(_, node)| node);
+        let node = local_node.or(placement.node.as_ref()).and_then(|node| self.nodes.get(node)).cloned();
+        let node_values = |names: &[NodeId]| names.iter().filter_map(|name| self.nodes.get(name)).cloned().collect();
         let fields = [
             ("name", Some(name.as_str().into())),
             ("address", facts.address.clone().map(Value::from)),
-            ("params", Some(self.texts(&facts.params))),
-            ("homes", Some(list(&facts.homes))),
-            ("nodes", Some(list(&placed.nodes))),
-            ("node", (!facts.many).then(|| node.into())),
+            ("params", Some(self.string_map(&facts.params))),
+            ("homes", Some(node_values(&facts.eligible_nodes))),
+            ("nodes", Some(node_values(&placement.nodes))),
+            ("node", (!facts.is_plain_clone).then(|| node.into())),
         ];
-        Ok(self.record(Of::Service { resource: facts.resource.clone(), is_here: here.is_some() }, fields))
+        Ok(self.tracked_map(
+            TrackedMapKind::Service { resource: facts.resource.clone(), is_local: local_node.is_some() },
+            fields,
+        ))
     }
 }
 
 /// A map that notes what is read of it.
 #[derive(Debug)]
-struct Record {
-    of: Of,
+struct TrackedMap {
+    kind: TrackedMapKind,
     fields: BTreeMap<String, Value>,
-    reads: Arc<Mutex<Reads>>,
+    reads: Arc<Mutex<TemplateReads>>,
 }
 
 #[derive(Debug)]
-enum Of {
+enum TrackedMapKind {
     Template,
-    Service { resource: ResourceId, is_here: bool },
+    Service { resource: ResourceId, is_local: bool },
     Other,
 }
 
-impl Object for Record {
+impl Object for TrackedMap {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let (name, mut reads) = (key.as_str()?, lock(&self.reads));
         let Some(value) = self.fields.get(name) else {
-            reads.missed = Some((name.to_owned(), self.fields.keys().cloned().collect()));
+            reads.undefined_name = Some((name.to_owned(), self.fields.keys().cloned().collect()));
             return None;
         };
-        match (&self.of, name) {
-            (Of::Template | Of::Service { is_here: true, .. }, "node") => reads.own_node = true,
-            (Of::Template, "secrets") => reads.secret = true,
-            (Of::Service { resource, .. }, "node" | "nodes") => {
-                reads.places.insert(resource.clone());
+        match (&self.kind, name) {
+            (TrackedMapKind::Template | TrackedMapKind::Service { is_local: true, .. }, "node") => {
+                reads.depends_on_node = true
+            }
+            (TrackedMapKind::Template, "secrets") => reads.has_read_secret = true,
+            (TrackedMapKind::Service { resource, .. }, "node" | "nodes") => {
+                reads.placements_of.insert(resource.clone());
                 if value.is_none() {
-                    reads.absent = Some(resource.clone());
+                    reads.unplaced = Some(resource.clone());
                 }
             }
             _ => {}
@@ -291,6 +329,6 @@ impl Object for Record {
     }
 }
 
-fn lock(reads: &Mutex<Reads>) -> MutexGuard<'_, Reads> {
+fn lock(reads: &Mutex<TemplateReads>) -> MutexGuard<'_, TemplateReads> {
     reads.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,6 @@
 //! Templates, and the work on a machine that dies between any two steps.
 
-use super::memory::{FAILS_CHECK, FAILS_READER, Memory};
+use super::memory::{FAILS_CHECK_MARKER, FAILS_READER_MARKER, InMemoryFileHost};
 use super::*;
 use hafen_model::*;
 use proptest::prelude::*;
@@ -8,28 +8,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A set on n1 whose templates are named like their paths.
-fn sets(id: &SetId, files: &[(&str, &str)]) -> FileSets {
+fn file_sets(id: &FileSetId, files: &[(&str, &str)]) -> FileSets {
     let source = |path: &str| FileSource { template: path.into(), adopt: true, ..FileSource::default() };
-    let part = FilePart {
+    let part = FileSetPart {
         params: [("suffix", "it's <a>"), ("lines", "a\nb")].map(|(name, text)| (name.into(), text.into())).into(),
         secrets: [("admin".into(), SecretRef::File { file: "/hush".into() })].into(),
         files: files.iter().map(|(path, _)| ((*path).into(), source(path))).collect(),
         check: Some(vec!["/etc/".into()]),
     };
-    let (homes, on_change) = ([("n1".into(), Vec::new())].into(), OnChange::Command(vec!["/etc/".into()]));
-    let db = ServiceFacts {
+    let (eligible_nodes, on_change) = ([("n1".into(), Vec::new())].into(), OnChange::Command(vec!["/etc/".into()]));
+    let db = TemplateService {
         resource: "db".into(),
         address: Some("192.0.2.9".into()),
-        homes: vec!["n1".into()],
+        eligible_nodes: vec!["n1".into()],
         ..Default::default()
     };
     FileSets {
         sets: [(
             id.clone(),
             FileSet {
-                stamp: survey::digest(&files),
+                stamp: survey::digest_of(&files),
                 parts: vec![part],
-                homes,
+                eligible_nodes,
                 on_change,
                 service: Some("db".into()),
                 ..FileSet::default()
@@ -37,25 +37,28 @@ fn sets(id: &SetId, files: &[(&str, &str)]) -> FileSets {
         )]
         .into(),
         templates: files.iter().map(|(path, text)| ((*path).into(), (*text).into())).collect(),
-        nodes: [("n1".into(), NodeFacts { addresses: vec!["10.0.0.1".into()], labels: BTreeMap::new() })].into(),
+        nodes: [("n1".into(), TemplateNode { addresses: vec!["10.0.0.1".into()], labels: BTreeMap::new() })].into(),
         services: [("db".into(), db)].into(),
     }
 }
 
-fn db() -> SetId {
-    SetId::Resource("db".into())
+fn db_set_id() -> FileSetId {
+    FileSetId::Resource("db".into())
 }
 
-fn render(text: &str) -> Result<RenderedFile, Fault> {
-    let mut all = sets(&db(), &[("/etc/a", text)]);
-    all.templates.insert("/lib/part".into(), "\n{{ nothing }}".into());
-    let (secrets, places) = (stand_ins(&all.sets[&db()]), sample_places(&all, Places::new()));
-    let sight = Sight { node: &"n1".into(), role: Role::Started, places: &places, secrets: &secrets };
-    Renderer::new(&Arc::new(all)).render(&db(), sight).map(|files| files["/etc/a"].clone())
+fn render(text: &str) -> Result<RenderedFile, TemplateError> {
+    let mut file_sets_with_part = file_sets(&db_set_id(), &[("/etc/a", text)]);
+    file_sets_with_part.templates.insert("/lib/part".into(), "\n{{ nothing }}".into());
+    let (secrets, placements) = (
+        secret_placeholders(&file_sets_with_part.sets[&db_set_id()]),
+        sample_placements(&file_sets_with_part, ServicePlacements::new()),
+    );
+    let context = RenderContext { node: &"n1".into(), role: Role::Started, placements: &placements, secrets: &secrets };
+    Renderer::new(&Arc::new(file_sets_with_part)).render(&db_set_id(), context).map(|files| files["/etc/a"].clone())
 }
 
 #[test]
-fn templates_escape_only_by_hand_and_keep_their_last_newline() {
+fn templates_escape_only_with_filters_and_keep_their_last_newline() {
     for (template, text) in [
         ("{{ params.suffix }}\n", "it's <a>\n"),
         ("{{ params.suffix | quote }} {{ params.suffix | sql }}", r"'it'\''s <a>' it''s <a>"),
@@ -78,8 +81,8 @@ fn templates_escape_only_by_hand_and_keep_their_last_newline() {
 }
 
 #[test]
-fn a_mistake_is_told_with_its_line() {
-    for (template, words) in [
+fn a_template_error_is_reported_with_its_line() {
+    for (template, expected_message) in [
         ("{{ params.sufix }}", "`sufix` is not defined"),
         ("{{ params.sufix | quote }}", "`sufix` is not defined"),
         ("{{ nodes | map(attribute='adress') | join(',') }}", "`adress` is not defined"),
@@ -97,196 +100,222 @@ fn a_mistake_is_told_with_its_line() {
         ("{% include 'a' %}", "recursion"),
         ("{% include '../lib/part' %}", "/lib/part:2: `nothing`"),
     ] {
-        let fault = render(&format!("\n{template}")).expect_err(template);
-        assert!(fault.line == 2 && fault.to_string().contains(words), "{template}: {fault}");
+        let error = render(&format!("\n{template}")).expect_err(template);
+        assert!(error.line == 2 && error.to_string().contains(expected_message), "{template}: {error}");
     }
     assert_eq!(render("{{ params.sufix }}").unwrap_err().help.unwrap(), "did you mean `suffix`?");
-    assert!(render("{{ 'a' * 2000000 }}").unwrap_err().words.contains("1 MiB"));
+    assert!(render("{{ 'a' * 2000000 }}").unwrap_err().message.contains("1 MiB"));
 }
 
 #[test]
-fn the_manual_names_all_that_a_template_sees() {
+fn the_manual_lists_every_template_variable() {
     let rows =
         include_str!("../../docs/services.md").split("## Templates").nth(1).unwrap().split("\n## ").next().unwrap();
     let mut documented: Vec<&str> = rows.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
-    let names = |of: &str| {
-        let help = render(&format!("{{{{ {of}zzzzzzzzzz }}}}")).unwrap_err().help.unwrap();
-        help.strip_prefix("there are: ").unwrap().split(", ").map(|name| format!("{of}{name}")).collect::<Vec<_>>()
+    let variables_below = |prefix: &str| {
+        let help = render(&format!("{{{{ {prefix}zzzzzzzzzz }}}}")).unwrap_err().help.unwrap();
+        help.strip_prefix("there are: ").unwrap().split(", ").map(|name| format!("{prefix}{name}")).collect::<Vec<_>>()
     };
-    let mut real = ["", "node.", "service()."].map(names).concat();
+    let mut actual = ["", "node.", "service()."].map(variables_below).concat();
     documented.sort_unstable();
-    real.sort();
-    assert_eq!(documented, real);
+    actual.sort();
+    assert_eq!(documented, actual);
 }
 
-fn file(text: &str) -> Entry {
-    Entry { bytes: text.into(), is_link: false, owner: 7, group: 8, mode: 0o640 }
+fn file(text: &str) -> FileEntry {
+    FileEntry { bytes: text.into(), is_link: false, owner: 7, group: 8, mode: 0o640 }
 }
 
 /// A machine with a file and a link of its admin.
-fn machine() -> Memory {
-    let mut memory = Memory::default();
-    memory.folders.insert("/etc".into());
-    memory.files.extend([("/etc/a".into(), file("mine")), ("/etc/b".into(), Entry { is_link: true, ..file("a") })]);
-    memory
+fn host_with_admin_files() -> InMemoryFileHost {
+    let mut host = InMemoryFileHost::default();
+    host.dirs.insert("/etc".into());
+    host.files.extend([("/etc/a".into(), file("mine")), ("/etc/b".into(), FileEntry { is_link: true, ..file("a") })]);
+    host
 }
 
-fn job(id: &SetId, sets: FileSets) -> Job {
+fn job(id: &FileSetId, sets: FileSets) -> Job {
     Job {
         set: id.clone(),
         sets: Arc::new(sets),
         node: "n1".into(),
         places: Arc::default(),
-        usage: Usage::Idle,
-        errand: Errand::Look,
+        usage: ServiceActivity::Idle,
+        errand: JobKind::Reconcile,
         doubted: false,
         claimed: Default::default(),
     }
 }
 
 #[test]
-fn nothing_of_an_admin_is_overwritten_in_silence() {
-    let (mut memory, mut shy) = (machine(), sets(&db(), &[("/etc/a", "ours")]));
-    let ours = job(&db(), shy.clone());
-    shy.sets.get_mut(&db()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().adopt = false;
-    assert!(matches!(job(&db(), shy).run(&mut memory).is, Fitness::Unfit(why) if why.contains("`adopt: true`")));
-    assert_eq!(memory.files, machine().files);
+fn files_of_an_admin_are_never_overwritten_silently() {
+    let (mut host, mut without_adopt) = (host_with_admin_files(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
+    let adopting_job = job(&db_set_id(), without_adopt.clone());
+    without_adopt.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().adopt = false;
+    assert!(
+        matches!(job(&db_set_id(), without_adopt).run(&mut host).status, FileStatus::Unfit(error) if error.contains("`adopt: true`"))
+    );
+    assert_eq!(host.files, host_with_admin_files().files);
 
-    assert_eq!(ours.run(&mut memory).is, Fitness::Ready);
-    memory.files.insert("/etc/a".into(), file("edit"));
-    assert_eq!((ours.run(&mut memory).is, memory.read("/etc/a")), (Fitness::Edited("/etc/a".into()), "edit".into()));
-    let done = Job { errand: Errand::Cleanup, ..ours }.run(&mut memory);
-    assert_eq!((done.is, memory.read("/etc/a"), memory.kept), (Fitness::Ready, "ours".into(), vec![file("edit")]));
-    assert!(done.note.contains("kept as"));
+    assert_eq!(adopting_job.run(&mut host).status, FileStatus::Ready);
+    host.files.insert("/etc/a".into(), file("edit"));
+    assert_eq!(
+        (adopting_job.run(&mut host).status, host.read_by_prefix("/etc/a")),
+        (FileStatus::Edited("/etc/a".into()), "edit".into())
+    );
+    let result = Job { errand: JobKind::Cleanup, ..adopting_job }.run(&mut host);
+    assert_eq!(
+        (result.status, host.read_by_prefix("/etc/a"), host.backups),
+        (FileStatus::Ready, "ours".into(), vec![file("edit")])
+    );
+    assert!(result.note.contains("kept as"));
 }
 
 #[test]
 fn a_path_that_changes_its_owner_keeps_its_original() {
-    let (mut memory, other) = (machine(), SetId::Files("other".into()));
-    for (id, text) in [(&db(), "one"), (&other, "two")] {
-        assert_eq!(job(id, sets(id, &[("/etc/a", text), ("/etc/new/c", text)])).run(&mut memory).is, Fitness::Ready);
+    let (mut host, other) = (host_with_admin_files(), FileSetId::Files("other".into()));
+    for (id, text) in [(&db_set_id(), "one"), (&other, "two")] {
+        assert_eq!(
+            job(id, file_sets(id, &[("/etc/a", text), ("/etc/new/c", text)])).run(&mut host).status,
+            FileStatus::Ready
+        );
     }
-    job(&db(), FileSets::default()).run(&mut memory);
-    assert_eq!(memory.read("/etc/a"), "two");
-    job(&other, FileSets::default()).run(&mut memory);
-    assert_eq!((memory.files, memory.folders, memory.kept), (machine().files, machine().folders, Vec::new()));
+    job(&db_set_id(), FileSets::default()).run(&mut host);
+    assert_eq!(host.read_by_prefix("/etc/a"), "two");
+    job(&other, FileSets::default()).run(&mut host);
+    assert_eq!(
+        (host.files, host.dirs, host.backups),
+        (host_with_admin_files().files, host_with_admin_files().dirs, Vec::new())
+    );
 }
 
 #[test]
 fn a_path_never_vanishes_between_two_owners() {
-    let (mut memory, other) = (machine(), SetId::Files("other".into()));
-    job(&db(), sets(&db(), &[("/etc/a", "one")])).run(&mut memory);
-    job(&db(), sets(&other, &[("/etc/a", "one")])).run(&mut memory);
-    assert_eq!(memory.read("/etc/a"), "one");
-    job(&other, FileSets::default()).run(&mut memory);
-    assert_eq!(memory.files, machine().files);
+    let (mut host, other) = (host_with_admin_files(), FileSetId::Files("other".into()));
+    job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "one")])).run(&mut host);
+    job(&db_set_id(), file_sets(&other, &[("/etc/a", "one")])).run(&mut host);
+    assert_eq!(host.read_by_prefix("/etc/a"), "one");
+    job(&other, FileSets::default()).run(&mut host);
+    assert_eq!(host.files, host_with_admin_files().files);
 }
 
 #[test]
 fn files_stay_until_their_service_has_stopped() {
-    let (mut memory, id, other) = (machine(), SetId::Files("conf".into()), SetId::Resource("web".into()));
-    job(&id, sets(&id, &[("/etc/a", "one")])).run(&mut memory);
+    let (mut host, id, other) =
+        (host_with_admin_files(), FileSetId::Files("conf".into()), FileSetId::Resource("web".into()));
+    job(&id, file_sets(&id, &[("/etc/a", "one")])).run(&mut host);
     let claimed: std::collections::BTreeSet<ResourceId> = ["db".into()].into();
-    for next in [job(&id, FileSets::default()), job(&other, sets(&other, &[("/etc/a", "two")]))] {
-        let done = Job { claimed: claimed.clone(), ..next }.run(&mut memory);
-        assert_eq!((done.awaits_stop_of, memory.read("/etc/a")), (Some("db".into()), "one".into()));
+    for next in [job(&id, FileSets::default()), job(&other, file_sets(&other, &[("/etc/a", "two")]))] {
+        let result = Job { claimed: claimed.clone(), ..next }.run(&mut host);
+        assert_eq!((result.awaits_stop_of, host.read_by_prefix("/etc/a")), (Some("db".into()), "one".into()));
     }
-    job(&id, FileSets::default()).run(&mut memory);
-    assert_eq!(memory.files, machine().files);
+    job(&id, FileSets::default()).run(&mut host);
+    assert_eq!(host.files, host_with_admin_files().files);
 }
 
 #[test]
 fn no_file_is_replaced_before_the_first_probe() {
-    let mut memory = machine();
-    let takeover = job(&db(), sets(&db(), &[("/etc/a", "ours")]));
-    let done = Job { usage: Usage::Unknown, ..takeover.clone() }.run(&mut memory);
-    assert_eq!((done.is, memory.read("/etc/a")), (Fitness::Deferred, "mine".into()));
-    assert_eq!((takeover.run(&mut memory).is, memory.read("/etc/a")), (Fitness::Ready, "ours".into()));
+    let mut host = host_with_admin_files();
+    let takeover = job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
+    let result = Job { usage: ServiceActivity::Unknown, ..takeover.clone() }.run(&mut host);
+    assert_eq!((result.status, host.read_by_prefix("/etc/a")), (FileStatus::Deferred, "mine".into()));
+    assert_eq!((takeover.run(&mut host).status, host.read_by_prefix("/etc/a")), (FileStatus::Ready, "ours".into()));
 }
 
 #[test]
 fn a_files_document_waits_for_the_stop_of_a_renamed_service() {
-    let (mut memory, id) = (machine(), SetId::Files("conf".into()));
-    job(&id, sets(&id, &[("/etc/db", "one")])).run(&mut memory);
-    let mut renamed = sets(&id, &[("/etc/orders", "one")]);
+    let (mut host, id) = (host_with_admin_files(), FileSetId::Files("conf".into()));
+    job(&id, file_sets(&id, &[("/etc/db", "one")])).run(&mut host);
+    let mut renamed = file_sets(&id, &[("/etc/orders", "one")]);
     renamed.services = renamed.services.into_values().map(|facts| ("orders".into(), facts)).collect();
     renamed.sets.get_mut(&id).unwrap().service = Some("orders".into());
-    Job { claimed: ["db".into()].into(), ..job(&id, renamed) }.run(&mut memory);
-    assert_eq!(memory.read("/etc/db"), "one");
+    Job { claimed: ["db".into()].into(), ..job(&id, renamed) }.run(&mut host);
+    assert_eq!(host.read_by_prefix("/etc/db"), "one");
 }
 
 #[test]
 fn the_original_of_a_file_below_a_mount_is_kept() {
-    let (mut memory, mut mounted) = (machine(), sets(&db(), &[("/etc/a", "ours")]));
-    mounted.sets.get_mut(&db()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().below_mount = true;
-    job(&db(), mounted).run(&mut memory);
-    let with = WithFiles { role: Role::Started, reaction: None, rejoin: None, died: false };
-    Keeper::open(&mut memory, db()).unwrap().lay(ActionKind::Start, Some(Epoch(1)), &with).unwrap();
-    job(&db(), FileSets::default()).run(&mut memory);
-    assert_eq!(memory.kept, [file("mine")]);
+    let (mut host, mut mounted) = (host_with_admin_files(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
+    mounted.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().below_mount = true;
+    job(&db_set_id(), mounted).run(&mut host);
+    let action_files = ActionFiles { role: Role::Started, on_change: None, rejoin: None, just_failed: false };
+    Installer::open(&mut host, db_set_id())
+        .unwrap()
+        .install_for_action(ActionKind::Start, Some(Epoch(1)), &action_files)
+        .unwrap();
+    job(&db_set_id(), FileSets::default()).run(&mut host);
+    assert_eq!(host.backups, [file("mine")]);
 }
 
 #[test]
 fn a_service_that_runs_on_without_hafen_keeps_its_files() {
-    let mut memory = machine();
-    job(&db(), sets(&db(), &[("/etc/a", "one")])).run(&mut memory);
-    Job { errand: Errand::Abandon, ..job(&db(), FileSets::default()) }.run(&mut memory);
-    assert_eq!((memory.read("/etc/a"), memory.records.len(), memory.kept), ("one".into(), 0, vec![file("mine")]));
+    let mut host = host_with_admin_files();
+    job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "one")])).run(&mut host);
+    Job { errand: JobKind::Abandon, ..job(&db_set_id(), FileSets::default()) }.run(&mut host);
+    assert_eq!(
+        (host.read_by_prefix("/etc/a"), host.records.len(), host.backups),
+        ("one".into(), 0, vec![file("mine")])
+    );
 }
 
 #[test]
-fn a_service_that_dies_on_trial_gets_files_back_that_no_node_has_refused() {
-    let mut memory = machine();
-    for (text, doubted) in [("good", false), ("bad", true), ("worse", false)] {
-        Job { doubted, ..job(&db(), sets(&db(), &[("/etc/a", text)])) }.run(&mut memory);
+fn a_service_that_fails_on_trial_returns_to_files_that_no_node_has_refused() {
+    let mut host = host_with_admin_files();
+    for (text, refused_elsewhere) in [("good", false), ("bad", true), ("worse", false)] {
+        Job { doubted: refused_elsewhere, ..job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", text)])) }
+            .run(&mut host);
     }
-    for (epoch, died, text) in [(1, false, "worse"), (2, true, "good")] {
-        let mut keeper = Keeper::open(&mut memory, db()).unwrap();
-        let with = WithFiles { role: Role::Started, reaction: None, rejoin: None, died };
-        let laid = keeper.lay(ActionKind::Start, Some(Epoch(epoch)), &with).unwrap();
-        keeper.took_over(laid, Role::Started).unwrap();
-        assert_eq!(memory.read("/etc/a"), text);
-    }
-}
-
-#[test]
-fn a_failing_command_does_not_bring_the_name_of_a_lost_primary_back() {
-    let (mut memory, id) = (machine(), SetId::Files("hosts".into()));
-    let mut all = sets(&id, &[("/etc/a", "{{ service().node.name }}")]);
-    all.nodes.insert(FAILS_READER.into(), NodeFacts::default());
-    for node in ["n1", FAILS_READER] {
-        let places = Arc::new([("db".into(), Placed { nodes: Vec::new(), node: Some(node.into()) })].into());
-        Job { places, ..job(&id, all.clone()) }.run(&mut memory);
-        assert_eq!(memory.read("/etc/a"), node);
+    for (epoch, just_failed, text) in [(1, false, "worse"), (2, true, "good")] {
+        let mut installer = Installer::open(&mut host, db_set_id()).unwrap();
+        let action_files = ActionFiles { role: Role::Started, on_change: None, rejoin: None, just_failed };
+        let installed = installer.install_for_action(ActionKind::Start, Some(Epoch(epoch)), &action_files).unwrap();
+        installer.confirm_loaded(installed, Role::Started).unwrap();
+        assert_eq!(host.read_by_prefix("/etc/a"), text);
     }
 }
 
 #[test]
-fn the_words_of_a_check_show_no_secret() {
-    let done = job(&db(), sets(&db(), &[("/etc/c", "\nmisspelt {{ secrets.admin }}")])).run(&mut machine());
-    assert_eq!(done.is, Fitness::Unfit("the check `/etc/` fails: misspelt (hidden)".into()));
+fn a_failing_command_does_not_restore_files_that_name_a_lost_primary() {
+    let (mut host, id) = (host_with_admin_files(), FileSetId::Files("hosts".into()));
+    let mut host_sets = file_sets(&id, &[("/etc/a", "{{ service().node.name }}")]);
+    host_sets.nodes.insert(FAILS_READER_MARKER.into(), TemplateNode::default());
+    for node in ["n1", FAILS_READER_MARKER] {
+        let placements =
+            Arc::new([("db".into(), ServicePlacement { nodes: Vec::new(), node: Some(node.into()) })].into());
+        Job { places: placements, ..job(&id, host_sets.clone()) }.run(&mut host);
+        assert_eq!(host.read_by_prefix("/etc/a"), node);
+    }
+}
+
+#[test]
+fn secrets_are_redacted_in_check_output() {
+    let result = job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/c", "\nmisspelt {{ secrets.admin }}")]))
+        .run(&mut host_with_admin_files());
+    assert_eq!(result.status, FileStatus::Unfit("the check `/etc/` fails: misspelt (hidden)".into()));
 }
 
 /// Runs a job, and then a reload as the plan would order it.
-fn converge(memory: &mut Memory, job: &Job) -> Result<Fitness, String> {
-    if job.run(memory).is == Fitness::Outdated {
-        let with = WithFiles { role: Role::Started, reaction: Some(OnChange::Reload), rejoin: None, died: false };
+fn converge(host: &mut InMemoryFileHost, job: &Job) -> Result<FileStatus, String> {
+    if job.run(host).status == FileStatus::Outdated {
+        let action_files =
+            ActionFiles { role: Role::Started, on_change: Some(OnChange::Reload), rejoin: None, just_failed: false };
         for _ in 0..2 {
-            let laid = Keeper::open(memory, db())?.lay(ActionKind::Reload, None, &with)?;
-            match memory.react(&db(), &["/etc/".into()]) {
-                Ok(()) => Keeper::open(memory, db())?.took_over(laid, Role::Started)?,
-                Err(why) if Keeper::open(memory, db())?.fall_back(&why)? => continue,
-                Err(why) => return Err(why),
+            let installed =
+                Installer::open(host, db_set_id())?.install_for_action(ActionKind::Reload, None, &action_files)?;
+            match host.run_on_change(&db_set_id(), &["/etc/".into()]) {
+                Ok(()) => Installer::open(host, db_set_id())?.confirm_loaded(installed, Role::Started)?,
+                Err(error) if Installer::open(host, db_set_id())?.fall_back(&error)? => continue,
+                Err(error) => return Err(error),
             }
             break;
         }
     }
-    Ok(Job { errand: Errand::EndTrial, ..job.clone() }.run(memory).is)
+    Ok(Job { errand: JobKind::EndTrial, ..job.clone() }.run(host).status)
 }
 
 fn commits() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
     let path = prop::sample::select(vec!["/etc/a", "/etc/b", "/etc/c", "/etc/new/d", "/etc/new/systemd/e"]);
-    let text = prop::sample::select(vec!["1", "1", "1", "2", "2", "2", "3", FAILS_CHECK, FAILS_READER]);
+    let text = prop::sample::select(vec!["1", "1", "1", "2", "2", "2", "3", FAILS_CHECK_MARKER, FAILS_READER_MARKER]);
     prop::collection::btree_map(path, text, 0..4).prop_map(|files| files.into_iter().collect())
 }
 
@@ -295,33 +324,33 @@ proptest! {
 
     /// Each commit is interrupted after some steps, by a kill, a power cut or a full disk. An empty one removes the set.
     #[test]
-    fn files_and_their_reader_agree_in_the_end(of_service: bool, story in prop::collection::vec((commits(), 1..30_u32, 0..4), 1..6)) {
-        let id = if of_service { db() } else { SetId::Files("hosts".into()) };
-        let usage = if of_service { Usage::Runs(Role::Started) } else { Usage::Idle };
-        let commit = |files: &[_]| Job { usage, ..job(&id, if files.is_empty() { FileSets::default() } else { sets(&id, files) }) };
-        let mut memory = machine();
-        for (files, steps, fault) in &story {
-            (memory.steps_left, memory.is_full) = (Some(*steps), *fault == 0);
-            let _interrupted = converge(&mut memory, &commit(files));
-            if *fault == 1 {
-                memory.lose_power();
+    fn files_and_their_reader_converge_after_interruptions(is_service_set: bool, interrupted_commits in prop::collection::vec((commits(), 1..30_u32, 0..4), 1..6)) {
+        let id = if is_service_set { db_set_id() } else { FileSetId::Files("hosts".into()) };
+        let usage = if is_service_set { ServiceActivity::Runs(Role::Started) } else { ServiceActivity::Idle };
+        let commit = |files: &[_]| Job { usage, ..job(&id, if files.is_empty() { FileSets::default() } else { file_sets(&id, files) }) };
+        let mut host = host_with_admin_files();
+        for (files, steps, fault_kind) in &interrupted_commits {
+            (host.steps_left, host.is_full) = (Some(*steps), *fault_kind == 0);
+            let _interrupted = converge(&mut host, &commit(files));
+            if *fault_kind == 1 {
+                host.lose_power();
             }
-            prop_assert!(!memory.read("/").contains(FAILS_CHECK));
+            prop_assert!(!host.read_by_prefix("/").contains(FAILS_CHECK_MARKER));
         }
-        (memory.steps_left, memory.is_full) = (None, false);
+        (host.steps_left, host.is_full) = (None, false);
 
-        let mut good = story.iter().rev().map(|(files, ..)| files);
-        if let Some(last) = good.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1)) {
-            prop_assert_eq!(converge(&mut memory, &commit(last)), Ok(Fitness::Ready));
-            let mut wanted = machine();
-            wanted.files.extend(last.iter().map(|(path, text)| ((*path).into(), file(text))));
-            prop_assert_eq!(memory.read("/"), wanted.read("/"));
-            prop_assert_eq!(memory.reacted[&id].clone(), wanted.read("/"));
-            prop_assert!(memory.staged.is_empty());
+        let mut newest_first = interrupted_commits.iter().rev().map(|(files, ..)| files);
+        if let Some(last_good) = newest_first.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1)) {
+            prop_assert_eq!(converge(&mut host, &commit(last_good)), Ok(FileStatus::Ready));
+            let mut expected = host_with_admin_files();
+            expected.files.extend(last_good.iter().map(|(path, text)| ((*path).into(), file(text))));
+            prop_assert_eq!(host.read_by_prefix("/"), expected.read_by_prefix("/"));
+            prop_assert_eq!(host.last_on_change_input[&id].clone(), expected.read_by_prefix("/"));
+            prop_assert!(host.staged.is_empty());
         }
-        prop_assert_eq!(commit(&[]).run(&mut memory).is, Fitness::Removed);
-        memory.lose_power();
-        prop_assert_eq!((memory.files, memory.folders), (machine().files, machine().folders));
-        prop_assert!(memory.staged.is_empty() && memory.records.is_empty() && memory.kept.is_empty());
+        prop_assert_eq!(commit(&[]).run(&mut host).status, FileStatus::Removed);
+        host.lose_power();
+        prop_assert_eq!((host.files, host.dirs), (host_with_admin_files().files, host_with_admin_files().dirs));
+        prop_assert!(host.staged.is_empty() && host.records.is_empty() && host.backups.is_empty());
     }
 }

@@ -9,34 +9,34 @@ use reqwest::Url;
 use serde_json::{Value, json};
 
 /// GitHub refuses longer texts; the others cut them at 255 characters.
-const LONGEST_TEXT: usize = 140;
+const MAX_DESCRIPTION_CHARS: usize = 140;
 
 /// The address of the API, derived from the address of the forge.
-pub(super) fn base(provider: Provider, url: &str) -> Result<Url, ForgeError> {
-    let bad = || ForgeError::BadUrl { url: hafen_model::text::redact::covered(url) };
-    let mut base = Url::parse(url.trim_end_matches('/')).map_err(|_| bad())?;
+pub(super) fn api_base_url(provider: Provider, url: &str) -> Result<Url, ForgeError> {
+    let invalid_url = || ForgeError::BadUrl { url: hafen_model::text::redact::redact(url) };
+    let mut base = Url::parse(url.trim_end_matches('/')).map_err(|_| invalid_url())?;
     if !matches!(base.scheme(), "http" | "https") || base.host_str().is_none() || base.query().is_some() {
-        return Err(bad());
+        return Err(invalid_url());
     }
     // `SUBDOMAIN.ghe.com` is GitHub Enterprise Cloud with data residency.
-    let hosted = base.host_str().filter(|host| *host == "github.com" || host.ends_with(".ghe.com"));
-    if let Some(api) = hosted.filter(|_| provider == Provider::GitHub).map(|host| format!("api.{host}")) {
-        base.set_host(Some(&api)).map_err(|_| bad())?;
+    let cloud_host = base.host_str().filter(|host| *host == "github.com" || host.ends_with(".ghe.com"));
+    if let Some(api_host) = cloud_host.filter(|_| provider == Provider::GitHub).map(|host| format!("api.{host}")) {
+        base.set_host(Some(&api_host)).map_err(|_| invalid_url())?;
         return Ok(base);
     }
-    let below = match provider {
+    let api_path = match provider {
         // For GitHub Enterprise Server.
         Provider::GitHub => "api/v3",
         Provider::GitLab => "api/v4",
         Provider::Gitea => "api/v1",
     };
-    let path = format!("{}/{below}", base.path().trim_end_matches('/'));
+    let path = format!("{}/{api_path}", base.path().trim_end_matches('/'));
     base.set_path(&path);
     Ok(base)
 }
 
 /// The header that carries the token.
-pub(super) fn authorization(provider: Provider, token: &str) -> (&'static str, String) {
+pub(super) fn auth_header(provider: Provider, token: &str) -> (&'static str, String) {
     match provider {
         Provider::GitHub => ("authorization", format!("Bearer {token}")),
         Provider::GitLab => ("private-token", token.to_owned()),
@@ -45,7 +45,7 @@ pub(super) fn authorization(provider: Provider, token: &str) -> (&'static str, S
 }
 
 /// The other headers of every request.
-pub(super) fn headers(provider: Provider) -> &'static [(&'static str, &'static str)] {
+pub(super) fn common_headers(provider: Provider) -> &'static [(&'static str, &'static str)] {
     match provider {
         Provider::GitHub => &[("accept", "application/vnd.github+json"), ("x-github-api-version", "2022-11-28")],
         Provider::GitLab | Provider::Gitea => &[("accept", "application/json")],
@@ -65,16 +65,16 @@ pub(super) fn status_path(provider: Provider, project: &str, revision: &Revision
 }
 
 pub(super) fn status_body(provider: Provider, status: &CommitStatus, context: &str, target_url: Option<&str>) -> Value {
-    let state = state(provider, status.state);
-    let mut body = json!({ "state": state, "context": context, "description": cut(&status.text, LONGEST_TEXT) });
+    let state = state_name(provider, status.state);
+    let mut body = json!({ "state": state, "context": context, "description": truncate(&status.description, MAX_DESCRIPTION_CHARS) });
     if let Some(url) = target_url {
         body["target_url"] = json!(url);
     }
     body
 }
 
-fn state(provider: Provider, state: CommitState) -> &'static str {
-    match (provider, state) {
+fn state_name(provider: Provider, state_name: CommitState) -> &'static str {
+    match (provider, state_name) {
         (_, CommitState::Pending) => "pending",
         (_, CommitState::Success) => "success",
         (Provider::GitHub | Provider::Gitea, CommitState::Failure) => "failure",
@@ -87,53 +87,61 @@ fn state(provider: Provider, state: CommitState) -> &'static str {
 
 /// Whether GitLab refused a state only because the commit has it already ("Cannot transition status via :enqueue from
 /// :pending"). Perhaps a leader set it and was lost before it could record that.
-pub(super) fn is_there(provider: Provider, wanted: CommitState, words: &str) -> bool {
-    let from = words.split_once("Cannot transition status").and_then(|(_, rest)| rest.split_once("from :"));
-    let from = from.map(|(_, rest)| rest.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default());
-    provider == Provider::GitLab && from == Some(state(provider, wanted))
+pub(super) fn is_already_in_state(provider: Provider, requested: CommitState, message: &str) -> bool {
+    let current_state = message.split_once("Cannot transition status").and_then(|(_, rest)| rest.split_once("from :"));
+    let current_state =
+        current_state.map(|(_, rest)| rest.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default());
+    provider == Provider::GitLab && current_state == Some(state_name(provider, requested))
 }
 
 /// Recognises the answer for an unknown commit: GitHub sends 422, GitLab 404 "Commit Not Found", Gitea 404 with the
 /// error message of git.
-pub(super) fn of_status(error: ForgeError, revision: &Revision) -> ForgeError {
-    const GIT_SAYS: [&str; 3] = ["commit not found", "object does not exist", "commit does not exist"];
-    let says = |words: &str| GIT_SAYS.iter().any(|said| words.to_ascii_lowercase().contains(said));
-    let github = matches!(&error, ForgeError::Refused { status: 422, words } if words.contains("No commit found"));
-    let others = matches!(&error, ForgeError::Forbidden { status: 404, words } if says(words));
-    if github || others { ForgeError::UnknownCommit { revision: revision.clone() } } else { error }
-}
-
-/// The API path of the comments on a merge request.
-pub(super) fn comments_path(provider: Provider, project: &str, number: u64) -> String {
-    let project = project_path(provider, project);
-    match provider {
-        // In GitHub and Gitea a merge request is an issue with a branch.
-        Provider::GitHub | Provider::Gitea => format!("{project}/issues/{number}/comments"),
-        Provider::GitLab => format!("{project}/merge_requests/{number}/notes"),
+pub(super) fn map_unknown_commit(error: ForgeError, revision: &Revision) -> ForgeError {
+    const UNKNOWN_COMMIT_MESSAGES: [&str; 3] = ["commit not found", "object does not exist", "commit does not exist"];
+    let mentions_unknown_commit =
+        |message: &str| UNKNOWN_COMMIT_MESSAGES.iter().any(|pattern| message.to_ascii_lowercase().contains(pattern));
+    let is_unknown_on_github =
+        matches!(&error, ForgeError::Refused { status: 422, words: message } if message.contains("No commit found"));
+    let is_unknown_on_others =
+        matches!(&error, ForgeError::Forbidden { status: 404, words: message } if mentions_unknown_commit(message));
+    if is_unknown_on_github || is_unknown_on_others {
+        ForgeError::UnknownCommit { revision: revision.clone() }
+    } else {
+        error
     }
 }
 
-pub(super) fn comment_path(provider: Provider, project: &str, number: u64, comment: u64) -> String {
+/// The API path of the comments on a merge request.
+pub(super) fn comments_path(provider: Provider, project: &str, merge_request: u64) -> String {
+    let project = project_path(provider, project);
+    match provider {
+        // In GitHub and Gitea a merge request is an issue with a branch.
+        Provider::GitHub | Provider::Gitea => format!("{project}/issues/{merge_request}/comments"),
+        Provider::GitLab => format!("{project}/merge_requests/{merge_request}/notes"),
+    }
+}
+
+pub(super) fn comment_path(provider: Provider, project: &str, merge_request: u64, comment_id: u64) -> String {
     match provider {
         Provider::GitHub | Provider::Gitea => {
-            format!("{}/issues/comments/{comment}", project_path(provider, project))
+            format!("{}/issues/comments/{comment_id}", project_path(provider, project))
         }
-        Provider::GitLab => format!("{}/{comment}", comments_path(provider, project, number)),
+        Provider::GitLab => format!("{}/{comment_id}", comments_path(provider, project, merge_request)),
     }
 }
 
 /// The query for one page of comments, oldest first. None: there are no pages, and the first answer contains all
 /// comments.
-pub(super) fn page(provider: Provider, page: usize, per_page: usize) -> Option<String> {
+pub(super) fn page_query(provider: Provider, page_query: usize, per_page: usize) -> Option<String> {
     match provider {
-        Provider::GitHub => Some(format!("?per_page={per_page}&page={page}")),
-        Provider::GitLab => Some(format!("?per_page={per_page}&page={page}&order_by=created_at&sort=asc")),
+        Provider::GitHub => Some(format!("?per_page={per_page}&page={page_query}")),
+        Provider::GitLab => Some(format!("?per_page={per_page}&page={page_query}&order_by=created_at&sort=asc")),
         Provider::Gitea => None,
     }
 }
 
 /// The HTTP method that changes a comment.
-pub(super) fn update(provider: Provider) -> reqwest::Method {
+pub(super) fn update_comment_method(provider: Provider) -> reqwest::Method {
     match provider {
         Provider::GitHub | Provider::Gitea => reqwest::Method::PATCH,
         Provider::GitLab => reqwest::Method::PUT,
@@ -141,9 +149,9 @@ pub(super) fn update(provider: Provider) -> reqwest::Method {
 }
 
 /// Shortens a text to `longest` characters. An ellipsis replaces the rest.
-pub(super) fn cut(text: &str, longest: usize) -> String {
-    if text.chars().count() <= longest {
+pub(super) fn truncate(text: &str, max_chars: usize) -> String {
+    if text.chars().count() <= max_chars {
         return text.to_owned();
     }
-    text.chars().take(longest - 1).chain(['…']).collect()
+    text.chars().take(max_chars - 1).chain(['…']).collect()
 }

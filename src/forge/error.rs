@@ -13,20 +13,20 @@ pub enum ForgeError {
     #[error("`{project}` is no project on {provider}")]
     BadProject { provider: Provider, project: String },
     #[error("failed to prepare the connection: {why}")]
-    Prepare { why: String },
+    ClientSetup { why: String },
     /// HTTP 401.
-    #[error("the forge rejected the token{}", said(words))]
+    #[error("the forge rejected the token{}", message_suffix(words))]
     Unauthorized { words: String },
     /// HTTP 403, or 404: forges answer 404 for everything that a token may not see.
-    #[error("there is no such project, or the token may not do this ({status}{})", said(words))]
+    #[error("there is no such project, or the token may not do this ({status}{})", message_suffix(words))]
     Forbidden { status: u16, words: String },
     #[error("the commit {} is not known there", revision.short())]
     UnknownCommit { revision: Revision },
     /// Too many requests, from this token or in total. `after` is how long the forge asks to wait.
     #[error("the forge limits the number of requests ({status})")]
-    Throttled { status: u16, after: Option<Duration> },
+    Throttled { status: u16, retry_after: Option<Duration> },
     /// Another HTTP 4xx.
-    #[error("it was refused ({status}{})", said(words))]
+    #[error("it was refused ({status}{})", message_suffix(words))]
     Refused { status: u16, words: String },
     /// A redirect. It is not followed, because the token would be sent along.
     #[error(
@@ -35,7 +35,7 @@ pub enum ForgeError {
     Redirected { to: String },
     /// HTTP 5xx: the forge itself has a problem.
     #[error("the forge reported an error of its own ({status})")]
-    Trouble { status: u16, after: Option<Duration> },
+    ServerError { status: u16, retry_after: Option<Duration> },
     #[error("it did not answer in time")]
     TimedOut,
     #[error("it cannot be reached: {why}")]
@@ -49,8 +49,8 @@ pub enum ForgeError {
 }
 
 /// The message of the forge after a colon; empty if there is none.
-fn said(words: &str) -> String {
-    if words.is_empty() { String::new() } else { format!(": {words}") }
+fn message_suffix(message: &str) -> String {
+    if message.is_empty() { String::new() } else { format!(": {message}") }
 }
 
 impl ForgeError {
@@ -58,13 +58,13 @@ impl ForgeError {
     ///
     /// The status of a commit is sent again after other errors too, because somebody may repair the cause. The only
     /// exception is an unknown commit.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
-            Self::Throttled { .. } | Self::Trouble { .. } | Self::TimedOut | Self::Unreachable { .. } => true,
+            Self::Throttled { .. } | Self::ServerError { .. } | Self::TimedOut | Self::Unreachable { .. } => true,
             Self::BadToken
             | Self::BadUrl { .. }
             | Self::BadProject { .. }
-            | Self::Prepare { .. }
+            | Self::ClientSetup { .. }
             | Self::Unauthorized { .. }
             | Self::Forbidden { .. }
             | Self::UnknownCommit { .. }
@@ -79,11 +79,11 @@ impl ForgeError {
     /// How long the forge asks to wait, if it says so.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
-            Self::Throttled { after, .. } | Self::Trouble { after, .. } => *after,
+            Self::Throttled { retry_after, .. } | Self::ServerError { retry_after, .. } => *retry_after,
             Self::BadToken
             | Self::BadUrl { .. }
             | Self::BadProject { .. }
-            | Self::Prepare { .. }
+            | Self::ClientSetup { .. }
             | Self::Unauthorized { .. }
             | Self::Forbidden { .. }
             | Self::UnknownCommit { .. }

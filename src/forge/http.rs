@@ -1,7 +1,7 @@
 //! Sends one request to a forge and reads the answer, with limits on time and size.
 
-use super::dialect::{self, cut};
-use super::{ForgeError, Token};
+use super::dialect::{self, truncate};
+use super::{ForgeError, ForgeToken};
 use hafen_model::Provider;
 use reqwest::header::{HeaderMap, HeaderValue, LOCATION, RETRY_AFTER};
 use reqwest::{Certificate, Client, Method, StatusCode, Url};
@@ -12,43 +12,49 @@ use std::time::Duration;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit for one answer. The largest real one is a page of a hundred comments of 64 KiB.
-const LONGEST_ANSWER: usize = 8 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 /// How many characters of the forge's own message an error contains.
-const LONGEST_WORDS: usize = 200;
+const MAX_MESSAGE_CHARS: usize = 200;
 /// If the forge asks for a longer pause, try again after this time: somebody may have repaired the cause.
-const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
-pub(super) struct Http {
+pub(super) struct ForgeHttpClient {
     client: Client,
     provider: Provider,
-    base: Url,
-    token: Token,
+    base_url: Url,
+    token: ForgeToken,
     timeout: Duration,
 }
 
-impl Http {
-    pub fn new(provider: Provider, base: Url, token: Token, ca: Option<&str>) -> Result<Self, ForgeError> {
+impl ForgeHttpClient {
+    pub fn new(
+        provider: Provider,
+        base_url: Url,
+        token: ForgeToken,
+        ca_file: Option<&str>,
+    ) -> Result<Self, ForgeError> {
         // reqwest uses the crypto provider of the process. Setting it twice is harmless.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let failed = |why: &dyn std::fmt::Display| ForgeError::Prepare { why: why.to_string() };
+        let setup_error = |reason: &dyn std::fmt::Display| ForgeError::ClientSetup { why: reason.to_string() };
         let mut builder = Client::builder()
             .user_agent(concat!("hafen/", env!("CARGO_PKG_VERSION")))
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             // Requests are rare, and a connection that stays open may be broken at its next use.
             .pool_max_idle_per_host(0);
-        if let Some(path) = ca {
-            let unread = |why: &dyn std::fmt::Display| failed(&format!("the certificates in `{path}` (`ca`): {why}"));
-            let bytes = std::fs::read(path).map_err(|error| unread(&error))?;
-            let certificates = Certificate::from_pem_bundle(&bytes).map_err(|error| unread(&error))?;
+        if let Some(path) = ca_file {
+            let ca_file_error =
+                |reason: &dyn std::fmt::Display| setup_error(&format!("the certificates in `{path}` (`ca`): {reason}"));
+            let bytes = std::fs::read(path).map_err(|error| ca_file_error(&error))?;
+            let certificates = Certificate::from_pem_bundle(&bytes).map_err(|error| ca_file_error(&error))?;
             if certificates.is_empty() {
-                return Err(unread(&"there are none in PEM"));
+                return Err(ca_file_error(&"there are none in PEM"));
             }
             builder = builder.tls_certs_merge(certificates);
         }
-        let client = builder.build().map_err(|error| failed(&in_words(&error)))?;
-        Ok(Self { client, provider, base, token, timeout: REQUEST_TIMEOUT })
+        let client = builder.build().map_err(|error| setup_error(&root_cause_message(&error)))?;
+        Ok(Self { client, provider, base_url, token, timeout: REQUEST_TIMEOUT })
     }
 
     #[cfg(test)]
@@ -57,12 +63,12 @@ impl Http {
     }
 
     /// Sends a request. `path` is relative to the address of the API and may end in a query.
-    pub async fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, ForgeError> {
-        let (status, headers, bytes) = tokio::time::timeout(self.timeout, self.exchange(method, path, body))
+    pub async fn request_json(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, ForgeError> {
+        let (status, headers, bytes) = tokio::time::timeout(self.timeout, self.send(method, path, body))
             .await
             .map_err(|_| ForgeError::TimedOut)??;
         if !status.is_success() {
-            return Err(self.refusal(status, &headers, &bytes));
+            return Err(self.error_for_status(status, &headers, &bytes));
         }
         if bytes.is_empty() {
             return Ok(Value::Null);
@@ -70,90 +76,94 @@ impl Http {
         serde_json::from_slice(&bytes).map_err(|error| ForgeError::NotUnderstood { why: error.to_string() })
     }
 
-    async fn exchange(
+    async fn send(
         &self,
         method: Method,
         path: &str,
         body: Option<&Value>,
     ) -> Result<(StatusCode, HeaderMap, Vec<u8>), ForgeError> {
-        let url = format!("{}/{path}", self.base.as_str().trim_end_matches('/'));
-        let (name, secret) = dialect::authorization(self.provider, &self.token.0);
+        let url = format!("{}/{path}", self.base_url.as_str().trim_end_matches('/'));
+        let (name, secret) = dialect::auth_header(self.provider, &self.token.0);
         let mut secret = HeaderValue::try_from(secret).map_err(|_| ForgeError::BadToken)?;
         secret.set_sensitive(true);
         let mut request = self.client.request(method, url).header(name, secret);
-        for (name, value) in dialect::headers(self.provider) {
+        for (name, value) in dialect::common_headers(self.provider) {
             request = request.header(*name, *value);
         }
         if let Some(body) = body {
             request = request.json(body);
         }
-        let mut answer = request.send().await.map_err(|error| self.unreachable(&error))?;
-        let (status, headers) = (answer.status(), answer.headers().clone());
+        let mut response = request.send().await.map_err(|error| self.transport_error(&error))?;
+        let (status, headers) = (response.status(), response.headers().clone());
         let mut bytes = Vec::new();
-        while let Some(chunk) = answer.chunk().await.map_err(|error| self.unreachable(&error))? {
-            if bytes.len() + chunk.len() > LONGEST_ANSWER {
-                return Err(ForgeError::TooLong { limit: LONGEST_ANSWER });
+        while let Some(chunk) = response.chunk().await.map_err(|error| self.transport_error(&error))? {
+            if bytes.len() + chunk.len() > MAX_RESPONSE_BYTES {
+                return Err(ForgeError::TooLong { limit: MAX_RESPONSE_BYTES });
             }
             bytes.extend_from_slice(&chunk);
         }
         Ok((status, headers, bytes))
     }
 
-    fn refusal(&self, status: StatusCode, headers: &HeaderMap, bytes: &[u8]) -> ForgeError {
-        let (code, after) = (status.as_u16(), retry_after(headers));
+    fn error_for_status(&self, status: StatusCode, headers: &HeaderMap, bytes: &[u8]) -> ForgeError {
+        let (code, wait) = (status.as_u16(), retry_after(headers));
         // GitHub answers 403 for both of its rate limits. Only the headers tell this from a missing permission.
-        let spent = headers.get("x-ratelimit-remaining").is_some_and(|left| left.as_bytes() == b"0");
+        let is_rate_limit_spent =
+            headers.get("x-ratelimit-remaining").is_some_and(|remaining| remaining.as_bytes() == b"0");
         match code {
-            429 => ForgeError::Throttled { status: code, after },
-            403 if spent || after.is_some() => ForgeError::Throttled { status: code, after },
-            401 => ForgeError::Unauthorized { words: self.words(bytes) },
-            403 | 404 => ForgeError::Forbidden { status: code, words: self.words(bytes) },
-            300..=399 => ForgeError::Redirected { to: self.destination(headers) },
-            500.. => ForgeError::Trouble { status: code, after },
-            _ => ForgeError::Refused { status: code, words: self.words(bytes) },
+            429 => ForgeError::Throttled { status: code, retry_after: wait },
+            403 if is_rate_limit_spent || wait.is_some() => ForgeError::Throttled { status: code, retry_after: wait },
+            401 => ForgeError::Unauthorized { words: self.error_message(bytes) },
+            403 | 404 => ForgeError::Forbidden { status: code, words: self.error_message(bytes) },
+            300..=399 => ForgeError::Redirected { to: self.redirect_host(headers) },
+            500.. => ForgeError::ServerError { status: code, retry_after: wait },
+            _ => ForgeError::Refused { status: code, words: self.error_message(bytes) },
         }
     }
 
     /// The host to which a redirect leads. The rest of the address may contain secrets, so it is left out.
-    fn destination(&self, headers: &HeaderMap) -> String {
-        let to = headers.get(LOCATION).and_then(|to| to.to_str().ok()).and_then(|to| self.base.join(to).ok());
-        let host = to.as_ref().and_then(|to| to.host_str());
-        host.map_or_else(|| "nowhere".to_owned(), |host| self.hide(host))
+    fn redirect_host(&self, headers: &HeaderMap) -> String {
+        let location = headers
+            .get(LOCATION)
+            .and_then(|location| location.to_str().ok())
+            .and_then(|location| self.base_url.join(location).ok());
+        let host = location.as_ref().and_then(|location| location.host_str());
+        host.map_or_else(|| "nowhere".to_owned(), |host| self.redact_token(host))
     }
 
     /// The error message of the forge in one short line. It is `message` or `error` in the JSON, and may be a list or a
     /// map.
-    fn words(&self, bytes: &[u8]) -> String {
+    fn error_message(&self, bytes: &[u8]) -> String {
         let Ok(value) = serde_json::from_slice::<Value>(bytes) else { return String::new() };
-        let said = match value.get("message").or_else(|| value.get("error")) {
+        let message = match value.get("message").or_else(|| value.get("error")) {
             Some(Value::String(text)) => text.clone(),
             Some(other) => other.to_string(),
             None => String::new(),
         };
-        let line: String = said.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-        cut(&self.hide(line.trim()), LONGEST_WORDS)
+        let line: String = message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+        truncate(&self.redact_token(line.trim()), MAX_MESSAGE_CHARS)
     }
 
-    fn hide(&self, text: &str) -> String {
-        text.replace(&self.token.0, hafen_model::text::redact::HIDDEN)
+    fn redact_token(&self, text: &str) -> String {
+        text.replace(&self.token.0, hafen_model::text::redact::REDACTED)
     }
 
-    fn unreachable(&self, error: &reqwest::Error) -> ForgeError {
+    fn transport_error(&self, error: &reqwest::Error) -> ForgeError {
         if error.is_timeout() {
             return ForgeError::TimedOut;
         }
-        ForgeError::Unreachable { why: cut(&self.hide(&in_words(error)), LONGEST_WORDS) }
+        ForgeError::Unreachable { why: truncate(&self.redact_token(&root_cause_message(error)), MAX_MESSAGE_CHARS) }
     }
 }
 
 /// Reads `Retry-After` in seconds. A date is ignored, because no forge sends one; then the usual pause applies.
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?;
-    Some(Duration::from_secs(text.trim().parse().ok()?).min(LONGEST_PAUSE))
+    Some(Duration::from_secs(text.trim().parse().ok()?).min(MAX_RETRY_AFTER))
 }
 
 /// The innermost cause of an error. The outer ones only say that there was an error.
-fn in_words(error: &reqwest::Error) -> String {
+fn root_cause_message(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;

@@ -21,29 +21,29 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use comment::{Commented, LONGEST_COMMENT};
+pub use comment::{ForgeCommentResult, MAX_COMMENT_BYTES};
 pub use error::ForgeError;
 
 use hafen_model::Provider;
-use http::Http;
+use http::ForgeHttpClient;
 use std::fmt;
 
 /// The access token of a forge. Its `Debug` output does not show it.
 #[derive(Clone)]
-pub struct Token(String);
+pub struct ForgeToken(String);
 
-impl Token {
+impl ForgeToken {
     /// # Errors
     ///
     /// [`ForgeError::BadToken`]: it is empty, or contains characters that a header cannot have, such as a line break.
     pub fn new(text: &str) -> Result<Self, ForgeError> {
         let text = text.trim();
-        let plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
-        if plain { Ok(Self(text.to_owned())) } else { Err(ForgeError::BadToken) }
+        let is_valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
+        if is_valid { Ok(Self(text.to_owned())) } else { Err(ForgeError::BadToken) }
     }
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for ForgeToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Token(..)")
     }
@@ -51,30 +51,34 @@ impl fmt::Debug for Token {
 
 /// A project on a forge, with the token to report to it.
 #[derive(Debug)]
-pub struct Forge {
+pub struct ForgeClient {
     provider: Provider,
     project: String,
-    http: Http,
+    http: ForgeHttpClient,
 }
 
-impl Forge {
+impl ForgeClient {
     /// `url` is the address of the forge as in a browser. `ca` is a PEM file with CAs to trust in addition to those of
     /// the machine.
     ///
     /// # Errors
     ///
-    /// [`ForgeError::BadUrl`], [`ForgeError::BadProject`] or [`ForgeError::Prepare`]: nothing was sent.
+    /// [`ForgeError::BadUrl`], [`ForgeError::BadProject`] or [`ForgeError::ClientSetup`]: nothing was sent.
     pub fn new(
         provider: Provider,
         url: &str,
         project: &str,
-        token: Token,
-        ca: Option<&str>,
+        token: ForgeToken,
+        ca_file: Option<&str>,
     ) -> Result<Self, ForgeError> {
-        if !provider.is_project(project) {
+        if !provider.is_valid_project(project) {
             return Err(ForgeError::BadProject { provider, project: project.to_owned() });
         }
-        let base = dialect::base(provider, url)?;
-        Ok(Self { provider, project: project.to_owned(), http: Http::new(provider, base, token, ca)? })
+        let base_url = dialect::api_base_url(provider, url)?;
+        Ok(Self {
+            provider,
+            project: project.to_owned(),
+            http: ForgeHttpClient::new(provider, base_url, token, ca_file)?,
+        })
     }
 }

@@ -1,6 +1,6 @@
 //! What the work on a guest needs of its host and of the cluster. Every call ends in a limited time.
 
-use hafen_model::spec::guest::{Guest, Image, Size};
+use hafen_model::spec::guest::{DiskImage, Guest, SizeMib};
 use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
 use hafen_state::{DiskRecord, DiskReport, Refusal, State};
 use serde::{Deserialize, Serialize};
@@ -8,70 +8,70 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The error is a text for people. It does not say that the call had no effect.
-pub type Done = Result<(), String>;
+pub type GuestResult = Result<(), String>;
 
 /// One host, for one guest.
-pub trait Host {
+pub trait GuestHost {
     /// Monotonic time.
     fn now(&self) -> Duration;
-    fn pause(&self, time: Duration) -> Done;
+    fn sleep(&self, duration: Duration) -> GuestResult;
 
     /// Whether the guest has a process here.
-    fn runs(&self, guest: &Guest) -> Result<bool, String>;
+    fn has_process(&self, guest: &Guest) -> Result<bool, String>;
     /// Sends SIGKILL, and does not wait.
-    fn kill(&self, guest: &Guest) -> Done;
+    fn kill(&self, guest: &Guest) -> GuestResult;
     /// The mark that a process of the guest, if there is one, has not gone on yet. It lasts until the host boots.
-    fn is_marked(&self) -> Result<bool, String>;
-    fn mark(&self, marked: bool) -> Done;
+    fn is_marked_unresumed(&self) -> Result<bool, String>;
+    fn set_unresumed_mark(&self, marked: bool) -> GuestResult;
     /// Checks that libvirt answers and that bridges and devices are there, and provides the CD-ROMs. For a guest that
     /// `arrives` from another host, its memory must be free too.
-    fn make_room(&self, guest: &Guest, arrives: bool) -> Done;
-    fn libvirt(&self, guest: &Guest, request: Libvirt<'_>) -> Done;
-    fn stands_still(&self, guest: &Guest) -> Result<bool, String>;
+    fn prepare_host(&self, guest: &Guest, is_incoming: bool) -> GuestResult;
+    fn libvirt(&self, guest: &Guest, request: LibvirtRequest<'_>) -> GuestResult;
+    fn is_paused(&self, guest: &Guest) -> Result<bool, String>;
 
     /// Begins `virsh migrate`, which goes on without this daemon. `ticket` names the move.
-    fn begin_move(&self, guest: &Guest, to: &NodeId, ticket: LogIndex) -> Done;
+    fn begin_migration(&self, guest: &Guest, to: &NodeId, migration_id: LogIndex) -> GuestResult;
     /// The last move that began here, until it is forgotten.
-    fn last_move(&self) -> Result<Option<(LogIndex, Move)>, String>;
-    fn forget_move(&self) -> Done;
+    fn last_migration(&self) -> Result<Option<(LogIndex, MigrationProgress)>, String>;
+    fn forget_migration(&self) -> GuestResult;
 
     /// None: the place can be read, and the disk is not there.
-    fn find(&self, volume: &Volume) -> Result<Option<Found>, String>;
-    /// Makes a volume at [`Stage::Begun`].
-    fn make(&self, volume: &Volume, size: Size) -> Done;
+    fn find_volume(&self, volume: &GuestVolume) -> Result<Option<VolumeInfo>, String>;
+    /// Makes a volume at [`VolumeStage::Allocated`].
+    fn create_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult;
     /// Marks a volume as this cluster's.
-    fn set_stage(&self, volume: &Volume, stage: Stage) -> Done;
+    fn set_stage(&self, volume: &GuestVolume, stage: VolumeStage) -> GuestResult;
     /// Gives a volume at least this size.
-    fn extend(&self, volume: &Volume, size: Size) -> Done;
-    fn remove(&self, volume: &Volume) -> Done;
+    fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult;
+    fn remove_volume(&self, volume: &GuestVolume) -> GuestResult;
     /// What uses a volume: a process, or one of these resources by a path that leads to it.
-    fn user_of(&self, volume: &Volume, named: &[(ResourceId, String)]) -> Option<String>;
+    fn volume_user(&self, volume: &GuestVolume, resource_paths: &[(ResourceId, String)]) -> Option<String>;
     /// Fetches and checks an image, and returns the size of the disk in it.
-    fn fetch(&self, image: &Image) -> Result<Size, String>;
+    fn fetch_image(&self, image: &DiskImage) -> Result<SizeMib, String>;
     /// Writes a fetched image, and tells the percentage now and then.
-    fn fill(&self, volume: &Volume, image: &Image, progress: &dyn Fn(u8)) -> Done;
+    fn write_image(&self, volume: &GuestVolume, image: &DiskImage, progress: &dyn Fn(u8)) -> GuestResult;
     /// Writes a number beside a disk in a folder. A node that reads it shares the folder.
-    fn leave_token(&self, volume: &Volume, token: LogIndex) -> Done;
-    fn read_token(&self, volume: &Volume) -> Result<Option<LogIndex>, String>;
+    fn write_share_token(&self, volume: &GuestVolume, token: LogIndex) -> GuestResult;
+    fn read_share_token(&self, volume: &GuestVolume) -> Result<Option<LogIndex>, String>;
 
     /// None: DRBD does not have this pair here.
-    fn replica(&self, volume: &Volume) -> Result<Option<Replica>, String>;
-    fn drbd(&self, volume: &Volume, request: Drbd) -> Done;
+    fn drbd_status(&self, volume: &GuestVolume) -> Result<Option<DrbdStatus>, String>;
+    fn drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> GuestResult;
 }
 
 /// The cluster, as one node sees it.
-pub trait Cluster {
+pub trait GuestClusterView {
     fn state(&self) -> Arc<State>;
     fn is_isolated(&self) -> bool;
     /// Returns when this node's state has the report.
-    fn report(&self, disk: &DiskId, report: DiskReport) -> Result<(), Unheard>;
+    fn report_disk(&self, disk: &DiskId, report: DiskReport) -> Result<(), DiskReportError>;
     /// The outer error: the node could not be asked.
-    fn ask(&self, node: &NodeId, guest: &ResourceId, question: Question) -> Result<Done, String>;
+    fn ask_peer(&self, node: &NodeId, guest: &ResourceId, request: GuestPeerRequest) -> Result<GuestResult, String>;
 }
 
 /// Why a report is not known to count.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unheard {
+pub enum DiskReportError {
     #[error("{0}")]
     Refused(Refusal),
     #[error("the cluster does not answer")]
@@ -80,7 +80,7 @@ pub enum Unheard {
 
 /// What one node asks another about a guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum GuestPeerRequest {
     /// Get ready for the move that this entry of the log began.
     Prepare(LogIndex),
     Shares {
@@ -90,7 +90,7 @@ pub enum Question {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub enum Libvirt<'a> {
+pub enum LibvirtRequest<'a> {
     /// Starts a process that stands still.
     Create,
     Resume,
@@ -100,65 +100,65 @@ pub enum Libvirt<'a> {
     /// Removes a stored definition, from which a host could start the guest by itself. Without one, this needs no
     /// libvirt.
     Undefine,
-    Resize(&'a Volume, Size),
+    Resize(&'a GuestVolume, SizeMib),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Move {
+pub enum MigrationProgress {
     Running,
     /// How `virsh` ended. An unknown end is an error.
-    Ended(Done),
+    Ended(GuestResult),
 }
 
 #[derive(Debug, Clone)]
-pub struct Volume {
+pub struct GuestVolume {
     pub id: DiskId,
     pub record: DiskRecord,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Found {
+pub struct VolumeInfo {
     /// None: it does not carry this cluster's mark.
-    pub stage: Option<Stage>,
-    pub size: Size,
+    pub stage: Option<VolumeStage>,
+    pub size: SizeMib,
 }
 
 /// How far a volume has come. The volume itself carries this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
-    Begun,
+pub enum VolumeStage {
+    Allocated,
     /// It has DRBD's metadata.
     Formatted,
-    Made,
+    Ready,
 }
 
 /// A pair as DRBD on one node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Replica {
-    pub primary: bool,
-    pub copy: Copy,
+pub struct DrbdStatus {
+    pub is_primary: bool,
+    pub disk_state: DrbdDiskState,
     /// Whether the other node is primary, and its copy. None: they are not connected.
-    pub peer: Option<(bool, Copy)>,
+    pub peer: Option<(bool, DrbdDiskState)>,
     /// It does not try to connect.
-    pub stands_alone: bool,
+    pub is_standalone: bool,
     /// Writes wait for the answer of the handler.
-    pub suspended: bool,
-    pub allows_two: bool,
+    pub is_suspended: bool,
+    pub allows_two_primaries: bool,
 }
 
-impl Replica {
-    pub fn is_peer_current(&self) -> bool {
-        self.peer.is_some_and(|(_, copy)| copy == Copy::UpToDate)
+impl DrbdStatus {
+    pub fn is_peer_up_to_date(&self) -> bool {
+        self.peer.is_some_and(|(_, disk_state)| disk_state == DrbdDiskState::UpToDate)
     }
 
     pub fn is_in_sync(&self) -> bool {
-        self.copy == Copy::UpToDate && self.is_peer_current()
+        self.disk_state == DrbdDiskState::UpToDate && self.is_peer_up_to_date()
     }
 }
 
 /// The states of a disk, by DRBD's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Copy {
+pub enum DrbdDiskState {
     Diskless,
     Inconsistent,
     Outdated,
@@ -167,7 +167,7 @@ pub enum Copy {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Drbd {
+pub enum DrbdRequest {
     /// Writes new metadata, by which the copy has no data.
     Format,
     Up,
@@ -186,5 +186,5 @@ pub enum Drbd {
     /// Detaches the copy, and fails the writes that wait.
     Abandon,
     /// Fails if the device stays smaller.
-    Resize(Size),
+    Resize(SizeMib),
 }

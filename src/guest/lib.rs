@@ -1,7 +1,7 @@
 //! Guests: what one node does to start, stop and move a virtual machine, and to keep its disks.
 //!
-//! Input → output: an action under a claim, a question of another node, or a round of upkeep → calls of a [`Host`] and
-//! reports to the [`Cluster`]. The daemon and the simulator each bring their own pair of those.
+//! Input → output: an action under a claim, a question of another node, or a round of upkeep → calls of a [`GuestHost`] and
+//! reports to the [`GuestClusterView`]. The daemon and the simulator each bring their own pair of those.
 //!
 //! Invariants:
 //! - libvirt may carry out a request long after its caller has given up. So every new process begins standing still,
@@ -22,8 +22,11 @@ mod moves;
 mod pairs;
 mod upkeep;
 
-pub use host::{Cluster, Copy, Done, Drbd, Found, Host, Libvirt, Move, Question, Replica, Stage, Unheard, Volume};
-pub use pairs::Verdict;
+pub use host::{
+    DiskReportError, DrbdDiskState, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest,
+    GuestResult, GuestVolume, LibvirtRequest, MigrationProgress, VolumeInfo, VolumeStage,
+};
+pub use pairs::FencePeerVerdict;
 
 use hafen_model::spec::guest::Guest;
 use hafen_model::{ActionKind, AgentRequest, DiskId, ExecStatus, NodeId, ResourceId};
@@ -31,16 +34,16 @@ use hafen_state::DiskReport;
 use std::time::Duration;
 
 /// The pause between two looks at something that is about to happen. A guest stands still during some of these.
-const GLANCE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause before a program is run again.
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a process may take to go, or DRBD to notice that it has gone.
-const SETTLE: Duration = Duration::from_secs(10);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One guest on one node.
 pub struct Work<'a> {
-    pub host: &'a dyn Host,
-    pub cluster: &'a dyn Cluster,
+    pub host: &'a dyn GuestHost,
+    pub cluster: &'a dyn GuestClusterView,
     pub name: &'a ResourceId,
     pub node: &'a NodeId,
 }
@@ -53,58 +56,58 @@ impl Work<'_> {
 
     /// Runs an action, and returns its result as an OCF agent would.
     pub fn act(&self, request: &AgentRequest) -> (ExecStatus, String) {
-        let (kind, claimed, timeout) = (request.kind, request.epoch.is_some(), request.timeout);
+        let (kind, has_claim, timeout) = (request.kind, request.epoch.is_some(), request.timeout);
         // A boot that was proven off stops guests that the log has forgotten.
         let uuid = request.definition.resource.params.get("uuid").cloned().unwrap_or_default();
-        let guest = self.cluster.state().guest(self.name).filter(|guest| guest.uuid == uuid).cloned();
+        let guest = self.cluster.state().effective_guest(self.name).filter(|guest| guest.uuid == uuid).cloned();
         let guest = guest.unwrap_or_else(|| Guest { uuid, ..Guest::default() }.into());
-        let done = match kind {
+        let result = match kind {
             ActionKind::Monitor | ActionKind::Probe => {
-                return match self.look(&guest, kind, claimed) {
-                    Ok(life::Seen::Running) => (ExecStatus::Exited(0), String::new()),
-                    Ok(life::Seen::Stopped) => (ExecStatus::Exited(7), "its process is gone".into()),
-                    Ok(life::Seen::Remains(what)) => (ExecStatus::Exited(1), what),
-                    Err(why) => (ExecStatus::NotRun, why),
+                return match self.probe(&guest, kind, has_claim) {
+                    Ok(life::GuestProbeResult::Running) => (ExecStatus::Exited(0), String::new()),
+                    Ok(life::GuestProbeResult::Stopped) => (ExecStatus::Exited(7), "its process is gone".into()),
+                    Ok(life::GuestProbeResult::Leftover(description)) => (ExecStatus::Exited(1), description),
+                    Err(error) => (ExecStatus::NotRun, error),
                 };
             }
             ActionKind::Start => self.start(&guest, timeout),
             ActionKind::Stop => self.stop(&guest, timeout),
-            ActionKind::MigrateTo => self.send(&guest, timeout),
-            ActionKind::MigrateFrom => self.go_on(&guest, timeout),
+            ActionKind::MigrateTo => self.migrate_to(&guest, timeout),
+            ActionKind::MigrateFrom => self.resume(&guest, timeout),
             ActionKind::Promote | ActionKind::Demote | ActionKind::Notify | ActionKind::Reload => {
                 Err(format!("a guest has no action `{kind}`"))
             }
         };
-        done.map_or_else(|why| (ExecStatus::Exited(1), why), |()| (ExecStatus::Exited(0), String::new()))
+        result.map_or_else(|error| (ExecStatus::Exited(1), error), |()| (ExecStatus::Exited(0), String::new()))
     }
 
     /// Repeats `attempt` until it succeeds. After `limit`, the reason that it gave last is the error. An outer error
     /// ends the wait at once.
-    fn until<T>(
+    fn retry_until_ok<T>(
         &self,
-        (limit, pause): (Duration, Duration),
+        (timeout, interval): (Duration, Duration),
         mut attempt: impl FnMut() -> Result<Result<T, String>, String>,
     ) -> Result<T, String> {
-        let end = self.host.now() + limit;
+        let deadline = self.host.now() + timeout;
         loop {
             match attempt()? {
-                Err(_) if self.host.now() < end => self.host.pause(pause)?,
-                last => return last,
+                Err(_) if self.host.now() < deadline => self.host.sleep(interval)?,
+                last_result => return last_result,
             }
         }
     }
 
-    fn report(&self, disk: &DiskId, report: DiskReport) -> Done {
-        self.cluster.report(disk, report).map_err(|unheard| unheard.to_string())
+    fn report_disk(&self, disk: &DiskId, report: DiskReport) -> GuestResult {
+        self.cluster.report_disk(disk, report).map_err(|error| error.to_string())
     }
 
     /// A disk as the newest state has it.
-    fn volume(&self, id: &DiskId) -> Result<Volume, String> {
+    fn volume(&self, id: &DiskId) -> Result<GuestVolume, String> {
         let record = self.cluster.state().disks.get(id).cloned();
-        Ok(Volume { id: id.clone(), record: record.ok_or_else(|| format!("there is no disk `{id}`"))? })
+        Ok(GuestVolume { id: id.clone(), record: record.ok_or_else(|| format!("there is no disk `{id}`"))? })
     }
 }
 
-fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Done {
-    if holds { Ok(()) } else { Err(otherwise()) }
+fn ensure(condition: bool, error_message: impl FnOnce() -> String) -> GuestResult {
+    if condition { Ok(()) } else { Err(error_message()) }
 }

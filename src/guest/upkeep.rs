@@ -1,117 +1,126 @@
 //! Compares a guest and its disks with the log between actions, and puts right what differs.
 
-use super::{Copy, Done, Libvirt, Move, Volume, Work};
+use super::{DrbdDiskState, GuestResult, GuestVolume, LibvirtRequest, MigrationProgress, Work};
 use hafen_model::spec::guest::Guest;
-use hafen_state::{Claim, CopyIs, DiskReport, State};
+use hafen_state::{Claim, DiskReplicaState, DiskReport, State};
 use std::time::Duration;
 
 /// The pause while something is not as it should be.
-const SOON: Duration = Duration::from_secs(1);
+const FAST_RECHECK: Duration = Duration::from_secs(1);
 /// The pause while something can change without a word in the log: a pair, or a process that comes late.
-const LATER: Duration = Duration::from_secs(5);
+const SLOW_RECHECK: Duration = Duration::from_secs(5);
 
 impl Work<'_> {
     /// Returns the pause until the next round. None: only a change in the log needs one.
     pub fn keep(&self) -> Option<Duration> {
         let state = self.cluster.state();
-        if state.is_hands_off(self.name, self.node) {
+        if state.is_unmanaged_on(self.name, self.node) {
             return None;
         }
-        let of_guest = state.guest(self.name).and_then(|guest| self.keep_guest(&state, guest).unwrap_or(Some(SOON)));
-        let volumes = state.disks_of(self.name).map(|(id, record)| Volume { id: id.clone(), record: record.clone() });
-        volumes.filter_map(|volume| self.keep_disk(&state, &volume)).chain(of_guest).min()
+        let guest_delay = state
+            .effective_guest(self.name)
+            .and_then(|guest| self.reconcile_guest(&state, guest).unwrap_or(Some(FAST_RECHECK)));
+        let volumes =
+            state.disks_of(self.name).map(|(id, record)| GuestVolume { id: id.clone(), record: record.clone() });
+        volumes.filter_map(|volume| self.reconcile_disk(&state, &volume)).chain(guest_delay).min()
     }
 
-    fn keep_guest(&self, state: &State, guest: &Guest) -> Result<Option<Duration>, String> {
+    fn reconcile_guest(&self, state: &State, guest: &Guest) -> Result<Option<Duration>, String> {
         let Some(claim) = state.claim_on(self.name, self.node) else {
-            if !self.host.is_marked()? {
+            if !self.host.is_marked_unresumed()? {
                 return Ok(None);
             }
-            if self.host.runs(guest)? && self.host.stands_still(guest)? {
-                self.end(guest)?;
+            if self.host.has_process(guest)? && self.host.is_paused(guest)? {
+                self.kill_and_wait(guest)?;
             }
-            return Ok(Some(LATER));
+            return Ok(Some(SLOW_RECHECK));
         };
         if !claim.is_running() {
             return Ok(None);
         }
         // The log says that the guest is here, so a move that is known has failed.
-        if let Some((_, last)) = self.host.last_move()? {
+        if let Some((_, last_migration)) = self.host.last_migration()? {
             // A transfer can outlive its `virsh`. If none runs, this fails.
-            self.host.libvirt(guest, Libvirt::AbortMove).ok();
-            if last == Move::Running {
-                return Ok(Some(SOON));
+            self.host.libvirt(guest, LibvirtRequest::AbortMove).ok();
+            if last_migration == MigrationProgress::Running {
+                return Ok(Some(FAST_RECHECK));
             }
-            if self.host.stands_still(guest)? {
-                self.host.libvirt(guest, Libvirt::Resume)?;
+            if self.host.is_paused(guest)? {
+                self.host.libvirt(guest, LibvirtRequest::Resume)?;
             }
-            self.host.forget_move()?;
+            self.host.forget_migration()?;
         }
         // Somebody has moved it here by hand, after an arrival had failed.
-        if self.host.is_marked()? && !self.host.stands_still(guest)? {
-            self.host.mark(false)?;
+        if self.host.is_marked_unresumed()? && !self.host.is_paused(guest)? {
+            self.host.set_unresumed_mark(false)?;
         }
-        self.host.libvirt(guest, Libvirt::Undefine).map(|()| None)
+        self.host.libvirt(guest, LibvirtRequest::Undefine).map(|()| None)
     }
 
-    fn keep_disk(&self, state: &State, volume: &Volume) -> Option<Duration> {
+    fn reconcile_disk(&self, state: &State, volume: &GuestVolume) -> Option<Duration> {
         let (id, record) = (&volume.id, &volume.record);
         let has_copy = record.place.peer_of(self.node).is_some() && (record.size.is_some() || record.adopted);
-        let is_wanted = record.kept_since_ms.is_none() || state.is_in_use(id);
-        let (mut is, mut pause) = (CopyIs::Down, None);
-        let done = if record.doomed.contains(self.node) {
+        let is_needed = record.orphaned_since_ms.is_none() || state.is_disk_in_use(id);
+        let (mut copy_state, mut next_delay) = (DiskReplicaState::Down, None);
+        let result = if record.destroy_pending_on.contains(self.node) {
             self.destroy(volume)
-        } else if has_copy && is_wanted {
-            self.keep_copy(state, volume, (&mut is, &mut pause))
+        } else if has_copy && is_needed {
+            self.reconcile_replica(state, volume, (&mut copy_state, &mut next_delay))
         } else if has_copy {
             self.take_down(volume)
         } else {
-            self.grow_under_guest(state, volume)
+            self.grow_online(state, volume)
         };
-        let trouble = done.err().unwrap_or_default();
-        let pause = if trouble.is_empty() { pause } else { pause.or(Some(LATER)) };
+        let error = result.err().unwrap_or_default();
+        let next_delay = if error.is_empty() { next_delay } else { next_delay.or(Some(SLOW_RECHECK)) };
         let boot = state.nodes.get(self.node).map(|node| &node.incarnation.boot);
-        let is_news = match record.copies.get(self.node).filter(|copy| Some(&copy.boot) == boot) {
+        let has_changed = match record.copies.get(self.node).filter(|copy| Some(&copy.boot) == boot) {
             // A kept disk stays as it was last seen, so that it can be planned for when its document returns.
-            Some(copy) => copy.trouble != trouble || is_wanted && copy.is != is,
-            None => !trouble.is_empty() || has_copy && is_wanted,
+            Some(copy) => copy.error != error || is_needed && copy.state != copy_state,
+            None => !error.is_empty() || has_copy && is_needed,
         };
-        if is_news && self.report(id, DiskReport::Copy { is, trouble }).is_err() {
-            return Some(SOON);
+        if has_changed && self.report_disk(id, DiskReport::Copy { state: copy_state, error }).is_err() {
+            return Some(FAST_RECHECK);
         }
-        pause
+        next_delay
     }
 
-    fn keep_copy(&self, state: &State, volume: &Volume, (is, pause): (&mut CopyIs, &mut Option<Duration>)) -> Done {
-        let (record, replica) = (&volume.record, self.keep_up(volume)?);
-        *is = match replica.copy {
-            Copy::UpToDate => CopyIs::Current,
-            Copy::Consistent | Copy::Outdated => CopyIs::Unsure,
-            Copy::Inconsistent => CopyIs::Partial,
-            Copy::Diskless => CopyIs::Down,
+    fn reconcile_replica(
+        &self,
+        state: &State,
+        volume: &GuestVolume,
+        (copy_state, next_delay): (&mut DiskReplicaState, &mut Option<Duration>),
+    ) -> GuestResult {
+        let (record, drbd_status) = (&volume.record, self.ensure_up(volume)?);
+        *copy_state = match drbd_status.disk_state {
+            DrbdDiskState::UpToDate => DiskReplicaState::Current,
+            DrbdDiskState::Consistent | DrbdDiskState::Outdated => DiskReplicaState::Unsure,
+            DrbdDiskState::Inconsistent => DiskReplicaState::Partial,
+            DrbdDiskState::Diskless => DiskReplicaState::Down,
         };
-        let is_calm = replica.is_in_sync() && !replica.allows_two && record.behind.is_empty();
-        *pause = Some(if is_calm { LATER } else { SOON });
-        if state.claim_on(self.name, self.node).is_none() && replica.primary {
-            return self.close(volume);
+        let is_settled = drbd_status.is_in_sync() && !drbd_status.allows_two_primaries && record.behind.is_empty();
+        *next_delay = Some(if is_settled { SLOW_RECHECK } else { FAST_RECHECK });
+        if state.claim_on(self.name, self.node).is_none() && drbd_status.is_primary {
+            return self.demote(volume);
         }
-        if state.is_moving(self.name) {
+        if state.is_migrating(self.name) {
             return Ok(());
         }
         // Both are tried, because either may be what the other waits for.
-        let two = if replica.allows_two { self.forbid_two(volume) } else { Ok(()) };
-        self.compare_copies(volume, replica).and(two)?;
+        let forbid_result = if drbd_status.allows_two_primaries { self.forbid_two_primaries(volume) } else { Ok(()) };
+        self.report_sync_state(volume, drbd_status).and(forbid_result)?;
         // DRBD's metadata lies at the end of the volume, and only the guest's node moves it.
-        let grows = replica.is_in_sync() && state.is_in_use(&volume.id);
-        if let Some(size) = self.larger_size(volume).filter(|_| grows).or(record.size.filter(|_| !record.made)) {
-            self.host.extend(volume, size)?;
+        let can_grow = drbd_status.is_in_sync() && state.is_disk_in_use(&volume.id);
+        if let Some(size) = self.pending_size(volume).filter(|_| can_grow).or(record.size.filter(|_| !record.created)) {
+            self.host.extend_volume(volume, size)?;
         }
-        self.grow_under_guest(state, volume)
+        self.grow_online(state, volume)
     }
 
-    fn grow_under_guest(&self, state: &State, volume: &Volume) -> Done {
-        let runs = state.claim_on(self.name, self.node).is_some_and(Claim::is_running) && state.is_in_use(&volume.id);
-        match state.guest(self.name).filter(|_| runs) {
+    fn grow_online(&self, state: &State, volume: &GuestVolume) -> GuestResult {
+        let is_running =
+            state.claim_on(self.name, self.node).is_some_and(Claim::is_running) && state.is_disk_in_use(&volume.id);
+        match state.effective_guest(self.name).filter(|_| is_running) {
             Some(guest) => self.grow(volume, Some(guest)),
             None => Ok(()),
         }

@@ -1,13 +1,13 @@
 //! The format of a heartbeat.
 //!
-//! Input → output: a [`Beat`] and the cluster's key → a datagram → a [`Beat`] again, or the reason why it is refused.
+//! Input → output: a [`Heartbeat`] and the cluster's key → a datagram → a [`Heartbeat`] again, or the reason why it is refused.
 //! Pure.
 //!
-//! Format: version (1 byte), payload (postcard: head, from version 3 on the sender's [`Pace`], then as many [`Heard`]
+//! Format: version (1 byte), payload (postcard: head, from version 3 on the sender's [`ReportedLogProgress`], then as many [`HeardEntry`]
 //! as fit), HMAC-SHA256 of both (32 bytes). A node reads versions 2 and 3. It writes version 3 only if it was given a
 //! pace to send, which happens as soon as every member can read version 3.
 //!
-//! Invariants: a datagram is never longer than [`MAX_DATAGRAM`], so it is never fragmented; no part of a payload is
+//! Invariants: a datagram is never longer than [`MAX_DATAGRAM_BYTES`], so it is never fragmented; no part of a payload is
 //! decoded before its HMAC is verified. [`super::contacts`] detects replays, because it knows the earlier beats.
 
 use hafen_model::{BootId, Incarnation, NodeId};
@@ -16,16 +16,16 @@ use serde::{Deserialize, Serialize};
 
 /// Fits into an Ethernet frame together with the headers of IPv6 and a tunnel. A larger datagram would be fragmented,
 /// and one lost fragment would lose the whole heartbeat.
-pub const MAX_DATAGRAM: usize = 1400;
+pub const MAX_DATAGRAM_BYTES: usize = 1400;
 
 /// The previous release can read only this version.
-const WITHOUT_PACE: u8 = 2;
-const WITH_PACE: u8 = 3;
+const VERSION_WITHOUT_PROGRESS: u8 = 2;
+const VERSION_WITH_PROGRESS: u8 = 3;
 const MAC_BYTES: usize = 32;
 
 /// One heartbeat: "this incarnation of this node is alive, and has heard these other nodes".
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Beat {
+pub struct Heartbeat {
     pub from: NodeId,
     pub incarnation: Incarnation,
     /// Counts the beats of an incarnation from 1. A beat has the same number on all links.
@@ -33,20 +33,22 @@ pub struct Beat {
     /// The number of the link that carries this copy of the beat.
     pub link: u8,
     /// None: the sender does not follow the log yet, or some member of the cluster cannot read this field.
-    pub pace: Option<Pace>,
-    pub heard: Vec<Heard>,
+    pub log_progress: Option<ReportedLogProgress>,
+    pub heard: Vec<HeardEntry>,
 }
 
 /// How well a node keeps up with the cluster, as the node itself reports it. Heartbeats alone do not show this: they
 /// use UDP, but a node receives the log over TCP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Pace {
+pub struct ReportedLogProgress {
     /// The last log entry that the node has applied.
     pub applied: u64,
     /// How long the node has known no leader, or has been a leader without answers from a majority.
-    pub unled_ms: u32,
+    #[serde(rename = "unled_ms")]
+    pub leaderless_ms: u32,
     /// How long none of the node's proposals has reached a leader.
-    pub unheard_ms: u32,
+    #[serde(rename = "unheard_ms")]
+    pub proposals_stalled_ms: u32,
     /// Whether the node is the leader.
     pub leads: bool,
     /// The node's wall clock, in ms since 1970.
@@ -55,49 +57,49 @@ pub struct Pace {
 
 /// What the sender of a heartbeat has heard from another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Heard {
+pub struct HeardEntry {
     pub node: NodeId,
     /// `None`: the sender has not heard this node since the sender started.
     pub incarnation: Option<Incarnation>,
-    /// The highest [`Beat::seq`] heard of that incarnation. For the node itself this number is a nonce: a sender that
+    /// The highest [`Heartbeat::seq`] heard of that incarnation. For the node itself this number is a nonce: a sender that
     /// echoes `seq` was alive after the node had sent it.
     pub seq: u64,
     /// How long ago the sender heard it, by the sender's clock. Without an incarnation: how long the sender has
     /// listened for it.
     pub age_ms: u32,
-    /// Only from a leader: the highest [`Beat::seq`] of that incarnation that a majority has confirmed to have heard.
+    /// Only from a leader: the highest [`Heartbeat::seq`] of that incarnation that a majority has confirmed to have heard.
     pub acknowledged: Option<u64>,
 }
 
 /// Why a datagram is ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-pub enum Refused {
+pub enum HeartbeatRefusal {
     #[error("it is too short")]
-    Short,
+    TooShort,
     #[error("its version is unknown")]
-    Version,
+    UnknownVersion,
     #[error("its signature is wrong")]
-    Forged,
+    BadSignature,
     #[error("it is garbled")]
-    Garbled,
+    Malformed,
     #[error("it is of another cluster")]
     OtherCluster,
     #[error("it is a repetition, or older than the last one")]
     Replayed,
     #[error("its sender is not a known peer")]
-    Stranger,
+    UnknownSender,
     #[error("it bears this node's own name")]
     OwnName,
 }
 
 /// Signs and verifies the heartbeats of one cluster.
-pub struct Codec {
+pub struct HeartbeatCodec {
     cluster_id: String,
     key: hmac::Key,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct WireHeader {
     cluster_id: String,
     from: NodeId,
     incarnation: WireIncarnation,
@@ -129,49 +131,50 @@ enum WireBoot {
     Numbered(u128, u64),
 }
 
-impl Codec {
+impl HeartbeatCodec {
     pub fn new(cluster_id: &str, key: &[u8; 32]) -> Self {
         Self { cluster_id: cluster_id.to_owned(), key: hmac::Key::new(hmac::HMAC_SHA256, key) }
     }
 
     /// Encodes and signs a beat. Cuts the list `heard` when the datagram is full, and returns how many of its entries
     /// are included.
-    pub fn encode(&self, beat: &Beat) -> (Vec<u8>, usize) {
-        let head = Head {
+    pub fn encode(&self, beat: &Heartbeat) -> (Vec<u8>, usize) {
+        let header = WireHeader {
             cluster_id: self.cluster_id.clone(),
             from: beat.from.clone(),
             incarnation: to_wire(&beat.incarnation),
             seq: beat.seq,
             link: beat.link,
         };
-        let mut bytes = vec![if beat.pace.is_some() { WITH_PACE } else { WITHOUT_PACE }];
-        append(&mut bytes, &head);
-        if let Some(pace) = &beat.pace {
-            append(&mut bytes, pace);
+        let mut bytes =
+            vec![if beat.log_progress.is_some() { VERSION_WITH_PROGRESS } else { VERSION_WITHOUT_PROGRESS }];
+        append(&mut bytes, &header);
+        if let Some(log_progress) = &beat.log_progress {
+            append(&mut bytes, log_progress);
         }
-        let mut written = 0;
+        let mut entries_written = 0;
         for heard in &beat.heard {
-            let end = bytes.len();
+            let previous_len = bytes.len();
             let incarnation = heard.incarnation.as_ref().map(to_wire);
             let (node, acknowledged) = (heard.node.clone(), heard.acknowledged);
             let wire = WireHeard { node, incarnation, seq: heard.seq, age_ms: heard.age_ms, acknowledged };
             append(&mut bytes, &wire);
-            if bytes.len() + MAC_BYTES > MAX_DATAGRAM {
-                bytes.truncate(end);
+            if bytes.len() + MAC_BYTES > MAX_DATAGRAM_BYTES {
+                bytes.truncate(previous_len);
                 break;
             }
-            written += 1;
+            entries_written += 1;
         }
         let mac = hmac::sign(&self.key, &bytes);
         bytes.extend_from_slice(mac.as_ref());
-        (bytes, written)
+        (bytes, entries_written)
     }
 
     /// Signs any payload and decodes it. For `fuzzing`, which cannot guess a signature. The length of the payload
     /// selects the version: even is 3, odd is 2.
     #[doc(hidden)]
-    pub fn decode_signed(&self, payload: &[u8]) -> Result<Beat, Refused> {
-        let version = if payload.len().is_multiple_of(2) { WITH_PACE } else { WITHOUT_PACE };
+    pub fn decode_signed(&self, payload: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
+        let version = if payload.len().is_multiple_of(2) { VERSION_WITH_PROGRESS } else { VERSION_WITHOUT_PROGRESS };
         let mut bytes = vec![version];
         bytes.extend_from_slice(payload);
         let mac = hmac::sign(&self.key, &bytes);
@@ -180,56 +183,62 @@ impl Codec {
     }
 
     /// Verifies and decodes a datagram. Accepts any bytes as input.
-    pub fn decode(&self, datagram: &[u8]) -> Result<Beat, Refused> {
-        let Some((signed, mac)) = datagram.len().checked_sub(MAC_BYTES).and_then(|at| datagram.split_at_checked(at))
+    pub fn decode(&self, datagram: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
+        let Some((signed, mac)) =
+            datagram.len().checked_sub(MAC_BYTES).and_then(|mac_start| datagram.split_at_checked(mac_start))
         else {
-            return Err(Refused::Short);
+            return Err(HeartbeatRefusal::TooShort);
         };
-        let (version, payload) = signed.split_first().ok_or(Refused::Short)?;
-        let has_pace = match *version {
-            WITHOUT_PACE => false,
-            WITH_PACE => true,
-            _ => return Err(Refused::Version),
+        let (version, payload) = signed.split_first().ok_or(HeartbeatRefusal::TooShort)?;
+        let has_progress = match *version {
+            VERSION_WITHOUT_PROGRESS => false,
+            VERSION_WITH_PROGRESS => true,
+            _ => return Err(HeartbeatRefusal::UnknownVersion),
         };
-        hmac::verify(&self.key, signed, mac).map_err(|_| Refused::Forged)?;
-        let (head, mut rest) = postcard::take_from_bytes::<Head>(payload).map_err(|_| Refused::Garbled)?;
-        if head.cluster_id != self.cluster_id {
-            return Err(Refused::OtherCluster);
+        hmac::verify(&self.key, signed, mac).map_err(|_| HeartbeatRefusal::BadSignature)?;
+        let (header, mut rest) =
+            postcard::take_from_bytes::<WireHeader>(payload).map_err(|_| HeartbeatRefusal::Malformed)?;
+        if header.cluster_id != self.cluster_id {
+            return Err(HeartbeatRefusal::OtherCluster);
         }
-        let mut pace = None;
-        if has_pace {
-            let (found, after) = postcard::take_from_bytes::<Pace>(rest).map_err(|_| Refused::Garbled)?;
-            (pace, rest) = (Some(found), after);
+        let mut log_progress = None;
+        if has_progress {
+            let (decoded, remaining) =
+                postcard::take_from_bytes::<ReportedLogProgress>(rest).map_err(|_| HeartbeatRefusal::Malformed)?;
+            (log_progress, rest) = (Some(decoded), remaining);
         }
         let mut heard = Vec::new();
         while !rest.is_empty() {
-            let (entry, after) = postcard::take_from_bytes::<WireHeard>(rest).map_err(|_| Refused::Garbled)?;
+            let (entry, remaining) =
+                postcard::take_from_bytes::<WireHeard>(rest).map_err(|_| HeartbeatRefusal::Malformed)?;
             let incarnation = entry.incarnation.clone().map(from_wire);
             let WireHeard { node, seq, age_ms, acknowledged, .. } = entry;
-            heard.push(Heard { node, incarnation, seq, age_ms, acknowledged });
-            rest = after;
+            heard.push(HeardEntry { node, incarnation, seq, age_ms, acknowledged });
+            rest = remaining;
         }
-        let incarnation = from_wire(head.incarnation);
-        Ok(Beat { from: head.from, incarnation, seq: head.seq, link: head.link, pace, heard })
+        let incarnation = from_wire(header.incarnation);
+        Ok(Heartbeat { from: header.from, incarnation, seq: header.seq, link: header.link, log_progress, heard })
     }
 }
 
 fn append(bytes: &mut Vec<u8>, value: &impl Serialize) {
-    let end = bytes.len();
+    let previous_len = bytes.len();
     match postcard::to_extend(value, std::mem::take(bytes)) {
-        Ok(longer) => *bytes = longer,
+        Ok(extended) => *bytes = extended,
         // Encoding strings and numbers into a growing vector cannot fail. If it did, the receiver would refuse the
         // datagram.
-        Err(_) => bytes.truncate(end),
+        Err(_) => bytes.truncate(previous_len),
     }
 }
 
 fn to_wire(incarnation: &Incarnation) -> WireIncarnation {
-    let (text, machine) = incarnation.boot.parts();
+    let (text, machine) = incarnation.boot.split_machine_number();
     let uuid = u128::from_str_radix(&text.replace('-', ""), 16).ok().filter(|uuid| uuid_text(*uuid) == text);
     let boot = match uuid {
         Some(uuid) if incarnation.boot.as_str() == text => WireBoot::Uuid(uuid),
-        Some(uuid) if BootId::new(text).on_machine(machine) == incarnation.boot => WireBoot::Numbered(uuid, machine),
+        Some(uuid) if BootId::new(text).with_machine_number(machine) == incarnation.boot => {
+            WireBoot::Numbered(uuid, machine)
+        }
         Some(_) | None => WireBoot::Text(incarnation.boot.as_str().to_owned()),
     };
     WireIncarnation { boot, counter: incarnation.counter }
@@ -239,7 +248,7 @@ fn from_wire(incarnation: WireIncarnation) -> Incarnation {
     let boot = match incarnation.boot {
         WireBoot::Uuid(uuid) => BootId::new(uuid_text(uuid)),
         WireBoot::Text(text) => BootId::new(text),
-        WireBoot::Numbered(uuid, machine) => BootId::new(uuid_text(uuid)).on_machine(machine),
+        WireBoot::Numbered(uuid, machine) => BootId::new(uuid_text(uuid)).with_machine_number(machine),
     };
     Incarnation { boot, counter: incarnation.counter }
 }
@@ -257,47 +266,59 @@ mod tests {
         Incarnation { boot: BootId::new(boot), counter: 3 }
     }
 
-    fn beat() -> Beat {
+    fn beat() -> Heartbeat {
         let uuid = incarnation("0f9d6f4e-7f3a-4a3e-9d7e-0123456789ab");
         let heard = vec![
-            Heard { node: "n2".into(), incarnation: Some(uuid.clone()), seq: 7, age_ms: 12, acknowledged: Some(6) },
-            Heard { node: "n3".into(), incarnation: None, seq: 0, age_ms: 5_000, acknowledged: None },
+            HeardEntry {
+                node: "n2".into(),
+                incarnation: Some(uuid.clone()),
+                seq: 7,
+                age_ms: 12,
+                acknowledged: Some(6),
+            },
+            HeardEntry { node: "n3".into(), incarnation: None, seq: 0, age_ms: 5_000, acknowledged: None },
         ];
-        Beat { from: "n1".into(), incarnation: incarnation("a boot"), seq: 9, link: 1, pace: None, heard }
+        Heartbeat { from: "n1".into(), incarnation: incarnation("a boot"), seq: 9, link: 1, log_progress: None, heard }
     }
 
-    fn with_pace() -> Beat {
-        let pace = Pace { applied: 300, unled_ms: 0, unheard_ms: 8_000, leads: true, wall_ms: 1_790_000_000_000 };
-        Beat { pace: Some(pace), ..beat() }
+    fn beat_with_progress() -> Heartbeat {
+        let log_progress = ReportedLogProgress {
+            applied: 300,
+            leaderless_ms: 0,
+            proposals_stalled_ms: 8_000,
+            leads: true,
+            wall_ms: 1_790_000_000_000,
+        };
+        Heartbeat { log_progress: Some(log_progress), ..beat() }
     }
 
     #[test]
-    fn a_beat_reads_as_it_was_written() {
-        let codec = Codec::new("c", &[1; 32]);
-        for beat in [beat(), with_pace()] {
-            let (bytes, written) = codec.encode(&beat);
-            assert_eq!(written, 2);
+    fn a_beat_round_trips_through_a_datagram() {
+        let codec = HeartbeatCodec::new("c", &[1; 32]);
+        for beat in [beat(), beat_with_progress()] {
+            let (bytes, entries_written) = codec.encode(&beat);
+            assert_eq!(entries_written, 2);
             assert_eq!(codec.decode(&bytes), Ok(beat));
         }
     }
 
     #[test]
     fn forged_foreign_and_damaged_datagrams_are_refused() {
-        let codec = Codec::new("c", &[1; 32]);
+        let codec = HeartbeatCodec::new("c", &[1; 32]);
         let (bytes, _) = codec.encode(&beat());
-        assert_eq!(Codec::new("c", &[2; 32]).decode(&bytes), Err(Refused::Forged));
-        assert_eq!(Codec::new("d", &[1; 32]).decode(&bytes), Err(Refused::OtherCluster));
-        for at in 1..bytes.len() {
+        assert_eq!(HeartbeatCodec::new("c", &[2; 32]).decode(&bytes), Err(HeartbeatRefusal::BadSignature));
+        assert_eq!(HeartbeatCodec::new("d", &[1; 32]).decode(&bytes), Err(HeartbeatRefusal::OtherCluster));
+        for index in 1..bytes.len() {
             let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
-            assert_eq!(codec.decode(&damaged), Err(Refused::Forged), "byte {at}");
+            damaged[index] ^= 1;
+            assert_eq!(codec.decode(&damaged), Err(HeartbeatRefusal::BadSignature), "byte {index}");
         }
         for length in 0..bytes.len() {
             assert!(codec.decode(&bytes[..length]).is_err(), "{length} bytes");
         }
-        let mut newer = bytes;
-        newer[0] = 4;
-        assert_eq!(codec.decode(&newer), Err(Refused::Version));
+        let mut future_version = bytes;
+        future_version[0] = 4;
+        assert_eq!(codec.decode(&future_version), Err(HeartbeatRefusal::UnknownVersion));
     }
 
     #[test]
@@ -307,46 +328,51 @@ mod tests {
             "f03070c0106026e33000088270014bc5bbe441a1d42af61042a586f0f0b6c13ca98820447c33ab1",
             "76d99c8e41a2"
         );
-        let newer = concat!(
+        let recorded_v3 = concat!(
             "030163026e3101066120626f6f74030901ac0200c03e0180d8c1a28c34026e320100ab939eabb4a",
             "480bf9dfda8d2f3cfd3b79d1f03070c0106026e330000882700fa2a2225731a7ef03190ccb4b386",
             "968fc5ff4597107dec45e8b004a04a1ac309"
         );
-        for (recorded, beat) in [(recorded, beat()), (newer, with_pace())] {
-            let byte = |at| u8::from_str_radix(&recorded[at..at + 2], 16).unwrap();
+        for (recorded, beat) in [(recorded, beat()), (recorded_v3, beat_with_progress())] {
+            let byte = |offset| u8::from_str_radix(&recorded[offset..offset + 2], 16).unwrap();
             let bytes: Vec<u8> = (0..recorded.len()).step_by(2).map(byte).collect();
-            let fresh = Codec::new("c", &[1; 32]).encode(&beat).0;
-            assert_eq!(fresh, bytes, "a new format needs a new version");
-            assert_eq!(Codec::new("c", &[1; 32]).decode(&bytes), Ok(beat));
+            let encoded = HeartbeatCodec::new("c", &[1; 32]).encode(&beat).0;
+            assert_eq!(encoded, bytes, "a new format needs a new version");
+            assert_eq!(HeartbeatCodec::new("c", &[1; 32]).decode(&bytes), Ok(beat));
         }
     }
 
     #[test]
     fn a_long_list_is_cut_to_one_datagram() {
         let mut beat = beat();
-        let one = beat.heard[0].clone();
-        beat.heard = (0..64).map(|number| Heard { node: format!("node-{number}").into(), ..one.clone() }).collect();
-        let codec = Codec::new(&"0".repeat(32), &[1; 32]);
-        let (bytes, written) = codec.encode(&beat);
-        assert!(bytes.len() <= MAX_DATAGRAM && (30..64).contains(&written), "{} bytes, {written}", bytes.len());
-        assert_eq!(codec.decode(&bytes).unwrap().heard.len(), written);
+        let template = beat.heard[0].clone();
+        beat.heard =
+            (0..64).map(|number| HeardEntry { node: format!("node-{number}").into(), ..template.clone() }).collect();
+        let codec = HeartbeatCodec::new(&"0".repeat(32), &[1; 32]);
+        let (bytes, entries_written) = codec.encode(&beat);
+        assert!(
+            bytes.len() <= MAX_DATAGRAM_BYTES && (30..64).contains(&entries_written),
+            "{} bytes, {entries_written}",
+            bytes.len()
+        );
+        assert_eq!(codec.decode(&bytes).unwrap().heard.len(), entries_written);
     }
 
     proptest::proptest! {
         #[test]
-        fn no_payload_panics_even_with_a_right_signature(payload: Vec<u8>) {
-            let codec = Codec::new("c", &[1; 32]);
-            let mut bytes = vec![WITH_PACE];
+        fn no_payload_causes_a_panic_even_with_a_valid_signature(payload: Vec<u8>) {
+            let codec = HeartbeatCodec::new("c", &[1; 32]);
+            let mut bytes = vec![VERSION_WITH_PROGRESS];
             // Half of the payloads begin with a valid beat.
             if payload.len() % 2 == 0 {
-                bytes = codec.encode(&if payload.len() % 4 == 0 { beat() } else { with_pace() }).0;
+                bytes = codec.encode(&if payload.len() % 4 == 0 { beat() } else { beat_with_progress() }).0;
                 bytes.truncate(bytes.len() - MAC_BYTES);
             }
             bytes.extend(payload);
             let mac = hmac::sign(&codec.key, &bytes);
             bytes.extend_from_slice(mac.as_ref());
             match codec.decode(&bytes) {
-                Ok(_) | Err(Refused::Garbled | Refused::OtherCluster) => {}
+                Ok(_) | Err(HeartbeatRefusal::Malformed | HeartbeatRefusal::OtherCluster) => {}
                 Err(other) => proptest::prop_assert!(false, "{other}"),
             }
         }

@@ -13,13 +13,13 @@
 //! A floor from before this machine's join is that of a previous machine of the same name. A member that missed the
 //! replacement still knows it. Such a floor stops nothing, but this node refuses that member until it has caught up.
 
-use super::elections::Elections;
-use super::error::{HandleError, LogError};
-use super::known::{Floor, Floors, Known, Position};
+use super::elections::ElectionControl;
+use super::error::{LogError, RaftRequestError};
+use super::known::{FloorTracker, LogFloor, LogFloors, LogPosition};
 use super::network::{Framing, RpcKind, Transport, TransportError};
-use super::raft::{Identity, Raft};
-use super::returning::{Awaited, LATELY, Next, Round};
-use super::store::Store;
+use super::raft::{LogIdentity, Raft};
+use super::returning::{AdmissionRound, AdmissionStep, AwaitedMembers, RECENT_QUORUM_WINDOW};
+use super::store::RaftLogStore;
 use super::types::{LogId, raft_id};
 use hafen_model::{LogIndex, NodeId};
 use std::collections::BTreeSet;
@@ -29,79 +29,91 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 /// Timeout of one question. Longer than the other node's listener needs for a slow start.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const FLOOR_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a member that has not answered is asked again.
-const ASK_PAUSE: Duration = Duration::from_millis(100);
+const FLOOR_QUERY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether this node may vote and acknowledge. Clones share it.
 #[derive(Clone)]
 pub(super) struct Admission {
-    pub(super) id: u64,
+    pub(super) own_id: u64,
     joined_at: LogIndex,
-    pub(super) known: Known,
-    pub(super) store: Store,
+    pub(super) floors: FloorTracker,
+    pub(super) store: RaftLogStore,
     /// The snapshot at the start. The log may lack the entries that this snapshot contains.
-    pub(super) snapshot: Option<LogId>,
-    pub(super) elections: Elections,
+    pub(super) startup_snapshot: Option<LogId>,
+    pub(super) elections: ElectionControl,
     generation: u64,
     /// The members that this node waits for at the start.
-    pub(super) awaited: watch::Sender<Awaited>,
-    quorum: Arc<Mutex<Quorum>>,
+    pub(super) awaited: watch::Sender<AwaitedMembers>,
+    quorum_contact: Arc<Mutex<QuorumContact>>,
 }
 
 /// When this node last had contact with a quorum, since its daemon started.
 #[derive(Default)]
-struct Quorum {
-    at: Option<Instant>,
+struct QuorumContact {
+    last_seen_at: Option<Instant>,
     committed: Option<LogId>,
 }
 
 impl Admission {
     pub(super) fn new(
-        identity: &Identity,
+        identity: &LogIdentity,
         joined_at: LogIndex,
-        store: Store,
-        snapshot: Option<LogId>,
-        elections: Elections,
+        store: RaftLogStore,
+        startup_snapshot: Option<LogId>,
+        elections: ElectionControl,
     ) -> Self {
-        let (known, generation) = (store.known(), identity.generation);
-        let (awaited, quorum) = (watch::Sender::default(), Arc::default());
-        Self { id: raft_id(&identity.node), joined_at, known, store, snapshot, elections, generation, awaited, quorum }
+        let (floors, generation) = (store.floors(), identity.generation);
+        let (awaited, quorum_contact) = (watch::Sender::default(), Arc::default());
+        Self {
+            own_id: raft_id(&identity.node),
+            joined_at,
+            floors,
+            store,
+            startup_snapshot,
+            elections,
+            generation,
+            awaited,
+            quorum_contact,
+        }
     }
 
     /// Merges the floors that a request carries. Called before the request itself is handled.
-    pub(super) async fn hear(&self, floors: &Floors) -> Result<(), HandleError> {
-        if floors.get(&self.id).is_some_and(|floor| floor.predates(self.joined_at) && floor.is_above(&self.position()))
+    pub(super) async fn merge_and_check_floors(&self, floors: &LogFloors) -> Result<(), RaftRequestError> {
+        if floors
+            .get(&self.own_id)
+            .is_some_and(|floor| floor.predates(self.joined_at) && floor.is_above(&self.position()))
         {
-            return Err(HandleError::Joining);
+            return Err(RaftRequestError::Joining);
         }
-        self.known.merge(floors);
-        self.compare("another voter").await.map_err(|error| HandleError::Stopped(error.to_string()))?;
-        match self.store.halted() {
-            Some(reason) => Err(HandleError::Stopped(reason.to_string())),
+        self.floors.merge(floors);
+        self.check_own_floor("another voter").await.map_err(|error| RaftRequestError::Stopped(error.to_string()))?;
+        match self.store.halt_reason() {
+            Some(reason) => Err(RaftRequestError::Stopped(reason.to_string())),
             None if self.elections.is_admitted() => Ok(()),
-            None => Err(HandleError::NotAdmitted),
+            None => Err(RaftRequestError::NotAdmitted),
         }
     }
 
     /// Fails if this disk lacks something that this node is known to have stored.
-    async fn compare(&self, who: &str) -> Result<(), LogError> {
-        let Some(floor) = self.known.of(self.id) else { return Ok(()) };
-        let own = self.position();
-        if !floor.is_above(&own) || floor.predates(self.joined_at) {
+    async fn check_own_floor(&self, reporter: &str) -> Result<(), LogError> {
+        let Some(floor) = self.floors.get(self.own_id) else { return Ok(()) };
+        let position = self.position();
+        if !floor.is_above(&position) || floor.predates(self.joined_at) {
             return Ok(());
         }
         let error = LogError::Reverted {
             path: self.store.path().to_path_buf(),
-            what: format!("{who} knows that it had {floor}, and it has {own}"),
+            what: format!("{reporter} knows that it had {floor}, and it has {position}"),
         };
-        self.store.condemn(error.clone()).await;
+        self.store.retire(error.clone()).await;
         Err(error)
     }
 
-    fn position(&self) -> Position {
-        let own = self.store.position();
-        Position { last: own.last.max(self.snapshot), ..own }
+    fn position(&self) -> LogPosition {
+        let stored = self.store.position();
+        LogPosition { last: stored.last.max(self.startup_snapshot), ..stored }
     }
 
     /// Whether the log on this disk reaches the entry that admitted this machine.
@@ -110,146 +122,154 @@ impl Admission {
     }
 
     /// Whether this node may send, vote and acknowledge.
-    pub(super) fn takes_part(&self) -> bool {
-        self.elections.is_admitted() && self.store.halted().is_none()
+    pub(super) fn may_participate(&self) -> bool {
+        self.elections.is_admitted() && self.store.halt_reason().is_none()
     }
 
     /// Another node reported this generation. If it is newer than ours, the cluster continues without this node, so it
     /// stops for good.
-    pub(super) async fn heed(&self, generation: u64) {
-        if generation > self.generation && self.store.halted().is_none() {
-            self.store.condemn(LogError::LeftBehind { path: self.store.path().to_path_buf(), generation }).await;
+    pub(super) async fn halt_if_newer_generation(&self, generation: u64) {
+        if generation > self.generation && self.store.halt_reason().is_none() {
+            self.store.retire(LogError::LeftBehind { path: self.store.path().to_path_buf(), generation }).await;
         }
     }
 
     /// Another machine has joined under the name of this node, so the cluster continues without this one. The generation
     /// stays the same: a newer one would stop every member that hears of it.
-    pub(super) async fn give_way(&self) {
-        if self.store.halted().is_none() {
+    pub(super) async fn halt_as_replaced(&self) {
+        if self.store.halt_reason().is_none() {
             let (path, generation) = (self.store.path().to_path_buf(), self.generation);
-            self.store.condemn(LogError::LeftBehind { path, generation }).await;
+            self.store.retire(LogError::LeftBehind { path, generation }).await;
         }
     }
 
     /// On the leader: a quorum followed this node `age` ago.
-    pub(super) fn saw_quorum(&self, age: Duration) {
-        let mut quorum = self.quorum();
-        quorum.at = quorum.at.max(Instant::now().checked_sub(age));
+    pub(super) fn record_quorum(&self, age: Duration) {
+        let mut contact = self.lock_quorum_contact();
+        contact.last_seen_at = contact.last_seen_at.max(Instant::now().checked_sub(age));
     }
 
     /// On a follower: the leader reports this commit index. Only an index that grows proves a quorum: a leader that has
     /// lost its quorum still sends heartbeats.
-    pub(super) fn saw_commit(&self, committed: Option<LogId>) {
-        let mut quorum = self.quorum();
-        if quorum.committed.is_some() && committed > quorum.committed {
-            quorum.at = Some(Instant::now());
+    pub(super) fn record_commit(&self, committed: Option<LogId>) {
+        let mut contact = self.lock_quorum_contact();
+        if contact.committed.is_some() && committed > contact.committed {
+            contact.last_seen_at = Some(Instant::now());
         }
-        quorum.committed = quorum.committed.max(committed);
+        contact.committed = contact.committed.max(committed);
     }
 
-    fn quorum(&self) -> MutexGuard<'_, Quorum> {
+    fn lock_quorum_contact(&self) -> MutexGuard<'_, QuorumContact> {
         // No update panics halfway, so the value is consistent even after a panic elsewhere.
-        self.quorum.lock().unwrap_or_else(PoisonError::into_inner)
+        self.quorum_contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The floor that this node knows for another voter, and whether this node had contact with a quorum recently.
-    pub(super) fn tell(&self, id: u64) -> (Option<Floor>, bool) {
-        let last = self.quorum().at;
-        (self.known.of(id), last.is_some_and(|at| at.elapsed() < LATELY))
+    pub(super) fn answer_floor_query(&self, id: u64) -> (Option<LogFloor>, bool) {
+        let last_seen_at = self.lock_quorum_contact().last_seen_at;
+        (self.floors.get(id), last_seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECENT_QUORUM_WINDOW))
     }
 
     /// Asks the other members, and then lets this node take part.
-    pub(super) async fn ask<T: Transport>(self, raft: Raft, transport: T, framing: Framing, returning: Duration) {
+    pub(super) async fn query_members_and_admit<T: Transport>(
+        self,
+        raft: Raft,
+        transport: T,
+        framing: Framing,
+        silent_member_timeout: Duration,
+    ) {
         // This log can only be read.
-        if self.store.halted().is_some() {
+        if self.store.halt_reason().is_some() {
             return;
         }
-        let Ok((voters, others)) = self.others(&raft).await else { return };
-        let (answers, mut answered) = mpsc::unbounded_channel();
-        for peer in &others {
-            tokio::spawn(ask_one(transport.clone(), framing, peer.clone(), self.clone(), answers.clone()));
+        let Ok((voters, peers)) = self.other_voters_and_members(&raft).await else { return };
+        let (reply_sender, mut reply_receiver) = mpsc::unbounded_channel();
+        for peer in &peers {
+            tokio::spawn(query_member(transport.clone(), framing, peer.clone(), self.clone(), reply_sender.clone()));
         }
-        drop(answers);
-        let mut round = Round::new(voters, others, returning, Instant::now());
-        while let Next::Wait(until) = round.next(Instant::now()) {
+        drop(reply_sender);
+        let mut round = AdmissionRound::new(voters, peers, silent_member_timeout, Instant::now());
+        while let AdmissionStep::Wait(deadline) = round.next_step(Instant::now()) {
             self.awaited.send_replace(round.awaited());
-            let answer = match until {
-                Some(until) => tokio::time::timeout_at(until, answered.recv()).await,
-                None => Ok(answered.recv().await),
+            let reply = match deadline {
+                Some(deadline) => tokio::time::timeout_at(deadline, reply_receiver.recv()).await,
+                None => Ok(reply_receiver.recv().await),
             };
-            let (peer, floor, lives) = match answer {
-                Ok(Some(answer)) => answer,
+            let (peer, floor, had_recent_quorum) = match reply {
+                Ok(Some(reply)) => reply,
                 // Every task ended without an answer: the cluster continued without this node, or the log is closing.
                 Ok(None) => return,
                 Err(_) => continue,
             };
-            round.heard(&peer, lives, Instant::now());
+            round.record_reply(&peer, had_recent_quorum, Instant::now());
             if let Some(floor) = floor {
-                self.known.raise(self.id, &floor);
+                self.floors.raise(self.own_id, &floor);
             }
-            if let Err(error) = self.compare(peer.as_str()).await {
+            if let Err(error) = self.check_own_floor(peer.as_str()).await {
                 tracing::error!(%error, "this node does not take part");
                 return;
             }
         }
-        if self.store.halted().is_some() {
+        if self.store.halt_reason().is_some() {
             return;
         }
         match round.awaited() {
-            Awaited::Silent(silent, _) => tracing::warn!(?silent, "takes part although some members have not answered"),
-            Awaited::Majority(_) | Awaited::Nobody => {
+            AwaitedMembers::Silent(silent, _) => {
+                tracing::warn!(?silent, "takes part although some members have not answered")
+            }
+            AwaitedMembers::Majority(_) | AwaitedMembers::Nobody => {
                 tracing::info!("no member that answered misses anything on this disk")
             }
         }
-        self.awaited.send_replace(Awaited::Nobody);
+        self.awaited.send_replace(AwaitedMembers::Nobody);
         self.elections.admit(&raft);
     }
 
     /// The other voters, and all other members. A member without a vote is asked too, because an operator may have
     /// continued the cluster on it alone.
-    async fn others(&self, raft: &Raft) -> Result<(BTreeSet<NodeId>, BTreeSet<NodeId>), ()> {
-        let own = self.id;
+    async fn other_voters_and_members(&self, raft: &Raft) -> Result<(BTreeSet<NodeId>, BTreeSet<NodeId>), ()> {
+        let own_id = self.own_id;
         let members = raft.with_raft_state(move |state| {
             let membership = state.membership_state.effective().membership();
             let name = |id: u64| Some(membership.get_node(&id)?.name.clone());
-            let voters = membership.voter_ids().filter(|id| *id != own).filter_map(name).collect();
-            (voters, membership.nodes().filter(|(id, _)| **id != own).map(|(_, node)| node.name.clone()).collect())
+            let voters = membership.voter_ids().filter(|id| *id != own_id).filter_map(name).collect();
+            (voters, membership.nodes().filter(|(id, _)| **id != own_id).map(|(_, node)| node.name.clone()).collect())
         });
         members.await.map_err(drop)
     }
 }
 
-type Answer = (NodeId, Option<Floor>, bool);
+type FloorReply = (NodeId, Option<LogFloor>, bool);
 
-async fn ask_one<T: Transport>(
+async fn query_member<T: Transport>(
     transport: T,
     framing: Framing,
     peer: NodeId,
     admission: Admission,
-    answers: mpsc::UnboundedSender<Answer>,
+    reply_sender: mpsc::UnboundedSender<FloorReply>,
 ) {
-    let Ok(body) = framing.frame(&Floors::new(), &admission.id) else { return };
-    while !answers.is_closed() && admission.store.halted().is_none() {
-        match transport.send(&peer, RpcKind::Known, body.clone(), ASK_TIMEOUT).await {
-            Ok(answer) => {
-                if let Some((floor, lives)) = read(&answer) {
-                    let _ = answers.send((peer, floor, lives));
+    let Ok(body) = framing.frame(&LogFloors::new(), &admission.own_id) else { return };
+    while !reply_sender.is_closed() && admission.store.halt_reason().is_none() {
+        match transport.send(&peer, RpcKind::FloorQuery, body.clone(), FLOOR_QUERY_TIMEOUT).await {
+            Ok(reply) => {
+                if let Some((floor, had_recent_quorum)) = decode_floor_reply(&reply) {
+                    let _ = reply_sender.send((peer, floor, had_recent_quorum));
                     return;
                 }
             }
-            Err(TransportError::LeftBehind { generation }) => admission.heed(generation).await,
-            Err(TransportError::Replaced) => admission.give_way().await,
+            Err(TransportError::LeftBehind { generation }) => admission.halt_if_newer_generation(generation).await,
+            Err(TransportError::Replaced) => admission.halt_as_replaced().await,
             Err(TransportError::NotSent(_) | TransportError::Unknown(_)) => {}
         }
-        tokio::time::sleep(ASK_PAUSE).await;
+        tokio::time::sleep(FLOOR_QUERY_PAUSE).await;
     }
 }
 
 /// Nodes of the previous release answer without the quorum flag. They also do not wait at their start, so they count as
 /// nodes with a quorum.
-fn read(answer: &[u8]) -> Option<(Option<Floor>, bool)> {
-    let whole = postcard::from_bytes(answer);
-    whole.or_else(|_| postcard::from_bytes(answer).map(|floor| (floor, true))).ok()
+fn decode_floor_reply(reply: &[u8]) -> Option<(Option<LogFloor>, bool)> {
+    let current_format = postcard::from_bytes(reply);
+    current_format.or_else(|_| postcard::from_bytes(reply).map(|floor| (floor, true))).ok()
 }
 
 #[cfg(test)]
@@ -257,14 +277,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_of_the_last_release_read_the_answer_and_are_read() {
-        let floor = Some(Floor::default());
-        for (floor, lives) in [(floor, true), (floor, false), (None, false)] {
-            let answer = postcard::to_stdvec(&(floor, lives)).expect("encodes");
-            assert_eq!(read(&answer), Some((floor, lives)));
-            assert_eq!(postcard::from_bytes(&answer), Ok(floor), "as the last release reads it");
-            let answer = postcard::to_stdvec(&floor).expect("encodes");
-            assert_eq!(read(&answer), Some((floor, true)), "as the last release says it");
+    fn the_floor_reply_is_compatible_with_the_last_release() {
+        let floor = Some(LogFloor::default());
+        for (floor, had_recent_quorum) in [(floor, true), (floor, false), (None, false)] {
+            let reply = postcard::to_stdvec(&(floor, had_recent_quorum)).expect("encodes");
+            assert_eq!(decode_floor_reply(&reply), Some((floor, had_recent_quorum)));
+            assert_eq!(postcard::from_bytes(&reply), Ok(floor), "as the last release reads it");
+            let reply = postcard::to_stdvec(&floor).expect("encodes");
+            assert_eq!(decode_floor_reply(&reply), Some((floor, true)), "as the last release says it");
         }
     }
 }

@@ -13,9 +13,9 @@
 //! transaction before it, as after a torn write; the two cases look the same.
 
 use super::error::LogError;
-use super::known::{Floors, Known};
-use super::raft::Identity;
-use super::types::{Entry, LogId, Vote};
+use super::known::{FloorTracker, LogFloors};
+use super::raft::LogIdentity;
+use super::types::{LogId, RaftEntry, Vote};
 use openraft::RaftLogId as _;
 use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ const LOCK_TRIES: u32 = 5;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// How many bytes are read and written at a time when the log file is copied.
-const COPY_BYTES: usize = 1 << 20;
+const COPY_BUFFER_BYTES: usize = 1 << 20;
 /// redb's page cache. The log is at most some tens of MiB, and `store` serves most reads from memory.
 const CACHE_BYTES: usize = 4 << 20;
 /// The first byte of every record: its format.
@@ -46,18 +46,18 @@ const RECORD_FORMAT: u8 = 1;
 /// How many bytes of the SHA-256 a record carries. Protects against accidents, not against forged records.
 const CHECKSUM_BYTES: usize = 8;
 
-const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
-const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
-const IDENTITY: &str = "identity";
-const VOTE: &str = "vote";
-const COMMITTED: &str = "committed";
-const PURGED: &str = "purged";
-const FLOORS: &str = "floors";
-const REVERTED: &str = "reverted";
-const LEFT_BEHIND: &str = "left-behind";
+const LOG_TABLE: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
+const META_TABLE: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+const IDENTITY_KEY: &str = "identity";
+const VOTE_KEY: &str = "vote";
+const COMMITTED_KEY: &str = "committed";
+const PURGED_KEY: &str = "purged";
+const FLOORS_KEY: &str = "floors";
+const REVERTED_KEY: &str = "reverted";
+const LEFT_BEHIND_KEY: &str = "left-behind";
 
 /// The open log file. Only one process can open the log of a data directory.
-pub(super) struct Disk {
+pub(super) struct LogFile {
     db: Database,
     path: PathBuf,
     /// The last committed entry, as a hint: with it, a starting node can apply its log without the leader. Written with
@@ -65,49 +65,49 @@ pub(super) struct Disk {
     committed: Option<LogId>,
     committed_dirty: bool,
     /// The floors of all voters; also written with the next transaction.
-    known: Known,
+    floors: FloorTracker,
     /// Locks the data directory while the file is open.
     _lock: File,
 }
 
 /// The content of an existing log.
 #[derive(Default)]
-pub(super) struct Loaded {
+pub(super) struct LoadedLog {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
     pub last: Option<LogId>,
     /// The encoded size of each entry.
-    pub sizes: BTreeMap<u64, u32>,
+    pub entry_sizes: BTreeMap<u64, u32>,
     /// Why this log may only be read, if an earlier start recorded a reason.
-    pub retired: Option<LogError>,
+    pub retirement_reason: Option<LogError>,
 }
 
 /// An entry in its stored form.
-pub(super) struct Record {
+pub(super) struct EncodedEntry {
     pub index: u64,
     pub bytes: Vec<u8>,
 }
 
-impl Record {
-    pub(super) fn of(entry: &Entry) -> Result<Self, postcard::Error> {
+impl EncodedEntry {
+    pub(super) fn encode(entry: &RaftEntry) -> Result<Self, postcard::Error> {
         let index = entry.get_log_id().index;
-        Ok(Self { index, bytes: seal(&index.to_be_bytes(), entry)? })
+        Ok(Self { index, bytes: encode_record(&index.to_be_bytes(), entry)? })
     }
 }
 
-impl Disk {
+impl LogFile {
     /// Opens or creates the log of this identity, and reads all of it.
-    pub(super) fn open(dir: &Path, identity: &Identity) -> Result<(Self, Loaded), LogError> {
+    pub(super) fn open(dir: &Path, identity: &LogIdentity) -> Result<(Self, LoadedLog), LogError> {
         Self::open_with(dir, identity, |builder, path| builder.create(path))
     }
 
     /// Like `open`, but with a custom function that opens the file. For tests of failing disks.
     pub(super) fn open_with(
         dir: &Path,
-        identity: &Identity,
+        identity: &LogIdentity,
         create: impl FnOnce(&redb::Builder, &Path) -> Result<Database, redb::DatabaseError>,
-    ) -> Result<(Self, Loaded), LogError> {
+    ) -> Result<(Self, LoadedLog), LogError> {
         let lock = lock(&dir.join(LOCK_FILE))?;
         // A damaged file can trigger a panic inside redb. Report that as a damaged file instead of crashing.
         let open = std::panic::AssertUnwindSafe(|| Self::open_locked(dir, identity, lock, create));
@@ -119,26 +119,27 @@ impl Disk {
 
     fn open_locked(
         dir: &Path,
-        identity: &Identity,
+        identity: &LogIdentity,
         lock: File,
         create: impl FnOnce(&redb::Builder, &Path) -> Result<Database, redb::DatabaseError>,
-    ) -> Result<(Self, Loaded), LogError> {
+    ) -> Result<(Self, LoadedLog), LogError> {
         let path = dir.join(LOG_FILE);
         let existed = path.metadata().is_ok_and(|meta| meta.len() > 0);
         if existed {
-            write_anew(dir)?;
+            rewrite_log_file(dir)?;
         } else {
-            private().open(&path).map_err(|error| LogError::from_io(&path, &error))?;
+            private_open_options().open(&path).map_err(|error| LogError::from_io(&path, &error))?;
         }
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(existed);
         let db = create(&builder, &path).map_err(|error| open_error(&path, error))?;
-        let mut disk = Self { db, path, committed: None, committed_dirty: false, known: Known::default(), _lock: lock };
+        let mut disk =
+            Self { db, path, committed: None, committed_dirty: false, floors: FloorTracker::default(), _lock: lock };
         disk.create_tables()?;
         let mut loaded = disk.load()?;
         disk.committed = loaded.committed;
-        loaded.retired = disk.retired()?;
-        disk.known.load(disk.read_meta::<Floors>(FLOORS)?.unwrap_or_default());
+        loaded.retirement_reason = disk.read_retirement_reason()?;
+        disk.floors.load(disk.read_meta::<LogFloors>(FLOORS_KEY)?.unwrap_or_default());
         let snapshot_exists = dir.join(super::snapshot::SNAPSHOT_FILE).exists();
         disk.check_identity(identity, loaded.last.is_some() || loaded.vote.is_some() || snapshot_exists)?;
         if !existed {
@@ -147,9 +148,9 @@ impl Disk {
         Ok((disk, loaded))
     }
 
-    pub(super) fn append(&mut self, records: &[Record]) -> Result<(), LogError> {
-        self.write(|txn| {
-            let mut log = txn.open_table(LOG)?;
+    pub(super) fn append(&mut self, records: &[EncodedEntry]) -> Result<(), LogError> {
+        self.write_transaction(|txn| {
+            let mut log = txn.open_table(LOG_TABLE)?;
             for record in records {
                 log.insert(record.index, record.bytes.as_slice())?;
             }
@@ -158,45 +159,45 @@ impl Disk {
     }
 
     pub(super) fn save_vote(&mut self, vote: &Vote) -> Result<(), LogError> {
-        let bytes = self.seal_meta(VOTE, vote)?;
-        self.write(|txn| {
-            txn.open_table(META)?.insert(VOTE, bytes.as_slice())?;
+        let bytes = self.encode_meta(VOTE_KEY, vote)?;
+        self.write_transaction(|txn| {
+            txn.open_table(META_TABLE)?.insert(VOTE_KEY, bytes.as_slice())?;
             Ok(())
         })
     }
 
     /// Appends an entry and replaces vote and identity in one transaction. If `purged` is set, the same transaction
     /// removes all entries up to it.
-    pub(super) fn replace(
+    pub(super) fn write_recovery(
         &mut self,
-        identity: &Identity,
+        identity: &LogIdentity,
         vote: &Vote,
-        record: &Record,
+        record: &EncodedEntry,
         purged: Option<LogId>,
     ) -> Result<(), LogError> {
-        let (identity, vote) = (self.seal_meta(IDENTITY, identity)?, self.seal_meta(VOTE, vote)?);
-        let purged = purged.map(|upto| Ok((upto, self.seal_meta(PURGED, &upto)?))).transpose()?;
-        self.write(|txn| {
+        let (identity, vote) = (self.encode_meta(IDENTITY_KEY, identity)?, self.encode_meta(VOTE_KEY, vote)?);
+        let purged = purged.map(|upto| Ok((upto, self.encode_meta(PURGED_KEY, &upto)?))).transpose()?;
+        self.write_transaction(|txn| {
             if let Some((upto, bytes)) = purged {
-                txn.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?;
-                txn.open_table(META)?.insert(PURGED, bytes.as_slice())?;
+                txn.open_table(LOG_TABLE)?.retain_in(..=upto.index, |_, _| false)?;
+                txn.open_table(META_TABLE)?.insert(PURGED_KEY, bytes.as_slice())?;
             }
-            txn.open_table(LOG)?.insert(record.index, record.bytes.as_slice())?;
-            let mut meta = txn.open_table(META)?;
-            meta.insert(IDENTITY, identity.as_slice())?;
-            meta.insert(VOTE, vote.as_slice())?;
+            txn.open_table(LOG_TABLE)?.insert(record.index, record.bytes.as_slice())?;
+            let mut meta = txn.open_table(META_TABLE)?;
+            meta.insert(IDENTITY_KEY, identity.as_slice())?;
+            meta.insert(VOTE_KEY, vote.as_slice())?;
             Ok(())
         })
     }
 
     /// Remembers how far the log is committed. Needs no fsync of its own: this node acknowledges nothing because of it.
-    pub(super) fn note_committed(&mut self, committed: Option<LogId>) {
+    pub(super) fn set_committed(&mut self, committed: Option<LogId>) {
         self.committed_dirty |= self.committed != committed;
         self.committed = committed;
     }
 
-    pub(super) fn known(&self) -> &Known {
-        &self.known
+    pub(super) fn floors(&self) -> &FloorTracker {
+        &self.floors
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -204,85 +205,91 @@ impl Disk {
     }
 
     /// Records that this log must not be used again, and why.
-    pub(super) fn condemn(&mut self, why: &LogError) -> Result<(), LogError> {
-        let (key, bytes) = match why {
-            LogError::LeftBehind { generation, .. } => (LEFT_BEHIND, self.seal_meta(LEFT_BEHIND, generation)?),
-            LogError::Reverted { what, .. } => (REVERTED, self.seal_meta(REVERTED, what)?),
-            other => (REVERTED, self.seal_meta(REVERTED, &other.to_string())?),
+    pub(super) fn retire(&mut self, reason: &LogError) -> Result<(), LogError> {
+        let (key, bytes) = match reason {
+            LogError::LeftBehind { generation, .. } => {
+                (LEFT_BEHIND_KEY, self.encode_meta(LEFT_BEHIND_KEY, generation)?)
+            }
+            LogError::Reverted { what: reason, .. } => (REVERTED_KEY, self.encode_meta(REVERTED_KEY, reason)?),
+            other => (REVERTED_KEY, self.encode_meta(REVERTED_KEY, &other.to_string())?),
         };
-        self.write(|txn| {
-            txn.open_table(META)?.insert(key, bytes.as_slice())?;
+        self.write_transaction(|txn| {
+            txn.open_table(META_TABLE)?.insert(key, bytes.as_slice())?;
             Ok(())
         })
     }
 
-    /// The reason that [`Self::condemn`] recorded.
-    fn retired(&self) -> Result<Option<LogError>, LogError> {
-        if let Some(what) = self.read_meta::<String>(REVERTED)? {
-            return Ok(Some(LogError::Reverted { path: self.path.clone(), what }));
+    /// The reason that [`Self::retire`] recorded.
+    fn read_retirement_reason(&self) -> Result<Option<LogError>, LogError> {
+        if let Some(reason) = self.read_meta::<String>(REVERTED_KEY)? {
+            return Ok(Some(LogError::Reverted { path: self.path.clone(), what: reason }));
         }
-        let generation = self.read_meta::<u64>(LEFT_BEHIND)?;
+        let generation = self.read_meta::<u64>(LEFT_BEHIND_KEY)?;
         Ok(generation.map(|generation| LogError::LeftBehind { path: self.path.clone(), generation }))
     }
 
     /// Removes entries from `since` on.
-    pub(super) fn truncate(&mut self, since: u64) -> Result<(), LogError> {
-        self.write(|txn| {
-            txn.open_table(LOG)?.retain_in(since.., |_, _| false)?;
+    pub(super) fn truncate(&mut self, from_index: u64) -> Result<(), LogError> {
+        self.write_transaction(|txn| {
+            txn.open_table(LOG_TABLE)?.retain_in(from_index.., |_, _| false)?;
             Ok(())
         })
     }
 
     /// Removes entries up to `upto`, and records that they existed.
     pub(super) fn purge(&mut self, upto: LogId) -> Result<(), LogError> {
-        let bytes = self.seal_meta(PURGED, &upto)?;
-        self.write(|txn| {
-            txn.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?;
-            txn.open_table(META)?.insert(PURGED, bytes.as_slice())?;
+        let bytes = self.encode_meta(PURGED_KEY, &upto)?;
+        self.write_transaction(|txn| {
+            txn.open_table(LOG_TABLE)?.retain_in(..=upto.index, |_, _| false)?;
+            txn.open_table(META_TABLE)?.insert(PURGED_KEY, bytes.as_slice())?;
             Ok(())
         })
     }
 
-    pub(super) fn read(&self, range: RangeInclusive<u64>) -> Result<Vec<Entry>, LogError> {
+    pub(super) fn read(&self, range: RangeInclusive<u64>) -> Result<Vec<RaftEntry>, LogError> {
         let mut entries = Vec::new();
-        self.for_each(range, |entry, _| entries.push(entry))?;
+        self.for_each_entry(range, |entry, _| entries.push(entry))?;
         Ok(entries)
     }
 
     /// Writes the values that were waiting for the next transaction. Called when the log is closed.
     pub(super) fn flush(&mut self) -> Result<(), LogError> {
-        if self.committed_dirty || self.known.fresh().is_some() { self.write(|_| Ok(())) } else { Ok(()) }
+        if self.committed_dirty || self.floors.unsaved().is_some() {
+            self.write_transaction(|_| Ok(()))
+        } else {
+            Ok(())
+        }
     }
 
     fn create_tables(&mut self) -> Result<(), LogError> {
-        self.write(|txn| {
-            txn.open_table(LOG)?;
-            txn.open_table(META)?;
+        self.write_transaction(|txn| {
+            txn.open_table(LOG_TABLE)?;
+            txn.open_table(META_TABLE)?;
             Ok(())
         })
     }
 
-    fn load(&self) -> Result<Loaded, LogError> {
-        let mut loaded = Loaded {
-            vote: self.read_meta(VOTE)?,
-            committed: self.read_meta(COMMITTED)?,
-            purged: self.read_meta(PURGED)?,
-            ..Loaded::default()
+    fn load(&self) -> Result<LoadedLog, LogError> {
+        let mut loaded = LoadedLog {
+            vote: self.read_meta(VOTE_KEY)?,
+            committed: self.read_meta(COMMITTED_KEY)?,
+            purged: self.read_meta(PURGED_KEY)?,
+            ..LoadedLog::default()
         };
         let mut gap = None;
         let first = loaded.purged.map_or(0, |purged: LogId| purged.index + 1);
-        let mut next = first;
-        self.for_each(0..=u64::MAX, |entry, size| {
+        let mut expected_index = first;
+        self.for_each_entry(0..=u64::MAX, |entry, size| {
             let id = *entry.get_log_id();
-            if id.index != next && gap.is_none() {
-                gap = Some((next, id.index));
+            if id.index != expected_index && gap.is_none() {
+                gap = Some((expected_index, id.index));
             }
-            next = id.index.saturating_add(1);
-            loaded.sizes.insert(id.index, size);
+            expected_index = id.index.saturating_add(1);
+            loaded.entry_sizes.insert(id.index, size);
             loaded.last = Some(id);
         })?;
-        if let Some((wanted, found)) = gap {
-            return Err(self.corrupt(format!("entry {found} follows in place of {wanted}")));
+        if let Some((missing_index, actual_index)) = gap {
+            return Err(self.corrupt_error(format!("entry {actual_index} follows in place of {missing_index}")));
         }
         loaded.last = loaded.last.or(loaded.purged);
         // This is only a hint. If it pointed past the end of the log, openraft would refuse to start.
@@ -292,60 +299,63 @@ impl Disk {
 
     /// The identity that the log in `dir` belongs to; None if there is no log, or if it has no identity yet. Holds the
     /// lock during the call.
-    pub(super) fn identity_of(dir: &Path) -> Result<Option<Identity>, LogError> {
+    pub(super) fn read_identity(dir: &Path) -> Result<Option<LogIdentity>, LogError> {
         let path = dir.join(LOG_FILE);
         if !path.metadata().is_ok_and(|meta| meta.len() > 0) {
             return Ok(None);
         }
         let lock = lock(&dir.join(LOCK_FILE))?;
         // redb writes to a file whenever it opens or closes it, so copy the file first, as at a start.
-        write_anew(dir)?;
-        let look = std::panic::AssertUnwindSafe(|| {
+        rewrite_log_file(dir)?;
+        let read_identity = std::panic::AssertUnwindSafe(|| {
             let mut builder = Database::builder();
             builder.set_cache_size(CACHE_BYTES);
             let db = builder.create(&path).map_err(|error| open_error(&path, error))?;
-            let (path, known) = (path.clone(), Known::default());
-            let mut disk = Self { db, path, committed: None, committed_dirty: false, known, _lock: lock };
+            let (path, floors) = (path.clone(), FloorTracker::default());
+            let mut disk = Self { db, path, committed: None, committed_dirty: false, floors, _lock: lock };
             disk.create_tables()?;
-            disk.read_meta::<Identity>(IDENTITY)
+            disk.read_meta::<LogIdentity>(IDENTITY_KEY)
         });
-        std::panic::catch_unwind(look).unwrap_or_else(|_| Err(LogError::corrupt(&path, "its structure makes no sense")))
+        std::panic::catch_unwind(read_identity)
+            .unwrap_or_else(|_| Err(LogError::corrupt(&path, "its structure makes no sense")))
     }
 
-    fn check_identity(&mut self, wanted: &Identity, used: bool) -> Result<(), LogError> {
-        match self.read_meta::<Identity>(IDENTITY)? {
-            Some(found) if found == *wanted => Ok(()),
-            Some(found) => Err(self.not_ours(wanted, &found)),
-            None if used => Err(self.corrupt("it has no identity, or the log was removed while its snapshot stayed")),
+    fn check_identity(&mut self, expected: &LogIdentity, has_content: bool) -> Result<(), LogError> {
+        match self.read_meta::<LogIdentity>(IDENTITY_KEY)? {
+            Some(stored) if stored == *expected => Ok(()),
+            Some(stored) => Err(self.other_identity_error(expected, &stored)),
+            None if has_content => {
+                Err(self.corrupt_error("it has no identity, or the log was removed while its snapshot stayed"))
+            }
             None => {
-                let bytes = self.seal_meta(IDENTITY, wanted)?;
-                self.write(|txn| {
-                    txn.open_table(META)?.insert(IDENTITY, bytes.as_slice())?;
+                let bytes = self.encode_meta(IDENTITY_KEY, expected)?;
+                self.write_transaction(|txn| {
+                    txn.open_table(META_TABLE)?.insert(IDENTITY_KEY, bytes.as_slice())?;
                     Ok(())
                 })
             }
         }
     }
 
-    fn write(
+    fn write_transaction(
         &mut self,
         change: impl FnOnce(&redb::WriteTransaction) -> Result<(), redb::Error>,
     ) -> Result<(), LogError> {
         let committed = match (self.committed_dirty, &self.committed) {
-            (true, Some(id)) => Some(self.seal_meta(COMMITTED, id)?),
+            (true, Some(id)) => Some(self.encode_meta(COMMITTED_KEY, id)?),
             _ => None,
         };
-        let floors = self.known.fresh();
-        let floor_bytes = floors.as_ref().map(|floors| self.seal_meta(FLOORS, floors)).transpose()?;
+        let floors = self.floors.unsaved();
+        let floor_bytes = floors.as_ref().map(|floors| self.encode_meta(FLOORS_KEY, floors)).transpose()?;
         let result = (|| {
             let mut txn = self.db.begin_write()?;
             txn.set_durability(Durability::Immediate)?;
             change(&txn)?;
             if let Some(bytes) = committed {
-                txn.open_table(META)?.insert(COMMITTED, bytes.as_slice())?;
+                txn.open_table(META_TABLE)?.insert(COMMITTED_KEY, bytes.as_slice())?;
             }
             if let Some(bytes) = floor_bytes {
-                txn.open_table(META)?.insert(FLOORS, bytes.as_slice())?;
+                txn.open_table(META_TABLE)?.insert(FLOORS_KEY, bytes.as_slice())?;
             }
             txn.commit()?;
             Ok(())
@@ -353,52 +363,56 @@ impl Disk {
         result.map_err(|error| LogError::from_redb(&self.path, error))?;
         self.committed_dirty = false;
         if let Some(floors) = floors {
-            self.known.written(&floors);
+            self.floors.mark_saved(&floors);
         }
         Ok(())
     }
 
-    fn for_each(&self, range: RangeInclusive<u64>, mut each: impl FnMut(Entry, u32)) -> Result<(), LogError> {
-        let fail = |error: redb::Error| LogError::from_redb(&self.path, error);
-        let txn = self.db.begin_read().map_err(|error| fail(error.into()))?;
-        let log = txn.open_table(LOG).map_err(|error| fail(error.into()))?;
-        for item in log.range(range).map_err(|error| fail(error.into()))? {
-            let (key, value) = item.map_err(|error| fail(error.into()))?;
+    fn for_each_entry(
+        &self,
+        range: RangeInclusive<u64>,
+        mut visit: impl FnMut(RaftEntry, u32),
+    ) -> Result<(), LogError> {
+        let to_log_error = |error: redb::Error| LogError::from_redb(&self.path, error);
+        let txn = self.db.begin_read().map_err(|error| to_log_error(error.into()))?;
+        let log = txn.open_table(LOG_TABLE).map_err(|error| to_log_error(error.into()))?;
+        for item in log.range(range).map_err(|error| to_log_error(error.into()))? {
+            let (key, value) = item.map_err(|error| to_log_error(error.into()))?;
             let (index, bytes) = (key.value(), value.value());
-            let entry: Entry =
-                unseal(&index.to_be_bytes(), bytes).map_err(|what| self.corrupt(format!("entry {index}: {what}")))?;
+            let entry: RaftEntry = decode_record(&index.to_be_bytes(), bytes)
+                .map_err(|reason| self.corrupt_error(format!("entry {index}: {reason}")))?;
             if entry.get_log_id().index != index {
-                return Err(self.corrupt(format!("entry {index} holds an entry with another index")));
+                return Err(self.corrupt_error(format!("entry {index} holds an entry with another index")));
             }
-            each(entry, u32::try_from(bytes.len()).unwrap_or(u32::MAX));
+            visit(entry, u32::try_from(bytes.len()).unwrap_or(u32::MAX));
         }
         Ok(())
     }
 
     fn read_meta<T: for<'de> Deserialize<'de>>(&self, key: &str) -> Result<Option<T>, LogError> {
-        let fail = |error: redb::Error| LogError::from_redb(&self.path, error);
-        let txn = self.db.begin_read().map_err(|error| fail(error.into()))?;
-        let table = txn.open_table(META).map_err(|error| fail(error.into()))?;
-        match table.get(key).map_err(|error| fail(error.into()))? {
+        let to_log_error = |error: redb::Error| LogError::from_redb(&self.path, error);
+        let txn = self.db.begin_read().map_err(|error| to_log_error(error.into()))?;
+        let table = txn.open_table(META_TABLE).map_err(|error| to_log_error(error.into()))?;
+        match table.get(key).map_err(|error| to_log_error(error.into()))? {
             None => Ok(None),
-            Some(value) => match unseal(key.as_bytes(), value.value()) {
-                Ok(found) => Ok(Some(found)),
-                Err(what) => Err(self.corrupt(format!("record `{key}`: {what}"))),
+            Some(value) => match decode_record(key.as_bytes(), value.value()) {
+                Ok(decoded) => Ok(Some(decoded)),
+                Err(reason) => Err(self.corrupt_error(format!("record `{key}`: {reason}"))),
             },
         }
     }
 
-    fn seal_meta<T: Serialize>(&self, key: &str, value: &T) -> Result<Vec<u8>, LogError> {
-        seal(key.as_bytes(), value)
+    fn encode_meta<T: Serialize>(&self, key: &str, value: &T) -> Result<Vec<u8>, LogError> {
+        encode_record(key.as_bytes(), value)
             .map_err(|error| LogError::Io { path: self.path.clone(), text: format!("cannot encode `{key}`: {error}") })
     }
 
-    pub(super) fn not_ours(&self, wanted: &Identity, found: &Identity) -> LogError {
-        LogError::OtherIdentity { path: self.path.clone(), found: found.to_string(), wanted: wanted.to_string() }
+    pub(super) fn other_identity_error(&self, expected: &LogIdentity, stored: &LogIdentity) -> LogError {
+        LogError::OtherIdentity { path: self.path.clone(), found: stored.to_string(), wanted: expected.to_string() }
     }
 
-    pub(super) fn corrupt(&self, what: impl Into<String>) -> LogError {
-        LogError::corrupt(&self.path, what)
+    pub(super) fn corrupt_error(&self, reason: impl Into<String>) -> LogError {
+        LogError::corrupt(&self.path, reason)
     }
 }
 
@@ -409,14 +423,14 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), LogError> {
 
 /// Replaces the log file by a copy of its readable content, and fsyncs the copy. Overwrites the remains of an earlier
 /// attempt.
-fn write_anew(dir: &Path) -> Result<(), LogError> {
-    let (path, copy) = (dir.join(LOG_FILE), dir.join(COPY_FILE));
-    let written = (|| {
+fn rewrite_log_file(dir: &Path) -> Result<(), LogError> {
+    let (path, copy_path) = (dir.join(LOG_FILE), dir.join(COPY_FILE));
+    let write_result = (|| {
         let mut from = File::open(&path)?;
-        let mut to = private().truncate(true).open(&copy)?;
+        let mut to = private_open_options().truncate(true).open(&copy_path)?;
         // Do not use `io::copy`: on some file systems the kernel clones the disk blocks, and these may lack the data
         // whose fsync failed.
-        let mut buffer = vec![0; COPY_BYTES];
+        let mut buffer = vec![0; COPY_BUFFER_BYTES];
         loop {
             match from.read(&mut buffer)? {
                 0 => break,
@@ -424,12 +438,12 @@ fn write_anew(dir: &Path) -> Result<(), LogError> {
             }
         }
         to.sync_all()?;
-        std::fs::rename(&copy, &path)
+        std::fs::rename(&copy_path, &path)
     })();
-    written.map_err(|error: std::io::Error| {
+    write_result.map_err(|error: std::io::Error| {
         // The unfinished copy would only occupy space on a full disk. An error here does not matter.
-        let _ = std::fs::remove_file(&copy);
-        LogError::from_io(&copy, &error)
+        let _ = std::fs::remove_file(&copy_path);
+        LogError::from_io(&copy_path, &error)
     })?;
     sync_dir(dir)
 }
@@ -451,14 +465,14 @@ fn lock(path: &Path) -> Result<File, LogError> {
 }
 
 /// Opens a file for writing. If it is new, only its owner may read it, whatever the umask.
-pub(super) fn private() -> std::fs::OpenOptions {
+pub(super) fn private_open_options() -> std::fs::OpenOptions {
     let mut options = File::options();
     options.write(true).create(true).truncate(false).mode(0o600);
     options
 }
 
 fn try_lock(path: &Path) -> Result<File, LogError> {
-    let file = private().open(path).map_err(|error| LogError::from_io(path, &error))?;
+    let file = private_open_options().open(path).map_err(|error| LogError::from_io(path, &error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => Err(LogError::Locked { path: path.to_path_buf() }),
@@ -477,7 +491,7 @@ fn open_error(path: &Path, error: redb::DatabaseError) -> LogError {
 }
 
 /// Encodes a record: format byte, checksum over key and payload, payload.
-fn seal<T: Serialize>(key: &[u8], value: &T) -> Result<Vec<u8>, postcard::Error> {
+fn encode_record<T: Serialize>(key: &[u8], value: &T) -> Result<Vec<u8>, postcard::Error> {
     let payload = postcard::to_stdvec(value)?;
     let mut out = Vec::with_capacity(1 + CHECKSUM_BYTES + payload.len());
     out.push(RECORD_FORMAT);
@@ -486,13 +500,13 @@ fn seal<T: Serialize>(key: &[u8], value: &T) -> Result<Vec<u8>, postcard::Error>
     Ok(out)
 }
 
-fn unseal<T: for<'de> Deserialize<'de>>(key: &[u8], record: &[u8]) -> Result<T, String> {
+fn decode_record<T: for<'de> Deserialize<'de>>(key: &[u8], record: &[u8]) -> Result<T, String> {
     let (format, rest) = record.split_first().ok_or("it is empty")?;
     if *format != RECORD_FORMAT {
         return Err(format!("its format is {format}, this version reads {RECORD_FORMAT}"));
     }
-    let (sum, payload) = rest.split_at_checked(CHECKSUM_BYTES).ok_or("it is cut off")?;
-    if sum != checksum(key, payload) {
+    let (stored_checksum, payload) = rest.split_at_checked(CHECKSUM_BYTES).ok_or("it is cut off")?;
+    if stored_checksum != checksum(key, payload) {
         return Err("its checksum does not match".to_owned());
     }
     postcard::from_bytes(payload).map_err(|error| error.to_string())
@@ -513,19 +527,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sealed_record_is_refused_under_another_key_or_with_any_flipped_bit() {
-        let record = seal(b"a", &(7_u64, "text".to_owned())).expect("encodes");
-        assert_eq!(unseal::<(u64, String)>(b"a", &record), Ok((7, "text".to_owned())));
-        assert!(unseal::<(u64, String)>(b"b", &record).is_err());
-        for place in 0..record.len() {
-            let mut bad = record.clone();
-            bad[place] ^= 4;
-            assert!(unseal::<(u64, String)>(b"a", &bad).is_err(), "byte {place}");
+    fn a_record_is_refused_under_another_key_or_with_any_flipped_bit() {
+        let record = encode_record(b"a", &(7_u64, "text".to_owned())).expect("encodes");
+        assert_eq!(decode_record::<(u64, String)>(b"a", &record), Ok((7, "text".to_owned())));
+        assert!(decode_record::<(u64, String)>(b"b", &record).is_err());
+        for offset in 0..record.len() {
+            let mut corrupted = record.clone();
+            corrupted[offset] ^= 4;
+            assert!(decode_record::<(u64, String)>(b"a", &corrupted).is_err(), "byte {offset}");
         }
     }
 
     /// Records of format 1: a blank, a membership and a normal entry. Never change them; add records for a new format.
-    const FORMAT_1: [(u64, &str); 3] = [
+    const FORMAT_1_ENTRIES: [(u64, &str); 3] = [
         (1, "017a6868309ae8cf09ac020100"),
         (2, "01e96b0125cd4f5542ac0202020101070107026e310200c00002010120010db8000000000000000000000001933a"),
         (3, "01df2784d8caf48b8fac02030101050601656e747279"),
@@ -533,7 +547,7 @@ mod tests {
 
     #[test]
     fn records_of_every_format_so_far_are_read() {
-        use crate::types::{Proposal, RaftNode};
+        use crate::types::{LogProposal, RaftNode};
         use openraft::EntryPayload;
         use openraft::testing::log_id;
         let node = RaftNode {
@@ -545,50 +559,54 @@ mod tests {
         let payloads = [
             EntryPayload::Blank,
             EntryPayload::Membership(members),
-            EntryPayload::Normal(Proposal::new(Some(5), b"\x01entry".to_vec()).0),
+            EntryPayload::Normal(LogProposal::new(Some(5), b"\x01entry".to_vec()).0),
         ];
-        for ((index, hex), payload) in FORMAT_1.into_iter().zip(payloads) {
-            let expected = Entry { log_id: log_id(300, 0, index), payload };
-            let written: String =
-                Record::of(&expected).expect("encodes").bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        for ((index, hex), payload) in FORMAT_1_ENTRIES.into_iter().zip(payloads) {
+            let expected = RaftEntry { log_id: log_id(300, 0, index), payload };
+            let written: String = EncodedEntry::encode(&expected)
+                .expect("encodes")
+                .bytes
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect();
             assert_eq!(written, hex, "what is written now");
             let bytes: Vec<u8> = (0..hex.len() / 2)
-                .map(|place| u8::from_str_radix(&hex[place * 2..place * 2 + 2], 16).expect("hex"))
+                .map(|offset| u8::from_str_radix(&hex[offset * 2..offset * 2 + 2], 16).expect("hex"))
                 .collect();
-            let read: Entry = unseal(&index.to_be_bytes(), &bytes).expect("reads");
-            assert_eq!(read.log_id, expected.log_id);
-            assert_eq!(postcard::to_stdvec(&read.payload), postcard::to_stdvec(&expected.payload));
+            let decoded: RaftEntry = decode_record(&index.to_be_bytes(), &bytes).expect("reads");
+            assert_eq!(decoded.log_id, expected.log_id);
+            assert_eq!(postcard::to_stdvec(&decoded.payload), postcard::to_stdvec(&expected.payload));
         }
     }
 
     /// The other records of format 1.
-    const META_1: [(&str, &str); 6] = [
-        (LEFT_BEHIND, "011883e69d6cf6e6bc03"),
-        (VOTE, "01a55f91ec764bde1a03010701"),
-        (IDENTITY, "014c60f7098623d1ba02633101026e31"),
-        (PURGED, "01ebc36a323bb88892ac0202"),
-        (FLOORS, "01dd9a7d05d40a66ce01070501050900"),
-        (REVERTED, "011951d2b56e4877b103776879"),
+    const FORMAT_1_META: [(&str, &str); 6] = [
+        (LEFT_BEHIND_KEY, "011883e69d6cf6e6bc03"),
+        (VOTE_KEY, "01a55f91ec764bde1a03010701"),
+        (IDENTITY_KEY, "014c60f7098623d1ba02633101026e31"),
+        (PURGED_KEY, "01ebc36a323bb88892ac0202"),
+        (FLOORS_KEY, "01dd9a7d05d40a66ce01070501050900"),
+        (REVERTED_KEY, "011951d2b56e4877b103776879"),
     ];
 
     #[test]
     fn votes_identities_and_floors_of_every_format_so_far_are_read() {
-        use crate::known::Floor;
+        use crate::known::LogFloor;
         use openraft::testing::log_id;
         fn check<T: Serialize + for<'de> Deserialize<'de> + PartialEq + std::fmt::Debug>(key: &str, value: T) {
-            let (_, hex) = META_1.into_iter().find(|(found, _)| *found == key).expect("is listed");
+            let (_, hex) = FORMAT_1_META.into_iter().find(|(listed_key, _)| *listed_key == key).expect("is listed");
             let bytes: Vec<u8> = (0..hex.len() / 2)
-                .map(|place| u8::from_str_radix(&hex[place * 2..place * 2 + 2], 16).expect("hex"))
+                .map(|offset| u8::from_str_radix(&hex[offset * 2..offset * 2 + 2], 16).expect("hex"))
                 .collect();
-            assert_eq!(unseal::<T>(key.as_bytes(), &bytes).as_ref(), Ok(&value), "{key}");
-            assert_eq!(seal(key.as_bytes(), &value), Ok(bytes), "{key}, as it is written now");
+            assert_eq!(decode_record::<T>(key.as_bytes(), &bytes).as_ref(), Ok(&value), "{key}");
+            assert_eq!(encode_record(key.as_bytes(), &value), Ok(bytes), "{key}, as it is written now");
         }
-        check(VOTE, Vote::new_committed(3, 7));
-        check(IDENTITY, Identity { cluster: "c1".into(), generation: 1, node: "n1".into() });
-        check(PURGED, log_id(300, 0, 2));
-        let floor = Floor::followed(&Vote::new(5, 1), Some(log_id(5, 0, 9)), None);
-        check(FLOORS, Floors::from([(7, floor)]));
-        check(REVERTED, "why".to_owned());
-        check(LEFT_BEHIND, 3_u64);
+        check(VOTE_KEY, Vote::new_committed(3, 7));
+        check(IDENTITY_KEY, LogIdentity { cluster: "c1".into(), generation: 1, node: "n1".into() });
+        check(PURGED_KEY, log_id(300, 0, 2));
+        let floor = LogFloor::of_follower(&Vote::new(5, 1), Some(log_id(5, 0, 9)), None);
+        check(FLOORS_KEY, LogFloors::from([(7, floor)]));
+        check(REVERTED_KEY, "why".to_owned());
+        check(LEFT_BEHIND_KEY, 3_u64);
     }
 }

@@ -17,7 +17,7 @@
 //! by openraft 0.9, immediately. If its disk had lost the last entries, it would give their indexes to new entries. A
 //! follower that still has the lost entries would then take them for the new ones.
 
-use super::raft::{Config, Raft};
+use super::raft::{LogConfig, Raft};
 use hafen_model::LogIndex;
 use openraft::ServerState;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,21 +26,22 @@ use tokio::sync::watch;
 
 /// Controls when this voter may stand for election; see the module. Clones share it.
 #[derive(Clone)]
-pub(super) struct Elections {
+pub(super) struct ElectionControl {
     admitted: watch::Sender<bool>,
-    gates: Arc<Mutex<Gates>>,
+    conditions: Arc<Mutex<ElectionConditions>>,
 }
 
-struct Gates {
-    joined: bool,
-    allowed: bool,
-    resting: bool,
+struct ElectionConditions {
+    has_joined: bool,
+    is_allowed: bool,
+    is_backing_off: bool,
 }
 
-impl Elections {
+impl ElectionControl {
     pub(super) fn new() -> Self {
-        let gates = Arc::new(Mutex::new(Gates { joined: false, allowed: true, resting: false }));
-        Self { admitted: watch::Sender::new(false), gates }
+        let conditions =
+            Arc::new(Mutex::new(ElectionConditions { has_joined: false, is_allowed: true, is_backing_off: false }));
+        Self { admitted: watch::Sender::new(false), conditions }
     }
 
     pub(super) fn is_admitted(&self) -> bool {
@@ -48,46 +49,51 @@ impl Elections {
     }
 
     /// Becomes true when this node is admitted, and never changes back.
-    pub(super) fn admitted(&self) -> watch::Receiver<bool> {
+    pub(super) fn watch_admitted(&self) -> watch::Receiver<bool> {
         self.admitted.subscribe()
     }
 
     pub(super) fn admit(&self, raft: &Raft) {
         self.admitted.send_replace(true);
-        self.set(raft, |_| {});
+        self.update(raft, |_| {});
     }
 
-    pub(super) fn allow(&self, raft: &Raft, allowed: bool) {
-        self.set(raft, |gates| gates.allowed = allowed);
+    pub(super) fn set_allowed(&self, raft: &Raft, allowed: bool) {
+        self.update(raft, |conditions| conditions.is_allowed = allowed);
     }
 
     /// Changes a condition and sets openraft's switch under one lock. Otherwise two changes at once could leave the
     /// switch in the older state.
-    fn set(&self, raft: &Raft, change: impl FnOnce(&mut Gates)) {
-        let mut gates = self.gates.lock().unwrap_or_else(PoisonError::into_inner);
-        change(&mut gates);
-        raft.runtime_config().elect(self.is_admitted() && gates.joined && gates.allowed && !gates.resting);
+    fn update(&self, raft: &Raft, change: impl FnOnce(&mut ElectionConditions)) {
+        let mut conditions = self.conditions.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut conditions);
+        raft.runtime_config()
+            .elect(self.is_admitted() && conditions.has_joined && conditions.is_allowed && !conditions.is_backing_off);
     }
 
     /// Waits until this node has applied the entry at `joined_at`, and then lets it stand.
     pub(super) async fn await_join(self, raft: Raft, joined_at: LogIndex) {
         let mut metrics = raft.metrics();
-        if metrics.wait_for(|now| now.last_applied.map_or(0, |id| id.index) >= joined_at.0).await.is_ok() {
-            self.set(&raft, |gates| gates.joined = true);
+        if metrics.wait_for(|metrics| metrics.last_applied.map_or(0, |id| id.index) >= joined_at.0).await.is_ok() {
+            self.update(&raft, |conditions| conditions.has_joined = true);
         }
     }
 
     /// Starts a pause after every election in which this node stands, until the log is closed. `draw`: uniform in 0..1.
-    pub(super) async fn pace(self, raft: Raft, config: Config, draw: impl Fn() -> f64) {
+    pub(super) async fn back_off_after_elections(self, raft: Raft, config: LogConfig, random: impl Fn() -> f64) {
         let mut metrics = raft.metrics();
-        let mut stood = 0;
+        let mut last_candidate_term = 0;
         loop {
-            let stands = metrics.wait_for(|now| now.state == ServerState::Candidate && now.current_term > stood).await;
-            let Ok(term) = stands.map(|now| now.current_term) else { return };
-            stood = term;
-            self.set(&raft, |gates| gates.resting = true);
-            tokio::time::sleep(rest(config, draw())).await;
-            self.set(&raft, |gates| gates.resting = false);
+            let candidacy = metrics
+                .wait_for(|metrics| {
+                    metrics.state == ServerState::Candidate && metrics.current_term > last_candidate_term
+                })
+                .await;
+            let Ok(term) = candidacy.map(|metrics| metrics.current_term) else { return };
+            last_candidate_term = term;
+            self.update(&raft, |conditions| conditions.is_backing_off = true);
+            tokio::time::sleep(election_backoff(config, random())).await;
+            self.update(&raft, |conditions| conditions.is_backing_off = false);
         }
     }
 }
@@ -97,12 +103,12 @@ impl Elections {
 /// If two voters stood at the same moment, the one with the shorter pause wins, provided that the other hears of it
 /// before its own pause ends. So the range of pauses is several times as wide as the interval at which openraft checks
 /// its clock.
-fn rest(config: Config, draw: f64) -> Duration {
-    config.election_min + (config.election_max * 2).mul_f64(draw.clamp(0.0, 1.0))
+fn election_backoff(config: LogConfig, random: f64) -> Duration {
+    config.election_min + (config.election_max * 2).mul_f64(random.clamp(0.0, 1.0))
 }
 
 /// A random number, uniform in 0..1, from the generator of the operating system. 0.5 if that fails.
-pub(super) fn draw() -> f64 {
+pub(super) fn random_fraction() -> f64 {
     let mut bytes = [0; 4];
     match ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes) {
         Ok(()) => f64::from(u32::from_be_bytes(bytes)) / f64::from(u32::MAX),
@@ -115,13 +121,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rests_spread_over_more_than_the_looks_at_the_clock_and_end_before_patience_does() {
-        let config = Config::DEFAULT;
-        let (shortest, longest) = (rest(config, 0.0), rest(config, 1.0));
-        let look = config.patience * 3 / 2;
+    fn backoffs_spread_over_several_ticks_and_stay_below_two_seconds() {
+        let config = LogConfig::DEFAULT;
+        let (shortest, longest) = (election_backoff(config, 0.0), election_backoff(config, 1.0));
+        let tick = config.append_timeout * 3 / 2;
         assert!(shortest >= config.election_min);
-        assert!(longest - shortest >= look * 8, "few draw the same look: {shortest:?} to {longest:?}");
+        assert!(longest - shortest >= tick * 8, "few draw the same look: {shortest:?} to {longest:?}");
         assert!(longest <= Duration::from_secs(2), "{longest:?}");
-        assert_eq!((rest(config, -1.0), rest(config, 7.0)), (shortest, longest));
+        assert_eq!((election_backoff(config, -1.0), election_backoff(config, 7.0)), (shortest, longest));
     }
 }

@@ -1,14 +1,14 @@
 //! The errors of the log, and what the operator must do about each.
 
-use super::plausible::Implausible;
+use super::plausible::ImplausibleRequest;
 use super::types::RaftNode;
 use hafen_model::NodeId;
 use std::path::{Path, PathBuf};
 
 /// `ENOSPC`, `EDQUOT`, `EROFS`, `EACCES`, `EPERM` as Linux numbers them; `io::ErrorKind` does not distinguish all of
 /// them.
-const DISK_FULL: [i32; 2] = [28, 122];
-const READ_ONLY: [i32; 3] = [30, 13, 1];
+const DISK_FULL_ERRNOS: [i32; 2] = [28, 122];
+const READ_ONLY_ERRNOS: [i32; 3] = [30, 13, 1];
 
 /// Why the log cannot be opened, or why it stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -62,8 +62,8 @@ impl LogError {
     pub(super) fn from_io(path: &Path, error: &std::io::Error) -> Self {
         let path = path.to_path_buf();
         match error.raw_os_error() {
-            Some(code) if DISK_FULL.contains(&code) => Self::DiskFull { path },
-            Some(code) if READ_ONLY.contains(&code) => Self::ReadOnly { path },
+            Some(code) if DISK_FULL_ERRNOS.contains(&code) => Self::DiskFull { path },
+            Some(code) if READ_ONLY_ERRNOS.contains(&code) => Self::ReadOnly { path },
             Some(_) | None => match error.kind() {
                 std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => Self::DiskFull { path },
                 std::io::ErrorKind::ReadOnlyFilesystem => Self::ReadOnly { path },
@@ -75,14 +75,14 @@ impl LogError {
     pub(super) fn from_redb(path: &Path, error: redb::Error) -> Self {
         match error {
             redb::Error::Io(io) => Self::from_io(path, &io),
-            redb::Error::Corrupted(what) => Self::Corrupt { path: path.to_path_buf(), what },
+            redb::Error::Corrupted(reason) => Self::Corrupt { path: path.to_path_buf(), what: reason },
             redb::Error::DatabaseAlreadyOpen => Self::Locked { path: path.to_path_buf() },
             other => Self::Io { path: path.to_path_buf(), text: other.to_string() },
         }
     }
 
-    pub(super) fn corrupt(path: &Path, what: impl Into<String>) -> Self {
-        Self::Corrupt { path: path.to_path_buf(), what: what.into() }
+    pub(super) fn corrupt(path: &Path, reason: impl Into<String>) -> Self {
+        Self::Corrupt { path: path.to_path_buf(), what: reason.into() }
     }
 }
 
@@ -98,11 +98,11 @@ pub enum MembershipError {
     #[error("`{name}` is not this node's name, which is `{own}`")]
     NotSelf { name: NodeId, own: NodeId },
     #[error("`{name}` has not caught up with the log yet")]
-    Behind { name: NodeId },
+    NotCaughtUp { name: NodeId },
     #[error("at least one voter must remain")]
     NoVoters,
     #[error("the log was initialised before")]
-    Initialised,
+    AlreadyInitialised,
     #[error("another change of members is going on")]
     InProgress,
     /// The change may or may not be committed.
@@ -118,9 +118,9 @@ impl MembershipError {
 
 /// Why this node did not answer an RPC of another node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum HandleError {
+pub enum RaftRequestError {
     #[error("the request is of another cluster, generation or format")]
-    Foreign,
+    ForeignCluster,
     #[error("the request cannot be read: {0}")]
     Malformed(String),
     #[error("the request is larger than {limit} bytes")]
@@ -136,7 +136,7 @@ pub enum HandleError {
     #[error("this machine has replaced the one that the request is meant for, and has not caught up yet")]
     Joining,
     #[error("no correct member sends this request: {0}")]
-    Implausible(#[from] Implausible),
+    Implausible(#[from] ImplausibleRequest),
 }
 
 #[cfg(test)]
@@ -145,12 +145,12 @@ mod tests {
     use std::io;
 
     #[test]
-    fn full_and_read_only_disks_are_told_apart_from_other_errors() {
-        let of = |code| LogError::from_io(Path::new("/log"), &io::Error::from_raw_os_error(code));
+    fn full_and_read_only_disks_are_distinguished_from_other_errors() {
+        let error_for = |code| LogError::from_io(Path::new("/log"), &io::Error::from_raw_os_error(code));
         let path = PathBuf::from("/log");
-        assert_eq!(of(28), LogError::DiskFull { path: path.clone() });
-        assert_eq!(of(122), LogError::DiskFull { path: path.clone() });
-        assert_eq!(of(30), LogError::ReadOnly { path: path.clone() });
-        assert!(matches!(of(5), LogError::Io { .. }));
+        assert_eq!(error_for(28), LogError::DiskFull { path: path.clone() });
+        assert_eq!(error_for(122), LogError::DiskFull { path: path.clone() });
+        assert_eq!(error_for(30), LogError::ReadOnly { path: path.clone() });
+        assert!(matches!(error_for(5), LogError::Io { .. }));
     }
 }

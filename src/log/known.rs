@@ -5,7 +5,7 @@
 //! for a candidate that lacks committed entries. The disk itself shows no sign of this, because vote and log went back
 //! together. But the other voters know what this voter acknowledged.
 //!
-//! A [`Floor`] is the minimum that a voter must have on its disk. It is computed from the voter's own answers and, for
+//! A [`LogFloor`] is the minimum that a voter must have on its disk. It is computed from the voter's own answers and, for
 //! a leader or candidate, from the requests that it sent. Every request carries all floors that its sender knows. Each
 //! voter writes them to disk with its next transaction, without an extra fsync. A voter compares its disk with its
 //! floor at every request, and asks the others for its floor when it starts (`admission`).
@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The minimum that a voter must have on its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct Floor {
+pub(super) struct LogFloor {
     /// The voter voted in this term, or followed a leader of this term.
     term: u64,
     /// The last entry that the voter had in that term. The leader of a later term may have replaced it.
@@ -38,21 +38,21 @@ pub(super) struct Floor {
     committed: Option<LogId>,
 }
 
-impl Floor {
+impl LogFloor {
     /// The floor of a voter that has saved this vote.
-    pub(super) fn voted(vote: &Vote) -> Self {
+    pub(super) fn of_voter(vote: &Vote) -> Self {
         Self { term: vote.leader_id().term, ..Self::default() }
     }
 
     /// The floor of a follower that has all entries up to `matched`. `vote` and `committed` are those of its leader.
-    pub(super) fn followed(vote: &Vote, matched: Option<LogId>, committed: Option<LogId>) -> Self {
-        Self { matched, committed: matched.min(committed), ..Self::voted(vote) }
+    pub(super) fn of_follower(vote: &Vote, matched: Option<LogId>, committed: Option<LogId>) -> Self {
+        Self { matched, committed: matched.min(committed), ..Self::of_voter(vote) }
     }
 
     /// The floor of the leader with this vote. It has sent all entries up to `sent`, and reports `committed` as its
     /// commit index. A leader writes an entry before it sends it, and replaces no entry of its own term.
-    pub(super) fn leads(vote: &Vote, sent: Option<LogId>, committed: Option<LogId>) -> Self {
-        Self { matched: sent, committed, ..Self::voted(vote) }
+    pub(super) fn of_leader(vote: &Vote, last_sent: Option<LogId>, committed: Option<LogId>) -> Self {
+        Self { matched: last_sent, committed, ..Self::of_voter(vote) }
     }
 
     fn raise(&mut self, other: &Self) {
@@ -71,25 +71,27 @@ impl Floor {
     }
 
     /// Whether a disk with the position `own` has lost something.
-    pub(super) fn is_above(&self, own: &Position) -> bool {
-        own.term < self.term || own.last < self.committed || (own.term == self.term && own.last < self.matched)
+    pub(super) fn is_above(&self, position: &LogPosition) -> bool {
+        position.term < self.term
+            || position.last < self.committed
+            || (position.term == self.term && position.last < self.matched)
     }
 }
 
-impl fmt::Display for Floor {
+impl fmt::Display for LogFloor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Position { term: self.term, last: self.matched.max(self.committed) }.fmt(f)
+        LogPosition { term: self.term, last: self.matched.max(self.committed) }.fmt(f)
     }
 }
 
 /// The term and the last entry that a voter has on its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Position {
+pub(super) struct LogPosition {
     pub term: u64,
     pub last: Option<LogId>,
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for LogPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.last {
             Some(last) => write!(f, "term {}, entry {} of term {}", self.term, last.index, last.leader_id.term),
@@ -99,49 +101,49 @@ impl fmt::Display for Position {
 }
 
 /// Floors by Raft id, as they are stored and sent.
-pub(super) type Floors = BTreeMap<u64, Floor>;
+pub(super) type LogFloors = BTreeMap<u64, LogFloor>;
 
 /// The floors of all voters that this node knows, including its own. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Known(Arc<Mutex<Inner>>);
+pub(super) struct FloorTracker(Arc<Mutex<FloorTrackerState>>);
 
 #[derive(Default)]
-struct Inner {
-    floors: Floors,
+struct FloorTrackerState {
+    floors: LogFloors,
     /// The current voters. None: not known yet, so floors of any id are kept.
     voters: Option<BTreeSet<u64>>,
     /// Some floors are not on disk yet.
-    fresh: bool,
+    is_dirty: bool,
 }
 
-impl Known {
-    pub(super) fn load(&self, floors: Floors) {
+impl FloorTracker {
+    pub(super) fn load(&self, floors: LogFloors) {
         self.lock().floors = floors;
     }
 
-    pub(super) fn of(&self, id: u64) -> Option<Floor> {
+    pub(super) fn get(&self, id: u64) -> Option<LogFloor> {
         self.lock().floors.get(&id).copied()
     }
 
-    pub(super) fn all(&self) -> Floors {
+    pub(super) fn all(&self) -> LogFloors {
         self.lock().floors.clone()
     }
 
-    pub(super) fn raise(&self, id: u64, floor: &Floor) {
+    pub(super) fn raise(&self, id: u64, floor: &LogFloor) {
         let mut inner = self.lock();
         if inner.voters.as_ref().is_some_and(|voters| !voters.contains(&id)) {
             return;
         }
-        let before = inner.floors.get(&id).copied();
-        let mut raised = before.unwrap_or_default();
+        let previous = inner.floors.get(&id).copied();
+        let mut raised = previous.unwrap_or_default();
         raised.raise(floor);
-        if before != Some(raised) {
+        if previous != Some(raised) {
             inner.floors.insert(id, raised);
-            inner.fresh = true;
+            inner.is_dirty = true;
         }
     }
 
-    pub(super) fn merge(&self, floors: &Floors) {
+    pub(super) fn merge(&self, floors: &LogFloors) {
         for (id, floor) in floors {
             self.raise(*id, floor);
         }
@@ -152,26 +154,26 @@ impl Known {
     pub(super) fn set_voters(&self, voters: BTreeSet<u64>) {
         let mut inner = self.lock();
         if inner.voters.as_ref() != Some(&voters) {
-            let before = inner.floors.len();
+            let previous_count = inner.floors.len();
             inner.floors.retain(|id, _| voters.contains(id));
-            inner.fresh |= inner.floors.len() != before;
+            inner.is_dirty |= inner.floors.len() != previous_count;
             inner.voters = Some(voters);
         }
     }
 
     /// The floors to write to disk, if any of them changed.
-    pub(super) fn fresh(&self) -> Option<Floors> {
+    pub(super) fn unsaved(&self) -> Option<LogFloors> {
         let inner = self.lock();
-        inner.fresh.then(|| inner.floors.clone())
+        inner.is_dirty.then(|| inner.floors.clone())
     }
 
     /// Notes that these floors are on disk.
-    pub(super) fn written(&self, floors: &Floors) {
+    pub(super) fn mark_saved(&self, floors: &LogFloors) {
         let mut inner = self.lock();
-        inner.fresh &= inner.floors != *floors;
+        inner.is_dirty &= inner.floors != *floors;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, FloorTrackerState> {
         // No update panics halfway, so the map is consistent even after a panic elsewhere.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -186,43 +188,43 @@ mod tests {
         Vote::new_committed(term, 1)
     }
 
-    fn at(term: u64, index: u64) -> Option<LogId> {
+    fn entry_id(term: u64, index: u64) -> Option<LogId> {
         Some(log_id(term, 0, index))
     }
 
     #[test]
     fn a_disk_is_below_its_floor_only_if_something_is_lost() {
-        let mut floor = Floor::followed(&vote(3), at(3, 100), at(3, 90));
-        let own = |term, last| Position { term, last };
-        assert!(!floor.is_above(&own(3, at(3, 100))));
-        assert!(!floor.is_above(&own(4, at(4, 98))), "a later leader replaced what was not committed");
-        assert!(!floor.is_above(&own(4, at(3, 97))), "and was just about to");
-        assert!(floor.is_above(&own(3, at(3, 99))), "in the same term nothing is replaced");
-        assert!(floor.is_above(&own(4, at(3, 89))), "what was committed is never replaced");
-        assert!(floor.is_above(&own(2, at(3, 100))), "its vote is gone");
-        assert!(floor.is_above(&own(0, None)));
-        let sent = Floor::leads(&vote(3), at(3, 100), at(3, 90));
-        assert!(sent.is_above(&own(3, at(3, 99))), "what it sent to nobody but one was on its own disk");
-        assert!(!sent.is_above(&own(3, at(3, 100))));
-        floor.raise(&Floor::voted(&vote(5)));
-        assert!(floor.is_above(&own(4, at(4, 200))));
-        assert!(!floor.is_above(&own(5, at(3, 95))), "what it had in term 3 may be replaced by now");
-        floor.raise(&Floor::followed(&vote(4), at(4, 120), at(4, 120)));
-        assert!(floor.is_above(&own(5, at(4, 119))), "late word of what is committed counts");
+        let mut floor = LogFloor::of_follower(&vote(3), entry_id(3, 100), entry_id(3, 90));
+        let position = |term, last| LogPosition { term, last };
+        assert!(!floor.is_above(&position(3, entry_id(3, 100))));
+        assert!(!floor.is_above(&position(4, entry_id(4, 98))), "a later leader replaced what was not committed");
+        assert!(!floor.is_above(&position(4, entry_id(3, 97))), "and was just about to");
+        assert!(floor.is_above(&position(3, entry_id(3, 99))), "in the same term nothing is replaced");
+        assert!(floor.is_above(&position(4, entry_id(3, 89))), "what was committed is never replaced");
+        assert!(floor.is_above(&position(2, entry_id(3, 100))), "its vote is gone");
+        assert!(floor.is_above(&position(0, None)));
+        let sent = LogFloor::of_leader(&vote(3), entry_id(3, 100), entry_id(3, 90));
+        assert!(sent.is_above(&position(3, entry_id(3, 99))), "what it sent to nobody but one was on its own disk");
+        assert!(!sent.is_above(&position(3, entry_id(3, 100))));
+        floor.raise(&LogFloor::of_voter(&vote(5)));
+        assert!(floor.is_above(&position(4, entry_id(4, 200))));
+        assert!(!floor.is_above(&position(5, entry_id(3, 95))), "what it had in term 3 may be replaced by now");
+        floor.raise(&LogFloor::of_follower(&vote(4), entry_id(4, 120), entry_id(4, 120)));
+        assert!(floor.is_above(&position(5, entry_id(4, 119))), "late word of what is committed counts");
     }
 
     #[test]
-    fn who_votes_no_more_is_forgotten_and_not_learnt_again() {
-        let known = Known::default();
-        known.raise(1, &Floor::voted(&vote(3)));
-        known.raise(2, &Floor::voted(&vote(3)));
-        let written = known.fresh().expect("is new");
-        known.written(&written);
-        known.raise(2, &Floor::voted(&vote(2)));
-        assert_eq!(known.fresh(), None, "nothing new");
-        known.set_voters([1].into());
-        assert_eq!(known.fresh().expect("is new").keys().copied().collect::<Vec<_>>(), [1]);
-        known.merge(&written);
-        assert_eq!(known.of(2), None);
+    fn the_floor_of_a_removed_voter_is_dropped_and_not_merged_again() {
+        let tracker = FloorTracker::default();
+        tracker.raise(1, &LogFloor::of_voter(&vote(3)));
+        tracker.raise(2, &LogFloor::of_voter(&vote(3)));
+        let saved = tracker.unsaved().expect("is new");
+        tracker.mark_saved(&saved);
+        tracker.raise(2, &LogFloor::of_voter(&vote(2)));
+        assert_eq!(tracker.unsaved(), None, "nothing new");
+        tracker.set_voters([1].into());
+        assert_eq!(tracker.unsaved().expect("is new").keys().copied().collect::<Vec<_>>(), [1]);
+        tracker.merge(&saved);
+        assert_eq!(tracker.get(2), None);
     }
 }

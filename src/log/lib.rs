@@ -51,20 +51,20 @@ mod types;
 mod tests;
 
 pub use disk::is_open;
-pub use error::{HandleError, LogError, MembershipError};
+pub use error::{LogError, MembershipError, RaftRequestError};
 pub use network::{RpcKind, Transport, TransportError};
-pub use plausible::Implausible;
-pub use raft::{Config, Identity, LogView, RaftLog, Stand};
-pub use recover::{Alone, generation_of};
-pub use returning::Awaited;
-pub use reverted::Reverted;
+pub use plausible::ImplausibleRequest;
+pub use raft::{Candidacy, LogConfig, LogIdentity, LogView, RaftLog};
+pub use recover::{SingleNodeRecovery, read_generation};
+pub use returning::AwaitedMembers;
+pub use reverted::RevertReport;
 pub use types::{RaftNode, raft_id};
 
 /// Parses a snapshot file, once as it is and once with a correct checksum added. For `fuzzing`.
 #[doc(hidden)]
 pub fn decode_snapshot(bytes: &tokio_util::bytes::Bytes) {
     let _ = snapshot::parse(bytes);
-    let _ = snapshot::parse(&snapshot::sealed(bytes));
+    let _ = snapshot::parse(&snapshot::with_header(bytes));
 }
 
 /// Parses the body of a request between nodes as every kind of request. For `fuzzing`.

@@ -6,9 +6,10 @@
 
 use super::error::LogError;
 use super::snapshot::{SNAPSHOT_FILE, SnapshotFile};
-use super::store::Halt;
+use super::store::HaltSignal;
 use super::types::{
-    Answers, Body, Entry, LogId, Proposal, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
+    CommandResults, LogId, LogProposal, RaftEntry, SerdeBytes, Snapshot, SnapshotMeta, StorageError, StoredMembership,
+    TypeConfig,
 };
 use hafen_model::LogIndex;
 use hafen_state::port::Committed;
@@ -22,18 +23,18 @@ use tokio::sync::{broadcast, watch};
 
 /// How many batches of events a slow reader may be behind before it loses the oldest. It can read the state at any
 /// time.
-const EVENT_BATCHES: usize = 1024;
+const MAX_QUEUED_EVENT_BATCHES: usize = 1024;
 
 /// The channels that receive applied states and events.
 #[derive(Clone)]
-pub(super) struct Published {
+pub(super) struct StatePublisher {
     pub(super) state: watch::Sender<Arc<State>>,
     pub(super) committed: broadcast::Sender<Committed>,
 }
 
-impl Published {
+impl StatePublisher {
     pub(super) fn new() -> Self {
-        Self { state: watch::Sender::new(Arc::default()), committed: broadcast::Sender::new(EVENT_BATCHES) }
+        Self { state: watch::Sender::new(Arc::default()), committed: broadcast::Sender::new(MAX_QUEUED_EVENT_BATCHES) }
     }
 
     fn publish(&self, state: &Arc<State>, events: Vec<Event>) {
@@ -44,29 +45,29 @@ impl Published {
 }
 
 /// The state machine that Raft owns.
-pub(super) struct Machine {
+pub(super) struct LogStateMachine {
     state: Arc<State>,
     last_applied: Option<LogId>,
     membership: StoredMembership,
-    file: Arc<SnapshotFile>,
-    published: Published,
-    halt: Halt,
+    snapshot_file: Arc<SnapshotFile>,
+    publisher: StatePublisher,
+    halt: HaltSignal,
 }
 
-impl Machine {
+impl LogStateMachine {
     /// Starts from the snapshot on disk, if there is one. Blocks while it reads the file.
-    pub(super) fn open(dir: &Path, published: Published, halt: Halt) -> Result<Self, LogError> {
-        let (file, found) = SnapshotFile::open(dir)?;
+    pub(super) fn decrypt_secrets(dir: &Path, publisher: StatePublisher, halt: HaltSignal) -> Result<Self, LogError> {
+        let (snapshot_file, snapshot) = SnapshotFile::open(dir)?;
         let mut machine = Self {
             state: Arc::default(),
             last_applied: None,
             membership: StoredMembership::default(),
-            file: Arc::new(file),
-            published,
+            snapshot_file: Arc::new(snapshot_file),
+            publisher,
             halt,
         };
-        if let Some((meta, bytes)) = found {
-            machine.restore(&meta, decode(&bytes)?);
+        if let Some((meta, bytes)) = snapshot {
+            machine.restore(&meta, decode_state(&bytes)?);
         }
         Ok(machine)
     }
@@ -76,7 +77,7 @@ impl Machine {
     }
 
     /// Fails if the snapshot lacks entries that were purged from the log: they exist nowhere else.
-    pub(super) fn check_holds(&self, dir: &Path, purged: Option<LogId>) -> Result<(), LogError> {
+    pub(super) fn check_covers_purged(&self, dir: &Path, purged: Option<LogId>) -> Result<(), LogError> {
         match purged {
             Some(purged) if self.last_applied < Some(purged) => Err(LogError::corrupt(
                 &dir.join(SNAPSHOT_FILE),
@@ -87,18 +88,18 @@ impl Machine {
     }
 
     /// The last entry that a durable snapshot contains. The channel closes when this machine is dropped.
-    pub(super) fn covered(&self) -> watch::Receiver<Option<LogId>> {
-        self.file.covered()
+    pub(super) fn watch_snapshot_end(&self) -> watch::Receiver<Option<LogId>> {
+        self.snapshot_file.watch_last_included()
     }
 
     fn restore(&mut self, meta: &SnapshotMeta, state: State) {
         self.state = Arc::new(state);
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.published.publish(&self.state, Vec::new());
+        self.publisher.publish(&self.state, Vec::new());
     }
 
-    fn apply_one(&mut self, entry: Entry, events: &mut Vec<Event>) -> Result<Answers, LogError> {
+    fn apply_entry(&mut self, entry: RaftEntry, events: &mut Vec<Event>) -> Result<CommandResults, LogError> {
         let id = *entry.get_log_id();
         let answers = match entry.payload {
             EntryPayload::Blank => Vec::new(),
@@ -113,24 +114,29 @@ impl Machine {
         Ok(answers)
     }
 
-    fn apply_proposal(&mut self, id: LogId, proposal: &Proposal, events: &mut Vec<Event>) -> Result<Answers, LogError> {
+    fn apply_proposal(
+        &mut self,
+        id: LogId,
+        proposal: &LogProposal,
+        events: &mut Vec<Event>,
+    ) -> Result<CommandResults, LogError> {
         let entry = codec::decode_entry(&proposal.entry.0)
             .map_err(|error| LogError::Undecodable { index: id.index, why: error.to_string() })?;
         if proposal.only_term.is_some_and(|term| term != id.leader_id.term) {
             return Ok(entry.commands.iter().map(|_| Err(Refusal::NotLeader)).collect());
         }
-        let (answers, new) = Arc::make_mut(&mut self.state).apply(LogIndex(id.index), &entry);
-        events.extend(new);
+        let (answers, new_events) = Arc::make_mut(&mut self.state).apply(LogIndex(id.index), &entry);
+        events.extend(new_events);
         Ok(answers)
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<State, LogError> {
+fn decode_state(bytes: &[u8]) -> Result<State, LogError> {
     codec::decode(bytes).map_err(|error| LogError::UndecodableSnapshot { why: error.to_string() })
 }
 
 /// Runs work that blocks on the disk on a separate thread, so that it delays no other task.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, LogError> + Send + 'static,
 ) -> Result<T, LogError> {
     match tokio::task::spawn_blocking(work).await {
@@ -139,23 +145,23 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
-    type SnapshotBuilder = Builder;
+impl RaftStateMachine<TypeConfig> for LogStateMachine {
+    type SnapshotBuilder = LogSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
         Ok((self.last_applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Answers>, StorageError>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<CommandResults>, StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut events = Vec::new();
         let mut answers = Vec::new();
         for entry in entries {
             let id = *entry.get_log_id();
-            match self.apply_one(entry, &mut events) {
+            match self.apply_entry(entry, &mut events) {
                 Ok(answer) => answers.push(answer),
                 Err(error) => {
                     self.halt.set(&error);
@@ -163,12 +169,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 }
             }
         }
-        self.published.publish(&self.state, events);
+        self.publisher.publish(&self.state, events);
         Ok(answers)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder {
+    async fn get_snapshot_builder(&mut self) -> LogSnapshotBuilder {
+        LogSnapshotBuilder {
             state: self.state.clone(),
             meta: SnapshotMeta {
                 last_log_id: self.last_applied,
@@ -178,21 +184,21 @@ impl RaftStateMachine<TypeConfig> for Machine {
                     None => "empty".to_owned(),
                 },
             },
-            file: self.file.clone(),
+            snapshot_file: self.snapshot_file.clone(),
             halt: self.halt.clone(),
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Body>, StorageError> {
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SerdeBytes>, StorageError> {
         Ok(Box::default())
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<Body>) -> Result<(), StorageError> {
-        let (file, to_write) = (self.file.clone(), meta.clone());
-        let installed = blocking(move || {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<SerdeBytes>) -> Result<(), StorageError> {
+        let (snapshot_file, owned_meta) = (self.snapshot_file.clone(), meta.clone());
+        let installed = run_blocking(move || {
             // Decode first: a snapshot that this version cannot read must not replace one that it can read.
-            let state = decode(&snapshot.0)?;
-            file.write(&to_write, &snapshot.0)?;
+            let state = decode_state(&snapshot.0)?;
+            snapshot_file.write(&owned_meta, &snapshot.0)?;
             Ok(state)
         })
         .await;
@@ -209,9 +215,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
-        let file = self.file.clone();
-        match blocking(move || file.read()).await {
-            Ok(found) => Ok(found.map(|(meta, body)| Snapshot { meta, snapshot: Box::new(body) })),
+        let snapshot_file = self.snapshot_file.clone();
+        match run_blocking(move || snapshot_file.read()).await {
+            Ok(snapshot) => Ok(snapshot.map(|(meta, body)| Snapshot { meta, snapshot: Box::new(body) })),
             Err(error) => {
                 self.halt.set(&error);
                 Err(StorageIOError::read_snapshot(None, &error).into())
@@ -221,20 +227,20 @@ impl RaftStateMachine<TypeConfig> for Machine {
 }
 
 /// Writes the snapshot of one state while the machine continues to apply entries.
-pub(super) struct Builder {
+pub(super) struct LogSnapshotBuilder {
     state: Arc<State>,
     meta: SnapshotMeta,
-    file: Arc<SnapshotFile>,
-    halt: Halt,
+    snapshot_file: Arc<SnapshotFile>,
+    halt: HaltSignal,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for LogSnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
-        let (state, meta, file) = (self.state.clone(), self.meta.clone(), self.file.clone());
-        let built = blocking(move || {
+        let (state, meta, snapshot_file) = (self.state.clone(), self.meta.clone(), self.snapshot_file.clone());
+        let built = run_blocking(move || {
             let bytes = codec::encode(&state);
-            file.write(&meta, &bytes)?;
-            Ok(Snapshot { meta, snapshot: Box::new(Body(bytes.into())) })
+            snapshot_file.write(&meta, &bytes)?;
+            Ok(Snapshot { meta, snapshot: Box::new(SerdeBytes(bytes.into())) })
         })
         .await;
         built.map_err(|error| {

@@ -7,7 +7,7 @@
 use super::admission::Admission;
 use super::error::MembershipError;
 use super::network::Transport;
-use super::raft::{Metrics, Raft, RaftLog, standing_of};
+use super::raft::{LogMetrics, Raft, RaftLog, view_from_metrics};
 use super::types::{RaftNode, raft_id};
 use hafen_model::NodeId;
 use openraft::ChangeMembers;
@@ -22,27 +22,30 @@ use tokio::time::timeout;
 /// quorum.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// A learner has caught up if it lacks at most this many entries: they fit into one append request.
-const NEAR: u64 = 100;
+const MAX_CAUGHT_UP_LAG: u64 = 100;
 
 /// Locked while this node makes a change, which has two steps.
-pub(super) type Changing = Arc<Mutex<()>>;
+pub(super) type MembershipLock = Arc<Mutex<()>>;
 
 impl<T: Transport> RaftLog<T> {
     /// Makes this node the sole voter of a new cluster, and waits until it leads.
     pub async fn initialize_single(&self, node: RaftNode) -> Result<(), MembershipError> {
-        let own = self.inner.identity.node.clone();
-        if node.name != own {
-            return Err(MembershipError::NotSelf { name: node.name, own });
+        let own_name = self.inner.identity.node.clone();
+        if node.name != own_name {
+            return Err(MembershipError::NotSelf { name: node.name, own: own_name });
         }
-        let members = BTreeMap::from([(raft_id(&own), node)]);
+        let members = BTreeMap::from([(raft_id(&own_name), node)]);
         match self.inner.raft.initialize(members).await {
             Ok(()) => {}
-            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return Err(MembershipError::Initialised),
+            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
+                return Err(MembershipError::AlreadyInitialised);
+            }
             Err(error) => return Err(MembershipError::Unknown(error.to_string())),
         }
-        let mut standing = self.standing();
-        let leads = standing.wait_for(|now| now.leadership.is_self && now.leadership.applied > 0);
-        match timeout(CHANGE_TIMEOUT, leads).await {
+        let mut view_receiver = self.watch_view();
+        let becomes_leader =
+            view_receiver.wait_for(|view| view.leadership.is_self && view.leadership.applied_index > 0);
+        match timeout(CHANGE_TIMEOUT, becomes_leader).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown("this node does not lead yet".to_owned())),
         }
@@ -55,11 +58,12 @@ impl<T: Transport> RaftLog<T> {
         let id = raft_id(&node.name);
         match self.member(id) {
             Some(other) if other.name != node.name => return Err(MembershipError::collision(&node, &other)),
-            Some(same) if same == node => return Ok(()),
+            Some(member) if member == node => return Ok(()),
             Some(_) => return self.set_addresses(node).await,
             None => {}
         }
-        self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), Kept::AsLearners).await
+        self.change_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), RemovedVoters::BecomeLearners)
+            .await
     }
 
     /// Changes the addresses of a member.
@@ -69,8 +73,14 @@ impl<T: Transport> RaftLog<T> {
         match self.member(id) {
             None => Err(MembershipError::UnknownMember { name: node.name }),
             Some(other) if other.name != node.name => Err(MembershipError::collision(&node, &other)),
-            Some(same) if same == node => Ok(()),
-            Some(_) => self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), Kept::AsLearners).await,
+            Some(member) if member == node => Ok(()),
+            Some(_) => {
+                self.change_membership(
+                    ChangeMembers::SetNodes(BTreeMap::from([(id, node)])),
+                    RemovedVoters::BecomeLearners,
+                )
+                .await
+            }
         }
     }
 
@@ -82,23 +92,25 @@ impl<T: Transport> RaftLog<T> {
             return Err(MembershipError::NoVoters);
         }
         self.require_leader()?;
-        let wanted: BTreeMap<u64, &NodeId> = voters.iter().map(|name| (raft_id(name), name)).collect();
-        for (id, name) in &wanted {
+        let desired: BTreeMap<u64, &NodeId> = voters.iter().map(|name| (raft_id(name), name)).collect();
+        for (id, name) in &desired {
             if self.member(*id).is_none_or(|member| member.name != **name) {
                 return Err(MembershipError::UnknownMember { name: (*name).clone() });
             }
         }
         let current: BTreeSet<u64> = self.metrics().membership_config.membership().voter_ids().collect();
-        for (id, name) in wanted.iter().filter(|(id, _)| !current.contains(id)) {
-            self.caught_up(*id, name).await?;
-            self.change(ChangeMembers::AddVoterIds(BTreeSet::from([*id])), Kept::AsLearners).await?;
+        for (id, name) in desired.iter().filter(|(id, _)| !current.contains(id)) {
+            self.wait_until_caught_up(*id, name).await?;
+            self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([*id])), RemovedVoters::BecomeLearners)
+                .await?;
         }
         // Remove this node last: after that it cannot change the membership any more.
-        let own = raft_id(&self.inner.identity.node);
-        let mut leaving: Vec<u64> = current.into_iter().filter(|id| !wanted.contains_key(id)).collect();
-        leaving.sort_by_key(|id| *id == own);
+        let own_id = raft_id(&self.inner.identity.node);
+        let mut leaving: Vec<u64> = current.into_iter().filter(|id| !desired.contains_key(id)).collect();
+        leaving.sort_by_key(|id| *id == own_id);
         for id in leaving {
-            self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id])), Kept::AsLearners).await?;
+            self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id])), RemovedVoters::BecomeLearners)
+                .await?;
         }
         Ok(())
     }
@@ -113,39 +125,41 @@ impl<T: Transport> RaftLog<T> {
         }
         let voters: BTreeSet<u64> = self.metrics().membership_config.membership().voter_ids().collect();
         if !voters.contains(&id) {
-            return self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id])), Kept::Nobody).await;
+            return self
+                .change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), RemovedVoters::LeaveCluster)
+                .await;
         }
         if voters.len() == 1 {
             return Err(MembershipError::NoVoters);
         }
-        self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id])), Kept::Nobody).await
+        self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id])), RemovedVoters::LeaveCluster).await
     }
 
     /// Only the leader surely knows the current membership. Any other node could wrongly find that the change is
     /// already made.
     fn require_leader(&self) -> Result<(), MembershipError> {
-        let now = standing_of(&self.metrics(), self.inner.admission.elections.is_admitted()).leadership;
-        if now.is_self { Ok(()) } else { Err(MembershipError::NotLeader { leader: now.leader }) }
+        let leadership = view_from_metrics(&self.metrics(), self.inner.admission.elections.is_admitted()).leadership;
+        if leadership.is_self { Ok(()) } else { Err(MembershipError::NotLeader { leader: leadership.leader }) }
     }
 
     /// Waits until a learner has all but the newest entries: a voter that is far behind would reduce availability.
     /// It must have the entry that added it, because it does not vote without its own join.
-    async fn caught_up(&self, id: u64, name: &NodeId) -> Result<(), MembershipError> {
+    async fn wait_until_caught_up(&self, id: u64, name: &NodeId) -> Result<(), MembershipError> {
         let mut metrics = self.inner.raft.metrics();
-        let near = metrics.wait_for(|now| {
-            let added = now.membership_config.log_id().map_or(0, |id| id.index);
-            let needed = now.last_log_index.unwrap_or(0).saturating_sub(NEAR).max(added);
-            let Some(replication) = &now.replication else { return true };
-            replication.get(&id).copied().flatten().is_some_and(|matching| matching.index >= needed)
+        let has_caught_up = metrics.wait_for(|metrics| {
+            let added_at = metrics.membership_config.log_id().map_or(0, |id| id.index);
+            let required_index = metrics.last_log_index.unwrap_or(0).saturating_sub(MAX_CAUGHT_UP_LAG).max(added_at);
+            let Some(replication) = &metrics.replication else { return true };
+            replication.get(&id).copied().flatten().is_some_and(|matching| matching.index >= required_index)
         });
-        match timeout(CHANGE_TIMEOUT, near).await {
+        match timeout(CHANGE_TIMEOUT, has_caught_up).await {
             // Without replication this node does not lead, and the change itself will fail with that error.
             Ok(_) => Ok(()),
-            Err(_) => Err(MembershipError::Behind { name: name.clone() }),
+            Err(_) => Err(MembershipError::NotCaughtUp { name: name.clone() }),
         }
     }
 
-    fn metrics(&self) -> Metrics {
+    fn metrics(&self) -> LogMetrics {
         self.inner.raft.metrics().borrow().clone()
     }
 
@@ -153,19 +167,23 @@ impl<T: Transport> RaftLog<T> {
         self.metrics().membership_config.membership().get_node(&id).cloned()
     }
 
-    async fn change(&self, change: ChangeMembers<u64, RaftNode>, kept: Kept) -> Result<(), MembershipError> {
-        let retain = matches!(kept, Kept::AsLearners);
-        let _changing = self.inner.changing.lock().await;
-        let changed = timeout(CHANGE_TIMEOUT, self.inner.raft.change_membership(change, retain)).await;
-        let error = match changed {
+    async fn change_membership(
+        &self,
+        members_change: ChangeMembers<u64, RaftNode>,
+        removed_voters: RemovedVoters,
+    ) -> Result<(), MembershipError> {
+        let retain = matches!(removed_voters, RemovedVoters::BecomeLearners);
+        let _guard = self.inner.membership_lock.lock().await;
+        let result = timeout(CHANGE_TIMEOUT, self.inner.raft.change_membership(members_change, retain)).await;
+        let error = match result {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(RaftError::APIError(error))) => error,
             Ok(Err(RaftError::Fatal(fatal))) => return Err(MembershipError::Unknown(fatal.to_string())),
             Err(_) => return Err(MembershipError::Unknown("no quorum confirmed it in time".to_owned())),
         };
         Err(match error {
-            ClientWriteError::ForwardToLeader(to) => {
-                MembershipError::NotLeader { leader: to.leader_node.map(|node| node.name) }
+            ClientWriteError::ForwardToLeader(forward) => {
+                MembershipError::NotLeader { leader: forward.leader_node.map(|node| node.name) }
             }
             ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
                 MembershipError::InProgress
@@ -181,21 +199,26 @@ impl<T: Transport> RaftLog<T> {
 }
 
 /// What a removed voter becomes.
-enum Kept {
-    AsLearners,
-    Nobody,
+enum RemovedVoters {
+    BecomeLearners,
+    LeaveCluster,
 }
 
 /// Whenever this node leads with a joint configuration that it is not changing itself, commits the new voters of that
 /// configuration. Otherwise the cluster would need a majority of the old voters too, for ever.
-pub(super) async fn finish_joint_memberships(raft: Raft, admission: Admission, changing: Changing, pause: Duration) {
+pub(super) async fn finish_joint_memberships(
+    raft: Raft,
+    admission: Admission,
+    membership_lock: MembershipLock,
+    pause: Duration,
+) {
     let mut metrics = raft.metrics();
     while metrics.wait_for(leads_joint_membership).await.is_ok() {
-        let guard = changing.lock().await;
-        if admission.takes_part() && leads_joint_membership(&raft.metrics().borrow()) {
+        let guard = membership_lock.lock().await;
+        if admission.may_participate() && leads_joint_membership(&raft.metrics().borrow()) {
             // Adding no voter selects the new half of the configuration that openraft has at that moment.
-            let finished = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
-            if !matches!(timeout(CHANGE_TIMEOUT, finished).await, Ok(Ok(_))) {
+            let final_change = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
+            if !matches!(timeout(CHANGE_TIMEOUT, final_change).await, Ok(Ok(_))) {
                 tracing::info!("an interrupted change of voters could not be finished yet");
             }
         }
@@ -204,6 +227,6 @@ pub(super) async fn finish_joint_memberships(raft: Raft, admission: Admission, c
     }
 }
 
-fn leads_joint_membership(metrics: &Metrics) -> bool {
+fn leads_joint_membership(metrics: &LogMetrics) -> bool {
     metrics.current_leader == Some(metrics.id) && metrics.membership_config.membership().get_joint_config().len() > 1
 }

@@ -6,11 +6,11 @@
 //! without decoding it. An answer is plain postcard. This module never retries: Raft does, after a short back-off.
 
 use super::admission::Admission;
-use super::error::HandleError;
-use super::known::{Floor, Floors};
-use super::plausible::check_one_leader;
-use super::raft::Identity;
-use super::types::{Body, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use super::error::RaftRequestError;
+use super::known::{LogFloor, LogFloors};
+use super::plausible::check_single_leader;
+use super::raft::LogIdentity;
+use super::types::{RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use hafen_model::NodeId;
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
@@ -24,18 +24,18 @@ use tokio_util::bytes::Bytes;
 
 /// The limit of a snapshot, which is sent whole in one body. A state has some MiB at most; a larger one is an error.
 pub(super) const MAX_SNAPSHOT_BYTES: usize = 64 << 20;
-/// The limit of any other body: an append request of [`APPEND_BYTES`](super::store::APPEND_BYTES) plus one entry, with
+/// The limit of any other body: an append request of [`MAX_APPEND_BYTES`](super::store::APPEND_BYTES) plus one entry, with
 /// a reserve.
 pub(super) const MAX_RPC_BYTES: usize = 4 << 20;
 /// Timeout for sending, fsyncing and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long Raft waits before it contacts an unreachable peer again. Doubles up to [`Network::longest_backoff`].
+/// How long Raft waits before it contacts an unreachable peer again. Doubles up to [`RaftConnector::max_backoff`].
 const FIRST_BACKOFF: Duration = Duration::from_millis(25);
 const FRAME_FORMAT: u8 = 2;
 const TAG_BYTES: usize = 8;
 /// How many generations ahead of its own a node recognises. Each generation is one operator's decision to continue with
 /// one node.
-const MOST_RECOVERIES: u64 = 16;
+const MAX_GENERATIONS_AHEAD: u64 = 16;
 
 /// The kind of a request. Each kind has its own route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -47,13 +47,14 @@ pub enum RpcKind {
     /// A proposal for the leader.
     Forward,
     /// Asks what the receiver knows about the sender's earlier acknowledgements.
-    Known,
+    FloorQuery,
     /// Reports that the sender's disk went back in time.
     Reverted,
 }
 
 impl RpcKind {
-    pub const ALL: [Self; 6] = [Self::Append, Self::Vote, Self::Snapshot, Self::Forward, Self::Known, Self::Reverted];
+    pub const ALL: [Self; 6] =
+        [Self::Append, Self::Vote, Self::Snapshot, Self::Forward, Self::FloorQuery, Self::Reverted];
 
     /// The last segment of the route.
     pub fn as_str(self) -> &'static str {
@@ -62,7 +63,7 @@ impl RpcKind {
             Self::Vote => "vote",
             Self::Snapshot => "snapshot",
             Self::Forward => "forward",
-            Self::Known => "known",
+            Self::FloorQuery => "known",
             Self::Reverted => "reverted",
         }
     }
@@ -71,7 +72,7 @@ impl RpcKind {
     pub fn max_bytes(self) -> usize {
         match self {
             Self::Snapshot => MAX_SNAPSHOT_BYTES,
-            Self::Append | Self::Vote | Self::Forward | Self::Known | Self::Reverted => MAX_RPC_BYTES,
+            Self::Append | Self::Vote | Self::Forward | Self::FloorQuery | Self::Reverted => MAX_RPC_BYTES,
         }
     }
 }
@@ -110,7 +111,7 @@ pub trait Transport: Clone + Send + Sync + 'static {
 pub(super) struct Framing([u8; TAG_BYTES]);
 
 impl Framing {
-    pub(super) fn of(identity: &Identity) -> Self {
+    pub(super) fn new(identity: &LogIdentity) -> Self {
         let mut hasher = sha2::Sha256::new();
         hasher.update(identity.generation.to_be_bytes());
         hasher.update(identity.cluster.as_bytes());
@@ -120,49 +121,49 @@ impl Framing {
     }
 
     /// The generation of a request, if it is a newer generation of this cluster.
-    pub(super) fn newer(self, identity: &Identity, body: &[u8]) -> Option<u64> {
+    pub(super) fn newer_generation(self, identity: &LogIdentity, body: &[u8]) -> Option<u64> {
         let tag = body.get(1..=TAG_BYTES).filter(|tag| *tag != self.0)?;
-        let later = (1..=MOST_RECOVERIES).map(|more| identity.generation.saturating_add(more));
-        later
+        let later_generations = (1..=MAX_GENERATIONS_AHEAD).map(|step| identity.generation.saturating_add(step));
+        later_generations
             .into_iter()
-            .find(|generation| Self::of(&Identity { generation: *generation, ..identity.clone() }).0 == tag)
+            .find(|generation| Self::new(&LogIdentity { generation: *generation, ..identity.clone() }).0 == tag)
     }
 
-    pub(super) fn frame<T: Serialize>(self, floors: &Floors, request: &T) -> Result<Bytes, postcard::Error> {
-        let mut start = Vec::with_capacity(256);
-        start.push(FRAME_FORMAT);
-        start.extend_from_slice(&self.0);
-        postcard::to_extend(&(floors, request), start).map(Bytes::from)
+    pub(super) fn frame<T: Serialize>(self, floors: &LogFloors, request: &T) -> Result<Bytes, postcard::Error> {
+        let mut header = Vec::with_capacity(256);
+        header.push(FRAME_FORMAT);
+        header.extend_from_slice(&self.0);
+        postcard::to_extend(&(floors, request), header).map(Bytes::from)
     }
 
     pub(super) fn unframe<T: for<'de> Deserialize<'de>>(
         self,
         kind: RpcKind,
         body: &[u8],
-    ) -> Result<(Floors, T), HandleError> {
+    ) -> Result<(LogFloors, T), RaftRequestError> {
         if body.len() > kind.max_bytes() {
-            return Err(HandleError::TooLarge { limit: kind.max_bytes() });
+            return Err(RaftRequestError::TooLarge { limit: kind.max_bytes() });
         }
-        let (format, rest) = body.split_first().ok_or(HandleError::Foreign)?;
-        let (tag, request) = rest.split_at_checked(TAG_BYTES).ok_or(HandleError::Foreign)?;
+        let (format, rest) = body.split_first().ok_or(RaftRequestError::ForeignCluster)?;
+        let (tag, request) = rest.split_at_checked(TAG_BYTES).ok_or(RaftRequestError::ForeignCluster)?;
         if *format != FRAME_FORMAT || tag != self.0 {
-            return Err(HandleError::Foreign);
+            return Err(RaftRequestError::ForeignCluster);
         }
-        postcard::from_bytes(request).map_err(|error| HandleError::Malformed(error.to_string()))
+        postcard::from_bytes(request).map_err(|error| RaftRequestError::Malformed(error.to_string()))
     }
 }
 
 /// Decodes `body` as each kind of request, as it stands in a frame and alone. For `fuzzing`.
 pub(super) fn decode_all(body: &[u8]) {
     fn decode<T: for<'de> Deserialize<'de>>(body: &[u8]) {
-        let _ = postcard::from_bytes::<(Floors, T)>(body);
+        let _ = postcard::from_bytes::<(LogFloors, T)>(body);
         let _ = postcard::from_bytes::<T>(body);
     }
     decode::<AppendEntriesRequest<TypeConfig>>(body);
     decode::<VoteRequest<u64>>(body);
     decode::<SnapshotRequest>(body);
-    decode::<super::propose::Forward>(body);
-    decode::<super::reverted::Reverted>(body);
+    decode::<super::propose::ForwardedProposal>(body);
+    decode::<super::reverted::RevertReport>(body);
 }
 
 /// A snapshot in a request.
@@ -170,44 +171,44 @@ pub(super) fn decode_all(body: &[u8]) {
 pub(super) struct SnapshotRequest {
     pub(super) vote: Vote,
     pub(super) meta: SnapshotMeta,
-    pub(super) state: Body,
+    pub(super) state: SerdeBytes,
 }
 
 /// Creates a connection to each peer for openraft.
-pub(super) struct Network<T> {
+pub(super) struct RaftConnector<T> {
     pub(super) transport: T,
     pub(super) framing: Framing,
     pub(super) admission: Admission,
     /// Shorter than an election timeout, so that a returning peer hears from its leader before it stands for election.
-    pub(super) longest_backoff: Duration,
+    pub(super) max_backoff: Duration,
 }
 
-impl<T: Transport> RaftNetworkFactory<TypeConfig> for Network<T> {
-    type Network = Connection<T>;
+impl<T: Transport> RaftNetworkFactory<TypeConfig> for RaftConnector<T> {
+    type Network = RaftPeerConnection<T>;
 
-    async fn new_client(&mut self, id: u64, node: &RaftNode) -> Connection<T> {
-        Connection {
+    async fn new_client(&mut self, peer_id: u64, node: &RaftNode) -> RaftPeerConnection<T> {
+        RaftPeerConnection {
             transport: self.transport.clone(),
             framing: self.framing,
             admission: self.admission.clone(),
-            id,
+            peer_id,
             peer: node.name.clone(),
-            longest_backoff: self.longest_backoff,
+            max_backoff: self.max_backoff,
         }
     }
 }
 
 /// Raft's connection to one peer.
-pub(super) struct Connection<T> {
+pub(super) struct RaftPeerConnection<T> {
     transport: T,
     framing: Framing,
     admission: Admission,
-    id: u64,
+    peer_id: u64,
     peer: NodeId,
-    longest_backoff: Duration,
+    max_backoff: Duration,
 }
 
-impl<T: Transport> Connection<T> {
+impl<T: Transport> RaftPeerConnection<T> {
     async fn call<Q: Serialize, A: for<'de> Deserialize<'de>>(
         &self,
         kind: RpcKind,
@@ -216,56 +217,56 @@ impl<T: Transport> Connection<T> {
     ) -> Result<A, Unreachable> {
         // Send nothing until the others have confirmed that this disk lost nothing: no node may follow this one or vote
         // for it before that. Raft retries after a pause.
-        if !self.admission.takes_part() {
-            return Err(Unreachable::new(&HandleError::NotAdmitted));
+        if !self.admission.may_participate() {
+            return Err(Unreachable::new(&RaftRequestError::NotAdmitted));
         }
         let body =
-            self.framing.frame(&self.admission.known.all(), request).map_err(|error| Unreachable::new(&error))?;
+            self.framing.frame(&self.admission.floors.all(), request).map_err(|error| Unreachable::new(&error))?;
         if body.len() > kind.max_bytes() {
-            let error = HandleError::TooLarge { limit: kind.max_bytes() };
+            let error = RaftRequestError::TooLarge { limit: kind.max_bytes() };
             tracing::error!(peer = %self.peer, kind = kind.as_str(), bytes = body.len(), %error, "a raft request is not sent");
             return Err(Unreachable::new(&error));
         }
-        let sent = self.transport.send(&self.peer, kind, body, timeout).await;
-        match sent {
-            Err(TransportError::LeftBehind { generation }) => self.admission.heed(generation).await,
-            Err(TransportError::Replaced) => self.admission.give_way().await,
+        let result = self.transport.send(&self.peer, kind, body, timeout).await;
+        match result {
+            Err(TransportError::LeftBehind { generation }) => self.admission.halt_if_newer_generation(generation).await,
+            Err(TransportError::Replaced) => self.admission.halt_as_replaced().await,
             Ok(_) | Err(TransportError::NotSent(_) | TransportError::Unknown(_)) => {}
         }
-        let answer = sent.map_err(|error| Unreachable::new(&error))?;
-        postcard::from_bytes(&answer).map_err(|error| Unreachable::new(&error))
+        let response = result.map_err(|error| Unreachable::new(&error))?;
+        postcard::from_bytes(&response).map_err(|error| Unreachable::new(&error))
     }
 }
 
 type RpcError = RPCError<u64, RaftNode, RaftError<u64>>;
 
-impl<T: Transport> RaftNetwork<TypeConfig> for Connection<T> {
+impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let answer = self.call(RpcKind::Append, &rpc, option.hard_ttl()).await?;
-        if let AppendEntriesResponse::HigherVote(vote) = &answer {
-            check_one_leader(&rpc.vote, vote).map_err(|error| Unreachable::new(&error))?;
+        let response = self.call(RpcKind::Append, &rpc, option.hard_ttl()).await?;
+        if let AppendEntriesResponse::HigherVote(vote) = &response {
+            check_single_leader(&rpc.vote, vote).map_err(|error| Unreachable::new(&error))?;
         }
-        let sent = rpc.entries.last().map(|entry| *entry.get_log_id()).max(rpc.prev_log_id);
-        let matched = match &answer {
-            AppendEntriesResponse::Success => Some(sent),
+        let last_sent = rpc.entries.last().map(|entry| *entry.get_log_id()).max(rpc.prev_log_id);
+        let matched = match &response {
+            AppendEntriesResponse::Success => Some(last_sent),
             AppendEntriesResponse::PartialSuccess(upto) => Some(*upto),
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
         };
         // Record the floor before Raft counts this acknowledgement.
         if let Some(matched) = matched {
-            self.admission.known.raise(self.id, &Floor::followed(&rpc.vote, matched, rpc.leader_commit));
+            self.admission.floors.raise(self.peer_id, &LogFloor::of_follower(&rpc.vote, matched, rpc.leader_commit));
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, RpcError> {
-        let answer: VoteResponse<u64> = self.call(RpcKind::Vote, &rpc, option.hard_ttl()).await?;
-        self.admission.known.raise(self.id, &Floor::voted(&answer.vote));
-        Ok(answer)
+        let response: VoteResponse<u64> = self.call(RpcKind::Vote, &rpc, option.hard_ttl()).await?;
+        self.admission.floors.raise(self.peer_id, &LogFloor::of_voter(&response.vote));
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -277,20 +278,20 @@ impl<T: Transport> RaftNetwork<TypeConfig> for Connection<T> {
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         let request = SnapshotRequest { vote, meta: snapshot.meta, state: *snapshot.snapshot };
         tokio::select! {
-            answer = self.call(RpcKind::Snapshot, &request, SNAPSHOT_TIMEOUT) => {
+            response = self.call(RpcKind::Snapshot, &request, SNAPSHOT_TIMEOUT) => {
                 // Do not return `Network`: Raft would retry it without a pause.
-                let answer: SnapshotResponse<u64> = answer.map_err(StreamingError::Unreachable)?;
-                check_one_leader(&vote, &answer.vote).map_err(|error| Unreachable::new(&error))?;
-                Ok(answer)
+                let response: SnapshotResponse<u64> = response.map_err(StreamingError::Unreachable)?;
+                check_single_leader(&vote, &response.vote).map_err(|error| Unreachable::new(&error))?;
+                Ok(response)
             }
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
 
     fn backoff(&self) -> Backoff {
-        let longest = self.longest_backoff;
-        let doubled = move |last: &Duration| Some(last.saturating_mul(2).min(longest));
-        Backoff::new(std::iter::successors(Some(FIRST_BACKOFF.min(longest)), doubled))
+        let max_backoff = self.max_backoff;
+        let double = move |last: &Duration| Some(last.saturating_mul(2).min(max_backoff));
+        Backoff::new(std::iter::successors(Some(FIRST_BACKOFF.min(max_backoff)), double))
     }
 }
 
@@ -301,20 +302,23 @@ mod tests {
     #[test]
     fn frames_of_another_cluster_or_generation_are_refused_unread() {
         let framing = |cluster: &str, generation| {
-            Framing::of(&Identity { cluster: cluster.to_owned(), generation, node: NodeId::from("n1") })
+            Framing::new(&LogIdentity { cluster: cluster.to_owned(), generation, node: NodeId::from("n1") })
         };
-        let floors = Floors::from([(7, Floor::default())]);
+        let floors = LogFloors::from([(7, LogFloor::default())]);
         let body = framing("prod", 1).frame(&floors, &"hello").expect("encodes");
         assert_eq!(framing("prod", 1).unframe::<String>(RpcKind::Vote, &body), Ok((floors, "hello".to_owned())));
         for other in [framing("prod", 2), framing("test", 1)] {
-            assert_eq!(other.unframe::<String>(RpcKind::Vote, &body), Err(HandleError::Foreign));
+            assert_eq!(other.unframe::<String>(RpcKind::Vote, &body), Err(RaftRequestError::ForeignCluster));
         }
-        let n1 = |generation| Identity { cluster: "prod".into(), generation, node: NodeId::from("n1") };
-        assert_eq!(framing("prod", 0).newer(&n1(0), &body), Some(1));
-        assert_eq!(framing("prod", 1).newer(&n1(1), &body), None, "it is this one");
-        assert_eq!(framing("prod", 2).newer(&n1(2), &body), None, "it is an older one");
-        for cut in 0..9 {
-            assert_eq!(framing("prod", 1).unframe::<String>(RpcKind::Vote, &body[..cut]), Err(HandleError::Foreign));
+        let n1 = |generation| LogIdentity { cluster: "prod".into(), generation, node: NodeId::from("n1") };
+        assert_eq!(framing("prod", 0).newer_generation(&n1(0), &body), Some(1));
+        assert_eq!(framing("prod", 1).newer_generation(&n1(1), &body), None, "it is this one");
+        assert_eq!(framing("prod", 2).newer_generation(&n1(2), &body), None, "it is an older one");
+        for length in 0..9 {
+            assert_eq!(
+                framing("prod", 1).unframe::<String>(RpcKind::Vote, &body[..length]),
+                Err(RaftRequestError::ForeignCluster)
+            );
         }
     }
 }

@@ -12,7 +12,7 @@ const MAX_COUNTER: u64 = 1 << 62;
 
 /// Why no correct member can have sent a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Implausible {
+pub enum ImplausibleRequest {
     #[error("its vote is not one that another candidate or leader can have")]
     BadVote,
     #[error("another node leads term {term}")]
@@ -25,21 +25,21 @@ pub enum Implausible {
 
 /// What this node knows for certain. Older values only make the checks less strict.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Receiver {
-    pub(super) id: u64,
+pub(super) struct RequestValidator {
+    pub(super) own_id: u64,
     pub(super) vote: Vote,
     pub(super) committed: Option<LogId>,
 }
 
-impl Receiver {
-    pub(super) fn check_candidate(&self, vote: &Vote) -> Result<(), Implausible> {
+impl RequestValidator {
+    pub(super) fn check_candidate(&self, vote: &Vote) -> Result<(), ImplausibleRequest> {
         if vote.is_committed() {
-            return Err(Implausible::BadVote);
+            return Err(ImplausibleRequest::BadVote);
         }
         self.check_sender(vote)
     }
 
-    pub(super) fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Implausible> {
+    pub(super) fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ImplausibleRequest> {
         self.check_leader(&request.vote)?;
         let mut previous = request.prev_log_id;
         for id in [previous, request.leader_commit].into_iter().flatten() {
@@ -48,7 +48,7 @@ impl Receiver {
         for entry in &request.entries {
             let id = *entry.get_log_id();
             if id.index != previous.map_or(0, |previous| previous.index + 1) || Some(id) < previous {
-                return Err(Implausible::OutOfSequence);
+                return Err(ImplausibleRequest::OutOfSequence);
             }
             self.check_entry(&request.vote, id)?;
             previous = Some(id);
@@ -56,29 +56,29 @@ impl Receiver {
         Ok(())
     }
 
-    pub(super) fn check_snapshot(&self, vote: &Vote, last: Option<LogId>) -> Result<(), Implausible> {
+    pub(super) fn check_snapshot(&self, vote: &Vote, last: Option<LogId>) -> Result<(), ImplausibleRequest> {
         self.check_leader(vote)?;
         last.map_or(Ok(()), |last| self.check_entry(vote, last))
     }
 
-    fn check_sender(&self, vote: &Vote) -> Result<(), Implausible> {
-        let is_other_node = vote.leader_id().voted_for().is_some_and(|sender| sender != self.id);
-        if is_other_node && vote.leader_id().term < MAX_COUNTER { Ok(()) } else { Err(Implausible::BadVote) }
+    fn check_sender(&self, vote: &Vote) -> Result<(), ImplausibleRequest> {
+        let is_other_node = vote.leader_id().voted_for().is_some_and(|sender| sender != self.own_id);
+        if is_other_node && vote.leader_id().term < MAX_COUNTER { Ok(()) } else { Err(ImplausibleRequest::BadVote) }
     }
 
-    fn check_leader(&self, vote: &Vote) -> Result<(), Implausible> {
+    fn check_leader(&self, vote: &Vote) -> Result<(), ImplausibleRequest> {
         if !vote.is_committed() {
-            return Err(Implausible::BadVote);
+            return Err(ImplausibleRequest::BadVote);
         }
         self.check_sender(vote)?;
-        check_one_leader(&self.vote, vote)
+        check_single_leader(&self.vote, vote)
     }
 
     /// Checks an entry of the log of the leader that has `vote`.
-    fn check_entry(&self, vote: &Vote, id: LogId) -> Result<(), Implausible> {
+    fn check_entry(&self, vote: &Vote, id: LogId) -> Result<(), ImplausibleRequest> {
         let (term, index) = (id.leader_id.term, id.index);
         if term > vote.leader_id().term || index >= MAX_COUNTER {
-            return Err(Implausible::OutOfSequence);
+            return Err(ImplausibleRequest::OutOfSequence);
         }
         // An outdated leader may have any entries. Raft refuses it, and that answer makes it step down.
         let is_outdated = vote.leader_id().term < self.vote.leader_id().term;
@@ -87,17 +87,18 @@ impl Receiver {
         if id.cmp(&committed) == index.cmp(&committed.index) {
             Ok(())
         } else {
-            Err(Implausible::Forked { term, index })
+            Err(ImplausibleRequest::Forked { term, index })
         }
     }
 }
 
 /// Fails if two different nodes were elected in the same term.
-pub(super) fn check_one_leader(own: &Vote, other: &Vote) -> Result<(), Implausible> {
-    let term = own.leader_id().term;
-    let are_rivals = term == other.leader_id().term && own.leader_id().voted_for() != other.leader_id().voted_for();
-    if are_rivals && own.is_committed() && other.is_committed() {
-        return Err(Implausible::SecondLeader { term });
+pub(super) fn check_single_leader(own_vote: &Vote, other_vote: &Vote) -> Result<(), ImplausibleRequest> {
+    let term = own_vote.leader_id().term;
+    let are_rivals =
+        term == other_vote.leader_id().term && own_vote.leader_id().voted_for() != other_vote.leader_id().voted_for();
+    if are_rivals && own_vote.is_committed() && other_vote.is_committed() {
+        return Err(ImplausibleRequest::SecondLeader { term });
     }
     Ok(())
 }
@@ -108,14 +109,14 @@ mod tests {
     use openraft::testing::{blank_ent, log_id};
 
     /// Node 1 follows node 2 in term 5, and has committed entry 100 of term 4.
-    fn receiver() -> Receiver {
-        Receiver { id: 1, vote: Vote::new_committed(5, 2), committed: Some(log_id(4, 0, 100)) }
+    fn validator() -> RequestValidator {
+        RequestValidator { own_id: 1, vote: Vote::new_committed(5, 2), committed: Some(log_id(4, 0, 100)) }
     }
 
-    fn append(vote: Vote, previous: (u64, u64), entries: &[(u64, u64)]) -> Result<(), Implausible> {
+    fn append(vote: Vote, previous: (u64, u64), entries: &[(u64, u64)]) -> Result<(), ImplausibleRequest> {
         let entries = entries.iter().map(|(term, index)| blank_ent::<TypeConfig>(*term, 0, *index)).collect();
         let prev_log_id = Some(log_id(previous.0, 0, previous.1));
-        receiver().check_append(&AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None })
+        validator().check_append(&AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None })
     }
 
     #[test]
@@ -123,32 +124,32 @@ mod tests {
         assert_eq!(append(Vote::new_committed(5, 2), (4, 100), &[(4, 101), (5, 102)]), Ok(()));
         assert_eq!(append(Vote::new_committed(6, 3), (3, 98), &[(4, 99), (4, 100)]), Ok(()));
         assert_eq!(append(Vote::new_committed(3, 3), (3, 100), &[(3, 101)]), Ok(()), "Raft refuses an outdated leader");
-        assert_eq!(receiver().check_candidate(&Vote::new(5, 3)), Ok(()));
-        assert_eq!(receiver().check_snapshot(&Vote::new_committed(6, 3), Some(log_id(6, 0, 900))), Ok(()));
+        assert_eq!(validator().check_candidate(&Vote::new(5, 3)), Ok(()));
+        assert_eq!(validator().check_snapshot(&Vote::new_committed(6, 3), Some(log_id(6, 0, 900))), Ok(()));
     }
 
     #[test]
     fn entries_of_a_forked_log_are_refused() {
         let leader = Vote::new_committed(6, 3);
-        assert_eq!(append(leader, (6, 40), &[]), Err(Implausible::Forked { term: 6, index: 40 }));
-        assert_eq!(append(leader, (1, 39), &[(6, 40)]), Err(Implausible::Forked { term: 6, index: 40 }));
-        assert_eq!(append(leader, (3, 100), &[]), Err(Implausible::Forked { term: 3, index: 100 }));
-        assert_eq!(append(leader, (3, 101), &[]), Err(Implausible::Forked { term: 3, index: 101 }));
-        let snapshot = receiver().check_snapshot(&leader, Some(log_id(6, 0, 40)));
-        assert_eq!(snapshot, Err(Implausible::Forked { term: 6, index: 40 }));
+        assert_eq!(append(leader, (6, 40), &[]), Err(ImplausibleRequest::Forked { term: 6, index: 40 }));
+        assert_eq!(append(leader, (1, 39), &[(6, 40)]), Err(ImplausibleRequest::Forked { term: 6, index: 40 }));
+        assert_eq!(append(leader, (3, 100), &[]), Err(ImplausibleRequest::Forked { term: 3, index: 100 }));
+        assert_eq!(append(leader, (3, 101), &[]), Err(ImplausibleRequest::Forked { term: 3, index: 101 }));
+        let snapshot = validator().check_snapshot(&leader, Some(log_id(6, 0, 40)));
+        assert_eq!(snapshot, Err(ImplausibleRequest::Forked { term: 6, index: 40 }));
     }
 
     #[test]
     fn impossible_votes_and_sequences_are_refused() {
-        assert_eq!(append(Vote::new_committed(5, 3), (4, 100), &[]), Err(Implausible::SecondLeader { term: 5 }));
+        assert_eq!(append(Vote::new_committed(5, 3), (4, 100), &[]), Err(ImplausibleRequest::SecondLeader { term: 5 }));
         for vote in [Vote::new(6, 3), Vote::new_committed(6, 1), Vote::new_committed(u64::MAX, 3)] {
-            assert_eq!(append(vote, (4, 100), &[]), Err(Implausible::BadVote));
+            assert_eq!(append(vote, (4, 100), &[]), Err(ImplausibleRequest::BadVote));
         }
-        assert_eq!(receiver().check_candidate(&Vote::new_committed(6, 3)), Err(Implausible::BadVote));
+        assert_eq!(validator().check_candidate(&Vote::new_committed(6, 3)), Err(ImplausibleRequest::BadVote));
         let leader = Vote::new_committed(5, 2);
         for entries in [&[(5, 102)][..], &[(5, 101), (4, 102)], &[(6, 101)]] {
-            assert_eq!(append(leader, (4, 100), entries), Err(Implausible::OutOfSequence));
+            assert_eq!(append(leader, (4, 100), entries), Err(ImplausibleRequest::OutOfSequence));
         }
-        assert_eq!(append(leader, (5, u64::MAX), &[(5, 0)]), Err(Implausible::OutOfSequence));
+        assert_eq!(append(leader, (5, u64::MAX), &[(5, 0)]), Err(ImplausibleRequest::OutOfSequence));
     }
 }

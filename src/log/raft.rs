@@ -7,14 +7,14 @@
 //! the file.
 
 use super::admission::Admission;
-use super::elections::{self, Elections};
+use super::elections::{self, ElectionControl};
 use super::error::LogError;
-use super::machine::{Machine, Published};
-use super::membership::{Changing, finish_joint_memberships};
-use super::network::{Framing, Network, Transport};
-use super::returning::Awaited;
-use super::reverted::Reverted;
-use super::store::{Halt, Store};
+use super::machine::{LogStateMachine, StatePublisher};
+use super::membership::{MembershipLock, finish_joint_memberships};
+use super::network::{Framing, RaftConnector, Transport};
+use super::returning::AwaitedMembers;
+use super::reverted::RevertReport;
+use super::store::{HaltSignal, RaftLogStore};
 use super::types::{RaftNode, TypeConfig, raft_id};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{LogIndex, NodeId};
@@ -35,16 +35,16 @@ use tokio::sync::{broadcast, watch};
 const UNUSED_SNAPSHOT_TIMEOUT_MS: u64 = 30_000;
 
 pub(super) type Raft = openraft::Raft<TypeConfig>;
-pub(super) type Metrics = RaftMetrics<u64, RaftNode>;
+pub(super) type LogMetrics = RaftMetrics<u64, RaftNode>;
 
 /// Timing and limits of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Config {
+pub struct LogConfig {
     /// How often a leader with nothing to replicate sends a heartbeat. Each one is a request over TLS to every member,
     /// which is most of the cost of an idle log. Keep it well below `election_max` + `election_min`.
-    pub heartbeat: Duration,
+    pub heartbeat_interval: Duration,
     /// Timeout of one append request, after which it is sent again. Raft checks its clock every 1.5 times this value.
-    pub patience: Duration,
+    pub append_timeout: Duration,
     /// The minimum time that a voter without a leader waits before it stands for election. The wait begins when the
     /// lease of the old leader (`election_max`) has expired.
     pub election_min: Duration,
@@ -58,13 +58,13 @@ pub struct Config {
     pub propose_timeout: Duration,
     /// How long a starting majority waits for members that do not answer: an operator may have continued the cluster on
     /// one of them.
-    pub returning: Duration,
+    pub silent_member_timeout: Duration,
     /// The index of the entry that admitted this machine; 0 for the first machine. Earlier entries may name another
     /// machine of the same name as a voter.
     pub joined_at: LogIndex,
 }
 
-impl Config {
+impl LogConfig {
     /// For LANs. Tolerates fsyncs of about 10 ms.
     ///
     /// A lost leader has a successor after at most 1.4 s (620 + 620 + 150 ms). That is before `suspectAfter` of the
@@ -72,8 +72,8 @@ impl Config {
     /// timeouts are spread widely enough that two candidates seldom stand at once. If they do, one of them stands again
     /// half a second later (`elections`).
     pub const DEFAULT: Self = Self {
-        heartbeat: Duration::from_millis(400),
-        patience: Duration::from_millis(100),
+        heartbeat_interval: Duration::from_millis(400),
+        append_timeout: Duration::from_millis(100),
         election_min: Duration::from_millis(300),
         election_max: Duration::from_millis(620),
         snapshot_entries: 5_000,
@@ -83,13 +83,13 @@ impl Config {
         // A switch that boots together with the machines opens its ports within 6 s (three hellos of rapid spanning
         // tree), and a question that was lost before that is asked again within 2 s. Keep this short: services do not
         // start before it is over.
-        returning: Duration::from_secs(10),
+        silent_member_timeout: Duration::from_secs(10),
         joined_at: LogIndex(0),
     };
     /// For quiet machines with fast disks.
     pub const FAST: Self = Self {
-        heartbeat: Duration::from_millis(75),
-        patience: Duration::from_millis(50),
+        heartbeat_interval: Duration::from_millis(75),
+        append_timeout: Duration::from_millis(50),
         election_min: Duration::from_millis(100),
         election_max: Duration::from_millis(150),
         ..Self::DEFAULT
@@ -99,8 +99,8 @@ impl Config {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         openraft::Config {
             cluster_name: cluster.to_owned(),
-            heartbeat_interval: ms(self.patience),
-            // [`beat`] sends heartbeats at the interval of our configuration instead.
+            heartbeat_interval: ms(self.append_timeout),
+            // [`send_heartbeats`] sends heartbeats at the interval of our configuration instead.
             enable_heartbeat: false,
             // `admission` enables elections after it has asked the other members.
             enable_elect: false,
@@ -120,7 +120,7 @@ impl Config {
 
 /// The owner of a log. Written into the data directory when the log is created, and compared at every start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct LogIdentity {
     /// The id of the cluster, generated by `init`.
     pub cluster: String,
     /// `recover` raises it. Replicas of different generations do not accept each other's requests.
@@ -128,7 +128,7 @@ pub struct Identity {
     pub node: NodeId,
 }
 
-impl fmt::Display for Identity {
+impl fmt::Display for LogIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node {} of cluster {} generation {}", self.node, self.cluster, self.generation)
     }
@@ -147,31 +147,31 @@ pub struct LogView {
 
 /// Whether this voter may stand for election; see [`RaftLog::allow_elections`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stand {
+pub enum Candidacy {
     Allowed,
     Forbidden,
 }
 
 /// The replicated log of this node.
 pub struct RaftLog<T> {
-    pub(super) inner: Arc<Inner<T>>,
+    pub(super) inner: Arc<RaftLogInner<T>>,
 }
 
-pub(super) struct Inner<T> {
+pub(super) struct RaftLogInner<T> {
     pub(super) raft: Raft,
     pub(super) transport: T,
     pub(super) framing: Framing,
-    pub(super) identity: Identity,
-    pub(super) config: Config,
-    pub(super) published: Published,
-    pub(super) standing: watch::Sender<LogView>,
-    pub(super) halt: Halt,
-    pub(super) store: Store,
+    pub(super) identity: LogIdentity,
+    pub(super) config: LogConfig,
+    pub(super) publisher: StatePublisher,
+    pub(super) view: watch::Sender<LogView>,
+    pub(super) halt: HaltSignal,
+    pub(super) store: RaftLogStore,
     pub(super) admission: Admission,
-    pub(super) changing: Changing,
+    pub(super) membership_lock: MembershipLock,
     /// The nodes that reported that their disk went back in time.
-    pub(super) reverted: watch::Sender<BTreeMap<NodeId, Reverted>>,
-    _runtime: Runtime,
+    pub(super) revert_reports: watch::Sender<BTreeMap<NodeId, RevertReport>>,
+    _runtime: RaftRuntime,
 }
 
 impl<T> Clone for RaftLog<T> {
@@ -184,23 +184,24 @@ impl<T: Transport> RaftLog<T> {
     /// Opens or creates the log in `dir` and starts Raft on its own threads. A new log belongs to no cluster until it
     /// is initialised or a leader adds this node. A log that must not be used again halts immediately, but can still be
     /// read.
-    pub async fn start(config: Config, dir: &Path, identity: Identity, transport: T) -> Result<Self, LogError> {
-        let settings = Arc::new(config.to_openraft(&identity.cluster)?);
-        let runtime = Runtime::start(dir)?;
-        let (halt, published, framing) = (Halt::new(), Published::new(), Framing::of(&identity));
-        let (store, machine) = open(&runtime, dir, &identity, &published, &halt).await?;
-        let elections = Elections::new();
+    pub async fn start(config: LogConfig, dir: &Path, identity: LogIdentity, transport: T) -> Result<Self, LogError> {
+        let openraft_config = Arc::new(config.to_openraft(&identity.cluster)?);
+        let runtime = RaftRuntime::start(dir)?;
+        let (halt, publisher, framing) = (HaltSignal::new(), StatePublisher::new(), Framing::new(&identity));
+        let (store, machine) = open_storage(&runtime, dir, &identity, &publisher, &halt).await?;
+        let elections = ElectionControl::new();
         let own_id = raft_id(&identity.node);
         let joined_at = if planted(Planted::StandsBeforeJoin) { LogIndex(0) } else { config.joined_at };
         let admission = Admission::new(&identity, joined_at, store.clone(), machine.last_applied(), elections.clone());
-        let network = Network {
+        let network = RaftConnector {
             transport: transport.clone(),
             framing,
             admission: admission.clone(),
-            longest_backoff: config.election_min / 2,
+            max_backoff: config.election_min / 2,
         };
-        let to_start = store.clone();
-        let started = runtime.spawn(async move { Raft::new(own_id, settings, network, to_start, machine).await }).await;
+        let raft_store = store.clone();
+        let started =
+            runtime.spawn(async move { Raft::new(own_id, openraft_config, network, raft_store, machine).await }).await;
         let raft = match started {
             Ok(Ok(raft)) => raft,
             Ok(Err(fatal)) => {
@@ -212,41 +213,55 @@ impl<T: Transport> RaftLog<T> {
                 return Err(halt.get().unwrap_or_else(|| LogError::Stopped(error.to_string())));
             }
         };
-        if let Some(reason) = store.retired() {
+        if let Some(reason) = store.retirement_reason() {
             halt.set(reason);
         }
-        let standing = watch::Sender::new(standing_of(&raft.metrics().borrow(), false));
-        let mut watcher = Watcher {
+        let view = watch::Sender::new(view_from_metrics(&raft.metrics().borrow(), false));
+        let mut watcher = MetricsWatcher {
             metrics: raft.metrics(),
             elections,
-            standing: standing.clone(),
+            view: view.clone(),
             raft: raft.clone(),
             store: store.clone(),
             admission: admission.clone(),
             halt: halt.clone(),
-            limit: config.snapshot_bytes,
-            asked: None,
+            max_log_bytes: config.snapshot_bytes,
+            snapshot_index_at_request: None,
         };
-        let changing = Changing::default();
+        let membership_lock = MembershipLock::default();
         runtime.spawn(async move { watcher.run().await });
-        runtime.spawn(beat(raft.clone(), config.heartbeat));
-        runtime.spawn(admission.elections.clone().pace(raft.clone(), config, elections::draw));
+        runtime.spawn(send_heartbeats(raft.clone(), config.heartbeat_interval));
+        runtime.spawn(admission.elections.clone().back_off_after_elections(
+            raft.clone(),
+            config,
+            elections::random_fraction,
+        ));
         runtime.spawn(admission.elections.clone().await_join(raft.clone(), joined_at));
-        runtime.spawn(finish_joint_memberships(raft.clone(), admission.clone(), changing.clone(), config.heartbeat));
-        runtime.spawn(admission.clone().ask(raft.clone(), transport.clone(), framing, config.returning));
-        let inner = Inner {
+        runtime.spawn(finish_joint_memberships(
+            raft.clone(),
+            admission.clone(),
+            membership_lock.clone(),
+            config.heartbeat_interval,
+        ));
+        runtime.spawn(admission.clone().query_members_and_admit(
+            raft.clone(),
+            transport.clone(),
+            framing,
+            config.silent_member_timeout,
+        ));
+        let inner = RaftLogInner {
             raft,
             transport,
             framing,
             identity,
             config,
-            published,
-            standing,
+            publisher,
+            view,
             halt,
             store,
             admission,
-            changing,
-            reverted: watch::Sender::default(),
+            membership_lock,
+            revert_reports: watch::Sender::default(),
             _runtime: runtime,
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -262,36 +277,36 @@ impl<T: Transport> RaftLog<T> {
     }
 
     /// The newest applied state, and every later one.
-    pub fn states(&self) -> watch::Receiver<Arc<State>> {
-        self.inner.published.state.subscribe()
+    pub fn watch_state(&self) -> watch::Receiver<Arc<State>> {
+        self.inner.publisher.state.subscribe()
     }
 
     /// Every batch that is applied from now on, with its events. A reader that is too slow loses the oldest batches.
-    pub fn committed(&self) -> broadcast::Receiver<Committed> {
-        self.inner.published.committed.subscribe()
+    pub fn subscribe_committed(&self) -> broadcast::Receiver<Committed> {
+        self.inner.publisher.committed.subscribe()
     }
 
     /// The current leader and members, and every change of them.
-    pub fn standing(&self) -> watch::Receiver<LogView> {
-        self.inner.standing.subscribe()
+    pub fn watch_view(&self) -> watch::Receiver<LogView> {
+        self.inner.view.subscribe()
     }
 
     /// Set once, when the log stops for good, for example because of a full disk, a damaged file, or an entry of a
     /// newer version.
-    pub fn halted(&self) -> watch::Receiver<Option<LogError>> {
+    pub fn watch_halt(&self) -> watch::Receiver<Option<LogError>> {
         self.inner.halt.subscribe()
     }
 
     /// The members that this node waits for before it takes part.
-    pub fn awaited(&self) -> watch::Receiver<Awaited> {
+    pub fn watch_awaited(&self) -> watch::Receiver<AwaitedMembers> {
         self.inner.admission.awaited.subscribe()
     }
 
     /// Sets whether this voter may stand for election; the default is yes. A voter that cannot reach a quorum cannot
     /// win, but every attempt raises its term. When it returns, that higher term forces the cluster to hold an election
     /// (openraft 0.9 has no pre-vote). This setting only affects availability.
-    pub fn allow_elections(&self, stand: Stand) {
-        self.inner.admission.elections.allow(&self.inner.raft, matches!(stand, Stand::Allowed));
+    pub fn allow_elections(&self, candidacy: Candidacy) {
+        self.inner.admission.elections.set_allowed(&self.inner.raft, matches!(candidacy, Candidacy::Allowed));
     }
 
     /// Asks a majority of the voters whether this node leads at this moment. False: it does not lead, or too few voters
@@ -300,40 +315,40 @@ impl<T: Transport> RaftLog<T> {
     /// A voter that confirms has seen no newer leader up to its answer. So a later leader can only have committed
     /// entries after this call began.
     pub async fn confirm_leadership(&self) -> bool {
-        self.inner.admission.takes_part() && self.inner.raft.get_read_log_id().await.is_ok()
+        self.inner.admission.may_participate() && self.inner.raft.get_read_log_id().await.is_ok()
     }
 
-    pub fn identity(&self) -> &Identity {
+    pub fn identity(&self) -> &LogIdentity {
         &self.inner.identity
     }
 }
 
 /// Reads snapshot and log from disk, and checks that no entry is missing between them.
-async fn open(
-    runtime: &Runtime,
+async fn open_storage(
+    runtime: &RaftRuntime,
     dir: &Path,
-    identity: &Identity,
-    published: &Published,
-    halt: &Halt,
-) -> Result<(Store, Machine), LogError> {
+    identity: &LogIdentity,
+    publisher: &StatePublisher,
+    halt: &HaltSignal,
+) -> Result<(RaftLogStore, LogStateMachine), LogError> {
     let (dir, identity) = (dir.to_path_buf(), identity.clone());
-    let (published, halt) = (published.clone(), halt.clone());
+    let (publisher, halt) = (publisher.clone(), halt.clone());
     let opened = runtime.spawn_blocking(move || {
         std::fs::create_dir_all(&dir).map_err(|error| LogError::from_io(&dir, &error))?;
-        let store = Store::open(&dir, &identity, &halt)?;
-        let machine = Machine::open(&dir, published, halt)?;
-        let store = store.covered_by(machine.covered());
-        machine.check_holds(dir.as_path(), store.purged())?;
+        let store = RaftLogStore::open(&dir, &identity, &halt)?;
+        let machine = LogStateMachine::decrypt_secrets(&dir, publisher, halt)?;
+        let store = store.with_snapshot_end(machine.watch_snapshot_end());
+        machine.check_covers_purged(dir.as_path(), store.purged())?;
         Ok((store, machine))
     });
     opened.await.unwrap_or_else(|error| Err(LogError::Stopped(error.to_string())))
 }
 
 /// Sends the heartbeats of a leader at `interval`. openraft itself would send one each time it checks its clock.
-async fn beat(raft: Raft, interval: Duration) {
+async fn send_heartbeats(raft: Raft, interval: Duration) {
     let mut metrics = raft.metrics();
     loop {
-        if metrics.wait_for(|now| now.current_leader == Some(now.id)).await.is_err() {
+        if metrics.wait_for(|metrics| metrics.current_leader == Some(metrics.id)).await.is_err() {
             return;
         }
         // No heartbeat is due yet: this leader has just sent one, or has just been elected and announced that.
@@ -345,40 +360,40 @@ async fn beat(raft: Raft, interval: Duration) {
 }
 
 /// Converts Raft's metrics into [`LogView`], and limits the size of the log.
-struct Watcher {
-    metrics: watch::Receiver<Metrics>,
-    elections: Elections,
-    standing: watch::Sender<LogView>,
+struct MetricsWatcher {
+    metrics: watch::Receiver<LogMetrics>,
+    elections: ElectionControl,
+    view: watch::Sender<LogView>,
     raft: Raft,
-    store: Store,
+    store: RaftLogStore,
     admission: Admission,
-    halt: Halt,
-    limit: u64,
+    halt: HaltSignal,
+    max_log_bytes: u64,
     /// The index of the newest snapshot at the moment when this watcher requested another one because of the log's
     /// size.
-    asked: Option<u64>,
+    snapshot_index_at_request: Option<u64>,
 }
 
-impl Watcher {
+impl MetricsWatcher {
     /// Runs until Raft ends, for any reason, and then makes sure that the log counts as halted. If Raft panics it gives
     /// no reason. Without this, the node would seem healthy to the others without having a log, and they would wait for
     /// it.
     async fn run(&mut self) {
-        self.watch().await;
+        self.follow_metrics().await;
         // After an orderly end the reason is set already, and this call changes nothing.
         self.halt.set(&LogError::Stopped("raft ended without giving a reason".to_owned()));
         // The daemon may run on for a while. In that time it must not believe that it leads or that it has a leader.
-        self.standing.send_modify(|now| {
-            now.leadership.leader = None;
-            now.leadership.is_self = false;
+        self.view.send_modify(|view| {
+            view.leadership.leader = None;
+            view.leadership.is_self = false;
         });
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "raft did not stop in order");
         }
     }
 
-    async fn watch(&mut self) {
-        let mut admitted = self.elections.admitted();
+    async fn follow_metrics(&mut self) {
+        let mut admitted = self.elections.watch_admitted();
         let mut halted = self.halt.subscribe();
         loop {
             let changed = tokio::select! {
@@ -390,20 +405,20 @@ impl Watcher {
                 return;
             }
             let metrics = self.metrics.borrow_and_update().clone();
-            let standing = standing_of(&metrics, *admitted.borrow_and_update());
+            let view = view_from_metrics(&metrics, *admitted.borrow_and_update());
             let voters: std::collections::BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
             // The set is empty until Raft has read its log.
             if !voters.is_empty() {
-                self.admission.known.set_voters(voters);
+                self.admission.floors.set_voters(voters);
             }
-            if let Some(age) = standing.quorum_ack_age.filter(|_| standing.leadership.voters.len() > 1) {
-                self.admission.saw_quorum(age);
+            if let Some(age) = view.quorum_ack_age.filter(|_| view.leadership.voters.len() > 1) {
+                self.admission.record_quorum(age);
             }
-            self.standing.send_if_modified(|old| {
+            self.view.send_if_modified(|previous| {
                 // The age of the last quorum changes with every heartbeat. Store it for readers, but do not wake those
                 // who wait for a change.
-                let changed = old.leadership != standing.leadership || old.members != standing.members;
-                *old = standing;
+                let changed = previous.leadership != view.leadership || previous.members != view.members;
+                *previous = view;
                 changed
             });
             if let Err(fatal) = &metrics.running_state {
@@ -414,26 +429,28 @@ impl Watcher {
                 return;
             }
             // An error means that Raft has ended. Its last metrics, or their end, show the reason.
-            let _ = self.bound_log(&metrics).await;
+            let _ = self.limit_log_size(&metrics).await;
         }
     }
 
     /// Limits the log's size in bytes; openraft only counts entries. If a few large entries fill the log, this requests
     /// a snapshot, and then a purge of all entries in it.
-    async fn bound_log(&mut self, metrics: &Metrics) -> Result<(), Fatal<u64>> {
-        if self.store.log_bytes() <= self.limit {
-            self.asked = None;
+    async fn limit_log_size(&mut self, metrics: &LogMetrics) -> Result<(), Fatal<u64>> {
+        if self.store.log_bytes() <= self.max_log_bytes {
+            self.snapshot_index_at_request = None;
             return Ok(());
         }
         let snapshot = metrics.snapshot.map_or(0, |id| id.index);
         let applied = metrics.last_applied.map_or(0, |id| id.index);
         let purged = metrics.purged.map_or(0, |id| id.index);
-        if snapshot > purged && self.asked.is_some_and(|before| snapshot > before) {
-            self.asked = None;
+        if snapshot > purged
+            && self.snapshot_index_at_request.is_some_and(|previous_snapshot| snapshot > previous_snapshot)
+        {
+            self.snapshot_index_at_request = None;
             return self.raft.trigger().purge_log(snapshot).await;
         }
-        if self.asked.is_none() && applied > snapshot {
-            self.asked = Some(snapshot);
+        if self.snapshot_index_at_request.is_none() && applied > snapshot {
+            self.snapshot_index_at_request = Some(snapshot);
             return self.raft.trigger().snapshot().await;
         }
         Ok(())
@@ -442,11 +459,11 @@ impl Watcher {
 
 /// Derives the standing from Raft's metrics. A node that is not `admitted` does not count as leader, even if openraft
 /// made it leader again after its restart.
-pub(super) fn standing_of(metrics: &Metrics, admitted: bool) -> LogView {
+pub(super) fn view_from_metrics(metrics: &LogMetrics, admitted: bool) -> LogView {
     let membership = metrics.membership_config.membership();
-    let name = |id: u64| membership.get_node(&id).map(|node| node.name.clone());
+    let name_of = |id: u64| membership.get_node(&id).map(|node| node.name.clone());
     let current_leader = metrics.current_leader.filter(|leader| admitted || *leader != metrics.id);
-    let leader = current_leader.and_then(name);
+    let leader = current_leader.and_then(name_of);
     let sorted = |mut names: Vec<NodeId>| {
         names.sort();
         names
@@ -457,10 +474,10 @@ pub(super) fn standing_of(metrics: &Metrics, admitted: bool) -> LogView {
             leader,
             term: metrics.current_term,
             is_self,
-            voters: sorted(membership.voter_ids().filter_map(name).collect()),
-            learners: sorted(membership.learner_ids().filter_map(name).collect()),
-            last_log: metrics.last_log_index.unwrap_or(0),
-            applied: metrics.last_applied.map_or(0, |id| id.index),
+            voters: sorted(membership.voter_ids().filter_map(name_of).collect()),
+            learners: sorted(membership.learner_ids().filter_map(name_of).collect()),
+            last_log_index: metrics.last_log_index.unwrap_or(0),
+            applied_index: metrics.last_applied.map_or(0, |id| id.index),
         },
         quorum_ack_age: metrics.millis_since_quorum_ack.filter(|_| is_self).map(Duration::from_millis),
         members: membership.nodes().map(|(_, node)| (node.name.clone(), node.clone())).collect(),
@@ -468,32 +485,32 @@ pub(super) fn standing_of(metrics: &Metrics, admitted: bool) -> LogView {
 }
 
 /// A tokio runtime on its own thread. It can be dropped in any context: the thread then ends by itself.
-struct Runtime {
+struct RaftRuntime {
     handle: tokio::runtime::Handle,
     /// The thread ends when this is dropped.
-    _alive: tokio::sync::oneshot::Sender<()>,
+    _shutdown_sender: tokio::sync::oneshot::Sender<()>,
 }
 
-impl Runtime {
+impl RaftRuntime {
     fn start(dir: &Path) -> Result<Self, LogError> {
-        let failed = |error: std::io::Error| LogError::from_io(dir, &error);
+        let to_log_error = |error: std::io::Error| LogError::from_io(dir, &error);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .thread_name("raft-blocking")
             .enable_all()
             .build()
-            .map_err(failed)?;
+            .map_err(to_log_error)?;
         let handle = runtime.handle().clone();
-        let (alive, gone) = tokio::sync::oneshot::channel();
+        let (shutdown_sender, shutdown_receiver) = tokio::sync::oneshot::channel();
         let work = move || {
-            let _ = runtime.block_on(gone);
+            let _ = runtime.block_on(shutdown_receiver);
             runtime.shutdown_background();
         };
-        std::thread::Builder::new().name("raft".into()).spawn(work).map_err(failed)?;
-        Ok(Self { handle, _alive: alive })
+        std::thread::Builder::new().name("raft".into()).spawn(work).map_err(to_log_error)?;
+        Ok(Self { handle, _shutdown_sender: shutdown_sender })
     }
 }
 
-impl std::ops::Deref for Runtime {
+impl std::ops::Deref for RaftRuntime {
     type Target = tokio::runtime::Handle;
     fn deref(&self) -> &Self::Target {
         &self.handle

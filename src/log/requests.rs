@@ -1,11 +1,11 @@
 //! Answers the requests of other nodes.
 
-use super::error::{HandleError, LogError};
-use super::known::{Floor, Floors};
+use super::error::{LogError, RaftRequestError};
+use super::known::{LogFloor, LogFloors};
 use super::network::{RpcKind, SnapshotRequest, Transport};
-use super::plausible::Receiver;
+use super::plausible::RequestValidator;
 use super::raft::RaftLog;
-use super::reverted::Reverted;
+use super::reverted::RevertReport;
 use super::types::{Snapshot, TypeConfig};
 use hafen_state::storage::snapshot::{self as codec, SnapshotError};
 use openraft::RaftLogId as _;
@@ -17,14 +17,14 @@ use tokio_util::bytes::Bytes;
 impl<T: Transport> RaftLog<T> {
     /// Answers a request that another node sent through its [`Transport`]. Can be called from any runtime. A vote or an
     /// append is fsynced before this returns.
-    pub async fn handle(&self, kind: RpcKind, body: Bytes) -> Result<Bytes, HandleError> {
+    pub async fn handle(&self, kind: RpcKind, body: Bytes) -> Result<Bytes, RaftRequestError> {
         let inner = &self.inner;
-        if let Some(generation) = inner.framing.newer(&inner.identity, &body) {
-            inner.admission.heed(generation).await;
+        if let Some(generation) = inner.framing.newer_generation(&inner.identity, &body) {
+            inner.admission.halt_if_newer_generation(generation).await;
         }
         // Pass the news on: the sender may not reach the nodes of the newer generation.
         if let Some(LogError::LeftBehind { generation, .. }) = inner.halt.get() {
-            return Err(HandleError::LeftBehind { generation });
+            return Err(RaftRequestError::LeftBehind { generation });
         }
         match kind {
             RpcKind::Append => self.handle_append(inner.framing.unframe(kind, &body)?).await,
@@ -34,81 +34,84 @@ impl<T: Transport> RaftLog<T> {
             // floor of a voter that was removed and then came back with an empty disk.
             RpcKind::Forward => {
                 let (_, request) = inner.framing.unframe(kind, &body)?;
-                answer(&self.lead(request).await)
+                encode_response(&self.handle_forwarded(request).await)
             }
-            RpcKind::Known => {
+            RpcKind::FloorQuery => {
                 let (_, id) = inner.framing.unframe::<u64>(kind, &body)?;
-                answer(&inner.admission.tell(id))
+                encode_response(&inner.admission.answer_floor_query(id))
             }
             RpcKind::Reverted => {
-                let (_, word) = inner.framing.unframe::<Reverted>(kind, &body)?;
-                inner.reverted.send_modify(|said| _ = said.insert(word.node.clone(), word));
-                answer(&())
+                let (_, report) = inner.framing.unframe::<RevertReport>(kind, &body)?;
+                inner.revert_reports.send_modify(|reports| _ = reports.insert(report.node.clone(), report));
+                encode_response(&())
             }
         }
     }
 
     async fn handle_append(
         &self,
-        (floors, request): (Floors, AppendEntriesRequest<TypeConfig>),
-    ) -> Result<Bytes, HandleError> {
+        (floors, request): (LogFloors, AppendEntriesRequest<TypeConfig>),
+    ) -> Result<Bytes, RaftRequestError> {
         let admission = &self.inner.admission;
-        self.receiver().check_append(&request)?;
-        admission.hear(&floors).await?;
+        self.validator().check_append(&request)?;
+        admission.merge_and_check_floors(&floors).await?;
         if let Some(leader) = request.vote.leader_id().voted_for() {
-            let sent = request.entries.last().map(|entry| *entry.get_log_id()).max(request.prev_log_id);
-            admission.known.raise(leader, &Floor::leads(&request.vote, sent, request.leader_commit));
+            let last_sent = request.entries.last().map(|entry| *entry.get_log_id()).max(request.prev_log_id);
+            admission.floors.raise(leader, &LogFloor::of_leader(&request.vote, last_sent, request.leader_commit));
         }
-        admission.saw_commit(request.leader_commit);
-        answer(&self.inner.raft.append_entries(request).await.map_err(|error| self.stopped(&error))?)
+        admission.record_commit(request.leader_commit);
+        encode_response(&self.inner.raft.append_entries(request).await.map_err(|error| self.stopped_error(&error))?)
     }
 
-    async fn handle_vote(&self, (floors, request): (Floors, VoteRequest<u64>)) -> Result<Bytes, HandleError> {
+    async fn handle_vote(&self, (floors, request): (LogFloors, VoteRequest<u64>)) -> Result<Bytes, RaftRequestError> {
         let admission = &self.inner.admission;
-        self.receiver().check_candidate(&request.vote)?;
-        admission.hear(&floors).await?;
+        self.validator().check_candidate(&request.vote)?;
+        admission.merge_and_check_floors(&floors).await?;
         // The candidate counts on the previous machine of this name, which had entries that this one still lacks.
         if !admission.has_own_join() {
-            return Err(HandleError::Joining);
+            return Err(RaftRequestError::Joining);
         }
         let vote = request.vote;
-        let given = self.inner.raft.vote(request).await.map_err(|error| self.stopped(&error))?;
+        let response = self.inner.raft.vote(request).await.map_err(|error| self.stopped_error(&error))?;
         // Record only a vote that this node grants. A candidate without granted votes leads nobody, so it may lose its
         // own vote without harm. And a rejected candidate may be a copy of a virtual machine: its vote must not make
         // the original look as if its disk had lost something.
-        if let Some(candidate) = vote.leader_id().voted_for().filter(|_| given.vote_granted) {
-            admission.known.raise(candidate, &Floor::voted(&vote));
+        if let Some(candidate) = vote.leader_id().voted_for().filter(|_| response.vote_granted) {
+            admission.floors.raise(candidate, &LogFloor::of_voter(&vote));
         }
-        answer(&given)
+        encode_response(&response)
     }
 
-    async fn handle_snapshot(&self, (floors, request): (Floors, SnapshotRequest)) -> Result<Bytes, HandleError> {
-        self.receiver().check_snapshot(&request.vote, request.meta.last_log_id)?;
+    async fn handle_snapshot(
+        &self,
+        (floors, request): (LogFloors, SnapshotRequest),
+    ) -> Result<Bytes, RaftRequestError> {
+        self.validator().check_snapshot(&request.vote, request.meta.last_log_id)?;
         // A snapshot of a newer release is passed on: installing it halts this node with the advice to update.
-        if let Err(SnapshotError::Damaged(why)) = codec::decode(&request.state.0) {
-            return Err(HandleError::Malformed(why));
+        if let Err(SnapshotError::Damaged(reason)) = codec::decode(&request.state.0) {
+            return Err(RaftRequestError::Malformed(reason));
         }
-        self.inner.admission.hear(&floors).await?;
+        self.inner.admission.merge_and_check_floors(&floors).await?;
         let snapshot = Snapshot { meta: request.meta, snapshot: Box::new(request.state) };
         let installed = self.inner.raft.install_full_snapshot(request.vote, snapshot).await;
-        answer(&installed.map_err(|error| self.stopped(&error))?)
+        encode_response(&installed.map_err(|error| self.stopped_error(&error))?)
     }
 
-    fn receiver(&self) -> Receiver {
+    fn validator(&self) -> RequestValidator {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow();
-        Receiver {
-            id: metrics.id,
+        RequestValidator {
+            own_id: metrics.id,
             vote: metrics.vote,
             committed: metrics.last_applied.max(self.inner.store.committed()),
         }
     }
 
-    fn stopped(&self, error: &dyn fmt::Display) -> HandleError {
-        HandleError::Stopped(self.inner.halt.get().map_or_else(|| error.to_string(), |reason| reason.to_string()))
+    fn stopped_error(&self, error: &dyn fmt::Display) -> RaftRequestError {
+        RaftRequestError::Stopped(self.inner.halt.get().map_or_else(|| error.to_string(), |reason| reason.to_string()))
     }
 }
 
-fn answer<A: Serialize>(answer: &A) -> Result<Bytes, HandleError> {
-    postcard::to_stdvec(answer).map(Bytes::from).map_err(|error| HandleError::Malformed(error.to_string()))
+fn encode_response<A: Serialize>(response: &A) -> Result<Bytes, RaftRequestError> {
+    postcard::to_stdvec(response).map(Bytes::from).map_err(|error| RaftRequestError::Malformed(error.to_string()))
 }

@@ -15,15 +15,15 @@ use tokio::time::Instant;
 
 /// How long a node waits for all members, counted from its start, if the cluster is running. A majority must have
 /// answered in any case. A daemon that starts at the same time has opened its port by then.
-pub(super) const PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const RUNNING_CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// If a quorum existed within this time, no operator has continued the cluster with one node since then. That takes
 /// longer: the operator must notice the loss, make sure that the other nodes are off, stop a daemon and start it again.
 /// An idle cluster also shows that it has a quorum: it commits the time every 30 s.
-pub(super) const LATELY: Duration = Duration::from_secs(45);
+pub(super) const RECENT_QUORUM_WINDOW: Duration = Duration::from_secs(45);
 
 /// The members that a starting node waits for before it takes part.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Awaited {
+pub enum AwaitedMembers {
     #[default]
     Nobody,
     /// These voters have not answered, and without some of them there is no majority. The wait has no limit.
@@ -34,40 +34,52 @@ pub enum Awaited {
 }
 
 /// The answers so far, and the rules for waiting.
-pub(super) struct Round {
-    began: Instant,
+pub(super) struct AdmissionRound {
+    started_at: Instant,
     /// The other voters. Members without a vote are only in `silent`.
     voters: BTreeSet<NodeId>,
     silent: BTreeSet<NodeId>,
     majority_since: Option<Instant>,
     /// A member that answered had a quorum recently.
-    lives: bool,
+    had_recent_quorum: bool,
     /// How long to wait, after a majority has answered, for silent members on which the cluster may have continued.
-    returning: Duration,
+    silent_member_timeout: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
-    Enter,
+pub(super) enum AdmissionStep {
+    Admit,
     /// Wait for another answer, but not beyond this time if there is one.
     Wait(Option<Instant>),
 }
 
-impl Round {
-    pub(super) fn new(voters: BTreeSet<NodeId>, others: BTreeSet<NodeId>, returning: Duration, now: Instant) -> Self {
-        let mut round = Self { began: now, voters, silent: others, majority_since: None, lives: false, returning };
-        round.count(now);
+impl AdmissionRound {
+    pub(super) fn new(
+        voters: BTreeSet<NodeId>,
+        other_members: BTreeSet<NodeId>,
+        silent_member_timeout: Duration,
+        now: Instant,
+    ) -> Self {
+        let mut round = Self {
+            started_at: now,
+            voters,
+            silent: other_members,
+            majority_since: None,
+            had_recent_quorum: false,
+            silent_member_timeout,
+        };
+        round.update_majority(now);
         round
     }
 
     /// Records the answer of a member. `lives`: that member had a quorum recently.
-    pub(super) fn heard(&mut self, peer: &NodeId, lives: bool, now: Instant) {
+    pub(super) fn record_reply(&mut self, peer: &NodeId, had_recent_quorum: bool, now: Instant) {
         self.silent.remove(peer);
-        self.lives |= lives;
-        self.count(now);
+        self.had_recent_quorum |= had_recent_quorum;
+        self.update_majority(now);
     }
 
-    fn count(&mut self, now: Instant) {
+    fn update_majority(&mut self, now: Instant) {
         // This many other voters are a majority together with this node.
         let majority = self.voters.len().div_ceil(2);
         if self.voters.difference(&self.silent).count() >= majority {
@@ -75,18 +87,29 @@ impl Round {
         }
     }
 
-    pub(super) fn next(&self, now: Instant) -> Next {
-        let Some(since) = self.majority_since else { return Next::Wait(None) };
-        let until = if self.lives { self.began + PATIENCE } else { since + self.returning };
-        if self.silent.is_empty() || now >= until { Next::Enter } else { Next::Wait(Some(until)) }
+    pub(super) fn next_step(&self, now: Instant) -> AdmissionStep {
+        let Some(majority_since) = self.majority_since else { return AdmissionStep::Wait(None) };
+        let deadline = if self.had_recent_quorum {
+            self.started_at + RUNNING_CLUSTER_TIMEOUT
+        } else {
+            majority_since + self.silent_member_timeout
+        };
+        if self.silent.is_empty() || now >= deadline {
+            AdmissionStep::Admit
+        } else {
+            AdmissionStep::Wait(Some(deadline))
+        }
     }
 
-    pub(super) fn awaited(&self) -> Awaited {
+    pub(super) fn awaited(&self) -> AwaitedMembers {
         let silent = || self.silent.iter().cloned().collect();
         match self.majority_since {
-            None => Awaited::Majority(self.voters.intersection(&self.silent).cloned().collect()),
-            Some(_) if self.silent.is_empty() => Awaited::Nobody,
-            Some(_) => Awaited::Silent(silent(), if self.lives { PATIENCE } else { self.returning }),
+            None => AwaitedMembers::Majority(self.voters.intersection(&self.silent).cloned().collect()),
+            Some(_) if self.silent.is_empty() => AwaitedMembers::Nobody,
+            Some(_) => AwaitedMembers::Silent(
+                silent(),
+                if self.had_recent_quorum { RUNNING_CLUSTER_TIMEOUT } else { self.silent_member_timeout },
+            ),
         }
     }
 }
@@ -95,45 +118,51 @@ impl Round {
 mod tests {
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(10);
+    const SILENT_MEMBER_TIMEOUT: Duration = Duration::from_secs(10);
 
     fn names(names: &[&str]) -> BTreeSet<NodeId> {
         names.iter().map(|name| NodeId::from(*name)).collect()
     }
 
     #[test]
-    fn a_majority_that_returns_waits_for_the_rest_for_a_while() {
-        let began = Instant::now();
-        let mut round = Round::new(names(&["n2", "n3"]), names(&["n2", "n3", "w"]), LONG, began);
+    fn a_restarted_majority_waits_a_limited_time_for_the_other_members() {
+        let started_at = Instant::now();
+        let mut round =
+            AdmissionRound::new(names(&["n2", "n3"]), names(&["n2", "n3", "w"]), SILENT_MEMBER_TIMEOUT, started_at);
         assert_eq!(
-            round.next(began + LONG * 9),
-            Next::Wait(None),
+            round.next_step(started_at + SILENT_MEMBER_TIMEOUT * 9),
+            AdmissionStep::Wait(None),
             "one of three decides nothing, however long it waits"
         );
-        assert_eq!(round.awaited(), Awaited::Majority(vec!["n2".into(), "n3".into()]));
+        assert_eq!(round.awaited(), AwaitedMembers::Majority(vec!["n2".into(), "n3".into()]));
         // The network came up late. The time for the silent members begins with the majority.
-        let later = began + LONG * 9;
-        round.heard(&"n2".into(), false, later);
-        assert_eq!(round.next(later), Next::Wait(Some(later + LONG)));
+        let later = started_at + SILENT_MEMBER_TIMEOUT * 9;
+        round.record_reply(&"n2".into(), false, later);
+        assert_eq!(round.next_step(later), AdmissionStep::Wait(Some(later + SILENT_MEMBER_TIMEOUT)));
         assert_eq!(
             round.awaited(),
-            Awaited::Silent(vec!["n3".into(), "w".into()], LONG),
+            AwaitedMembers::Silent(vec!["n3".into(), "w".into()], SILENT_MEMBER_TIMEOUT),
             "who has no vote can go on, too"
         );
-        assert_eq!(round.next(later + LONG), Next::Enter, "a dead machine never answers");
-        round.heard(&"n3".into(), false, later);
-        round.heard(&"w".into(), false, later);
-        assert_eq!((round.next(later), round.awaited()), (Next::Enter, Awaited::Nobody));
+        assert_eq!(
+            round.next_step(later + SILENT_MEMBER_TIMEOUT),
+            AdmissionStep::Admit,
+            "a dead machine never answers"
+        );
+        round.record_reply(&"n3".into(), false, later);
+        round.record_reply(&"w".into(), false, later);
+        assert_eq!((round.next_step(later), round.awaited()), (AdmissionStep::Admit, AwaitedMembers::Nobody));
     }
 
     #[test]
-    fn a_daemon_that_restarts_in_a_cluster_that_lives_is_not_held_up() {
-        let began = Instant::now();
-        let mut round = Round::new(names(&["n2", "n3"]), names(&["n2", "n3"]), LONG, began);
-        round.heard(&"n2".into(), true, began);
-        assert_eq!(round.next(began), Next::Wait(Some(began + PATIENCE)));
-        assert_eq!(round.next(began + PATIENCE), Next::Enter);
-        let alone = Round::new(names(&[]), names(&[]), LONG, began);
-        assert_eq!(alone.next(began), Next::Enter);
+    fn a_daemon_that_restarts_in_a_running_cluster_waits_only_briefly() {
+        let started_at = Instant::now();
+        let mut round =
+            AdmissionRound::new(names(&["n2", "n3"]), names(&["n2", "n3"]), SILENT_MEMBER_TIMEOUT, started_at);
+        round.record_reply(&"n2".into(), true, started_at);
+        assert_eq!(round.next_step(started_at), AdmissionStep::Wait(Some(started_at + RUNNING_CLUSTER_TIMEOUT)));
+        assert_eq!(round.next_step(started_at + RUNNING_CLUSTER_TIMEOUT), AdmissionStep::Admit);
+        let single_node = AdmissionRound::new(names(&[]), names(&[]), SILENT_MEMBER_TIMEOUT, started_at);
+        assert_eq!(single_node.next_step(started_at), AdmissionStep::Admit);
     }
 }

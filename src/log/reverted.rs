@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Timeout of one request.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The report of a node whose disk went back in time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reverted {
+pub struct RevertReport {
     pub node: NodeId,
     pub boot: BootId,
     pub why: String,
@@ -25,14 +25,14 @@ pub struct Reverted {
 
 impl<T: Transport> RaftLog<T> {
     /// Sends this report to one peer.
-    pub async fn confess(&self, peer: &NodeId, word: &Reverted) -> Result<(), TransportError> {
-        let body = self.inner.framing.frame(&Default::default(), word);
+    pub async fn send_revert_report(&self, peer: &NodeId, report: &RevertReport) -> Result<(), TransportError> {
+        let body = self.inner.framing.frame(&Default::default(), report);
         let body = body.map_err(|error| TransportError::NotSent(error.to_string()))?;
-        self.inner.transport.send(peer, RpcKind::Reverted, body, TIMEOUT).await.map(drop)
+        self.inner.transport.send(peer, RpcKind::Reverted, body, REPORT_TIMEOUT).await.map(drop)
     }
 
     /// The reports that this daemon has received from other nodes since its start.
-    pub fn reverted(&self) -> watch::Receiver<BTreeMap<NodeId, Reverted>> {
-        self.inner.reverted.subscribe()
+    pub fn watch_revert_reports(&self) -> watch::Receiver<BTreeMap<NodeId, RevertReport>> {
+        self.inner.revert_reports.subscribe()
     }
 }

@@ -7,7 +7,7 @@
 
 use super::disk::sync_dir;
 use super::error::LogError;
-use super::types::{Body, LogId, SnapshotMeta};
+use super::types::{LogId, SerdeBytes, SnapshotMeta};
 use sha2::Digest as _;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -21,50 +21,50 @@ pub(super) const SNAPSHOT_FILE: &str = "log.snapshot";
 pub(super) const TEMPORARY_FILE: &str = "log.snapshot.new";
 /// The last byte is the format.
 const MAGIC: &[u8; 8] = b"hafensn\x01";
-const HEADER: usize = MAGIC.len() + 32 + 4;
+const HEADER_BYTES: usize = MAGIC.len() + 32 + 4;
 
 /// The snapshot of one data directory. The snapshot builder and the installation of a leader's snapshot both write it,
 /// one at a time.
 pub(super) struct SnapshotFile {
     dir: PathBuf,
     /// The last entry that the durable snapshot contains. The channel closes when no snapshot can be written any more.
-    covers: watch::Sender<Option<LogId>>,
-    writing: Mutex<()>,
+    last_included: watch::Sender<Option<LogId>>,
+    write_lock: Mutex<()>,
 }
 
 impl SnapshotFile {
     /// Opens the directory, and reads and checks its snapshot.
     pub(super) fn open(dir: &Path) -> Result<(Self, Option<(SnapshotMeta, Bytes)>), LogError> {
-        let found = read(&dir.join(SNAPSHOT_FILE))?;
-        let covers = watch::Sender::new(found.as_ref().and_then(|(meta, _)| meta.last_log_id));
-        Ok((Self { dir: dir.to_path_buf(), covers, writing: Mutex::new(()) }, found))
+        let snapshot = read(&dir.join(SNAPSHOT_FILE))?;
+        let last_included = watch::Sender::new(snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id));
+        Ok((Self { dir: dir.to_path_buf(), last_included, write_lock: Mutex::new(()) }, snapshot))
     }
 
     /// The last entry that the durable snapshot contains. Later entries must stay in the log.
-    pub(super) fn covered(&self) -> watch::Receiver<Option<LogId>> {
-        self.covers.subscribe()
+    pub(super) fn watch_last_included(&self) -> watch::Receiver<Option<LogId>> {
+        self.last_included.subscribe()
     }
 
     /// Replaces the snapshot durably. Ignores a snapshot that is older than the existing one: a snapshot from the
     /// leader can arrive while the builder still writes.
     pub(super) fn write(&self, meta: &SnapshotMeta, state: &[u8]) -> Result<(), LogError> {
-        let _others_wait = self.lock();
-        if *self.covers.borrow() > meta.last_log_id {
+        let _guard = self.lock();
+        if *self.last_included.borrow() > meta.last_log_id {
             return Ok(());
         }
         let path = self.dir.join(TEMPORARY_FILE);
-        let encoded = postcard::to_stdvec(meta)
+        let encoded_meta = postcard::to_stdvec(meta)
             .map_err(|error| LogError::Io { path: path.clone(), text: format!("cannot encode a snapshot: {error}") })?;
-        let length = u32::try_from(encoded.len())
+        let length = u32::try_from(encoded_meta.len())
             .map_err(|_| LogError::Io { path: path.clone(), text: "the snapshot's metadata is too long".to_owned() })?;
         let mut hasher = sha2::Sha256::new();
-        for part in [&length.to_be_bytes(), encoded.as_slice(), state] {
+        for part in [&length.to_be_bytes(), encoded_meta.as_slice(), state] {
             hasher.update(part);
         }
         let digest: [u8; 32] = hasher.finalize().into();
         (|| {
-            let mut file = super::disk::private().truncate(true).open(&path)?;
-            for part in [MAGIC.as_slice(), &digest, &length.to_be_bytes(), encoded.as_slice(), state] {
+            let mut file = super::disk::private_open_options().truncate(true).open(&path)?;
+            for part in [MAGIC.as_slice(), &digest, &length.to_be_bytes(), encoded_meta.as_slice(), state] {
                 file.write_all(part)?;
             }
             file.sync_all()?;
@@ -76,18 +76,18 @@ impl SnapshotFile {
             LogError::from_io(&path, &error)
         })?;
         sync_dir(&self.dir)?;
-        self.covers.send_replace(meta.last_log_id);
+        self.last_included.send_replace(meta.last_log_id);
         Ok(())
     }
 
-    pub(super) fn read(&self) -> Result<Option<(SnapshotMeta, Body)>, LogError> {
-        let _writers_wait = self.lock();
-        Ok(read(&self.dir.join(SNAPSHOT_FILE))?.map(|(meta, bytes)| (meta, Body(bytes))))
+    pub(super) fn read(&self) -> Result<Option<(SnapshotMeta, SerdeBytes)>, LogError> {
+        let _guard = self.lock();
+        Ok(read(&self.dir.join(SNAPSHOT_FILE))?.map(|(meta, bytes)| (meta, SerdeBytes(bytes))))
     }
 
     /// A panic under this lock can only damage the file, and every read checks the file.
     fn lock(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -97,32 +97,32 @@ fn read(path: &Path) -> Result<Option<(SnapshotMeta, Bytes)>, LogError> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(LogError::from_io(path, &error)),
     };
-    parse(&bytes).map(Some).map_err(|what| LogError::corrupt(path, what))
+    parse(&bytes).map(Some).map_err(|reason| LogError::corrupt(path, reason))
 }
 
 /// Prepends the magic and a correct checksum to `rest`. For `fuzzing`.
-pub(super) fn sealed(rest: &[u8]) -> Bytes {
+pub(super) fn with_header(rest: &[u8]) -> Bytes {
     let digest: [u8; 32] = sha2::Sha256::digest(rest).into();
     [MAGIC.as_slice(), &digest, rest].concat().into()
 }
 
 pub(super) fn parse(bytes: &Bytes) -> Result<(SnapshotMeta, Bytes), String> {
-    let cut_off = "the snapshot is cut off";
-    let magic = bytes.get(..MAGIC.len()).ok_or(cut_off)?;
+    let truncated_error = "the snapshot is cut off";
+    let magic = bytes.get(..MAGIC.len()).ok_or(truncated_error)?;
     if magic != MAGIC {
         return Err("it is no snapshot of a format that this version reads".to_owned());
     }
-    let digest = bytes.get(MAGIC.len()..MAGIC.len() + 32).ok_or(cut_off)?;
-    let rest = bytes.get(MAGIC.len() + 32..).ok_or(cut_off)?;
-    let actual: [u8; 32] = sha2::Sha256::digest(rest).into();
-    if digest != actual {
+    let digest = bytes.get(MAGIC.len()..MAGIC.len() + 32).ok_or(truncated_error)?;
+    let rest = bytes.get(MAGIC.len() + 32..).ok_or(truncated_error)?;
+    let actual_digest: [u8; 32] = sha2::Sha256::digest(rest).into();
+    if digest != actual_digest {
         return Err("the checksum of the snapshot does not match".to_owned());
     }
-    let length: [u8; 4] = rest.get(..4).and_then(|length| length.try_into().ok()).ok_or(cut_off)?;
-    let end = HEADER.checked_add(u32::from_be_bytes(length) as usize).ok_or(cut_off)?;
-    let meta = bytes.get(HEADER..end).ok_or(cut_off)?;
+    let length: [u8; 4] = rest.get(..4).and_then(|length| length.try_into().ok()).ok_or(truncated_error)?;
+    let meta_end = HEADER_BYTES.checked_add(u32::from_be_bytes(length) as usize).ok_or(truncated_error)?;
+    let meta = bytes.get(HEADER_BYTES..meta_end).ok_or(truncated_error)?;
     let meta = postcard::from_bytes(meta).map_err(|error| error.to_string())?;
-    Ok((meta, bytes.slice(end..)))
+    Ok((meta, bytes.slice(meta_end..)))
 }
 
 #[cfg(test)]
@@ -137,11 +137,11 @@ mod tests {
     #[test]
     fn an_older_snapshot_never_replaces_a_newer_one() {
         let dir = tempfile::tempdir().expect("temp dir");
-        let (file, found) = SnapshotFile::open(dir.path()).expect("opens");
-        assert!(found.is_none());
+        let (file, snapshot) = SnapshotFile::open(dir.path()).expect("opens");
+        assert!(snapshot.is_none());
         file.write(&meta(9), b"nine").expect("writes");
         file.write(&meta(5), b"five").expect("is dropped");
-        assert_eq!(file.read().expect("reads"), Some((meta(9), Body(Bytes::from_static(b"nine")))));
+        assert_eq!(file.read().expect("reads"), Some((meta(9), SerdeBytes(Bytes::from_static(b"nine")))));
     }
 
     #[test]
@@ -150,19 +150,19 @@ mod tests {
         let (file, _) = SnapshotFile::open(dir.path()).expect("opens");
         file.write(&meta(9), b"nine").expect("writes");
         let path = dir.path().join(SNAPSHOT_FILE);
-        let good = std::fs::read(&path).expect("reads");
-        for place in 0..good.len() {
-            let mut bad = good.clone();
-            bad[place] ^= 1;
-            std::fs::write(&path, &bad).expect("writes");
-            assert!(matches!(file.read(), Err(LogError::Corrupt { .. })), "byte {place}");
-            std::fs::write(&path, &good[..place]).expect("writes");
-            assert!(matches!(file.read(), Err(LogError::Corrupt { .. })), "cut at {place}");
+        let original = std::fs::read(&path).expect("reads");
+        for offset in 0..original.len() {
+            let mut corrupted = original.clone();
+            corrupted[offset] ^= 1;
+            std::fs::write(&path, &corrupted).expect("writes");
+            assert!(matches!(file.read(), Err(LogError::Corrupt { .. })), "byte {offset}");
+            std::fs::write(&path, &original[..offset]).expect("writes");
+            assert!(matches!(file.read(), Err(LogError::Corrupt { .. })), "cut at {offset}");
         }
     }
 
     /// A snapshot file of format 1.
-    const FORMAT_1: &str = concat!(
+    const FORMAT_1_SNAPSHOT: &str = concat!(
         "686166656e736e0143f375f461ed8b60b2b187267a2f4b72a9fbfb34e0aaa1dd6ee732e544d10ac7",
         "0000000a01010900000003312d396e696e65"
     );
@@ -171,12 +171,12 @@ mod tests {
     fn files_of_every_format_so_far_are_read_and_a_newer_one_is_refused() {
         let dir = tempfile::tempdir().expect("temp dir");
         let path = dir.path().join(SNAPSHOT_FILE);
-        let mut bytes: Vec<u8> = (0..FORMAT_1.len() / 2)
-            .map(|place| u8::from_str_radix(&FORMAT_1[place * 2..place * 2 + 2], 16).expect("hex"))
+        let mut bytes: Vec<u8> = (0..FORMAT_1_SNAPSHOT.len() / 2)
+            .map(|offset| u8::from_str_radix(&FORMAT_1_SNAPSHOT[offset * 2..offset * 2 + 2], 16).expect("hex"))
             .collect();
         std::fs::write(&path, &bytes).expect("writes");
-        let (file, found) = SnapshotFile::open(dir.path()).expect("opens");
-        assert_eq!(found, Some((meta(9), Bytes::from_static(b"nine"))));
+        let (file, snapshot) = SnapshotFile::open(dir.path()).expect("opens");
+        assert_eq!(snapshot, Some((meta(9), Bytes::from_static(b"nine"))));
         file.write(&meta(9), b"nine").expect("writes");
         assert_eq!(std::fs::read(&path).expect("reads"), bytes, "what is written now");
         bytes[MAGIC.len() - 1] += 1;
@@ -185,15 +185,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_leaves_of_a_new_snapshot_is_not_looked_at() {
+    fn a_partly_written_temporary_snapshot_is_ignored() {
         let dir = tempfile::tempdir().expect("temp dir");
         let (file, _) = SnapshotFile::open(dir.path()).expect("opens");
         file.write(&meta(5), b"five").expect("writes");
-        let whole = std::fs::read(dir.path().join(SNAPSHOT_FILE)).expect("reads");
-        for cut in 0..=whole.len() {
-            std::fs::write(dir.path().join(TEMPORARY_FILE), &whole[..cut]).expect("writes");
-            let (_, found) = SnapshotFile::open(dir.path()).expect("opens");
-            assert_eq!(found, Some((meta(5), Bytes::from_static(b"five"))), "{cut} bytes");
+        let complete = std::fs::read(dir.path().join(SNAPSHOT_FILE)).expect("reads");
+        for cut in 0..=complete.len() {
+            std::fs::write(dir.path().join(TEMPORARY_FILE), &complete[..cut]).expect("writes");
+            let (_, snapshot) = SnapshotFile::open(dir.path()).expect("opens");
+            assert_eq!(snapshot, Some((meta(5), Bytes::from_static(b"five"))), "{cut} bytes");
         }
     }
 }

@@ -7,13 +7,13 @@
 //! Entries are purged only after a durable snapshot contains them, and later writes wait for that. This wait is needed
 //! because Raft installs a snapshot from its leader in one task and purges the log from another.
 //!
-//! The first error stops the node: [`Halt`] keeps it, every later write fails with it, and Raft shuts down.
+//! The first error stops the node: [`HaltSignal`] keeps it, every later write fails with it, and Raft shuts down.
 
-use super::disk::{Disk, Loaded, Record};
+use super::disk::{EncodedEntry, LoadedLog, LogFile};
 use super::error::LogError;
-use super::known::{Known, Position};
-use super::raft::Identity;
-use super::types::{Entry, LogId, StorageError, TypeConfig, Vote};
+use super::known::{FloorTracker, LogPosition};
+use super::raft::LogIdentity;
+use super::types::{LogId, RaftEntry, StorageError, TypeConfig, Vote};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogId as _, RaftLogReader, StorageIOError};
 use std::collections::BTreeMap;
@@ -25,34 +25,34 @@ use tokio::sync::{oneshot, watch};
 
 /// How many of the newest entries stay in memory, by number and by size. Followers that are up to date never need older
 /// ones.
-const TAIL_ENTRIES: usize = 1024;
-const TAIL_BYTES: u64 = 2 << 20;
+const MAX_TAIL_ENTRIES: usize = 1024;
+const MAX_TAIL_BYTES: u64 = 2 << 20;
 /// The maximum size of the entries in one append RPC. Small enough to be sent and fsynced within a heartbeat on a LAN.
-pub(super) const APPEND_BYTES: u64 = 512 << 10;
+pub(super) const MAX_APPEND_BYTES: u64 = 512 << 10;
 
-type Job = Box<dyn FnOnce(&mut Disk) + Send>;
-type Covered = watch::Receiver<Option<LogId>>;
+type LogFileJob = Box<dyn FnOnce(&mut LogFile) + Send>;
+type SnapshotEndWatch = watch::Receiver<Option<LogId>>;
 
 /// Why the node stopped, if it did. Keeps the first reason.
 #[derive(Clone)]
-pub(super) struct Halt(watch::Sender<Option<LogError>>);
+pub(super) struct HaltSignal(watch::Sender<Option<LogError>>);
 
-impl Halt {
+impl HaltSignal {
     pub(super) fn new() -> Self {
         Self(watch::Sender::new(None))
     }
 
     pub(super) fn set(&self, error: &LogError) {
         self.0.send_if_modified(|reason| {
-            let first = reason.is_none();
-            if first {
+            let is_first = reason.is_none();
+            if is_first {
                 match error {
                     LogError::Closed => tracing::info!("the replicated log is closed"),
                     error => tracing::error!(%error, "the replicated log stopped"),
                 }
                 *reason = Some(error.clone());
             }
-            first
+            is_first
         });
     }
 
@@ -68,34 +68,34 @@ impl Halt {
 /// The queue to the thread that owns the file. The thread closes the file when `close` is called or the last queue
 /// handle is dropped.
 #[derive(Clone)]
-struct Queue {
-    jobs: mpsc::Sender<Option<Job>>,
-    halt: Halt,
+struct LogFileQueue {
+    jobs: mpsc::Sender<Option<LogFileJob>>,
+    halt: HaltSignal,
 }
 
-impl Queue {
-    fn send(&self, job: impl FnOnce(&mut Disk) + Send + 'static) -> Result<(), LogError> {
-        let stopped = || self.halt.get().unwrap_or(LogError::Closed);
-        self.jobs.send(Some(Box::new(job))).map_err(|_| stopped())
+impl LogFileQueue {
+    fn send(&self, job: impl FnOnce(&mut LogFile) + Send + 'static) -> Result<(), LogError> {
+        let halt_reason = || self.halt.get().unwrap_or(LogError::Closed);
+        self.jobs.send(Some(Box::new(job))).map_err(|_| halt_reason())
     }
 
     async fn call<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&mut Disk) -> Result<T, LogError> + Send + 'static,
+        job: impl FnOnce(&mut LogFile) -> Result<T, LogError> + Send + 'static,
     ) -> Result<T, LogError> {
-        let (answer, answered) = oneshot::channel();
+        let (result_sender, result_receiver) = oneshot::channel();
         let halt = self.halt.clone();
         self.send(move |disk| {
-            let result = guarded(&halt, || job(disk));
+            let result = run_unless_halted(&halt, || job(disk));
             // An error means that the caller no longer waits. The work is done anyway.
-            let _ = answer.send(result);
+            let _ = result_sender.send(result);
         })?;
-        answered.await.unwrap_or_else(|_| Err(LogError::Closed))
+        result_receiver.await.unwrap_or_else(|_| Err(LogError::Closed))
     }
 }
 
 /// Runs a job unless an earlier one failed: after a failed write, no later write may reach the disk.
-fn guarded<T>(halt: &Halt, job: impl FnOnce() -> Result<T, LogError>) -> Result<T, LogError> {
+fn run_unless_halted<T>(halt: &HaltSignal, job: impl FnOnce() -> Result<T, LogError>) -> Result<T, LogError> {
     if let Some(error) = halt.get() {
         return Err(error);
     }
@@ -104,48 +104,48 @@ fn guarded<T>(halt: &Halt, job: impl FnOnce() -> Result<T, LogError>) -> Result<
 
 /// The facts about the log that need no read of the file.
 #[derive(Default)]
-struct Index {
+struct LogSummary {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
     /// The encoded size of every entry in the log.
-    sizes: BTreeMap<u64, u32>,
-    bytes: u64,
+    entry_sizes: BTreeMap<u64, u32>,
+    total_bytes: u64,
     /// The newest entries, without a gap, up to the last one.
-    tail: BTreeMap<u64, (Entry, u32)>,
+    tail: BTreeMap<u64, (RaftEntry, u32)>,
     tail_bytes: u64,
 }
 
-impl Index {
-    fn push(&mut self, entry: Entry, size: u32) {
+impl LogSummary {
+    fn push(&mut self, entry: RaftEntry, size: u32) {
         let id = *entry.get_log_id();
-        self.sizes.insert(id.index, size);
-        self.bytes += u64::from(size);
+        self.entry_sizes.insert(id.index, size);
+        self.total_bytes += u64::from(size);
         self.tail.insert(id.index, (entry, size));
         self.tail_bytes += u64::from(size);
         self.last = Some(id);
-        while self.tail.len() > TAIL_ENTRIES || (self.tail_bytes > TAIL_BYTES && self.tail.len() > 1) {
+        while self.tail.len() > MAX_TAIL_ENTRIES || (self.tail_bytes > MAX_TAIL_BYTES && self.tail.len() > 1) {
             let Some((_, (_, size))) = self.tail.pop_first() else { break };
             self.tail_bytes = self.tail_bytes.saturating_sub(u64::from(size));
         }
     }
 
     /// Keeps only the entries whose index passes `kept`.
-    fn retain(&mut self, kept: impl Fn(u64) -> bool) {
-        self.sizes.retain(|index, _| kept(*index));
-        self.tail.retain(|index, _| kept(*index));
-        self.recount();
+    fn retain(&mut self, keep: impl Fn(u64) -> bool) {
+        self.entry_sizes.retain(|index, _| keep(*index));
+        self.tail.retain(|index, _| keep(*index));
+        self.recount_bytes();
     }
 
-    fn recount(&mut self) {
-        self.bytes = self.sizes.values().map(|size| u64::from(*size)).sum();
+    fn recount_bytes(&mut self) {
+        self.total_bytes = self.entry_sizes.values().map(|size| u64::from(*size)).sum();
         self.tail_bytes = self.tail.values().map(|(_, size)| u64::from(*size)).sum();
     }
 
     /// The part of a range that is in the log.
     fn clamp(&self, range: &impl RangeBounds<u64>) -> Option<RangeInclusive<u64>> {
-        let (first, last) = (*self.sizes.first_key_value()?.0, *self.sizes.last_key_value()?.0);
+        let (first, last) = (*self.entry_sizes.first_key_value()?.0, *self.entry_sizes.last_key_value()?.0);
         let low = match range.start_bound() {
             Bound::Included(low) => *low,
             Bound::Excluded(low) => low.checked_add(1)?,
@@ -163,73 +163,73 @@ impl Index {
 
 /// The log storage that Raft writes to. Clones share everything.
 #[derive(Clone)]
-pub(super) struct Store {
-    queue: Queue,
-    index: Arc<Mutex<Index>>,
-    known: Known,
+pub(super) struct RaftLogStore {
+    queue: LogFileQueue,
+    summary: Arc<Mutex<LogSummary>>,
+    floors: FloorTracker,
     path: Arc<PathBuf>,
     /// Why this log may only be read, if an earlier start recorded a reason.
-    retired: Option<LogError>,
+    retirement_reason: Option<LogError>,
     /// The last entry that a durable snapshot contains. The channel closes when the writer of snapshots is dropped.
-    covered: Covered,
+    snapshot_end: SnapshotEndWatch,
     /// This channel closes when the file is closed.
     closed: watch::Receiver<()>,
 }
 
-impl Store {
+impl RaftLogStore {
     /// Opens the log of this identity and starts its thread. Blocks while it reads the log.
-    pub(super) fn open(dir: &Path, identity: &Identity, halt: &Halt) -> Result<Self, LogError> {
-        let (disk, loaded) = Disk::open(dir, identity)?;
-        Self::over(disk, loaded, halt).map_err(|error| LogError::from_io(dir, &error))
+    pub(super) fn open(dir: &Path, identity: &LogIdentity, halt: &HaltSignal) -> Result<Self, LogError> {
+        let (disk, loaded) = LogFile::open(dir, identity)?;
+        Self::from_file(disk, loaded, halt).map_err(|error| LogError::from_io(dir, &error))
     }
 
-    pub(super) fn over(disk: Disk, loaded: Loaded, halt: &Halt) -> std::io::Result<Self> {
-        let (jobs, queue) = mpsc::channel::<Option<Job>>();
-        let (closing, closed) = watch::channel(());
-        let work_halt = halt.clone();
-        let (known, path) = (disk.known().clone(), Arc::new(disk.path().to_path_buf()));
+    pub(super) fn from_file(disk: LogFile, loaded: LoadedLog, halt: &HaltSignal) -> std::io::Result<Self> {
+        let (jobs, queue) = mpsc::channel::<Option<LogFileJob>>();
+        let (closed_sender, closed) = watch::channel(());
+        let thread_halt = halt.clone();
+        let (floors, path) = (disk.floors().clone(), Arc::new(disk.path().to_path_buf()));
         std::thread::Builder::new()
             .name("raft-store".to_owned())
-            .spawn(move || work(disk, &queue, &work_halt, closing))?;
-        let Loaded { vote, committed, purged, last, sizes, retired } = loaded;
-        let mut index = Index { vote, committed, purged, last, sizes, ..Index::default() };
-        index.recount();
-        // Until `covered_by` names a writer of snapshots, no entry can be purged.
-        let (_, covered) = watch::channel(None);
-        let (queue, index) = (Queue { jobs, halt: halt.clone() }, Arc::new(Mutex::new(index)));
-        Ok(Self { queue, index, known, path, retired, covered, closed })
+            .spawn(move || run_store_thread(disk, &queue, &thread_halt, closed_sender))?;
+        let LoadedLog { vote, committed, purged, last, entry_sizes, retirement_reason } = loaded;
+        let mut summary = LogSummary { vote, committed, purged, last, entry_sizes, ..LogSummary::default() };
+        summary.recount_bytes();
+        // Until `with_snapshot_end` names a writer of snapshots, no entry can be purged.
+        let (_, snapshot_end) = watch::channel(None);
+        let (queue, summary) = (LogFileQueue { jobs, halt: halt.clone() }, Arc::new(Mutex::new(summary)));
+        Ok(Self { queue, summary, floors, path, retirement_reason, snapshot_end, closed })
     }
 
     /// Sets the source that reports how far durable snapshots reach. Entries up to there may be purged.
-    pub(super) fn covered_by(self, covered: Covered) -> Self {
-        Self { covered, ..self }
+    pub(super) fn with_snapshot_end(self, snapshot_end: SnapshotEndWatch) -> Self {
+        Self { snapshot_end, ..self }
     }
 
     pub(super) fn purged(&self) -> Option<LogId> {
-        self.index().purged
+        self.lock_summary().purged
     }
 
     pub(super) fn committed(&self) -> Option<LogId> {
-        self.index().committed
+        self.lock_summary().committed
     }
 
     /// Encoded size of all entries that are not purged.
     pub(super) fn log_bytes(&self) -> u64 {
-        self.index().bytes
+        self.lock_summary().total_bytes
     }
 
     /// The floors of all voters. New floors are written with the next transaction.
-    pub(super) fn known(&self) -> Known {
-        self.known.clone()
+    pub(super) fn floors(&self) -> FloorTracker {
+        self.floors.clone()
     }
 
     /// Why this log must not be used again, if an earlier start recorded a reason.
-    pub(super) fn retired(&self) -> Option<&LogError> {
-        self.retired.as_ref()
+    pub(super) fn retirement_reason(&self) -> Option<&LogError> {
+        self.retirement_reason.as_ref()
     }
 
     /// Why this node stopped, if it did.
-    pub(super) fn halted(&self) -> Option<LogError> {
+    pub(super) fn halt_reason(&self) -> Option<LogError> {
         self.queue.halt.get()
     }
 
@@ -238,23 +238,23 @@ impl Store {
     }
 
     /// The term and the last entry of this voter; never less than what it has acknowledged.
-    pub(super) fn position(&self) -> Position {
-        let index = self.index();
-        Position { term: index.vote.map_or(0, |vote| vote.leader_id().term), last: index.last }
+    pub(super) fn position(&self) -> LogPosition {
+        let summary = self.lock_summary();
+        LogPosition { term: summary.vote.map_or(0, |vote| vote.leader_id().term), last: summary.last }
     }
 
     /// Stops this node for good, and records on its disk that this log must not be used again.
-    pub(super) async fn condemn(&self, error: LogError) {
+    pub(super) async fn retire(&self, error: LogError) {
         let halt = self.queue.halt.clone();
-        let (told, reason) = (halt.clone(), error.clone());
-        let job = move |disk: &mut Disk| {
+        let (job_halt, reason) = (halt.clone(), error.clone());
+        let job = move |disk: &mut LogFile| {
             // Stop even if the record cannot be written. After a restart, the other nodes report the reason again.
-            if let Err(error) = disk.condemn(&reason) {
+            if let Err(error) = disk.retire(&reason) {
                 tracing::error!(%error, "it could not be written down that this log must not be used again");
             }
             // Set the halt inside the job. If two callers report a reason at once, the first one is then both recorded
             // and reported.
-            told.set(&reason);
+            job_halt.set(&reason);
             Ok(())
         };
         let _ = self.queue.call(job).await;
@@ -263,7 +263,7 @@ impl Store {
 
     /// Closes the file after all jobs in the queue are done. Later calls fail.
     pub(super) async fn close(&self) {
-        let flush = |disk: &mut Disk| {
+        let flush = |disk: &mut LogFile| {
             if let Err(error) = disk.flush() {
                 tracing::warn!(%error, "the log was closed, but its last hints could not be written");
             }
@@ -275,17 +275,17 @@ impl Store {
         while closed.changed().await.is_ok() {}
     }
 
-    fn index(&self) -> MutexGuard<'_, Index> {
+    fn lock_summary(&self) -> MutexGuard<'_, LogSummary> {
         // The few updates of the index do not panic halfway. If one did, the node is about to stop anyway.
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.summary.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn read(&self, range: Option<RangeInclusive<u64>>) -> Result<Vec<Entry>, StorageError> {
+    async fn read(&self, range: Option<RangeInclusive<u64>>) -> Result<Vec<RaftEntry>, StorageError> {
         let Some(range) = range else { return Ok(Vec::new()) };
         {
-            let index = self.index();
-            if index.tail.first_key_value().is_some_and(|(first, _)| first <= range.start()) {
-                return Ok(index.tail.range(range).map(|(_, (entry, _))| entry.clone()).collect());
+            let summary = self.lock_summary();
+            if summary.tail.first_key_value().is_some_and(|(first, _)| first <= range.start()) {
+                return Ok(summary.tail.range(range).map(|(_, (entry, _))| entry.clone()).collect());
             }
         }
         self.queue.call(move |disk| disk.read(range)).await.map_err(|error| StorageIOError::read_logs(&error).into())
@@ -295,22 +295,24 @@ impl Store {
 /// Waits until a durable snapshot contains everything up to `upto`. This blocks only the thread of the store: Raft
 /// continues, and can receive the snapshot from its leader. No writer of a snapshot waits for this thread, so there is
 /// no deadlock.
-fn await_cover(covered: &mut Covered, halt: &Halt, upto: LogId) -> Result<(), LogError> {
-    let reaches = |covered: &Option<LogId>| *covered >= Some(upto);
-    if reaches(&covered.borrow()) {
+fn wait_for_snapshot(snapshot_end: &mut SnapshotEndWatch, halt: &HaltSignal, upto: LogId) -> Result<(), LogError> {
+    let is_covered = |snapshot_end: &Option<LogId>| *snapshot_end >= Some(upto);
+    if is_covered(&snapshot_end.borrow()) {
         return Ok(());
     }
-    let mut stopped = halt.subscribe();
-    let failed = |why: &str| LogError::Stopped(format!("entries up to {} are not purged: {why}", upto.index));
-    let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(|error| failed(&error.to_string()))?;
+    let mut halt_receiver = halt.subscribe();
+    let purge_error =
+        |reason: &str| LogError::Stopped(format!("entries up to {} are not purged: {reason}", upto.index));
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().build().map_err(|error| purge_error(&error.to_string()))?;
     runtime.block_on(async {
         tokio::select! {
-            found = covered.wait_for(reaches) => match found {
+            result = snapshot_end.wait_for(is_covered) => match result {
                 Ok(_) => Ok(()),
-                Err(_) => Err(failed("their snapshot was never written")),
+                Err(_) => Err(purge_error("their snapshot was never written")),
             },
             // A snapshot that cannot be written halts the node, so this wait always ends.
-            reason = stopped.wait_for(Option::is_some) => {
+            reason = halt_receiver.wait_for(Option::is_some) => {
                 Err(reason.ok().and_then(|reason| reason.clone()).unwrap_or(LogError::Closed))
             }
         }
@@ -318,36 +320,41 @@ fn await_cover(covered: &mut Covered, halt: &Halt, upto: LogId) -> Result<(), Lo
 }
 
 /// The thread of the store. `_closed` is dropped last: when that channel closes, the file can be opened again.
-fn work(mut disk: Disk, queue: &mpsc::Receiver<Option<Job>>, halt: &Halt, _closed: watch::Sender<()>) {
+fn run_store_thread(
+    mut disk: LogFile,
+    queue: &mpsc::Receiver<Option<LogFileJob>>,
+    halt: &HaltSignal,
+    _closed: watch::Sender<()>,
+) {
     while let Ok(Some(job)) = queue.recv() {
         // A file that is damaged while it is open can trigger a panic inside redb.
         if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| job(&mut disk))).is_err() {
-            halt.set(&disk.corrupt("its structure makes no sense"));
+            halt.set(&disk.corrupt_error("its structure makes no sense"));
             break;
         }
     }
     drop(disk);
 }
 
-impl RaftLogReader<TypeConfig> for Store {
+impl RaftLogReader<TypeConfig> for RaftLogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
-        let range = self.index().clamp(&range);
+    ) -> Result<Vec<RaftEntry>, StorageError> {
+        let range = self.lock_summary().clamp(&range);
         self.read(range).await
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, StorageError> {
         let range = {
-            let index = self.index();
-            index.clamp(&(start..end)).map(|range| {
+            let summary = self.lock_summary();
+            summary.clamp(&(start..end)).map(|range| {
                 let mut bytes = 0;
-                let last = index
-                    .sizes
+                let last = summary
+                    .entry_sizes
                     .range(range.clone())
                     .take_while(|(_, size)| {
-                        let fits = bytes == 0 || bytes + u64::from(**size) <= APPEND_BYTES;
+                        let fits = bytes == 0 || bytes + u64::from(**size) <= MAX_APPEND_BYTES;
                         bytes += u64::from(**size);
                         fits
                     })
@@ -360,12 +367,12 @@ impl RaftLogReader<TypeConfig> for Store {
     }
 }
 
-impl RaftLogStorage<TypeConfig> for Store {
+impl RaftLogStorage<TypeConfig> for RaftLogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
-        let index = self.index();
-        Ok(LogState { last_purged_log_id: index.purged, last_log_id: index.last })
+        let summary = self.lock_summary();
+        Ok(LogState { last_purged_log_id: summary.purged, last_log_id: summary.last })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -375,45 +382,45 @@ impl RaftLogStorage<TypeConfig> for Store {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let vote = *vote;
         self.queue.call(move |disk| disk.save_vote(&vote)).await.map_err(|e| StorageIOError::write_vote(&e))?;
-        self.index().vote = Some(vote);
+        self.lock_summary().vote = Some(vote);
         Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.index().vote)
+        Ok(self.lock_summary().vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        self.index().committed = committed;
-        self.queue.send(move |disk| disk.note_committed(committed)).map_err(|e| StorageIOError::write(&e))?;
+        self.lock_summary().committed = committed;
+        self.queue.send(move |disk| disk.set_committed(committed)).map_err(|e| StorageIOError::write(&e))?;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        Ok(self.index().committed)
+        Ok(self.lock_summary().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut records = Vec::new();
         {
-            let mut index = self.index();
+            let mut summary = self.lock_summary();
             for entry in entries {
                 if let EntryPayload::Normal(proposal) = &entry.payload {
                     proposal.mark_appended();
                 }
-                let record =
-                    Record::of(&entry).map_err(|e| StorageIOError::write_log_entry(*entry.get_log_id(), &e))?;
-                index.push(entry, u32::try_from(record.bytes.len()).unwrap_or(u32::MAX));
+                let record = EncodedEntry::encode(&entry)
+                    .map_err(|e| StorageIOError::write_log_entry(*entry.get_log_id(), &e))?;
+                summary.push(entry, u32::try_from(record.bytes.len()).unwrap_or(u32::MAX));
                 records.push(record);
             }
         }
         let halt = self.queue.halt.clone();
-        let job = move |disk: &mut Disk| {
-            let result = guarded(&halt, || disk.append(&records));
+        let job = move |disk: &mut LogFile| {
+            let result = run_unless_halted(&halt, || disk.append(&records));
             callback.log_io_completed(result.map_err(std::io::Error::other));
         };
         self.queue.send(job).map_err(|error| StorageIOError::write_logs(&error).into())
@@ -421,19 +428,19 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         {
-            let mut index = self.index();
-            index.retain(|index| index < log_id.index);
+            let mut summary = self.lock_summary();
+            summary.retain(|index| index < log_id.index);
         }
         let previous = match log_id.index.checked_sub(1) {
             Some(index) => self.try_get_log_entries(index..=index).await?.first().map(|entry| *entry.get_log_id()),
             None => None,
         };
         {
-            let mut index = self.index();
-            index.last = previous.or(index.purged);
+            let mut summary = self.lock_summary();
+            summary.last = previous.or(summary.purged);
         }
-        let since = log_id.index;
-        self.queue.call(move |disk| disk.truncate(since)).await.map_err(|e| StorageIOError::write_logs(&e))?;
+        let from_index = log_id.index;
+        self.queue.call(move |disk| disk.truncate(from_index)).await.map_err(|e| StorageIOError::write_logs(&e))?;
         Ok(())
     }
 
@@ -441,18 +448,18 @@ impl RaftLogStorage<TypeConfig> for Store {
     /// purges them.
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         {
-            let mut index = self.index();
-            index.retain(|index| index > log_id.index);
-            index.purged = index.purged.max(Some(log_id));
-            if index.sizes.is_empty() {
-                index.last = index.purged;
+            let mut summary = self.lock_summary();
+            summary.retain(|index| index > log_id.index);
+            summary.purged = summary.purged.max(Some(log_id));
+            if summary.entry_sizes.is_empty() {
+                summary.last = summary.purged;
             }
         }
-        let (mut covered, halt) = (self.covered.clone(), self.queue.halt.clone());
-        let job = move |disk: &mut Disk| {
+        let (mut snapshot_end, halt) = (self.snapshot_end.clone(), self.queue.halt.clone());
+        let job = move |disk: &mut LogFile| {
             // Ignore the error here: the halt keeps it, and every later write fails with it.
-            let _ = guarded(&halt, || {
-                await_cover(&mut covered, &halt, log_id)?;
+            let _ = run_unless_halted(&halt, || {
+                wait_for_snapshot(&mut snapshot_end, &halt, log_id)?;
                 disk.purge(log_id)
             });
         };

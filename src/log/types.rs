@@ -16,17 +16,17 @@ use tokio_util::bytes::Bytes;
 openraft::declare_raft_types!(
     /// The types of this log.
     pub TypeConfig:
-        D = Proposal,
-        R = Answers,
+        D = LogProposal,
+        R = CommandResults,
         NodeId = u64,
         Node = RaftNode,
         Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = Body,
+        SnapshotData = SerdeBytes,
         Responder = openraft::impls::OneshotResponder<TypeConfig>,
         AsyncRuntime = openraft::TokioRuntime,
 );
 
-pub(super) type Entry = openraft::Entry<TypeConfig>;
+pub(super) type RaftEntry = openraft::Entry<TypeConfig>;
 pub(super) type LogId = openraft::LogId<u64>;
 pub(super) type Vote = openraft::Vote<u64>;
 pub(super) type StorageError = openraft::StorageError<u64>;
@@ -35,7 +35,7 @@ pub(super) type SnapshotMeta = openraft::SnapshotMeta<u64, RaftNode>;
 pub(super) type Snapshot = openraft::Snapshot<TypeConfig>;
 
 /// The answer to each command of an entry; empty for entries of Raft itself.
-pub type Answers = Vec<Result<(), Refusal>>;
+pub type CommandResults = Vec<Result<(), Refusal>>;
 
 /// A member, as Raft's membership entries contain it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -55,20 +55,20 @@ pub fn raft_id(name: &NodeId) -> u64 {
 
 /// The content of a client write: an encoded entry.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Proposal {
+pub struct LogProposal {
     /// Apply the entry only if it was appended in this term. For commands that a leader derives from its own counts.
     pub only_term: Option<u64>,
-    pub entry: Body,
+    pub entry: SerdeBytes,
     #[serde(skip)]
     appended: Option<Arc<AtomicBool>>,
 }
 
-impl Proposal {
+impl LogProposal {
     /// Creates a proposal, and a flag that is set when the proposal enters this node's log. While the flag is not set,
     /// the proposal can never be committed.
     pub fn new(only_term: Option<u64>, entry: Vec<u8>) -> (Self, Arc<AtomicBool>) {
         let appended = Arc::new(AtomicBool::new(false));
-        (Self { only_term, entry: Body(entry.into()), appended: Some(appended.clone()) }, appended)
+        (Self { only_term, entry: SerdeBytes(entry.into()), appended: Some(appended.clone()) }, appended)
     }
 
     pub fn mark_appended(&self) {
@@ -80,33 +80,33 @@ impl Proposal {
 
 /// Bytes that are cheap to clone, and that serde serializes as bytes.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Body(pub Bytes);
+pub struct SerdeBytes(pub Bytes);
 
-impl fmt::Debug for Body {
+impl fmt::Debug for SerdeBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
 
-impl Serialize for Body {
+impl Serialize for SerdeBytes {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.0)
     }
 }
 
-impl<'de> Deserialize<'de> for Body {
+impl<'de> Deserialize<'de> for SerdeBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Visitor;
         impl serde::de::Visitor<'_> for Visitor {
-            type Value = Body;
+            type Value = SerdeBytes;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("bytes")
             }
-            fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<Body, E> {
-                Ok(Body(Bytes::copy_from_slice(bytes)))
+            fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<SerdeBytes, E> {
+                Ok(SerdeBytes(Bytes::copy_from_slice(bytes)))
             }
-            fn visit_byte_buf<E: serde::de::Error>(self, bytes: Vec<u8>) -> Result<Body, E> {
-                Ok(Body(bytes.into()))
+            fn visit_byte_buf<E: serde::de::Error>(self, bytes: Vec<u8>) -> Result<SerdeBytes, E> {
+                Ok(SerdeBytes(bytes.into()))
             }
         }
         deserializer.deserialize_bytes(Visitor)

@@ -1,16 +1,16 @@
 //! The documents of a tree, by kind and name.
 //!
-//! Input → output: the YAML documents of all files → a [`Tree`]: the kind and name of each document, and its fields as
+//! Input → output: the YAML documents of all files → a [`DocumentTree`]: the kind and name of each document, and its fields as
 //! raw types if it is well-formed. Findings: unknown kinds, all findings of `structure`, and duplicate names.
 //!
 //! Invariant: a malformed document still keeps its name, so that references to it are not reported as wrong.
 
 use super::findings::Code;
-use super::findings::Report;
-use super::schema::json_schema::{API_VERSION, Schemas};
+use super::findings::FindingReport;
+use super::schema::json_schema::{API_VERSION, ManifestSchemas};
 use super::schema::raw::{self, RawMetadata};
 use super::schema::structure;
-use super::yaml::tree::{Node, Span, Value, YamlDocument};
+use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};
 use hafen_model::Kind;
 use hafen_model::text::suggest;
 use serde::de::DeserializeOwned;
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One manifest.
 pub(super) struct Doc {
     pub file: usize,
-    pub root: Node,
+    pub root: YamlNode,
     pub kind: Kind,
     /// Empty if the name could not be read.
     pub name: String,
@@ -47,32 +47,32 @@ pub(super) enum RawSpec {
 
 impl Doc {
     /// The place of a field below `spec`. If the field is not written: the place of the document's name.
-    pub fn span(&self, path: &[&str]) -> Span {
-        self.root.get("spec").and_then(|spec| spec.at(path)).map_or_else(|| self.name_span(), Node::head)
+    pub fn span(&self, path: &[&str]) -> SourceSpan {
+        self.root.get("spec").and_then(|spec| spec.get_path(path)).map_or_else(|| self.name_span(), YamlNode::head_span)
     }
 
     /// The place of the key of a field below `spec`.
-    pub fn key_span(&self, path: &[&str]) -> Span {
+    pub fn key_span(&self, path: &[&str]) -> SourceSpan {
         let Some((last, parents)) = path.split_last() else { return self.name_span() };
-        let parent = self.root.get("spec").and_then(|spec| spec.at(parents));
+        let parent = self.root.get("spec").and_then(|spec| spec.get_path(parents));
         parent.and_then(|node| node.entry(last)).map_or_else(|| self.name_span(), |entry| entry.key_span)
     }
 
-    pub fn name_span(&self) -> Span {
-        self.root.at(&["metadata", "name"]).map_or_else(|| self.root.head(), Node::head)
+    pub fn name_span(&self) -> SourceSpan {
+        self.root.get_path(&["metadata", "name"]).map_or_else(|| self.root.head_span(), YamlNode::head_span)
     }
 }
 
 /// The name spaces. Resources, groups and clones share one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Space {
+enum NameSpace {
     Resources,
     Kind(Kind),
 }
 
-fn space(kind: Kind) -> Space {
+fn name_space(kind: Kind) -> NameSpace {
     match kind {
-        Kind::Resource | Kind::Group | Kind::Clone | Kind::Bundle => Space::Resources,
+        Kind::Resource | Kind::Group | Kind::Clone | Kind::Bundle => NameSpace::Resources,
         Kind::Cluster
         | Kind::Node
         | Kind::FencingDevice
@@ -83,18 +83,18 @@ fn space(kind: Kind) -> Space {
         | Kind::VirtualMachine
         | Kind::Ticket
         | Kind::Scenario
-        | Kind::Overlay => Space::Kind(kind),
+        | Kind::Overlay => NameSpace::Kind(kind),
     }
 }
 
 /// All documents, ordered by file and by place in the file.
-pub(super) struct Tree {
+pub(super) struct DocumentTree {
     pub docs: Vec<Doc>,
-    names: BTreeMap<Space, BTreeMap<String, usize>>,
+    names: BTreeMap<NameSpace, BTreeMap<String, usize>>,
     /// Kinds with at least one malformed document. Rules about all documents of such a kind cannot be checked.
     pub broken_kinds: BTreeSet<Kind>,
     /// True if the kind of a document is unknown, or if a file could not be read to its end.
-    pub incomplete: bool,
+    pub is_incomplete: bool,
 }
 
 macro_rules! of_kind {
@@ -109,7 +109,7 @@ macro_rules! of_kind {
     )* };
 }
 
-impl Tree {
+impl DocumentTree {
     of_kind! {
         clusters: Cluster(RawCluster),
         nodes: Node(RawNode),
@@ -130,60 +130,60 @@ impl Tree {
     /// The document with this kind and name. Resources, groups and clones share one name space, so each of these kinds
     /// finds all of them.
     pub fn find(&self, kind: Kind, name: &str) -> Option<&Doc> {
-        self.names.get(&space(kind)).and_then(|names| names.get(name)).map(|place| &self.docs[*place])
+        self.names.get(&name_space(kind)).and_then(|names| names.get(name)).map(|index| &self.docs[*index])
     }
 
     /// The position of each Resource, Group and Clone among all of them, by name. Files are ordered by path, and
     /// documents in a file as written.
-    pub fn ranks(&self) -> BTreeMap<&str, u32> {
-        let services = self.docs.iter().filter(|doc| space(doc.kind) == Space::Resources);
+    pub fn resource_ranks(&self) -> BTreeMap<&str, u32> {
+        let services = self.docs.iter().filter(|doc| name_space(doc.kind) == NameSpace::Resources);
         services.zip(0..).map(|(doc, rank)| (doc.name.as_str(), rank)).collect()
     }
 
     /// All names that a reference to this kind can use.
     pub fn names(&self, kind: Kind) -> impl Iterator<Item = &str> {
-        self.names.get(&space(kind)).into_iter().flat_map(|names| names.keys().map(String::as_str))
+        self.names.get(&name_space(kind)).into_iter().flat_map(|names| names.keys().map(String::as_str))
     }
 }
 
 /// Reads the documents of all files.
-pub(super) fn read(files: Vec<(usize, YamlDocument)>, report: &mut Report) -> Tree {
-    let schemas = Schemas::generate();
-    let mut tree = Tree {
+pub(super) fn read_documents(documents: Vec<(usize, YamlDocument)>, report: &mut FindingReport) -> DocumentTree {
+    let schemas = ManifestSchemas::generate();
+    let mut tree = DocumentTree {
         docs: Vec::new(),
         names: BTreeMap::new(),
         broken_kinds: BTreeSet::new(),
-        incomplete: report.has_errors(),
+        is_incomplete: report.has_errors(),
     };
-    for (file, document) in files {
-        match read_one(&schemas, file, document, report) {
+    for (file, document) in documents {
+        match read_document(&schemas, file, document, report) {
             Some(doc) => {
                 if doc.spec.is_none() {
                     tree.broken_kinds.insert(doc.kind);
                 }
-                register(&mut tree, doc, report);
+                register_document(&mut tree, doc, report);
             }
-            None => tree.incomplete = true,
+            None => tree.is_incomplete = true,
         }
     }
     tree
 }
 
-fn register(tree: &mut Tree, doc: Doc, report: &mut Report) {
-    let names = tree.names.entry(space(doc.kind)).or_default();
-    let place = tree.docs.len();
+fn register_document(tree: &mut DocumentTree, doc: Doc, report: &mut FindingReport) {
+    let names = tree.names.entry(name_space(doc.kind)).or_default();
+    let index = tree.docs.len();
     // Several Clusters are an error by themselves, even if their names differ.
     match names.get(&doc.name) {
         _ if doc.name.is_empty() => {}
         None => {
-            names.insert(doc.name.clone(), place);
+            names.insert(doc.name.clone(), index);
         }
         Some(first) if doc.kind != Kind::Cluster => {
             let first = &tree.docs[*first];
             let span = first.name_span();
-            let what = if first.kind == doc.kind { "another" } else { "a" };
-            let at = report.place(first.file, span);
-            let message = format!("the name `{}` is taken by {what} {} at {at}", doc.name, first.kind);
+            let article = if first.kind == doc.kind { "another" } else { "a" };
+            let location = report.format_location(first.file, span);
+            let message = format!("the name `{}` is taken by {article} {} at {location}", doc.name, first.kind);
             report.add(Code::DuplicateName, doc.file, doc.name_span(), message, Some("rename one of them".into()));
         }
         Some(_) => {}
@@ -192,101 +192,109 @@ fn register(tree: &mut Tree, doc: Doc, report: &mut Report) {
 }
 
 /// None: not even the kind of the document is known.
-fn read_one(schemas: &Schemas, file: usize, document: YamlDocument, report: &mut Report) -> Option<Doc> {
+fn read_document(
+    schemas: &ManifestSchemas,
+    file: usize,
+    document: YamlDocument,
+    report: &mut FindingReport,
+) -> Option<Doc> {
     let root = document.root;
-    if !matches!(root.value, Value::Map(_)) {
-        if !document.broken {
+    if !matches!(root.value, YamlValue::Map(_)) {
+        if !document.has_errors {
             let help = "write `apiVersion`, `kind`, `metadata` and `spec`".to_owned();
-            report.add(Code::NotADocument, file, root.head(), "this document is not a map", Some(help));
+            report.add(Code::NotADocument, file, root.head_span(), "this document is not a map", Some(help));
         }
         return None;
     }
-    let kind = header(file, &root, document.broken, report)?;
-    let name = root.at(&["metadata", "name"]).and_then(Node::as_str).unwrap_or_default().to_owned();
+    let kind = check_header(file, &root, document.has_errors, report)?;
+    let name = root.get_path(&["metadata", "name"]).and_then(YamlNode::as_str).unwrap_or_default().to_owned();
     let mut doc = Doc { file, root, kind, name, labels: BTreeMap::new(), spec: None };
     // Do not check a document that a syntax error cut short. Its missing fields may follow after the error.
-    let clean = !document.cut && structure::check(schemas, schemas.kind(kind), file, &doc.root, report);
-    if clean && !document.broken {
+    let is_valid = !document.is_truncated && structure::check(schemas, schemas.for_kind(kind), file, &doc.root, report);
+    if is_valid && !document.has_errors {
         deserialize(&mut doc, report);
     }
     Some(doc)
 }
 
 /// Reads apiVersion and kind. The document is checked against a schema only if both are known.
-pub(super) fn header(file: usize, root: &Node, broken: bool, report: &mut Report) -> Option<Kind> {
-    let text = |key: &str| root.get(key).and_then(Node::as_str);
-    let point = |key: &str| root.get(key).map_or_else(|| root.head(), Node::head);
-    let kind = text("kind").and_then(|text| Kind::ALL.into_iter().find(|kind| kind.as_str() == text));
-    let version = text("apiVersion");
-    let version_known = version == Some(API_VERSION);
+pub(super) fn check_header(file: usize, root: &YamlNode, has_errors: bool, report: &mut FindingReport) -> Option<Kind> {
+    let string_field = |key: &str| root.get(key).and_then(YamlNode::as_str);
+    let field_span = |key: &str| root.get(key).map_or_else(|| root.head_span(), YamlNode::head_span);
+    let kind = string_field("kind").and_then(|text| Kind::ALL.into_iter().find(|kind| kind.as_str() == text));
+    let version = string_field("apiVersion");
+    let is_known_version = version == Some(API_VERSION);
     // A syntax error can hide these fields, and it is already reported. So do not report them as missing.
-    let excused = |key: &str| broken && root.get(key).is_none();
-    if !version_known && !excused("apiVersion") {
+    let is_hidden_by_error = |key: &str| has_errors && root.get(key).is_none();
+    if !is_known_version && !is_hidden_by_error("apiVersion") {
         let help = Some(format!("write `apiVersion: {API_VERSION}`"));
         match root.get("apiVersion") {
-            None => report.add(Code::MissingField, file, root.head(), "`apiVersion` is missing in this document", help),
+            None => {
+                report.add(Code::MissingField, file, root.head_span(), "`apiVersion` is missing in this document", help)
+            }
             Some(_) => {
                 let message = format!("unknown apiVersion `{}`", version.unwrap_or("(not a string)"));
-                report.add(Code::UnknownApiVersion, file, point("apiVersion"), message, help);
+                report.add(Code::UnknownApiVersion, file, field_span("apiVersion"), message, help);
             }
         }
     }
-    if kind.is_none() && !excused("kind") {
-        let words = Kind::ALL.map(Kind::as_str);
-        let choices = words.join(", ");
+    if kind.is_none() && !is_hidden_by_error("kind") {
+        let kind_names = Kind::ALL.map(Kind::as_str);
+        let choices = kind_names.join(", ");
         match root.get("kind") {
             None => {
                 let help = Some(format!("the kinds are {choices}"));
-                report.add(Code::MissingField, file, root.head(), "`kind` is missing in this document", help);
+                report.add(Code::MissingField, file, root.head_span(), "`kind` is missing in this document", help);
             }
             Some(node) => {
                 let text = node.as_str().unwrap_or("(not a string)");
-                let help = suggest::nearest(text, words)
-                    .map_or_else(|| format!("the kinds are {choices}"), |word| format!("did you mean `{word}`?"));
-                report.add(Code::UnknownKind, file, point("kind"), format!("unknown kind `{text}`"), Some(help));
+                let help = suggest::closest_match(text, kind_names)
+                    .map_or_else(|| format!("the kinds are {choices}"), |nearest| format!("did you mean `{nearest}`?"));
+                report.add(Code::UnknownKind, file, field_span("kind"), format!("unknown kind `{text}`"), Some(help));
             }
         }
     }
-    kind.filter(|_| version_known)
+    kind.filter(|_| is_known_version)
 }
 
-fn deserialize(doc: &mut Doc, report: &mut Report) {
-    let metadata: Option<RawMetadata> = part(doc, "metadata", report);
-    doc.labels = metadata.and_then(|metadata| metadata.labels).unwrap_or_default().into_iter().map(unwrap).collect();
+fn deserialize(doc: &mut Doc, report: &mut FindingReport) {
+    let metadata: Option<RawMetadata> = deserialize_section(doc, "metadata", report);
+    doc.labels =
+        metadata.and_then(|metadata| metadata.labels).unwrap_or_default().into_iter().map(into_label).collect();
     doc.spec = match doc.kind {
-        Kind::Cluster => part(doc, "spec", report).map(RawSpec::Cluster),
-        Kind::Node => part(doc, "spec", report).map(RawSpec::Node),
-        Kind::FencingDevice => part(doc, "spec", report).map(RawSpec::FencingDevice),
-        Kind::Resource => part(doc, "spec", report).map(RawSpec::Resource),
-        Kind::Group => part(doc, "spec", report).map(RawSpec::Group),
-        Kind::Clone => part(doc, "spec", report).map(RawSpec::Clone),
-        Kind::Bundle => part(doc, "spec", report).map(RawSpec::Bundle),
-        Kind::Files => part(doc, "spec", report).map(RawSpec::Files),
-        Kind::VirtualMachine => part(doc, "spec", report).map(RawSpec::VirtualMachine),
-        Kind::Order => part(doc, "spec", report).map(RawSpec::Order),
-        Kind::Colocation => part(doc, "spec", report).map(RawSpec::Colocation),
-        Kind::Location => part(doc, "spec", report).map(RawSpec::Location),
-        Kind::Ticket => part(doc, "spec", report).map(RawSpec::Ticket),
-        Kind::Scenario => part(doc, "spec", report).map(RawSpec::Scenario),
+        Kind::Cluster => deserialize_section(doc, "spec", report).map(RawSpec::Cluster),
+        Kind::Node => deserialize_section(doc, "spec", report).map(RawSpec::Node),
+        Kind::FencingDevice => deserialize_section(doc, "spec", report).map(RawSpec::FencingDevice),
+        Kind::Resource => deserialize_section(doc, "spec", report).map(RawSpec::Resource),
+        Kind::Group => deserialize_section(doc, "spec", report).map(RawSpec::Group),
+        Kind::Clone => deserialize_section(doc, "spec", report).map(RawSpec::Clone),
+        Kind::Bundle => deserialize_section(doc, "spec", report).map(RawSpec::Bundle),
+        Kind::Files => deserialize_section(doc, "spec", report).map(RawSpec::Files),
+        Kind::VirtualMachine => deserialize_section(doc, "spec", report).map(RawSpec::VirtualMachine),
+        Kind::Order => deserialize_section(doc, "spec", report).map(RawSpec::Order),
+        Kind::Colocation => deserialize_section(doc, "spec", report).map(RawSpec::Colocation),
+        Kind::Location => deserialize_section(doc, "spec", report).map(RawSpec::Location),
+        Kind::Ticket => deserialize_section(doc, "spec", report).map(RawSpec::Ticket),
+        Kind::Scenario => deserialize_section(doc, "spec", report).map(RawSpec::Scenario),
         // `overlay` has already applied and removed all Overlay documents.
         Kind::Overlay => None,
     };
 }
 
-fn unwrap((key, value): (String, raw::Param)) -> (String, String) {
+fn into_label((key, value): (String, raw::RawString)) -> (String, String) {
     (key, value.0)
 }
 
 /// Reads `metadata` or `spec` into its type. A value that passed the schema check can still fail here. Then the error
 /// is reported at the place where serde stopped.
-fn part<T: DeserializeOwned>(doc: &Doc, key: &str, report: &mut Report) -> Option<T> {
+fn deserialize_section<T: DeserializeOwned>(doc: &Doc, key: &str, report: &mut FindingReport) -> Option<T> {
     let node = doc.root.get(key)?;
     match serde_path_to_error::deserialize(structure::to_json(node)) {
         Ok(value) => Some(value),
         Err(error) => {
             let path: Vec<String> = error.path().iter().map(ToString::to_string).collect();
-            let path: Vec<&str> = path.iter().map(|step| step.trim_matches(['[', ']'])).collect();
-            let span = node.at(&path).unwrap_or(node).head();
+            let path: Vec<&str> = path.iter().map(|segment| segment.trim_matches(['[', ']'])).collect();
+            let span = node.get_path(&path).unwrap_or(node).head_span();
             report.add(Code::WrongType, doc.file, span, error.into_inner().to_string(), None);
             None
         }

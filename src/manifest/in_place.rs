@@ -3,80 +3,88 @@
 //! Input → output: a SOPS file → its documents, if it is a manifest. Each encrypted value in `params` becomes a secret
 //! that refers to this file. Any other encrypted value is an error, because manifests are checked without keys.
 
-use super::findings::{Code, Report};
-use super::sops::SEALED;
-use super::yaml::tree::{self, Entry, Node, Scalar, Span, Value, YamlDocument};
+use super::findings::{Code, FindingReport};
+use super::sops::ENCRYPTED_PREFIX;
+use super::yaml::tree::{self, SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScalar, YamlValue};
 use super::{Purpose, SourceFile};
 
-pub(super) fn documents(place: usize, file: &SourceFile, report: &mut Report) -> Vec<YamlDocument> {
+pub(super) fn parse_encrypted_manifest(
+    file_index: usize,
+    file: &SourceFile,
+    report: &mut FindingReport,
+) -> Vec<YamlDocument> {
     // The style of a file of values does not matter, so its findings are dropped.
-    let first_look = tree::parse(0, &file.bytes, &mut Report::new(Purpose::Plan, &[file]));
-    if !first_look.iter().any(|document| is_manifest(&document.root)) {
+    let unchecked_documents = tree::parse(0, &file.bytes, &mut FindingReport::new(Purpose::Plan, &[file]));
+    if !unchecked_documents.iter().any(|document| is_manifest(&document.root)) {
         return Vec::new();
     }
-    let name = file.path.rsplit('/').next().unwrap_or_default();
-    let mut documents = tree::parse(place, &file.bytes, report);
+    let file_name = file.path.rsplit('/').next().unwrap_or_default();
+    let mut documents = tree::parse(file_index, &file.bytes, report);
     documents.retain_mut(|document| {
-        if let Value::Map(entries) = &mut document.root.value {
+        if let YamlValue::Map(entries) = &mut document.root.value {
             entries.retain(|entry| entry.key.text != "sops");
-            if let Some(spec) = map_at(entries, "spec") {
-                params_to_secrets(spec, name);
+            if let Some(spec) = map_entries_mut(entries, "spec") {
+                params_to_secrets(spec, file_name);
             }
         }
-        let Some(span) = first_sealed(&document.root) else { return true };
+        let Some(span) = first_encrypted_span(&document.root) else { return true };
         let help = format!(
             "encrypt only values in `params`: `sops decrypt --in-place {0} && sops encrypt --encrypted-regex '^password$' --in-place {0}`",
             file.path
         );
         let message = "this value is encrypted, so the manifest cannot be read";
-        report.add(Code::SealedManifest, place, span, message, Some(help));
+        report.add(Code::EncryptedManifest, file_index, span, message, Some(help));
         false
     });
     documents
 }
 
 /// SOPS leaves keys readable. A Secret of Kubernetes, which people use as a file of values, has no `spec`.
-fn is_manifest(root: &Node) -> bool {
-    let is_ours =
-        |version: &str| version.starts_with("hafen/") || (version.starts_with(SEALED) && root.get("spec").is_some());
-    root.get("apiVersion").and_then(Node::as_str).is_some_and(is_ours)
+fn is_manifest(root: &YamlNode) -> bool {
+    let is_hafen_version = |version: &str| {
+        version.starts_with("hafen/") || (version.starts_with(ENCRYPTED_PREFIX) && root.get("spec").is_some())
+    };
+    root.get("apiVersion").and_then(YamlNode::as_str).is_some_and(is_hafen_version)
 }
 
-fn params_to_secrets(spec: &mut Vec<Entry>, file: &str) {
-    let Some(params) = map_at(spec, "params") else { return };
-    let secret = |Entry { key, key_span, .. }: Entry| {
-        let text = |name, text| entry(name, key_span, Value::Scalar(Scalar { text, plain: false }));
-        let place = vec![text("file", file.to_owned()), text("key", format!("spec.params.{}", key.text))];
-        entry(&key.text, key_span, Value::Map(vec![entry("sops", key_span, Value::Map(place))]))
+fn params_to_secrets(spec: &mut Vec<YamlEntry>, file_name: &str) {
+    let Some(params) = map_entries_mut(spec, "params") else { return };
+    let to_secret = |YamlEntry { key, key_span, .. }: YamlEntry| {
+        let text_entry = |name, text_entry| {
+            new_entry(name, key_span, YamlValue::Scalar(YamlScalar { text: text_entry, is_plain: false }))
+        };
+        let sops_fields =
+            vec![text_entry("file", file_name.to_owned()), text_entry("key", format!("spec.params.{}", key.text))];
+        new_entry(&key.text, key_span, YamlValue::Map(vec![new_entry("sops", key_span, YamlValue::Map(sops_fields))]))
     };
-    let secrets: Vec<Entry> = params.extract_if(.., |param| is_sealed(&param.value)).map(secret).collect();
-    match (map_at(spec, "secrets"), secrets.first().map(|first| first.key_span)) {
-        (Some(written), _) => written.extend(secrets),
-        (None, Some(span)) => spec.push(entry("secrets", span, Value::Map(secrets))),
+    let secrets: Vec<YamlEntry> = params.extract_if(.., |param| is_encrypted(&param.value)).map(to_secret).collect();
+    match (map_entries_mut(spec, "secrets"), secrets.first().map(|first| first.key_span)) {
+        (Some(existing), _) => existing.extend(secrets),
+        (None, Some(span)) => spec.push(new_entry("secrets", span, YamlValue::Map(secrets))),
         (None, None) => {}
     }
 }
 
-fn entry(key: &str, span: Span, value: Value) -> Entry {
-    Entry { key: Scalar { text: key.into(), plain: false }, key_span: span, value: Node { span, value } }
+fn new_entry(key: &str, span: SourceSpan, value: YamlValue) -> YamlEntry {
+    YamlEntry { key: YamlScalar { text: key.into(), is_plain: false }, key_span: span, value: YamlNode { span, value } }
 }
 
-fn map_at<'a>(entries: &'a mut [Entry], key: &str) -> Option<&'a mut Vec<Entry>> {
+fn map_entries_mut<'a>(entries: &'a mut [YamlEntry], key: &str) -> Option<&'a mut Vec<YamlEntry>> {
     match &mut entries.iter_mut().find(|entry| entry.key.text == key)?.value.value {
-        Value::Map(inner) => Some(inner),
-        Value::List(_) | Value::Scalar(_) => None,
+        YamlValue::Map(inner) => Some(inner),
+        YamlValue::List(_) | YamlValue::Scalar(_) => None,
     }
 }
 
-fn is_sealed(node: &Node) -> bool {
-    node.as_str().is_some_and(|text| text.starts_with(SEALED))
+fn is_encrypted(node: &YamlNode) -> bool {
+    node.as_str().is_some_and(|text| text.starts_with(ENCRYPTED_PREFIX))
 }
 
-fn first_sealed(node: &Node) -> Option<Span> {
+fn first_encrypted_span(node: &YamlNode) -> Option<SourceSpan> {
     match &node.value {
-        Value::Scalar(_) => is_sealed(node).then_some(node.span),
-        Value::List(items) => items.iter().find_map(first_sealed),
-        Value::Map(entries) => entries.iter().find_map(|entry| first_sealed(&entry.value)),
+        YamlValue::Scalar(_) => is_encrypted(node).then_some(node.span),
+        YamlValue::List(items) => items.iter().find_map(first_encrypted_span),
+        YamlValue::Map(entries) => entries.iter().find_map(|entry| first_encrypted_span(&entry.value)),
     }
 }
 
@@ -85,10 +93,12 @@ mod tests {
     use crate::{Loaded, Purpose, SourceFile, load_for};
     use hafen_model::{AgentCatalogue, SecretRef};
 
-    const SEALED: &str = "ENC[AES256_GCM,data:x]";
+    const ENCRYPTED_VALUE: &str = "ENC[AES256_GCM,data:x]";
 
     fn load(path: &str, text: &str) -> Loaded {
-        let sops = format!("sops:\n  mac: {SEALED}\n  lastmodified: now\n  age: [{{ recipient: age1x, enc: abc }}]\n");
+        let sops = format!(
+            "sops:\n  mac: {ENCRYPTED_VALUE}\n  lastmodified: now\n  age: [{{ recipient: age1x, enc: abc }}]\n"
+        );
         let base = SourceFile {
             path: "base.yaml".into(),
             bytes: include_bytes!("../../e2e/tests/local/validate/mistakes/base.yaml").into(),
@@ -101,7 +111,7 @@ mod tests {
     fn an_encrypted_parameter_is_a_secret() {
         let text = format!(
             "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: db }}\nspec:\n  agent: ocf:own:db\n  \
-             params:\n    user: app\n    password: {SEALED}"
+             params:\n    user: app\n    password: {ENCRYPTED_VALUE}"
         );
         for path in ["db/db.enc.yaml", "db.yaml"] {
             let loaded = load(path, &text);
@@ -116,9 +126,14 @@ mod tests {
 
     #[test]
     fn a_manifest_that_is_encrypted_as_a_whole_does_not_vanish() {
-        let file = |body| load("db.enc.yaml", &format!("apiVersion: {SEALED}\nkind: {SEALED}\n{body}:\n  a: {SEALED}"));
+        let file = |body| {
+            load(
+                "db.enc.yaml",
+                &format!("apiVersion: {ENCRYPTED_VALUE}\nkind: {ENCRYPTED_VALUE}\n{body}:\n  a: {ENCRYPTED_VALUE}"),
+            )
+        };
         let loaded = file("spec");
-        assert!(loaded.spec.is_none() && loaded.diagnostics.iter().any(|found| found.code == "HA0192"));
+        assert!(loaded.spec.is_none() && loaded.diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0192"));
         assert!(file("stringData").spec.is_some(), "a file of values is no manifest");
     }
 }

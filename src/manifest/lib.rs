@@ -39,22 +39,24 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
-pub use canonical::{Unformatted, canonical};
+pub use canonical::{FormatFileError, format_file};
 pub use check::signatures::SignersFile;
 pub use findings::{codes, examples};
 pub use listing::listing;
-pub use overlay::{clusters, with_bases};
-pub use rendered::{FieldOrigin, From, Rendered, RenderedDocument, RenderedField, RenderedLine, rendered};
-pub use schema::json_schema::{API_VERSION, schema};
+pub use overlay::{cluster_dirs, with_bases};
+pub use rendered::{
+    FieldOrigin, From, RenderedDocument, RenderedField, RenderedLine, RenderedManifests, render_manifests,
+};
+pub use schema::json_schema::{API_VERSION, json_schemas};
 pub use templates::with_templates;
 
-use findings::Report;
-use hafen_model::git::files::PassedOver;
+use findings::FindingReport;
+use hafen_model::git::files::SkippedFile;
 use hafen_model::scenario::Scenario;
 use hafen_model::{AgentCatalogue, Diagnostic, ResourceId, Spec, text};
-use resolve::topology::Topology;
+use resolve::topology::ResourceTopology;
 use std::collections::{BTreeMap, BTreeSet};
-use yaml::tree::{Node, YamlDocument};
+use yaml::tree::{YamlDocument, YamlNode};
 
 /// One file of a tree of manifests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,10 +75,10 @@ impl SourceFile {
 
 /// What a reader finds below a folder.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tree {
+pub struct SourceTree {
     pub files: Vec<SourceFile>,
     /// Files and links that look like manifests and are not read. Each gets a finding.
-    pub passed_over: Vec<PassedOver>,
+    pub skipped: Vec<SkippedFile>,
 }
 
 /// The result of reading a tree.
@@ -122,31 +124,36 @@ pub fn load(files: &[SourceFile], catalogue: &AgentCatalogue) -> Loaded {
 
 /// Reads a tree of manifests for this purpose.
 pub fn load_for(purpose: Purpose, files: &[SourceFile], catalogue: &AgentCatalogue) -> Loaded {
-    load_all(purpose, files, &[], catalogue)
+    load_and_check(purpose, files, &[], catalogue)
 }
 
 /// Like [`load`], with findings about what the reader passed over.
-pub fn load_tree(tree: &Tree, catalogue: &AgentCatalogue) -> Loaded {
-    load_all(Purpose::Run, &tree.files, &tree.passed_over, catalogue)
+pub fn load_tree(tree: &SourceTree, catalogue: &AgentCatalogue) -> Loaded {
+    load_and_check(Purpose::Run, &tree.files, &tree.skipped, catalogue)
 }
 
 /// The findings about what a reader passed over, for commands that do not check manifests.
-pub fn not_read(passed_over: &[PassedOver]) -> Vec<Diagnostic> {
-    let mut report = Report::new(Purpose::Run, &[]);
-    report.passed_over(passed_over);
+pub fn skipped_file_diagnostics(skipped: &[SkippedFile]) -> Vec<Diagnostic> {
+    let mut report = FindingReport::new(Purpose::Run, &[]);
+    report.add_skipped_files(skipped);
     report.finish().0
 }
 
-fn load_all(purpose: Purpose, files: &[SourceFile], passed_over: &[PassedOver], catalogue: &AgentCatalogue) -> Loaded {
-    let files = in_order(files);
-    let mut report = Report::new(purpose, &files);
-    report.passed_over(passed_over);
-    let documents = parse_all(&files, &mut report);
-    let waivers = findings::waivers::find(&files, &documents, &mut report);
-    report.waive(waivers);
-    let documents = put_together(&files, documents, &mut report);
-    let tree = document::read(documents, &mut report);
-    if !resolve::pairs::are_bounded(&tree, &mut report) {
+fn load_and_check(
+    purpose: Purpose,
+    files: &[SourceFile],
+    skipped: &[SkippedFile],
+    catalogue: &AgentCatalogue,
+) -> Loaded {
+    let files = sorted_by_path(files);
+    let mut report = FindingReport::new(purpose, &files);
+    report.add_skipped_files(skipped);
+    let documents = parse_files(&files, &mut report);
+    let waivers = findings::waivers::parse_waivers(&files, &documents, &mut report);
+    report.set_waivers(waivers);
+    let documents = assemble_documents(&files, documents, &mut report);
+    let tree = document::read_documents(documents, &mut report);
+    if !resolve::pairs::check_pair_limits(&tree, &mut report) {
         let (diagnostics, waived) = report.finish();
         return Loaded {
             spec: None,
@@ -158,7 +165,7 @@ fn load_all(purpose: Purpose, files: &[SourceFile], passed_over: &[PassedOver], 
         };
     }
     check::references::check(&tree, &mut report);
-    let topology = Topology::of(&tree);
+    let topology = ResourceTopology::from_tree(&tree);
     check::nodes::check(&tree, &mut report);
     check::resources::check(&tree, &topology, &mut report);
     check::fencing::check(&tree, &topology, &mut report);
@@ -176,29 +183,34 @@ fn load_all(purpose: Purpose, files: &[SourceFile], passed_over: &[PassedOver], 
     guests::check::check(&tree, &topology, &mut report);
     let mut spec = if report.has_errors() { None } else { resolve::resolve(&tree, &topology, &files, catalogue) };
     if let Some(spec) = &mut spec {
-        let of_files = secrets.enter(spec);
-        let gathered = resolve::file_sets::gather(&tree, &files, spec, of_files);
-        spec.files = check::templates::check(gathered, spec, &files, &mut report).into();
+        let files_secrets = secrets.insert_into(spec);
+        let file_sets = resolve::file_sets::collect_file_sets(&tree, &files, spec, files_secrets);
+        spec.files = check::templates::check(file_sets, spec, &files, &mut report).into();
         spec.guests = guests::resolve(&tree, &spec.files);
         check::node_needs::check(&tree, spec, &mut report);
     }
-    let survive_waivers = spec.as_ref().map(|spec| survive_waivers(&tree, spec, &mut report)).unwrap_or_default();
-    report.unused_waivers(!(catalogue.installed.is_empty() && catalogue.bundled.is_empty()));
+    let survive_waivers =
+        spec.as_ref().map(|spec| collect_survive_waivers(&tree, spec, &mut report)).unwrap_or_default();
+    report.report_unused_waivers(!(catalogue.installed.is_empty() && catalogue.bundled.is_empty()));
     let spec = spec.filter(|_| !report.has_errors());
-    let scenarios = if spec.is_some() { scenarios::read(&tree, &files) } else { Vec::new() };
-    let signers = check::signatures::files(&tree, &files);
+    let scenarios = if spec.is_some() { scenarios::resolve_scenarios(&tree, &files) } else { Vec::new() };
+    let signers = check::signatures::signers_files(&tree, &files);
     let (diagnostics, waived) = report.finish();
     Loaded { spec, scenarios, diagnostics, waived, signers, survive_waivers }
 }
 
-fn survive_waivers(tree: &document::Tree, spec: &Spec, report: &mut Report) -> BTreeMap<ResourceId, String> {
+fn collect_survive_waivers(
+    tree: &document::DocumentTree,
+    spec: &Spec,
+    report: &mut FindingReport,
+) -> BTreeMap<ResourceId, String> {
     let mut waivers = BTreeMap::new();
     if spec.cluster.survive == 0 {
         return waivers;
     }
     let resources = tree.resources().map(|(doc, _)| doc);
     for doc in resources.chain(tree.groups().map(|(doc, _)| doc)).chain(tree.clones().map(|(doc, _)| doc)) {
-        let Some(reason) = report.waiver(codes::Code::DoesNotSurvive, doc.file, doc.name_span()) else { continue };
+        let Some(reason) = report.use_waiver(codes::Code::DoesNotSurvive, doc.file, doc.name_span()) else { continue };
         for member in spec.primitives_of(&ResourceId::new(doc.name.as_str())) {
             waivers.insert(member.clone(), reason.clone());
         }
@@ -208,46 +220,46 @@ fn survive_waivers(tree: &document::Tree, spec: &Spec, report: &mut Report) -> B
 
 /// The agents that the files use (`ocf:PROVIDER:TYPE`, `fence_…`). The caller needs their metadata.
 pub fn agents_named(files: &[SourceFile]) -> BTreeSet<String> {
-    let files = in_order(files);
-    let mut report = Report::new(Purpose::Run, &files);
-    let documents = parse_all(&files, &mut report);
-    let documents = put_together(&files, documents, &mut report);
-    let agents = documents.iter().filter_map(|(_, document)| document.root.at(&["spec", "agent"]));
-    let wanted = |name: &&str| match name.parse() {
+    let files = sorted_by_path(files);
+    let mut report = FindingReport::new(Purpose::Run, &files);
+    let documents = parse_files(&files, &mut report);
+    let documents = assemble_documents(&files, documents, &mut report);
+    let agents = documents.iter().filter_map(|(_, document)| document.root.get_path(&["spec", "agent"]));
+    let has_metadata = |name: &&str| match name.parse() {
         Ok(hafen_model::AgentRef::Ocf { .. }) => true,
         Ok(hafen_model::AgentRef::Systemd { .. } | hafen_model::AgentRef::Foreign { .. }) => false,
         // The names become programs to run, so a name must not lead to another folder.
         Err(_) => name.starts_with("fence_") && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)),
     };
-    agents.filter_map(Node::as_str).filter(wanted).map(str::to_owned).collect()
+    agents.filter_map(YamlNode::as_str).filter(has_metadata).map(str::to_owned).collect()
 }
 
 /// The documents of one cluster, with overlays applied and addresses and guests expanded.
-fn put_together(
+fn assemble_documents(
     files: &[&SourceFile],
     documents: Vec<(usize, YamlDocument)>,
-    report: &mut Report,
+    report: &mut FindingReport,
 ) -> Vec<(usize, YamlDocument)> {
-    let mut documents = overlay::render(files, documents, report);
+    let mut documents = overlay::apply_overlays(files, documents, report);
     documents.extend(address::expand(&documents));
     documents.extend(guests::expand::expand(&documents));
     documents
 }
 
-fn in_order(files: &[SourceFile]) -> Vec<&SourceFile> {
+fn sorted_by_path(files: &[SourceFile]) -> Vec<&SourceFile> {
     let mut files: Vec<&SourceFile> = files.iter().collect();
     files.sort_by(|a, b| (&a.path, &a.bytes).cmp(&(&b.path, &b.bytes)));
     files
 }
 
-fn parse_all(files: &[&SourceFile], report: &mut Report) -> Vec<(usize, YamlDocument)> {
+fn parse_files(files: &[&SourceFile], report: &mut FindingReport) -> Vec<(usize, YamlDocument)> {
     let mut documents = Vec::new();
-    for (place, file) in files.iter().enumerate().filter(|(_, file)| !templates::is_template(file, files.len())) {
-        let own = match sops::is_sops(file) {
-            true => in_place::documents(place, file, report),
-            false => yaml::tree::parse(place, &file.bytes, report),
+    for (file_index, file) in files.iter().enumerate().filter(|(_, file)| !templates::is_template(file, files.len())) {
+        let file_documents = match sops::is_sops_file(file) {
+            true => in_place::parse_encrypted_manifest(file_index, file, report),
+            false => yaml::tree::parse(file_index, &file.bytes, report),
         };
-        documents.extend(own.into_iter().map(|document| (place, document)));
+        documents.extend(file_documents.into_iter().map(|document| (file_index, document)));
     }
     documents
 }

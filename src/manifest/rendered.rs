@@ -6,20 +6,20 @@
 //! Deliberately absent: defaults of fields that are not written (see `hafen schema`), comments, and checks of the
 //! documents (`load`).
 
-use super::findings::Report;
-use super::listing::{self, entries, is_words, step};
-use super::overlay::How;
+use super::findings::FindingReport;
+use super::listing::{self, is_scalar_or_scalar_list, join_field_path, map_entries};
+use super::overlay::ProvenanceKind;
 use super::schema::structure::to_json;
-use super::yaml::scalar::{Resolved, surprise};
-use super::yaml::tree::{Node, Scalar, Span, Value, YamlDocument};
-use super::{Purpose, SourceFile, in_order, parse_all};
+use super::yaml::scalar::{ResolvedScalar, yaml11_meaning};
+use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlScalar, YamlValue};
+use super::{Purpose, SourceFile, parse_files, sorted_by_path};
 use hafen_model::{Diagnostic, Origin, duration, text};
 use serde::Serialize;
 use serde_json::Value as Json;
 
 /// The documents of one cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Rendered {
+pub struct RenderedManifests {
     pub documents: Vec<RenderedDocument>,
     /// Faults in the files or their overlays. If one of them is an error, some documents are missing.
     pub diagnostics: Vec<Diagnostic>,
@@ -29,7 +29,7 @@ pub struct Rendered {
 #[derive(Debug, Clone, PartialEq)]
 pub struct RenderedDocument {
     /// The place of the document's name.
-    pub at: Origin,
+    pub origin: Origin,
     pub value: Json,
     pub lines: Vec<RenderedLine>,
 }
@@ -69,7 +69,8 @@ pub struct FieldOrigin {
     /// Related places, as `FILE:LINE:COLUMN`. If the whole value is a variable: where the variable is used. If
     /// variables are parts of a text: where their values are written.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub see: Vec<String>,
+    #[serde(rename = "see")]
+    pub related: Vec<String>,
 }
 
 /// The kind of source that a field comes from.
@@ -90,171 +91,187 @@ pub enum From {
 }
 
 /// Renders the documents of these files.
-pub fn rendered(files: &[SourceFile]) -> Rendered {
-    let files = in_order(files);
-    let mut report = Report::new(Purpose::Plan, &files);
-    let documents = parse_all(&files, &mut report);
-    let mut documents = super::put_together(&files, documents, &mut report);
-    documents.iter_mut().for_each(|(file, document)| name_templates_from_the_root(&files, *file, &mut document.root));
-    let documents = documents.iter().map(|(file, document)| render(&files, &report, *file, document)).collect();
-    Rendered { documents, diagnostics: report.finish().0 }
+pub fn render_manifests(files: &[SourceFile]) -> RenderedManifests {
+    let files = sorted_by_path(files);
+    let mut report = FindingReport::new(Purpose::Plan, &files);
+    let documents = parse_files(&files, &mut report);
+    let mut documents = super::assemble_documents(&files, documents, &mut report);
+    documents.iter_mut().for_each(|(file, document)| root_template_paths(&files, *file, &mut document.root));
+    let documents =
+        documents.iter().map(|(file, document)| render_document(&files, &report, *file, document)).collect();
+    RenderedManifests { documents, diagnostics: report.finish().0 }
 }
 
 /// A printed document lies in no folder, so the path of a template begins at the root of the manifests.
-fn name_templates_from_the_root(files: &[&SourceFile], file: usize, root: &mut Node) {
-    let Some(Value::Map(entries)) = root.at_mut(&["spec", "files"]).map(|all| &mut all.value) else { return };
+fn root_template_paths(files: &[&SourceFile], file: usize, root: &mut YamlNode) {
+    let Some(YamlValue::Map(entries)) = root.get_path_mut(&["spec", "files"]).map(|files_node| &mut files_node.value)
+    else {
+        return;
+    };
     for entry in entries {
-        let Some((path, None)) = super::templates::template_of(files, file, &entry.value) else { continue };
-        if let Some(template) = entry.value.at_mut(&["template"]) {
-            template.value = Value::Scalar(Scalar { text: path, plain: false });
+        let Some((path, None)) = super::templates::template_source(files, file, &entry.value) else { continue };
+        if let Some(template) = entry.value.get_path_mut(&["template"]) {
+            template.value = YamlValue::Scalar(YamlScalar { text: path, is_plain: false });
         }
     }
 }
 
-fn render(files: &[&SourceFile], report: &Report, file: usize, document: &YamlDocument) -> RenderedDocument {
+fn render_document(
+    files: &[&SourceFile],
+    report: &FindingReport,
+    file: usize,
+    document: &YamlDocument,
+) -> RenderedDocument {
     let root = &document.root;
-    let name = root.at(&["metadata", "name"]).unwrap_or(root).head();
-    let mut writer = Writer { files, report, file, lines: Vec::new() };
+    let name_span = root.get_path(&["metadata", "name"]).unwrap_or(root).head_span();
+    let mut writer = YamlWriter { files, report, file, lines: Vec::new() };
     match &root.value {
-        Value::Map(fields) if !fields.is_empty() => writer.map(root, 0, "", ""),
-        Value::Map(_) | Value::List(_) | Value::Scalar(_) => writer.line(String::new(), root, ""),
+        YamlValue::Map(fields) if !fields.is_empty() => writer.write_map(root, 0, "", ""),
+        YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => writer.write_line(String::new(), root, ""),
     }
-    RenderedDocument { at: listing::origin(files, file, name), value: to_json(root), lines: writer.lines }
+    RenderedDocument { origin: listing::origin_of(files, file, name_span), value: to_json(root), lines: writer.lines }
 }
 
-struct Writer<'a, 'r> {
+struct YamlWriter<'a, 'r> {
     files: &'a [&'a SourceFile],
-    report: &'a Report<'r>,
+    report: &'a FindingReport<'r>,
     file: usize,
     lines: Vec<RenderedLine>,
 }
 
-impl Writer<'_, '_> {
+impl YamlWriter<'_, '_> {
     /// `first` replaces the indentation of the first key. The recursion is limited by the largest depth of a tree.
-    fn map(&mut self, node: &Node, depth: usize, first: &str, path: &str) {
-        for (place, entry) in entries(Some(node)).iter().enumerate() {
+    fn write_map(&mut self, node: &YamlNode, depth: usize, first_prefix: &str, path: &str) {
+        for (index, entry) in map_entries(Some(node)).iter().enumerate() {
             let indent = "  ".repeat(depth);
-            let before = if place == 0 && !first.is_empty() { first } else { &indent };
-            let key = format!("{before}{}:", scalar(&Scalar { plain: false, ..entry.key.clone() }));
-            let path = step(path, &entry.key.text);
+            let prefix = if index == 0 && !first_prefix.is_empty() { first_prefix } else { &indent };
+            let key = format!("{prefix}{}:", format_scalar(&YamlScalar { is_plain: false, ..entry.key.clone() }));
+            let path = join_field_path(path, &entry.key.text);
             match &entry.value.value {
-                Value::Map(fields) if !fields.is_empty() => {
+                YamlValue::Map(fields) if !fields.is_empty() => {
                     self.lines.push(RenderedLine { text: key, field: None });
-                    self.map(&entry.value, depth + 1, "", &path);
+                    self.write_map(&entry.value, depth + 1, "", &path);
                 }
-                Value::List(items) if !items.is_empty() && !self.is_inline(&entry.value) => {
+                YamlValue::List(items) if !items.is_empty() && !self.is_inline(&entry.value) => {
                     self.lines.push(RenderedLine { text: key, field: None });
-                    self.list(items, depth + 1, &path);
+                    self.write_list(items, depth + 1, &path);
                 }
-                Value::Map(_) | Value::List(_) | Value::Scalar(_) => self.line(key + " ", &entry.value, &path),
+                YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => {
+                    self.write_line(key + " ", &entry.value, &path)
+                }
             }
         }
     }
 
-    fn list(&mut self, items: &[Node], depth: usize, path: &str) {
-        for (place, item) in items.iter().enumerate() {
-            let (path, dash) = (format!("{path}[{place}]"), format!("{}- ", "  ".repeat(depth)));
+    fn write_list(&mut self, items: &[YamlNode], depth: usize, path: &str) {
+        for (index, item) in items.iter().enumerate() {
+            let (path, dash) = (format!("{path}[{index}]"), format!("{}- ", "  ".repeat(depth)));
             match &item.value {
-                Value::Map(fields) if !fields.is_empty() => self.map(item, depth + 1, &dash, &path),
+                YamlValue::Map(fields) if !fields.is_empty() => self.write_map(item, depth + 1, &dash, &path),
                 // A list inside a list that `is_inline` does not accept. It is written in brackets all the same.
-                Value::Map(_) | Value::List(_) | Value::Scalar(_) => self.line(dash, item, &path),
+                YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => self.write_line(dash, item, &path),
             }
         }
     }
 
     /// Whether a list of single values fits in brackets on one line. It does not if its items come from different
     /// places.
-    fn is_inline(&self, list: &Node) -> bool {
-        fn from(node: &Node) -> Vec<(u32, u32)> {
+    fn is_inline(&self, list: &YamlNode) -> bool {
+        fn provenances(node: &YamlNode) -> Vec<(u32, u32)> {
             match &node.value {
-                Value::List(items) => items.iter().flat_map(from).collect(),
-                Value::Map(_) | Value::Scalar(_) => vec![(node.span.file, node.span.via)],
+                YamlValue::List(items) => items.iter().flat_map(provenances).collect(),
+                YamlValue::Map(_) | YamlValue::Scalar(_) => vec![(node.span.file, node.span.provenance_id)],
             }
         }
-        is_words(list) && from(list).windows(2).all(|two| two[0] == two[1])
+        is_scalar_or_scalar_list(list) && provenances(list).windows(2).all(|pair| pair[0] == pair[1])
     }
 
-    fn line(&mut self, before: String, node: &Node, path: &str) {
+    fn write_line(&mut self, prefix: String, node: &YamlNode, path: &str) {
         // If one item of the list comes from elsewhere, all do (see `is_inline`).
-        let first = match &node.value {
-            Value::List(_) => first_word(node).map(|word| word.span).filter(|span| span.via > 0),
-            Value::Map(_) | Value::Scalar(_) => None,
+        let item_span = match &node.value {
+            YamlValue::List(_) => first_scalar(node).map(|item| item.span).filter(|span| span.provenance_id > 0),
+            YamlValue::Map(_) | YamlValue::Scalar(_) => None,
         };
-        let origin = self.origin(first.unwrap_or_else(|| node.head()));
+        let origin = self.field_origin(item_span.unwrap_or_else(|| node.head_span()));
         let field = RenderedField { path: path.to_owned(), value: to_json(node), origin };
-        self.lines.push(RenderedLine { text: format!("{before}{}", inline(node)), field: Some(field) });
+        self.lines.push(RenderedLine { text: format!("{prefix}{}", format_inline(node)), field: Some(field) });
     }
 
-    fn origin(&self, span: Span) -> FieldOrigin {
-        let at = listing::origin(self.files, self.file, span);
-        let see = |place: &(usize, Span)| listing::origin(self.files, place.0, place.1).to_string();
-        let (from, variables, see) = match self.report.via(span) {
-            None if self.report.is_shared(span.file_or(self.file)) => (From::Base, Vec::new(), Vec::new()),
+    fn field_origin(&self, span: SourceSpan) -> FieldOrigin {
+        let origin = listing::origin_of(self.files, self.file, span);
+        let format_location =
+            |location: &(usize, SourceSpan)| listing::origin_of(self.files, location.0, location.1).to_string();
+        let (source, variables, related) = match self.report.provenance(span) {
+            None if self.report.is_base_file(span.file_or(self.file)) => (From::Base, Vec::new(), Vec::new()),
             None => (From::Own, Vec::new(), Vec::new()),
-            Some(via) => match &via.how {
-                How::Variable { name, default } => {
-                    let from = if *default { From::Default } else { From::Variable };
-                    (from, vec![name.clone()], vec![see(&via.used)])
+            Some(provenance) => match &provenance.kind {
+                ProvenanceKind::Variable { name, is_default } => {
+                    let source = if *is_default { From::Default } else { From::Variable };
+                    (source, vec![name.clone()], vec![format_location(&provenance.used_at)])
                 }
-                How::Text { variables, .. } => (
+                ProvenanceKind::Text { variables, .. } => (
                     From::Text,
                     variables.iter().map(|(name, _)| name.clone()).collect(),
-                    variables.iter().map(|(_, at)| see(at)).collect(),
+                    variables.iter().map(|(_, location)| format_location(location)).collect(),
                 ),
-                How::Patch { .. } => (From::Patch, Vec::new(), Vec::new()),
+                ProvenanceKind::Patch { .. } => (From::Patch, Vec::new(), Vec::new()),
             },
         };
-        FieldOrigin { from, file: at.file, line: at.line, column: at.column, variables, see }
+        FieldOrigin { from: source, file: origin.file, line: origin.line, column: origin.column, variables, related }
     }
 }
 
 impl std::fmt::Display for FieldOrigin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}:{}", self.file, self.line, self.column)?;
-        let (variables, see) = (self.variables.join(", "), self.see.join(", "));
+        let (variables, related) = (self.variables.join(", "), self.related.join(", "));
         match self.from {
             From::Own | From::Base => Ok(()),
             From::Patch => write!(f, " patch"),
-            From::Variable => write!(f, " value of {variables}, used at {see}"),
-            From::Default => write!(f, " default of {variables}, used at {see}"),
-            From::Text => write!(f, " with {variables} from {see}"),
+            From::Variable => write!(f, " value of {variables}, used at {related}"),
+            From::Default => write!(f, " default of {variables}, used at {related}"),
+            From::Text => write!(f, " with {variables} from {related}"),
         }
     }
 }
 
-fn first_word(node: &Node) -> Option<&Node> {
+fn first_scalar(node: &YamlNode) -> Option<&YamlNode> {
     match &node.value {
-        Value::Scalar(_) => Some(node),
-        Value::List(items) => items.iter().find_map(first_word),
-        Value::Map(_) => None,
+        YamlValue::Scalar(_) => Some(node),
+        YamlValue::List(items) => items.iter().find_map(first_scalar),
+        YamlValue::Map(_) => None,
     }
 }
 
-fn inline(node: &Node) -> String {
+fn format_inline(node: &YamlNode) -> String {
     match &node.value {
-        Value::Scalar(word) => scalar(word),
-        Value::List(items) => format!("[{}]", items.iter().map(inline).collect::<Vec<_>>().join(", ")),
-        Value::Map(fields) => {
-            let field = |field: &super::yaml::tree::Entry| {
-                format!("{}: {}", scalar(&Scalar { plain: false, ..field.key.clone() }), inline(&field.value))
+        YamlValue::Scalar(value) => format_scalar(value),
+        YamlValue::List(items) => format!("[{}]", items.iter().map(format_inline).collect::<Vec<_>>().join(", ")),
+        YamlValue::Map(fields) => {
+            let format_entry = |format_entry: &super::yaml::tree::YamlEntry| {
+                format!(
+                    "{}: {}",
+                    format_scalar(&YamlScalar { is_plain: false, ..format_entry.key.clone() }),
+                    format_inline(&format_entry.value)
+                )
             };
-            let fields: Vec<String> = fields.iter().map(field).collect();
+            let fields: Vec<String> = fields.iter().map(format_entry).collect();
             if fields.is_empty() { "{}".to_owned() } else { format!("{{ {} }}", fields.join(", ")) }
         }
     }
 }
 
 /// Writes a single value, with quotes if YAML could read it as another type.
-fn scalar(word: &Scalar) -> String {
-    let written = &word.text;
-    if word.resolve() != Resolved::Str {
-        return if written.is_empty() { "~".to_owned() } else { written.clone() };
+fn format_scalar(value: &YamlScalar) -> String {
+    let content = &value.text;
+    if value.resolve() != ResolvedScalar::Str {
+        return if content.is_empty() { "~".to_owned() } else { content.clone() };
     }
-    let as_plain = Scalar { plain: true, ..word.clone() };
-    let plain = written.starts_with(|c: char| c.is_ascii_alphanumeric() || "_/".contains(c))
-        && written.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:+@%".contains(c))
-        && !written.ends_with(':')
-        && as_plain.resolve() == Resolved::Str
-        && (surprise(written).is_none() || duration::parse(written).is_ok());
-    if plain { written.clone() } else { text::quoted(written) }
+    let as_plain = YamlScalar { is_plain: true, ..value.clone() };
+    let is_plain_safe = content.starts_with(|c: char| c.is_ascii_alphanumeric() || "_/".contains(c))
+        && content.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:+@%".contains(c))
+        && !content.ends_with(':')
+        && as_plain.resolve() == ResolvedScalar::Str
+        && (yaml11_meaning(content).is_none() || duration::parse(content).is_ok());
+    if is_plain_safe { content.clone() } else { text::quoted(content) }
 }

@@ -8,10 +8,10 @@
 //!
 //! Deliberately absent: decryption; keys of other kinds than age; several documents in one file.
 
-use super::findings::Report;
+use super::findings::FindingReport;
 use super::yaml::json;
-use super::yaml::scalar::Resolved;
-use super::yaml::tree::{self, Node, Span, Value};
+use super::yaml::scalar::ResolvedScalar;
+use super::yaml::tree::{self, SourceSpan, YamlNode, YamlValue};
 use super::{Purpose, SourceFile};
 use hafen_model::{SopsDocument, SopsRecipient, SopsText, SopsValue};
 
@@ -21,130 +21,136 @@ pub(super) const MAX_SOPS_BYTES: usize = 64 * 1024;
 /// The most values in one file. A node decrypts all of them to check the authentication code.
 const MAX_VALUES: usize = 1_000;
 /// A file with one of these in its name is expected to be encrypted.
-const MARKS: [&str; 2] = [".enc.", ".sops."];
-pub(super) const SEALED: &str = "ENC[AES256_GCM,";
+const FILE_NAME_MARKERS: [&str; 2] = [".enc.", ".sops."];
+pub(super) const ENCRYPTED_PREFIX: &str = "ENC[AES256_GCM,";
 
 /// A valid SOPS file.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct SopsFile {
     pub document: SopsDocument,
     /// The place of each value, in the order of the values.
-    pub spans: Vec<Span>,
+    pub spans: Vec<SourceSpan>,
 }
 
 /// A fault in a SOPS file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum SopsFault {
+pub(super) enum SopsError {
     /// The file has no SOPS data, so everything in it is clear text.
-    InClear,
+    NotEncrypted,
     Unusable(String),
 }
 
 /// Whether a file is a SOPS file: judged by its name, or by a line that begins with `sops:`. It may be a manifest too
-/// (`in_place`).
-pub(super) fn is_sops(file: &SourceFile) -> bool {
+/// (`in_place_op`).
+pub(super) fn is_sops_file(file: &SourceFile) -> bool {
     let name = file.path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
-    MARKS.iter().any(|mark| name.contains(mark))
+    FILE_NAME_MARKERS.iter().any(|marker| name.contains(marker))
         || file.text().is_some_and(|text| text.lines().any(|line| line.starts_with("sops:")))
 }
 
 /// Reads one SOPS file.
-pub(super) fn read(file: &SourceFile) -> Result<SopsFile, SopsFault> {
-    let unusable = |what: &str| SopsFault::Unusable(what.to_owned());
+pub(super) fn parse_file(file: &SourceFile) -> Result<SopsFile, SopsError> {
+    let unusable = |reason: &str| SopsError::Unusable(reason.to_owned());
     if file.bytes.len() > MAX_SOPS_BYTES {
-        return Err(SopsFault::Unusable(format!("it is larger than {} KiB", MAX_SOPS_BYTES / 1024)));
+        return Err(SopsError::Unusable(format!("it is larger than {} KiB", MAX_SOPS_BYTES / 1024)));
     }
-    let root = root_of(file)?;
-    let Value::Map(entries) = &root.value else { return Err(SopsFault::InClear) };
-    let sops = root.get("sops").filter(|node| matches!(node.value, Value::Map(_))).ok_or(SopsFault::InClear)?;
-    let text = |key: &str| sops.get(key).and_then(text_of);
-    let mac = text("mac").filter(|mac| mac.starts_with(SEALED)).ok_or_else(|| unusable("it has no `sops.mac`"))?;
-    let last_modified = text("lastmodified").ok_or_else(|| unusable("it has no `sops.lastmodified`"))?;
+    let root = parse_root(file)?;
+    let YamlValue::Map(entries) = &root.value else { return Err(SopsError::NotEncrypted) };
+    let sops =
+        root.get("sops").filter(|node| matches!(node.value, YamlValue::Map(_))).ok_or(SopsError::NotEncrypted)?;
+    let sops_field = |key: &str| sops.get(key).and_then(scalar_text);
+    let mac = sops_field("mac")
+        .filter(|mac| mac.starts_with(ENCRYPTED_PREFIX))
+        .ok_or_else(|| unusable("it has no `sops.mac`"))?;
+    let last_modified = sops_field("lastmodified").ok_or_else(|| unusable("it has no `sops.lastmodified`"))?;
     // `shamir_threshold` says nothing: SOPS also writes it for a single group, which has the whole key.
     if sops.get("key_groups").is_some_and(|groups| !is_empty(groups)) {
         return Err(unusable("its key is split among groups, which is not supported"));
     }
     let recipients = match sops.get("age").map(|node| &node.value) {
-        Some(Value::List(items)) => items.iter().map(recipient).collect::<Option<Vec<_>>>(),
-        Some(Value::Map(_) | Value::Scalar(_)) | None => Some(Vec::new()),
+        Some(YamlValue::List(items)) => items.iter().map(parse_recipient).collect::<Option<Vec<_>>>(),
+        Some(YamlValue::Map(_) | YamlValue::Scalar(_)) | None => Some(Vec::new()),
     };
     let recipients = recipients.ok_or_else(|| unusable("an entry of `sops.age` has no `recipient` or no `enc`"))?;
     if recipients.is_empty() {
         return Err(unusable("it has no age recipient, and nodes have no other keys"));
     }
-    let mut walk = Walk { values: Vec::new(), spans: Vec::new() };
+    let mut collector = SopsValueCollector { values: Vec::new(), spans: Vec::new() };
     for entry in entries.iter().filter(|entry| entry.key.text != "sops") {
-        walk.value(&entry.key.text, &format!("{}:", entry.key.text), &entry.value).map_err(SopsFault::Unusable)?;
+        collector
+            .collect_values(&entry.key.text, &format!("{}:", entry.key.text), &entry.value)
+            .map_err(SopsError::Unusable)?;
     }
     let document = SopsDocument {
-        values: walk.values,
+        values: collector.values,
         mac: mac.to_owned(),
         last_modified: last_modified.to_owned(),
-        mac_only_encrypted: text("mac_only_encrypted") == Some("true"),
+        mac_only_encrypted: sops_field("mac_only_encrypted") == Some("true"),
         recipients,
     };
-    Ok(SopsFile { document, spans: walk.spans })
+    Ok(SopsFile { document, spans: collector.spans })
 }
 
-fn root_of(file: &SourceFile) -> Result<Node, SopsFault> {
+fn parse_root(file: &SourceFile) -> Result<YamlNode, SopsError> {
     if file.path.to_ascii_lowercase().ends_with(".json") {
-        let text = file.text().ok_or_else(|| SopsFault::Unusable("it is no text".to_owned()))?;
-        return json::parse(text.as_bytes()).map_err(|error| SopsFault::Unusable(format!("it is no JSON: {error}")));
+        let text = file.text().ok_or_else(|| SopsError::Unusable("it is no text".to_owned()))?;
+        return json::parse(text.as_bytes()).map_err(|error| SopsError::Unusable(format!("it is no JSON: {error}")));
     }
     // Discard findings about the YAML: SOPS leaves some values in clear text, and their style does not matter.
     let files = [file];
-    let mut documents = tree::parse(0, &file.bytes, &mut Report::new(Purpose::Plan, &files));
+    let mut documents = tree::parse(0, &file.bytes, &mut FindingReport::new(Purpose::Plan, &files));
     match (documents.pop(), documents.is_empty()) {
-        (Some(document), true) if !document.cut => Ok(document.root),
-        (Some(_), true) | (None, _) => Err(SopsFault::Unusable("it is no YAML".to_owned())),
-        (Some(_), false) => Err(SopsFault::Unusable("it has several documents".to_owned())),
+        (Some(document), true) if !document.is_truncated => Ok(document.root),
+        (Some(_), true) | (None, _) => Err(SopsError::Unusable("it is no YAML".to_owned())),
+        (Some(_), false) => Err(SopsError::Unusable("it has several documents".to_owned())),
     }
 }
 
-fn text_of(node: &Node) -> Option<&str> {
+fn scalar_text(node: &YamlNode) -> Option<&str> {
     match &node.value {
-        Value::Scalar(scalar) => Some(&scalar.text),
-        Value::List(_) | Value::Map(_) => None,
+        YamlValue::Scalar(scalar) => Some(&scalar.text),
+        YamlValue::List(_) | YamlValue::Map(_) => None,
     }
 }
 
-fn is_empty(node: &Node) -> bool {
+fn is_empty(node: &YamlNode) -> bool {
     match &node.value {
-        Value::Scalar(scalar) => scalar.resolve() == Resolved::Null,
-        Value::List(items) => items.is_empty(),
-        Value::Map(entries) => entries.is_empty(),
+        YamlValue::Scalar(scalar) => scalar.resolve() == ResolvedScalar::Null,
+        YamlValue::List(items) => items.is_empty(),
+        YamlValue::Map(entries) => entries.is_empty(),
     }
 }
 
-fn recipient(node: &Node) -> Option<SopsRecipient> {
-    let (recipient, armor) = (text_of(node.get("recipient")?)?, text_of(node.get("enc")?)?);
+fn parse_recipient(node: &YamlNode) -> Option<SopsRecipient> {
+    let (recipient, armor) = (scalar_text(node.get("recipient")?)?, scalar_text(node.get("enc")?)?);
     Some(SopsRecipient { recipient: recipient.to_owned(), armor: armor.to_owned() })
 }
 
-struct Walk {
+struct SopsValueCollector {
     values: Vec<SopsValue>,
-    spans: Vec<Span>,
+    spans: Vec<SourceSpan>,
 }
 
-impl Walk {
+impl SopsValueCollector {
     /// The recursion is limited by the largest depth of a tree.
-    fn value(&mut self, key: &str, bound_to: &str, node: &Node) -> Result<(), String> {
+    fn collect_values(&mut self, key: &str, associated_data: &str, node: &YamlNode) -> Result<(), String> {
         match &node.value {
-            Value::Map(entries) => entries.iter().try_for_each(|entry| {
+            YamlValue::Map(entries) => entries.iter().try_for_each(|entry| {
                 let name = &entry.key.text;
-                self.value(&format!("{key}.{name}"), &format!("{bound_to}{name}:"), &entry.value)
+                self.collect_values(&format!("{key}.{name}"), &format!("{associated_data}{name}:"), &entry.value)
             }),
             // SOPS uses the key of the list for all its items.
-            Value::List(items) => {
-                let mut places = items.iter().enumerate();
-                places.try_for_each(|(place, item)| self.value(&format!("{key}.{place}"), bound_to, item))
+            YamlValue::List(items) => {
+                let mut indexed_items = items.iter().enumerate();
+                indexed_items
+                    .try_for_each(|(index, item)| self.collect_values(&format!("{key}.{index}"), associated_data, item))
             }
-            Value::Scalar(scalar) => {
-                let Some(text) = as_sops_says(&scalar.text, scalar.resolve()) else { return Ok(()) };
+            YamlValue::Scalar(scalar) => {
+                let Some(text) = to_sops_text(&scalar.text, scalar.resolve()) else { return Ok(()) };
                 if self.values.len() == MAX_VALUES {
                     return Err(format!("it has more than {MAX_VALUES} values"));
                 }
-                self.values.push(SopsValue { key: key.to_owned(), bound_to: bound_to.to_owned(), text });
+                self.values.push(SopsValue { key: key.to_owned(), associated_data: associated_data.to_owned(), text });
                 self.spans.push(node.span);
                 Ok(())
             }
@@ -154,15 +160,15 @@ impl Walk {
 
 /// A value in the form that SOPS uses for the authentication code (`ToBytes` in sops.go). None: a null value is not
 /// part of the code.
-fn as_sops_says(text: &str, resolved: Resolved) -> Option<SopsText> {
+fn to_sops_text(text: &str, resolved: ResolvedScalar) -> Option<SopsText> {
     Some(match resolved {
-        Resolved::Null => return None,
-        Resolved::Bool(true) => SopsText::Clear("True".to_owned()),
-        Resolved::Bool(false) => SopsText::Clear("False".to_owned()),
-        Resolved::Int(number) => SopsText::Clear(number.to_string()),
-        Resolved::Float(number) => SopsText::Clear(number.to_string()),
-        Resolved::Str if text.starts_with(SEALED) => SopsText::Sealed(text.to_owned()),
-        Resolved::Str => SopsText::Clear(text.to_owned()),
+        ResolvedScalar::Null => return None,
+        ResolvedScalar::Bool(true) => SopsText::Clear("True".to_owned()),
+        ResolvedScalar::Bool(false) => SopsText::Clear("False".to_owned()),
+        ResolvedScalar::Int(number) => SopsText::Clear(number.to_string()),
+        ResolvedScalar::Float(number) => SopsText::Clear(number.to_string()),
+        ResolvedScalar::Str if text.starts_with(ENCRYPTED_PREFIX) => SopsText::Sealed(text.to_owned()),
+        ResolvedScalar::Str => SopsText::Clear(text.to_owned()),
     })
 }
 
@@ -174,19 +180,22 @@ mod tests {
         SourceFile { path: path.into(), bytes: text.as_bytes().to_vec() }
     }
 
-    const META: &str = "sops:\n  mac: ENC[AES256_GCM,data:x]\n  lastmodified: \"2026-01-01T00:00:00Z\"\n  age:\n  - \
+    const SOPS_METADATA: &str = "sops:\n  mac: ENC[AES256_GCM,data:x]\n  lastmodified: \"2026-01-01T00:00:00Z\"\n  age:\n  - \
                         recipient: age1x\n    enc: abc\n";
 
     #[test]
-    fn values_are_listed_in_order_with_what_they_are_bound_to() {
+    fn values_are_listed_in_order_with_their_associated_data() {
         let text = format!(
-            "b:\n  pw: ENC[AES256_GCM,data:y]\n  list: [one, {{ two: \"2\" }}]\na_unencrypted: true\nn: 007\nx: ~\n{META}"
+            "b:\n  pw: ENC[AES256_GCM,data:y]\n  list: [one, {{ two: \"2\" }}]\na_unencrypted: true\nn: 007\nx: ~\n{SOPS_METADATA}"
         );
-        let read = read(&file("s.yaml", &text)).unwrap();
-        let shown =
-            read.document.values.iter().map(|value| format!("{} {} {:?}", value.key, value.bound_to, value.text));
+        let sops_file = parse_file(&file("s.yaml", &text)).unwrap();
+        let lines = sops_file
+            .document
+            .values
+            .iter()
+            .map(|value| format!("{} {} {:?}", value.key, value.associated_data, value.text));
         assert_eq!(
-            shown.collect::<Vec<_>>(),
+            lines.collect::<Vec<_>>(),
             [
                 "b.pw b:pw: Sealed(\"ENC[AES256_GCM,data:y]\")",
                 "b.list.0 b:list: Clear(\"one\")",
@@ -195,50 +204,55 @@ mod tests {
                 "n n: Clear(\"7\")",
             ]
         );
-        assert_eq!(read.spans[0].line, 2);
-        assert_eq!(read.document.recipients[0].recipient, "age1x");
+        assert_eq!(sops_file.spans[0].line, 2);
+        assert_eq!(sops_file.document.recipients[0].recipient, "age1x");
     }
 
     #[test]
-    fn json_says_the_same_as_yaml() {
+    fn json_is_read_like_yaml() {
         let text = "{\n\t\"b\": {\"pw\": \"ENC[AES256_GCM,data:y]\", \"n\": 5, \"no\": null},\n\t\"a\": false,\n\t\"sops\": \
                     {\"mac\": \"ENC[AES256_GCM,data:x]\", \"lastmodified\": \"t\", \"mac_only_encrypted\": true,\n\
                     \"age\": [{\"recipient\": \"age1x\", \"enc\": \"abc\"}]}}";
-        let read = read(&file("s.enc.json", text)).unwrap();
-        let keys: Vec<&str> = read.document.values.iter().map(|value| value.key.as_str()).collect();
+        let sops_file = parse_file(&file("s.enc.json", text)).unwrap();
+        let keys: Vec<&str> = sops_file.document.values.iter().map(|value| value.key.as_str()).collect();
         assert_eq!(keys, ["b.pw", "b.n", "a"]);
-        assert!(read.document.mac_only_encrypted);
-        assert!(matches!(read_text("s.enc.json", "{"), Err(SopsFault::Unusable(why)) if why.contains("no JSON")));
+        assert!(sops_file.document.mac_only_encrypted);
+        assert!(
+            matches!(parse_text("s.enc.json", "{"), Err(SopsError::Unusable(reason)) if reason.contains("no JSON"))
+        );
     }
 
-    fn read_text(path: &str, text: &str) -> Result<SopsFile, SopsFault> {
-        read(&file(path, text))
+    fn parse_text(path: &str, text: &str) -> Result<SopsFile, SopsError> {
+        parse_file(&file(path, text))
     }
 
     #[test]
-    fn what_cannot_be_used_says_why() {
-        assert_eq!(read_text("s.enc.yaml", "db: { password: hunter2 }\n"), Err(SopsFault::InClear));
-        assert_eq!(read_text("s.enc.yaml", "sops: yes\n"), Err(SopsFault::InClear));
-        assert_eq!(read_text("s.enc.json", "[]"), Err(SopsFault::InClear));
+    fn unusable_files_are_refused_with_a_reason() {
+        assert_eq!(parse_text("s.enc.yaml", "db: { password: hunter2 }\n"), Err(SopsError::NotEncrypted));
+        assert_eq!(parse_text("s.enc.yaml", "sops: yes\n"), Err(SopsError::NotEncrypted));
+        assert_eq!(parse_text("s.enc.json", "[]"), Err(SopsError::NotEncrypted));
         for (text, expected) in [
-            (META.replace("mac:", "mc:"), "no `sops.mac`"),
-            (META.replace("lastmodified", "l"), "no `sops.lastmodified`"),
-            (META.replace("  age:\n", "  pgp:\n"), "no age recipient"),
-            (META.replace("enc:", "e:"), "no `enc`"),
-            (format!("{META}  key_groups: [{{}}, {{}}]\n"), "split among groups"),
-            (format!("{META}---\na: b\n"), "several documents"),
-            (format!("{META}\n: : ["), "no YAML"),
-            (format!("a: [{}]\n{META}", "1,".repeat(MAX_VALUES + 1)), "more than 1000 values"),
-            (format!("a: {}\n{META}", "x".repeat(MAX_SOPS_BYTES)), "larger than 64 KiB"),
+            (SOPS_METADATA.replace("mac:", "mc:"), "no `sops.mac`"),
+            (SOPS_METADATA.replace("lastmodified", "l"), "no `sops.lastmodified`"),
+            (SOPS_METADATA.replace("  age:\n", "  pgp:\n"), "no age recipient"),
+            (SOPS_METADATA.replace("enc:", "e:"), "no `enc`"),
+            (format!("{SOPS_METADATA}  key_groups: [{{}}, {{}}]\n"), "split among groups"),
+            (format!("{SOPS_METADATA}---\na: b\n"), "several documents"),
+            (format!("{SOPS_METADATA}\n: : ["), "no YAML"),
+            (format!("a: [{}]\n{SOPS_METADATA}", "1,".repeat(MAX_VALUES + 1)), "more than 1000 values"),
+            (format!("a: {}\n{SOPS_METADATA}", "x".repeat(MAX_SOPS_BYTES)), "larger than 64 KiB"),
         ] {
-            let fault = read_text("s.yaml", &text).unwrap_err();
-            assert!(matches!(&fault, SopsFault::Unusable(why) if why.contains(expected)), "{fault:?} / {expected}");
+            let error = parse_text("s.yaml", &text).unwrap_err();
+            assert!(
+                matches!(&error, SopsError::Unusable(reason) if reason.contains(expected)),
+                "{error:?} / {expected}"
+            );
         }
     }
 
     #[test]
-    fn a_character_as_a_pair_of_escapes_is_read() {
-        let values = |path: &str, text: String| read(&file(path, &text)).unwrap().document.values;
+    fn an_escaped_surrogate_pair_is_read_as_one_character() {
+        let values = |path: &str, text: String| parse_file(&file(path, &text)).unwrap().document.values;
         let meta = r#""sops": {"mac": "ENC[AES256_GCM,data:x]", "lastmodified": "t", "age": [{"recipient": "a", "enc": "b"}]}"#;
         let json = format!(r#"{{"a": "x\ud83d\ude00", {meta}}}"#);
         for path in ["s.enc.json", "s.enc.yaml"] {
@@ -248,24 +262,24 @@ mod tests {
 
     #[test]
     fn a_byte_order_mark_makes_no_difference() {
-        let marked = file("s.yaml", &format!("\u{feff}{META}"));
-        assert!(is_sops(&marked));
-        assert_eq!(read(&marked), read_text("s.yaml", META));
-        assert_eq!(read_text("s.enc.json", "\u{feff}[]"), Err(SopsFault::InClear));
+        let with_bom = file("s.yaml", &format!("\u{feff}{SOPS_METADATA}"));
+        assert!(is_sops_file(&with_bom));
+        assert_eq!(parse_file(&with_bom), parse_text("s.yaml", SOPS_METADATA));
+        assert_eq!(parse_text("s.enc.json", "\u{feff}[]"), Err(SopsError::NotEncrypted));
     }
 
     #[test]
-    fn sops_files_are_told_by_name_or_content() {
-        for (path, text) in [("a.enc.yaml", ""), ("b.sops.yml", ""), ("c.enc.json", ""), ("d.yaml", META)] {
-            assert!(is_sops(&file(path, text)), "{path}");
+    fn sops_files_are_recognised_by_name_or_content() {
+        for (path, text) in [("a.enc.yaml", ""), ("b.sops.yml", ""), ("c.enc.json", ""), ("d.yaml", SOPS_METADATA)] {
+            assert!(is_sops_file(&file(path, text)), "{path}");
         }
         for (path, text) in [("a.yaml", ""), ("enc.yaml", ""), ("x.enc.d/a.yaml", "")] {
-            assert!(!is_sops(&file(path, text)), "{path}");
+            assert!(!is_sops_file(&file(path, text)), "{path}");
         }
     }
 
     #[test]
     fn a_threshold_without_groups_splits_no_key() {
-        assert!(read(&file("s.yaml", &format!("{META}  shamir_threshold: 2\n"))).is_ok());
+        assert!(parse_file(&file("s.yaml", &format!("{SOPS_METADATA}  shamir_threshold: 2\n"))).is_ok());
     }
 }

@@ -1,10 +1,10 @@
 //! Tests `manifest` with cases (`cases/*.txt`), the examples of the repository, generated input and limits.
 
-use super::testing::tree;
+use super::testing::source_tree;
 use super::*;
 use expect_test::expect_file;
 use hafen_model::{
-    ActionMeta, AgentMetadata, DeepMonitor, Depths, Kind, ObjectRef, OnFail, OpName, ParameterMeta, QuorumLoss,
+    ActionMeta, AgentMetadata, DeepMonitor, Kind, MonitorDepths, ObjectRef, OnFail, OpName, ParameterMeta, QuorumLoss,
     Requires, Resource, Severity,
 };
 use proptest::prelude::*;
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 fn file(path: &str, text: impl Into<Vec<u8>>) -> SourceFile {
     SourceFile { path: path.into(), bytes: text.into() }
 }
-fn folder(name: &str) -> PathBuf {
+fn repository_path(name: &str) -> PathBuf {
     hafen_model::testing::repository_path(name)
 }
 fn load_text(text: &str) -> Loaded {
@@ -27,20 +27,26 @@ fn load_text(text: &str) -> Loaded {
 const BASE: &str = include_str!("cases/base.yaml");
 
 /// The findings in the form of the cases: each with its line and a mark below the text that it is about.
-fn show(files: &[SourceFile], diagnostics: &[Diagnostic]) -> String {
+fn format_findings(files: &[SourceFile], diagnostics: &[Diagnostic]) -> String {
     let mut text = String::new();
-    for found in diagnostics {
-        let place = format!("{}:{}:{}", found.file, found.line, found.column);
-        writeln!(text, "{}[{}] {place}: {}", found.severity, found.code, found.message).unwrap();
-        let source = files.iter().find(|file| file.path == found.file).map(|file| String::from_utf8_lossy(&file.bytes));
+    for diagnostic in diagnostics {
+        let location = format!("{}:{}:{}", diagnostic.file, diagnostic.line, diagnostic.column);
+        writeln!(text, "{}[{}] {location}: {}", diagnostic.severity, diagnostic.code, diagnostic.message).unwrap();
+        let source =
+            files.iter().find(|file| file.path == diagnostic.file).map(|file| String::from_utf8_lossy(&file.bytes));
         if let Some(line) =
-            source.as_deref().and_then(|source| source.lines().nth((found.line as usize).wrapping_sub(1)))
+            source.as_deref().and_then(|source| source.lines().nth((diagnostic.line as usize).wrapping_sub(1)))
         {
-            let end = if found.end_line == found.line { found.end_column as usize } else { line.chars().count() + 1 };
-            let width = end.saturating_sub(found.column as usize).max(1);
-            writeln!(text, "  | {line}\n  | {}{}", " ".repeat(found.column as usize - 1), "^".repeat(width)).unwrap();
+            let end = if diagnostic.end_line == diagnostic.line {
+                diagnostic.end_column as usize
+            } else {
+                line.chars().count() + 1
+            };
+            let width = end.saturating_sub(diagnostic.column as usize).max(1);
+            writeln!(text, "  | {line}\n  | {}{}", " ".repeat(diagnostic.column as usize - 1), "^".repeat(width))
+                .unwrap();
         }
-        if let Some(help) = &found.help {
+        if let Some(help) = &diagnostic.help {
             writeln!(text, "  help: {help}").unwrap();
         }
     }
@@ -48,15 +54,15 @@ fn show(files: &[SourceFile], diagnostics: &[Diagnostic]) -> String {
 }
 
 #[test]
-fn cases_end_as_they_say() {
+fn cases_produce_their_expected_findings() {
     let mut paths: Vec<PathBuf> =
-        std::fs::read_dir(folder("src/manifest/cases")).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(repository_path("src/manifest/cases")).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
     paths.sort();
     assert!(paths.len() > 20);
     for path in paths {
-        let story = std::fs::read_to_string(&path).unwrap();
-        let (input, _) = story.split_once("==> expected\n").unwrap_or((&story, ""));
+        let case_text = std::fs::read_to_string(&path).unwrap();
+        let (input, _) = case_text.split_once("==> expected\n").unwrap_or((&case_text, ""));
         let mut sections = input.split("==> ");
         let header = sections.next().unwrap();
         let mut files: Vec<SourceFile> = Vec::new();
@@ -74,10 +80,13 @@ fn cases_end_as_they_say() {
                 _ => files.push(file(name, text)),
             }
         }
-        let loaded = load_tree(&tree(files.clone()), &catalogue);
-        assert_eq!(loaded.spec.is_none(), loaded.diagnostics.iter().any(|found| found.severity == Severity::Error));
-        let shown = show(&files, &loaded.diagnostics);
-        expect_file![&path].assert_eq(&format!("{input}==> expected\n{shown}"));
+        let loaded = load_tree(&source_tree(files.clone()), &catalogue);
+        assert_eq!(
+            loaded.spec.is_none(),
+            loaded.diagnostics.iter().any(|diagnostic| diagnostic.severity == Severity::Error)
+        );
+        let output = format_findings(&files, &loaded.diagnostics);
+        expect_file![&path].assert_eq(&format!("{input}==> expected\n{output}"));
     }
 }
 
@@ -117,7 +126,7 @@ fn small_catalogue() -> AgentCatalogue {
         actions: ["off", "on", "status"].map(|name| (name.to_owned(), ActionMeta::default())).into(),
         ..Default::default()
     };
-    let unread = AgentMetadata {
+    let without_status = AgentMetadata {
         name: "fence_unread".into(),
         actions: [("off".to_owned(), ActionMeta::default())].into(),
         ..Default::default()
@@ -126,7 +135,7 @@ fn small_catalogue() -> AgentCatalogue {
         ("ocf:heartbeat:IPaddr2", address),
         ("ocf:heartbeat:nginx", web),
         ("fence_ipmilan", power),
-        ("fence_unread", unread),
+        ("fence_unread", without_status),
     ];
     let installed = [
         "ocf:heartbeat:IPaddr2",
@@ -143,9 +152,9 @@ fn small_catalogue() -> AgentCatalogue {
     }
 }
 
-fn example(name: &str) -> Vec<SourceFile> {
+fn example_files(name: &str) -> Vec<SourceFile> {
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder("manifests").join(name)).unwrap() {
+    for entry in std::fs::read_dir(repository_path("manifests").join(name)).unwrap() {
         let path = entry.unwrap().path();
         files.push(file(path.file_name().unwrap().to_str().unwrap(), std::fs::read(&path).unwrap()));
     }
@@ -155,7 +164,7 @@ fn example(name: &str) -> Vec<SourceFile> {
 #[test]
 fn examples_load_without_findings() {
     for (name, resources) in [("office", 5), ("quickstart", 2), ("mariadb", 2), ("drbd", 4)] {
-        let files = example(name);
+        let files = example_files(name);
         let loaded = load(&files, &AgentCatalogue::default());
         assert_eq!(loaded.diagnostics, [], "{name}");
         assert_eq!(loaded.spec.unwrap().resources.len(), resources, "{name}");
@@ -163,9 +172,9 @@ fn examples_load_without_findings() {
 }
 
 #[test]
-fn the_example_of_what_is_only_planned_says_so() {
-    let loaded = load(&example("containers"), &AgentCatalogue::default());
-    let codes: Vec<&str> = loaded.diagnostics.iter().map(|found| found.code.as_str()).collect();
+fn the_containers_example_warns_that_it_is_only_planned() {
+    let loaded = load(&example_files("containers"), &AgentCatalogue::default());
+    let codes: Vec<&str> = loaded.diagnostics.iter().map(|diagnostic| diagnostic.code.as_str()).collect();
     assert_eq!(codes, ["HA0526"; 4], "{:#?}", loaded.diagnostics);
     let spec = loaded.spec.unwrap();
     assert_eq!(spec.nodes["legacy"].connection, Some("legacy-link".into()));
@@ -179,15 +188,15 @@ fn the_example_of_what_is_only_planned_says_so() {
 
 #[test]
 fn schemas_accept_the_examples() {
-    let schemas = schema();
+    let schemas = json_schemas();
     let validator = jsonschema::validator_for(&schemas["manifest.json"]).unwrap();
     let mut documents = 0;
     for name in
         ["quickstart", "mariadb", "drbd", "containers", "office", "clusters/base", "clusters/prod", "clusters/test"]
     {
-        let files = example(name);
+        let files = example_files(name);
         let files: Vec<&SourceFile> = files.iter().collect();
-        for (_, document) in parse_all(&files, &mut Report::new(Purpose::Run, &files)) {
+        for (_, document) in parse_files(&files, &mut FindingReport::new(Purpose::Run, &files)) {
             let value = schema::structure::to_json(&document.root);
             assert!(validator.is_valid(&value), "{name}: {value}");
             documents += 1;
@@ -202,17 +211,17 @@ fn schemas_accept_the_examples() {
 fn a_manifest_reads_the_same_however_it_was_saved() {
     let plain = load_text(BASE);
     assert!(plain.spec.is_some());
-    let marked = format!("\u{feff}{BASE}");
-    let joined = marked.replace("\n---\n", "\r\n\u{feff}---\r\n");
-    let utf16 = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for bytes in [marked.into_bytes(), joined.into_bytes(), utf16] {
+    let with_bom = format!("\u{feff}{BASE}");
+    let joined = with_bom.replace("\n---\n", "\r\n\u{feff}---\r\n");
+    let utf16 = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [with_bom.into_bytes(), joined.into_bytes(), utf16] {
         assert_eq!(load(&[file("a.yaml", bytes)], &AgentCatalogue::default()), plain);
     }
 }
 
 #[test]
 fn the_order_of_files_does_not_matter() {
-    let mut files = example("drbd");
+    let mut files = example_files("drbd");
     files.sort_by(|a, b| a.path.cmp(&b.path));
     let forwards = load(&files, &AgentCatalogue::default());
     files.reverse();
@@ -222,8 +231,8 @@ fn the_order_of_files_does_not_matter() {
 }
 
 #[test]
-fn origins_name_the_place_of_every_document() {
-    let spec = load(&example("quickstart"), &AgentCatalogue::default()).spec.unwrap();
+fn origins_give_the_location_of_every_document() {
+    let spec = load(&example_files("quickstart"), &AgentCatalogue::default()).spec.unwrap();
     assert_eq!(spec.origins.len(), 8);
     assert_eq!(spec.origin(Kind::Resource, "web-ip").unwrap().to_string(), "web.yaml:10:19");
     assert!(spec.origins.contains_key(&ObjectRef { kind: Kind::Cluster, name: "quickstart".into() }));
@@ -231,7 +240,7 @@ fn origins_name_the_place_of_every_document() {
 
 #[test]
 fn agents_named_are_those_of_resources_and_devices() {
-    let named = agents_named(&example("drbd"));
+    let agents = agents_named(&example_files("drbd"));
     let expected = [
         "fence_apc_snmp",
         "ocf:heartbeat:Filesystem",
@@ -239,13 +248,13 @@ fn agents_named_are_those_of_resources_and_devices() {
         "ocf:heartbeat:mysql",
         "ocf:linbit:drbd",
     ];
-    assert_eq!(named.iter().map(String::as_str).collect::<Vec<_>>(), expected);
-    let odd =
+    assert_eq!(agents.iter().map(String::as_str).collect::<Vec<_>>(), expected);
+    let other_agents =
         "spec: { agent: fence_../../bin/sh }\n---\nspec: { agent: systemd:nginx }\n---\nspec: { agent: redfish }\n";
-    assert!(agents_named(&[file("a.yaml", odd)]).is_empty());
+    assert!(agents_named(&[file("a.yaml", other_agents)]).is_empty());
 }
 
-fn resource_of(cluster: &str, group: &str, clone: &str, resource: &str) -> Resource {
+fn resolved_resource(cluster: &str, group: &str, clone: &str, resource: &str) -> Resource {
     let text = format!(
         "apiVersion: hafen/v1alpha1
 kind: Cluster
@@ -274,8 +283,8 @@ spec: {{ agent: 'ocf:heartbeat:Dummy', {resource} }}
 }
 
 #[test]
-fn defaults_are_those_of_the_table() {
-    let resource = resource_of("", "", "", "");
+fn a_resource_gets_the_documented_defaults() {
+    let resource = resolved_resource("", "", "", "");
     let operation = |name| &resource.operations[&name];
     assert_eq!(resource.operations.len(), 3);
     assert_eq!(operation(OpName::Monitor).interval, Duration::from_secs(10));
@@ -287,22 +296,23 @@ fn defaults_are_those_of_the_table() {
     assert_eq!((resource.stickiness, resource.priority, resource.managed), (1, 0, true));
     assert_eq!((resource.requires, resource.quorum_loss), (Requires::Fencing, QuorumLoss::Stop));
 
-    let unfenced = resource_of("fencing: { enabled: false }, quorumLoss: Freeze", "", "", "");
+    let unfenced = resolved_resource("fencing: { enabled: false }, quorumLoss: Freeze", "", "", "");
     assert_eq!(unfenced.operations[&OpName::Stop].on_fail, OnFail::Block);
     assert_eq!((unfenced.requires, unfenced.quorum_loss), (Requires::Quorum, QuorumLoss::Freeze));
 }
 
 #[test]
 fn the_nearest_setting_wins_field_by_field() {
-    let (cluster, group, clone, own) = ("stickiness: 1", "stickiness: 20", "stickiness: 300", "stickiness: 4000");
+    let (cluster, group, clone, resource) = ("stickiness: 1", "stickiness: 20", "stickiness: 300", "stickiness: 4000");
     let defaults = format!("defaults: {{ {cluster}, priority: 7, failure: {{ timeout: 5m }} }}");
-    let of = |group: &str, clone: &str, own: &str| resource_of(&defaults, group, clone, own).stickiness;
-    assert_eq!(of(group, clone, own), 4000);
-    assert_eq!(of(group, clone, ""), 20);
-    assert_eq!(of("", clone, ""), 300);
-    assert_eq!(of("", "", ""), 1);
+    let stickiness_with =
+        |group: &str, clone: &str, resource: &str| resolved_resource(&defaults, group, clone, resource).stickiness;
+    assert_eq!(stickiness_with(group, clone, resource), 4000);
+    assert_eq!(stickiness_with(group, clone, ""), 20);
+    assert_eq!(stickiness_with("", clone, ""), 300);
+    assert_eq!(stickiness_with("", "", ""), 1);
 
-    let merged = resource_of(
+    let merged = resolved_resource(
         &defaults,
         "operations: { start: { timeout: 33s }, monitor: { interval: 5s } }",
         "failure: { threshold: 9 }",
@@ -316,7 +326,7 @@ fn the_nearest_setting_wins_field_by_field() {
 }
 
 #[test]
-fn each_level_may_set_how_deeply_monitors_look() {
+fn each_level_may_set_the_depth_of_monitors() {
     let text = "apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: c }
@@ -339,7 +349,7 @@ spec: { agent: 'ocf:heartbeat:Dummy', operations: { monitorDeep: { interval: 0s 
 ";
     let spec = load_text(text).spec.unwrap();
     let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-    let data = Depths { monitor: Some(10), monitor_promoted: None, deep: Some(deep) };
+    let data = MonitorDepths { monitor: Some(10), monitor_promoted: None, deep: Some(deep) };
     assert_eq!(spec.depths, BTreeMap::from([("data".into(), data)]));
 }
 
@@ -348,22 +358,22 @@ fn limits_hold_and_findings_stay_bounded() {
     let deep = "[".repeat(100_000);
     assert!(load_text(&deep).spec.is_none());
     let deep = format!("a: {}{}", "[".repeat(200), "]".repeat(200));
-    assert!(load_text(&deep).diagnostics.iter().any(|found| found.code == "HA0106"));
-    let mut laughs = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
+    assert!(load_text(&deep).diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0106"));
+    let mut billion_laughs = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
     for level in 1..12 {
         let aliases = vec![format!("*a{}", level - 1); 10].join(", ");
-        writeln!(laughs, "a{level}: &a{level} [{aliases}]").unwrap();
+        writeln!(billion_laughs, "a{level}: &a{level} [{aliases}]").unwrap();
     }
-    assert!(load_text(&laughs).diagnostics.iter().any(|found| found.code == "HA0106"));
+    assert!(load_text(&billion_laughs).diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0106"));
     // A long text counts with its length, in all documents of a file together, and nothing is read behind the limit.
     let long = format!("a: &a {}\nb: [{}]\n", "x".repeat(1 << 20), ["*a"; 5].join(", "));
-    let too_much = |documents: usize| {
-        let found = load_text(&vec![long.as_str(); documents].join("---\n")).diagnostics;
-        found.iter().filter(|found| found.code == "HA0106").count()
+    let count_limit_errors = |documents: usize| {
+        let diagnostics = load_text(&vec![long.as_str(); documents].join("---\n")).diagnostics;
+        diagnostics.iter().filter(|diagnostic| diagnostic.code == "HA0106").count()
     };
-    assert_eq!([2, 3, 9].map(too_much), [0, 1, 1]);
+    assert_eq!([2, 3, 9].map(count_limit_errors), [0, 1, 1]);
     let keys: String = (0..3_000).map(|number| format!("k{number}: v\n")).collect();
-    assert!(load_text(&keys).diagnostics.iter().any(|found| found.code == "HA0106"));
+    assert!(load_text(&keys).diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0106"));
     let noise = "---\n'\n".repeat(5_000);
     assert!(load_text(&noise).diagnostics.len() < 100);
     let wrong = format!("{BASE}---\nkind: Resource\n").repeat(2_000);
@@ -403,7 +413,7 @@ fn time_grows_with_the_size_and_not_with_its_square() {
 
 #[test]
 #[ignore = "a measurement"]
-fn ten_thousand_documents() {
+fn measure_loading_ten_thousand_documents() {
     let files = large_tree(6_700);
     let start = Instant::now();
     let loaded = load(&files, &AgentCatalogue::default());
@@ -413,7 +423,7 @@ fn ten_thousand_documents() {
 #[test]
 #[ignore = "a measurement"]
 fn hostile_files_take_time_in_proportion() {
-    let numbered = |count: usize, of: fn(usize) -> String| (0..count).map(of).collect::<String>();
+    let numbered = |count: usize, make_line: fn(usize) -> String| (0..count).map(make_line).collect::<String>();
     let texts = [
         "- ".repeat(500_000),
         "? ".repeat(500_000),
@@ -443,8 +453,8 @@ fn hostile_files_take_time_in_proportion() {
     ];
     for text in texts {
         let start = Instant::now();
-        let found = load_text(&text).diagnostics.len();
-        println!("{:>9.1?} {found:>5} findings {} kB {:?}", start.elapsed(), text.len() / 1000, &text[..12]);
+        let finding_count = load_text(&text).diagnostics.len();
+        println!("{:>9.1?} {finding_count:>5} findings {} kB {:?}", start.elapsed(), text.len() / 1000, &text[..12]);
     }
 }
 
@@ -469,10 +479,11 @@ fn installed_metadata(agent: &str) -> Option<AgentMetadata> {
     for node in document.descendants() {
         let name = || node.attribute("name").unwrap_or_default().to_owned();
         if node.has_tag_name("parameter") {
-            let is = |key| node.attribute(key) == Some("1");
+            let is_set = |key| node.attribute(key) == Some("1");
             let content = node.children().find(|child| child.has_tag_name("content"));
             let default = content.and_then(|content| content.attribute("default")).map(str::to_owned);
-            let meta = ParameterMeta { required: is("required"), unique: is("unique"), default, ..Default::default() };
+            let meta =
+                ParameterMeta { required: is_set("required"), unique: is_set("unique"), default, ..Default::default() };
             metadata.parameters.insert(name(), meta);
         } else if node.has_tag_name("action") {
             let timeout = node.attribute("timeout").and_then(|text| hafen_model::duration::parse(text).ok());
@@ -485,7 +496,7 @@ fn installed_metadata(agent: &str) -> Option<AgentMetadata> {
 #[test]
 fn examples_suit_the_agents_of_this_machine() {
     for name in ["quickstart", "mariadb", "drbd"] {
-        let files = example(name);
+        let files = example_files(name);
         let mut catalogue = AgentCatalogue::default();
         for agent in agents_named(&files) {
             if let Some(metadata) = installed_metadata(&agent) {
@@ -497,13 +508,13 @@ fn examples_suit_the_agents_of_this_machine() {
         assert!(catalogue.installed.contains("ocf:heartbeat:IPaddr2"), "`make deps` installs the agents");
         // Other agents that are not installed here are not checked.
         let mut diagnostics = load(&files, &catalogue).diagnostics;
-        diagnostics.retain(|found| found.code != "HA0602");
+        diagnostics.retain(|diagnostic| diagnostic.code != "HA0602");
         assert_eq!(diagnostics, [], "{name}");
     }
 }
 
 #[test]
-fn sets_that_stand_for_millions_of_pairs_are_refused_at_once() {
+fn sets_that_expand_to_too_many_pairs_are_refused_at_once() {
     let names =
         |from: usize, count: usize| (from..from + count).map(|n| format!("r{n}")).collect::<Vec<_>>().join(", ");
     let order = |name: &str, members: usize| {
@@ -517,7 +528,12 @@ fn sets_that_stand_for_millions_of_pairs_are_refused_at_once() {
     let messages = |text: String| -> Vec<String> {
         let loaded = load(&[file("a.yaml", text)], &AgentCatalogue::default());
         assert!(loaded.spec.is_none());
-        loaded.diagnostics.into_iter().filter(|found| found.code == "HA0106").map(|found| found.message).collect()
+        loaded
+            .diagnostics
+            .into_iter()
+            .filter(|diagnostic| diagnostic.code == "HA0106")
+            .map(|diagnostic| diagnostic.message)
+            .collect()
     };
     assert_eq!(messages(order("wide", 750)), ["these sets stand for 562500 pairs; the limit is 10000"]);
     assert_eq!(messages(order("fits", 100)), Vec::<String>::new());
@@ -527,14 +543,14 @@ fn sets_that_stand_for_millions_of_pairs_are_refused_at_once() {
 
 proptest! {
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         let loaded = load(&[file("a.yaml", bytes)], &AgentCatalogue::default());
         prop_assert!(loaded.spec.is_none());
     }
 
     /// Input that is similar to real manifests: parts of them in any order.
     #[test]
-    fn no_mixture_of_yaml_panics(pieces in proptest::collection::vec(prop_oneof![
+    fn mixed_yaml_fragments_do_not_panic(pieces in proptest::collection::vec(prop_oneof![
         "[ \\n\\t:,\\[\\]{}\"'|>&*!?#%@-]{1,6}",
         "[a-z0-9é~]{1,5}",
         Just("\n---\n".to_owned()),
@@ -550,25 +566,25 @@ proptest! {
         let loaded = load(&files, &small_catalogue());
         prop_assert!(loaded.spec.is_none());
         prop_assert!(!loaded.diagnostics.is_empty());
-        for found in &loaded.diagnostics {
-            prop_assert!(found.line as usize <= text.lines().count() + 1, "{found:?}");
-            prop_assert!((found.line, found.column) <= (found.end_line, found.end_column), "{found:?}");
+        for diagnostic in &loaded.diagnostics {
+            prop_assert!(diagnostic.line as usize <= text.lines().count() + 1, "{diagnostic:?}");
+            prop_assert!((diagnostic.line, diagnostic.column) <= (diagnostic.end_line, diagnostic.end_column), "{diagnostic:?}");
         }
-        show(&files, &loaded.diagnostics);
+        format_findings(&files, &loaded.diagnostics);
     }
 
     /// A valid tree with one edit is either loaded or refused, never both and never neither.
     #[test]
     fn every_edit_is_loaded_or_refused(place in any::<proptest::sample::Index>(), with in "[ -~\\n]{0,3}", cut in 0..4_usize) {
-        let text = std::fs::read_to_string(folder("manifests/drbd/db.yaml")).unwrap();
+        let text = std::fs::read_to_string(repository_path("manifests/drbd/db.yaml")).unwrap();
         let start = place.index(text.len() - 4);
         prop_assume!(text.is_char_boundary(start) && text.is_char_boundary(start + cut));
         let edited = format!("{}{with}{}", &text[..start], &text[start + cut..]);
-        let mut files = example("drbd");
+        let mut files = example_files("drbd");
         files.retain(|file| file.path != "db.yaml");
         files.push(file("db.yaml", edited));
         let loaded = load(&files, &AgentCatalogue::default());
-        let errors = loaded.diagnostics.iter().any(|found| found.severity == Severity::Error);
+        let errors = loaded.diagnostics.iter().any(|diagnostic| diagnostic.severity == Severity::Error);
         prop_assert_eq!(loaded.spec.is_none(), errors);
     }
 }

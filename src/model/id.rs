@@ -1,6 +1,6 @@
 //! Identifiers. Each has its own type, so that code cannot pass a node where a resource is expected.
 
-use super::name::Name;
+use super::name::IdText;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
@@ -11,11 +11,11 @@ macro_rules! string_id {
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
         #[serde(transparent)]
-        pub struct $name(Name);
+        pub struct $name(IdText);
 
         impl $name {
             pub fn new(text: impl Into<Arc<str>>) -> Self {
-                Self(Name::new(text.into()))
+                Self(IdText::new(text.into()))
             }
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -78,29 +78,30 @@ impl Revision {
 }
 
 /// Separates a boot from the number of its machine.
-const MACHINE: char = '+';
+const MACHINE_SEPARATOR: char = '+';
 
 impl BootId {
     /// This boot, on the machine with this number. The cluster numbers the machines that join. If a second machine joins
     /// under the name of an earlier one, its number is higher. Machines that joined before there were numbers have 0.
-    pub fn on_machine(&self, machine: u64) -> Self {
-        if machine == 0 { self.clone() } else { Self::new(format!("{self}{MACHINE}{machine:x}")) }
+    pub fn with_machine_number(&self, machine: u64) -> Self {
+        if machine == 0 { self.clone() } else { Self::new(format!("{self}{MACHINE_SEPARATOR}{machine:x}")) }
     }
 
     /// The boot without the number of its machine, and that number.
-    pub fn parts(&self) -> (&str, u64) {
-        let numbered = self.0.rsplit_once(MACHINE);
-        let numbered = numbered.and_then(|(boot, number)| Some((boot, u64::from_str_radix(number, 16).ok()?)));
-        numbered.unwrap_or((&self.0, 0))
+    pub fn split_machine_number(&self) -> (&str, u64) {
+        let boot_and_number = self.0.rsplit_once(MACHINE_SEPARATOR);
+        let boot_and_number =
+            boot_and_number.and_then(|(boot, number)| Some((boot, u64::from_str_radix(number, 16).ok()?)));
+        boot_and_number.unwrap_or((&self.0, 0))
     }
 
-    pub fn machine(&self) -> u64 {
-        self.parts().1
+    pub fn machine_number(&self) -> u64 {
+        self.split_machine_number().1
     }
 
     /// Whether both are the same boot of one machine. If the machine joined anew without a reboot, its numbers differ.
     pub fn is_same_boot(&self, other: &Self) -> bool {
-        self.parts().0 == other.parts().0
+        self.split_machine_number().0 == other.split_machine_number().0
     }
 }
 
@@ -232,13 +233,13 @@ impl fmt::Debug for Digest {
 impl FromStr for Digest {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("`{text}` is not a SHA-256 digest (64 hex digits)");
+        let invalid = || format!("`{text}` is not a SHA-256 digest (64 hex digits)");
         if text.len() != 64 || !text.is_ascii() {
-            return Err(bad());
+            return Err(invalid());
         }
         let mut bytes = [0; 32];
-        for (place, byte) in bytes.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[place * 2..place * 2 + 2], 16).map_err(|_| bad())?;
+        for (index, byte) in bytes.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(&text[index * 2..index * 2 + 2], 16).map_err(|_| invalid())?;
         }
         Ok(Self(bytes))
     }

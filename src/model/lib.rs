@@ -24,16 +24,18 @@ pub mod testing;
 pub mod text;
 pub mod watchdog;
 
-pub use agent::action::{ActionKind, AgentRequest, CloneMeta, Definition, ExecStatus, Outcome, Reading};
+pub use agent::action::{
+    ActionKind, AgentOutcome, AgentRequest, CloneMeta, ExecStatus, InstanceDefinition, MonitorResult,
+};
 pub use agent::advice::Advice;
 pub use agent::metadata::{
-    ActionMeta, AgentCatalogue, AgentMetadata, AgentTraits, ParameterKind, ParameterMeta, Reload,
+    ActionMeta, AgentCatalogue, AgentMetadata, AgentTraits, ParameterKind, ParameterMeta, ReloadSupport,
 };
-pub use agent::notice::{Copies, CopyAt, Moment, NoticeView};
+pub use agent::notice::{InstanceOnNode, NotifyData, NotifyInstances, NotifyPhase};
 pub use diagnostic::{Diagnostic, Severity};
-pub use git::forge::{CommitState, CommitStatus, Delivery, Provider, ReportTo};
-pub use git::listing::{ListedField, ListedObject, Listing};
-pub use git::plan_id::{Moved, PlanId};
+pub use git::forge::{CommitState, CommitStatus, ForgeReportTarget, Provider, StatusDelivery};
+pub use git::listing::{ListedField, ListedObject, ManifestListing};
+pub use git::plan_id::{ChangedPlanInput, PlanId};
 pub use git::signing::{SignatureKind, SignatureRule, Signers};
 pub use id::{
     AttemptId, BootId, DeviceId, Digest, DiskId, Epoch, Incarnation, InstanceId, LogIndex, NodeId, OverrideId,
@@ -43,28 +45,30 @@ pub use reason::Reason;
 pub use sealed::{
     AgeSecret, SecretFile, SecretRef, SecretRefs, SopsDocument, SopsRecipient, SopsSecret, SopsText, SopsValue,
 };
-pub use spec::bundle::{Bundle, BundleNetwork, BundlePart, Expanded, MOST_REPLICAS, Mount, Runtime, ScoresOf};
+pub use spec::bundle::{
+    Bundle, BundleMount, BundleNetwork, BundlePart, ExpandedBundle, MAX_BUNDLE_REPLICAS, Runtime, ScoresOf,
+};
 pub use spec::constraint::{
     Colocation, ColocationEnd, Discovery, Location, NodeSelector, Order, OrderAction, OrderEnd, OrderStrength, Strength,
 };
-pub use spec::depth::{CHECK_LEVEL, DeepMonitor, Depths, KNOWN_DEPTHS};
+pub use spec::depth::{CHECK_LEVEL_VARIABLE, DeepMonitor, KNOWN_DEPTHS, MonitorDepths};
 pub use spec::file_sets::{
-    CommandLine, Delimiters, FilePart, FileSet, FileSets, FileSource, Fitness, NodeFacts, OnChange, Placed, Places,
-    ServiceFacts, SetId, WithFiles,
+    ActionFiles, CommandLine, Delimiters, FileSet, FileSetId, FileSetPart, FileSets, FileSource, FileStatus, OnChange,
+    ServicePlacement, ServicePlacements, TemplateNode, TemplateService,
 };
 pub use spec::node::{
-    Cluster, Confirmation, ConfirmedBy, DEFAULT_PORT, Detection, DriftPolicy, FenceWhen, FencingAction, FencingDevice,
-    FencingPolicy, Node, NodeRole, Placement, Scoring, Source,
+    Cluster, CommitConfirmation, ConfirmedBy, DEFAULT_PORT, DriftPolicy, FailureDetection, FenceWhen, FencingAction,
+    FencingDevice, FencingPolicy, GitSource, NodeDefinition, NodeRole, Placement, Scoring,
 };
-pub use spec::power_control::{no_power_cut, parse_host_address};
+pub use spec::power_control::{non_power_fencing_method, parse_host_address};
 pub use spec::resource::{
-    AgentRef, Clone, FailurePolicy, Group, Influence, MOST_COPIES, MultipleActive, OnFail, OpName, Operation,
-    Promotable, QuorumLoss, Requires, Resource, Role, TargetRole,
+    AgentRef, CloneSpec, FailurePolicy, Group, Influence, MAX_CLONE_INSTANCES, MultipleActive, OnFail, OpName,
+    OperationSettings, Promotable, QuorumLoss, Requires, Resource, Role, TargetRole,
 };
-pub use spec::rule::{CompareAs, Comparison, Field, Instant, Operator, Rule, Span};
+pub use spec::rule::{CalendarRange, CompareAs, Field, LabelComparison, Operator, Rule, UnixTime};
 pub use spec::score::Score;
 pub use spec::sets::{ColocationSet, ColocationSets, OrderSet, OrderSets};
 pub use spec::ticket::{OnLoss, Ticket};
-pub use spec::window::{ChangeWindow, Closed, Weekday};
+pub use spec::window::{ChangeWindow, Weekday, WindowsClosed};
 pub use spec::{Kind, ObjectRef, Origin, Spec};
-pub use watchdog::{LeaseSum, LeaseTiming, WatchdogFacts, WatchdogKind};
+pub use watchdog::{LeaseInequality, LeaseTiming, WatchdogInfo, WatchdogKind};

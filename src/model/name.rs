@@ -6,73 +6,73 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// The number of bytes in [`Name::head`].
-const HEAD: usize = size_of::<u64>();
+/// The number of bytes in [`IdText::prefix`].
+const PREFIX_BYTES: usize = size_of::<u64>();
 
 /// A shared text that is ordered, hashed and stored like a `str`.
 #[derive(Clone, Default)]
-pub(super) struct Name {
+pub(super) struct IdText {
     /// The first bytes, filled up with zeros, as a number that has their order.
-    head: u64,
+    prefix: u64,
     text: Arc<str>,
 }
 
-impl Name {
+impl IdText {
     pub fn new(text: Arc<str>) -> Self {
-        let mut head = [0; HEAD];
-        head.iter_mut().zip(text.bytes()).for_each(|(place, byte)| *place = byte);
-        Self { head: u64::from_be_bytes(head), text }
+        let mut prefix = [0; PREFIX_BYTES];
+        prefix.iter_mut().zip(text.bytes()).for_each(|(slot, byte)| *slot = byte);
+        Self { prefix: u64::from_be_bytes(prefix), text }
     }
 }
 
-impl std::ops::Deref for Name {
+impl std::ops::Deref for IdText {
     type Target = str;
     fn deref(&self) -> &str {
         &self.text
     }
 }
 
-impl Ord for Name {
+impl Ord for IdText {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        if self.head != other.head {
-            self.head.cmp(&other.head)
-        } else if self.text.len() <= HEAD || Arc::ptr_eq(&self.text, &other.text) {
+        if self.prefix != other.prefix {
+            self.prefix.cmp(&other.prefix)
+        } else if self.text.len() <= PREFIX_BYTES || Arc::ptr_eq(&self.text, &other.text) {
             self.text.len().cmp(&other.text.len())
         } else {
             self.text.cmp(&other.text)
         }
     }
 }
-impl PartialOrd for Name {
+impl PartialOrd for IdText {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
-impl PartialEq for Name {
+impl PartialEq for IdText {
     #[inline]
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
-impl Eq for Name {}
+impl Eq for IdText {}
 
-impl Hash for Name {
+impl Hash for IdText {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.text.hash(state);
     }
 }
-impl fmt::Debug for Name {
+impl fmt::Debug for IdText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.text.fmt(f)
     }
 }
-impl Serialize for Name {
+impl Serialize for IdText {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.text.serialize(serializer)
     }
 }
-impl<'de> Deserialize<'de> for Name {
+impl<'de> Deserialize<'de> for IdText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Arc::deserialize(deserializer).map(Self::new)
     }
@@ -85,11 +85,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn names_have_the_order_of_their_texts(both in "[a\0]{0,9}", one in "[aü\0]{0,3}", other in "[aü\0]{0,3}") {
-            let (one, other) = (format!("{both}{one}"), format!("{both}{other}"));
-            let name = |text: &str| Name::new(text.into());
-            prop_assert_eq!(name(&one).cmp(&name(&other)), one.cmp(&other));
-            prop_assert_eq!(name(&one) == name(&other), one == other);
+        fn names_are_ordered_like_their_texts(common_prefix in "[a\0]{0,9}", a in "[aü\0]{0,3}", b in "[aü\0]{0,3}") {
+            let (a, b) = (format!("{common_prefix}{a}"), format!("{common_prefix}{b}"));
+            let name = |text: &str| IdText::new(text.into());
+            prop_assert_eq!(name(&a).cmp(&name(&b)), a.cmp(&b));
+            prop_assert_eq!(name(&a) == name(&b), a == b);
         }
     }
 }

@@ -72,27 +72,27 @@ pub enum Reason {
     Rejoins,
 }
 
-/// Begins the text of [`Reason::without_partner`].
-const PARTNER: &str = "it must run with ";
+/// Begins the text of [`Reason::colocation_partner_missing`].
+const MUST_RUN_WITH_PREFIX: &str = "it must run with ";
 
 impl Reason {
     /// No node may run an instance, because another resource that it must run with is missing. `how`: such as "runs
     /// nowhere".
-    pub fn without_partner(other: &ResourceId, how: &str) -> Self {
-        Self::NoNode { why: format!("{PARTNER}{other}, which {how}") }
+    pub fn colocation_partner_missing(partner: &ResourceId, partner_state: &str) -> Self {
+        Self::NoNode { why: format!("{MUST_RUN_WITH_PREFIX}{partner}, which {partner_state}") }
     }
 
     /// The resource or instance that must run first, if there is one.
-    pub fn first(&self) -> Option<String> {
+    pub fn prerequisite(&self) -> Option<String> {
         match self {
             Self::After { instance, .. } => Some(instance.to_string()),
-            Self::NoNode { why } => why.strip_prefix(PARTNER)?.split(',').next().map(str::to_owned),
+            Self::NoNode { why } => why.strip_prefix(MUST_RUN_WITH_PREFIX)?.split(',').next().map(str::to_owned),
             _ => None,
         }
     }
 
     /// Why nothing proves that a node is off, in words that follow its name.
-    pub fn unproven(&self) -> Option<String> {
+    pub fn unproven_off_message(&self) -> Option<String> {
         match self {
             Self::FencingFailed { why, .. } => Some(format!("could not be powered off ({why}), it is tried again")),
             Self::NotProvenOff { why, .. } => Some(format!("is not proven off: {why}")),
@@ -100,10 +100,10 @@ impl Reason {
         }
     }
 
-    /// Like [`Reason::first`], for the text of a reason.
-    pub fn awaited(text: &str) -> Option<&str> {
-        match text.split_once(PARTNER) {
-            Some((_, other)) => other.split(',').next(),
+    /// Like [`Reason::prerequisite`], for the text of a reason.
+    pub fn prerequisite_in_text(text: &str) -> Option<&str> {
+        match text.split_once(MUST_RUN_WITH_PREFIX) {
+            Some((_, rest)) => rest.split(',').next(),
             None => text.strip_suffix(" before")?.split(' ').next(),
         }
     }
@@ -130,9 +130,9 @@ impl fmt::Display for Reason {
             Self::FencingFailed { node, .. } => write!(
                 f,
                 "{node} {}; if it is off: `hafen fence confirm {node} --reason 'unplugged it'`",
-                self.unproven().unwrap_or_default()
+                self.unproven_off_message().unwrap_or_default()
             ),
-            Self::NotProvenOff { node, .. } => write!(f, "{node} {}", self.unproven().unwrap_or_default()),
+            Self::NotProvenOff { node, .. } => write!(f, "{node} {}", self.unproven_off_message().unwrap_or_default()),
             Self::NotProbed { node } => write!(f, "{node} has not said yet what runs there"),
             Self::After { instance, role: Some(role) } => write!(f, "{instance} must be {role} before"),
             Self::After { instance, role: None } => write!(f, "{instance} comes before"),
@@ -163,16 +163,16 @@ mod tests {
 
     #[test]
     fn a_reason_and_its_text_name_what_must_run_first() {
-        let after = |role| Reason::After { instance: InstanceId::numbered("db", 1), role };
-        for (reason, first) in [
-            (Reason::without_partner(&"fs".into(), "runs nowhere"), Some("fs")),
-            (after(None), Some("db:1")),
-            (after(Some(Role::Promoted)), Some("db:1")),
+        let after_db = |role| Reason::After { instance: InstanceId::numbered("db", 1), role };
+        for (reason, prerequisite) in [
+            (Reason::colocation_partner_missing(&"fs".into(), "runs nowhere"), Some("fs")),
+            (after_db(None), Some("db:1")),
+            (after_db(Some(Role::Promoted)), Some("db:1")),
             (Reason::NoNode { why: "it is drained".into() }, None),
             (Reason::NoQuorum, None),
         ] {
-            assert_eq!(reason.first().as_deref(), first, "{reason}");
-            assert_eq!(Reason::awaited(&reason.to_string()), first, "{reason}");
+            assert_eq!(reason.prerequisite().as_deref(), prerequisite, "{reason}");
+            assert_eq!(Reason::prerequisite_in_text(&reason.to_string()), prerequisite, "{reason}");
         }
     }
 }

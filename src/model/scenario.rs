@@ -8,7 +8,7 @@ use std::fmt;
 
 /// A fault, or a repair, that reaches a cluster from outside.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub enum ScenarioFault {
     /// The node loses its power and stays off.
     NodeDown(NodeId),
     /// The node boots again.
@@ -45,7 +45,7 @@ impl fmt::Display for FailedOperation {
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for ScenarioFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NodeDown(node) => write!(f, "{node} loses its power"),
@@ -55,8 +55,12 @@ impl fmt::Display for Fault {
             Self::LinkDown(link) => write!(f, "link {link} is down"),
             Self::LinkUp(link) => write!(f, "link {link} is up again"),
             Self::Attribute { node, name, value } => write!(f, "{name} is {value} on {node}"),
-            Self::Fail(failed) => {
-                write!(f, "{} of {} fails on {}", failed.operation, failed.resource, failed.node)
+            Self::Fail(failed_operation) => {
+                write!(
+                    f,
+                    "{} of {} fails on {}",
+                    failed_operation.operation, failed_operation.resource, failed_operation.node
+                )
             }
         }
     }
@@ -69,19 +73,19 @@ pub struct Scenario {
     pub origin: Origin,
     /// The steps in order. Faults in one step happen at the same time. The next step begins when the cluster is stable
     /// again.
-    pub steps: Vec<Vec<Fault>>,
-    pub expect: Expectation,
+    pub steps: Vec<Vec<ScenarioFault>>,
+    pub expect: ScenarioExpectation,
 }
 
 /// The expected result. Fields that are not set are not checked.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Expectation {
+pub struct ScenarioExpectation {
     /// By resource, group or clone: the exact set of nodes on which it must run.
     pub placed: BTreeMap<ResourceId, BTreeSet<NodeId>>,
     /// By promotable clone, or by the resource that it copies: the exact set of nodes on which it must be promoted.
     pub promoted: BTreeMap<ResourceId, BTreeSet<NodeId>>,
     /// The exact set of resources that should run and can run nowhere.
-    pub homeless: Option<BTreeSet<ResourceId>>,
+    pub unplaced: Option<BTreeSet<ResourceId>>,
     /// The exact set of nodes that were fenced, or that their own watchdog proved off.
     pub fenced: Option<BTreeSet<NodeId>>,
     pub quorum: Option<bool>,

@@ -44,7 +44,8 @@ pub struct AgeSecret {
     /// Where the manifest contains the value.
     pub at: Origin,
     /// A digest of the encrypted text, to notice changes.
-    pub seal: Digest,
+    #[serde(rename = "seal")]
+    pub ciphertext_digest: Digest,
     /// The kinds of keys that decrypt it (`X25519`, `ssh-ed25519`), one for each recipient. An age file does not say
     /// whose keys they are.
     pub recipients: Vec<String>,
@@ -59,7 +60,8 @@ pub struct SopsSecret {
     pub at: Origin,
     /// A digest of this value's encrypted text, to notice changes. Changes of other values in the file do not matter.
     /// Neither do new recipients: `sops updatekeys` restarts nothing.
-    pub seal: Digest,
+    #[serde(rename = "seal")]
+    pub ciphertext_digest: Digest,
     /// The file, relative to the root of the manifests.
     pub file: String,
     /// The path of keys to the value, joined by dots.
@@ -90,7 +92,8 @@ pub struct SopsValue {
     pub key: String,
     /// The additional data with which the value was encrypted: the keys of its path without positions, each followed by
     /// a colon.
-    pub bound_to: String,
+    #[serde(rename = "bound_to")]
+    pub associated_data: String,
     pub text: SopsText,
 }
 
@@ -114,26 +117,30 @@ pub struct SopsRecipient {
 impl SecretRef {
     /// A text for comparison. If it is equal for two secrets, the secrets are equal, as far as that is known without
     /// decrypting them.
-    pub fn comparable(&self) -> String {
+    pub fn comparison_key(&self) -> String {
         match self {
             Self::File { file } => format!("file {file}"),
-            Self::Age(AgeSecret { seal, .. }) | Self::Sops(SopsSecret { seal, .. }) => sealed(seal),
+            Self::Age(AgeSecret { ciphertext_digest, .. }) | Self::Sops(SopsSecret { ciphertext_digest, .. }) => {
+                encrypted_placeholder(ciphertext_digest)
+            }
         }
     }
 
-    /// Whether both secrets are equal, judged as in [`Self::comparable`].
-    pub fn is_like(&self, other: &Self) -> bool {
-        match (self.seal(), other.seal()) {
-            (Some(one), Some(two)) => one == two,
-            (None, None) => self.comparable() == other.comparable(),
+    /// Whether both secrets are equal, judged as in [`Self::comparison_key`].
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        match (self.ciphertext_digest(), other.ciphertext_digest()) {
+            (Some(a), Some(b)) => a == b,
+            (None, None) => self.comparison_key() == other.comparison_key(),
             (Some(_), None) | (None, Some(_)) => false,
         }
     }
 
-    fn seal(&self) -> Option<&Digest> {
+    fn ciphertext_digest(&self) -> Option<&Digest> {
         match self {
             Self::File { .. } => None,
-            Self::Age(AgeSecret { seal, .. }) | Self::Sops(SopsSecret { seal, .. }) => Some(seal),
+            Self::Age(AgeSecret { ciphertext_digest, .. }) | Self::Sops(SopsSecret { ciphertext_digest, .. }) => {
+                Some(ciphertext_digest)
+            }
         }
     }
 
@@ -149,13 +156,13 @@ impl SecretRef {
 
 /// The text that stands for an encrypted value in listings. It has the first digits of the digest, so that a change is
 /// visible.
-pub fn sealed(seal: &Digest) -> String {
-    let text = seal.to_string();
+pub fn encrypted_placeholder(digest: &Digest) -> String {
+    let text = digest.to_string();
     format!("(sealed {})", text.get(..12).unwrap_or(&text))
 }
 
 /// Parameters and secrets together, in a form for comparison. Secrets are replaced by their file name or digest.
-pub fn comparable(params: &BTreeMap<String, String>, secrets: &SecretRefs) -> BTreeMap<String, String> {
-    let secrets = secrets.iter().map(|(name, secret)| (name.clone(), secret.comparable()));
+pub fn comparable_params(params: &BTreeMap<String, String>, secrets: &SecretRefs) -> BTreeMap<String, String> {
+    let secrets = secrets.iter().map(|(name, secret)| (name.clone(), secret.comparison_key()));
     params.iter().map(|(name, text)| (name.clone(), text.clone())).chain(secrets).collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! If only its own watchdog fences a node, time alone proves that the node is off. The proof counts from the last
 //! heartbeat that the leader acknowledged: after `leaseTtl` the node has stopped everything or was reset. This holds if
-//! ([`LeaseTiming::sum`]): `(selfStopAfter + stopBudget + 2 x watchdog time-out + resetLatency) x (1 + d) + margin <=
+//! ([`LeaseTiming::inequality`]): `(selfStopAfter + stopBudget + 2 x watchdog time-out + resetLatency) x (1 + d) + margin <=
 //! leaseTtl x (1 - d)`.
 //!
 //! The time-out counts twice, because some devices count it in two stages, and the last pet may come just before the
@@ -41,7 +41,7 @@ pub struct LeaseTiming {
 
 /// What a node reports about its watchdog, as the driver answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WatchdogFacts {
+pub struct WatchdogInfo {
     /// The driver's name for the watchdog.
     pub identity: String,
     /// The time-out, read back from the driver.
@@ -62,21 +62,21 @@ pub enum WatchdogKind {
 
 /// The time-outs that a device supports. The driver reports them before the device is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timeouts {
+pub struct WatchdogTimeouts {
     /// The current time-out.
-    pub now: Duration,
-    pub shortest: Duration,
-    pub longest: Option<Duration>,
+    pub current: Duration,
+    pub min: Duration,
+    pub max: Option<Duration>,
     /// The time-out cannot be changed.
-    pub fixed: bool,
+    pub is_fixed: bool,
 }
 
-impl Timeouts {
+impl WatchdogTimeouts {
     /// The supported time-out that is nearest to `wanted`.
-    pub fn nearest(&self, wanted: Duration) -> Duration {
-        match self.fixed {
-            true => self.now,
-            false => self.longest.map_or(wanted, |longest| wanted.min(longest)).max(self.shortest),
+    pub fn nearest_supported(&self, requested: Duration) -> Duration {
+        match self.is_fixed {
+            true => self.current,
+            false => self.max.map_or(requested, |max| requested.min(max)).max(self.min),
         }
     }
 }
@@ -94,30 +94,38 @@ impl LeaseTiming {
     };
 
     /// The time-out to ask a driver for: rounded up to whole seconds, at least one.
-    pub fn whole_timeout(&self) -> Duration {
+    pub fn timeout_in_whole_seconds(&self) -> Duration {
         Duration::from_secs((self.timeout.as_micros() as u64).div_ceil(1_000_000).max(1))
     }
 
     /// How long a node may continue to pet the watchdog, counted from when its newest acknowledged heartbeat was sent.
-    pub fn pet_until(&self) -> Duration {
+    pub fn max_pet_duration(&self) -> Duration {
         self.self_stop_after + self.stop_budget
     }
 
     /// Both sides of the inequality, for a device with this time-out.
-    pub fn sum(&self, timeout: Duration) -> LeaseSum {
-        let us = |duration: Duration| duration.as_micros();
+    pub fn inequality(&self, timeout: Duration) -> LeaseInequality {
+        let to_micros = |duration: Duration| duration.as_micros();
         let million = 1_000_000u128;
-        let (drift, ttl) = (u128::from(self.drift_ppm).min(million), us(self.lease_ttl));
-        let steps = us(self.self_stop_after) + us(self.stop_budget) + 2 * us(timeout) + us(self.reset_latency);
-        let needed = (steps * (million + drift)).div_ceil(million) + us(self.margin);
-        let micros = |us: u128| Duration::from_micros(u64::try_from(us).unwrap_or(u64::MAX));
-        LeaseSum { timing: *self, timeout, needed: micros(needed), allowed: micros(ttl * (million - drift) / million) }
+        let (drift, ttl) = (u128::from(self.drift_ppm).min(million), to_micros(self.lease_ttl));
+        let steps_us = to_micros(self.self_stop_after)
+            + to_micros(self.stop_budget)
+            + 2 * to_micros(timeout)
+            + to_micros(self.reset_latency);
+        let needed = (steps_us * (million + drift)).div_ceil(million) + to_micros(self.margin);
+        let from_micros = |us: u128| Duration::from_micros(u64::try_from(us).unwrap_or(u64::MAX));
+        LeaseInequality {
+            timing: *self,
+            timeout,
+            needed: from_micros(needed),
+            allowed: from_micros(ttl * (million - drift) / million),
+        }
     }
 }
 
 /// Both sides of the inequality. Its text shows every addend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LeaseSum {
+pub struct LeaseInequality {
     timing: LeaseTiming,
     timeout: Duration,
     /// How long after its last acknowledged heartbeat a node can still run something, at most.
@@ -126,29 +134,30 @@ pub struct LeaseSum {
     pub allowed: Duration,
 }
 
-impl LeaseSum {
+impl LeaseInequality {
     pub fn holds(&self) -> bool {
         self.needed <= self.allowed
     }
 }
 
-impl fmt::Display for LeaseSum {
+impl fmt::Display for LeaseInequality {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let t = &self.timing;
-        let show = |time: Duration| duration::format(Duration::from_millis(time.as_micros().div_ceil(1000) as u64));
-        let percent = f64::from(t.drift_ppm) / 10_000.0;
+        let timing = &self.timing;
+        let format_duration =
+            |time: Duration| duration::format(Duration::from_millis(time.as_micros().div_ceil(1000) as u64));
+        let percent = f64::from(timing.drift_ppm) / 10_000.0;
         write!(
             f,
             "({} selfStopAfter + {} stopBudget + 2 x {} watchdog time-out + {} resetLatency) x (1 + {percent}%) + {} \
              margin = {}, {} {} leaseTtl x (1 - {percent}%) = {}",
-            show(t.self_stop_after),
-            show(t.stop_budget),
-            show(self.timeout),
-            show(t.reset_latency),
-            show(t.margin),
-            show(self.needed),
+            format_duration(timing.self_stop_after),
+            format_duration(timing.stop_budget),
+            format_duration(self.timeout),
+            format_duration(timing.reset_latency),
+            format_duration(timing.margin),
+            format_duration(self.needed),
             if self.holds() { "within" } else { "more than" },
-            show(t.lease_ttl),
+            format_duration(timing.lease_ttl),
             duration::format(self.allowed),
         )
     }
@@ -160,10 +169,10 @@ mod tests {
 
     #[test]
     fn the_defaults_hold_and_the_sum_prints_every_addend() {
-        let sum = LeaseTiming::DEFAULT.sum(LeaseTiming::DEFAULT.whole_timeout());
-        assert!(sum.holds());
+        let inequality = LeaseTiming::DEFAULT.inequality(LeaseTiming::DEFAULT.timeout_in_whole_seconds());
+        assert!(inequality.holds());
         assert_eq!(
-            sum.to_string(),
+            inequality.to_string(),
             "(1s500ms selfStopAfter + 2s stopBudget + 2 x 3s watchdog time-out + 1s resetLatency) x (1 + 0.1%) + 1s \
              margin = 11s511ms, within 12s leaseTtl x (1 - 0.1%) = 11s988ms"
         );
@@ -171,42 +180,46 @@ mod tests {
 
     #[test]
     fn every_addend_counts() {
-        let ok = |timing: LeaseTiming| timing.sum(timing.timeout).holds();
-        let more = Duration::from_millis(500);
-        let t = LeaseTiming::DEFAULT;
-        assert!(!ok(LeaseTiming { self_stop_after: t.self_stop_after + more, ..t }));
-        assert!(!ok(LeaseTiming { stop_budget: t.stop_budget + more, ..t }));
-        assert!(!ok(LeaseTiming { timeout: t.timeout + more, ..t }), "twice the time-out");
-        assert!(ok(LeaseTiming { timeout: t.timeout + Duration::from_millis(200), ..t }));
-        assert!(!ok(LeaseTiming { reset_latency: t.reset_latency + more, ..t }));
-        assert!(!ok(LeaseTiming { margin: t.margin + more, ..t }));
-        assert!(!ok(LeaseTiming { lease_ttl: t.lease_ttl - more, ..t }));
-        assert!(!ok(LeaseTiming { drift_ppm: 50_000, ..t }));
+        let is_safe = |timing: LeaseTiming| timing.inequality(timing.timeout).holds();
+        let extra = Duration::from_millis(500);
+        let defaults = LeaseTiming::DEFAULT;
+        assert!(!is_safe(LeaseTiming { self_stop_after: defaults.self_stop_after + extra, ..defaults }));
+        assert!(!is_safe(LeaseTiming { stop_budget: defaults.stop_budget + extra, ..defaults }));
+        assert!(!is_safe(LeaseTiming { timeout: defaults.timeout + extra, ..defaults }), "twice the time-out");
+        assert!(is_safe(LeaseTiming { timeout: defaults.timeout + Duration::from_millis(200), ..defaults }));
+        assert!(!is_safe(LeaseTiming { reset_latency: defaults.reset_latency + extra, ..defaults }));
+        assert!(!is_safe(LeaseTiming { margin: defaults.margin + extra, ..defaults }));
+        assert!(!is_safe(LeaseTiming { lease_ttl: defaults.lease_ttl - extra, ..defaults }));
+        assert!(!is_safe(LeaseTiming { drift_ppm: 50_000, ..defaults }));
     }
 
     #[test]
-    fn a_device_is_asked_for_the_nearest_that_it_takes() {
-        let s = Duration::from_secs;
-        let device = Timeouts { now: s(60), shortest: s(2), longest: Some(s(10)), fixed: false };
-        assert_eq!([1, 3, 20].map(|wanted| device.nearest(s(wanted))), [2, 3, 10].map(s));
-        assert_eq!(Timeouts { fixed: true, ..device }.nearest(s(3)), s(60));
-        assert_eq!(Timeouts { longest: None, ..device }.nearest(s(20)), s(20));
+    fn the_nearest_supported_timeout_is_requested() {
+        let secs = Duration::from_secs;
+        let device = WatchdogTimeouts { current: secs(60), min: secs(2), max: Some(secs(10)), is_fixed: false };
+        assert_eq!([1, 3, 20].map(|requested| device.nearest_supported(secs(requested))), [2, 3, 10].map(secs));
+        assert_eq!(WatchdogTimeouts { is_fixed: true, ..device }.nearest_supported(secs(3)), secs(60));
+        assert_eq!(WatchdogTimeouts { max: None, ..device }.nearest_supported(secs(20)), secs(20));
     }
 
     #[test]
-    fn drivers_count_whole_seconds() {
-        let whole = |ms| LeaseTiming { timeout: Duration::from_millis(ms), ..LeaseTiming::DEFAULT }.whole_timeout();
-        assert_eq!([whole(1), whole(2500), whole(3000)].map(|time| time.as_secs()), [1, 3, 3]);
+    fn the_timeout_is_rounded_up_to_whole_seconds() {
+        let rounded_timeout =
+            |ms| LeaseTiming { timeout: Duration::from_millis(ms), ..LeaseTiming::DEFAULT }.timeout_in_whole_seconds();
+        assert_eq!(
+            [rounded_timeout(1), rounded_timeout(2500), rounded_timeout(3000)].map(|time| time.as_secs()),
+            [1, 3, 3]
+        );
     }
 
     proptest::proptest! {
         #[test]
-        fn no_times_panic(times in proptest::array::uniform6(0u64..=duration::LONGEST.as_millis() as u64), drift: u32) {
+        fn no_timing_values_cause_a_panic(times in proptest::array::uniform6(0u64..=duration::MAX_DURATION.as_millis() as u64), drift: u32) {
             let [a, b, c, d, e, f] = times.map(Duration::from_millis);
             let timing = LeaseTiming {
                 lease_ttl: a, self_stop_after: b, stop_budget: c, timeout: d, reset_latency: e, margin: f, drift_ppm: drift,
             };
-            let _ = timing.sum(timing.whole_timeout()).to_string();
+            let _ = timing.inequality(timing.timeout_in_whole_seconds()).to_string();
         }
     }
 }

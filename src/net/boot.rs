@@ -20,63 +20,70 @@ use std::fs;
 use std::path::Path;
 
 /// The number that the kernel gives to the process namespace of the machine itself (`PROC_PID_INIT_INO`).
-const FIRST_NAMESPACE: u64 = 0xEFFF_FFFC;
+const INITIAL_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
 /// Files that container managers create inside a container: systemd-nspawn, LXC and others through systemd; Docker;
 /// Podman.
-const MARKS: [&str; 3] = ["run/systemd/container", ".dockerenv", "run/.containerenv"];
+const CONTAINER_MARKER_FILES: [&str; 3] = ["run/systemd/container", ".dockerenv", "run/.containerenv"];
 
 /// The signs that tell a container from a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Signs {
+struct ContainerSigns {
     /// The number of the process namespace.
-    namespace: u64,
+    pid_namespace: u64,
     /// When the first process of this namespace started, in ticks since the kernel's boot.
-    began: u64,
+    init_start_ticks: u64,
     /// A file of a container manager exists.
-    is_marked: bool,
+    has_marker_file: bool,
     /// At least one network interface is a device of the machine.
-    has_devices: bool,
+    has_physical_nic: bool,
 }
 
 /// The id of this boot: [`boot_id`], and in a container a suffix that differs for every start of the container.
-pub fn boot_id_of(data_dir: &Path) -> Result<BootId, NetError> {
-    let kernel = boot_id()?;
+pub fn effective_boot_id(data_dir: &Path) -> Result<BootId, NetError> {
+    let kernel_boot_id = boot_id()?;
     if std::env::var_os(BOOT_ID_FILE_VARIABLE).is_some() {
-        return Ok(kernel);
+        return Ok(kernel_boot_id);
     }
     // The file contains `BOOT COUNTER`. Ignore a damaged file here: `next_incarnation` reports it.
-    let last = fs::read_to_string(data_dir.join("incarnation")).unwrap_or_default();
-    let last = BootId::new(last.split(' ').next().unwrap_or_default());
-    Ok(told_apart(kernel, Signs::read(Path::new("/")), last.parts().0))
+    let previous_id = fs::read_to_string(data_dir.join("incarnation")).unwrap_or_default();
+    let previous_id = BootId::new(previous_id.split(' ').next().unwrap_or_default());
+    Ok(choose_boot_id(kernel_boot_id, ContainerSigns::read(Path::new("/")), previous_id.split_machine_number().0))
 }
 
-fn told_apart(kernel: BootId, signs: Option<Signs>, last: &str) -> BootId {
-    let was_told_apart = last.strip_prefix(kernel.as_str()).is_some_and(|rest| rest.starts_with('.'));
-    let own = |signs: &Signs| BootId::new(format!("{kernel}.{:x}.{:x}", signs.began, signs.namespace));
+fn choose_boot_id(kernel_boot_id: BootId, signs: Option<ContainerSigns>, previous_id: &str) -> BootId {
+    let had_container_id = previous_id.strip_prefix(kernel_boot_id.as_str()).is_some_and(|rest| rest.starts_with('.'));
+    let container_id = |signs: &ContainerSigns| {
+        BootId::new(format!("{kernel_boot_id}.{:x}.{:x}", signs.init_start_ticks, signs.pid_namespace))
+    };
     match signs {
-        Some(signs) if was_told_apart => own(&signs),
-        None if was_told_apart => BootId::new(last),
-        Some(signs) if last != kernel.as_str() && signs.is_container() => own(&signs),
-        Some(_) | None => kernel,
+        Some(signs) if had_container_id => container_id(&signs),
+        None if had_container_id => BootId::new(previous_id),
+        Some(signs) if previous_id != kernel_boot_id.as_str() && signs.is_container() => container_id(&signs),
+        Some(_) | None => kernel_boot_id,
     }
 }
 
-impl Signs {
+impl ContainerSigns {
     /// Reads the signs. None if one of them cannot be read; then this node draws no conclusion.
     fn read(root: &Path) -> Option<Self> {
-        let namespace = fs::read_link(root.join("proc/self/ns/pid")).ok()?;
-        let namespace = namespace.to_str()?.strip_prefix("pid:[")?.strip_suffix(']')?.parse().ok()?;
+        let pid_namespace = fs::read_link(root.join("proc/self/ns/pid")).ok()?;
+        let pid_namespace = pid_namespace.to_str()?.strip_prefix("pid:[")?.strip_suffix(']')?.parse().ok()?;
         let stat = fs::read_to_string(root.join("proc/1/stat")).ok()?;
         // The second field is the name of the process, which may contain any character. The start time is the twentieth
         // field after it.
-        let began = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
-        let links = fs::read_dir(root.join("sys/class/net")).ok()?;
-        let has_devices = links.flatten().any(|link| link.path().join("device").exists());
-        Some(Self { namespace, began, is_marked: MARKS.iter().any(|mark| root.join(mark).exists()), has_devices })
+        let init_start_ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
+        let interfaces = fs::read_dir(root.join("sys/class/net")).ok()?;
+        let has_physical_nic = interfaces.flatten().any(|interface| interface.path().join("device").exists());
+        Some(Self {
+            pid_namespace,
+            init_start_ticks,
+            has_marker_file: CONTAINER_MARKER_FILES.iter().any(|marker_file| root.join(marker_file).exists()),
+            has_physical_nic,
+        })
     }
 
     fn is_container(&self) -> bool {
-        self.namespace != FIRST_NAMESPACE && self.is_marked && !self.has_devices
+        self.pid_namespace != INITIAL_PID_NAMESPACE && self.has_marker_file && !self.has_physical_nic
     }
 }
 
@@ -84,50 +91,59 @@ impl Signs {
 mod tests {
     use super::*;
 
-    const KERNEL: &str = "6f2c8f0e-5f0a-4c55-9d0c-2f1f0e0c7b11";
+    const KERNEL_ID: &str = "6f2c8f0e-5f0a-4c55-9d0c-2f1f0e0c7b11";
 
-    fn container() -> Signs {
-        Signs { namespace: 4_026_532_567, began: 8_812_345, is_marked: true, has_devices: false }
+    fn container() -> ContainerSigns {
+        ContainerSigns {
+            pid_namespace: 4_026_532_567,
+            init_start_ticks: 8_812_345,
+            has_marker_file: true,
+            has_physical_nic: false,
+        }
     }
 
-    fn id(signs: Signs, last: &str) -> String {
-        told_apart(BootId::new(KERNEL), Some(signs), last).to_string()
+    fn id(signs: ContainerSigns, previous_id: &str) -> String {
+        choose_boot_id(BootId::new(KERNEL_ID), Some(signs), previous_id).to_string()
     }
 
     #[test]
-    fn every_start_of_a_container_is_another_boot_and_so_is_its_neighbour() {
+    fn every_container_and_every_start_of_it_has_its_own_boot_id() {
         let first = id(container(), "");
-        let again = id(Signs { began: 9_000_000, ..container() }, &first);
-        let other = id(Signs { namespace: 4_026_532_600, ..container() }, "");
+        let again = id(ContainerSigns { init_start_ticks: 9_000_000, ..container() }, &first);
+        let other = id(ContainerSigns { pid_namespace: 4_026_532_600, ..container() }, "");
         assert!(first != again && first != other && again != other);
         assert_eq!(id(container(), &first), first, "a daemon that is started anew is in the same boot");
-        let longest = Signs { began: u64::from(u32::MAX) * 8, namespace: u64::from(u32::MAX), ..container() };
+        let longest = ContainerSigns {
+            init_start_ticks: u64::from(u32::MAX) * 8,
+            pid_namespace: u64::from(u32::MAX),
+            ..container()
+        };
         assert!(id(longest, "").len() <= 64, "no id may be longer");
     }
 
     #[test]
-    fn a_machine_of_its_own_goes_by_the_kernel() {
-        let plain = [
-            Signs { namespace: FIRST_NAMESPACE, ..container() },
-            Signs { is_marked: false, ..container() },
-            Signs { has_devices: true, ..container() },
+    fn a_machine_with_its_own_kernel_uses_the_kernel_boot_id() {
+        let non_containers = [
+            ContainerSigns { pid_namespace: INITIAL_PID_NAMESPACE, ..container() },
+            ContainerSigns { has_marker_file: false, ..container() },
+            ContainerSigns { has_physical_nic: true, ..container() },
         ];
-        assert!(plain.into_iter().all(|signs| id(signs, "") == KERNEL));
-        assert_eq!(told_apart(BootId::new(KERNEL), None, "").as_str(), KERNEL);
+        assert!(non_containers.into_iter().all(|signs| id(signs, "") == KERNEL_ID));
+        assert_eq!(choose_boot_id(BootId::new(KERNEL_ID), None, "").as_str(), KERNEL_ID);
     }
 
     #[test]
-    fn a_node_that_went_by_the_kernel_does_so_until_its_host_boots() {
-        assert_eq!(id(container(), KERNEL), KERNEL, "an upgrade is no reboot");
-        assert_ne!(id(container(), "c7a1e7f2-0000-4000-8000-000000000000"), KERNEL);
+    fn a_node_keeps_the_kernel_boot_id_until_its_host_reboots() {
+        assert_eq!(id(container(), KERNEL_ID), KERNEL_ID, "an upgrade is no reboot");
+        assert_ne!(id(container(), "c7a1e7f2-0000-4000-8000-000000000000"), KERNEL_ID);
     }
 
     #[test]
-    fn a_sign_that_comes_or_goes_while_services_run_is_no_reboot() {
+    fn a_changed_container_sign_does_not_change_the_boot_id() {
         let first = id(container(), "");
-        assert_eq!(id(Signs { has_devices: true, ..container() }, &first), first);
-        assert_eq!(id(Signs { is_marked: false, ..container() }, &first), first);
-        assert_eq!(told_apart(BootId::new(KERNEL), None, &first).as_str(), first);
+        assert_eq!(id(ContainerSigns { has_physical_nic: true, ..container() }, &first), first);
+        assert_eq!(id(ContainerSigns { has_marker_file: false, ..container() }, &first), first);
+        assert_eq!(choose_boot_id(BootId::new(KERNEL_ID), None, &first).as_str(), first);
     }
 
     #[test]
@@ -137,15 +153,15 @@ mod tests {
             fs::create_dir_all(root.path().join(name).parent().unwrap()).unwrap();
             fs::write(root.path().join(name), text).unwrap();
         };
-        assert_eq!(Signs::read(root.path()), None);
+        assert_eq!(ContainerSigns::read(root.path()), None);
         let stat = "1 (odd ) name) S 0 0 0 0 -1 4194560 1 2 0 3 4 5 6 7 20 0 1 0 8812345 6667 45 18446744073709551615";
         write("proc/1/stat", stat);
         fs::create_dir_all(root.path().join("proc/self/ns")).unwrap();
         std::os::unix::fs::symlink("pid:[4026532567]", root.path().join("proc/self/ns/pid")).unwrap();
         write(".dockerenv", "");
         fs::create_dir_all(root.path().join("sys/class/net/eth0")).unwrap();
-        assert_eq!(Signs::read(root.path()), Some(container()));
+        assert_eq!(ContainerSigns::read(root.path()), Some(container()));
         fs::create_dir_all(root.path().join("sys/class/net/eth1/device")).unwrap();
-        assert!(Signs::read(root.path()).unwrap().has_devices);
+        assert!(ContainerSigns::read(root.path()).unwrap().has_physical_nic);
     }
 }

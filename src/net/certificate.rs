@@ -34,12 +34,12 @@ pub fn server_name(node: &NodeId) -> String {
 
 /// Whether a certificate with these subject alternative names is that of `node`.
 pub fn belongs_to(names: &[String], node: &NodeId) -> bool {
-    let wanted = server_name(node);
-    names.iter().any(|name| name.eq_ignore_ascii_case(&wanted))
+    let expected_name = server_name(node);
+    names.iter().any(|name| name.eq_ignore_ascii_case(&expected_name))
 }
 
 /// The DNS names of a certificate; empty if it cannot be read.
-pub fn names_of(certificate: &CertificateDer<'_>) -> Vec<String> {
+pub fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     match webpki::EndEntityCert::try_from(certificate) {
         Ok(certificate) => certificate.valid_dns_names().map(str::to_owned).collect(),
         Err(_) => Vec::new(),
@@ -54,27 +54,31 @@ pub(super) struct KeyAndCertificate {
 
 /// Creates a new CA.
 pub(super) fn new_ca(cluster_id: &str, now_ms: u64) -> Result<KeyAndCertificate, NetError> {
-    let key = KeyPair::generate().map_err(failed)?;
-    let mut params = params_for(&format!("hafen CA {cluster_id}"), now_ms);
+    let key = KeyPair::generate().map_err(certificate_error)?;
+    let mut params = certificate_params(&format!("hafen CA {cluster_id}"), now_ms);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let certificate = params.self_signed(&key).map_err(failed)?;
+    let certificate = params.self_signed(&key).map_err(certificate_error)?;
     Ok(KeyAndCertificate { key: key.serialize_pem(), certificate: certificate.pem() })
 }
 
 /// Creates a key for `node` and signs it. Only for the first node, which creates the CA.
-pub(super) fn new_node(ca: &KeyAndCertificate, node: &NodeId, now_ms: u64) -> Result<KeyAndCertificate, NetError> {
-    let key = KeyPair::generate().map_err(failed)?;
+pub(super) fn new_node_certificate(
+    ca: &KeyAndCertificate,
+    node: &NodeId,
+    now_ms: u64,
+) -> Result<KeyAndCertificate, NetError> {
+    let key = KeyPair::generate().map_err(certificate_error)?;
     let certificate = sign(&ca.certificate, &ca.key, node, &key, now_ms)?;
     Ok(KeyAndCertificate { key: key.serialize_pem(), certificate })
 }
 
 /// Creates a new key and a certificate request for it. The signer uses only the public key of the request, and sets all
 /// other fields itself.
-pub(super) fn new_request() -> Result<(String, String), NetError> {
-    let key = KeyPair::generate().map_err(failed)?;
-    let request = CertificateParams::default().serialize_request(&key).map_err(failed)?;
-    Ok((key.serialize_pem(), request.pem().map_err(failed)?))
+pub(super) fn new_signing_request() -> Result<(String, String), NetError> {
+    let key = KeyPair::generate().map_err(certificate_error)?;
+    let request = CertificateParams::default().serialize_request(&key).map_err(certificate_error)?;
+    Ok((key.serialize_pem(), request.pem().map_err(certificate_error)?))
 }
 
 /// Signs the key of a request as the key of `node`. The request proves that its sender has the private key.
@@ -85,7 +89,7 @@ pub(super) fn sign_request(
     request: &str,
     now_ms: u64,
 ) -> Result<String, NetError> {
-    let request = CertificateSigningRequestParams::from_pem(request).map_err(failed)?;
+    let request = CertificateSigningRequestParams::from_pem(request).map_err(certificate_error)?;
     sign(ca_certificate, ca_key, node, &request.public_key, now_ms)
 }
 
@@ -96,18 +100,18 @@ fn sign(
     public_key: &impl PublicKeyData,
     now_ms: u64,
 ) -> Result<String, NetError> {
-    let ca_key = KeyPair::from_pem(ca_key).map_err(failed)?;
-    let issuer = Issuer::from_ca_cert_pem(ca_certificate, ca_key).map_err(failed)?;
+    let ca_key = KeyPair::from_pem(ca_key).map_err(certificate_error)?;
+    let issuer = Issuer::from_ca_cert_pem(ca_certificate, ca_key).map_err(certificate_error)?;
     let name = server_name(node);
-    let mut params = params_for(&name, now_ms);
-    params.subject_alt_names = vec![rcgen::SanType::DnsName(name.try_into().map_err(failed)?)];
+    let mut params = certificate_params(&name, now_ms);
+    params.subject_alt_names = vec![rcgen::SanType::DnsName(name.try_into().map_err(certificate_error)?)];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
-    Ok(params.signed_by(public_key, &issuer).map_err(failed)?.pem())
+    Ok(params.signed_by(public_key, &issuer).map_err(certificate_error)?.pem())
 }
 
-fn params_for(common_name: &str, now_ms: u64) -> CertificateParams {
+fn certificate_params(common_name: &str, now_ms: u64) -> CertificateParams {
     let now = Duration::from_millis(now_ms.min(LATEST_NOW_MS));
     let mut params = CertificateParams::default();
     params.not_before = date_time_ymd(1970, 1, 1) + now.saturating_sub(CLOCK_TOLERANCE);
@@ -117,7 +121,7 @@ fn params_for(common_name: &str, now_ms: u64) -> CertificateParams {
     params
 }
 
-fn failed(error: rcgen::Error) -> NetError {
+fn certificate_error(error: rcgen::Error) -> NetError {
     NetError::Certificate(error.to_string())
 }
 
@@ -139,8 +143,8 @@ mod tests {
     #[test]
     fn a_certificate_belongs_to_one_node_only() {
         let ca = new_ca("c", 0).unwrap();
-        let node = new_node(&ca, &NodeId::new("n_1"), 1_790_000_000_000).unwrap();
-        let names = names_of(&CertificateDer::from_pem_slice(node.certificate.as_bytes()).unwrap());
+        let node = new_node_certificate(&ca, &NodeId::new("n_1"), 1_790_000_000_000).unwrap();
+        let names = dns_names(&CertificateDer::from_pem_slice(node.certificate.as_bytes()).unwrap());
         assert!(belongs_to(&names, &NodeId::new("n_1")));
         assert!(!belongs_to(&names, &NodeId::new("n_2")));
     }
@@ -149,15 +153,15 @@ mod tests {
     fn a_request_cannot_choose_its_own_name() {
         let ca = new_ca("c", 0).unwrap();
         let key = KeyPair::generate().unwrap();
-        let greedy = CertificateParams::new(vec![server_name(&NodeId::new("n1"))]).unwrap();
-        let request = greedy.serialize_request(&key).unwrap().pem().unwrap();
+        let params_with_other_name = CertificateParams::new(vec![server_name(&NodeId::new("n1"))]).unwrap();
+        let request = params_with_other_name.serialize_request(&key).unwrap().pem().unwrap();
         let signed = sign_request(&ca.certificate, &ca.key, &NodeId::new("n2"), &request, 0).unwrap();
-        let names = names_of(&CertificateDer::from_pem_slice(signed.as_bytes()).unwrap());
+        let names = dns_names(&CertificateDer::from_pem_slice(signed.as_bytes()).unwrap());
         assert_eq!(names, [server_name(&NodeId::new("n2"))]);
     }
 
     #[test]
-    fn no_wall_time_panics() {
+    fn no_wall_time_causes_a_panic() {
         for now_ms in [0, 1, u64::MAX] {
             assert!(new_ca("c", now_ms).is_ok());
         }

@@ -1,6 +1,6 @@
 //! Time and boots of this machine: the monotonic clock, the boot id, the number of daemon starts.
 //!
-//! Input → output: the kernel and one file → [`boot_time`], [`boot_id`], [`next_incarnation`]. Invariant: an
+//! Input → output: the kernel and one file → [`time_since_boot`], [`boot_id`], [`next_incarnation`]. Invariant: an
 //! incarnation is on disk before it is returned, so no two daemons on one boot get the same one.
 
 use super::NetError;
@@ -14,10 +14,10 @@ use std::time::{Duration, SystemTime};
 /// namespaces, which share a kernel.
 pub const BOOT_ID_FILE_VARIABLE: &str = "HAFEN_BOOT_ID_FILE";
 
-const KERNEL_BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+const KERNEL_BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// `CLOCK_BOOTTIME`: time since the machine booted, including sleep. It never goes back.
-pub fn boot_time() -> Duration {
+pub fn time_since_boot() -> Duration {
     let time = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME)
         .expect("CLOCK_BOOTTIME exists since Linux 2.6.39, older than anything Rust supports");
     Duration::new(u64::try_from(time.tv_sec()).unwrap_or(0), u32::try_from(time.tv_nsec()).unwrap_or(0))
@@ -30,7 +30,7 @@ pub fn wall_ms() -> u64 {
 
 /// The id of this boot, from the kernel or from the file that [`BOOT_ID_FILE_VARIABLE`] names.
 pub fn boot_id() -> Result<BootId, NetError> {
-    read_boot_id(&std::env::var_os(BOOT_ID_FILE_VARIABLE).map_or_else(|| KERNEL_BOOT_ID.into(), PathBuf::from))
+    read_boot_id(&std::env::var_os(BOOT_ID_FILE_VARIABLE).map_or_else(|| KERNEL_BOOT_ID_PATH.into(), PathBuf::from))
 }
 
 fn read_boot_id(path: &Path) -> Result<BootId, NetError> {
@@ -113,13 +113,13 @@ mod tests {
         assert_eq!(read_boot_id(&path).unwrap(), BootId::new("boot-7"));
         fs::write(&path, " \n").unwrap();
         assert!(read_boot_id(&path).is_err());
-        assert!(read_boot_id(Path::new(KERNEL_BOOT_ID)).is_ok());
+        assert!(read_boot_id(Path::new(KERNEL_BOOT_ID_PATH)).is_ok());
     }
 
     #[test]
     fn boot_time_advances() {
-        let before = boot_time();
+        let before = time_since_boot();
         assert!(before > Duration::ZERO);
-        assert!(boot_time() >= before);
+        assert!(time_since_boot() >= before);
     }
 }

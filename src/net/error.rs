@@ -7,7 +7,7 @@ use std::path::PathBuf;
 /// An error of `net`.
 ///
 /// For requests there are three cases, which callers must distinguish: [`NetError::NotSent`] (safe to repeat),
-/// [`NetError::Unknown`] (the request may have been executed) and [`NetError::Status`] (the peer answered).
+/// [`NetError::OutcomeUnknown`] (the request may have been executed) and [`NetError::Status`] (the peer answered).
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     /// The peer did not receive the request, so it did nothing.
@@ -15,8 +15,8 @@ pub enum NetError {
     NotSent { node: NodeId, reason: String },
     /// The peer may have received and executed the request.
     #[error("node `{node}` did not answer: {reason}")]
-    Unknown { node: NodeId, reason: String },
-    /// The peer answered with a status other than 2xx; the body is cut at [`crate::peers::MAX_ERROR_BODY`].
+    OutcomeUnknown { node: NodeId, reason: String },
+    /// The peer answered with a status other than 2xx; the body is cut at [`crate::peers::MAX_ERROR_BODY_BYTES`].
     #[error("answered {code}: {}", String::from_utf8_lossy(body))]
     Status { code: u16, body: Vec<u8> },
 
@@ -30,7 +30,7 @@ pub enum NetError {
     )]
     OtherCluster { path: PathBuf, found: String, wanted: String },
     #[error("`{path}` can be read by others (mode {mode:04o}; run `chmod {wanted:o} {path}`)", path = path.display())]
-    Exposed { path: PathBuf, mode: u32, wanted: u32 },
+    InsecurePermissions { path: PathBuf, mode: u32, wanted: u32 },
     #[error("`{path}` is damaged: {reason}", path = path.display())]
     Damaged { path: PathBuf, reason: String },
     #[error("failed to access `{path}`", path = path.display())]
@@ -59,5 +59,5 @@ pub enum NetError {
     #[error("no address of the token could be joined: {reason}")]
     Join { reason: String },
     #[error("the system has no randomness")]
-    Random,
+    NoRandomness,
 }

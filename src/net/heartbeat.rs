@@ -1,6 +1,6 @@
 //! The thread that sends and receives heartbeats.
 //!
-//! Input → output: this node's addresses, the peers' addresses, the cluster's key → [`Contacts`] on demand, and a
+//! Input → output: this node's addresses, the peers' addresses, the cluster's key → [`HeartbeatContacts`] on demand, and a
 //! signal when something changed.
 //!
 //! There is one UDP socket per link, with the same port number as the HTTPS listener; address `i` of this node talks to
@@ -12,9 +12,9 @@
 //! To wake up for every datagram would cost more than to read it. Deliberately absent: any decision
 //! ([`crate::contacts`] keeps the table), and the format ([`crate::datagram`]).
 
-use super::contacts::{Contacts, OwnPace, Table};
-use super::datagram::{Beat, Codec, MAX_DATAGRAM};
-use super::{Identity, NetError, PeerAddr, clock};
+use super::contacts::{HeartbeatContacts, HeartbeatTable, LocalLogProgress};
+use super::datagram::{Heartbeat, HeartbeatCodec, MAX_DATAGRAM_BYTES};
+use super::{NetError, NodeIdentity, PeerAddr, clock};
 use hafen_model::{Incarnation, NodeId};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
 use nix::sys::time::{TimeSpec, TimeValLike};
@@ -32,14 +32,14 @@ use tokio::sync::watch;
 
 /// How many datagrams are read from one socket in a row. This is more than the buffer holds, so everything that has
 /// arrived is read. Reading so many takes about 20 ms, so a flood of datagrams cannot stop this node from sending.
-const MAX_READ_AT_ONCE: usize = 4096;
+const MAX_DATAGRAMS_PER_READ: usize = 4096;
 /// Holds what 64 nodes send in several seconds, in case this thread is suspended for so long. The kernel may grant
 /// less.
-const RECEIVE_BUFFER: usize = 4 << 20;
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 /// A shorter interval would only add load; the `Fast` profile uses 50 ms.
-const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 /// Input is read at least this often, even if the interval is longer, so that a peer's first beat is noticed quickly.
-const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+const MAX_SLEEP: Duration = Duration::from_millis(100);
 /// The limit of links. The number of a link is sent in one byte, and no cluster needs more networks than this.
 const MAX_LINKS: usize = 8;
 
@@ -59,57 +59,57 @@ pub struct HeartbeatConfig {
 }
 
 /// The running heartbeat thread. It ends when this is dropped.
-pub struct Heartbeats {
-    shared: Arc<Shared>,
+pub struct HeartbeatService {
+    shared: Arc<HeartbeatShared>,
     changes: watch::Receiver<u64>,
-    readings: watch::Receiver<Duration>,
+    snapshot_times: watch::Receiver<Duration>,
     thread: Option<JoinHandle<()>>,
 }
 
-struct Shared {
-    stop: AtomicBool,
-    state: Mutex<State>,
+struct HeartbeatShared {
+    should_stop: AtomicBool,
+    state: Mutex<HeartbeatState>,
 }
 
-struct State {
-    table: Table,
+struct HeartbeatState {
+    table: HeartbeatTable,
     /// An `Arc`, because the thread uses it while it sends without the lock.
     peers: Arc<BTreeMap<NodeId, PeerAddr>>,
     /// This node's addresses, link 0 first.
     links: Vec<SocketAddr>,
     /// The sockets of addresses that `links` has got since the thread last looked.
-    fresh: Option<Vec<UdpSocket>>,
+    new_sockets: Option<Vec<UdpSocket>>,
 }
 
-impl Heartbeats {
+impl HeartbeatService {
     /// Opens the sockets and starts the thread.
-    pub fn start(identity: &Identity, config: HeartbeatConfig) -> Result<Self, NetError> {
+    pub fn start(identity: &NodeIdentity, config: HeartbeatConfig) -> Result<Self, NetError> {
         let HeartbeatConfig { incarnation, links, port, interval, stall_after, peers } = config;
-        let links = sockets_of(&links, port);
-        let sockets = links.iter().map(|address| open(*address)).collect::<Result<Vec<_>, _>>()?;
-        let interval = interval.max(SHORTEST_INTERVAL);
-        let now = clock::boot_time();
-        let table = Table::new(identity.node.clone(), incarnation.clone(), interval, stall_after, now);
-        let state = Mutex::new(State { table, peers: Arc::default(), links, fresh: None });
-        let shared = Arc::new(Shared { stop: AtomicBool::new(false), state });
+        let links = socket_addresses(&links, port);
+        let sockets = links.iter().map(|address| bind_socket(*address)).collect::<Result<Vec<_>, _>>()?;
+        let interval = interval.max(MIN_INTERVAL);
+        let now = clock::time_since_boot();
+        let table = HeartbeatTable::new(identity.node.clone(), incarnation.clone(), interval, stall_after, now);
+        let state = Mutex::new(HeartbeatState { table, peers: Arc::default(), links, new_sockets: None });
+        let shared = Arc::new(HeartbeatShared { should_stop: AtomicBool::new(false), state });
         shared.set_peers(peers);
-        let (sender, changes) = watch::channel(0);
-        let (reader, readings) = watch::channel(now);
-        let worker = Worker {
-            me: identity.node.clone(),
+        let (change_sender, changes) = watch::channel(0);
+        let (snapshot_time_sender, snapshot_times) = watch::channel(now);
+        let worker = HeartbeatWorker {
+            local_node: identity.node.clone(),
             incarnation,
-            codec: Codec::new(&identity.cluster_id, &identity.heartbeat_key),
+            codec: HeartbeatCodec::new(&identity.cluster_id, &identity.heartbeat_key),
             sockets,
             shared: shared.clone(),
-            changes: sender,
-            readings: reader,
+            changes: change_sender,
+            snapshot_times: snapshot_time_sender,
         };
         let thread = std::thread::Builder::new().name("heartbeat".into()).spawn(move || worker.run());
-        Ok(Self { shared, changes, readings, thread: Some(thread.map_err(NetError::Thread)?) })
+        Ok(Self { shared, changes, snapshot_times, thread: Some(thread.map_err(NetError::Thread)?) })
     }
 
-    /// The current snapshot; its time is [`Contacts::as_of`].
-    pub fn contacts(&self) -> Contacts {
+    /// The current snapshot; its time is [`HeartbeatContacts::as_of`].
+    pub fn contacts(&self) -> HeartbeatContacts {
         self.shared.lock().table.contacts().clone()
     }
 
@@ -119,15 +119,15 @@ impl Heartbeats {
         self.changes.clone()
     }
 
-    /// Changes with every new [`Contacts::as_of`], at least once per interval. For callers that watch how long a
+    /// Changes with every new [`HeartbeatContacts::as_of`], at least once per interval. For callers that watch how long a
     /// silence lasts.
-    pub fn readings(&self) -> watch::Receiver<Duration> {
-        self.readings.clone()
+    pub fn snapshot_times(&self) -> watch::Receiver<Duration> {
+        self.snapshot_times.clone()
     }
 
-    /// Returns a number for [`Contacts::answered`]. Only a peer that is alive after this call can echo it.
+    /// Returns a number for [`HeartbeatContacts::has_echoed`]. Only a peer that is alive after this call can echo it.
     pub fn nonce(&self) -> u64 {
-        self.shared.lock().table.contacts().sent + 1
+        self.shared.lock().table.contacts().last_sent_seq + 1
     }
 
     /// Only on the leader: acknowledges these beats of these nodes, in every beat from the next one on.
@@ -142,13 +142,14 @@ impl Heartbeats {
 
     /// Changes this node's own addresses, from the next beat on.
     pub fn set_links(&self, links: &[IpAddr], port: u16) -> Result<(), NetError> {
-        let links = sockets_of(links, port);
+        let links = socket_addresses(links, port);
         let peers = {
             let mut state = self.shared.lock();
             // An address cannot be bound twice, so the thread keeps the sockets of addresses that stay.
-            let added = links.iter().filter(|address| !state.links.contains(address)).map(|address| open(*address));
+            let added =
+                links.iter().filter(|address| !state.links.contains(address)).map(|address| bind_socket(*address));
             let added = added.collect::<Result<Vec<_>, _>>()?;
-            state.fresh.get_or_insert_default().extend(added);
+            state.new_sockets.get_or_insert_default().extend(added);
             state.links = links;
             BTreeMap::clone(&state.peers)
         };
@@ -157,19 +158,19 @@ impl Heartbeats {
     }
 
     /// Sets the pace that this node reports to the others, from the next beat on. None: some member cannot read it yet.
-    pub fn keep_pace(&self, pace: Option<OwnPace>) {
-        self.shared.lock().table.keep_pace(pace);
+    pub fn set_log_progress(&self, log_progress: Option<LocalLogProgress>) {
+        self.shared.lock().table.set_log_progress(log_progress);
     }
 
     /// Changes the interval and the length of a stall, from the next beat on.
     pub fn set_timing(&self, interval: Duration, stall_after: Duration) {
-        self.shared.lock().table.set_timing(interval.max(SHORTEST_INTERVAL), stall_after);
+        self.shared.lock().table.set_timing(interval.max(MIN_INTERVAL), stall_after);
     }
 }
 
-impl Drop for Heartbeats {
+impl Drop for HeartbeatService {
     fn drop(&mut self) {
-        self.shared.stop.store(true, Ordering::Relaxed);
+        self.shared.should_stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             // The thread ends at its next beat. If it panicked, the panic hook has reported that.
             let _ended = thread.join();
@@ -177,123 +178,125 @@ impl Drop for Heartbeats {
     }
 }
 
-impl Shared {
+impl HeartbeatShared {
     fn set_peers(&self, mut peers: BTreeMap<NodeId, PeerAddr>) {
         let mut state = self.lock();
-        let me = &state.table.contacts().me;
-        peers.retain(|node, _| node != me);
-        let links =
+        let local_node = &state.table.contacts().local_node;
+        peers.retain(|node, _| node != local_node);
+        let link_counts =
             peers.iter().map(|(node, peer)| (node.clone(), peer.addresses.len().min(state.links.len()))).collect();
-        state.table.set_peers(&links, clock::boot_time());
+        state.table.set_peers(&link_counts, clock::time_since_boot());
         state.peers = Arc::new(peers);
     }
 
     /// Locks the state, for microseconds only. No call leaves the table half changed, so ignore a poisoned lock.
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, HeartbeatState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-struct Worker {
-    me: NodeId,
+struct HeartbeatWorker {
+    local_node: NodeId,
     incarnation: Incarnation,
-    codec: Codec,
+    codec: HeartbeatCodec,
     sockets: Vec<UdpSocket>,
-    shared: Arc<Shared>,
+    shared: Arc<HeartbeatShared>,
     changes: watch::Sender<u64>,
-    readings: watch::Sender<Duration>,
+    snapshot_times: watch::Sender<Duration>,
 }
 
-impl Worker {
+impl HeartbeatWorker {
     fn run(mut self) {
-        let mut next_beat = clock::boot_time();
-        while !self.shared.stop.load(Ordering::Relaxed) {
-            self.take_links();
-            let (interval, changes) = self.hear();
-            let now = clock::boot_time();
+        let mut next_beat = clock::time_since_boot();
+        while !self.shared.should_stop.load(Ordering::Relaxed) {
+            self.apply_new_links();
+            let (interval, changes) = self.receive_all();
+            let now = clock::time_since_boot();
             if now >= next_beat {
                 self.send();
                 next_beat = (next_beat + interval).max(now);
             }
-            self.changes.send_if_modified(|seen| std::mem::replace(seen, changes) != changes);
-            std::thread::sleep(next_beat.saturating_sub(clock::boot_time()).min(interval).min(LONGEST_PAUSE));
+            self.changes.send_if_modified(|published| std::mem::replace(published, changes) != changes);
+            std::thread::sleep(next_beat.saturating_sub(clock::time_since_boot()).min(interval).min(MAX_SLEEP));
         }
     }
 
-    /// Takes over the addresses that [`Heartbeats::set_links`] has set.
-    fn take_links(&mut self) {
-        let (links, fresh) = {
+    /// Takes over the addresses that [`HeartbeatService::set_links`] has set.
+    fn apply_new_links(&mut self) {
+        let (links, new_sockets) = {
             let mut state = self.shared.lock();
-            let Some(fresh) = state.fresh.take() else { return };
-            (state.links.clone(), fresh)
+            let Some(new_sockets) = state.new_sockets.take() else { return };
+            (state.links.clone(), new_sockets)
         };
-        let mut known: Vec<UdpSocket> = std::mem::take(&mut self.sockets).into_iter().chain(fresh).collect();
+        let mut available: Vec<UdpSocket> = std::mem::take(&mut self.sockets).into_iter().chain(new_sockets).collect();
         for link in links {
-            let found = known.iter().position(|socket| socket.local_addr().is_ok_and(|address| address == link));
-            self.sockets.extend(found.map(|found| known.swap_remove(found)));
+            let index = available.iter().position(|socket| socket.local_addr().is_ok_and(|address| address == link));
+            self.sockets.extend(index.map(|index| available.swap_remove(index)));
         }
     }
 
     /// Processes all datagrams that have arrived, then publishes the time.
-    fn hear(&self) -> (Duration, u64) {
-        let before = {
+    fn receive_all(&self) -> (Duration, u64) {
+        let previous_read_time = {
             let mut state = self.shared.lock();
-            state.table.wake(clock::boot_time());
+            state.table.begin_receive(clock::time_since_boot());
             state.table.contacts().as_of
         };
         // One byte longer than a valid datagram, so that a longer one is detected instead of cut to a valid length.
-        let mut buffer = [0; MAX_DATAGRAM + 1];
+        let mut buffer = [0; MAX_DATAGRAM_BYTES + 1];
         let mut control = nix::cmsg_space!(TimeSpec);
         for socket in &self.sockets {
-            for _ in 0..MAX_READ_AT_ONCE {
+            for _ in 0..MAX_DATAGRAMS_PER_READ {
                 // Any error other than "no data" reports a problem with a datagram that was sent earlier. The next read
                 // succeeds.
-                let Ok((length, waited)) = receive(socket, &mut buffer, &mut control) else { break };
+                let Ok((length, age)) = receive(socket, &mut buffer, &mut control) else { break };
                 let beat = self.codec.decode(&buffer[..length]);
                 let mut state = self.shared.lock();
                 // If the wall clock was changed, the waiting time is wrong. But a beat that was not there at the last
                 // reading must have arrived after it.
-                let now = clock::boot_time();
-                let arrived = now.saturating_sub(waited).max(before);
-                if let Err(why) = beat.and_then(|beat| state.table.accept(&beat, arrived)) {
-                    state.table.count_refused(why);
+                let now = clock::time_since_boot();
+                let arrived_at = now.saturating_sub(age).max(previous_read_time);
+                if let Err(reason) = beat.and_then(|beat| state.table.accept(&beat, arrived_at)) {
+                    state.table.count_refused(reason);
                 }
             }
         }
         let mut state = self.shared.lock();
-        let now = clock::boot_time();
-        state.table.drained(now);
-        self.readings.send_replace(now);
-        (state.table.contacts().interval, state.table.changes())
+        let now = clock::time_since_boot();
+        state.table.finish_receive(now);
+        self.snapshot_times.send_replace(now);
+        (state.table.contacts().interval, state.table.change_count())
     }
 
     fn send(&self) {
-        let (seq, pace, heard, peers) = {
+        let (seq, log_progress, heard, peers) = {
             let mut state = self.shared.lock();
-            let now = clock::boot_time();
-            let pace = state.table.pace(now, clock::wall_ms());
-            (state.table.next_seq(now), pace, state.table.heard(), state.peers.clone())
+            let now = clock::time_since_boot();
+            let log_progress = state.table.log_progress_at(now, clock::wall_ms());
+            (state.table.next_seq(now), log_progress, state.table.heard_entries(), state.peers.clone())
         };
-        let (from, incarnation) = (self.me.clone(), self.incarnation.clone());
-        let mut beat = Beat { from, incarnation, seq, link: 0, pace, heard };
-        let mut written = 0;
+        let (from, incarnation) = (self.local_node.clone(), self.incarnation.clone());
+        let mut beat = Heartbeat { from, incarnation, seq, link: 0, log_progress, heard };
+        let mut entries_written = 0;
         for (link, socket) in (0u8..).zip(&self.sockets) {
             beat.link = link;
             let (datagram, count) = self.codec.encode(&beat);
-            written = count;
+            entries_written = count;
             for peer in peers.values() {
-                for (_, address) in peer.all().into_iter().filter(|(found, _)| *found == usize::from(link)) {
+                for (_, address) in
+                    peer.link_addresses().into_iter().filter(|(address_link, _)| *address_link == usize::from(link))
+                {
                     // Ignore errors: for the peer, a beat that was not sent is the same as a lost one, and heartbeats
                     // exist to detect that.
                     let _lost = socket.send_to(&datagram, SocketAddr::new(address, peer.port));
                 }
             }
         }
-        self.shared.lock().table.sent(written);
+        self.shared.lock().table.advance_rotation(entries_written);
     }
 }
 
-fn sockets_of(links: &[IpAddr], port: u16) -> Vec<SocketAddr> {
+fn socket_addresses(links: &[IpAddr], port: u16) -> Vec<SocketAddr> {
     links.iter().take(MAX_LINKS).map(|address| SocketAddr::new(*address, port)).collect()
 }
 
@@ -301,22 +304,22 @@ fn sockets_of(links: &[IpAddr], port: u16) -> Vec<SocketAddr> {
 fn receive(socket: &UdpSocket, buffer: &mut [u8], control: &mut [u8]) -> nix::Result<(usize, Duration)> {
     let mut parts = [IoSliceMut::new(buffer)];
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(control), MsgFlags::MSG_DONTWAIT)?;
-    let stamp = message.cmsgs()?.find_map(|part| match part {
-        ControlMessageOwned::ScmTimestampns(at) => Some(at),
+    let timestamp = message.cmsgs()?.find_map(|part| match part {
+        ControlMessageOwned::ScmTimestampns(received_at) => Some(received_at),
         _ => None,
     });
-    let waited = match stamp {
-        Some(at) => {
-            let nanoseconds = (clock_gettime(ClockId::CLOCK_REALTIME)? - at).num_nanoseconds();
+    let age = match timestamp {
+        Some(received_at) => {
+            let nanoseconds = (clock_gettime(ClockId::CLOCK_REALTIME)? - received_at).num_nanoseconds();
             Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0))
         }
         None => Duration::ZERO,
     };
-    Ok((message.bytes, waited))
+    Ok((message.bytes, age))
 }
 
-fn open(address: SocketAddr) -> Result<UdpSocket, NetError> {
-    let socket = || {
+fn bind_socket(address: SocketAddr) -> Result<UdpSocket, NetError> {
+    let try_bind = || {
         let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
         // Do not set SO_REUSEADDR: a UDP socket can be bound again without it, and with it a second daemon could
         // silently take over the input. Set `freebind`, because the address may appear after the daemon has started,
@@ -325,11 +328,11 @@ fn open(address: SocketAddr) -> Result<UdpSocket, NetError> {
             SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
             SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
         }
-        socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
+        socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
         socket.set_nonblocking(true)?;
         setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
         socket.bind(&address.into())?;
         Ok(UdpSocket::from(socket))
     };
-    socket().map_err(|source| NetError::Socket { address, source })
+    try_bind().map_err(|source| NetError::Socket { address, source })
 }

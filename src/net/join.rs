@@ -51,7 +51,8 @@ pub struct JoinGrant {
     pub machine: u64,
     /// What happened to an earlier machine or join of this name, for people.
     #[serde(default)]
-    pub earlier: Option<String>,
+    #[serde(rename = "earlier")]
+    pub predecessor_note: Option<String>,
     /// The members to contact first.
     pub peers: BTreeMap<NodeId, PeerAddr>,
 }
@@ -74,7 +75,7 @@ pub struct JoinKey {
 
 impl JoinKey {
     pub fn generate() -> Result<Self, NetError> {
-        let (key_pem, csr_pem) = certificate::new_request()?;
+        let (key_pem, csr_pem) = certificate::new_signing_request()?;
         Ok(Self { key_pem, csr_pem })
     }
 }
@@ -94,13 +95,13 @@ impl PinnedClient {
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             .build()
-            .map_err(|error| NetError::Tls(peers::in_words(&error)))?;
+            .map_err(|error| NetError::Tls(peers::describe_request_error(&error)))?;
         Ok(Self { addresses: token.addresses.clone(), client })
     }
 
     /// Posts `body` as JSON to the first address of the token that accepts a connection, and reads JSON.
     ///
-    /// `timeout` applies to each address. [`NetError::Join`]: no server received the request. [`NetError::Unknown`]:
+    /// `timeout` applies to each address. [`NetError::Join`]: no server received the request. [`NetError::OutcomeUnknown`]:
     /// the token may be used up. [`NetError::Status`]: the server refused, and the body contains the reason.
     pub async fn post_json<B: Serialize, R: DeserializeOwned>(
         &self,
@@ -112,10 +113,12 @@ impl PinnedClient {
         for address in &self.addresses {
             let node = NodeId::new(address.to_string());
             let request = self.client.post(format!("https://{address}{path}")).json(body);
-            match peers::exchange(&node, request, timeout).await {
-                Ok(answer) => {
-                    return serde_json::from_slice(&answer)
-                        .map_err(|error| NetError::Unknown { node, reason: format!("unreadable answer: {error}") });
+            match peers::send_once(&node, request, timeout).await {
+                Ok(response) => {
+                    return serde_json::from_slice(&response).map_err(|error| NetError::OutcomeUnknown {
+                        node,
+                        reason: format!("unreadable answer: {error}"),
+                    });
                 }
                 Err(NetError::NotSent { reason, .. }) => reasons.push(format!("{address}: {reason}")),
                 Err(error) => return Err(error),

@@ -28,12 +28,14 @@ pub mod token;
 mod tests;
 
 pub use certificate::{belongs_to, server_name};
-pub use contacts::{BootContact, Contact, Contacts, LinkContact, LinkState, OwnPace, Report};
+pub use contacts::{
+    BootContact, HeartbeatContact, HeartbeatContacts, LinkContact, LinkState, LocalLogProgress, PeerHeartbeatReport,
+};
 pub use error::NetError;
 pub use hafen_heartbeat::{contacts, datagram};
-pub use heartbeat::{HeartbeatConfig, Heartbeats};
-pub use identity::Identity;
+pub use heartbeat::{HeartbeatConfig, HeartbeatService};
+pub use identity::NodeIdentity;
 pub use join::{JoinGrant, JoinKey, JoinRequest, PinnedClient};
-pub use listener::{Endless, PeerCert, serve};
-pub use peers::{PeerAddr, Peers, Repeat};
+pub use listener::{EndlessResponse, PeerCert, serve};
+pub use peers::{PeerAddr, PeerClients, RequestRetry};
 pub use token::{JoinToken, TokenError, TokenRecord, TokenRole};

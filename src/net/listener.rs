@@ -5,7 +5,7 @@
 //!
 //! Invariants: a connection that makes no progress in its handshake is closed after [`HANDSHAKE_TIMEOUT`], or earlier
 //! if too many newer ones are in their handshake, so it blocks no other connection. A client without a certificate is
-//! called a stranger. Strangers share [`MAX_STRANGERS`] slots and members have their own slots, so strangers can never
+//! called a stranger. Strangers share [`MAX_ANONYMOUS_CONNECTIONS`] slots and members have their own slots, so strangers can never
 //! displace members. A stranger loses its slot when its connection has no request in progress. After a failed accept
 //! the listener tries again; it does not end. Deliberately absent: authorisation.
 
@@ -38,32 +38,32 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// not enough.
 pub const MAX_HANDSHAKES: usize = 256;
 /// The limit of connections without a certificate; far more than people and browsers open.
-pub const MAX_STRANGERS: usize = 256;
+pub const MAX_ANONYMOUS_CONNECTIONS: usize = 256;
 /// How many requests one stranger's connection may have open. Further ones wait in the client. With the next two limits
 /// and bodies of 64 KiB, a connection holds 384 KiB of requests at most, and all strangers together 96 MiB.
-const STRANGER_REQUESTS: u32 = 4;
+const MAX_ANONYMOUS_STREAMS: u32 = 4;
 /// The most bytes that a stranger's connection may have sent and no route has read yet.
-const STRANGER_BUFFER: u32 = 64 * 1024;
+const ANONYMOUS_BUFFER_BYTES: u32 = 64 * 1024;
 /// The most bytes of headers in a stranger's request over HTTP/2.
-const STRANGER_HEADERS: u32 = 16 * 1024;
+const MAX_ANONYMOUS_HEADER_BYTES: u32 = 16 * 1024;
 /// How long a stranger's connection may be without a request, at its beginning and later. Others need its slot, and a
 /// client that returns can open a new connection.
-pub const STRANGER_IDLE: Duration = Duration::from_secs(10);
+pub const ANONYMOUS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stranger's connection may go without any request ending or beginning while at least one is in progress.
 /// Enough for the largest answer over a slow link. Answers that are meant to last longer carry the extension
-/// [`Endless`].
-pub const STRANGER_ANSWER: Duration = Duration::from_secs(300);
+/// [`EndlessResponse`].
+pub const ANONYMOUS_RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The limit of connections from members: 64 nodes with a few links and connections each.
-pub const MAX_MEMBERS: usize = 1024;
+pub const MAX_MEMBER_CONNECTIONS: usize = 1024;
 /// The pause after a failed accept (too many open files). Other connections can end in this time, and waiting clients
 /// hardly notice it.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long an HTTP/1 client may take to send the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often HTTP/2 peers are pinged, so that connections of dead peers are closed.
-const KEEP_ALIVE: Duration = Duration::from_secs(20);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// How long open requests may continue after the shutdown began.
-const DRAIN: Duration = Duration::from_secs(2);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 /// The client of a request: the DNS names of its verified certificate, or `None` if it has no certificate.
 ///
@@ -74,33 +74,39 @@ pub struct PeerCert(pub Option<Arc<Vec<String>>>);
 /// An extension of an answer that continues until the client disconnects. It allows a stranger's connection to last as
 /// long. Use it only for clients that have proved their right to ask.
 #[derive(Debug, Clone, Copy)]
-pub struct Endless;
+pub struct EndlessResponse;
 
 /// The limits for strangers. Tests use lower ones.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
-    pub handshakes: usize,
-    pub strangers: usize,
-    pub idle: Duration,
-    pub answer: Duration,
+pub(super) struct ListenerLimits {
+    pub max_handshakes: usize,
+    pub max_anonymous: usize,
+    pub idle_timeout: Duration,
+    pub response_timeout: Duration,
 }
 
 /// Serves until `shutdown` is cancelled. After that, open requests have 2 s to finish.
 pub async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, router: Router, shutdown: CancellationToken) {
-    let limits =
-        Limits { handshakes: MAX_HANDSHAKES, strangers: MAX_STRANGERS, idle: STRANGER_IDLE, answer: STRANGER_ANSWER };
-    serve_within(limits, listener, tls, router, shutdown).await;
+    let limits = ListenerLimits {
+        max_handshakes: MAX_HANDSHAKES,
+        max_anonymous: MAX_ANONYMOUS_CONNECTIONS,
+        idle_timeout: ANONYMOUS_IDLE_TIMEOUT,
+        response_timeout: ANONYMOUS_RESPONSE_TIMEOUT,
+    };
+    serve_with_limits(limits, listener, tls, router, shutdown).await;
 }
 
-pub(super) async fn serve_within(
-    limits: Limits,
+pub(super) async fn serve_with_limits(
+    limits: ListenerLimits,
     listener: TcpListener,
     tls: Arc<ServerConfig>,
     router: Router,
     shutdown: CancellationToken,
 ) {
-    let slots =
-        Slots { strangers: Arc::new(Semaphore::new(limits.strangers)), members: Arc::new(Semaphore::new(MAX_MEMBERS)) };
+    let slots = ConnectionSlots {
+        anonymous: Arc::new(Semaphore::new(limits.max_anonymous)),
+        members: Arc::new(Semaphore::new(MAX_MEMBER_CONNECTIONS)),
+    };
     let acceptor = TlsAcceptor::from(tls);
     let connections = TaskTracker::new();
     // The oldest comes first. A cancelled token means that the handshake has ended or was displaced.
@@ -119,7 +125,7 @@ pub(super) async fn serve_within(
             }
         };
         handshakes.retain(|handshake| !handshake.is_cancelled());
-        if handshakes.len() >= limits.handshakes
+        if handshakes.len() >= limits.max_handshakes
             && let Some(oldest) = handshakes.pop_front()
         {
             oldest.cancel();
@@ -128,41 +134,41 @@ pub(super) async fn serve_within(
         handshakes.push_back(handshake.clone());
         let (slots, acceptor, router, shutdown) = (slots.clone(), acceptor.clone(), router.clone(), shutdown.clone());
         connections.spawn(async move {
-            let shaken = tokio::select! {
-                shaken = shake_hands(stream, address, &acceptor, &slots) => shaken,
+            let established = tokio::select! {
+                established = accept_tls(stream, address, &acceptor, &slots) => established,
                 () = handshake.cancelled() => {
                     debug!(%address, "cut off a TLS handshake: too many are open");
                     None
                 }
             };
             handshake.cancel();
-            if let Some((stream, peer, slot)) = shaken {
-                talk(stream, address, peer, router, shutdown, limits).await;
+            if let Some((stream, peer, slot)) = established {
+                serve_connection(stream, address, peer, router, shutdown, limits).await;
                 drop(slot);
             }
         });
     }
     connections.close();
-    if tokio::time::timeout(DRAIN, connections.wait()).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_GRACE, connections.wait()).await.is_err() {
         debug!(open = connections.len(), "connections were still open at shutdown");
     }
 }
 
 #[derive(Clone)]
-struct Slots {
-    strangers: Arc<Semaphore>,
+struct ConnectionSlots {
+    anonymous: Arc<Semaphore>,
     members: Arc<Semaphore>,
 }
 
-type Tls = tokio_rustls::server::TlsStream<TcpStream>;
+type ServerTlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 
 /// Does the TLS handshake, and takes a slot for a member or a stranger.
-async fn shake_hands(
+async fn accept_tls(
     stream: TcpStream,
     address: SocketAddr,
     acceptor: &TlsAcceptor,
-    slots: &Slots,
-) -> Option<(Tls, PeerCert, OwnedSemaphorePermit)> {
+    slots: &ConnectionSlots,
+) -> Option<(ServerTlsStream, PeerCert, OwnedSemaphorePermit)> {
     if let Err(error) = stream.set_nodelay(true) {
         debug!(%address, %error, "failed to set TCP_NODELAY");
     }
@@ -178,9 +184,9 @@ async fn shake_hands(
         }
     };
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let peer = PeerCert(certificate.map(|certificate| Arc::new(certificate::names_of(certificate))));
+    let peer = PeerCert(certificate.map(|certificate| Arc::new(certificate::dns_names(certificate))));
     let slot = match &peer.0 {
-        None => slots.strangers.clone().try_acquire_owned().map_err(|_| {
+        None => slots.anonymous.clone().try_acquire_owned().map_err(|_| {
             debug!(%address, "refused a connection: too many without a certificate");
         }),
         Some(_) => slots.members.clone().try_acquire_owned().map_err(|_| {
@@ -190,54 +196,54 @@ async fn shake_hands(
     Some((stream, peer, slot.ok()?))
 }
 
-async fn talk(
-    stream: Tls,
+async fn serve_connection(
+    stream: ServerTlsStream,
     address: SocketAddr,
     peer: PeerCert,
     router: Router,
     shutdown: CancellationToken,
-    limits: Limits,
+    limits: ListenerLimits,
 ) {
-    let is_stranger = peer.0.is_none();
-    let load = Arc::new(watch::Sender::new(Load::default()));
-    let watched = load.subscribe();
+    let is_anonymous = peer.0.is_none();
+    let load = Arc::new(watch::Sender::new(ConnectionLoad::default()));
+    let load_receiver = load.subscribe();
     let service = hyper::service::service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let mut under_way = UnderWay::begin(&load);
+        let mut request_guard = RequestGuard::begin(&load);
         let mut request: Request = request.map(Body::new);
         request.extensions_mut().insert(peer.clone());
-        let answer = router.clone().oneshot(request);
+        let response = router.clone().oneshot(request);
         async move {
-            let answer = answer.await?;
-            if answer.extensions().get::<Endless>().is_some() {
-                under_way.goes_on();
+            let response = response.await?;
+            if response.extensions().get::<EndlessResponse>().is_some() {
+                request_guard.mark_endless();
             }
-            Ok::<_, std::convert::Infallible>(answer.map(|body| Counted { body, _under_way: under_way }))
+            Ok::<_, std::convert::Infallible>(response.map(|body| GuardedBody { body, _request_guard: request_guard }))
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    builder.http2().timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE);
-    if is_stranger {
-        builder.http1().max_buf_size(STRANGER_BUFFER as usize);
+    builder.http2().timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE_INTERVAL);
+    if is_anonymous {
+        builder.http1().max_buf_size(ANONYMOUS_BUFFER_BYTES as usize);
         builder
             .http2()
-            .max_concurrent_streams(STRANGER_REQUESTS)
-            .max_header_list_size(STRANGER_HEADERS)
-            .initial_connection_window_size(STRANGER_BUFFER)
-            .max_send_buf_size(STRANGER_BUFFER as usize);
+            .max_concurrent_streams(MAX_ANONYMOUS_STREAMS)
+            .max_header_list_size(MAX_ANONYMOUS_HEADER_BYTES)
+            .initial_connection_window_size(ANONYMOUS_BUFFER_BYTES)
+            .max_send_buf_size(ANONYMOUS_BUFFER_BYTES as usize);
     }
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let asked_to_end = async {
+    let should_close = async {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = deserted(watched, limits), if is_stranger => {}
+            () = wait_until_inactive(load_receiver, limits), if is_anonymous => {}
         }
     };
     let result = tokio::select! {
         result = connection.as_mut() => result,
-        () = asked_to_end => {
+        () = should_close => {
             connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(DRAIN, connection).await.unwrap_or(Ok(()))
+            tokio::time::timeout(SHUTDOWN_GRACE, connection).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = result {
@@ -247,63 +253,63 @@ async fn talk(
 
 /// The requests of a connection that are in progress. A request ends with the last byte of its answer.
 #[derive(Debug, Clone, Copy, Default)]
-struct Load {
+struct ConnectionLoad {
     requests: usize,
-    /// How many of them have an [`Endless`] answer.
-    endless: usize,
+    /// How many of them have an [`EndlessResponse`] answer.
+    endless_requests: usize,
 }
 
 /// Returns when a connection has had no request, or no request that began or ended, for too long.
-async fn deserted(mut load: watch::Receiver<Load>, limits: Limits) {
+async fn wait_until_inactive(mut load: watch::Receiver<ConnectionLoad>, limits: ListenerLimits) {
     loop {
-        let Load { requests, endless } = *load.borrow_and_update();
-        let patience = match (endless, requests) {
+        let ConnectionLoad { requests, endless_requests } = *load.borrow_and_update();
+        let timeout = match (endless_requests, requests) {
             (1.., _) => Duration::MAX,
-            (0, 1..) => limits.answer,
-            (0, 0) => limits.idle,
+            (0, 1..) => limits.response_timeout,
+            (0, 0) => limits.idle_timeout,
         };
         // An error means that the connection has ended.
-        if !matches!(tokio::time::timeout(patience, load.changed()).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(timeout, load.changed()).await, Ok(Ok(()))) {
             return;
         }
     }
 }
 
 /// Counts one request as in progress until it is dropped.
-struct UnderWay {
-    load: Arc<watch::Sender<Load>>,
-    endless: bool,
+struct RequestGuard {
+    load: Arc<watch::Sender<ConnectionLoad>>,
+    is_endless: bool,
 }
 
-impl UnderWay {
-    fn begin(load: &Arc<watch::Sender<Load>>) -> Self {
+impl RequestGuard {
+    fn begin(load: &Arc<watch::Sender<ConnectionLoad>>) -> Self {
         load.send_modify(|load| load.requests += 1);
-        Self { load: load.clone(), endless: false }
+        Self { load: load.clone(), is_endless: false }
     }
 
-    fn goes_on(&mut self) {
-        if !std::mem::replace(&mut self.endless, true) {
-            self.load.send_modify(|load| load.endless += 1);
+    fn mark_endless(&mut self) {
+        if !std::mem::replace(&mut self.is_endless, true) {
+            self.load.send_modify(|load| load.endless_requests += 1);
         }
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.load.send_modify(|load| {
             load.requests -= 1;
-            load.endless -= usize::from(self.endless);
+            load.endless_requests -= usize::from(self.is_endless);
         });
     }
 }
 
 /// The body of an answer. Its request counts as in progress until the body is sent completely or dropped.
-struct Counted {
+struct GuardedBody {
     body: Body,
-    _under_way: UnderWay,
+    _request_guard: RequestGuard,
 }
 
-impl HttpBody for Counted {
+impl HttpBody for GuardedBody {
     type Data = Bytes;
     type Error = axum::Error;
 

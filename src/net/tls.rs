@@ -7,11 +7,11 @@
 //! client without a certificate (browsers, joining nodes; the routes decide what it may do), but never a client with a
 //! certificate of another CA.
 //!
-//! The validity period of a certificate is ignored ([`whenever`]): machines boot with clocks that are days off, and
+//! The validity period of a certificate is ignored ([`verify_ignoring_validity`]): machines boot with clocks that are days off, and
 //! their time server may be a service of this cluster. A node with a certificate of the CA is a member for as long as
 //! the routes accept it.
 
-use super::{Identity, NetError};
+use super::{NetError, NodeIdentity};
 use hafen_model::Digest;
 use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -23,77 +23,80 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
 use std::sync::Arc;
 
-const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
+const TLS_VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
 /// The server side of a member: HTTP/2 or HTTP/1.1. A client may omit its certificate, but an invalid one is refused.
-pub fn server_config(identity: &Identity) -> Result<Arc<ServerConfig>, NetError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(identity)?), provider())
+pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, NetError> {
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(root_store(identity)?), crypto_provider())
         .allow_unauthenticated()
         .build()
-        .map_err(failed)?;
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(VERSIONS)
-        .map_err(failed)?
-        .with_client_cert_verifier(Arc::new(AnyTimeClient(verifier)))
+        .map_err(tls_error)?;
+    let mut config = ServerConfig::builder_with_provider(crypto_provider())
+        .with_protocol_versions(TLS_VERSIONS)
+        .map_err(tls_error)?
+        .with_client_cert_verifier(Arc::new(NoExpiryClientVerifier(verifier)))
         .with_single_cert(identity.chain_der()?, identity.key_der()?)
-        .map_err(failed)?;
+        .map_err(tls_error)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 
 /// The client side of a member: HTTP/2, with this node's certificate.
-pub fn client_config(identity: &Identity) -> Result<ClientConfig, NetError> {
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(identity)?), provider());
-    let verifier = Arc::new(AnyTimeServer(verifier.build().map_err(failed)?));
-    let mut config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(VERSIONS)
-        .map_err(failed)?
+pub fn client_config(identity: &NodeIdentity) -> Result<ClientConfig, NetError> {
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(root_store(identity)?), crypto_provider());
+    let verifier = Arc::new(NoExpiryServerVerifier(verifier.build().map_err(tls_error)?));
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
+        .with_protocol_versions(TLS_VERSIONS)
+        .map_err(tls_error)?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_client_auth_cert(identity.chain_der()?, identity.key_der()?)
-        .map_err(failed)?;
+        .map_err(tls_error)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
 }
 
 /// The client side of a joining node, or of a person with a token. It knows only the fingerprint of the CA.
 pub fn pinned_client_config(ca_fingerprint: Digest) -> Result<ClientConfig, NetError> {
-    let provider = provider();
+    let provider = crypto_provider();
     let algorithms = provider.signature_verification_algorithms;
     let mut config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(VERSIONS)
-        .map_err(failed)?
+        .with_protocol_versions(TLS_VERSIONS)
+        .map_err(tls_error)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(PinnedCa { ca_fingerprint, algorithms }))
+        .with_custom_certificate_verifier(Arc::new(PinnedCaVerifier { ca_fingerprint, algorithms }))
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }
 
 /// Whether the certificate of an identity is signed by its CA.
-pub(super) fn signed_by_its_ca(identity: &Identity) -> Result<bool, NetError> {
+pub(super) fn is_signed_by_own_ca(identity: &NodeIdentity) -> Result<bool, NetError> {
     let chain = identity.chain_der()?;
-    let (roots, algorithms) = (roots(identity)?, provider().signature_verification_algorithms);
-    let certificate = ParsedCertificate::try_from(&chain[0]).map_err(failed)?;
-    let look = |now| verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], now, algorithms.all);
-    Ok(whenever(UnixTime::now(), look).is_ok())
+    let (roots, algorithms) = (root_store(identity)?, crypto_provider().signature_verification_algorithms);
+    let certificate = ParsedCertificate::try_from(&chain[0]).map_err(tls_error)?;
+    let verify = |now| verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], now, algorithms.all);
+    Ok(verify_ignoring_validity(UnixTime::now(), verify).is_ok())
 }
 
 /// Verifies a certificate at the time `now`. If only the validity period is wrong, verifies it again at a time within
 /// that period.
-fn whenever<T>(now: UnixTime, look: impl Fn(UnixTime) -> Result<T, rustls::Error>) -> Result<T, rustls::Error> {
-    match look(now) {
-        Err(rustls::Error::InvalidCertificate(ExpiredContext { not_after, .. })) => look(not_after),
-        Err(rustls::Error::InvalidCertificate(NotValidYetContext { not_before, .. })) => look(not_before),
-        answer => answer,
+fn verify_ignoring_validity<T>(
+    now: UnixTime,
+    verify: impl Fn(UnixTime) -> Result<T, rustls::Error>,
+) -> Result<T, rustls::Error> {
+    match verify(now) {
+        Err(rustls::Error::InvalidCertificate(ExpiredContext { not_after, .. })) => verify(not_after),
+        Err(rustls::Error::InvalidCertificate(NotValidYetContext { not_before, .. })) => verify(not_before),
+        result => result,
     }
 }
 
 /// Verifies a server's certificate like rustls, but ignores its validity period.
 #[derive(Debug)]
-struct AnyTimeServer(Arc<WebPkiServerVerifier>);
+struct NoExpiryServerVerifier(Arc<WebPkiServerVerifier>);
 
-impl ServerCertVerifier for AnyTimeServer {
+impl ServerCertVerifier for NoExpiryServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -102,7 +105,9 @@ impl ServerCertVerifier for AnyTimeServer {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        whenever(now, |now| self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now))
+        verify_ignoring_validity(now, |now| {
+            self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        })
     }
 
     fn verify_tls12_signature(
@@ -130,9 +135,9 @@ impl ServerCertVerifier for AnyTimeServer {
 
 /// Verifies a client's certificate like rustls, but ignores its validity period.
 #[derive(Debug)]
-struct AnyTimeClient(Arc<dyn ClientCertVerifier>);
+struct NoExpiryClientVerifier(Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for AnyTimeClient {
+impl ClientCertVerifier for NoExpiryClientVerifier {
     fn offer_client_auth(&self) -> bool {
         self.0.offer_client_auth()
     }
@@ -151,7 +156,7 @@ impl ClientCertVerifier for AnyTimeClient {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        whenever(now, |now| self.0.verify_client_cert(end_entity, intermediates, now))
+        verify_ignoring_validity(now, |now| self.0.verify_client_cert(end_entity, intermediates, now))
     }
 
     fn verify_tls12_signature(
@@ -180,12 +185,12 @@ impl ClientCertVerifier for AnyTimeClient {
 /// Accepts a chain that ends in the CA with this fingerprint, for any server name, because a token contains addresses
 /// and no names.
 #[derive(Debug)]
-struct PinnedCa {
+struct PinnedCaVerifier {
     ca_fingerprint: Digest,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for PinnedCa {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -200,8 +205,8 @@ impl ServerCertVerifier for PinnedCa {
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
         let server = ParsedCertificate::try_from(end_entity)?;
-        let look = |now| verify_server_cert_signed_by_trust_anchor(&server, &roots, &[], now, self.algorithms.all);
-        whenever(now, look).map(|()| ServerCertVerified::assertion())
+        let verify = |now| verify_server_cert_signed_by_trust_anchor(&server, &roots, &[], now, self.algorithms.all);
+        verify_ignoring_validity(now, verify).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -227,16 +232,16 @@ impl ServerCertVerifier for PinnedCa {
     }
 }
 
-fn provider() -> Arc<CryptoProvider> {
+fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn roots(identity: &Identity) -> Result<RootCertStore, NetError> {
+fn root_store(identity: &NodeIdentity) -> Result<RootCertStore, NetError> {
     let mut roots = RootCertStore::empty();
-    roots.add(identity.ca_der()?).map_err(failed)?;
+    roots.add(identity.ca_der()?).map_err(tls_error)?;
     Ok(roots)
 }
 
-fn failed(error: impl std::fmt::Display) -> NetError {
+fn tls_error(error: impl std::fmt::Display) -> NetError {
     NetError::Tls(error.to_string())
 }

@@ -7,7 +7,7 @@
 //! guessed, so failed attempts are not counted.
 
 use super::NetError;
-use super::identity::{hex, random};
+use super::identity::{hex, random_bytes};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hafen_model::Digest;
@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 
 /// The prefix of every token. Its number is the version of the format.
-const PREFIX: &str = "hafen1.";
+const TOKEN_PREFIX: &str = "hafen1.";
 /// The maximum length of a token; a longer text is not decoded. A token with 64 addresses is shorter.
 const MAX_TOKEN_CHARS: usize = 4096;
 
@@ -84,15 +84,15 @@ pub fn create(
     role: TokenRole,
     expires_ms: u64,
 ) -> Result<(JoinToken, TokenRecord), NetError> {
-    let id = TokenId(u64::from_be_bytes(random()?));
-    let secret = TokenSecret(random()?);
+    let id = TokenId(u64::from_be_bytes(random_bytes()?));
+    let secret = TokenSecret(random_bytes()?);
     let record = TokenRecord { id, secret_hash: secret.hash(), role, expires_ms, used: false };
     Ok((JoinToken { addresses, ca_fingerprint, id, secret }, record))
 }
 
 /// 256 random bits, as text that fits into a link and a cookie.
 pub fn new_secret() -> Result<String, NetError> {
-    random::<32>().map(|bytes| URL_SAFE_NO_PAD.encode(bytes))
+    random_bytes::<32>().map(|bytes| URL_SAFE_NO_PAD.encode(bytes))
 }
 
 /// Checks whether a token gives its holder the role `wanted`. `record` is the record with the token's id, if there is
@@ -100,14 +100,14 @@ pub fn new_secret() -> Result<String, NetError> {
 pub fn check(
     record: Option<&TokenRecord>,
     secret: &TokenSecret,
-    wanted: TokenRole,
+    required_role: TokenRole,
     now_ms: u64,
 ) -> Result<(), TokenError> {
     // Compare the hashes, so that the duration reveals nothing about the secret. Check the secret first: a caller
     // without it learns nothing else about the token.
     let record = record.filter(|record| record.secret_hash == secret.hash()).ok_or(TokenError::Unknown)?;
-    if record.role != wanted {
-        Err(TokenError::WrongRole { found: record.role, wanted })
+    if record.role != required_role {
+        Err(TokenError::WrongRole { found: record.role, wanted: required_role })
     } else if record.used {
         Err(TokenError::Used)
     } else if now_ms >= record.expires_ms {
@@ -146,7 +146,7 @@ impl JoinToken {
     pub fn to_text(&self) -> Result<String, NetError> {
         let bytes = postcard::to_stdvec(self)
             .map_err(|_| NetError::Token { text: self.id.to_string(), reason: "it cannot be encoded" })?;
-        Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
+        Ok(format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
     }
 }
 
@@ -154,16 +154,16 @@ impl FromStr for JoinToken {
     type Err = NetError;
     fn from_str(text: &str) -> Result<Self, NetError> {
         // The error shows only the beginning, because the rest may contain a secret.
-        let bad = |reason| NetError::Token { text: text.chars().take(12).collect::<String>() + "…", reason };
+        let invalid = |reason| NetError::Token { text: text.chars().take(12).collect::<String>() + "…", reason };
         let text = text.trim();
-        let encoded = text.strip_prefix(PREFIX).ok_or_else(|| bad("it does not start with `hafen1.`"))?;
+        let encoded = text.strip_prefix(TOKEN_PREFIX).ok_or_else(|| invalid("it does not start with `hafen1.`"))?;
         if encoded.len() > MAX_TOKEN_CHARS {
-            return Err(bad("it is too long"));
+            return Err(invalid("it is too long"));
         }
-        let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| bad("it is not complete"))?;
-        let (token, rest) = postcard::take_from_bytes::<Self>(&bytes).map_err(|_| bad("it is not complete"))?;
+        let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| invalid("it is not complete"))?;
+        let (token, rest) = postcard::take_from_bytes::<Self>(&bytes).map_err(|_| invalid("it is not complete"))?;
         if !rest.is_empty() || token.addresses.is_empty() {
-            return Err(bad("it is not complete"));
+            return Err(invalid("it is not complete"));
         }
         Ok(token)
     }
@@ -173,14 +173,14 @@ impl FromStr for JoinToken {
 mod tests {
     use super::*;
 
-    fn sample() -> (JoinToken, TokenRecord) {
+    fn sample_token() -> (JoinToken, TokenRecord) {
         let addresses = vec!["192.0.2.1:7443".parse().unwrap(), "[2001:db8::1]:7443".parse().unwrap()];
         create(addresses, Digest::of(b"ca"), TokenRole::Node, 1_000).unwrap()
     }
 
     #[test]
-    fn a_token_reads_as_it_was_written() {
-        let (token, _) = sample();
+    fn a_token_round_trips_through_its_text() {
+        let (token, _) = sample_token();
         let text = token.to_text().unwrap();
         assert!(text.len() < 200, "{} characters are too many to copy", text.len());
         assert_eq!(format!("{text}\n").parse::<JoinToken>().unwrap(), token);
@@ -188,9 +188,9 @@ mod tests {
 
     #[test]
     fn damaged_tokens_are_refused_without_showing_the_secret() {
-        let text = sample().0.to_text().unwrap();
-        let cut = &text[..text.len() - 8];
-        for damaged in ["", "hafen1.", "hafen2.abc", "hafen1.???", cut] {
+        let text = sample_token().0.to_text().unwrap();
+        let truncated = &text[..text.len() - 8];
+        for damaged in ["", "hafen1.", "hafen2.abc", "hafen1.???", truncated] {
             let error = damaged.parse::<JoinToken>().unwrap_err().to_string();
             assert!(!error.contains(&text[40..60]), "{error}");
         }
@@ -198,19 +198,19 @@ mod tests {
 
     #[test]
     fn a_token_works_once_in_time_and_for_its_role() {
-        let (token, record) = sample();
-        let verdict = |record: &TokenRecord, role, now| check(Some(record), &token.secret, role, now);
-        assert_eq!(verdict(&record, TokenRole::Node, 999), Ok(()));
-        assert_eq!(verdict(&record, TokenRole::Node, 1_000), Err(TokenError::Expired));
+        let (token, record) = sample_token();
+        let check_token = |record: &TokenRecord, role, now| check(Some(record), &token.secret, role, now);
+        assert_eq!(check_token(&record, TokenRole::Node, 999), Ok(()));
+        assert_eq!(check_token(&record, TokenRole::Node, 1_000), Err(TokenError::Expired));
         let used = TokenRecord { used: true, ..record.clone() };
-        assert_eq!(verdict(&used, TokenRole::Node, 0), Err(TokenError::Used));
+        assert_eq!(check_token(&used, TokenRole::Node, 0), Err(TokenError::Used));
         let (found, wanted) = (TokenRole::Node, TokenRole::Operator);
-        assert_eq!(verdict(&record, TokenRole::Operator, 0), Err(TokenError::WrongRole { found, wanted }));
+        assert_eq!(check_token(&record, TokenRole::Operator, 0), Err(TokenError::WrongRole { found, wanted }));
     }
 
     #[test]
-    fn a_wrong_secret_learns_nothing() {
-        let (_, record) = sample();
+    fn a_wrong_secret_reveals_nothing_about_the_token() {
+        let (_, record) = sample_token();
         let wrong = TokenSecret([7; 32]);
         let used = TokenRecord { used: true, ..record.clone() };
         for record in [None, Some(&record), Some(&used)] {

@@ -1,70 +1,77 @@
 //! Collects what an import leaves out.
 //!
-//! Input: reports of the other files. Output: a list of [`Loss`]es, without duplicates, in the order of the text.
+//! Input: reports of the other files. Output: a list of [`ImportLoss`]es, without duplicates, in the order of the text.
 
-use super::xml::El;
+use super::xml::XmlElement;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Something in a CIB that the import leaves out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Loss {
+pub struct ImportLoss {
     /// The element: its tag, and its id if it has one.
-    pub at: String,
+    #[serde(rename = "at")]
+    pub element: String,
     /// The line on which its start tag ends, from 1.
     pub line: usize,
     /// What is left out, in words.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub message: String,
     /// Leaving it out can change a plan.
     pub changes_plan: bool,
 }
 
-impl fmt::Display for Loss {
+impl fmt::Display for ImportLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}: {}: {}", self.line, self.at, self.what)
+        write!(f, "line {}: {}: {}", self.line, self.element, self.message)
     }
 }
 
 #[derive(Default)]
-pub(super) struct Losses {
+pub(super) struct LossCollector {
     /// Until `finish`, `line` is the offset in the text.
-    list: Vec<Loss>,
+    losses: Vec<ImportLoss>,
 }
 
-impl Losses {
+impl LossCollector {
     /// Reports something that is left out and can change a plan.
-    pub fn matters(&mut self, el: El<'_>, what: impl Into<String>) {
-        self.add(el, what.into(), true);
+    pub fn add_significant(&mut self, el: XmlElement<'_>, message: impl Into<String>) {
+        self.add(el, message.into(), true);
     }
 
     /// Reports something that is left out and cannot change a plan.
-    pub fn harmless(&mut self, el: El<'_>, what: impl Into<String>) {
-        self.add(el, what.into(), false);
+    pub fn add_harmless(&mut self, el: XmlElement<'_>, message: impl Into<String>) {
+        self.add(el, message.into(), false);
     }
 
     /// Reports, before all else, what the whole document lacks. The import itself leaves nothing out.
-    pub fn lacking(&mut self, root: El<'_>, what: &str) {
-        self.list.push(Loss { at: root.tag().to_owned(), line: 0, what: what.to_owned(), changes_plan: false });
+    pub fn add_document_note(&mut self, root: XmlElement<'_>, message: &str) {
+        self.losses.push(ImportLoss {
+            element: root.tag().to_owned(),
+            line: 0,
+            message: message.to_owned(),
+            changes_plan: false,
+        });
     }
 
-    fn add(&mut self, el: El<'_>, what: String, changes_plan: bool) {
-        let at = match el.id() {
+    fn add(&mut self, el: XmlElement<'_>, message: String, changes_plan: bool) {
+        let element = match el.id() {
             "" => el.tag().to_owned(),
             id => format!("{} {id}", el.tag()),
         };
-        self.list.push(Loss { at, line: el.offset(), what, changes_plan });
+        self.losses.push(ImportLoss { element, line: el.offset(), message, changes_plan });
     }
 
     /// Sorts the losses, and replaces offsets by line numbers in one pass over the text.
-    pub fn finish(mut self, text: &str) -> Vec<Loss> {
-        self.list.sort_by(|a, b| (a.line, a).cmp(&(b.line, b)));
-        self.list.dedup();
-        let (mut line, mut counted) = (1, 0);
-        for loss in &mut self.list {
-            let offset = loss.line.min(text.len()).max(counted);
-            line += text.as_bytes()[counted..offset].iter().filter(|byte| **byte == b'\n').count();
-            (loss.line, counted) = (line, offset);
+    pub fn finish(mut self, text: &str) -> Vec<ImportLoss> {
+        self.losses.sort_by(|a, b| (a.line, a).cmp(&(b.line, b)));
+        self.losses.dedup();
+        let (mut line, mut counted_up_to) = (1, 0);
+        for loss in &mut self.losses {
+            let offset = loss.line.min(text.len()).max(counted_up_to);
+            line += text.as_bytes()[counted_up_to..offset].iter().filter(|byte| **byte == b'\n').count();
+            (loss.line, counted_up_to) = (line, offset);
         }
-        self.list
+        self.losses
     }
 }

@@ -3,23 +3,27 @@
 //! Input: a text that does not begin like XML. Output: what it is, in words.
 
 /// What a file is, and how lines of it begin. The first match counts: `corosync.conf` has lines with `node` too.
-const KNOWN: [(&str, &[&str]); 4] = [
+const KNOWN_FORMATS: [(&str, &[&str]); 4] = [
     ("the output of `crm_mon`", &["Cluster Summary:", "Cluster name:", "Stack:"]),
     ("the output of `pcs config`", &["Cluster Name:", "Corosync Nodes:", "Pacemaker Nodes:", "pcs "]),
     ("`corosync.conf`, which has no resources", &["totem", "nodelist"]),
     ("the text of crmsh", &["node ", "primitive ", "group ", "ms ", "clone ", "location ", "property "]),
 ];
 /// How many lines to look at.
-const FIRST: usize = 200;
+const MAX_SNIFFED_LINES: usize = 200;
 
-pub(super) fn name(text: &str) -> &'static str {
+pub(super) fn describe_format(text: &str) -> &'static str {
     match text.trim_start().chars().next() {
         None => return "an empty file",
         Some('{' | '[') => return "JSON",
         Some(_) => {}
     }
-    let begins = |word: &&str| text.lines().take(FIRST).any(|line| line.trim_start().starts_with(*word));
-    KNOWN.iter().find(|(_, words)| words.iter().any(&begins)).map_or("plain text", |(what, _)| *what)
+    let has_line_starting =
+        |prefix: &&str| text.lines().take(MAX_SNIFFED_LINES).any(|line| line.trim_start().starts_with(*prefix));
+    KNOWN_FORMATS
+        .iter()
+        .find(|(_, prefixes)| prefixes.iter().any(&has_line_starting))
+        .map_or("plain text", |(description, _)| *description)
 }
 
 #[cfg(test)]
@@ -27,7 +31,7 @@ mod tests {
     use super::super::{ImportError, import};
 
     #[test]
-    fn what_people_take_for_a_cib_is_named() {
+    fn files_mistaken_for_a_cib_are_identified() {
         let texts = [
             ("\n", "an empty file"),
             ("{\"primitives\": []}", "JSON"),

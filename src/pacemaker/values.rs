@@ -6,11 +6,11 @@
 use hafen_model::Score;
 
 /// `true`, `yes`, `on`, `y`, `1` and their opposites, in any case.
-pub(super) fn boolean(text: &str) -> Option<bool> {
-    let is = |words: [&str; 5]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
-    if is(["true", "yes", "on", "y", "1"]) {
+pub(super) fn parse_bool(text: &str) -> Option<bool> {
+    let is_one_of = |words: [&str; 5]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
+    if is_one_of(["true", "yes", "on", "y", "1"]) {
         Some(true)
-    } else if is(["false", "no", "off", "n", "0"]) {
+    } else if is_one_of(["false", "no", "off", "n", "0"]) {
         Some(false)
     } else {
         None
@@ -18,7 +18,7 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
 }
 
 /// A score: a whole number, INFINITY with or without a sign, or a colour of the node health.
-pub(super) fn score(text: &str) -> Option<Score> {
+pub(super) fn parse_score(text: &str) -> Option<Score> {
     match text.trim() {
         "red" => Some(Score::NEVER),
         "yellow" | "green" => Some(Score::ZERO),
@@ -27,14 +27,14 @@ pub(super) fn score(text: &str) -> Option<Score> {
 }
 
 /// A duration in milliseconds. The text is a number with a unit (default: seconds), or ISO 8601 (`PT5M`).
-pub(super) fn duration_ms(text: &str) -> Option<u64> {
+pub(super) fn parse_duration_ms(text: &str) -> Option<u64> {
     let text = text.trim();
     if let Some(iso) = text.strip_prefix('P') {
-        return iso_duration_ms(iso);
+        return parse_iso_duration_ms(iso);
     }
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let number: u64 = text[..digits].parse().ok()?;
-    let (times, by) = match text[digits..].trim() {
+    let digit_count = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let number: u64 = text[..digit_count].parse().ok()?;
+    let (multiplier, divisor) = match text[digit_count..].trim() {
         "" | "s" | "sec" => (1000, 1),
         "ms" | "msec" => (1, 1),
         "us" | "usec" => (1, 1000),
@@ -42,16 +42,16 @@ pub(super) fn duration_ms(text: &str) -> Option<u64> {
         "h" | "hr" => (3_600_000, 1),
         _ => return None,
     };
-    Some(number.saturating_mul(times) / by)
+    Some(number.saturating_mul(multiplier) / divisor)
 }
 
 /// Reads the part of an ISO 8601 duration after the `P`. Months and years are not supported: no option uses them.
-fn iso_duration_ms(text: &str) -> Option<u64> {
-    let (mut total, mut number, mut in_time) = (0_u64, None, false);
+fn parse_iso_duration_ms(text: &str) -> Option<u64> {
+    let (mut total, mut number, mut in_time_part) = (0_u64, None, false);
     for c in text.chars() {
-        let unit = match (c, in_time) {
+        let unit = match (c, in_time_part) {
             ('T', false) => {
-                in_time = true;
+                in_time_part = true;
                 continue;
             }
             ('0'..='9', _) => {
@@ -73,20 +73,20 @@ fn iso_duration_ms(text: &str) -> Option<u64> {
 }
 
 /// Converts seconds since 1970 to the milliseconds of the state. Earlier times become 0.
-pub(super) fn milliseconds(seconds: i64) -> u64 {
+pub(super) fn seconds_to_ms(seconds: i64) -> u64 {
     u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
 }
 
 /// A point in time, in seconds since 1970. The text is an ISO 8601 date with or without a time and a zone (default:
 /// UTC).
-pub(super) fn moment(text: &str) -> Option<i64> {
+pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
     let text = text.trim();
     let end = text.find(['T', ' ']).unwrap_or(text.len());
     let (date, rest) = text.split_at(end);
-    let date = day(date.trim_end_matches('Z'))?;
+    let date = parse_date(date.trim_end_matches('Z'))?;
     let rest = rest.trim_start_matches(['T', ' ']);
-    let zone_at = rest.find(['Z', '+', '-']).unwrap_or(rest.len());
-    let (time, zone) = rest.split_at(zone_at);
+    let zone_start = rest.find(['Z', '+', '-']).unwrap_or(rest.len());
+    let (time, zone) = rest.split_at(zone_start);
     let time = match time.trim() {
         "" => jiff::civil::Time::midnight(),
         time => time.parse().ok()?,
@@ -106,7 +106,7 @@ pub(super) fn moment(text: &str) -> Option<i64> {
 }
 
 /// Reads a date: `2005-03-01`, `20050301`, `2005-060` (day of the year) or `2005-W09-2` (week and day).
-fn day(text: &str) -> Option<jiff::civil::Date> {
+fn parse_date(text: &str) -> Option<jiff::civil::Date> {
     if let Some((year, rest)) = text.split_once("-W") {
         let (week, day) = rest.split_once('-').unwrap_or((rest, "1"));
         let day = jiff::civil::Weekday::from_monday_one_offset(day.parse().ok()?).ok()?;
@@ -115,8 +115,8 @@ fn day(text: &str) -> Option<jiff::civil::Date> {
     }
     match text.split_once('-') {
         Some((year, day)) if day.len() == 3 => {
-            let first = jiff::civil::Date::new(year.parse().ok()?, 1, 1).ok()?;
-            first.with().day_of_year(day.parse().ok()?).build().ok()
+            let new_year = jiff::civil::Date::new(year.parse().ok()?, 1, 1).ok()?;
+            new_year.with().day_of_year(day.parse().ok()?).build().ok()
         }
         Some(_) | None => text.parse().ok(),
     }
@@ -128,29 +128,29 @@ mod tests {
 
     #[test]
     fn durations_have_units_and_mean_seconds_without() {
-        assert_eq!(duration_ms("10"), Some(10_000));
-        assert_eq!(duration_ms("1500ms"), Some(1500));
-        assert_eq!(duration_ms("2min"), Some(120_000));
-        assert_eq!(duration_ms("PT1H30M"), Some(5_400_000));
-        assert_eq!((duration_ms("soon"), duration_ms("P1"), duration_ms("")), (None, None, None));
+        assert_eq!(parse_duration_ms("10"), Some(10_000));
+        assert_eq!(parse_duration_ms("1500ms"), Some(1500));
+        assert_eq!(parse_duration_ms("2min"), Some(120_000));
+        assert_eq!(parse_duration_ms("PT1H30M"), Some(5_400_000));
+        assert_eq!((parse_duration_ms("soon"), parse_duration_ms("P1"), parse_duration_ms("")), (None, None, None));
     }
 
     #[test]
     fn scores_are_numbers_or_infinite() {
-        assert_eq!(score("-INFINITY"), Some(Score::NEVER));
-        assert_eq!(score("5000000"), Some(Score::INFINITY));
-        assert_eq!(score("99999999999999999999"), Some(Score::INFINITY));
-        assert_eq!(score("-99999999999999999999"), Some(Score::NEVER));
-        assert_eq!(score("ping"), None);
+        assert_eq!(parse_score("-INFINITY"), Some(Score::NEVER));
+        assert_eq!(parse_score("5000000"), Some(Score::INFINITY));
+        assert_eq!(parse_score("99999999999999999999"), Some(Score::INFINITY));
+        assert_eq!(parse_score("-99999999999999999999"), Some(Score::NEVER));
+        assert_eq!(parse_score("ping"), None);
     }
 
     #[test]
-    fn moments_are_utc_unless_they_say_otherwise() {
-        assert_eq!(moment("1970-01-02"), Some(86_400));
-        assert_eq!(moment("1970-01-01 01:00:00Z"), Some(3600));
-        assert_eq!(moment("1970-01-01T01:00:00 +01:00"), Some(0));
-        assert_eq!(moment("1970-032"), moment("1970-02-01"));
-        assert_eq!(moment("1970-W02-1"), moment("1970-01-05"));
-        assert_eq!(moment("tomorrow"), None);
+    fn timestamps_are_utc_unless_they_have_a_zone() {
+        assert_eq!(parse_timestamp("1970-01-02"), Some(86_400));
+        assert_eq!(parse_timestamp("1970-01-01 01:00:00Z"), Some(3600));
+        assert_eq!(parse_timestamp("1970-01-01T01:00:00 +01:00"), Some(0));
+        assert_eq!(parse_timestamp("1970-032"), parse_timestamp("1970-02-01"));
+        assert_eq!(parse_timestamp("1970-W02-1"), parse_timestamp("1970-01-05"));
+        assert_eq!(parse_timestamp("tomorrow"), None);
     }
 }

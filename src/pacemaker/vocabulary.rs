@@ -8,7 +8,7 @@
 
 /// The format of a value. A value in another format is a loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum CibValueType {
     Score,
     Boolean,
     Duration,
@@ -17,38 +17,38 @@ pub(super) enum Form {
 
 /// What is known of a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Known {
-    Read(Form),
+pub(super) enum NameSupport {
+    Imported(CibValueType),
     /// Cannot change a plan. The reason stands beside it in the table.
     Harmless,
     /// Has no counterpart in hafen, and can change a plan.
-    Lost,
+    Unsupported,
 }
 
-use Form::{Boolean, Duration, Score, Text};
-use Known::{Harmless, Lost, Read};
+use CibValueType::{Boolean, Duration, Score, Text};
+use NameSupport::{Harmless, Imported, Unsupported};
 
-type Names = &'static [(&'static [&'static str], Known)];
+type SupportTable = &'static [(&'static [&'static str], NameSupport)];
 
-fn find(table: Names, name: &str) -> Option<Known> {
-    table.iter().find(|(names, _)| names.contains(&name)).map(|(_, known)| *known)
+fn lookup(table: SupportTable, name: &str) -> Option<NameSupport> {
+    table.iter().find(|(names, _)| names.contains(&name)).map(|(_, support)| *support)
 }
 
 /// Options of the cluster.
-pub(super) fn option(name: &str) -> Option<Known> {
-    const OPTIONS: Names = &[
-        (&["cluster-name", "no-quorum-policy", "placement-strategy", "node-health-strategy"], Read(Text)),
-        (&["fencing-action", "stonith-action"], Read(Text)),
+pub(super) fn cluster_option_support(name: &str) -> Option<NameSupport> {
+    const OPTIONS: SupportTable = &[
+        (&["cluster-name", "no-quorum-policy", "placement-strategy", "node-health-strategy"], Imported(Text)),
+        (&["fencing-action", "stonith-action"], Imported(Text)),
         (
             &["fencing-enabled", "stonith-enabled", "startup-fencing", "have-watchdog", "symmetric-cluster"],
-            Read(Boolean),
+            Imported(Boolean),
         ),
-        (&["maintenance-mode", "stop-all-resources", "shutdown-lock"], Read(Boolean)),
-        (&["stop-orphan-resources", "stop-removed-resources"], Read(Boolean)),
-        (&["fencing-timeout", "stonith-timeout", "node-pending-timeout", "shutdown-lock-limit"], Read(Duration)),
+        (&["maintenance-mode", "stop-all-resources", "shutdown-lock"], Imported(Boolean)),
+        (&["stop-orphan-resources", "stop-removed-resources"], Imported(Boolean)),
+        (&["fencing-timeout", "stonith-timeout", "node-pending-timeout", "shutdown-lock-limit"], Imported(Duration)),
         // The value is zero, negative or a duration.
-        (&["fencing-watchdog-timeout", "stonith-watchdog-timeout"], Read(Text)),
-        (&["node-health-red", "node-health-yellow", "node-health-green", "node-health-base"], Read(Score)),
+        (&["fencing-watchdog-timeout", "stonith-watchdog-timeout"], Imported(Text)),
+        (&["node-health-red", "node-health-yellow", "node-health-green", "node-health-base"], Imported(Score)),
         // These describe the cluster that wrote the CIB.
         (
             &["dc-version", "cluster-infrastructure", "last-lrm-refresh", "expected-quorum-votes", "dc-deadtime"],
@@ -86,71 +86,71 @@ pub(super) fn option(name: &str) -> Option<Known> {
         // Pacemaker itself ignores these since 2.0.
         (&["default-resource-stickiness", "default-resource-failure-stickiness", "is-managed-default"], Harmless),
     ];
-    find(OPTIONS, name)
+    lookup(OPTIONS, name)
 }
 
 /// Meta-attributes of resources, groups, clones and bundles.
-pub(super) fn meta(name: &str) -> Option<Known> {
-    const META: Names = &[
-        (&["priority", "resource-stickiness", "migration-threshold"], Read(Score)),
-        (&["clone-max", "clone-node-max", "clone-min"], Read(Score)),
-        (&["promoted-max", "master-max", "promoted-node-max", "master-node-max"], Read(Score)),
-        (&["target-role", "requires", "multiple-active", "provides", "remote-node", "container"], Read(Text)),
-        (&["container-attribute-target"], Read(Text)),
-        (&["is-managed", "maintenance", "allow-migrate", "allow-unhealthy-nodes", "critical"], Read(Boolean)),
-        (&["notify", "interleave", "ordered", "globally-unique", "promotable", "collocated"], Read(Boolean)),
-        (&["failure-timeout"], Read(Duration)),
+pub(super) fn meta_attribute_support(name: &str) -> Option<NameSupport> {
+    const META: SupportTable = &[
+        (&["priority", "resource-stickiness", "migration-threshold"], Imported(Score)),
+        (&["clone-max", "clone-node-max", "clone-min"], Imported(Score)),
+        (&["promoted-max", "master-max", "promoted-node-max", "master-node-max"], Imported(Score)),
+        (&["target-role", "requires", "multiple-active", "provides", "remote-node", "container"], Imported(Text)),
+        (&["container-attribute-target"], Imported(Text)),
+        (&["is-managed", "maintenance", "allow-migrate", "allow-unhealthy-nodes", "critical"], Imported(Boolean)),
+        (&["notify", "interleave", "ordered", "globally-unique", "promotable", "collocated"], Imported(Boolean)),
+        (&["failure-timeout"], Imported(Duration)),
         // Settings of a connection. They do not change a plan.
         (&["remote-port", "remote-addr", "remote-connect-timeout"], Harmless),
-        (&["remote-allow-migrate"], Read(Boolean)),
+        (&["remote-allow-migrate"], Imported(Boolean)),
         // Only people and their tools read these.
         (&["description"], Harmless),
         // Pacemaker itself ignores these since 2.0.
         (&["resource-failure-stickiness", "resource_stickiness", "is_managed", "target_role"], Harmless),
-        (&["restart-type"], Lost),
+        (&["restart-type"], Unsupported),
     ];
-    find(META, name)
+    lookup(META, name)
 }
 
 /// Settings of an operation: its attributes, its meta-attributes, defaults of operations.
-pub(super) fn operation(name: &str) -> Option<Known> {
-    const OPERATION: Names = &[
-        (&["name", "on-fail", "role"], Read(Text)),
-        (&["interval", "timeout"], Read(Duration)),
-        (&["enabled"], Read(Boolean)),
+pub(super) fn op_setting_support(name: &str) -> Option<NameSupport> {
+    const OPERATION: SupportTable = &[
+        (&["name", "on-fail", "role"], Imported(Text)),
+        (&["interval", "timeout"], Imported(Duration)),
+        (&["enabled"], Imported(Boolean)),
         // When the operation runs, and what is recorded about it. This does not change a plan.
         (&["start-delay", "interval-origin", "record-pending", "prereq"], Harmless),
-        (&["requires"], Lost),
+        (&["requires"], Unsupported),
     ];
-    find(OPERATION, name)
+    lookup(OPERATION, name)
 }
 
 /// What is known of an element: its attributes, and the children it may have.
-pub(super) struct Shape {
-    pub read: &'static [&'static str],
-    pub harmless: &'static [&'static str],
+pub(super) struct ElementSchema {
+    pub imported_attrs: &'static [&'static str],
+    pub harmless_attrs: &'static [&'static str],
     /// Attributes that have no counterpart in hafen and can change a plan.
-    pub lost: &'static [&'static str],
+    pub unsupported_attrs: &'static [&'static str],
     pub children: &'static [&'static str],
 }
 
-impl Shape {
-    const fn new(read: &'static [&'static str], children: &'static [&'static str]) -> Self {
-        Self { read, harmless: &[], lost: &[], children }
+impl ElementSchema {
+    const fn new(imported_attrs: &'static [&'static str], children: &'static [&'static str]) -> Self {
+        Self { imported_attrs, harmless_attrs: &[], unsupported_attrs: &[], children }
     }
 }
 
 /// Attributes that every element may have: names, descriptions, and references to other elements.
-pub(super) const ANYWHERE: [&str; 4] = ["id", "description", "id-ref", "name"];
+pub(super) const COMMON_ATTRS: [&str; 4] = ["id", "description", "id-ref", "name"];
 
 /// What is known of an element; None: it is unknown.
-pub(super) fn shape(tag: &str) -> Option<Shape> {
-    const SETTINGS: &[&str] = &["meta_attributes", "instance_attributes", "utilization"];
-    const RULE: &[&str] = &["rule", "expression", "date_expression", "rsc_expression", "op_expression"];
+pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
+    const SETTING_BLOCKS: &[&str] = &["meta_attributes", "instance_attributes", "utilization"];
+    const RULE_CHILDREN: &[&str] = &["rule", "expression", "date_expression", "rsc_expression", "op_expression"];
     Some(match tag {
-        "cib" => Shape {
+        "cib" => ElementSchema {
             // Versions, and who last changed the CIB.
-            harmless: &[
+            harmless_attrs: &[
                 "crm_feature_set",
                 "validate-with",
                 "epoch",
@@ -178,9 +178,9 @@ pub(super) fn shape(tag: &str) -> Option<Shape> {
                 "remote_access_port",
                 "no-quorum-panic",
             ],
-            ..Shape::new(&["have-quorum", "dc-uuid"], &["configuration", "status"])
+            ..ElementSchema::new(&["have-quorum", "dc-uuid"], &["configuration", "status"])
         },
-        "configuration" => Shape::new(
+        "configuration" => ElementSchema::new(
             &[],
             &[
                 "crm_config",
@@ -195,79 +195,87 @@ pub(super) fn shape(tag: &str) -> Option<Shape> {
                 "alerts",
             ],
         ),
-        "crm_config" => Shape::new(&[], &["cluster_property_set"]),
-        "rsc_defaults" | "op_defaults" => Shape::new(&[], &["meta_attributes"]),
-        "nodes" => Shape::new(&[], &["node"]),
-        "node" => Shape::new(&["uname", "type"], &["instance_attributes", "utilization"]),
+        "crm_config" => ElementSchema::new(&[], &["cluster_property_set"]),
+        "rsc_defaults" | "op_defaults" => ElementSchema::new(&[], &["meta_attributes"]),
+        "nodes" => ElementSchema::new(&[], &["node"]),
+        "node" => ElementSchema::new(&["uname", "type"], &["instance_attributes", "utilization"]),
         "cluster_property_set" | "meta_attributes" | "instance_attributes" | "utilization" => {
-            Shape::new(&["score"], &["nvpair", "rule", "attributes"])
+            ElementSchema::new(&["score"], &["nvpair", "rule", "attributes"])
         }
-        "attributes" => Shape::new(&[], &["nvpair"]),
-        "nvpair" => Shape::new(&["value"], &[]),
+        "attributes" => ElementSchema::new(&[], &["nvpair"]),
+        "nvpair" => ElementSchema::new(&["value"], &[]),
         // The readers of these elements check their children.
-        "resources" => Shape::new(&[], &["primitive", "group", "clone", "master", "bundle", "template"]),
-        "primitive" | "template" => Shape::new(
+        "resources" => ElementSchema::new(&[], &["primitive", "group", "clone", "master", "bundle", "template"]),
+        "primitive" | "template" => ElementSchema::new(
             &["class", "provider", "type", "template"],
             &["meta_attributes", "instance_attributes", "utilization", "operations"],
         ),
-        "group" => Shape::new(&[], &["meta_attributes", "instance_attributes", "primitive"]),
-        "clone" | "master" => Shape::new(&[], &["meta_attributes", "instance_attributes", "primitive", "group"]),
-        "bundle" => Shape::new(&[], &["meta_attributes", "docker", "podman", "rkt", "network", "storage", "primitive"]),
-        "docker" | "podman" | "rkt" => Shape {
-            harmless: &["image", "network", "run-command", "options"],
-            ..Shape::new(&["replicas", "replicas-per-host", "promoted-max", "masters"], &[])
-        },
-        "network" => Shape {
-            harmless: &["host-interface", "host-netmask", "add-host"],
-            ..Shape::new(&["ip-range-start", "control-port"], &["port-mapping"])
-        },
-        "port-mapping" => Shape { harmless: &["port", "internal-port", "range"], ..Shape::new(&[], &[]) },
-        "storage" => Shape::new(&[], &["storage-mapping"]),
-        "storage-mapping" => {
-            Shape { harmless: &["source-dir", "source-dir-root", "target-dir", "options"], ..Shape::new(&[], &[]) }
+        "group" => ElementSchema::new(&[], &["meta_attributes", "instance_attributes", "primitive"]),
+        "clone" | "master" => {
+            ElementSchema::new(&[], &["meta_attributes", "instance_attributes", "primitive", "group"])
         }
-        "operations" => Shape::new(&[], &["op"]),
-        "op" => Shape::new(&[], &["meta_attributes", "instance_attributes"]),
-        "constraints" => Shape::new(&[], &["rsc_location", "rsc_order", "rsc_colocation", "rsc_ticket"]),
-        "rsc_location" => Shape::new(
+        "bundle" => {
+            ElementSchema::new(&[], &["meta_attributes", "docker", "podman", "rkt", "network", "storage", "primitive"])
+        }
+        "docker" | "podman" | "rkt" => ElementSchema {
+            harmless_attrs: &["image", "network", "run-command", "options"],
+            ..ElementSchema::new(&["replicas", "replicas-per-host", "promoted-max", "masters"], &[])
+        },
+        "network" => ElementSchema {
+            harmless_attrs: &["host-interface", "host-netmask", "add-host"],
+            ..ElementSchema::new(&["ip-range-start", "control-port"], &["port-mapping"])
+        },
+        "port-mapping" => {
+            ElementSchema { harmless_attrs: &["port", "internal-port", "range"], ..ElementSchema::new(&[], &[]) }
+        }
+        "storage" => ElementSchema::new(&[], &["storage-mapping"]),
+        "storage-mapping" => ElementSchema {
+            harmless_attrs: &["source-dir", "source-dir-root", "target-dir", "options"],
+            ..ElementSchema::new(&[], &[])
+        },
+        "operations" => ElementSchema::new(&[], &["op"]),
+        "op" => ElementSchema::new(&[], &["meta_attributes", "instance_attributes"]),
+        "constraints" => ElementSchema::new(&[], &["rsc_location", "rsc_order", "rsc_colocation", "rsc_ticket"]),
+        "rsc_location" => ElementSchema::new(
             &["rsc", "rsc-pattern", "node", "score", "role", "resource-discovery"],
             &["rule", "resource_set", "lifetime"],
         ),
-        "lifetime" => Shape::new(&[], &["rule"]),
-        "rsc_order" => Shape {
-            lost: &["first-instance", "then-instance"],
-            ..Shape::new(
+        "lifetime" => ElementSchema::new(&[], &["rule"]),
+        "rsc_order" => ElementSchema {
+            unsupported_attrs: &["first-instance", "then-instance"],
+            ..ElementSchema::new(
                 &["first", "then", "first-action", "then-action", "kind", "score", "symmetrical", "require-all"],
                 &["resource_set"],
             )
         },
-        "rsc_colocation" => Shape {
-            lost: &["score-attribute", "score-attribute-mangle", "rsc-instance", "with-rsc-instance"],
-            ..Shape::new(
+        "rsc_colocation" => ElementSchema {
+            unsupported_attrs: &["score-attribute", "score-attribute-mangle", "rsc-instance", "with-rsc-instance"],
+            ..ElementSchema::new(
                 &["rsc", "with-rsc", "rsc-role", "with-rsc-role", "score", "node-attribute", "influence"],
                 &["resource_set"],
             )
         },
-        "rsc_ticket" => Shape::new(&["rsc", "rsc-role", "ticket", "loss-policy"], &["resource_set"]),
-        "resource_set" => Shape {
-            lost: &["ordering", "score-attribute", "score-attribute-mangle"],
-            ..Shape::new(&["sequential", "require-all", "action", "role", "score"], &["resource_ref"])
+        "rsc_ticket" => ElementSchema::new(&["rsc", "rsc-role", "ticket", "loss-policy"], &["resource_set"]),
+        "resource_set" => ElementSchema {
+            unsupported_attrs: &["ordering", "score-attribute", "score-attribute-mangle"],
+            ..ElementSchema::new(&["sequential", "require-all", "action", "role", "score"], &["resource_ref"])
         },
-        "resource_ref" | "obj_ref" => Shape::new(&[], &[]),
-        "tags" => Shape::new(&[], &["tag"]),
-        "tag" => Shape::new(&[], &["obj_ref"]),
-        "fencing-topology" => Shape::new(&[], &["fencing-level"]),
-        "fencing-level" => {
-            Shape::new(&["target", "target-pattern", "target-attribute", "target-value", "index", "devices"], &[])
-        }
-        "rule" => Shape::new(&["score", "score-attribute", "role", "boolean-op"], RULE),
-        "expression" => Shape::new(&["attribute", "operation", "value", "type", "value-source"], &[]),
-        "date_expression" => Shape::new(&["operation", "start", "end"], &["duration", "date_spec"]),
-        "duration" => Shape::new(&["seconds", "minutes", "hours", "days", "weeks", "months", "years"], &[]),
-        "date_spec" => Shape {
+        "resource_ref" | "obj_ref" => ElementSchema::new(&[], &[]),
+        "tags" => ElementSchema::new(&[], &["tag"]),
+        "tag" => ElementSchema::new(&[], &["obj_ref"]),
+        "fencing-topology" => ElementSchema::new(&[], &["fencing-level"]),
+        "fencing-level" => ElementSchema::new(
+            &["target", "target-pattern", "target-attribute", "target-value", "index", "devices"],
+            &[],
+        ),
+        "rule" => ElementSchema::new(&["score", "score-attribute", "role", "boolean-op"], RULE_CHILDREN),
+        "expression" => ElementSchema::new(&["attribute", "operation", "value", "type", "value-source"], &[]),
+        "date_expression" => ElementSchema::new(&["operation", "start", "end"], &["duration", "date_spec"]),
+        "duration" => ElementSchema::new(&["seconds", "minutes", "hours", "days", "weeks", "months", "years"], &[]),
+        "date_spec" => ElementSchema {
             // Pacemaker itself does not read it.
-            harmless: &["moon"],
-            ..Shape::new(
+            harmless_attrs: &["moon"],
+            ..ElementSchema::new(
                 &[
                     "seconds",
                     "minutes",
@@ -283,19 +291,19 @@ pub(super) fn shape(tag: &str) -> Option<Shape> {
                 &[],
             )
         },
-        "rsc_expression" => Shape::new(&["class", "provider", "type"], &[]),
-        "op_expression" => Shape::new(&["interval"], &[]),
-        "status" => Shape::new(&[], &["node_state", "tickets"]),
-        "tickets" => Shape::new(&[], &["ticket_state"]),
-        "ticket_state" => Shape {
+        "rsc_expression" => ElementSchema::new(&["class", "provider", "type"], &[]),
+        "op_expression" => ElementSchema::new(&["interval"], &[]),
+        "status" => ElementSchema::new(&[], &["node_state", "tickets"]),
+        "tickets" => ElementSchema::new(&[], &["ticket_state"]),
+        "ticket_state" => ElementSchema {
             // Notes of the ticket manager for its own use.
-            harmless: &["last-granted", "owner", "expires", "term", "booth-cfg-name"],
-            ..Shape::new(&["granted", "standby"], &[])
+            harmless_attrs: &["last-granted", "owner", "expires", "term", "booth-cfg-name"],
+            ..ElementSchema::new(&["granted", "standby"], &[])
         },
-        "node_state" => Shape {
+        "node_state" => ElementSchema {
             // Some name the part of Pacemaker that wrote the entry. The others are older forms of the attributes that
             // are read.
-            harmless: &[
+            harmless_attrs: &[
                 "ha",
                 "crm-debug-origin",
                 "shutdown",
@@ -308,16 +316,16 @@ pub(super) fn shape(tag: &str) -> Option<Shape> {
                 "unhealthy",
                 "clear_shutdown",
             ],
-            ..Shape::new(&["uname", "in_ccm", "crmd", "join", "expected"], &["lrm", "transient_attributes"])
+            ..ElementSchema::new(&["uname", "in_ccm", "crmd", "join", "expected"], &["lrm", "transient_attributes"])
         },
-        "transient_attributes" => Shape::new(&[], SETTINGS),
-        "lrm" => Shape::new(&[], &["lrm_resources", "lrm_agents"]),
+        "transient_attributes" => ElementSchema::new(&[], SETTING_BLOCKS),
+        "lrm" => ElementSchema::new(&[], &["lrm_resources", "lrm_agents"]),
         // Histories are by far the largest part of a CIB. The import reads the results, the digests of parameters and
         // the partners of migrations. Times, durations, the planner and the printed output are harmless.
-        "lrm_resources" => Shape::new(&[], &["lrm_resource"]),
-        "lrm_resource" => Shape {
-            harmless: &["container", "version"],
-            ..Shape::new(&["class", "provider", "type", "shutdown-lock"], &["lrm_rsc_op"])
+        "lrm_resources" => ElementSchema::new(&[], &["lrm_resource"]),
+        "lrm_resource" => ElementSchema {
+            harmless_attrs: &["container", "version"],
+            ..ElementSchema::new(&["class", "provider", "type", "shutdown-lock"], &["lrm_rsc_op"])
         },
         _ => return None,
     })

@@ -8,34 +8,34 @@
 //! cluster returns has passed those before.
 
 use crate::{PredictedKind, assign, predict};
-use hafen_model::{ChangeWindow, Closed, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole};
+use hafen_model::{ChangeWindow, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole, WindowsClosed};
 use hafen_state::{ClaimKey, OverrideKind, Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State};
 use jiff::{Timestamp, Zoned};
 use std::collections::BTreeSet;
 
 /// How many names one refusal shows.
-const SHOWN: usize = 5;
+const MAX_NAMES_SHOWN: usize = 5;
 
 /// The checks that the proposer of a target waives.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Allowed {
+pub struct WaivedChecks {
     pub removals: bool,
     pub abandon: bool,
-    pub held: bool,
+    pub held_revision: bool,
     pub outside_window: bool,
 }
 
-impl Allowed {
-    pub const ALL: Self = Self { removals: true, abandon: true, held: true, outside_window: true };
+impl WaivedChecks {
+    pub const ALL: Self = Self { removals: true, abandon: true, held_revision: true, outside_window: true };
 }
 
 /// A spec that is to become the target.
 #[derive(Debug, Clone, Copy)]
-pub struct Proposal<'a> {
+pub struct TargetProposal<'a> {
     pub spec: &'a Spec,
-    pub allowed: Allowed,
+    pub waived: WaivedChecks,
     /// The node that proposes it, which is up even if the log does not know it yet.
-    pub via: Option<&'a NodeId>,
+    pub proposer: Option<&'a NodeId>,
     /// Wall time in ms since 1970, for change windows.
     pub now_ms: u64,
 }
@@ -47,7 +47,7 @@ pub enum TargetRefusal {
     Suspended(String),
     #[error("the cluster returned from {}, which has the same manifests: {why}", revision.short())]
     Held { revision: Revision, why: String },
-    #[error("it disturbs {} and no change window is open: {}", first_few(disturbed), next_window(opens.as_ref()))]
+    #[error("it disturbs {} and no change window is open: {}", abbreviated_list(disturbed), describe_next_window(opens.as_ref()))]
     OutsideWindow { disturbed: Vec<String>, opens: Option<Zoned> },
     #[error(
         "`files` and guests need this version of hafen on every node: an older one would start services without them"
@@ -55,9 +55,9 @@ pub enum TargetRefusal {
     OlderNodes,
     #[error(transparent)]
     Unfollowable(Refusal),
-    #[error("it stops {} resources ({})", .0.len(), first_few(.0))]
+    #[error("it stops {} resources ({})", .0.len(), abbreviated_list(.0))]
     StopsTooMany(Vec<ResourceId>),
-    #[error("it stops {}, which ran before hafen managed it", first_few(.0))]
+    #[error("it stops {}, which ran before hafen managed it", abbreviated_list(.0))]
     StopsTakenOver(Vec<ResourceId>),
     #[error("it removes {0}, which is unmanaged and runs")]
     RemovesUnmanaged(ClaimKey),
@@ -76,7 +76,7 @@ pub enum TargetRefusal {
 }
 
 impl TargetRefusal {
-    /// Whether [`Allowed::ALL`] waives this refusal.
+    /// Whether [`WaivedChecks::ALL`] waives this refusal.
     pub fn can_be_waived(&self) -> bool {
         match self {
             Self::Held { .. }
@@ -98,64 +98,77 @@ impl TargetRefusal {
 }
 
 /// Checks whether a spec may become the target now.
-pub fn check_target(proposal: Proposal<'_>, state: &State) -> Result<(), TargetRefusal> {
-    let Proposal { spec, allowed, via, now_ms } = proposal;
-    if let Some(why) = state.suspended() {
-        return Err(TargetRefusal::Suspended(why));
+pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), TargetRefusal> {
+    let TargetProposal { spec, waived, proposer, now_ms } = proposal;
+    if let Some(reason) = state.suspension_reason() {
+        return Err(TargetRefusal::Suspended(reason));
     }
-    if let Some(held) = state.rollout.hold_on(spec).filter(|_| !allowed.held) {
-        return Err(TargetRefusal::Held { revision: held.revision.clone(), why: held.why.clone() });
+    if let Some(hold) = state.rollout.matching_hold(spec).filter(|_| !waived.held_revision) {
+        return Err(TargetRefusal::Held { revision: hold.revision.clone(), why: hold.reason.clone() });
     }
     if !spec.files.is_empty() && state.feature_level < SECTIONS_LEVEL {
         return Err(TargetRefusal::OlderNodes);
     }
     state.check_followable(spec).map_err(TargetRefusal::Unfollowable)?;
-    if let Some(current) = state.spec() {
-        check_replicas(current, spec, state, allowed)?;
-        if !allowed.outside_window {
-            check_window(current, spec, state, now_ms)?;
+    if let Some(current_spec) = state.spec() {
+        check_replicas(current_spec, spec, state, waived)?;
+        if !waived.outside_window {
+            check_window(current_spec, spec, state, now_ms)?;
         }
-        if !allowed.removals {
-            check_stops(current, spec, state)?;
+        if !waived.removals {
+            check_stops(current_spec, spec, state)?;
         }
-        if !allowed.abandon {
+        if !waived.abandon {
             check_unmanaged(spec, state)?;
         }
     }
-    check_voters(spec, state, via)
+    check_voters(spec, state, proposer)
 }
 
 /// The state as it is once this spec is the target, as far as the plan depends on it.
-fn state_under(next: &Spec, state: &State) -> State {
+fn state_under_target(next_spec: &Spec, state: &State) -> State {
     let mut state = state.clone();
-    state.foresee_new_beginning(next);
+    state.preview_target_change(next_spec);
     state
 }
 
 /// Refuses a spec under which replicated data would lose its primary, or its protection.
-fn check_replicas(current: &Spec, next: &Spec, state: &State, allowed: Allowed) -> Result<(), TargetRefusal> {
-    let replicated: Vec<&ResourceId> = state.primaries.keys().filter(|it| current.files.has_promote_if(it)).collect();
+fn check_replicas(
+    current_spec: &Spec,
+    next_spec: &Spec,
+    state: &State,
+    waived: WaivedChecks,
+) -> Result<(), TargetRefusal> {
+    let replicated: Vec<&ResourceId> =
+        state.primaries.keys().filter(|resource| current_spec.files.has_promote_if(resource)).collect();
     if replicated.is_empty() {
         return Ok(());
     }
-    let (after, renames) = (state_under(next, state), state.renames(next).unwrap_or_default());
-    let is_new = |name: &ResourceId| !current.resources.contains_key(name) && next.files.has_promote_if(name);
+    let (next_state, renames) =
+        (state_under_target(next_spec, state), state.detect_renames(next_spec).unwrap_or_default());
+    let is_new = |name: &ResourceId| !current_spec.resources.contains_key(name) && next_spec.files.has_promote_if(name);
     for resource in replicated {
         let name = renames.get(resource).unwrap_or(resource);
-        if !next.resources.contains_key(name) {
-            if state.feature_level < STRICT_LEVEL && next.resources.keys().any(is_new) {
+        if !next_spec.resources.contains_key(name) {
+            if state.feature_level < STRICT_LEVEL && next_spec.resources.keys().any(is_new) {
                 return Err(TargetRefusal::RenamesAmongOlderNodes(resource.clone()));
             }
             continue;
         }
-        let Some(primary) = after.primaries.get(name) else { continue };
-        let Some(set) = next.files.of(name).filter(|set| set.promote_if.is_some()) else {
-            let was_eligible =
-                |node: &&NodeId| current.files.of(resource).is_some_and(|set| set.homes.contains_key(*node));
+        let Some(primary) = next_state.primaries.get(name) else { continue };
+        let Some(file_set) = next_spec.files.of_resource(name).filter(|file_set| file_set.promote_if.is_some()) else {
+            let was_eligible = |node: &&NodeId| {
+                current_spec
+                    .files
+                    .of_resource(resource)
+                    .is_some_and(|file_set| file_set.eligible_nodes.contains_key(*node))
+            };
             let Some(node) = primary.diverged.iter().find(was_eligible) else { continue };
             return Err(TargetRefusal::ForgetsDiverged { resource: resource.clone(), node: node.clone() });
         };
-        if !allowed.removals && state.serving(resource).is_some() && !set.homes.keys().any(|it| primary.is_current(it))
+        if !waived.removals
+            && state.serving_primary(resource).is_some()
+            && !file_set.eligible_nodes.keys().any(|node| primary.is_current(node))
         {
             return Err(TargetRefusal::LeavesNoPrimary(name.clone()));
         }
@@ -164,21 +177,25 @@ fn check_replicas(current: &Spec, next: &Spec, state: &State, allowed: Allowed) 
 }
 
 /// The windows of the present target count, so that a commit cannot open its own.
-fn check_window(current: &Spec, next: &Spec, state: &State, now_ms: u64) -> Result<(), TargetRefusal> {
+fn check_window(current_spec: &Spec, next_spec: &Spec, state: &State, now_ms: u64) -> Result<(), TargetRefusal> {
     let now = i64::try_from(now_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX);
-    let Err(Closed { until }) = ChangeWindow::any_open(&current.cluster.change_windows, now) else { return Ok(()) };
+    let Err(WindowsClosed { until: next_opening }) =
+        ChangeWindow::check_any_open(&current_spec.cluster.change_windows, now)
+    else {
+        return Ok(());
+    };
     // Interruptions that would happen anyway do not count, such as the recovery from a failure.
-    let anyway = disturbed(current, state);
-    let mut disturbed = disturbed(next, &state_under(next, state));
-    disturbed.retain(|name| !anyway.contains(name));
+    let already_disturbed = disturbed_names(current_spec, state);
+    let mut disturbed = disturbed_names(next_spec, &state_under_target(next_spec, state));
+    disturbed.retain(|name| !already_disturbed.contains(name));
     if disturbed.is_empty() {
         return Ok(());
     }
-    Err(TargetRefusal::OutsideWindow { disturbed, opens: until })
+    Err(TargetRefusal::OutsideWindow { disturbed, opens: next_opening })
 }
 
 /// The instances that the plan interrupts, and the nodes that it fences, in the order of the plan.
-fn disturbed(spec: &Spec, state: &State) -> Vec<String> {
+fn disturbed_names(spec: &Spec, state: &State) -> Vec<String> {
     use PredictedKind::{Demote, Fence, Migrate, Move, Promote, Reload, Restart, Start, Stop};
     let (mut names, mut seen) = (Vec::new(), BTreeSet::new());
     for action in predict(spec, state) {
@@ -194,19 +211,22 @@ fn disturbed(spec: &Spec, state: &State) -> Vec<String> {
     names
 }
 
-fn check_stops(current: &Spec, next: &Spec, state: &State) -> Result<(), TargetRefusal> {
-    let mut stopped = left_without_node(&without_explicit_stops(current, next), state_under(next, state));
+fn check_stops(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
+    let mut stopped =
+        running_but_unplaced(&without_explicit_stops(current_spec, next_spec), state_under_target(next_spec, state));
     if stopped.is_empty() {
         return Ok(());
     }
-    let anyway = left_without_node(current, state.clone());
+    let already_unplaced = running_but_unplaced(current_spec, state.clone());
     // An unmanaged resource that leaves git runs on.
-    let is_managed = |name: &ResourceId| current.resources.get(name).is_none_or(|resource| resource.managed);
-    stopped.retain(|name| !anyway.contains(name) && is_managed(name));
-    if stopped.len() > current.cluster.max_removals as usize || (next.resources.is_empty() && !stopped.is_empty()) {
+    let is_managed = |name: &ResourceId| current_spec.resources.get(name).is_none_or(|resource| resource.managed);
+    stopped.retain(|name| !already_unplaced.contains(name) && is_managed(name));
+    if stopped.len() > current_spec.cluster.max_removals as usize
+        || (next_spec.resources.is_empty() && !stopped.is_empty())
+    {
         return Err(TargetRefusal::StopsTooMany(stopped.into_iter().collect()));
     }
-    stopped.retain(|name| state.rollout.taken_over.contains(name) && state.new_name(next, name).is_none());
+    stopped.retain(|name| state.rollout.taken_over.contains(name) && state.renamed_to(next_spec, name).is_none());
     if !stopped.is_empty() {
         return Err(TargetRefusal::StopsTakenOver(stopped.into_iter().collect()));
     }
@@ -214,21 +234,23 @@ fn check_stops(current: &Spec, next: &Spec, state: &State) -> Result<(), TargetR
 }
 
 /// The next spec, but with the target roles of the current one. `targetRole: Stopped` cannot be an oversight.
-fn without_explicit_stops(current: &Spec, next: &Spec) -> Spec {
-    let mut spec = next.clone();
+fn without_explicit_stops(current_spec: &Spec, next_spec: &Spec) -> Spec {
+    let mut spec = next_spec.clone();
     for (name, resource) in &mut spec.resources {
-        if let Some(was) = current.resources.get(name).filter(|_| resource.target_role == TargetRole::Stopped) {
-            resource.target_role = was.target_role;
+        if let Some(current_resource) =
+            current_spec.resources.get(name).filter(|_| resource.target_role == TargetRole::Stopped)
+        {
+            resource.target_role = current_resource.target_role;
         }
     }
     spec
 }
 
 /// The resources that run, and for which a spec has no node. A maintenance only delays their stop.
-fn left_without_node(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
-    state.overrides.retain(|_, o| o.kind != OverrideKind::Maintenance);
+fn running_but_unplaced(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
+    state.overrides.retain(|_, override_entry| override_entry.kind != OverrideKind::Maintenance);
     state.awaited_monitors.clear();
-    let running = state.claims.iter().filter(|(_, claim)| claim.is_running() || claim.phase.migrates());
+    let running = state.claims.iter().filter(|(_, claim)| claim.is_running() || claim.phase.is_migrating());
     let mut running: BTreeSet<ResourceId> = running.map(|(key, _)| key.instance.resource.clone()).collect();
     for (instance, assigned) in assign(spec, &state).placements {
         if assigned.is_some() {
@@ -238,10 +260,10 @@ fn left_without_node(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
     running
 }
 
-fn check_unmanaged(next: &Spec, state: &State) -> Result<(), TargetRefusal> {
+fn check_unmanaged(next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
     for (key, claim) in &state.claims {
-        let is_managed = state.definitions.get(&claim.definition).is_none_or(|pinned| pinned.resource.managed);
-        if !is_managed && !next.resources.contains_key(&key.instance.resource) {
+        let is_managed = state.definitions.get(&claim.definition).is_none_or(|definition| definition.resource.managed);
+        if !is_managed && !next_spec.resources.contains_key(&key.instance.resource) {
             return Err(TargetRefusal::RemovesUnmanaged(key.clone()));
         }
     }
@@ -249,32 +271,35 @@ fn check_unmanaged(next: &Spec, state: &State) -> Result<(), TargetRefusal> {
 }
 
 /// Nodes that have not joined yet get their vote when they join. The voters that have joined must have a quorum.
-fn check_voters(next: &Spec, state: &State, via: Option<&NodeId>) -> Result<(), TargetRefusal> {
-    let voters: Vec<&NodeId> = next.nodes.iter().filter(|(_, node)| node.role.votes()).map(|(name, _)| name).collect();
+fn check_voters(next_spec: &Spec, state: &State, proposer: Option<&NodeId>) -> Result<(), TargetRefusal> {
+    let voters: Vec<&NodeId> =
+        next_spec.nodes.iter().filter(|(_, node)| node.role.votes()).map(|(name, _)| name).collect();
     if voters.is_empty() {
         return Err(TargetRefusal::NoVoter);
     }
     let joined: Vec<&NodeId> = voters.into_iter().filter(|name| state.nodes.contains_key(*name)).collect();
     if joined.is_empty() {
-        let is_kept = via.and_then(|via| next.nodes.get(via)).is_some_and(|node| node.role != NodeRole::Agent);
-        return if is_kept { Ok(()) } else { Err(TargetRefusal::NoMember) };
+        let stays_voter = proposer
+            .and_then(|proposer| next_spec.nodes.get(proposer))
+            .is_some_and(|node| node.role != NodeRole::Agent);
+        return if stays_voter { Ok(()) } else { Err(TargetRefusal::NoMember) };
     }
-    let reachable = joined.iter().filter(|name| via == Some(**name) || state.is_online(name)).count();
+    let reachable = joined.iter().filter(|name| proposer == Some(**name) || state.is_online(name)).count();
     if reachable <= joined.len() / 2 {
         return Err(TargetRefusal::NoQuorum { reachable, voters: joined.len() });
     }
     Ok(())
 }
 
-fn first_few(names: &[impl ToString]) -> String {
-    let shown: Vec<String> = names.iter().take(SHOWN).map(ToString::to_string).collect();
-    match names.len().checked_sub(SHOWN) {
+fn abbreviated_list(names: &[impl ToString]) -> String {
+    let shown: Vec<String> = names.iter().take(MAX_NAMES_SHOWN).map(ToString::to_string).collect();
+    match names.len().checked_sub(MAX_NAMES_SHOWN) {
         None | Some(0) => shown.join(", "),
-        Some(more) => format!("{} and {more} more", shown.join(", ")),
+        Some(hidden_count) => format!("{} and {hidden_count} more", shown.join(", ")),
     }
 }
 
-fn next_window(opens: Option<&Zoned>) -> String {
+fn describe_next_window(opens: Option<&Zoned>) -> String {
     match opens {
         Some(opens) => format!("the next opens at {}", opens.strftime("%F %R %Z")),
         None => "none ever opens".to_owned(),

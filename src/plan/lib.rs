@@ -27,21 +27,26 @@ mod place;
 #[cfg(test)]
 mod testing;
 
-pub use by_hand::{ByHand, Stopped, is_target_deferred, stopped_by_hand};
-pub use explain::nowhere::{Unpromoted, unpromoted, without_node};
+pub use by_hand::{OperatorStop, OperatorStops, is_target_deferred, operator_stops};
+pub use explain::nowhere::{UnpromotedResource, unplaced_instances, unpromoted_resources};
 pub use explain::obstacles::{
-    Ground, Obstacle, Obstacles, Unable, has_other_home, obstacles, spares, unable, with_other_home,
+    MissingAgent, ObstacleCause, ObstacleFinder, PlacementObstacle, can_fail_over, missing_agents, obstacles_on_node,
+    resources_with_failover, standby_resources,
 };
-pub use explain::otherwise::{Change, Tried, otherwise};
-pub use explain::predict::{Dream, PredictedAction, PredictedKind, Prediction, Round, foretell, predict};
+pub use explain::otherwise::{SearchCoverage, SuggestedChange, changes_to_run_on};
+pub use explain::predict::{
+    DryRun, DryRunRound, PredictedAction, PredictedKind, Prediction, predict, predict_with_outages,
+};
 pub use explain::situation::situation;
-pub use explain::timeline::{Basis, Estimate, Outage};
-pub use explain::{Contribution, Explanation, InstanceExplanation, NodeExplanation, PromotionExplanation, explain};
-pub use gate::{Allowed, Proposal, TargetRefusal, check_target};
-pub use order::graph::{Graph, Step, StepKind, ToAnnounce};
-pub use order::{order, order_untold};
-pub use pacemaker::sequence::Turn;
-pub use pacemaker::transition::{Action, Op, Outcome, Roles, transition};
+pub use explain::timeline::{EstimateSource, PredictedOutage, TimeEstimate};
+pub use explain::{
+    Explanation, InstanceExplanation, NodeExplanation, PromotionExplanation, ScoreContribution, explain,
+};
+pub use gate::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
+pub use order::graph::{Graph, PendingAnnouncement, Step, StepKind};
+pub use order::{order, order_without_notices};
+pub use pacemaker::sequence::SequencedEntry;
+pub use pacemaker::transition::{NodeRoles, TransitionAction, TransitionOp, TransitionOutcome, transition};
 pub use place::assign::{Assignment, assign};
 pub use place::fencing::FenceDecision;
 pub use place::runnable::mark_not_runnable;
@@ -67,4 +72,4 @@ mod tests;
 
 // Released versions used these names.
 #[doc(hidden)]
-pub use situation as standing;
+pub use {DryRun as Dream, situation as standing};

@@ -1,11 +1,11 @@
 //! Runs the planner on the small clusters of `state::testing`, and returns its results as short texts.
 
-use super::explain::predict::Dream;
+use super::explain::predict::DryRun;
 use super::{Assignment, Graph, Step, StepKind, assign, order};
 use hafen_model::Role;
-pub use hafen_state::testing::{World, id, incarnation, key};
+pub use hafen_state::testing::{TestCluster, claim_key, incarnation, instance_id};
 
-/// The planner's methods of a [`World`].
+/// The planner's methods of a [`TestCluster`].
 pub trait Planning {
     fn assign(&self) -> Assignment;
 
@@ -15,17 +15,17 @@ pub trait Planning {
     fn graph(&self) -> Graph;
 
     /// Returns the assignment as `db@n1 vip@n1`. Promoted instances have a `*`.
-    fn placed(&self) -> String;
+    fn placement_text(&self) -> String;
 
     /// Commits the assignment, then lists the missing steps, such as `Stop db@n1`. Steps that can be done now have a
     /// `!`.
-    fn steps(&mut self) -> String;
+    fn steps_text(&mut self) -> String;
 
     /// Executes the plan as if every step succeeded. Returns the steps in order, without probes.
-    fn play(&mut self) -> String;
+    fn run_plan(&mut self) -> String;
 }
 
-impl Planning for World {
+impl Planning for TestCluster {
     fn assign(&self) -> Assignment {
         assign(&self.spec, &self.state)
     }
@@ -39,42 +39,47 @@ impl Planning for World {
         order(&self.spec, &self.state)
     }
 
-    fn placed(&self) -> String {
+    fn placement_text(&self) -> String {
         let assignment = self.assign();
-        let placed: Vec<String> = assignment
+        let entries: Vec<String> = assignment
             .placements
             .iter()
-            .filter_map(|(id, to)| {
-                let to = to.as_ref()?;
-                Some(format!("{id}@{}{}", to.node, if to.role == Role::Promoted { "*" } else { "" }))
+            .filter_map(|(id, assigned)| {
+                let assigned = assigned.as_ref()?;
+                Some(format!("{id}@{}{}", assigned.node, if assigned.role == Role::Promoted { "*" } else { "" }))
             })
             .collect();
-        placed.join(" ")
+        entries.join(" ")
     }
 
-    fn steps(&mut self) -> String {
+    fn steps_text(&mut self) -> String {
         self.commit();
         let graph = self.graph();
         let ready: Vec<Step> =
             self.state.nodes.keys().flat_map(|node| graph.ready(node).cloned().collect::<Vec<_>>()).collect();
         let steps: Vec<String> = graph
             .steps()
-            .map(|step| format!("{}{}", if ready.contains(step) { "!" } else { "" }, show(step)))
+            .map(|step| format!("{}{}", if ready.contains(step) { "!" } else { "" }, format_step(step)))
             .collect();
         steps.join(", ")
     }
 
-    fn play(&mut self) -> String {
-        let mut dream = Dream::new(&self.spec, &self.state);
-        let ended = dream.finish();
-        assert!(ended, "the plan has no end: {:?}", dream.done.iter().rev().take(12).map(show).collect::<Vec<_>>());
-        self.state = dream.state;
-        let steps: Vec<String> = dream.done.iter().filter(|step| step.kind != StepKind::Probe).map(show).collect();
+    fn run_plan(&mut self) -> String {
+        let mut dry_run = DryRun::new(&self.spec, &self.state);
+        let has_ended = dry_run.finish();
+        assert!(
+            has_ended,
+            "the plan has no end: {:?}",
+            dry_run.done.iter().rev().take(12).map(format_step).collect::<Vec<_>>()
+        );
+        self.state = dry_run.state;
+        let steps: Vec<String> =
+            dry_run.done.iter().filter(|step| step.kind != StepKind::Probe).map(format_step).collect();
         steps.join(", ")
     }
 }
 
-pub fn show(step: &Step) -> String {
+pub fn format_step(step: &Step) -> String {
     match &step.kind {
         StepKind::Fence { node } => format!("Fence {node}"),
         StepKind::Notify { .. } => format!("Notify {}", step.key),

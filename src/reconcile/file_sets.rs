@@ -7,153 +7,171 @@
 //! its files, and those of the node, were looked at for the present target; the files that a service needs for its stop
 //! stay until its claim has ended.
 
-use crate::node::Tag;
+use crate::node::ProposalTag;
 use crate::{Effect, Node};
-use hafen_files::{Done, Errand, Job, Usage};
+use hafen_files::{FileJobResult, Job, JobKind, ServiceActivity};
 use hafen_model::{
-    ActionKind, AgentRef, Definition, Digest, Epoch, Fitness, LogIndex, OnChange, Places, ResourceId, Role, SetId,
-    Spec, WithFiles,
+    ActionFiles, ActionKind, AgentRef, Digest, Epoch, FileSetId, FileStatus, InstanceDefinition, LogIndex, OnChange,
+    ResourceId, Role, ServicePlacements, Spec,
 };
 use hafen_plan::StepKind;
-use hafen_state::{ClaimKey, Command, Fit, FitRecord, FitReport, Phase, Voided};
+use hafen_state::{ClaimKey, Command, FileReport, FileReportRecord, InvalidatedBy, NodeFileReport, Phase};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between two looks at a set. It grows with the number of sets, so that a node at rest looks at five in a
 /// second, and with the time that the last look took.
-const PAUSE: Duration = Duration::from_secs(10);
-const PAUSE_FOR_EACH: Duration = Duration::from_millis(200);
-const PAUSE_TO_WORK: u32 = 10;
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL_PER_SET: Duration = Duration::from_millis(200);
+const IDLE_TO_WORK_RATIO: u32 = 10;
 /// Files follow a service once it has stayed for `QUIET`, at the latest after `PATIENCE`.
-const QUIET: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(5);
+const MOVE_DEBOUNCE: Duration = Duration::from_secs(1);
+const MAX_MOVE_DEBOUNCE: Duration = Duration::from_secs(5);
 /// The commands of many nodes are spread over this time, so that they do not all ask the new primary at once.
-const SPREAD: Duration = Duration::from_secs(5);
+const RERENDER_SPREAD: Duration = Duration::from_secs(5);
 /// A service must stay up this long with new files. Many start well, and exit when they have read them.
-const TRIAL: Duration = Duration::from_secs(3);
+const TRIAL_DURATION: Duration = Duration::from_secs(3);
 /// A start this soon after a failure is the answer to that failure.
-const RECOVERY_MS: u64 = 60_000;
+const RECOVERY_WINDOW_MS: u64 = 60_000;
 /// While sets wait for their first look, reports gather for this long. Each entry of the log costs every node a plan.
-const GATHER: Duration = Duration::from_millis(500);
+const REPORT_BATCH_WINDOW: Duration = Duration::from_millis(500);
 /// Fewer waiting sets than this are done in a moment, so nothing gathers for them.
-const MANY: usize = 16;
+const MIN_SETS_TO_BATCH: usize = 16;
 /// The longest text in a report.
-const MAX_TEXT: usize = 600;
+const MAX_REPORT_CHARS: usize = 600;
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Sets {
+pub(super) struct FileSetScheduler {
     /// The sets that are on this node or belong here, each with its last job.
-    all: BTreeMap<SetId, Option<Looked>>,
-    running: Option<(SetId, Begun)>,
+    last_jobs: BTreeMap<FileSetId, Option<FinishedFileJob>>,
+    running_job: Option<(FileSetId, StartedFileJob)>,
     /// The state from which `places` and the keys of `all` come.
-    seen: LogIndex,
-    places: Arc<Places>,
+    state_index: LogIndex,
+    placements: Arc<ServicePlacements>,
     /// When reports were last proposed.
-    reported: Duration,
+    reported_at: Duration,
 }
 
 /// What the result of a job depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Basis {
+struct FileJobInputs {
     /// The default: the set is to be removed.
     stamp: Digest,
-    usage: Usage,
+    usage: ServiceActivity,
     /// The epoch of the claim, and its last change.
     claim: Option<(Epoch, LogIndex)>,
-    doubted: bool,
+    refused_somewhere: bool,
 }
 
 #[derive(Debug, Clone)]
-struct Begun {
-    basis: Basis,
-    index: LogIndex,
-    at: Duration,
-    places: Arc<Places>,
+struct StartedFileJob {
+    inputs: FileJobInputs,
+    state_index: LogIndex,
+    started_at: Duration,
+    placements: Arc<ServicePlacements>,
     /// The claims on this node.
-    claimed: BTreeMap<ResourceId, Epoch>,
+    claim_epochs: BTreeMap<ResourceId, Epoch>,
 }
 
 #[derive(Debug, Clone)]
-struct Looked {
-    begun: Begun,
-    done: Done,
-    due: Duration,
+struct FinishedFileJob {
+    started: StartedFileJob,
+    result: FileJobResult,
+    next_check_at: Duration,
     /// When a service that the files name first moved after the job.
-    moved: Option<Duration>,
+    moved_at: Option<Duration>,
 }
 
-impl Sets {
-    pub fn found(&mut self, sets: Vec<SetId>) {
-        sets.into_iter().for_each(|id| _ = self.all.entry(id).or_default());
+impl FileSetScheduler {
+    pub fn add_sets(&mut self, sets: Vec<FileSetId>) {
+        sets.into_iter().for_each(|id| _ = self.last_jobs.entry(id).or_default());
     }
 
-    pub fn ended(&mut self, mut done: Done, now: Duration) {
-        let Some((id, begun)) = self.running.take() else { return };
-        let cut = |text: &mut String| *text = text.chars().take(MAX_TEXT).collect();
-        cut(&mut done.note);
-        if let Fitness::Unfit(why) | Fitness::Refused(why) = &mut done.is {
-            cut(why);
+    pub fn on_job_finished(&mut self, mut result: FileJobResult, now: Duration) {
+        let Some((id, started)) = self.running_job.take() else { return };
+        let truncate = |text: &mut String| *text = text.chars().take(MAX_REPORT_CHARS).collect();
+        truncate(&mut result.note);
+        if let FileStatus::Unfit(reason) | FileStatus::Refused(reason) = &mut result.status {
+            truncate(reason);
         }
-        let pause = PAUSE.max(PAUSE_FOR_EACH * self.all.len() as u32).max((now - begun.at) * PAUSE_TO_WORK);
-        let pause = if done.is == Fitness::OnTrial { TRIAL } else { pause };
-        self.all.insert(id, Some(Looked { begun, done, due: now + pause, moved: None }));
+        let pause = MIN_CHECK_INTERVAL
+            .max(CHECK_INTERVAL_PER_SET * self.last_jobs.len() as u32)
+            .max((now - started.started_at) * IDLE_TO_WORK_RATIO);
+        let pause = if result.status == FileStatus::OnTrial { TRIAL_DURATION } else { pause };
+        self.last_jobs
+            .insert(id, Some(FinishedFileJob { started, result, next_check_at: now + pause, moved_at: None }));
     }
 
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
-        self.all.values().flatten().map(|looked| looked.due).filter(|due| *due > now).min()
+        self.last_jobs.values().flatten().map(|last_job| last_job.next_check_at).filter(|due| *due > now).min()
     }
 }
 
 impl Node {
     /// Notes the sets of a new state, and the services that have moved.
-    pub(super) fn follow_sets(&mut self) {
-        let (sets, state, me) = (&mut self.sets, &self.state, &self.config.node);
-        let Some(spec) = state.spec().filter(|spec| !spec.files.is_empty() || !state.fits.is_empty()) else { return };
-        if std::mem::replace(&mut sets.seen, state.index) != state.index {
-            let wanted = spec.files.sets.iter().filter(|(_, set)| set.homes.contains_key(me)).map(|(id, _)| id);
-            let reported = state.fits.iter().filter(|(_, nodes)| nodes.contains_key(me)).map(|(id, _)| id);
-            sets.found(wanted.chain(reported).filter(|id| !sets.all.contains_key(id)).cloned().collect());
-            sets.places = Arc::new(state.places());
+    pub(super) fn update_file_sets(&mut self) {
+        let (sets, state, me) = (&mut self.file_sets, &self.state, &self.config.node);
+        let Some(spec) = state.spec().filter(|spec| !spec.files.is_empty() || !state.file_reports.is_empty()) else {
+            return;
+        };
+        if std::mem::replace(&mut sets.state_index, state.index) != state.index {
+            let target_sets =
+                spec.files.sets.iter().filter(|(_, set)| set.eligible_nodes.contains_key(me)).map(|(id, _)| id);
+            let reported_sets = state.file_reports.iter().filter(|(_, nodes)| nodes.contains_key(me)).map(|(id, _)| id);
+            sets.add_sets(
+                target_sets.chain(reported_sets).filter(|id| !sets.last_jobs.contains_key(id)).cloned().collect(),
+            );
+            sets.placements = Arc::new(state.resource_placements());
         }
-        for (id, looked) in sets.all.iter_mut().filter_map(|(id, looked)| Some((id, looked.as_mut()?))) {
-            let before = std::mem::replace(&mut looked.begun.places, Arc::clone(&sets.places));
-            let moved = looked.done.follows.iter().any(|name| before.get(name) != sets.places.get(name));
-            let Some(set) = moved.then(|| spec.files.sets.get(id)).flatten() else { continue };
-            let spreads = id.resource().is_none() && set.on_change != OnChange::Ignore;
-            let earlier = set.homes.keys().position(|home| home == me).filter(|_| spreads).unwrap_or(0);
-            let latest = *looked.moved.get_or_insert(self.now) + PATIENCE;
-            looked.due = latest.min(self.now + QUIET) + SPREAD * earlier as u32 / set.homes.len().max(1) as u32;
+        for (id, last_job) in sets.last_jobs.iter_mut().filter_map(|(id, last_job)| Some((id, last_job.as_mut()?))) {
+            let previous_placements = std::mem::replace(&mut last_job.started.placements, Arc::clone(&sets.placements));
+            let has_moved = last_job
+                .result
+                .placement_dependencies
+                .iter()
+                .any(|name| previous_placements.get(name) != sets.placements.get(name));
+            let Some(set) = has_moved.then(|| spec.files.sets.get(id)).flatten() else { continue };
+            let is_staggered = id.resource().is_none() && set.on_change != OnChange::Ignore;
+            let node_position =
+                set.eligible_nodes.keys().position(|node| node == me).filter(|_| is_staggered).unwrap_or(0);
+            let deadline = *last_job.moved_at.get_or_insert(self.now) + MAX_MOVE_DEBOUNCE;
+            last_job.next_check_at = deadline.min(self.now + MOVE_DEBOUNCE)
+                + RERENDER_SPREAD * node_position as u32 / set.eligible_nodes.len().max(1) as u32;
             // A service that does not run here is not disturbed, and its start waits for these files.
-            if id.resource().is_some() && state.user_of(id, me).is_none_or(|(_, claim)| !claim.is_running()) {
-                looked.due = self.now;
+            if id.resource().is_some() && state.claim_using_files(id, me).is_none_or(|(_, claim)| !claim.is_running()) {
+                last_job.next_check_at = self.now;
             }
         }
     }
 
     /// None: the set must be left alone now.
-    fn basis(&self, id: &SetId) -> Option<Basis> {
+    fn file_job_inputs(&self, id: &FileSetId) -> Option<FileJobInputs> {
         let (state, me) = (&self.state, &self.config.node);
-        let spec = state.spec().filter(|spec| !self.is_isolated() && !state.leaves_files_alone(spec, id, me))?;
-        let stamp = spec.files.sets.get(id).filter(|set| set.homes.contains_key(me)).map(|set| set.stamp);
-        let claim = state.user_of(id, me).map(|(_, claim)| claim);
-        let probed = |resource: &ResourceId| {
+        let spec = state.spec().filter(|spec| !self.is_isolated() && !state.are_files_unmanaged(spec, id, me))?;
+        let stamp = spec.files.sets.get(id).filter(|set| set.eligible_nodes.contains_key(me)).map(|set| set.stamp);
+        let claim = state.claim_using_files(id, me).map(|(_, claim)| claim);
+        let is_probed = |resource: &ResourceId| {
             let key = hafen_state::ProbeKey { resource: resource.clone(), node: me.clone() };
             state.probes.get(&key).is_some_and(|probe| probe.incarnation.boot == self.config.incarnation.boot)
         };
         let usage = match claim {
             // A service needs its files for its stop.
             Some(_) if stamp.is_none() => return None,
-            _ if self.is_about_to_stop(spec, id) => Usage::Busy,
-            Some(claim) if claim.phase == Phase::Running && claim.failure.is_none() => Usage::Runs(claim.role),
-            Some(_) => Usage::Busy,
-            None if stamp.is_none() || id.resource().is_none_or(probed) => Usage::Idle,
-            None => Usage::Unknown,
+            _ if self.is_about_to_stop(spec, id) => ServiceActivity::Busy,
+            Some(claim) if claim.phase == Phase::Running && claim.failure.is_none() => {
+                ServiceActivity::Runs(claim.role)
+            }
+            Some(_) => ServiceActivity::Busy,
+            None if stamp.is_none() || id.resource().is_none_or(is_probed) => ServiceActivity::Idle,
+            None => ServiceActivity::Unknown,
         };
-        let refuses =
-            |record: &FitRecord| matches!(record.fit.is, Fitness::Refused(_)) && Some(record.fit.stamp) == stamp;
-        Some(Basis {
-            doubted: usage == Usage::Idle && state.fits.get(id).is_some_and(|nodes| nodes.values().any(refuses)),
+        let is_refusal = |record: &FileReportRecord| {
+            matches!(record.report.status, FileStatus::Refused(_)) && Some(record.report.stamp) == stamp
+        };
+        Some(FileJobInputs {
+            refused_somewhere: usage == ServiceActivity::Idle
+                && state.file_reports.get(id).is_some_and(|nodes| nodes.values().any(is_refusal)),
             stamp: stamp.unwrap_or_default(),
             usage,
             claim: claim.map(|claim| (claim.epoch, claim.changed_at)),
@@ -161,7 +179,7 @@ impl Node {
     }
 
     /// Whether the service that reads a set is to stop here, and a job would change the set in place before that.
-    fn is_about_to_stop(&self, spec: &Spec, id: &SetId) -> bool {
+    fn is_about_to_stop(&self, spec: &Spec, id: &FileSetId) -> bool {
         let Some(set) = spec.files.sets.get(id) else { return false };
         let service = match id.resource() {
             Some(resource) => Some(resource).filter(|_| set.on_change == OnChange::Ignore),
@@ -170,154 +188,190 @@ impl Node {
         let Some(service) = service.filter(|service| self.state.claim_on(service, &self.config.node).is_some()) else {
             return false;
         };
-        let is_meant = |key: &ClaimKey| key.node == self.config.node && key.instance.resource == *service;
-        self.graph.steps().any(|step| step.kind == StepKind::Stop && is_meant(&step.key))
+        let is_local_service = |key: &ClaimKey| key.node == self.config.node && key.instance.resource == *service;
+        self.graph.steps().any(|step| step.kind == StepKind::Stop && is_local_service(&step.key))
     }
 
     /// Whether the last job of a set has put something off for a claim that has ended since.
-    fn is_released(&self, looked: &Looked) -> bool {
-        let Some(service) = &looked.done.awaits_stop_of else { return false };
+    fn has_awaited_claim_ended(&self, last_job: &FinishedFileJob) -> bool {
+        let Some(service) = &last_job.result.awaits_stop_of else { return false };
         let epoch = self.state.claim_on(service, &self.config.node).map(|claim| claim.epoch);
-        epoch != looked.begun.claimed.get(service).copied()
+        epoch != last_job.started.claim_epochs.get(service).copied()
     }
 
     /// Whether the last job found that the files of a resource cannot be put in place.
-    pub(super) fn has_unfit_files(&self, resource: &ResourceId) -> bool {
-        let looked = self.sets.all.get(&resource.into()).and_then(Option::as_ref);
-        looked.is_some_and(|looked| matches!(looked.done.is, Fitness::Unfit(_)) || !looked.done.has_files)
+    pub(super) fn has_unusable_files(&self, resource: &ResourceId) -> bool {
+        let last_job = self.file_sets.last_jobs.get(&resource.into()).and_then(Option::as_ref);
+        last_job.is_some_and(|last_job| {
+            matches!(last_job.result.status, FileStatus::Unfit(_)) || !last_job.result.has_files
+        })
     }
 
     /// Whether a Files document for this resource has never been usable here. It would start with other files.
     fn lacks_files_of_document(&self, resource: &ResourceId) -> bool {
         let Some(spec) = self.state.spec() else { return false };
         let documents = spec.files.read_by(resource).filter(|id| id.resource().is_none());
-        let mut jobs = documents.filter_map(|id| self.sets.all.get(id)?.as_ref());
-        jobs.any(|looked| !looked.done.has_files && matches!(looked.done.is, Fitness::Unfit(_)))
+        let mut jobs = documents.filter_map(|id| self.file_sets.last_jobs.get(id)?.as_ref());
+        jobs.any(|last_job| !last_job.result.has_files && matches!(last_job.result.status, FileStatus::Unfit(_)))
     }
 
     /// Whether a step must wait for files.
     pub(super) fn waits_for_files(&self, kind: &StepKind, resource: &ResourceId) -> bool {
-        if self.sets.all.is_empty() {
+        if self.file_sets.last_jobs.is_empty() {
             return false;
         }
-        let own = SetId::from(resource);
-        let is_unseen = |(id, looked): (&SetId, &Option<Looked>)| {
-            let Some(now) = self.basis(id) else { return false };
-            let Some(looked) = looked else { return true };
-            let was_busy = id.resource().is_none() && looked.begun.basis.usage == Usage::Busy;
-            looked.begun.basis.stamp != now.stamp || self.is_released(looked) || was_busy && now.usage != Usage::Busy
+        let resource_set = FileSetId::from(resource);
+        let needs_check = |(id, last_job): (&FileSetId, &Option<FinishedFileJob>)| {
+            let Some(current_inputs) = self.file_job_inputs(id) else { return false };
+            let Some(last_job) = last_job else { return true };
+            let was_busy = id.resource().is_none() && last_job.started.inputs.usage == ServiceActivity::Busy;
+            last_job.started.inputs.stamp != current_inputs.stamp
+                || self.has_awaited_claim_ended(last_job)
+                || was_busy && current_inputs.usage != ServiceActivity::Busy
         };
-        let of_node = self.sets.all.iter().take_while(|(id, _)| id.resource().is_none());
-        let unseen = || of_node.chain(self.sets.all.get_key_value(&own)).any(is_unseen);
-        let in_work = self.sets.running.as_ref().is_some_and(|(id, _)| *id == own);
+        let node_sets = self.file_sets.last_jobs.iter().take_while(|(id, _)| id.resource().is_none());
+        let any_needs_check =
+            || node_sets.chain(self.file_sets.last_jobs.get_key_value(&resource_set)).any(needs_check);
+        let is_job_running = self.file_sets.running_job.as_ref().is_some_and(|(id, _)| *id == resource_set);
         match kind {
-            StepKind::Probe | StepKind::MigrateFrom => unseen(),
+            StepKind::Probe | StepKind::MigrateFrom => any_needs_check(),
             StepKind::Start => {
-                let looked = self.sets.all.get(&own).and_then(Option::as_ref);
-                let is_behind = |Looked { done, moved, .. }: &Looked| {
+                let last_job = self.file_sets.last_jobs.get(&resource_set).and_then(Option::as_ref);
+                let is_behind = |FinishedFileJob { result, moved_at: moved, .. }: &FinishedFileJob| {
                     moved.is_some()
-                        || done.awaits_stop_of.is_some()
-                        || !done.has_files && matches!(done.is, Fitness::Waiting(_))
+                        || result.awaits_stop_of.is_some()
+                        || !result.has_files && matches!(result.status, FileStatus::Waiting(_))
                 };
-                let is_behind = looked.is_some_and(is_behind) && self.basis(&own).is_some();
-                in_work || unseen() || is_behind || self.lacks_files_of_document(resource)
+                let is_behind = last_job.is_some_and(is_behind) && self.file_job_inputs(&resource_set).is_some();
+                is_job_running || any_needs_check() || is_behind || self.lacks_files_of_document(resource)
             }
-            StepKind::Promote | StepKind::Demote | StepKind::Reload => in_work,
+            StepKind::Promote | StepKind::Demote | StepKind::Reload => is_job_running,
             StepKind::Stop | StepKind::MigrateTo | StepKind::Fence { .. } | StepKind::Notify { .. } => false,
         }
     }
 
     /// Reports what has changed, and begins the most urgent job.
-    pub(super) fn tend_sets(&mut self) {
+    pub(super) fn reconcile_file_sets(&mut self) {
         let (mut reports, mut removed, mut jobs) = (Vec::new(), Vec::new(), Vec::new());
         let me = &self.config.node;
-        for (id, looked) in &self.sets.all {
-            let Some(basis) = self.basis(id) else { continue };
-            let record = self.state.fit_record(id, me);
-            let known = looked.as_ref().filter(|looked| looked.begun.basis.stamp == basis.stamp);
-            let valid = known.filter(|looked| !self.is_released(looked)).filter(|looked| {
-                basis.usage == Usage::Busy
-                    || looked.begun.basis == basis && record.is_none_or(|record| record.since <= looked.begun.index)
-            });
-            if let Some(Looked { begun, done, .. }) = valid.filter(|_| basis.usage != Usage::Busy) {
-                let epoch = basis.claim.map(|(epoch, _)| epoch);
-                let fit = Fit { stamp: basis.stamp, epoch, is: done.is.clone(), note: done.note.clone() };
-                if record.is_none() && fit.is == Fitness::Removed {
+        for (id, last_job) in &self.file_sets.last_jobs {
+            let Some(inputs) = self.file_job_inputs(id) else { continue };
+            let record = self.state.file_report_record(id, me);
+            let job_for_stamp = last_job.as_ref().filter(|last_job| last_job.started.inputs.stamp == inputs.stamp);
+            let valid_job =
+                job_for_stamp.filter(|last_job| !self.has_awaited_claim_ended(last_job)).filter(|last_job| {
+                    inputs.usage == ServiceActivity::Busy
+                        || last_job.started.inputs == inputs
+                            && record.is_none_or(|record| record.since <= last_job.started.state_index)
+                });
+            if let Some(FinishedFileJob { started, result, .. }) =
+                valid_job.filter(|_| inputs.usage != ServiceActivity::Busy)
+            {
+                let epoch = inputs.claim.map(|(epoch, _)| epoch);
+                let file_report =
+                    FileReport { stamp: inputs.stamp, epoch, status: result.status.clone(), note: result.note.clone() };
+                if record.is_none() && file_report.status == FileStatus::Removed {
                     removed.push(id.clone());
                     continue;
                 }
-                if record.is_none_or(|record| record.voided.is_some() || record.fit != fit) {
+                if record.is_none_or(|record| record.invalidated_by.is_some() || record.report != file_report) {
                     let incarnation = self.config.incarnation.clone();
-                    reports.push(FitReport { set: id.clone(), node: me.clone(), incarnation, began: begun.index, fit });
+                    reports.push(NodeFileReport {
+                        set: id.clone(),
+                        node: me.clone(),
+                        incarnation,
+                        began: started.state_index,
+                        report: file_report,
+                    });
                 }
             }
-            let acts = |(key, _): (&ClaimKey, _)| !self.ops.is_free(key) || self.is_proposed(&Tag::Op(key.clone()));
-            if valid.is_none_or(|looked| looked.due <= self.now) && !self.state.user_of(id, me).is_some_and(acts) {
-                let errand = match (record.and_then(|record| record.voided), valid) {
-                    (Some(Voided::Abandoned), _) => Errand::Abandon,
-                    (Some(Voided::Cleanup), None) => Errand::Cleanup,
-                    (_, Some(last)) if last.done.is == Fitness::OnTrial && last.begun.basis == basis => {
-                        Errand::EndTrial
+            let has_op_in_flight =
+                |(key, _): (&ClaimKey, _)| !self.ops.is_free(key) || self.is_proposed(&ProposalTag::Op(key.clone()));
+            if valid_job.is_none_or(|last_job| last_job.next_check_at <= self.now)
+                && !self.state.claim_using_files(id, me).is_some_and(has_op_in_flight)
+            {
+                let job_kind = match (record.and_then(|record| record.invalidated_by), valid_job) {
+                    (Some(InvalidatedBy::Abandoned), _) => JobKind::Abandon,
+                    (Some(InvalidatedBy::Cleanup), None) => JobKind::Cleanup,
+                    (_, Some(last)) if last.result.status == FileStatus::OnTrial && last.started.inputs == inputs => {
+                        JobKind::EndTrial
                     }
-                    _ => Errand::Look,
+                    _ => JobKind::Reconcile,
                 };
-                let standby = id
-                    .resource()
-                    .is_some_and(|name| self.sets.places.get(name).is_none_or(|placed| !placed.nodes.contains(me)));
-                jobs.push(((known.is_some(), valid.map(|looked| looked.due), standby), id.clone(), basis, errand));
+                let is_standby = id.resource().is_some_and(|name| {
+                    self.file_sets.placements.get(name).is_none_or(|placed| !placed.nodes.contains(me))
+                });
+                jobs.push((
+                    (job_for_stamp.is_some(), valid_job.map(|last_job| last_job.next_check_at), is_standby),
+                    id.clone(),
+                    inputs,
+                    job_kind,
+                ));
             }
         }
-        removed.iter().for_each(|id| _ = self.sets.all.remove(id));
-        let unseen = jobs.iter().filter(|((is_known, ..), ..)| !is_known).count();
-        if unseen < MANY || self.now >= self.sets.reported + GATHER {
-            self.sets.reported = self.now;
+        removed.iter().for_each(|id| _ = self.file_sets.last_jobs.remove(id));
+        let unchecked_count = jobs.iter().filter(|((was_checked, ..), ..)| !was_checked).count();
+        if unchecked_count < MIN_SETS_TO_BATCH || self.now >= self.file_sets.reported_at + REPORT_BATCH_WINDOW {
+            self.file_sets.reported_at = self.now;
             for report in reports {
-                self.propose_once(Tag::Fit(report.set.clone()), Command::Fits(report));
+                self.propose_once(ProposalTag::FileReport(report.set.clone()), Command::Fits(report));
             }
         }
-        let next = jobs.into_iter().min_by_key(|(urgency, ..)| *urgency).filter(|_| self.sets.running.is_none());
-        let (Some((_, set, basis, errand)), Some(spec)) = (next, self.state.spec()) else { return };
-        let (sets, places, node) = (Arc::clone(&spec.files), Arc::clone(&self.sets.places), self.config.node.clone());
+        let next_job =
+            jobs.into_iter().min_by_key(|(urgency, ..)| *urgency).filter(|_| self.file_sets.running_job.is_none());
+        let (Some((_, set, inputs, job_kind)), Some(spec)) = (next_job, self.state.spec()) else { return };
+        let (sets, placements, node) =
+            (Arc::clone(&spec.files), Arc::clone(&self.file_sets.placements), self.config.node.clone());
         let claims = self.state.claims_on(&node).map(|(key, claim)| (key.instance.resource.clone(), claim.epoch));
         let claims: BTreeMap<ResourceId, Epoch> = claims.collect();
         let claimed = claims.keys().cloned().collect();
-        let begun =
-            Begun { basis, index: self.state.index, at: self.now, places: Arc::clone(&places), claimed: claims };
-        self.sets.running = Some((set.clone(), begun));
-        self.effects.push(Effect::Files(Job {
+        let started = StartedFileJob {
+            inputs,
+            state_index: self.state.index,
+            started_at: self.now,
+            placements: Arc::clone(&placements),
+            claim_epochs: claims,
+        };
+        self.file_sets.running_job = Some((set.clone(), started));
+        self.effects.push(Effect::RunFileJob(Job {
             set,
             sets,
             node,
-            places,
-            usage: basis.usage,
-            errand,
-            doubted: basis.doubted,
+            places: placements,
+            usage: inputs.usage,
+            errand: job_kind,
+            doubted: inputs.refused_somewhere,
             claimed,
         }));
     }
 
     /// What an action that begins now does about files.
-    pub(super) fn with_files(&self, key: &ClaimKey, kind: ActionKind, definition: &Definition) -> Option<WithFiles> {
+    pub(super) fn files_for_action(
+        &self,
+        key: &ClaimKey,
+        kind: ActionKind,
+        definition: &InstanceDefinition,
+    ) -> Option<ActionFiles> {
         let resource = &key.instance.resource;
-        let (set, claim) = (self.state.spec()?.files.of(resource)?, self.own_claim(key)?);
+        let (set, claim) = (self.state.spec()?.files.of_resource(resource)?, self.own_claim(key)?);
         let is_unit = matches!(definition.resource.agent, AgentRef::Systemd { .. });
-        let same_params = || self.state.reloads.get(key) == Some(&claim.definition);
-        let (role, reacts) = match kind {
+        let has_same_params = || self.state.reloads.get(key) == Some(&claim.definition);
+        let (role, needs_reaction) = match kind {
             ActionKind::Start => (set.roles()[0], false),
             ActionKind::Promote => (Role::Promoted, is_unit),
             ActionKind::Demote => (Role::Unpromoted, is_unit),
-            ActionKind::Reload if set.on_change.is_in_place() && same_params() => (claim.role, true),
+            ActionKind::Reload if set.on_change.is_in_place() && has_same_params() => (claim.role, true),
             _ => return None,
         };
-        let rejoins = claim.phase == Phase::Starting && self.state.owes_rejoin(set, resource, &key.node);
-        let rejoins = rejoins && !self.state.has_diverged(self.state.spec()?, resource, &key.node);
-        let failed_ms =
+        let must_rejoin = claim.phase == Phase::Starting && self.state.needs_rejoin(set, resource, &key.node);
+        let must_rejoin = must_rejoin && !self.state.has_diverged(self.state.spec()?, resource, &key.node);
+        let last_failure_ms =
             self.state.history.get(key).filter(|record| record.fail_count > 0).map(|record| record.last_failure_ms);
-        Some(WithFiles {
-            died: failed_ms.is_some_and(|at| at + RECOVERY_MS >= self.state.now_ms),
+        Some(ActionFiles {
+            just_failed: last_failure_ms.is_some_and(|at| at + RECOVERY_WINDOW_MS >= self.state.now_ms),
             role,
-            reaction: reacts.then(|| set.on_change.clone()),
-            rejoin: set.rejoin.clone().filter(|_| rejoins),
+            on_change: needs_reaction.then(|| set.on_change.clone()),
+            rejoin: set.rejoin.clone().filter(|_| must_rejoin),
         })
     }
 }

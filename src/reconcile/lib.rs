@@ -36,35 +36,35 @@ mod node;
 mod ops;
 mod probes;
 mod retired;
-pub use contacts::{Contact, Contacts};
-pub use hafen_state::local::{Checked, DeviceAnswer, DeviceAnswers, Uncommitted};
+pub use contacts::{ContactSnapshot, PeerContact};
+pub use hafen_state::local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, UncommittedPhase};
 pub use leader::desired_voters;
-pub use leader::log_progress::{Lag, Paces};
+pub use leader::log_progress::{Lag, ProgressSnapshot};
 pub use node::Node;
-pub use retired::Retirement;
+pub use retired::RetirementReason;
 
-use hafen_files::{Done, Job};
+use hafen_files::{FileJobResult, Job};
 use hafen_model::{
-    AgentRef, AgentRequest, AttemptId, BootId, CommandLine, CommitStatus, Delivery, DeviceId, FencingDevice,
-    Incarnation, InstanceId, NodeId, Outcome, ReportTo, ResourceId, SetId, WatchdogFacts,
+    AgentOutcome, AgentRef, AgentRequest, AttemptId, BootId, CommandLine, CommitStatus, DeviceId, FencingDevice,
+    FileSetId, ForgeReportTarget, Incarnation, InstanceId, NodeId, ResourceId, StatusDelivery, WatchdogInfo,
 };
 use hafen_plan::Graph;
 use hafen_state::port::{Applied, Leadership, ProposeError};
-use hafen_state::{ClaimKey, Command, FenceOutcome, JoinFacts, State};
+use hafen_state::{ClaimKey, Command, FenceOutcome, JoinInfo, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest time between two readings of the heartbeats that a node receives. If the pause is longer, the node
 /// assumes that its own daemon stood still.
-pub const LONGEST_REST: Duration = Duration::from_millis(250);
+pub const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The identity of this node, for the life of its daemon.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct ReconcilerConfig {
     pub node: NodeId,
     pub incarnation: Incarnation,
-    pub facts: JoinFacts,
+    pub facts: JoinInfo,
     /// The number of processors of this machine. It decides how many probes run at once.
     pub cores: usize,
 }
@@ -88,17 +88,17 @@ pub enum Event {
         graph: Arc<Graph>,
     },
     /// The result of [`Effect::Propose`].
-    Answered {
+    ProposalAnswered {
         id: ProposalId,
         result: Result<Applied, ProposeError>,
     },
-    /// The result of [`Effect::Run`].
-    Finished {
+    /// The result of [`Effect::RunAgent`].
+    OpFinished {
         op: OpId,
-        outcome: Outcome,
+        outcome: AgentOutcome,
     },
     /// The result of [`Effect::Fence`].
-    Fenced {
+    FenceFinished {
         attempt: AttemptId,
         outcome: FenceOutcome,
     },
@@ -107,64 +107,64 @@ pub enum Event {
         attempt: AttemptId,
         error: Option<String>,
     },
-    /// The result of [`Effect::Check`].
-    Checked {
+    /// The result of [`Effect::CheckDevice`].
+    DeviceChecked {
         device: DeviceId,
         error: Option<String>,
     },
     /// An operator wants the fencing devices of this node, or of all nodes, checked now.
-    CheckNow {
+    CheckDevicesNow {
         node: Option<NodeId>,
     },
     /// A process of this instance has ended. Its monitor must run at once.
-    Died {
+    ProcessDied {
         instance: InstanceId,
     },
-    Contacts(Contacts),
+    Contacts(ContactSnapshot),
     /// What the heartbeats say about the progress of each node in the log, and about its clock.
-    Paces(Paces),
+    LogProgress(ProgressSnapshot),
     /// The leader acknowledged the heartbeat that this node sent at this time.
-    Lease {
-        sent: Duration,
+    LeaseRenewed {
+        sent_at: Duration,
     },
     /// A majority has confirmed that this node leads in this term, in a round that began at `began`. `heard`: the
     /// newest heartbeat of each node that had arrived before the round began.
-    Round {
+    LeadershipConfirmed {
         term: u64,
-        began: Duration,
-        heard: BTreeMap<NodeId, (Incarnation, u64)>,
+        started_at: Duration,
+        heartbeats: BTreeMap<NodeId, (Incarnation, u64)>,
     },
-    /// The result of [`Effect::Arm`].
-    Armed(Result<WatchdogFacts, String>),
+    /// The result of [`Effect::ArmWatchdog`].
+    WatchdogArmed(Result<WatchdogInfo, String>),
     Leadership(Leadership),
-    /// The result of [`Effect::Report`]. `after`: the forge asks for a pause of this length.
-    Reported {
+    /// The result of [`Effect::SendCommitStatus`]. `after`: the forge asks for a pause of this length.
+    CommitStatusSent {
         number: u64,
         status: CommitStatus,
-        delivery: Delivery,
-        after: Option<Duration>,
+        delivery: StatusDelivery,
+        retry_after: Option<Duration>,
     },
     /// This node is no longer a part of the cluster.
-    Retired(Retirement),
+    Retired(RetirementReason),
     /// Another node reports that its own disk went back in time.
-    Reverted {
+    DiskReverted {
         node: NodeId,
         boot: BootId,
-        why: String,
+        reason: String,
     },
     /// The sets of files that earlier daemons have left on this node.
-    SetsFound(Vec<SetId>),
-    /// The result of [`Effect::Files`].
-    FilesDone(Done),
-    /// The result of [`Effect::AskCopy`]. None: the command could not be run.
-    CopyAnswered {
+    FileSetsFound(Vec<FileSetId>),
+    /// The result of [`Effect::RunFileJob`].
+    FileJobFinished(FileJobResult),
+    /// The result of [`Effect::CheckSync`]. None: the command could not be run.
+    SyncChecked {
         resource: ResourceId,
-        answer: Option<bool>,
+        in_sync: Option<bool>,
     },
-    /// The result of [`Effect::Keep`]: the pause until the next round, if one is needed.
-    Kept {
+    /// The result of [`Effect::ReconcileGuest`]: the pause until the next round, if one is needed.
+    GuestReconciled {
         guest: ResourceId,
-        pause: Option<Duration>,
+        requeue_after: Option<Duration>,
     },
     /// `hafen recover` has begun this generation, and its statement is not committed yet.
     Recovering {
@@ -188,27 +188,27 @@ pub enum Effect {
         commands: Vec<Command>,
         term: Option<u64>,
     },
-    Run {
+    RunAgent {
         op: OpId,
         request: AgentRequest,
     },
-    Files(Job),
+    RunFileJob(Job),
     /// Run a round of the upkeep of a guest and its disks.
-    Keep {
+    ReconcileGuest {
         guest: ResourceId,
     },
     /// Run the `promoteIf` of a resource.
-    AskCopy {
+    CheckSync {
         resource: ResourceId,
         command: CommandLine,
         timeout: Duration,
     },
-    /// Watch the processes of this running instance, and send [`Event::Died`] when one ends.
-    Watch {
+    /// Watch the processes of this running instance, and send [`Event::ProcessDied`] when one ends.
+    WatchProcesses {
         instance: InstanceId,
         agent: AgentRef,
     },
-    Unwatch {
+    UnwatchProcesses {
         instance: InstanceId,
     },
     /// Switch off all these devices, then read each of them again.
@@ -225,35 +225,35 @@ pub enum Effect {
         timeout: Duration,
     },
     /// Ask a fencing device whether it could be used. This switches nothing.
-    Check {
+    CheckDevice {
         name: DeviceId,
         device: FencingDevice,
         target: NodeId,
     },
     /// Acknowledge these heartbeats of these nodes. This replaces all earlier acknowledgements.
-    Acknowledge {
+    AcknowledgeHeartbeats {
         acks: BTreeMap<NodeId, (Incarnation, u64)>,
     },
-    /// Open the watchdog, set its time-out as close to `timeout` as the device allows, and pet it as [`Effect::Pet`]
+    /// Open the watchdog, set its time-out as close to `timeout` as the device allows, and pet it as [`Effect::PetWatchdog`]
     /// says.
-    Arm {
+    ArmWatchdog {
         path: String,
         timeout: Duration,
     },
     /// Pet the watchdog until this time, and never after it.
-    Pet {
+    PetWatchdog {
         until: Duration,
     },
     /// Close the watchdog in such a way that it does not fire.
-    Disarm,
+    DisarmWatchdog,
     /// Send the status of a commit to a forge. `number`: the number of this status in the outbox.
-    Report {
+    SendCommitStatus {
         number: u64,
         status: CommitStatus,
-        to: ReportTo,
+        destination: ForgeReportTarget,
     },
     /// Write one line to the daemon's log.
-    Note {
+    Log {
         key: Option<ClaimKey>,
         text: String,
     },

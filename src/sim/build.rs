@@ -7,11 +7,11 @@ use std::time::Duration;
 
 /// A spec under construction. Each call adds one thing.
 #[derive(Debug, Clone)]
-pub struct Builder {
+pub struct SimSpecBuilder {
     pub spec: Spec,
 }
 
-impl Builder {
+impl SimSpecBuilder {
     /// Creates voters with one fencing device each, and no resources.
     pub fn new(nodes: &[&str]) -> Self {
         let mut spec = Spec::new(Cluster::new("test"));
@@ -23,12 +23,12 @@ impl Builder {
         builder
     }
 
-    pub fn node(&mut self, name: &str, role: NodeRole) -> &mut Node {
+    pub fn node(&mut self, name: &str, role: NodeRole) -> &mut NodeDefinition {
         let device = DeviceId::new(format!("pdu-{name}"));
-        let node = Node {
+        let node = NodeDefinition {
             labels: BTreeMap::from([("name".to_owned(), name.to_owned())]),
             fencing: vec![vec![device.clone()]],
-            ..Node::new(role)
+            ..NodeDefinition::new(role)
         };
         self.device(&device);
         self.spec.nodes.insert(name.into(), node);
@@ -40,11 +40,11 @@ impl Builder {
     }
 
     /// Gives a node this number of fencing levels with one device each, or one level with this number of devices.
-    pub fn levels(&mut self, node: &str, levels: usize, together: bool) {
-        let names: Vec<DeviceId> = (1..=levels).map(|number| DeviceId::new(format!("pdu{number}-{node}"))).collect();
+    pub fn set_fencing_levels(&mut self, node: &str, count: usize, in_one_level: bool) {
+        let names: Vec<DeviceId> = (1..=count).map(|number| DeviceId::new(format!("pdu{number}-{node}"))).collect();
         names.iter().for_each(|name| self.device(name));
         if let Some(node) = self.spec.nodes.get_mut(node) {
-            node.fencing = if together { vec![names] } else { names.into_iter().map(|name| vec![name]).collect() };
+            node.fencing = if in_one_level { vec![names] } else { names.into_iter().map(|name| vec![name]).collect() };
         }
     }
 
@@ -62,7 +62,7 @@ impl Builder {
 
     pub fn resource(&mut self, name: &str) -> &mut Resource {
         let operation =
-            Operation { interval: Duration::ZERO, timeout: Duration::from_secs(20), on_fail: OnFail::Restart };
+            OperationSettings { interval: Duration::ZERO, timeout: Duration::from_secs(20), on_fail: OnFail::Restart };
         let operations = [OpName::Start, OpName::Stop, OpName::Monitor].map(|op| (op, operation.clone()));
         let resource = Resource {
             params: BTreeMap::from([("state".to_owned(), format!("/run/{name}"))]),
@@ -82,19 +82,19 @@ impl Builder {
         self.spec.groups.insert(name.into(), Group { members, rank: 0 });
     }
 
-    pub fn cloned(&mut self, name: &str, of: &str) -> &mut hafen_model::Clone {
-        self.spec.clones.insert(name.into(), hafen_model::Clone::of(of));
+    pub fn add_clone(&mut self, name: &str, resource: &str) -> &mut hafen_model::CloneSpec {
+        self.spec.clones.insert(name.into(), hafen_model::CloneSpec::new(resource));
         self.spec.clones.get_mut(name).expect("it was just put there")
     }
 
     /// Orders `first` before `then`. Each is the name of a resource, which means its start, or `name.Promote`.
     pub fn order(&mut self, first: &str, then: &str) -> &mut Order {
-        let end = |text: &str| match text.strip_suffix(".Promote") {
+        let parse_end = |text: &str| match text.strip_suffix(".Promote") {
             Some(name) => OrderEnd { resource: name.into(), action: OrderAction::Promote },
             None => OrderEnd { resource: text.into(), action: OrderAction::Start },
         };
         let name = format!("{first}-{then}");
-        self.spec.orders.insert(name.clone(), Order::new(end(first), end(then)));
+        self.spec.orders.insert(name.clone(), Order::new(parse_end(first), parse_end(then)));
         self.spec.orders.get_mut(&name).expect("it was just put there")
     }
 

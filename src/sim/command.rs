@@ -2,7 +2,7 @@
 //!
 //! This file and `main.rs` are the only ones of this crate that use threads, clocks and files.
 
-use crate::{Schedule, Stats, Verdict, Violation, Weight};
+use crate::{RunResult, RunStats, Schedule, TraceLevel, Violation};
 #[cfg(feature = "mutants")]
 use hafen_model::planted::Planted;
 use std::io::Write;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// The result of a command that ran to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum SimOutcome {
     Passed,
     /// A promise was broken, a script did not end as it says, or a planted fault was not found.
     Failed,
@@ -28,17 +28,17 @@ pub enum CommandError {
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
-pub struct Args {
+pub struct SimArgs {
     #[command(subcommand)]
-    what: What,
+    what: SimCommand,
     /// Run with this fault planted in hafen's code
     #[cfg(feature = "mutants")]
-    #[arg(long, global = true, value_name = "FAULT", value_parser = by_name())]
+    #[arg(long, global = true, value_name = "FAULT", value_parser = planted_fault_parser())]
     plant: Option<Planted>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum SimCommand {
     /// Run one seed and print what happens; if it breaks a promise, also print which of its faults are needed for that
     Replay {
         seed: u64,
@@ -65,10 +65,10 @@ enum What {
     #[cfg(feature = "mutants")]
     Mutants {
         /// How many seeds to try for each fault
-        #[arg(long, default_value_t = crate::mutants::WITHIN)]
+        #[arg(long, default_value_t = crate::mutants::MAX_SEEDS)]
         seeds: u64,
         /// Only these faults, such as `WishFences,OldDiskVotes`
-        #[arg(long, value_delimiter = ',', value_parser = by_name())]
+        #[arg(long, value_delimiter = ',', value_parser = planted_fault_parser())]
         only: Vec<Planted>,
     },
     /// Play scripts, and print them with what happens
@@ -80,69 +80,72 @@ enum What {
 }
 
 /// Runs a command. `program` is how the user calls the simulator; printed advice begins with it.
-pub fn run(args: &Args, program: &str) -> Result<Outcome, CommandError> {
+pub fn run(args: &SimArgs, program: &str) -> Result<SimOutcome, CommandError> {
     #[cfg(feature = "mutants")]
     hafen_model::planted::plant(args.plant);
     match &args.what {
-        What::Replay { seed, only, verbose } => replay(program, *seed, only.as_deref(), *verbose),
-        What::Run { seeds, from, jobs } => many(program, *seeds, *from, *jobs),
-        What::Script { files } => script(files),
+        SimCommand::Replay { seed, only, verbose } => replay(program, *seed, only.as_deref(), *verbose),
+        SimCommand::Run { seeds, from, jobs } => run_seeds(program, *seeds, *from, *jobs),
+        SimCommand::Script { files } => run_scripts(files),
         #[cfg(feature = "mutants")]
-        What::Mutants { seeds, only } => mutants(program, *seeds, only),
+        SimCommand::Mutants { seeds, only } => run_mutants(program, *seeds, only),
     }
 }
 
-fn replay(program: &str, seed: u64, only: Option<&[usize]>, verbose: bool) -> Result<Outcome, CommandError> {
-    let whole = Schedule::of(seed);
-    let schedule = only.map_or_else(|| whole.clone(), |kept| whole.keeping(kept));
+fn replay(program: &str, seed: u64, only: Option<&[usize]>, verbose: bool) -> Result<SimOutcome, CommandError> {
+    let full_schedule = Schedule::from_seed(seed);
+    let schedule =
+        only.map_or_else(|| full_schedule.clone(), |fault_indexes| full_schedule.with_only_faults(fault_indexes));
     let mut text = String::new();
-    let head = format!("seed {seed}: {} nodes, {} faults\n", whole.spec.nodes.len(), whole.faults.len());
-    text.push_str(&head);
-    for (number, planned) in whole.faults.iter().enumerate() {
-        let left_out = if only.is_some_and(|kept| !kept.contains(&number)) { "  (left out)" } else { "" };
-        let at = planned.at as f64 / 1_000.0;
-        text.push_str(&format!("  {number}: at {at:.1} s {}{left_out}\n", planned.fault));
+    let header =
+        format!("seed {seed}: {} nodes, {} faults\n", full_schedule.spec.nodes.len(), full_schedule.faults.len());
+    text.push_str(&header);
+    for (index, planned_fault) in full_schedule.faults.iter().enumerate() {
+        let left_out =
+            if only.is_some_and(|fault_indexes| !fault_indexes.contains(&index)) { "  (left out)" } else { "" };
+        let at_seconds = planned_fault.at_ms as f64 / 1_000.0;
+        text.push_str(&format!("  {index}: at {at_seconds:.1} s {}{left_out}\n", planned_fault.fault));
     }
-    let (lines, verdict) = crate::tell(&schedule);
-    let least = if verbose { Weight::Detail } else { Weight::Aside };
-    for line in lines.iter().filter(|line| line.weight >= least) {
-        let aside = if line.weight == Weight::Told { "" } else { "    " };
-        text.push_str(&format!("{:>8.3} s  {aside}{}\n", line.at as f64 / 1_000.0, line.text));
+    let (lines, verdict) = crate::run_with_trace(&schedule);
+    let min_level = if verbose { TraceLevel::Detail } else { TraceLevel::Step };
+    for line in lines.iter().filter(|line| line.level >= min_level) {
+        let indent = if line.level == TraceLevel::Notable { "" } else { "    " };
+        text.push_str(&format!("{:>8.3} s  {indent}{}\n", line.at_ms as f64 / 1_000.0, line.text));
     }
     print(&text)?;
     Ok(match verdict {
         Ok(stats) => {
             eprintln!("nothing is broken: {} entries, {} s simulated", stats.entries, stats.simulated_ms / 1_000);
-            Outcome::Passed
+            SimOutcome::Passed
         }
         Err(violation) => {
             eprintln!("{violation}");
             if only.is_none() {
-                tell_shrunk(program, &schedule, &violation);
+                print_minimal_faults(program, &schedule, &violation);
             }
-            Outcome::Failed
+            SimOutcome::Failed
         }
     })
 }
 
-fn tell_shrunk(program: &str, schedule: &Schedule, violation: &Violation) {
-    let kept = crate::shrink(schedule, violation.invariant);
-    let only: Vec<String> = kept.iter().map(ToString::to_string).collect();
-    eprintln!("{} of its {} faults do the same:", kept.len(), schedule.faults.len());
+fn print_minimal_faults(program: &str, schedule: &Schedule, violation: &Violation) {
+    let fault_indexes = crate::shrink(schedule, violation.invariant);
+    let only: Vec<String> = fault_indexes.iter().map(ToString::to_string).collect();
+    eprintln!("{} of its {} faults do the same:", fault_indexes.len(), schedule.faults.len());
     eprintln!("  {program} replay {} --only {}", schedule.seed, only.join(","));
 }
 
-fn many(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Result<Outcome, CommandError> {
+fn run_seeds(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Result<SimOutcome, CommandError> {
     let jobs = jobs.or_else(|| std::thread::available_parallelism().ok().map(usize::from)).unwrap_or(1).max(1);
     let end = from.saturating_add(seeds);
-    let (next, done, bad) = (AtomicU64::new(from), AtomicU64::new(0), AtomicU64::new(u64::MAX));
+    let (next_seed, passed_count, failing_seed) = (AtomicU64::new(from), AtomicU64::new(0), AtomicU64::new(u64::MAX));
     let (faults, entries, fences) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
-                while bad.load(Ordering::Relaxed) == u64::MAX {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                while failing_seed.load(Ordering::Relaxed) == u64::MAX {
+                    let seed = next_seed.fetch_add(1, Ordering::Relaxed);
                     if seed >= end {
                         return;
                     }
@@ -151,56 +154,56 @@ fn many(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Result<Out
                             faults.fetch_add(stats.faults, Ordering::Relaxed);
                             entries.fetch_add(stats.entries, Ordering::Relaxed);
                             fences.fetch_add(stats.fences, Ordering::Relaxed);
-                            done.fetch_add(1, Ordering::Relaxed);
+                            passed_count.fetch_add(1, Ordering::Relaxed);
                         }
-                        Err(_) => _ = bad.fetch_min(seed, Ordering::Relaxed),
+                        Err(_) => _ = failing_seed.fetch_min(seed, Ordering::Relaxed),
                     }
                 }
             });
         }
         scope.spawn(|| {
-            let mut told = Instant::now();
-            while next.load(Ordering::Relaxed) < end && bad.load(Ordering::Relaxed) == u64::MAX {
+            let mut last_progress_at = Instant::now();
+            while next_seed.load(Ordering::Relaxed) < end && failing_seed.load(Ordering::Relaxed) == u64::MAX {
                 std::thread::sleep(Duration::from_millis(100));
-                if told.elapsed() >= Duration::from_secs(10) {
-                    told = Instant::now();
-                    let done = done.load(Ordering::Relaxed);
-                    let rate = done as f64 / begun.elapsed().as_secs_f64();
-                    eprintln!("{done} of {seeds} seeds, {rate:.0} a second");
+                if last_progress_at.elapsed() >= Duration::from_secs(10) {
+                    last_progress_at = Instant::now();
+                    let passed_count = passed_count.load(Ordering::Relaxed);
+                    let rate = passed_count as f64 / started_at.elapsed().as_secs_f64();
+                    eprintln!("{passed_count} of {seeds} seeds, {rate:.0} a second");
                 }
             }
         });
     });
-    let seconds = begun.elapsed().as_secs_f64();
-    let done = done.into_inner();
+    let seconds = started_at.elapsed().as_secs_f64();
+    let passed_count = passed_count.into_inner();
     let text = format!(
-        "{done} schedules from seed {from} in {seconds:.0} s ({:.0} a second and thread): {} faults, {} entries, {} \
+        "{passed_count} schedules from seed {from} in {seconds:.0} s ({:.0} a second and thread): {} faults, {} entries, {} \
          fencing attempts\n",
-        done as f64 / seconds / jobs as f64,
+        passed_count as f64 / seconds / jobs as f64,
         faults.into_inner(),
         entries.into_inner(),
         fences.into_inner()
     );
     print(&text)?;
-    let bad = bad.into_inner();
-    if bad == u64::MAX {
-        return Ok(Outcome::Passed);
+    let failing_seed = failing_seed.into_inner();
+    if failing_seed == u64::MAX {
+        return Ok(SimOutcome::Passed);
     }
-    let schedule = Schedule::of(bad);
-    match run_seed(bad) {
-        Ok(_) => eprintln!("seed {bad} failed, but not again: the simulation is not deterministic"),
+    let schedule = Schedule::from_seed(failing_seed);
+    match run_seed(failing_seed) {
+        Ok(_) => eprintln!("seed {failing_seed} failed, but not again: the simulation is not deterministic"),
         Err(Some(violation)) => {
-            eprintln!("seed {bad}: {violation}");
-            tell_shrunk(program, &schedule, &violation);
+            eprintln!("seed {failing_seed}: {violation}");
+            print_minimal_faults(program, &schedule, &violation);
         }
-        Err(None) => eprintln!("seed {bad} panicked: {program} replay {bad}"),
+        Err(None) => eprintln!("seed {failing_seed} panicked: {program} replay {failing_seed}"),
     }
-    Ok(Outcome::Failed)
+    Ok(SimOutcome::Failed)
 }
 
 /// Runs one seed. `Err(None)` means that the code panicked.
-fn run_seed(seed: u64) -> Result<Stats, Option<Violation>> {
-    let verdict: std::thread::Result<Verdict> = std::panic::catch_unwind(|| crate::run(&Schedule::of(seed)));
+fn run_seed(seed: u64) -> Result<RunStats, Option<Violation>> {
+    let verdict: std::thread::Result<RunResult> = std::panic::catch_unwind(|| crate::run(&Schedule::from_seed(seed)));
     verdict.map_err(|_| None)?.map_err(Some)
 }
 
@@ -210,16 +213,16 @@ fn print(text: &str) -> std::io::Result<()> {
     stdout.flush()
 }
 
-fn script(files: &[PathBuf]) -> Result<Outcome, CommandError> {
-    let mut result = Outcome::Passed;
+fn run_scripts(files: &[PathBuf]) -> Result<SimOutcome, CommandError> {
+    let mut result = SimOutcome::Passed;
     for file in files {
         let text =
             std::fs::read_to_string(file).map_err(|error| CommandError::ReadScript { path: file.clone(), error })?;
         match crate::script::play(&text) {
-            Ok(told) => print(&told)?,
-            Err(why) => {
-                eprintln!("{}: {why}", file.display());
-                result = Outcome::Failed;
+            Ok(output) => print(&output)?,
+            Err(error) => {
+                eprintln!("{}: {error}", file.display());
+                result = SimOutcome::Failed;
             }
         }
     }
@@ -227,9 +230,9 @@ fn script(files: &[PathBuf]) -> Result<Outcome, CommandError> {
 }
 
 #[cfg(feature = "mutants")]
-fn by_name() -> impl clap::builder::TypedValueParser<Value = Planted> {
+fn planted_fault_parser() -> impl clap::builder::TypedValueParser<Value = Planted> {
     use clap::builder::{PossibleValuesParser, TypedValueParser};
-    let faults = || crate::mutants::FOUND_BY.iter().map(|(fault, _)| *fault);
+    let faults = || crate::mutants::EXPECTED_VIOLATIONS.iter().map(|(fault, _)| *fault);
     let names = PossibleValuesParser::new(faults().map(Planted::name));
     names.try_map(move |name| faults().find(|fault| fault.name() == name).ok_or("there is no such fault"))
 }
@@ -237,26 +240,28 @@ fn by_name() -> impl clap::builder::TypedValueParser<Value = Planted> {
 /// Tests the checks of the simulation. First all seeds must pass without a planted fault. Then the right check must
 /// find each planted fault within these seeds; otherwise the checks have a gap.
 #[cfg(feature = "mutants")]
-fn mutants(program: &str, seeds: u64, only: &[Planted]) -> Result<Outcome, CommandError> {
+fn run_mutants(program: &str, seeds: u64, only: &[Planted]) -> Result<SimOutcome, CommandError> {
     use std::sync::atomic::{AtomicBool, AtomicUsize};
-    let result = many(program, seeds, 1, None)?;
-    if result != Outcome::Passed {
+    let result = run_seeds(program, seeds, 1, None)?;
+    if result != SimOutcome::Passed {
         return Ok(result);
     }
-    let chosen = |fault: &Planted| only.is_empty() || only.contains(fault);
-    let faults: Vec<_> = crate::mutants::FOUND_BY.iter().filter(|(fault, _)| chosen(fault)).collect();
-    let (next, missed) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let look = || {
-        while let Some((fault, expected)) = faults.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let found = crate::mutants::look_for(*fault, expected, seeds);
-            if !found.as_ref().is_some_and(|found| found.right) {
-                missed.store(true, Ordering::Relaxed);
+    let is_chosen = |fault: &Planted| only.is_empty() || only.contains(fault);
+    let faults: Vec<_> = crate::mutants::EXPECTED_VIOLATIONS.iter().filter(|(fault, _)| is_chosen(fault)).collect();
+    let (next_index, any_missed) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let search = || {
+        while let Some((fault, expected)) = faults.get(next_index.fetch_add(1, Ordering::Relaxed)) {
+            let detection = crate::mutants::detect_mutant(*fault, expected, seeds);
+            if !detection.as_ref().is_some_and(|detection| detection.is_expected) {
+                any_missed.store(true, Ordering::Relaxed);
             }
-            let line = match found {
-                Some(found) if found.right => format!("{fault:?}: seed {}, {}", found.seed, found.invariant),
-                Some(found) => format!(
+            let line = match detection {
+                Some(detection) if detection.is_expected => {
+                    format!("{fault:?}: seed {}, {}", detection.seed, detection.invariant)
+                }
+                Some(detection) => format!(
                     "{fault:?}: seed {}, but {} and none of {expected:?}: {}",
-                    found.seed, found.invariant, found.what
+                    detection.seed, detection.invariant, detection.message
                 ),
                 None => format!("{fault:?}: NOT FOUND within {seeds} seeds"),
             };
@@ -265,10 +270,10 @@ fn mutants(program: &str, seeds: u64, only: &[Planted]) -> Result<Outcome, Comma
         Ok(())
     };
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-    let ended: Vec<Result<(), CommandError>> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..jobs).map(|_| scope.spawn(look)).collect();
+    let results: Vec<Result<(), CommandError>> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..jobs).map(|_| scope.spawn(search)).collect();
         threads.into_iter().map(|thread| thread.join().expect("a search ends")).collect()
     });
-    ended.into_iter().collect::<Result<Vec<()>, CommandError>>()?;
-    Ok(if missed.into_inner() { Outcome::Failed } else { Outcome::Passed })
+    results.into_iter().collect::<Result<Vec<()>, CommandError>>()?;
+    Ok(if any_missed.into_inner() { SimOutcome::Failed } else { SimOutcome::Passed })
 }

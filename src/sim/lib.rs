@@ -35,17 +35,17 @@ mod world;
 pub use check::{Invariant, Violation};
 pub use schedule::Schedule;
 pub use shrink::shrink;
-pub use world::{Line, Stats, Weight};
+pub use world::{RunStats, TraceLevel, TraceLine};
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use world::Sim;
 
 /// By this time, ms, everything runs. The first fault comes later.
-const SWITCHED_ON: u64 = schedule::FIRST - 200;
+const STARTUP_MS: u64 = schedule::FIRST_FAULT_MS - 200;
 
 /// The result of a run.
-pub type Verdict = Result<Stats, Violation>;
+pub type RunResult = Result<RunStats, Violation>;
 
 thread_local! {
     /// Clusters that have already been started, by their number. Reusing them saves half of the time of a run.
@@ -53,40 +53,40 @@ thread_local! {
 }
 
 /// Runs a schedule until its end.
-pub fn run(schedule: &Schedule) -> Verdict {
-    if schedule.early {
+pub fn run(schedule: &Schedule) -> RunResult {
+    if schedule.has_early_faults {
         let mut sim = Sim::new(schedule);
-        sim.follow(schedule);
+        sim.schedule_faults(schedule);
         return sim.run();
     }
-    let known = BEGUN.with_borrow(|all| all.get(&schedule.cluster).cloned());
-    let mut sim = match known {
+    let cached = BEGUN.with_borrow(|clusters| clusters.get(&schedule.cluster_id).cloned());
+    let mut sim = match cached {
         Some(sim) => sim,
         None => {
             let mut sim = Sim::new(schedule);
-            sim.run_until(SWITCHED_ON)?;
-            BEGUN.with_borrow_mut(|all| _ = all.insert(schedule.cluster, sim.clone()));
+            sim.run_until(STARTUP_MS)?;
+            BEGUN.with_borrow_mut(|clusters| _ = clusters.insert(schedule.cluster_id, sim.clone()));
             sim
         }
     };
-    sim.follow(schedule);
+    sim.schedule_faults(schedule);
     sim.run()
 }
 
 /// Forgets the started clusters, because the code now behaves differently.
 #[cfg(feature = "mutants")]
-fn begin_anew() {
+fn clear_cache() {
     BEGUN.with_borrow_mut(BTreeMap::clear);
 }
 
 /// Like [`run`], and also returns the story.
-pub fn tell(schedule: &Schedule) -> (Vec<Line>, Verdict) {
+pub fn run_with_trace(schedule: &Schedule) -> (Vec<TraceLine>, RunResult) {
     let mut sim = Sim::new(schedule);
-    sim.tell();
-    let switched_on = if schedule.early { Ok(()) } else { sim.run_until(SWITCHED_ON) };
-    let verdict = switched_on.and_then(|()| {
-        sim.follow(schedule);
+    sim.enable_trace();
+    let startup = if schedule.has_early_faults { Ok(()) } else { sim.run_until(STARTUP_MS) };
+    let verdict = startup.and_then(|()| {
+        sim.schedule_faults(schedule);
         sim.run()
     });
-    (sim.story().to_vec(), verdict)
+    (sim.trace().to_vec(), verdict)
 }

@@ -8,10 +8,10 @@ use Invariant as I;
 use hafen_model::planted::{Planted, plant};
 
 /// The number of seeds in which each error must be found.
-pub const WITHIN: u64 = 10_000;
+pub const MAX_SEEDS: u64 = 10_000;
 
 /// The invariants that each error may break. Breaking any one of them counts as found.
-pub const FOUND_BY: &[(Planted, &[Invariant])] = &[
+pub const EXPECTED_VIOLATIONS: &[(Planted, &[Invariant])] = &[
     (Planted::GrantedPastLimit, &[I::Limits, I::Claims]),
     (Planted::PromotedPastLimit, &[I::Limits]),
     // With a report for an earlier claim, the log also believes that a service runs, and starts the services that need
@@ -82,24 +82,24 @@ pub const FOUND_BY: &[(Planted, &[Invariant])] = &[
 
 /// The result of a search.
 #[derive(Debug, Clone)]
-pub struct Found {
+pub struct MutantDetection {
     pub seed: u64,
     pub invariant: Invariant,
-    pub what: String,
+    pub message: String,
     /// Whether the broken invariant is one of the expected ones.
-    pub right: bool,
+    pub is_expected: bool,
 }
 
 /// Searches for a deliberate error with `seeds` seeds. None: no checker reported anything.
-pub fn look_for(fault: Planted, expected: &[Invariant], seeds: u64) -> Option<Found> {
-    super::begin_anew();
+pub fn detect_mutant(fault: Planted, expected: &[Invariant], seeds: u64) -> Option<MutantDetection> {
+    super::clear_cache();
     plant(Some(fault));
-    let found = (1..=seeds).find_map(|seed| {
-        let violation = run(&Schedule::of(seed)).err()?;
-        let right = expected.contains(&violation.invariant);
-        Some(Found { seed, invariant: violation.invariant, what: violation.what, right })
+    let detection = (1..=seeds).find_map(|seed| {
+        let violation = run(&Schedule::from_seed(seed)).err()?;
+        let is_expected = expected.contains(&violation.invariant);
+        Some(MutantDetection { seed, invariant: violation.invariant, message: violation.message, is_expected })
     });
     plant(None);
-    super::begin_anew();
-    found
+    super::clear_cache();
+    detection
 }

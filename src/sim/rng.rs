@@ -8,10 +8,10 @@ impl Rng {
     /// Creates a generator. Neighbouring seeds give unrelated sequences.
     pub fn new(seed: u64) -> Self {
         let mut rng = Self(seed.wrapping_mul(0x2545_F491_4F6C_DD1D));
-        rng.next();
+        rng.next_u64();
         rng
     }
-    pub fn next(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -20,21 +20,21 @@ impl Rng {
     }
     /// A random number from `low` up to, but not including, `high`.
     pub fn range(&mut self, low: u64, high: u64) -> u64 {
-        low + self.next() % (high - low).max(1)
+        low + self.next_u64() % (high - low).max(1)
     }
     /// A random index into a list of `length` elements.
-    pub fn below(&mut self, length: usize) -> usize {
+    pub fn index_below(&mut self, length: usize) -> usize {
         self.range(0, length as u64) as usize
     }
     /// True with a probability of one in `sides`.
     pub fn one_in(&mut self, sides: u64) -> bool {
-        self.next().is_multiple_of(sides)
+        self.next_u64().is_multiple_of(sides)
     }
     /// True with this probability in percent.
-    pub fn percent(&mut self, percent: u64) -> bool {
-        self.range(0, 100) < percent
+    pub fn chance_percent(&mut self, probability: u64) -> bool {
+        self.range(0, 100) < probability
     }
     pub fn pick<'a, T>(&mut self, list: &'a [T]) -> &'a T {
-        &list[self.below(list.len())]
+        &list[self.index_below(list.len())]
     }
 }

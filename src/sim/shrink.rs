@@ -6,20 +6,20 @@ use super::schedule::Schedule;
 /// The indexes of the faults that are needed to break `invariant`. Without any one of them, nothing breaks, or another
 /// invariant does. Runs the schedule at most as often as the square of its number of faults.
 pub fn shrink(schedule: &Schedule, invariant: Invariant) -> Vec<usize> {
-    let breaks = |kept: &[usize]| {
-        let verdict = super::run(&schedule.keeping(kept));
+    let still_breaks = |fault_indexes: &[usize]| {
+        let verdict = super::run(&schedule.with_only_faults(fault_indexes));
         verdict.is_err_and(|violation| violation.invariant == invariant)
     };
-    let mut kept: Vec<usize> = (0..schedule.faults.len()).collect();
+    let mut fault_indexes: Vec<usize> = (0..schedule.faults.len()).collect();
     loop {
-        let fewer = (0..kept.len()).map(|out| {
-            let mut fewer = kept.clone();
-            fewer.remove(out);
-            fewer
+        let candidate = (0..fault_indexes.len()).map(|removed_index| {
+            let mut candidate = fault_indexes.clone();
+            candidate.remove(removed_index);
+            candidate
         });
-        match fewer.into_iter().find(|fewer| breaks(fewer)) {
-            Some(fewer) => kept = fewer,
-            None => return kept,
+        match candidate.into_iter().find(|candidate| still_breaks(candidate)) {
+            Some(candidate) => fault_indexes = candidate,
+            None => return fault_indexes,
         }
     }
 }

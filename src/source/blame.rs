@@ -6,7 +6,7 @@
 use super::error::SourceError;
 use super::process::{self, GitCall};
 use super::read::CommitInfo;
-use super::repo::{Repo, oid};
+use super::repo::{Repo, parse_oid};
 use hafen_model::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,10 +14,10 @@ use std::time::Duration;
 /// How many lines of one file a call looks up. An answer about one resource needs about a dozen.
 const MAX_LINES: usize = 100;
 /// The shortest prefix of a revision that is looked up; the same as git's default.
-const SHORTEST: usize = 7;
+const MIN_PREFIX_DIGITS: usize = 7;
 
 /// Ignore the git settings of the machine and the user: with a `blame.ignoreRevsFile`, git would name other commits.
-pub(super) const NO_SETTINGS: [(&str, &str); 3] =
+pub(super) const NO_USER_CONFIG_ENV: [(&str, &str); 3] =
     [("GIT_CONFIG_GLOBAL", "/dev/null"), ("GIT_CONFIG_NOSYSTEM", "1"), ("GIT_LITERAL_PATHSPECS", "1")];
 
 impl Repo {
@@ -34,12 +34,12 @@ impl Repo {
         lines: &BTreeSet<u32>,
         timeout: Duration,
     ) -> Result<BTreeMap<u32, CommitInfo>, SourceError> {
-        oid(revision)?;
-        let held = self.count_lines(revision, path)?;
+        parse_oid(revision)?;
+        let line_count = self.count_lines(revision, path)?;
         let ranges: Vec<String> = lines
             .iter()
             // If one line does not exist, git refuses the whole call.
-            .filter(|line| (1..=held).contains(*line))
+            .filter(|line| (1..=line_count).contains(*line))
             .take(MAX_LINES)
             .map(|line| format!("-L{line},{line}"))
             .collect();
@@ -52,34 +52,36 @@ impl Repo {
         let git_dir = self.path();
         let call = GitCall {
             name: "blame",
-            doing: "finding who wrote a line",
+            operation: "finding who wrote a line",
             git_dir,
             args: &args,
-            env: &NO_SETTINGS,
+            env: &NO_USER_CONFIG_ENV,
             timeout,
         };
-        let told = process::run(&call)?;
-        let mut found = BTreeMap::new();
+        let stdout = process::run(&call)?;
+        let mut commits_by_line = BTreeMap::new();
         let mut commits: BTreeMap<Revision, CommitInfo> = BTreeMap::new();
-        for (commit, first, count) in String::from_utf8_lossy(&told).lines().filter_map(entry) {
+        for (commit, first_line, count) in String::from_utf8_lossy(&stdout).lines().filter_map(parse_blame_entry) {
             let info = match commits.get(&commit) {
                 Some(info) => info.clone(),
                 None => self.commit_info(&commit)?,
             };
             commits.insert(commit, info.clone());
-            let last = first.saturating_add(count).saturating_sub(1);
-            found.extend(lines.range(first..=last.max(first)).map(|line| (*line, info.clone())));
+            let last_line = first_line.saturating_add(count).saturating_sub(1);
+            commits_by_line
+                .extend(lines.range(first_line..=last_line.max(first_line)).map(|line| (*line, info.clone())));
         }
-        Ok(found)
+        Ok(commits_by_line)
     }
 
     /// The commit whose id begins with these digits (at least seven). None if there is no such commit, or more than
     /// one.
     pub fn find_by_prefix(&self, digits: &str) -> Result<Option<CommitInfo>, SourceError> {
-        if digits.len() < SHORTEST || digits.len() > 40 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        if digits.len() < MIN_PREFIX_DIGITS || digits.len() > 40 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+        {
             return Ok(None);
         }
-        let git = self.git()?;
+        let git = self.open_libgit2()?;
         match git.find_commit_by_prefix(digits) {
             Ok(commit) => self.commit_info(&Revision::new(commit.id().to_string())).map(Some),
             Err(error) if matches!(error.code(), git2::ErrorCode::NotFound | git2::ErrorCode::Ambiguous) => Ok(None),
@@ -88,22 +90,23 @@ impl Repo {
     }
 
     fn count_lines(&self, revision: &Revision, path: &str) -> Result<u32, SourceError> {
-        let failed = |error| self.git_error("reading a file of a revision", error);
-        let git = self.git()?;
-        let tree = self.commit(&git, revision)?.tree().map_err(failed)?;
-        let entry = tree.get_path(path.as_ref()).map_err(failed)?;
-        let blob = git.find_blob(entry.id()).map_err(failed)?;
+        let to_error = |error| self.git_error("reading a file of a revision", error);
+        let git = self.open_libgit2()?;
+        let tree = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
+        let entry = tree.get_path(path.as_ref()).map_err(to_error)?;
+        let blob = git.find_blob(entry.id()).map_err(to_error)?;
         let text = blob.content();
-        let ends = text.iter().filter(|byte| **byte == b'\n').count();
-        let open = usize::from(!text.is_empty() && !text.ends_with(b"\n"));
-        Ok(u32::try_from(ends + open).unwrap_or(u32::MAX))
+        let newline_count = text.iter().filter(|byte| **byte == b'\n').count();
+        let unterminated_lines = usize::from(!text.is_empty() && !text.ends_with(b"\n"));
+        Ok(u32::try_from(newline_count + unterminated_lines).unwrap_or(u32::MAX))
     }
 }
 
 /// Parses `COMMIT ORIGINAL-LINE FINAL-LINE COUNT`. The other lines of the output contain further details of the commit.
-fn entry(line: &str) -> Option<(Revision, u32, u32)> {
-    let mut words = line.split(' ');
-    let commit = words.next().filter(|word| word.len() == 40 && word.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
-    let first = words.nth(1)?.parse().ok()?;
-    Some((Revision::new(commit), first, words.next()?.parse().ok()?))
+fn parse_blame_entry(line: &str) -> Option<(Revision, u32, u32)> {
+    let mut fields = line.split(' ');
+    let commit =
+        fields.next().filter(|field| field.len() == 40 && field.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
+    let first_line = fields.nth(1)?.parse().ok()?;
+    Some((Revision::new(commit), first_line, fields.next()?.parse().ok()?))
 }

@@ -1,7 +1,7 @@
 //! Checks that all objects of a revision are in the repository.
 
 use super::error::SourceError;
-use super::repo::oid;
+use super::repo::parse_oid;
 use git2::{ErrorCode, ObjectType, Oid, Repository};
 use hafen_model::Revision;
 use std::collections::BTreeSet;
@@ -12,34 +12,39 @@ use std::path::Path;
 ///
 /// `known` are commits that were checked before. Objects are only looked up and not read again, because their content
 /// was checked when they were indexed.
-pub(super) fn check(git: &Repository, revision: &Revision, known: &[Oid], path: &Path) -> Result<(), SourceError> {
-    let failed = |id: Oid, error: git2::Error| match error.code() {
+pub(super) fn check_complete(
+    git: &Repository,
+    revision: &Revision,
+    known_tips: &[Oid],
+    path: &Path,
+) -> Result<(), SourceError> {
+    let to_error = |id: Oid, error: git2::Error| match error.code() {
         ErrorCode::NotFound => SourceError::Incomplete { revision: revision.clone(), missing: id.to_string() },
         _ => SourceError::git("checking that a revision is complete", path, error),
     };
-    let start = oid(revision)?;
-    let odb = git.odb().map_err(|e| failed(start, e))?;
-    let mut seen: BTreeSet<Oid> = known.iter().copied().collect();
+    let start = parse_oid(revision)?;
+    let odb = git.odb().map_err(|error| to_error(start, error))?;
+    let mut visited: BTreeSet<Oid> = known_tips.iter().copied().collect();
     let (mut commits, mut trees) = (vec![start], Vec::new());
     while let Some(id) = commits.pop() {
-        if !seen.insert(id) {
+        if !visited.insert(id) {
             continue;
         }
-        let commit = git.find_commit(id).map_err(|e| failed(id, e))?;
+        let commit = git.find_commit(id).map_err(|error| to_error(id, error))?;
         commits.extend(commit.parent_ids());
         trees.push(commit.tree_id());
         while let Some(id) = trees.pop() {
-            if !seen.insert(id) {
+            if !visited.insert(id) {
                 continue;
             }
-            let tree = git.find_tree(id).map_err(|e| failed(id, e))?;
+            let tree = git.find_tree(id).map_err(|error| to_error(id, error))?;
             for entry in &tree {
                 match entry.kind() {
                     Some(ObjectType::Tree) => trees.push(entry.id()),
                     // The commit of a submodule is in another repository.
                     Some(ObjectType::Commit) => {}
                     Some(ObjectType::Blob | ObjectType::Tag | ObjectType::Any) | None => {
-                        if seen.insert(entry.id()) && !odb.exists(entry.id()) {
+                        if visited.insert(entry.id()) && !odb.exists(entry.id()) {
                             let missing = entry.id().to_string();
                             return Err(SourceError::Incomplete { revision: revision.clone(), missing });
                         }

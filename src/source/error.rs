@@ -1,7 +1,7 @@
 //! Errors of git, and reasons why files of a tree cannot be used.
 
-use super::obstacle::Obstacle;
-use hafen_model::git::files::Why;
+use super::obstacle::UnreadableRepoCause;
+use hafen_model::git::files::FileSkipReason;
 use hafen_model::{Diagnostic, Revision, Severity};
 use std::fmt;
 use std::io;
@@ -58,7 +58,7 @@ pub enum SourceError {
     #[error("`{}` is in no git repository", path.display())]
     NoRepository { path: PathBuf },
     #[error("the repository at `{repository}` cannot be read: {}", why.words())]
-    Unreadable { repository: String, why: Obstacle },
+    Unreadable { repository: String, why: UnreadableRepoCause },
     #[error("`{name}` names no commit of this repository")]
     NoSuchName { name: String },
     #[error("the file of signers `{file}` cannot be used: {why}")]
@@ -108,22 +108,22 @@ impl SourceError {
         }
     }
 
-    pub(super) fn io(doing: &'static str, path: &Path, source: io::Error) -> Self {
+    pub(super) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                Self::DiskFull { doing, path: path.to_owned() }
+                Self::DiskFull { doing: operation, path: path.to_owned() }
             }
-            _ => Self::Io { doing, path: path.to_owned(), source },
+            _ => Self::Io { doing: operation, path: path.to_owned(), source },
         }
     }
 
-    pub(super) fn git(doing: &'static str, path: &Path, source: git2::Error) -> Self {
-        if says_disk_full(source.message()) {
-            return Self::DiskFull { doing, path: path.to_owned() };
+    pub(super) fn git(operation: &'static str, path: &Path, source: git2::Error) -> Self {
+        if is_disk_full_message(source.message()) {
+            return Self::DiskFull { doing: operation, path: path.to_owned() };
         }
-        match Obstacle::named_in(source.message()) {
-            Some(why) => why.at(path.display()),
-            None => Self::Git { doing, source },
+        match UnreadableRepoCause::from_git_message(source.message()) {
+            Some(obstacle) => obstacle.into_error(path.display()),
+            None => Self::Git { doing: operation, source },
         }
     }
 }
@@ -131,8 +131,8 @@ impl SourceError {
 /// Whether a message reports a full disk. libgit2 and git usually end their messages with the text of the system (git
 /// runs with `LC_ALL=C`). The part of git that writes files with checksums reports "Out of diskspace" after an
 /// incomplete write.
-pub(super) fn says_disk_full(text: &str) -> bool {
-    ["No space left on device", "Disk quota exceeded", "Out of diskspace"].iter().any(|words| text.contains(words))
+pub(super) fn is_disk_full_message(text: &str) -> bool {
+    ["No space left on device", "Disk quota exceeded", "Out of diskspace"].iter().any(|phrase| text.contains(phrase))
 }
 
 /// A path in a tree that makes the revision unusable.
@@ -140,12 +140,12 @@ pub(super) fn says_disk_full(text: &str) -> bool {
 pub struct FileProblem {
     /// From the root of the repository, with `/` between names. Characters that a terminal cannot show are replaced.
     pub path: String,
-    pub kind: ProblemKind,
+    pub kind: FileProblemKind,
 }
 
 /// Why a path cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProblemKind {
+pub enum FileProblemKind {
     Submodule,
     LfsPointer,
     Symlink,
@@ -157,16 +157,16 @@ impl FileProblem {
     /// What the user can do about it.
     pub fn help(&self) -> &'static str {
         match self.kind {
-            ProblemKind::Submodule => "commit the manifests themselves, for example with `git subtree add`",
-            ProblemKind::LfsPointer => "remove the pattern from .gitattributes and run `git add --renormalize .`",
-            ProblemKind::Symlink => Why::Link.help(),
-            ProblemKind::BadName => "rename the file",
-            ProblemKind::TooLarge { .. } => "split the file; any number of documents and files is fine",
+            FileProblemKind::Submodule => "commit the manifests themselves, for example with `git subtree add`",
+            FileProblemKind::LfsPointer => "remove the pattern from .gitattributes and run `git add --renormalize .`",
+            FileProblemKind::Symlink => FileSkipReason::Symlink.help(),
+            FileProblemKind::BadName => "rename the file",
+            FileProblemKind::TooLarge { .. } => "split the file; any number of documents and files is fine",
         }
     }
 
     /// Converts this into a finding about the whole file. `code` comes from the caller's catalogue of codes.
-    pub fn diagnostic(&self, code: &str) -> Diagnostic {
+    pub fn to_diagnostic(&self, code: &str) -> Diagnostic {
         Diagnostic {
             code: code.to_owned(),
             severity: Severity::Error,
@@ -181,12 +181,12 @@ impl FileProblem {
     }
 }
 
-impl fmt::Display for ProblemKind {
+impl fmt::Display for FileProblemKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Submodule => f.write_str("submodules are not followed"),
             Self::LfsPointer => f.write_str("a Git LFS pointer holds no manifest"),
-            Self::Symlink => Why::Link.fmt(f),
+            Self::Symlink => FileSkipReason::Symlink.fmt(f),
             Self::BadName => f.write_str("the name is not UTF-8 or holds control characters"),
             Self::TooLarge { bytes, limit } => write!(f, "the file has {bytes} bytes, the limit is {limit}"),
         }

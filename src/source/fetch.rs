@@ -1,14 +1,14 @@
 //! Fetches a branch of another repository by url, with the installed git.
 
 use super::error::SourceError;
-use super::obstacle::Obstacle;
+use super::obstacle::UnreadableRepoCause;
 use super::process::{self, GitCall};
-use super::repo::{Repo, WRITING};
+use super::repo::{PACK_WRITE_LOCK, Repo};
 use hafen_model::Revision;
 use std::fs;
 use std::time::Duration;
 
-const UPSTREAM: &str = "refs/hafen/upstream/";
+const UPSTREAM_REF_PREFIX: &str = "refs/hafen/upstream/";
 /// Makes ssh fail instead of waiting for input on a terminal that the daemon does not have. An operator's own
 /// `GIT_SSH_COMMAND` or `core.sshCommand` has priority.
 const SSH_COMMAND: &str = "ssh -oBatchMode=yes -oConnectTimeout=10";
@@ -21,34 +21,34 @@ impl Repo {
     /// does not move. Only one fetch runs at a time, and the timeout counts from its start. After a timeout, git and
     /// its child processes are killed.
     pub fn fetch(&self, url: &str, branch: &str, timeout: Duration) -> Result<Revision, SourceError> {
-        self.fetch_with(url, branch, timeout, self.ssh_command(timeout))
+        self.fetch_with_ssh_command(url, branch, timeout, self.ssh_command(timeout))
     }
 
     pub(super) fn ssh_command(&self, timeout: Duration) -> Option<&'static str> {
         let (git_dir, args) = (self.path(), &["config", "--get", "core.sshCommand"]);
-        let setting = GitCall { name: "config", doing: "reading settings", git_dir, args, env: &[], timeout };
-        let has_own = ["GIT_SSH_COMMAND", "GIT_SSH"].iter().any(|name| std::env::var_os(name).is_some())
-            || process::run(&setting).is_ok();
-        (!has_own).then_some(SSH_COMMAND)
+        let config_query = GitCall { name: "config", operation: "reading settings", git_dir, args, env: &[], timeout };
+        let has_custom_command = ["GIT_SSH_COMMAND", "GIT_SSH"].iter().any(|name| std::env::var_os(name).is_some())
+            || process::run(&config_query).is_ok();
+        (!has_custom_command).then_some(SSH_COMMAND)
     }
 
-    pub(super) fn fetch_with(
+    pub(super) fn fetch_with_ssh_command(
         &self,
         url: &str,
         branch: &str,
         timeout: Duration,
         ssh_command: Option<&str>,
     ) -> Result<Revision, SourceError> {
-        let head = format!("refs/heads/{branch}");
+        let branch_ref = format!("refs/heads/{branch}");
         // A leading `-` or `^` has a special meaning for git. libgit2 checks the rest of the name.
-        if !git2::Reference::is_valid_name(&head) || branch.starts_with(['-', '^']) {
+        if !git2::Reference::is_valid_name(&branch_ref) || branch.starts_with(['-', '^']) {
             return Err(SourceError::BadBranch { branch: branch.to_owned() });
         }
         if has_password(url) {
             return Err(SourceError::PasswordInUrl);
         }
-        let upstream = format!("{UPSTREAM}{branch}");
-        let refspec = format!("+{head}:{upstream}");
+        let upstream_ref = format!("{UPSTREAM_REF_PREFIX}{branch}");
+        let refspec = format!("+{branch_ref}:{upstream_ref}");
         let args = [
             "fetch",
             "--quiet",
@@ -63,18 +63,20 @@ impl Repo {
         ];
         let env: Vec<_> = ssh_command.iter().map(|command| ("GIT_SSH_COMMAND", *command)).collect();
         let git_dir = self.path();
-        let call = GitCall { name: "fetch", doing: "fetching", git_dir, args: &args, env: &env, timeout };
-        let _writing = WRITING.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let call = GitCall { name: "fetch", operation: "fetching", git_dir, args: &args, env: &env, timeout };
+        let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         // A killed git may have left this lock. No other process writes this ref.
-        let _ = fs::remove_file(git_dir.join(format!("{upstream}.lock")));
+        let _ = fs::remove_file(git_dir.join(format!("{upstream_ref}.lock")));
         if let Err(error) = process::run(&call) {
-            self.sweep_packs();
+            self.remove_temp_packs();
             return Err(match error {
-                SourceError::Command { ref stderr, .. } => Obstacle::named_in(stderr).map_or(error, |why| why.at(url)),
+                SourceError::Command { ref stderr, .. } => {
+                    UnreadableRepoCause::from_git_message(stderr).map_or(error, |obstacle| obstacle.into_error(url))
+                }
                 other => other,
             });
         }
-        self.tip(&upstream)?.ok_or_else(|| SourceError::Command {
+        self.resolve_ref(&upstream_ref)?.ok_or_else(|| SourceError::Command {
             command: "fetch",
             stderr: format!("`{branch}` was not there after a fetch that reported no error"),
         })
@@ -94,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_in_a_url_is_seen() {
+    fn a_password_in_a_url_is_detected() {
         for (url, expected) in [
             ("https://user:secret@host/repo.git", true),
             ("https://user@host/repo.git", false),

@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - Only the daemon moves `refs/heads/main`, through [`Repo::set_main`]; the ref is a cache of the log.
-//! - A revision that [`Repo::keep`] or [`Repo::install_pack`] has kept is complete, durable, and survives `git gc`.
+//! - A revision that [`Repo::protect_from_gc`] or [`Repo::install_pack`] has kept is complete, durable, and survives `git gc`.
 //! - A failed installation leaves nothing behind. No manifest, url or pack can make this module panic.
 //!
 //! Deliberately absent: decisions about a push (the daemon makes them between [`receive::read_request`] and
@@ -35,14 +35,14 @@ mod repo;
 mod signatures;
 mod watch;
 
-pub use edit::Edit;
-pub use error::{FileProblem, ProblemKind, SourceError};
-pub use local::{Place, is_ignored};
+pub use edit::FileEdit;
+pub use error::{FileProblem, FileProblemKind, SourceError};
+pub use local::{RepoLocation, is_ignored};
 pub use pack::MAX_PACK_BYTES;
-pub use parts::{Arrived, PART_BYTES};
+pub use parts::{PART_BYTES, PackProgress};
 pub use read::{CommitInfo, ReadLimits};
 pub use repo::Repo;
-pub use signatures::{Policy, PushedRules, Signature, Signer};
+pub use signatures::{PushedRules, SignaturePolicy, SignatureStatus, Signer};
 pub use watch::{LocalWatch, watch_local};
 
 #[cfg(test)]

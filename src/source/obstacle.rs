@@ -3,31 +3,31 @@
 use super::SourceError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum UnreadableRepoCause {
     Sha256,
     Reftable,
-    Owner,
-    Partial,
+    OtherOwner,
+    PartialClone,
 }
 
-impl Obstacle {
+impl UnreadableRepoCause {
     /// Recognises the error messages of git and libgit2.
-    pub(super) fn named_in(message: &str) -> Option<Self> {
-        const WORDS: [(&str, Obstacle); 9] = [
-            ("mismatched algorithms", Obstacle::Sha256),
-            ("object format", Obstacle::Sha256),
-            ("objectformat", Obstacle::Sha256),
-            ("refstorage", Obstacle::Reftable),
-            ("dubious ownership", Obstacle::Owner),
-            ("not owned by current user", Obstacle::Owner),
-            ("partialclone", Obstacle::Partial),
-            ("promisor remote", Obstacle::Partial),
-            ("lazy fetching disabled", Obstacle::Partial),
+    pub(super) fn from_git_message(message: &str) -> Option<Self> {
+        const PHRASES: [(&str, UnreadableRepoCause); 9] = [
+            ("mismatched algorithms", UnreadableRepoCause::Sha256),
+            ("object format", UnreadableRepoCause::Sha256),
+            ("objectformat", UnreadableRepoCause::Sha256),
+            ("refstorage", UnreadableRepoCause::Reftable),
+            ("dubious ownership", UnreadableRepoCause::OtherOwner),
+            ("not owned by current user", UnreadableRepoCause::OtherOwner),
+            ("partialclone", UnreadableRepoCause::PartialClone),
+            ("promisor remote", UnreadableRepoCause::PartialClone),
+            ("lazy fetching disabled", UnreadableRepoCause::PartialClone),
         ];
-        WORDS.iter().find(|(words, _)| message.contains(words)).map(|(_, obstacle)| *obstacle)
+        PHRASES.iter().find(|(phrase, _)| message.contains(phrase)).map(|(_, obstacle)| *obstacle)
     }
 
-    pub(super) fn at(self, repository: impl std::fmt::Display) -> SourceError {
+    pub(super) fn into_error(self, repository: impl std::fmt::Display) -> SourceError {
         SourceError::Unreadable { repository: repository.to_string(), why: self }
     }
 
@@ -40,10 +40,10 @@ impl Obstacle {
             Self::Reftable => {
                 "it keeps its refs in a reftable; `git refs migrate --ref-format=files` in it changes that"
             }
-            Self::Owner => {
+            Self::OtherOwner => {
                 "it belongs to another user; if you trust them, add it to `safe.directory` in your ~/.gitconfig"
             }
-            Self::Partial => {
+            Self::PartialClone => {
                 "it is a partial clone, which lacks files of the commit; `git fetch --refetch --no-filter` in it gets them"
             }
         }

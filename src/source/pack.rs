@@ -4,7 +4,7 @@ use super::connectivity;
 use super::error::SourceError;
 use super::hooks::sync_directory;
 use super::process::{self, GitCall};
-use super::repo::{Repo, oid};
+use super::repo::{Repo, parse_oid};
 use hafen_model::Revision;
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
@@ -18,7 +18,7 @@ pub const MAX_PACK_BYTES: u64 = 256 * 1024 * 1024;
 /// The timeout for each [`MAX_PACK_BYTES`]. Indexing them takes about ten seconds on a slow machine.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(120);
 /// The smallest valid pack: `PACK`, version, number of objects, and the SHA-1 at the end.
-pub(super) const SMALLEST_PACK: usize = 12 + 20;
+pub(super) const MIN_PACK_BYTES: usize = 12 + 20;
 
 impl Repo {
     /// Packs everything that is reachable from `want` but not from `have`. Ignores revisions in `have` that are not in
@@ -27,35 +27,35 @@ impl Repo {
     /// Empty if there is nothing to send. Fails if `want` is not in this repository, or if the pack exceeds
     /// [`MAX_PACK_BYTES`].
     pub fn pack(&self, want: &Revision, have: &[Revision]) -> Result<Vec<u8>, SourceError> {
-        let failed = |error| self.git_error("packing objects", error);
-        let git = self.git()?;
-        let mut walk = git.revwalk().map_err(failed)?;
-        walk.push(self.commit(&git, want)?.id()).map_err(failed)?;
+        let to_error = |error| self.git_error("packing objects", error);
+        let git = self.open_libgit2()?;
+        let mut walk = git.revwalk().map_err(to_error)?;
+        walk.push(self.find_commit(&git, want)?.id()).map_err(to_error)?;
         for revision in have {
-            if let Ok(id) = oid(revision)
+            if let Ok(id) = parse_oid(revision)
                 && git.find_commit(id).is_ok()
             {
-                walk.hide(id).map_err(failed)?;
+                walk.hide(id).map_err(to_error)?;
             }
         }
-        let mut builder = git.packbuilder().map_err(failed)?;
+        let mut builder = git.packbuilder().map_err(to_error)?;
         builder.set_threads(1);
-        builder.insert_walk(&mut walk).map_err(failed)?;
+        builder.insert_walk(&mut walk).map_err(to_error)?;
         if builder.object_count() == 0 {
             return Ok(Vec::new());
         }
-        let (mut bytes, mut fits) = (Vec::new(), true);
-        let written = builder.foreach(|part| {
-            fits = (bytes.len() + part.len()) as u64 <= MAX_PACK_BYTES;
-            if fits {
+        let (mut bytes, mut is_within_limit) = (Vec::new(), true);
+        let write_result = builder.foreach(|part| {
+            is_within_limit = (bytes.len() + part.len()) as u64 <= MAX_PACK_BYTES;
+            if is_within_limit {
                 bytes.extend_from_slice(part);
             }
-            fits
+            is_within_limit
         });
-        if !fits {
+        if !is_within_limit {
             return Err(SourceError::TooLarge { what: "the pack", limit: MAX_PACK_BYTES });
         }
-        written.map_err(failed)?;
+        write_result.map_err(to_error)?;
         Ok(bytes)
     }
 
@@ -63,77 +63,82 @@ impl Repo {
     ///
     /// When this returns `Ok`, the revision is durable. After an error, nothing of the pack remains. Installing a pack
     /// twice is harmless. An empty pack means that the repository should have all objects already.
-    pub fn install_pack(&self, bytes: &[u8], expect: &Revision) -> Result<(), SourceError> {
-        oid(expect)?;
+    pub fn install_pack(&self, bytes: &[u8], expected_tip: &Revision) -> Result<(), SourceError> {
+        parse_oid(expected_tip)?;
         if bytes.is_empty() {
-            return self.keep(expect);
+            return self.protect_from_gc(expected_tip);
         }
         if bytes.len() as u64 > MAX_PACK_BYTES {
             return Err(SourceError::TooLarge { what: "the pack", limit: MAX_PACK_BYTES });
         }
-        let incoming = Incoming::new(self)?;
-        let arrived = incoming.directory.join("arrived");
-        fs::write(&arrived, bytes).map_err(|e| SourceError::io("writing a pack", &arrived, e))?;
-        self.install_from(&incoming, &arrived, expect)
+        let incoming = IncomingPackDir::new(self)?;
+        let pack_path = incoming.directory.join("arrived");
+        fs::write(&pack_path, bytes).map_err(|error| SourceError::io("writing a pack", &pack_path, error))?;
+        self.install_from(&incoming, &pack_path, expected_tip)
     }
 
     /// Like [`Repo::install_pack`], for a pack in a file on the same file system. The file is moved away.
-    pub(super) fn install_file(&self, pack: &Path, expect: &Revision) -> Result<(), SourceError> {
-        oid(expect)?;
-        self.install_from(&Incoming::new(self)?, pack, expect)
+    pub(super) fn install_file(&self, pack: &Path, expected_tip: &Revision) -> Result<(), SourceError> {
+        parse_oid(expected_tip)?;
+        self.install_from(&IncomingPackDir::new(self)?, pack, expected_tip)
     }
 
-    fn install_from(&self, incoming: &Incoming, pack: &Path, expect: &Revision) -> Result<(), SourceError> {
-        let name = incoming.index(self, pack)?;
-        let seen = self.with_quarantine(&incoming.objects);
-        let git = seen.git()?;
-        connectivity::check(&git, expect, &seen.known_tips(&git)?, self.path())?;
+    fn install_from(
+        &self,
+        incoming: &IncomingPackDir,
+        pack: &Path,
+        expected_tip: &Revision,
+    ) -> Result<(), SourceError> {
+        let name = incoming.index_pack(self, pack)?;
+        let with_incoming = self.with_quarantine(&incoming.objects);
+        let git = with_incoming.open_libgit2()?;
+        connectivity::check_complete(&git, expected_tip, &with_incoming.known_tips(&git)?, self.path())?;
         drop(git);
-        incoming.take_over(self, &name)?;
-        self.keep(expect)
+        incoming.move_into_repo(self, &name)?;
+        self.protect_from_gc(expected_tip)
     }
 }
 
 /// The checksum at the end of a pack, which is its name. Git checks it when it indexes the pack.
 pub(super) fn checksum_of(pack: &mut fs::File, path: &Path) -> Result<git2::Oid, SourceError> {
-    let failed = |e| SourceError::io("reading a pack", path, e);
-    let length = pack.metadata().map_err(failed)?.len();
-    if length < SMALLEST_PACK as u64 {
+    let to_error = |error| SourceError::io("reading a pack", path, error);
+    let length = pack.metadata().map_err(to_error)?.len();
+    if length < MIN_PACK_BYTES as u64 {
         return Err(SourceError::Corrupt { reason: format!("it has {length} bytes") });
     }
     let mut checksum = [0; 20];
-    pack.seek(SeekFrom::End(-20)).and_then(|_| pack.read_exact(&mut checksum)).map_err(failed)?;
-    git2::Oid::from_bytes(&checksum).map_err(|e| SourceError::git("reading a pack's checksum", path, e))
+    pack.seek(SeekFrom::End(-20)).and_then(|_| pack.read_exact(&mut checksum)).map_err(to_error)?;
+    git2::Oid::from_bytes(&checksum).map_err(|error| SourceError::git("reading a pack's checksum", path, error))
 }
 
 /// A temporary directory for objects that are not checked yet, on the same file system. It is removed when this is
 /// dropped.
-struct Incoming {
+struct IncomingPackDir {
     directory: PathBuf,
     objects: PathBuf,
     packs: PathBuf,
 }
 
-impl Incoming {
+impl IncomingPackDir {
     fn new(repo: &Repo) -> Result<Self, SourceError> {
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        let name = format!("{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let directory = repo.incoming().join(name);
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let name = format!("{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));
+        let directory = repo.incoming_dir().join(name);
         let objects = directory.join("objects");
         let incoming = Self { packs: objects.join("pack"), objects, directory };
         fs::create_dir_all(&incoming.packs)
-            .map_err(|e| SourceError::io("making room for a pack", &incoming.packs, e))?;
+            .map_err(|error| SourceError::io("making room for a pack", &incoming.packs, error))?;
         Ok(incoming)
     }
 
     /// Moves the pack here durably, lets git check and index it, and returns its name.
-    fn index(&self, repo: &Repo, arrived: &Path) -> Result<String, SourceError> {
-        let failed = |e| SourceError::io("writing a pack", arrived, e);
-        let mut file = fs::File::open(arrived).map_err(failed)?;
-        let name = format!("pack-{}", checksum_of(&mut file, arrived)?);
+    fn index_pack(&self, repo: &Repo, pack_path: &Path) -> Result<String, SourceError> {
+        let to_error = |error| SourceError::io("writing a pack", pack_path, error);
+        let mut file = fs::File::open(pack_path).map_err(to_error)?;
+        let name = format!("pack-{}", checksum_of(&mut file, pack_path)?);
         let (pack, index) = (self.packs.join(format!("{name}.pack")), self.packs.join(format!("{name}.idx")));
-        file.sync_all().and_then(|()| fs::rename(arrived, &pack)).map_err(failed)?;
-        let times = file.metadata().map_err(failed)?.len() / MAX_PACK_BYTES + 1;
+        file.sync_all().and_then(|()| fs::rename(pack_path, &pack)).map_err(to_error)?;
+        let timeout_factor = file.metadata().map_err(to_error)?.len() / MAX_PACK_BYTES + 1;
         let (pack_text, index_text) = (pack.to_string_lossy(), index.to_string_lossy());
         // Git checks large files in pieces, and does not load them.
         let threshold = ["-c", "core.bigFileThreshold=4m"];
@@ -141,11 +146,11 @@ impl Incoming {
         let args = [&threshold[..], &options[..]].concat();
         let call = GitCall {
             name: "index-pack",
-            doing: "indexing a pack",
+            operation: "indexing a pack",
             git_dir: repo.path(),
             args: &args,
             env: &[],
-            timeout: INDEX_TIMEOUT.saturating_mul(u32::try_from(times).unwrap_or(u32::MAX)),
+            timeout: INDEX_TIMEOUT.saturating_mul(u32::try_from(timeout_factor).unwrap_or(u32::MAX)),
         };
         match process::run(&call) {
             Ok(_) => {}
@@ -154,26 +159,26 @@ impl Incoming {
         }
         fs::File::open(&index)
             .and_then(|file| file.sync_all())
-            .map_err(|e| SourceError::io("writing a pack's index", &index, e))?;
+            .map_err(|error| SourceError::io("writing a pack's index", &index, error))?;
         Ok(name)
     }
 
     /// Moves the pack into the repository. The index goes last, because git uses a pack as soon as its index exists.
-    fn take_over(&self, repo: &Repo, name: &str) -> Result<(), SourceError> {
+    fn move_into_repo(&self, repo: &Repo, name: &str) -> Result<(), SourceError> {
         let target = repo.path().join("objects/pack");
-        let failed = |e| SourceError::io("installing a pack", &target, e);
+        let to_error = |error| SourceError::io("installing a pack", &target, error);
         if target.join(format!("{name}.idx")).exists() {
             return Ok(());
         }
-        for ending in ["pack", "idx"] {
-            let file = format!("{name}.{ending}");
-            fs::rename(self.packs.join(&file), target.join(&file)).map_err(failed)?;
+        for extension in ["pack", "idx"] {
+            let file = format!("{name}.{extension}");
+            fs::rename(self.packs.join(&file), target.join(&file)).map_err(to_error)?;
         }
-        sync_directory(&target).map_err(failed)
+        sync_directory(&target).map_err(to_error)
     }
 }
 
-impl Drop for Incoming {
+impl Drop for IncomingPackDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.directory);
     }

@@ -5,7 +5,7 @@
 //! does not inherit the variables that would point it to another repository (`GIT_DIR` and others, which are set when
 //! hafen itself runs in a hook).
 
-use super::error::{SourceError, says_disk_full};
+use super::error::{SourceError, is_disk_full_message};
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
@@ -28,7 +28,7 @@ const STREAM_GRACE: Duration = Duration::from_millis(500);
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
 /// The variables that `git rev-parse --local-env-vars` lists, and the two of the quarantine.
-const NOT_INHERITED: [&str; 18] = [
+const REMOVED_ENV_VARS: [&str; 18] = [
     "GIT_ALTERNATE_OBJECT_DIRECTORIES",
     "GIT_CONFIG",
     "GIT_CONFIG_PARAMETERS",
@@ -50,13 +50,13 @@ const NOT_INHERITED: [&str; 18] = [
 ];
 
 /// The standard output of a finished `git`.
-pub(super) type Stdout = Vec<u8>;
+pub(super) type GitStdout = Vec<u8>;
 
 /// One call of git.
 pub(super) struct GitCall<'a> {
     /// The name of the subcommand, for messages.
     pub(super) name: &'static str,
-    pub(super) doing: &'static str,
+    pub(super) operation: &'static str,
     pub(super) git_dir: &'a Path,
     /// All arguments after `git --git-dir DIR`, including the subcommand.
     pub(super) args: &'a [&'a str],
@@ -65,18 +65,18 @@ pub(super) struct GitCall<'a> {
 }
 
 /// Runs git until it ends, and returns its standard output if it succeeded.
-pub(super) fn run(call: &GitCall<'_>) -> Result<Stdout, SourceError> {
-    run_with(call, Stdio::null())
+pub(super) fn run(call: &GitCall<'_>) -> Result<GitStdout, SourceError> {
+    run_with_stdin(call, Stdio::null())
 }
 
 /// Like [`run`], with this standard input.
-pub(super) fn run_with(call: &GitCall<'_>, stdin: Stdio) -> Result<Stdout, SourceError> {
+pub(super) fn run_with_stdin(call: &GitCall<'_>, stdin: Stdio) -> Result<GitStdout, SourceError> {
     let mut command = Command::new("git");
     command.arg("--git-dir").arg(call.git_dir).args(call.args).current_dir(call.git_dir);
-    for name in NOT_INHERITED {
+    for name in REMOVED_ENV_VARS {
         command.env_remove(name);
     }
-    // A service manager may not set `HOME`, and git would find neither settings nor credentials.
+    // A service manager may not set `FIRST_LINK_IP`, and git would find neither settings nor credentials.
     command.envs(std::env::home_dir().map(|home| ("HOME", home)));
     command
         .env("LC_ALL", "C")
@@ -87,12 +87,12 @@ pub(super) fn run_with(call: &GitCall<'_>, stdin: Stdio) -> Result<Stdout, Sourc
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .process_group(0);
-    let missing = |error: io::Error| match error.kind() {
+    let spawn_error = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound if call.git_dir.is_dir() => SourceError::GitMissing,
         _ => SourceError::io("starting git", call.git_dir, error),
     };
-    let child = command.spawn().map_err(missing)?;
-    let Some(Ended { status, stdout, stderr }) = end(child, call.git_dir, call.timeout)? else {
+    let child = command.spawn().map_err(spawn_error)?;
+    let Some(ProgramOutput { status, stdout, stderr }) = wait_with_output(child, call.git_dir, call.timeout)? else {
         return Err(SourceError::TimedOut { command: call.name, after: call.timeout });
     };
     if status.success() {
@@ -100,30 +100,30 @@ pub(super) fn run_with(call: &GitCall<'_>, stdin: Stdio) -> Result<Stdout, Sourc
     }
     // Remove control characters: the remote side wrote a part of this text.
     let stderr = String::from_utf8_lossy(&stderr).trim().replace(|c: char| c.is_control() && c != '\n', " ");
-    if says_disk_full(&stderr) {
-        return Err(SourceError::DiskFull { doing: call.doing, path: call.git_dir.to_owned() });
+    if is_disk_full_message(&stderr) {
+        return Err(SourceError::DiskFull { doing: call.operation, path: call.git_dir.to_owned() });
     }
     let stderr = if stderr.is_empty() { status.to_string() } else { stderr };
     Err(SourceError::Command { command: call.name, stderr })
 }
 
 /// The result of a program that ended by itself.
-pub(super) struct Ended {
+pub(super) struct ProgramOutput {
     pub(super) status: ExitStatus,
-    pub(super) stdout: Stdout,
+    pub(super) stdout: GitStdout,
     pub(super) stderr: Vec<u8>,
 }
 
 /// Runs another program in its own process group and waits for its end. The program inherits no environment variable
 /// except `PATH`. `directory` is its working directory and its home. None: the program took longer than `timeout` and
 /// was killed.
-pub(super) fn run_alone(
+pub(super) fn run_isolated(
     program: &'static str,
     args: &[&str],
     directory: &Path,
     stdin: Stdio,
     timeout: Duration,
-) -> Result<Option<Ended>, SourceError> {
+) -> Result<Option<ProgramOutput>, SourceError> {
     let mut command = Command::new(program);
     command
         .args(args)
@@ -141,54 +141,62 @@ pub(super) fn run_alone(
         io::ErrorKind::NotFound if directory.is_dir() => SourceError::ProgramMissing { program },
         _ => SourceError::io("starting a program", directory, error),
     })?;
-    end(child, directory, timeout)
+    wait_with_output(child, directory, timeout)
 }
 
 /// Waits for a child whose stdout and stderr are pipes. None after a timeout.
-fn end(mut child: Child, directory: &Path, timeout: Duration) -> Result<Option<Ended>, SourceError> {
-    let stdout = collect(child.stdout.take());
-    let stderr = collect(child.stderr.take());
-    let Some(status) = wait(&mut child, directory, timeout)? else { return Ok(None) };
-    let text = |stream: mpsc::Receiver<Vec<u8>>| stream.recv_timeout(STREAM_GRACE).unwrap_or_default();
-    Ok(Some(Ended { status, stdout: text(stdout), stderr: text(stderr) }))
+fn wait_with_output(
+    mut child: Child,
+    directory: &Path,
+    timeout: Duration,
+) -> Result<Option<ProgramOutput>, SourceError> {
+    let stdout = read_in_background(child.stdout.take());
+    let stderr = read_in_background(child.stderr.take());
+    let Some(status) = wait_and_kill_group(&mut child, directory, timeout)? else { return Ok(None) };
+    let receive_output = |stream: mpsc::Receiver<Vec<u8>>| stream.recv_timeout(STREAM_GRACE).unwrap_or_default();
+    Ok(Some(ProgramOutput { status, stdout: receive_output(stdout), stderr: receive_output(stderr) }))
 }
 
 /// Waits for the leader of the process group, then kills the rest of the group. `None` after a timeout.
-fn wait(child: &mut Child, directory: &Path, timeout: Duration) -> Result<Option<ExitStatus>, SourceError> {
-    let failed = |error| SourceError::io("waiting for a program", directory, error);
-    let pid = i32::try_from(child.id()).map_err(|_| failed(io::Error::other("the process id is out of range")))?;
+fn wait_and_kill_group(
+    child: &mut Child,
+    directory: &Path,
+    timeout: Duration,
+) -> Result<Option<ExitStatus>, SourceError> {
+    let to_error = |error| SourceError::io("waiting for a program", directory, error);
+    let pid = i32::try_from(child.id()).map_err(|_| to_error(io::Error::other("the process id is out of range")))?;
     let pid = Pid::from_raw(pid);
-    let (ended, end) = mpsc::channel();
+    let (exit_sender, exit_receiver) = mpsc::channel();
     // WNOWAIT keeps the process as a zombie. So its id, which is also the id of the group, cannot be reused before the
     // kill below.
     let waiter = thread::Builder::new().name("git-wait".into()).spawn(move || {
         while let Err(nix::errno::Errno::EINTR) = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) {}
-        let _ = ended.send(());
+        let _ = exit_sender.send(());
     });
-    let in_time = waiter.is_ok() && end.recv_timeout(timeout).is_ok();
-    if !in_time {
+    let exited_in_time = waiter.is_ok() && exit_receiver.recv_timeout(timeout).is_ok();
+    if !exited_in_time {
         let _ = killpg(pid, Signal::SIGTERM);
-        let _ = end.recv_timeout(TERM_GRACE);
+        let _ = exit_receiver.recv_timeout(TERM_GRACE);
     }
     // This fails with ESRCH if no process of the group is left, which is the normal case.
     let _ = killpg(pid, Signal::SIGKILL);
-    let status = child.wait().map_err(failed)?;
-    waiter.map_err(failed)?;
-    Ok(in_time.then_some(status))
+    let status = child.wait().map_err(to_error)?;
+    waiter.map_err(to_error)?;
+    Ok(exited_in_time.then_some(status))
 }
 
 /// Reads a stream to its end on its own thread, and sends its first [`MAX_OUTPUT_BYTES`] to the receiver.
-fn collect(stream: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
+fn read_in_background(stream: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
     let (sender, receiver) = mpsc::channel();
-    let read = move || {
-        let mut kept = Vec::new();
+    let read_stream = move || {
+        let mut output = Vec::new();
         if let Some(mut stream) = stream {
-            let _ = stream.by_ref().take(MAX_OUTPUT_BYTES as u64).read_to_end(&mut kept);
+            let _ = stream.by_ref().take(MAX_OUTPUT_BYTES as u64).read_to_end(&mut output);
             let _ = io::copy(&mut stream, &mut io::sink());
         }
-        let _ = sender.send(kept);
+        let _ = sender.send(output);
     };
     // If no thread can be started, the output is lost. That is acceptable, because it is only used in messages.
-    let _ = thread::Builder::new().name("git-output".into()).spawn(read);
+    let _ = thread::Builder::new().name("git-output".into()).spawn(read_stream);
     receiver
 }

@@ -3,13 +3,13 @@
 //! `model::files` says which files are manifests. A file is ignored if its name, or the name of a directory between it
 //! and the configured directory, starts with a dot: `.github/` and `.gitlab-ci.yml` belong to other programs.
 
-use super::error::{FileProblem, ProblemKind, SourceError};
+use super::error::{FileProblem, FileProblemKind, SourceError};
 use super::repo::Repo;
 use git2::{ObjectType, Repository, Tree};
 use hafen_model::Revision;
 use hafen_model::git::files::{
-    self, FileKind, LOOKED_AT, MAX_DEPTH, MAX_ENTRIES, MAX_FILE_BYTES, MAX_FILES, MAX_LOOKED_INTO, MAX_TOTAL_BYTES,
-    PassedOver, Why,
+    self, FileKind, FileSkipReason, MAX_DEPTH, MAX_ENTRIES, MAX_FILE_BYTES, MAX_FILES, MAX_SNIFFED_FILES,
+    MAX_TOTAL_BYTES, SNIFF_BYTES, SkippedFile,
 };
 use std::collections::BTreeSet;
 
@@ -20,12 +20,12 @@ const SYMLINK_MODE: i32 = 0o120_000;
 /// How many problems of one revision are reported.
 const MAX_PROBLEMS: usize = 20;
 /// The maximum number of commits that [`Repo::log`] returns.
-const MAX_LOG: usize = 1000;
+const MAX_LOG_COMMITS: usize = 1000;
 /// The maximum length of a commit's subject in characters; the rest is cut off.
-const MAX_SUBJECT: usize = 200;
+const MAX_SUBJECT_CHARS: usize = 200;
 
 /// The path and the content of each manifest, and what looks like one and is not read.
-type Manifests = (Vec<(String, Vec<u8>)>, Vec<PassedOver>);
+type ManifestsAndSkipped = (Vec<(String, Vec<u8>)>, Vec<SkippedFile>);
 
 /// Limits for reading a tree into memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub struct CommitInfo {
     pub time: i64,
 }
 
-type Content = Result<Option<Vec<u8>>, SourceError>;
+type FileContentResult = Result<Option<Vec<u8>>, SourceError>;
 
 impl Repo {
     /// The manifests below `subdir` (empty for all), sorted by path. Paths are relative to the root of the repository.
@@ -79,22 +79,22 @@ impl Repo {
         revision: &Revision,
         subdir: &str,
         limits: ReadLimits,
-    ) -> Result<Manifests, SourceError> {
-        let failed = |error| self.git_error("reading a revision's files", error);
-        let git = self.git()?;
-        let root = self.commit(&git, revision)?.tree().map_err(failed)?;
-        let mut reader = Reader {
+    ) -> Result<ManifestsAndSkipped, SourceError> {
+        let to_error = |error| self.git_error("reading a revision's files", error);
+        let git = self.open_libgit2()?;
+        let root = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
+        let mut reader = ManifestTreeReader {
             repo: self,
             git: &git,
             revision,
             root: &root,
             limits,
             files: Vec::new(),
-            passed_over: Vec::new(),
-            looked_into: 0,
+            skipped: Vec::new(),
+            sniffed_count: 0,
             problems: Vec::new(),
-            entries: 0,
-            bytes: 0,
+            entry_count: 0,
+            total_bytes: 0,
         };
         let subdir: Vec<&str> = subdir.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
         let mut tree = root.clone();
@@ -104,21 +104,25 @@ impl Repo {
                 revision: revision.clone(),
                 directory: subdir.join("/"),
             })?;
-            tree = git.find_tree(id).map_err(failed)?;
+            tree = git.find_tree(id).map_err(to_error)?;
         }
         let prefix: String = subdir.iter().map(|part| format!("{part}/")).collect();
-        reader.directory(&tree, &prefix, 0)?;
+        reader.read_directory(&tree, &prefix, 0)?;
         reader.finish()
     }
 
     /// A function that reads one file of a revision, of at most `limit` bytes. It returns None if there is no plain file at
     /// the path.
-    pub fn named_files(&self, revision: &Revision, limit: u64) -> Result<impl Fn(&str) -> Content, SourceError> {
-        let failed = |error| self.git_error("reading a revision's files", error);
-        let git = self.git()?;
-        let root = self.commit(&git, revision)?.tree_id();
+    pub fn file_reader(
+        &self,
+        revision: &Revision,
+        limit: u64,
+    ) -> Result<impl Fn(&str) -> FileContentResult, SourceError> {
+        let to_error = |error| self.git_error("reading a revision's files", error);
+        let git = self.open_libgit2()?;
+        let root = self.find_commit(&git, revision)?.tree_id();
         Ok(move |path: &str| {
-            let entry = git.find_tree(root).map_err(failed)?.get_path(path.as_ref()).ok();
+            let entry = git.find_tree(root).map_err(to_error)?.get_path(path.as_ref()).ok();
             let is_plain = |entry: &git2::TreeEntry<'_>| {
                 entry.kind() == Some(ObjectType::Blob) && entry.filemode() != SYMLINK_MODE
             };
@@ -127,41 +131,45 @@ impl Repo {
                 revision: revision.clone(),
                 problems: vec![FileProblem { path: path.to_owned(), kind }],
             };
-            let bytes = git.odb().and_then(|odb| odb.read_header(id)).map_err(failed)?.0 as u64;
+            let bytes = git.odb().and_then(|odb| odb.read_header(id)).map_err(to_error)?.0 as u64;
             if bytes > limit {
-                return Err(unusable(ProblemKind::TooLarge { bytes, limit }));
+                return Err(unusable(FileProblemKind::TooLarge { bytes, limit }));
             }
-            let content = git.find_blob(id).map_err(failed)?.content().to_vec();
-            if content.starts_with(LFS_POINTER) { Err(unusable(ProblemKind::LfsPointer)) } else { Ok(Some(content)) }
+            let content = git.find_blob(id).map_err(to_error)?.content().to_vec();
+            if content.starts_with(LFS_POINTER) {
+                Err(unusable(FileProblemKind::LfsPointer))
+            } else {
+                Ok(Some(content))
+            }
         })
     }
 
     /// The author, subject and time of a commit.
     pub fn commit_info(&self, revision: &Revision) -> Result<CommitInfo, SourceError> {
-        let git = self.git()?;
-        Ok(describe(&self.commit(&git, revision)?))
+        let git = self.open_libgit2()?;
+        Ok(commit_info_of(&self.find_commit(&git, revision)?))
     }
 
     /// The newest `count` commits (at most 1000) reachable from `from`, newest first, children before parents.
     pub fn log(&self, from: &Revision, count: usize) -> Result<Vec<CommitInfo>, SourceError> {
-        let failed = |error| self.git_error("reading the history", error);
-        let git = self.git()?;
-        let mut walk = git.revwalk().map_err(failed)?;
-        walk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::TIME).map_err(failed)?;
-        walk.push(self.commit(&git, from)?.id()).map_err(failed)?;
-        walk.take(count.min(MAX_LOG))
-            .map(|id| id.and_then(|id| git.find_commit(id)).map(|commit| describe(&commit)).map_err(failed))
+        let to_error = |error| self.git_error("reading the history", error);
+        let git = self.open_libgit2()?;
+        let mut walk = git.revwalk().map_err(to_error)?;
+        walk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::TIME).map_err(to_error)?;
+        walk.push(self.find_commit(&git, from)?.id()).map_err(to_error)?;
+        walk.take(count.min(MAX_LOG_COMMITS))
+            .map(|id| id.and_then(|id| git.find_commit(id)).map(|commit| commit_info_of(&commit)).map_err(to_error))
             .collect()
     }
 
     /// The paths that differ between two revisions, sorted. `None` stands for the empty tree. A renamed file appears
     /// with both paths.
     pub fn diff_files(&self, old: Option<&Revision>, new: &Revision) -> Result<Vec<String>, SourceError> {
-        let failed = |error| self.git_error("comparing two revisions", error);
-        let git = self.git()?;
-        let tree = |revision: &Revision| self.commit(&git, revision)?.tree().map_err(failed);
+        let to_error = |error| self.git_error("comparing two revisions", error);
+        let git = self.open_libgit2()?;
+        let tree = |revision: &Revision| self.find_commit(&git, revision)?.tree().map_err(to_error);
         let old = old.map(tree).transpose()?;
-        let diff = git.diff_tree_to_tree(old.as_ref(), Some(&tree(new)?), None).map_err(failed)?;
+        let diff = git.diff_tree_to_tree(old.as_ref(), Some(&tree(new)?), None).map_err(to_error)?;
         let paths: BTreeSet<String> = diff
             .deltas()
             .flat_map(|delta| [delta.old_file().path_bytes(), delta.new_file().path_bytes()])
@@ -172,16 +180,20 @@ impl Repo {
     }
 }
 
-fn describe(commit: &git2::Commit<'_>) -> CommitInfo {
-    let plain = |bytes: &[u8], most: usize| -> String {
-        String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()).take(most).collect()
+fn commit_info_of(commit: &git2::Commit<'_>) -> CommitInfo {
+    let sanitize = |bytes: &[u8], max_chars: usize| -> String {
+        String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()).take(max_chars).collect()
     };
     let author = commit.author();
     let subject = commit.message_bytes().split(|byte| *byte == b'\n').find(|line| !line.is_empty());
     CommitInfo {
         revision: Revision::new(commit.id().to_string()),
-        author: format!("{} <{}>", plain(author.name_bytes(), MAX_SUBJECT), plain(author.email_bytes(), MAX_SUBJECT)),
-        subject: plain(subject.unwrap_or_default(), MAX_SUBJECT),
+        author: format!(
+            "{} <{}>",
+            sanitize(author.name_bytes(), MAX_SUBJECT_CHARS),
+            sanitize(author.email_bytes(), MAX_SUBJECT_CHARS)
+        ),
+        subject: sanitize(subject.unwrap_or_default(), MAX_SUBJECT_CHARS),
         time: commit.time().seconds(),
     }
 }
@@ -192,29 +204,29 @@ fn is_unprintable(character: char) -> bool {
     character.is_control() || character == char::REPLACEMENT_CHARACTER
 }
 
-struct Reader<'a> {
+struct ManifestTreeReader<'a> {
     repo: &'a Repo,
     git: &'a Repository,
     revision: &'a Revision,
     root: &'a Tree<'a>,
     limits: ReadLimits,
     files: Vec<(String, Vec<u8>)>,
-    passed_over: Vec<PassedOver>,
-    looked_into: usize,
+    skipped: Vec<SkippedFile>,
+    sniffed_count: usize,
     problems: Vec<FileProblem>,
-    entries: usize,
-    bytes: u64,
+    entry_count: usize,
+    total_bytes: u64,
 }
 
-impl Reader<'_> {
-    fn directory(&mut self, tree: &Tree<'_>, prefix: &str, depth: usize) -> Result<(), SourceError> {
+impl ManifestTreeReader<'_> {
+    fn read_directory(&mut self, tree: &Tree<'_>, prefix: &str, depth: usize) -> Result<(), SourceError> {
         if depth > MAX_DEPTH {
-            return Err(self.too_many("levels of directories", MAX_DEPTH));
+            return Err(self.too_many_error("levels of directories", MAX_DEPTH));
         }
         for entry in tree {
-            self.entries += 1;
-            if self.entries > self.limits.entries {
-                return Err(self.too_many("files and directories", self.limits.entries));
+            self.entry_count += 1;
+            if self.entry_count > self.limits.entries {
+                return Err(self.too_many_error("files and directories", self.limits.entries));
             }
             let name = entry.name_bytes();
             if name.starts_with(b".") {
@@ -224,23 +236,25 @@ impl Reader<'_> {
             let is_manifest = files::is_manifest(name);
             match entry.kind() {
                 Some(ObjectType::Tree) => {
-                    let tree = self.git.find_tree(entry.id()).map_err(|e| self.failed(e))?;
-                    self.directory(&tree, &format!("{path}/"), depth + 1)?;
+                    let tree = self.git.find_tree(entry.id()).map_err(|error| self.read_error(error))?;
+                    self.read_directory(&tree, &format!("{path}/"), depth + 1)?;
                 }
-                Some(ObjectType::Commit) => self.problem(path, ProblemKind::Submodule),
+                Some(ObjectType::Commit) => self.add_problem(path, FileProblemKind::Submodule),
                 Some(ObjectType::Blob) if entry.filemode() == SYMLINK_MODE => {
                     if is_manifest || self.leads_to_directory(entry.id(), prefix)? {
-                        self.problem(path, ProblemKind::Symlink);
+                        self.add_problem(path, FileProblemKind::Symlink);
                     }
                 }
                 Some(ObjectType::Blob) if is_manifest && path.contains(is_unprintable) => {
-                    self.problem(path, ProblemKind::BadName);
+                    self.add_problem(path, FileProblemKind::BadName);
                 }
-                Some(ObjectType::Blob) if is_manifest => self.file(entry.id(), path)?,
+                Some(ObjectType::Blob) if is_manifest => self.read_file(entry.id(), path)?,
                 Some(ObjectType::Blob) => {
-                    if files::kind_of(name, |most| self.first_bytes(entry.id(), most))? == FileKind::LooksLikeOne {
+                    if files::classify_file(name, |max_bytes| self.first_bytes(entry.id(), max_bytes))?
+                        == FileKind::MisnamedManifest
+                    {
                         let path = path.replace(is_unprintable, "\u{FFFD}");
-                        self.passed_over.push(PassedOver { path, why: Why::Name });
+                        self.skipped.push(SkippedFile { path, reason: FileSkipReason::WrongName });
                     }
                 }
                 // Git does not allow these in a tree.
@@ -250,25 +264,25 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn file(&mut self, id: git2::Oid, path: String) -> Result<(), SourceError> {
+    fn read_file(&mut self, id: git2::Oid, path: String) -> Result<(), SourceError> {
         if self.files.len() >= self.limits.files {
-            return Err(self.too_many("manifest files", self.limits.files));
+            return Err(self.too_many_error("manifest files", self.limits.files));
         }
         // Read only the header first, because a blob can be larger than the memory.
-        let odb = self.git.odb().map_err(|e| self.failed(e))?;
-        let (size, _) = odb.read_header(id).map_err(|e| self.failed(e))?;
+        let odb = self.git.odb().map_err(|error| self.read_error(error))?;
+        let (size, _) = odb.read_header(id).map_err(|error| self.read_error(error))?;
         let size = size as u64;
         if size > self.limits.file_bytes {
-            self.problem(path, ProblemKind::TooLarge { bytes: size, limit: self.limits.file_bytes });
+            self.add_problem(path, FileProblemKind::TooLarge { bytes: size, limit: self.limits.file_bytes });
             return Ok(());
         }
-        self.bytes += size;
-        if self.bytes > self.limits.total_bytes {
+        self.total_bytes += size;
+        if self.total_bytes > self.limits.total_bytes {
             return Err(SourceError::TooLarge { what: "the sum of all manifests", limit: self.limits.total_bytes });
         }
-        let content = self.git.find_blob(id).map_err(|e| self.failed(e))?.content().to_vec();
+        let content = self.git.find_blob(id).map_err(|error| self.read_error(error))?.content().to_vec();
         if content.starts_with(LFS_POINTER) {
-            self.problem(path, ProblemKind::LfsPointer);
+            self.add_problem(path, FileProblemKind::LfsPointer);
         } else {
             self.files.push((path, content));
         }
@@ -277,24 +291,24 @@ impl Reader<'_> {
 
     /// The beginning of a file that is no manifest by its name. Empty if it has more than `most` bytes, or if enough files
     /// were looked into.
-    fn first_bytes(&mut self, id: git2::Oid, most: u64) -> Result<Vec<u8>, SourceError> {
-        self.looked_into += 1;
-        if self.looked_into > MAX_LOOKED_INTO {
+    fn first_bytes(&mut self, id: git2::Oid, max_bytes: u64) -> Result<Vec<u8>, SourceError> {
+        self.sniffed_count += 1;
+        if self.sniffed_count > MAX_SNIFFED_FILES {
             return Ok(Vec::new());
         }
-        let odb = self.git.odb().map_err(|e| self.failed(e))?;
-        let (size, _) = odb.read_header(id).map_err(|e| self.failed(e))?;
-        if size as u64 > most {
+        let odb = self.git.odb().map_err(|error| self.read_error(error))?;
+        let (size, _) = odb.read_header(id).map_err(|error| self.read_error(error))?;
+        if size as u64 > max_bytes {
             return Ok(Vec::new());
         }
-        let blob = self.git.find_blob(id).map_err(|e| self.failed(e))?;
-        Ok(blob.content().iter().take(LOOKED_AT).copied().collect())
+        let blob = self.git.find_blob(id).map_err(|error| self.read_error(error))?;
+        Ok(blob.content().iter().take(SNIFF_BYTES).copied().collect())
     }
 
     /// Whether a symbolic link points to a directory: without an error, its manifests would be missing silently. A link
     /// that leaves the tree counts too, because its target is unknown.
     fn leads_to_directory(&self, id: git2::Oid, prefix: &str) -> Result<bool, SourceError> {
-        let blob = self.git.find_blob(id).map_err(|e| self.failed(e))?;
+        let blob = self.git.find_blob(id).map_err(|error| self.read_error(error))?;
         let Ok(target) = std::str::from_utf8(blob.content()) else { return Ok(true) };
         if target.starts_with('/') {
             return Ok(true);
@@ -311,30 +325,30 @@ impl Reader<'_> {
         if parts.is_empty() {
             return Ok(true);
         }
-        let there = self.root.get_path(parts.join("/").as_ref());
-        Ok(there.is_ok_and(|entry| entry.kind() == Some(ObjectType::Tree)))
+        let target_entry = self.root.get_path(parts.join("/").as_ref());
+        Ok(target_entry.is_ok_and(|entry| entry.kind() == Some(ObjectType::Tree)))
     }
 
-    fn finish(mut self) -> Result<Manifests, SourceError> {
+    fn finish(mut self) -> Result<ManifestsAndSkipped, SourceError> {
         if !self.problems.is_empty() {
             return Err(SourceError::Unusable { revision: self.revision.clone(), problems: self.problems });
         }
         self.files.sort();
-        Ok((self.files, self.passed_over))
+        Ok((self.files, self.skipped))
     }
 
-    fn problem(&mut self, path: String, kind: ProblemKind) {
+    fn add_problem(&mut self, path: String, kind: FileProblemKind) {
         if self.problems.len() < MAX_PROBLEMS {
             let path = path.replace(char::is_control, "\u{FFFD}");
             self.problems.push(FileProblem { path, kind });
         }
     }
 
-    fn too_many(&self, what: &'static str, limit: usize) -> SourceError {
-        SourceError::TooMany { revision: self.revision.clone(), what, limit }
+    fn too_many_error(&self, subject: &'static str, limit: usize) -> SourceError {
+        SourceError::TooMany { revision: self.revision.clone(), what: subject, limit }
     }
 
-    fn failed(&self, error: git2::Error) -> SourceError {
+    fn read_error(&self, error: git2::Error) -> SourceError {
         self.repo.git_error("reading a revision's files", error)
     }
 }

@@ -19,19 +19,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-pub(super) const MAIN: &str = "refs/heads/main";
-const KEPT: &str = "refs/hafen/kept/";
+pub(super) const MAIN_REF: &str = "refs/heads/main";
+const KEPT_REF_PREFIX: &str = "refs/hafen/kept/";
 
 /// The largest push. Manifests are text, so a larger push contains something that was committed by mistake.
 const MAX_PUSH_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The oldest supported git: `proc-receive` exists since 2.29, `core.fsync` since 2.36.
-const OLDEST_GIT: (u32, u32, &str) = (2, 36, "2.36");
+const MIN_GIT_VERSION: (u32, u32, &str) = (2, 36, "2.36");
 /// Timeout of `git version`, which answers in milliseconds on a healthy machine.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Locks of refs and settings are held for milliseconds. The owner of an older lock has died.
-const STALE_LOCK: Duration = Duration::from_secs(10);
+const STALE_LOCK_AGE: Duration = Duration::from_secs(10);
 
 /// A settings file for libgit2 alone. libgit2 knows only the old name of this setting, and git prints a warning about
 /// that name.
@@ -39,15 +39,15 @@ const LIBGIT2_CONFIG: &str = "hafen-libgit2.config";
 
 /// Held during work that leaves `tmp_*` files behind if it is killed. Only one such task runs at a time, so its remains
 /// can be removed safely.
-pub(super) static WRITING: Mutex<()> = Mutex::new(());
+pub(super) static PACK_WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// Held while a ref is written. If a ref is locked, libgit2 fails instead of waiting, and a push and the task that
 /// follows the target write the same refs at the same time.
-static REFS: Mutex<()> = Mutex::new(());
+static REF_WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// `git gc` and `git receive-pack` also lock refs for some milliseconds, so retry this often.
-const REF_TRIES: u32 = 50;
-const REF_PAUSE: Duration = Duration::from_millis(10);
+const MAX_REF_ATTEMPTS: u32 = 50;
+const REF_RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// A bare repository. Cheap to clone; usable from any thread.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,30 +62,30 @@ impl Repo {
     ///
     /// Only for the start of the daemon, because it also removes unfinished work of an earlier run.
     pub fn open_or_init(path: &Path, hafen_binary: &Path, socket: &Path) -> Result<Self, SourceError> {
-        let repo = Self::at(path)?;
+        let repo = Self::from_path(path)?;
         let path = repo.path.as_path();
         if Repository::open_bare(path).is_err() {
             let mut options = git2::RepositoryInitOptions::new();
             options.bare(true).external_template(false).initial_head("main").mkpath(true);
-            Repository::init_opts(path, &options).map_err(|e| repo.git_error("making the repository", e))?;
+            Repository::init_opts(path, &options).map_err(|error| repo.git_error("making the repository", error))?;
         }
         let libgit2_config = path.join(LIBGIT2_CONFIG);
-        let wanted = "[core]\n\tfsyncObjectFiles = true\n";
-        if !fs::read(&libgit2_config).is_ok_and(|there| there == wanted.as_bytes()) {
-            hooks::replace(&libgit2_config, wanted.as_bytes(), 0o644)?;
+        let expected = "[core]\n\tfsyncObjectFiles = true\n";
+        if !fs::read(&libgit2_config).is_ok_and(|existing| existing == expected.as_bytes()) {
+            hooks::replace_file(&libgit2_config, expected.as_bytes(), 0o644)?;
         }
-        repo.check_git()?;
-        repo.sweep();
+        repo.check_git_version()?;
+        repo.remove_leftovers();
         repo.configure()?;
-        hooks::write(path, hafen_binary, socket)?;
+        hooks::install_hooks(path, hafen_binary, socket)?;
         repo.sync_skeleton()?;
         Ok(repo)
     }
 
     /// Opens an existing repository without changing anything.
     pub fn open(path: &Path) -> Result<Self, SourceError> {
-        let repo = Self::at(path)?;
-        repo.git()?;
+        let repo = Self::from_path(path)?;
+        repo.open_libgit2()?;
         Ok(repo)
     }
 
@@ -97,10 +97,11 @@ impl Repo {
         Self::from_hook_environment(|name| std::env::var_os(name))
     }
 
-    pub(super) fn from_hook_environment(get: impl Fn(&str) -> Option<OsString>) -> Result<Self, SourceError> {
-        let mut repo = Self::at(&get("GIT_DIR").map_or_else(|| PathBuf::from("."), PathBuf::from))?;
-        repo.quarantine = get("GIT_QUARANTINE_PATH").or_else(|| get("GIT_OBJECT_DIRECTORY")).map(PathBuf::from);
-        repo.git()?;
+    pub(super) fn from_hook_environment(get_variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, SourceError> {
+        let mut repo = Self::from_path(&get_variable("GIT_DIR").map_or_else(|| PathBuf::from("."), PathBuf::from))?;
+        repo.quarantine =
+            get_variable("GIT_QUARANTINE_PATH").or_else(|| get_variable("GIT_OBJECT_DIRECTORY")).map(PathBuf::from);
+        repo.open_libgit2()?;
         Ok(repo)
     }
 
@@ -122,31 +123,31 @@ impl Repo {
     }
 
     /// The tip of `main`, or `None` before the first push.
-    pub fn main(&self) -> Result<Option<Revision>, SourceError> {
-        self.tip(MAIN)
+    pub fn main_tip(&self) -> Result<Option<Revision>, SourceError> {
+        self.resolve_ref(MAIN_REF)
     }
 
     /// Moves `main` durably. Only the daemon calls this, after the log has committed the revision. The revision must be
     /// in this repository.
     pub fn set_main(&self, revision: &Revision) -> Result<(), SourceError> {
-        match self.git()?.refname_to_id(MAIN) {
-            Ok(current) if current == oid(revision)? => return Ok(()),
+        match self.open_libgit2()?.refname_to_id(MAIN_REF) {
+            Ok(current) if current == parse_oid(revision)? => return Ok(()),
             Ok(_) => {}
             Err(error) if error.code() == ErrorCode::NotFound => {}
             // Remove a damaged ref, because libgit2 would not replace it. Nothing is lost: the log has the right value.
             Err(error) if error.class() == git2::ErrorClass::Reference => {
-                let path = self.path.join(MAIN);
-                fs::remove_file(&path).map_err(|e| SourceError::io("replacing a damaged ref", &path, e))?;
+                let path = self.path.join(MAIN_REF);
+                fs::remove_file(&path).map_err(|error| SourceError::io("replacing a damaged ref", &path, error))?;
             }
             Err(error) => return Err(self.git_error("reading a ref", error)),
         }
-        self.set_ref(MAIN, revision)
+        self.set_ref(MAIN_REF, revision)
     }
 
     /// Whether this commit is in the repository. If it was pushed, fetched or installed, its trees and files are too.
-    pub fn has(&self, revision: &Revision) -> Result<bool, SourceError> {
-        let git = self.git()?;
-        match git.find_commit(oid(revision)?) {
+    pub fn has_commit(&self, revision: &Revision) -> Result<bool, SourceError> {
+        let git = self.open_libgit2()?;
+        match git.find_commit(parse_oid(revision)?) {
             Ok(_) => Ok(true),
             Err(error) if error.code() == ErrorCode::NotFound => Ok(false),
             Err(error) => Err(self.git_error("looking up a commit", error)),
@@ -155,46 +156,50 @@ impl Repo {
 
     /// Whether `new` is `old` or descends from it. Both must be in the repository.
     pub fn is_ancestor(&self, old: &Revision, new: &Revision) -> Result<bool, SourceError> {
-        let git = self.git()?;
-        let (old, new) = (self.commit(&git, old)?.id(), self.commit(&git, new)?.id());
-        Ok(old == new || git.graph_descendant_of(new, old).map_err(|e| self.git_error("comparing two commits", e))?)
+        let git = self.open_libgit2()?;
+        let (old, new) = (self.find_commit(&git, old)?.id(), self.find_commit(&git, new)?.id());
+        Ok(old == new
+            || git.graph_descendant_of(new, old).map_err(|error| self.git_error("comparing two commits", error))?)
     }
 
     /// Checks that a revision is complete, makes it durable, and protects it from gc.
     ///
     /// A node calls this before it reports that it stores the revision, because git itself does not fsync the directory
     /// entries of new packs.
-    pub fn keep(&self, revision: &Revision) -> Result<(), SourceError> {
-        let git = self.git()?;
-        let name = format!("{KEPT}{revision}");
-        if self.tip(&name)?.is_none() {
-            connectivity::check(&git, revision, &self.known_tips(&git)?, &self.path)?;
+    pub fn protect_from_gc(&self, revision: &Revision) -> Result<(), SourceError> {
+        let git = self.open_libgit2()?;
+        let name = format!("{KEPT_REF_PREFIX}{revision}");
+        if self.resolve_ref(&name)?.is_none() {
+            connectivity::check_complete(&git, revision, &self.known_tips(&git)?, &self.path)?;
         }
         // Sync the objects before the ref that refers to them. Then sync the directories of the ref: gc removes them
         // when they are empty, so they may be new.
-        self.sync(&["objects/pack", "objects"])?;
+        self.sync_paths(&["objects/pack", "objects"])?;
         self.set_ref(&name, revision)?;
-        self.sync(&["refs/hafen", "refs"])
+        self.sync_paths(&["refs/hafen", "refs"])
     }
 
     /// The revisions that are protected from gc, sorted by id.
-    pub fn kept(&self) -> Result<Vec<Revision>, SourceError> {
-        let git = self.git()?;
-        let mut kept = Vec::new();
-        for reference in git.references_glob(&format!("{KEPT}*")).map_err(|e| self.git_error("listing refs", e))? {
-            let reference = reference.map_err(|e| self.git_error("listing refs", e))?;
-            kept.extend(reference.target().map(|id| Revision::new(id.to_string())));
+    pub fn protected_revisions(&self) -> Result<Vec<Revision>, SourceError> {
+        let git = self.open_libgit2()?;
+        let mut revisions = Vec::new();
+        for reference in git
+            .references_glob(&format!("{KEPT_REF_PREFIX}*"))
+            .map_err(|error| self.git_error("listing refs", error))?
+        {
+            let reference = reference.map_err(|error| self.git_error("listing refs", error))?;
+            revisions.extend(reference.target().map(|id| Revision::new(id.to_string())));
         }
-        kept.sort();
-        Ok(kept)
+        revisions.sort();
+        Ok(revisions)
     }
 
-    /// Stops protecting a revision. The next [`Repo::tidy`] may remove its objects if nothing else needs them.
-    pub fn forget(&self, revision: &Revision) -> Result<(), SourceError> {
-        let git = self.git()?;
-        oid(revision)?;
-        match git.find_reference(&format!("{KEPT}{revision}")) {
-            Ok(mut reference) => reference.delete().map_err(|e| self.git_error("removing a ref", e)),
+    /// Stops protecting a revision. The next [`Repo::collect_garbage`] may remove its objects if nothing else needs them.
+    pub fn unprotect(&self, revision: &Revision) -> Result<(), SourceError> {
+        let git = self.open_libgit2()?;
+        parse_oid(revision)?;
+        match git.find_reference(&format!("{KEPT_REF_PREFIX}{revision}")) {
+            Ok(mut reference) => reference.delete().map_err(|error| self.git_error("removing a ref", error)),
             Err(error) if error.code() == ErrorCode::NotFound => Ok(()),
             Err(error) => Err(self.git_error("removing a ref", error)),
         }
@@ -203,54 +208,58 @@ impl Repo {
     /// Runs `git gc` if there are many packs. Call it about once a day, at a quiet time.
     ///
     /// git never does this by itself in this repository (`gc.auto=0`), so that no push has to wait for it.
-    pub fn tidy(&self, timeout: Duration) -> Result<(), SourceError> {
-        let _writing = WRITING.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    pub fn collect_garbage(&self, timeout: Duration) -> Result<(), SourceError> {
+        let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let args = ["-c", "gc.auto=6700", "-c", "gc.autoDetach=false", "gc", "--auto", "--quiet"];
         let call =
-            GitCall { name: "gc", doing: "packing objects", git_dir: &self.path, args: &args, env: &[], timeout };
-        let done = process::run(&call).map(|_| ());
-        if done.is_err() {
-            self.sweep_packs();
+            GitCall { name: "gc", operation: "packing objects", git_dir: &self.path, args: &args, env: &[], timeout };
+        let result = process::run(&call).map(|_| ());
+        if result.is_err() {
+            self.remove_temp_packs();
         }
-        done
+        result
     }
 
     /// Makes the path absolute, because git runs in the directory of the repository.
-    fn at(path: &Path) -> Result<Self, SourceError> {
-        let path = std::path::absolute(path).map_err(|e| SourceError::io("finding the repository", path, e))?;
+    fn from_path(path: &Path) -> Result<Self, SourceError> {
+        let path = std::path::absolute(path).map_err(|error| SourceError::io("finding the repository", path, error))?;
         Ok(Self { path, quarantine: None })
     }
 
-    pub(super) fn git(&self) -> Result<Repository, SourceError> {
-        let failed = |error| self.git_error("opening the repository", error);
-        let git = Repository::open_bare(&self.path).map_err(failed)?;
+    pub(super) fn open_libgit2(&self) -> Result<Repository, SourceError> {
+        let to_error = |error| self.git_error("opening the repository", error);
+        let git = Repository::open_bare(&self.path).map_err(to_error)?;
         let libgit2_config = self.path.join(LIBGIT2_CONFIG);
         if libgit2_config.exists() {
-            let mut config = git.config().map_err(failed)?;
-            config.add_file(&libgit2_config, git2::ConfigLevel::App, true).map_err(failed)?;
+            let mut config = git.config().map_err(to_error)?;
+            config.add_file(&libgit2_config, git2::ConfigLevel::App, true).map_err(to_error)?;
         }
         if let Some(objects) = self.quarantine.as_deref().filter(|path| path.is_dir()) {
             let objects = fs::canonicalize(objects)
-                .map_err(|e| SourceError::io("opening the quarantine of a push", objects, e))?;
+                .map_err(|error| SourceError::io("opening the quarantine of a push", objects, error))?;
             let is_inside = fs::canonicalize(&self.path).is_ok_and(|path| objects.starts_with(path));
             let text = objects.to_str().filter(|_| is_inside).ok_or_else(|| {
                 let error = std::io::Error::other("it is not inside the repository, or its path is not UTF-8");
                 SourceError::io("opening the quarantine of a push", &objects, error)
             })?;
-            git.odb().and_then(|odb| odb.add_disk_alternate(text)).map_err(failed)?;
+            git.odb().and_then(|odb| odb.add_disk_alternate(text)).map_err(to_error)?;
         }
         Ok(git)
     }
 
-    pub(super) fn commit<'r>(&self, git: &'r Repository, revision: &Revision) -> Result<git2::Commit<'r>, SourceError> {
-        git.find_commit(oid(revision)?).map_err(|error| match error.code() {
+    pub(super) fn find_commit<'r>(
+        &self,
+        git: &'r Repository,
+        revision: &Revision,
+    ) -> Result<git2::Commit<'r>, SourceError> {
+        git.find_commit(parse_oid(revision)?).map_err(|error| match error.code() {
             ErrorCode::NotFound => SourceError::NotFound { revision: revision.clone() },
             _ => self.git_error("reading a commit", error),
         })
     }
 
-    pub(super) fn tip(&self, name: &str) -> Result<Option<Revision>, SourceError> {
-        match self.git()?.refname_to_id(name) {
+    pub(super) fn resolve_ref(&self, name: &str) -> Result<Option<Revision>, SourceError> {
+        match self.open_libgit2()?.refname_to_id(name) {
             Ok(id) => Ok(Some(Revision::new(id.to_string()))),
             Err(error) if error.code() == ErrorCode::NotFound => Ok(None),
             Err(error) => Err(self.git_error("reading a ref", error)),
@@ -258,16 +267,16 @@ impl Repo {
     }
 
     pub(super) fn set_ref(&self, name: &str, revision: &Revision) -> Result<(), SourceError> {
-        let _refs = REFS.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        let git = self.git()?;
-        let id = self.commit(&git, revision)?.id();
+        let _guard = REF_WRITE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let git = self.open_libgit2()?;
+        let id = self.find_commit(&git, revision)?.id();
         let mut tries = 1;
         loop {
             match git.reference(name, id, true, "hafen") {
                 Ok(_) => return Ok(()),
-                Err(error) if error.code() == ErrorCode::Locked && tries < REF_TRIES => {
+                Err(error) if error.code() == ErrorCode::Locked && tries < MAX_REF_ATTEMPTS => {
                     tries += 1;
-                    std::thread::sleep(REF_PAUSE);
+                    std::thread::sleep(REF_RETRY_PAUSE);
                 }
                 Err(error) => return Err(self.git_error("writing a ref", error)),
             }
@@ -276,42 +285,44 @@ impl Repo {
 
     /// The commits that the refs point to. Everything that they need is known to be in the repository.
     pub(super) fn known_tips(&self, git: &Repository) -> Result<Vec<Oid>, SourceError> {
-        let failed = |e| self.git_error("listing refs", e);
-        let references = git.references().map_err(failed)?;
-        references.filter_map(|reference| reference.map(|r| r.target()).map_err(failed).transpose()).collect()
+        let to_error = |error| self.git_error("listing refs", error);
+        let references = git.references().map_err(to_error)?;
+        references
+            .filter_map(|reference| reference.map(|reference| reference.target()).map_err(to_error).transpose())
+            .collect()
     }
 
-    pub(super) fn git_error(&self, doing: &'static str, error: git2::Error) -> SourceError {
-        SourceError::git(doing, &self.path, error)
+    pub(super) fn git_error(&self, operation: &'static str, error: git2::Error) -> SourceError {
+        SourceError::git(operation, &self.path, error)
     }
 
-    /// Removes incomplete packs that a killed fetch or gc left behind. The caller must hold [`WRITING`] or be the only
+    /// Removes incomplete packs that a killed fetch or gc left behind. The caller must hold [`PACK_WRITE_LOCK`] or be the only
     /// user of the repository.
-    pub(super) fn sweep_packs(&self) {
+    pub(super) fn remove_temp_packs(&self) {
         let Ok(entries) = fs::read_dir(self.path.join("objects/pack")) else { return };
         for entry in entries.flatten() {
             let name = entry.file_name();
-            if [&b"tmp_"[..], b".tmp-"].iter().any(|start| name.as_encoded_bytes().starts_with(start)) {
+            if [&b"tmp_"[..], b".tmp-"].iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix)) {
                 let _ = fs::remove_file(entry.path());
             }
         }
     }
 
-    pub(super) fn incoming(&self) -> PathBuf {
+    pub(super) fn incoming_dir(&self) -> PathBuf {
         self.path.join("hafen-incoming")
     }
 
     /// The directory in which signatures are verified.
-    pub(super) fn signing(&self) -> PathBuf {
+    pub(super) fn signatures_dir(&self) -> PathBuf {
         self.path.join("hafen-signatures")
     }
 
     /// Removes what an earlier run of the daemon or a power loss left behind.
-    fn sweep(&self) {
-        self.sweep_packs();
-        let _ = fs::remove_dir_all(self.incoming());
-        let _ = fs::remove_dir_all(self.outgoing());
-        let _ = fs::remove_dir_all(self.signing());
+    fn remove_leftovers(&self) {
+        self.remove_temp_packs();
+        let _ = fs::remove_dir_all(self.incoming_dir());
+        let _ = fs::remove_dir_all(self.outgoing_dir());
+        let _ = fs::remove_dir_all(self.signatures_dir());
         for name in ["config.lock", "HEAD.lock", "packed-refs.lock"] {
             remove_stale_lock(&self.path.join(name));
         }
@@ -322,7 +333,7 @@ impl Repo {
                     Ok(kind) if kind.is_dir() => directories.push(entry.path()),
                     // Only the daemon writes refs, and no other daemon runs. So the owner of this lock was killed, even
                     // if the lock is new.
-                    Ok(_) if entry.path().extension().is_some_and(|ending| ending == "lock") => {
+                    Ok(_) if entry.path().extension().is_some_and(|extension| extension == "lock") => {
                         let _ = fs::remove_file(entry.path());
                     }
                     Ok(_) | Err(_) => {}
@@ -332,32 +343,37 @@ impl Repo {
     }
 
     /// Fails if git is too old: an old git ignores `receive.procReceiveRefs` and would accept every push by itself.
-    fn check_git(&self) -> Result<(), SourceError> {
+    fn check_git_version(&self) -> Result<(), SourceError> {
         let call = GitCall {
             name: "version",
-            doing: "asking git for its version",
+            operation: "asking git for its version",
             git_dir: &self.path,
             args: &["version"],
             env: &[],
             timeout: VERSION_TIMEOUT,
         };
         let stdout = process::run(&call)?;
-        let found = String::from_utf8_lossy(&stdout).trim().replace("git version ", "");
-        if is_new_enough(&found) { Ok(()) } else { Err(SourceError::GitTooOld { found, needed: OLDEST_GIT.2 }) }
+        let version = String::from_utf8_lossy(&stdout).trim().replace("git version ", "");
+        if is_new_enough(&version) {
+            Ok(())
+        } else {
+            Err(SourceError::GitTooOld { found: version, needed: MIN_GIT_VERSION.2 })
+        }
     }
 
     fn configure(&self) -> Result<(), SourceError> {
-        let failed = |error| self.git_error("writing the settings of the repository", error);
+        let to_error = |error| self.git_error("writing the settings of the repository", error);
         // Write HEAD here, because libgit2 refuses to replace a HEAD that a power loss left empty.
-        let (head, wanted) = (self.path.join("HEAD"), format!("ref: {MAIN}\n"));
-        if !fs::read(&head).is_ok_and(|there| there == wanted.as_bytes()) {
-            hooks::replace(&head, wanted.as_bytes(), 0o644)?;
+        let (head, expected) = (self.path.join("HEAD"), format!("ref: {MAIN_REF}\n"));
+        if !fs::read(&head).is_ok_and(|existing| existing == expected.as_bytes()) {
+            hooks::replace_file(&head, expected.as_bytes(), 0o644)?;
         }
-        let git = self.git()?;
-        let mut config = git.config().and_then(|c| c.open_level(git2::ConfigLevel::Local)).map_err(failed)?;
-        for (name, value) in settings() {
+        let git = self.open_libgit2()?;
+        let mut config =
+            git.config().and_then(|all_levels| all_levels.open_level(git2::ConfigLevel::Local)).map_err(to_error)?;
+        for (name, value) in git_settings() {
             if config.get_string(name).ok().as_deref() != Some(value.as_str()) {
-                config.set_multivar(name, ".*", &value).map_err(failed)?;
+                config.set_multivar(name, ".*", &value).map_err(to_error)?;
             }
         }
         Ok(())
@@ -366,26 +382,26 @@ impl Repo {
     /// Makes the repository survive a power loss. Runs at every start, because an earlier creation may have been
     /// interrupted.
     fn sync_skeleton(&self) -> Result<(), SourceError> {
-        self.sync(&["config", "HEAD", "objects/pack", "objects", "refs/heads", "refs", ".", ".."])
+        self.sync_paths(&["config", "HEAD", "objects/pack", "objects", "refs/heads", "refs", ".", ".."])
     }
 
-    fn sync(&self, names: &[&str]) -> Result<(), SourceError> {
+    fn sync_paths(&self, names: &[&str]) -> Result<(), SourceError> {
         for name in names {
             let path = self.path.join(name);
-            sync_directory(&path).map_err(|e| SourceError::io("making the repository durable", &path, e))?;
+            sync_directory(&path).map_err(|error| SourceError::io("making the repository durable", &path, error))?;
         }
         Ok(())
     }
 }
 
 /// The settings for `git receive-pack` and `git fetch`. Only the installed git reads them.
-fn settings() -> Vec<(&'static str, String)> {
+fn git_settings() -> Vec<(&'static str, String)> {
     [
         ("core.bare", "true"),
         // The pusher's own settings may name other hooks for all repositories.
         ("core.hooksPath", "hooks"),
         ("core.repositoryformatversion", "0"),
-        ("receive.procReceiveRefs", MAIN),
+        ("receive.procReceiveRefs", MAIN_REF),
         ("receive.advertisePushOptions", "true"),
         // hafen itself refuses to go back (unless `-o allow-rewind` is set), with a better message.
         ("receive.denyNonFastForwards", "false"),
@@ -409,22 +425,22 @@ fn settings() -> Vec<(&'static str, String)> {
 fn is_new_enough(version: &str) -> bool {
     let mut numbers = version.split(['.', ' ', '-']).map(|part| part.parse::<u32>().unwrap_or(0));
     let (major, minor) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    (major, minor) >= (OLDEST_GIT.0, OLDEST_GIT.1)
+    (major, minor) >= (MIN_GIT_VERSION.0, MIN_GIT_VERSION.1)
 }
 
 fn remove_stale_lock(path: &Path) {
     let Ok(modified) = fs::symlink_metadata(path).and_then(|meta| meta.modified()) else { return };
     // A negative age means that the clock went back, which can happen after a power loss.
-    if modified.elapsed().map_or(true, |age| age >= STALE_LOCK) {
+    if modified.elapsed().map_or(true, |age| age >= STALE_LOCK_AGE) {
         let _ = fs::remove_file(path);
     }
 }
 
-pub(super) fn oid(revision: &Revision) -> Result<Oid, SourceError> {
+pub(super) fn parse_oid(revision: &Revision) -> Result<Oid, SourceError> {
     let text = revision.as_str();
-    let is_hex = text.len() == 40 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    let bad = || SourceError::BadRevision { text: text.chars().take(80).collect() };
-    if is_hex { Oid::from_str(text).map_err(|_| bad()) } else { Err(bad()) }
+    let is_hex = text.len() == 40 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let bad_revision = || SourceError::BadRevision { text: text.chars().take(80).collect() };
+    if is_hex { Oid::from_str(text).map_err(|_| bad_revision()) } else { Err(bad_revision()) }
 }
 
 #[cfg(test)]

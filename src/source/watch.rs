@@ -12,9 +12,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// One commit writes several files. The hint is sent when no file has changed for this long.
-const QUIET: Duration = Duration::from_millis(20);
+const DEBOUNCE_TIME: Duration = Duration::from_millis(20);
 /// The longest delay of a hint if the files change all the time.
-const LONGEST_DELAY: Duration = Duration::from_millis(500);
+const MAX_HINT_DELAY: Duration = Duration::from_millis(500);
 
 /// A running watch. It ends when this is dropped.
 pub struct LocalWatch {
@@ -27,51 +27,51 @@ pub struct LocalWatch {
 /// If the channel is full, the hint is dropped, because another one is already waiting in it.
 pub fn watch_local(url: &str, hints: tokio::sync::mpsc::Sender<()>) -> Result<Option<LocalWatch>, SourceError> {
     let Some(path) = local_path(url) else { return Ok(None) };
-    let git_dir = git_dir(&path);
-    let (changed, changes) = mpsc::channel();
-    let watched = git_dir.clone();
+    let git_dir = find_git_dir(&path);
+    let (change_sender, changes) = mpsc::channel();
+    let watched_dir = git_dir.clone();
     let handler = move |event: notify::Result<notify::Event>| {
         // If the kernel's queue overflowed (an error, or an event without a path), a commit may have been missed, so
         // send a hint.
         let is_relevant = event.map_or(true, |event| {
             !matches!(event.kind, EventKind::Access(_))
-                && (event.paths.is_empty() || event.paths.iter().any(|path| holds_refs(&watched, path)))
+                && (event.paths.is_empty() || event.paths.iter().any(|path| is_ref_path(&watched_dir, path)))
         });
         if is_relevant {
-            let _ = changed.send(());
+            let _ = change_sender.send(());
         }
     };
-    let failed = |source| SourceError::Watch { path: git_dir.clone(), source };
-    let mut watcher = notify::recommended_watcher(handler).map_err(failed)?;
-    watcher.watch(&git_dir, RecursiveMode::NonRecursive).map_err(failed)?;
+    let to_error = |source| SourceError::Watch { path: git_dir.clone(), source };
+    let mut watcher = notify::recommended_watcher(handler).map_err(to_error)?;
+    watcher.watch(&git_dir, RecursiveMode::NonRecursive).map_err(to_error)?;
     for directory in ["refs", "reftable"].map(|name| git_dir.join(name)) {
         if directory.is_dir() {
-            watcher.watch(&directory, RecursiveMode::Recursive).map_err(failed)?;
+            watcher.watch(&directory, RecursiveMode::Recursive).map_err(to_error)?;
         }
     }
     thread::Builder::new()
         .name("git-watch".into())
-        .spawn(move || pass_on(&changes, &hints))
-        .map_err(|e| SourceError::io("starting a thread to watch", &git_dir, e))?;
+        .spawn(move || debounce_changes(&changes, &hints))
+        .map_err(|error| SourceError::io("starting a thread to watch", &git_dir, error))?;
     Ok(Some(LocalWatch { _watcher: watcher }))
 }
 
 /// Combines a burst of changes into one hint. Ends when the watch or the receiver of the hints is dropped.
-fn pass_on(changes: &mpsc::Receiver<()>, hints: &tokio::sync::mpsc::Sender<()>) {
+fn debounce_changes(changes: &mpsc::Receiver<()>, hints: &tokio::sync::mpsc::Sender<()>) {
     while changes.recv().is_ok() {
-        let latest = Instant::now() + LONGEST_DELAY;
-        while Instant::now() < latest && changes.recv_timeout(QUIET).is_ok() {}
+        let deadline = Instant::now() + MAX_HINT_DELAY;
+        while Instant::now() < deadline && changes.recv_timeout(DEBOUNCE_TIME).is_ok() {}
         if let Err(tokio::sync::mpsc::error::TrySendError::Closed(())) = hints.try_send(()) {
             return;
         }
     }
 }
 
-fn holds_refs(git_dir: &Path, path: &Path) -> bool {
-    let is_lock = path.extension().is_some_and(|ending| ending == "lock");
-    path.strip_prefix(git_dir).is_ok_and(|inside| {
-        let in_directory = inside.starts_with("refs") || inside.starts_with("reftable");
-        !is_lock && (in_directory || inside == Path::new("packed-refs"))
+fn is_ref_path(git_dir: &Path, path: &Path) -> bool {
+    let is_lock = path.extension().is_some_and(|extension| extension == "lock");
+    path.strip_prefix(git_dir).is_ok_and(|relative| {
+        let in_directory = relative.starts_with("refs") || relative.starts_with("reftable");
+        !is_lock && (in_directory || relative == Path::new("packed-refs"))
     })
 }
 
@@ -89,19 +89,20 @@ fn local_path(url: &str) -> Option<PathBuf> {
 
 /// The directory of the refs: `path` itself for a bare repository, `path/.git`, or the directory that the `.git` file
 /// of a worktree points to.
-fn git_dir(path: &Path) -> PathBuf {
-    let inner = path.join(".git");
-    if inner.is_dir() {
-        return canonical(inner);
+fn find_git_dir(path: &Path) -> PathBuf {
+    let dot_git = path.join(".git");
+    if dot_git.is_dir() {
+        return canonical(dot_git);
     }
-    let Some(linked) = fs::read_to_string(&inner).ok().and_then(|t| Some(t.strip_prefix("gitdir:")?.trim().to_owned()))
+    let Some(linked_dir) =
+        fs::read_to_string(&dot_git).ok().and_then(|text| Some(text.strip_prefix("gitdir:")?.trim().to_owned()))
     else {
         return canonical(path.to_owned());
     };
-    let linked = path.join(linked);
-    match fs::read_to_string(linked.join("commondir")) {
-        Ok(common) => canonical(linked.join(common.trim())),
-        Err(_) => canonical(linked),
+    let linked_dir = path.join(linked_dir);
+    match fs::read_to_string(linked_dir.join("commondir")) {
+        Ok(common_dir) => canonical(linked_dir.join(common_dir.trim())),
+        Err(_) => canonical(linked_dir),
     }
 }
 
@@ -144,7 +145,7 @@ mod tests {
             ("/r/.git/packed-refs.lock", false),
             ("/elsewhere/refs/heads/main", false),
         ] {
-            assert_eq!(holds_refs(git_dir, Path::new(path)), expected, "{path}");
+            assert_eq!(is_ref_path(git_dir, Path::new(path)), expected, "{path}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! An alarm ends when its cause is over, if the state shows that, or when an operator acknowledges it. It stays in the
 //! state and in the events.
 
-use super::apply::Ctx;
+use super::apply::ApplyContext;
 use super::{EventKind, Refusal, SECTIONS_LEVEL, State};
 use crate::deploy::rollout::Trial;
 use hafen_model::{BootId, LogIndex, NodeId};
@@ -20,14 +20,14 @@ pub struct Alarm {
     pub text: String,
     /// What the alarm is about, if the state shows when that is over. Part of format 3 (`sections`).
     #[serde(skip)]
-    pub cause: Option<Cause>,
+    pub cause: Option<AlarmCause>,
     /// Who acknowledged the alarm. Part of format 3.
     #[serde(skip)]
-    pub acknowledged: Option<String>,
+    pub acknowledged_by: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Cause {
+pub enum AlarmCause {
     /// A boot of a node. It is over when the node has joined with another one.
     Boot { node: NodeId, boot: BootId },
     /// The target. It is over when the target is confirmed, or when there is a newer one.
@@ -36,47 +36,47 @@ pub enum Cause {
 
 impl Alarm {
     pub fn new(at: LogIndex, at_ms: u64, text: String) -> Self {
-        Self { at, at_ms, text, cause: None, acknowledged: None }
+        Self { at, at_ms, text, cause: None, acknowledged_by: None }
     }
 }
 
 impl State {
-    pub(super) fn alarm(&mut self, ctx: &mut Ctx<'_>, text: String) {
+    pub(super) fn raise_alarm(&mut self, ctx: &mut ApplyContext<'_>, text: String) {
         if self.alarms.len() >= MAX_ALARMS {
             self.alarms.remove(0);
         }
-        ctx.event(EventKind::Alarm, None, None, text.clone());
+        ctx.emit_event(EventKind::Alarm, None, None, text.clone());
         self.alarms.push(Alarm::new(ctx.index, ctx.at_ms, text));
     }
 
-    pub(super) fn alarm_about(&mut self, ctx: &mut Ctx<'_>, cause: Cause, text: String) {
-        self.alarm(ctx, text);
+    pub(super) fn raise_alarm_with_cause(&mut self, ctx: &mut ApplyContext<'_>, cause: AlarmCause, text: String) {
+        self.raise_alarm(ctx, text);
         // Older programs cannot store the cause.
         if self.feature_level >= SECTIONS_LEVEL
-            && let Some(last) = self.alarms.last_mut()
+            && let Some(last_alarm) = self.alarms.last_mut()
         {
-            last.cause = Some(cause);
+            last_alarm.cause = Some(cause);
         }
     }
 
     /// Why an alarm needs no attention any more. None: it still does.
-    pub fn end_of_alarm(&self, alarm: &Alarm) -> Option<String> {
-        if let Some(by) = &alarm.acknowledged {
-            return Some(format!("acknowledged by {by}"));
+    pub fn alarm_end_reason(&self, alarm: &Alarm) -> Option<String> {
+        if let Some(actor) = &alarm.acknowledged_by {
+            return Some(format!("acknowledged by {actor}"));
         }
         match alarm.cause.as_ref()? {
-            Cause::Boot { node, boot } => match self.nodes.get(node) {
+            AlarmCause::Boot { node, boot } => match self.nodes.get(node) {
                 None => Some(format!("{node} is no member any more")),
                 Some(member) => {
                     (member.incarnation.boot != *boot).then(|| format!("{node} has joined with another boot"))
                 }
             },
-            Cause::Target if matches!(self.rollout.trial, Trial::Passed { .. }) => {
+            AlarmCause::Target if matches!(self.rollout.trial, Trial::Passed { .. }) => {
                 Some("the target is confirmed".to_owned())
             }
-            Cause::Target => {
-                let newer = self.target.as_ref().is_some_and(|target| target.accepted_at > alarm.at);
-                newer.then(|| "there is a newer target".to_owned())
+            AlarmCause::Target => {
+                let has_newer_target = self.target.as_ref().is_some_and(|target| target.accepted_at > alarm.at);
+                has_newer_target.then(|| "there is a newer target".to_owned())
             }
         }
     }
@@ -84,21 +84,30 @@ impl State {
     /// An operator has seen these alarms. Each is named by the entry that raised it, so that no later one is meant.
     pub(super) fn apply_acknowledge(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         alarms: &[LogIndex],
-        by: &str,
+        actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
         if self.feature_level < SECTIONS_LEVEL {
-            return Err(Refusal::NotAllowed { why: "not every node can acknowledge alarms yet".into() });
+            return Err(Refusal::NotAllowed { reason: "not every node can acknowledge alarms yet".into() });
         }
-        let mut found = false;
-        for alarm in self.alarms.iter_mut().filter(|a| alarms.contains(&a.at) && a.acknowledged.is_none()) {
-            let why = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
-            ctx.event(EventKind::Alarm, None, None, format!("{by} acknowledged{why}: {}", alarm.text));
-            alarm.acknowledged = Some(by.to_owned());
-            found = true;
+        let mut has_acknowledged = false;
+        for alarm in self
+            .alarms
+            .iter_mut()
+            .filter(|candidate| alarms.contains(&candidate.at) && candidate.acknowledged_by.is_none())
+        {
+            let reason_suffix = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+            ctx.emit_event(
+                EventKind::Alarm,
+                None,
+                None,
+                format!("{actor} acknowledged{reason_suffix}: {}", alarm.text),
+            );
+            alarm.acknowledged_by = Some(actor.to_owned());
+            has_acknowledged = true;
         }
-        if found { Ok(()) } else { Err(Refusal::NothingToDo) }
+        if has_acknowledged { Ok(()) } else { Err(Refusal::NothingToDo) }
     }
 }

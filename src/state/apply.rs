@@ -3,23 +3,23 @@
 //! Total and deterministic: every command gets an answer, none panics, and a refused command leaves the state as it
 //! was.
 
-use super::{Command, Entry, Event, EventKind, OverrideKind, Refusal, SECTIONS_LEVEL, Scope, State};
+use super::{Command, Entry, Event, EventKind, OverrideKind, OverrideScope, Refusal, SECTIONS_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason};
 
 /// The agreed time can be half a minute old while nothing expires. A proposer's clock that differs from it by more than
 /// this is wrong.
-const CLOCK_OFF_MS: u64 = 60_000;
+const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
 /// What a handler knows about its entry, and the list to which it adds events for people.
-pub(super) struct Ctx<'a> {
+pub(super) struct ApplyContext<'a> {
     pub index: LogIndex,
     pub at_ms: u64,
     pub events: &'a mut Vec<Event>,
 }
 
-impl Ctx<'_> {
-    pub fn event(&mut self, kind: EventKind, node: Option<&NodeId>, instance: Option<&InstanceId>, text: String) {
+impl ApplyContext<'_> {
+    pub fn emit_event(&mut self, kind: EventKind, node: Option<&NodeId>, instance: Option<&InstanceId>, text: String) {
         self.events.push(Event {
             index: self.index,
             at_ms: self.at_ms,
@@ -32,9 +32,9 @@ impl Ctx<'_> {
     }
 
     /// Adds a reason to the last event.
-    pub fn because(&mut self, reason: &Reason) {
-        if let Some(last) = self.events.last_mut() {
-            last.reason = Some(reason.clone());
+    pub fn attach_reason(&mut self, reason: &Reason) {
+        if let Some(last_event) = self.events.last_mut() {
+            last_event.reason = Some(reason.clone());
         }
     }
 }
@@ -46,7 +46,7 @@ impl State {
     pub fn apply(&mut self, index: LogIndex, entry: &Entry) -> (Vec<Result<(), Refusal>>, Vec<Event>) {
         self.index = index;
         let mut events = Vec::new();
-        let mut ctx = Ctx { index, at_ms: self.stamp(entry.at_ms), events: &mut events };
+        let mut ctx = ApplyContext { index, at_ms: self.entry_time_ms(entry.at_ms), events: &mut events };
         let mut answers = Vec::with_capacity(entry.commands.len());
         for command in &entry.commands {
             let answer = self.apply_command(&mut ctx, command);
@@ -54,11 +54,11 @@ impl State {
                 self.last_override.0 += 1;
             }
             if answer.is_ok() {
-                self.follow_reloads();
-                self.follow_notices();
+                self.prune_reloads();
+                self.update_notices();
                 if let Command::Admit { node, .. } | Command::Drop { node } | Command::Condemn { node, .. } = command {
-                    self.forget_disk(node);
-                    self.doubt_copies(&ctx, node);
+                    self.forget_node_data(node);
+                    self.doubt_disk_replicas(&ctx, node);
                 }
                 self.expire_in_sync(&mut ctx);
                 self.expire_awaited_monitors();
@@ -70,17 +70,17 @@ impl State {
 
     /// The time of an entry, for people. It is the proposer's clock, or the agreed time if that clock is obviously
     /// wrong.
-    fn stamp(&self, wall_ms: u64) -> u64 {
-        let fits = wall_ms.abs_diff(self.now_ms) <= CLOCK_OFF_MS;
-        if self.feature_level < SECTIONS_LEVEL || self.now_ms == 0 || fits { wall_ms } else { self.now_ms }
+    fn entry_time_ms(&self, wall_ms: u64) -> u64 {
+        let is_plausible = wall_ms.abs_diff(self.now_ms) <= MAX_CLOCK_SKEW_MS;
+        if self.feature_level < SECTIONS_LEVEL || self.now_ms == 0 || is_plausible { wall_ms } else { self.now_ms }
     }
 
     /// The agreed time when an entry was proposed, as far as it is known: the last `Tick` may be half a minute old.
-    pub(super) fn present_ms(&self, ctx: &Ctx<'_>) -> u64 {
+    pub(super) fn proposal_time_ms(&self, ctx: &ApplyContext<'_>) -> u64 {
         if self.feature_level < SECTIONS_LEVEL { self.now_ms } else { self.now_ms.max(ctx.at_ms) }
     }
 
-    fn apply_command(&mut self, ctx: &mut Ctx<'_>, command: &Command) -> Result<(), Refusal> {
+    fn apply_command(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {
         match command {
             Command::SpecChunk { digest, number, total, bytes } => {
                 self.apply_spec_chunk(ctx, *digest, *number, *total, bytes)
@@ -89,8 +89,8 @@ impl State {
                 self.apply_set_target(ctx, revision, parent.as_ref(), *spec, by)
             }
             Command::Assign { leader, changes } => self.apply_assign(ctx, leader, changes),
-            Command::AssignSeen { leader, seen, changes } => {
-                self.check_seen(*seen)?;
+            Command::AssignSeen { leader, seen_index, changes } => {
+                self.check_no_join_since(*seen_index)?;
                 self.apply_assign(ctx, leader, changes)
             }
             Command::LeaderStart { node, incarnation, term } => self.apply_leader_start(ctx, node, incarnation, *term),
@@ -106,22 +106,22 @@ impl State {
                 self.apply_migrate(ctx, key, (*epoch, incarnation), to, *assignment)
             }
             Command::Advance { key, epoch, incarnation, to } => self.apply_advance(ctx, key, *epoch, incarnation, *to),
-            Command::AdvanceSeen { key, epoch, incarnation, seen, to } => {
-                self.check_rested_on(key, *to, *seen)?;
+            Command::AdvanceSeen { key, epoch, incarnation, seen_index, to } => {
+                self.check_no_new_dependents(key, *to, *seen_index)?;
                 self.apply_advance(ctx, key, *epoch, incarnation, *to)
             }
             Command::Release { key, epoch, incarnation } => {
-                self.apply_release(ctx, key, *epoch, incarnation).map(|()| self.find_primary(&key.instance.resource))
+                self.apply_release(ctx, key, *epoch, incarnation).map(|()| self.detect_primary(&key.instance.resource))
             }
             Command::Report(report) => {
                 self.apply_report(ctx, report)?;
                 self.limit_fencing_for_stop(&report.key);
                 self.settle_doubts(ctx, report);
-                self.find_primary(&report.key.instance.resource);
-                self.take_awaited_monitor(report);
+                self.detect_primary(&report.key.instance.resource);
+                self.record_awaited_monitor(report);
                 Ok(())
             }
-            Command::Probe(report) => self.apply_probe(ctx, report).map(|()| self.find_primary(&report.resource)),
+            Command::Probe(report) => self.apply_probe(ctx, report).map(|()| self.detect_primary(&report.resource)),
             Command::FenceStart { .. } => self.apply_fence_start(ctx, command),
             Command::FenceResult { attempt, executor, outcome } => {
                 self.apply_fence_result(ctx, *attempt, executor, outcome)
@@ -132,8 +132,8 @@ impl State {
             Command::WatchdogElapsed { leader, node, boot, suspicion, waited_ms } => {
                 self.apply_watchdog_elapsed(ctx, leader, node, boot, *suspicion, *waited_ms)
             }
-            Command::Recover { node, generation, off, by, reason } => {
-                self.apply_recover(ctx, node, *generation, off, by, reason)
+            Command::Recover { node, generation, nodes_off, by, reason } => {
+                self.apply_recover(ctx, node, *generation, nodes_off, by, reason)
             }
             Command::Watchdog { node, incarnation, report } => {
                 self.apply_watchdog(ctx, node, incarnation, report.as_ref())
@@ -165,10 +165,10 @@ impl State {
             }
             Command::Tick { leader, elapsed_ms, wall_ms } => self.apply_tick(ctx, leader, *elapsed_ms, *wall_ms),
             Command::Announce(announcement) => self.apply_announce(ctx, announcement),
-            Command::Notified(told) => self.apply_notified(ctx, told),
+            Command::Notified(notice_answer) => self.apply_notified(ctx, notice_answer),
             Command::Withdraw { notice, key, incarnation } => self.apply_withdraw(*notice, key, incarnation),
             Command::Confirm { leader, revision, by } => self.apply_confirm(ctx, leader.as_ref(), revision, by),
-            Command::Overdue { leader, revision, why } => self.apply_overdue(ctx, leader, revision, why),
+            Command::Overdue { leader, revision, reason } => self.apply_overdue(ctx, leader, revision, reason),
             Command::Rollback { from, by, reason } => self.apply_rollback(ctx, from, by, reason),
             Command::ReleaseHold { revision, by } => self.apply_release_hold(ctx, revision, by),
             Command::NoteStatus { leader, revision, state, text } => {
@@ -178,34 +178,37 @@ impl State {
                 self.apply_status_sent(ctx, leader, revision, *number, delivery)
             }
             Command::Vacate { node } => self.apply_vacate(ctx, node),
-            Command::Condemn { leader, node, boot, why } => self.apply_condemn(ctx, leader, node, boot, why),
-            Command::FenceBoot { node, boot, test, by, reason, expires_ms } => {
+            Command::Condemn { leader, node, boot, reason } => self.apply_condemn(ctx, leader, node, boot, reason),
+            Command::FenceBoot { node, boot, test_level, by, reason, expires_ms } => {
                 if !planted(Planted::FenceHitsNextBoot) {
                     self.check_boot(node, boot)?;
                 }
-                let kind = test.map_or(OverrideKind::Fence, |level| OverrideKind::TestFence { level });
-                self.apply_set_override(ctx, &Scope::Node(node.clone()), &kind, by, reason, *expires_ms)
+                let kind = test_level.map_or(OverrideKind::Fence, |level| OverrideKind::TestFence { level });
+                self.apply_set_override(ctx, &OverrideScope::Node(node.clone()), &kind, by, reason, *expires_ms)
             }
             Command::JudgeDevice { node, incarnation, device, verdict } => {
                 self.apply_judge_device(ctx, node, incarnation, device, verdict)
             }
-            Command::Fits(report) => self.apply_fit(ctx, report),
+            Command::Fits(report) => self.apply_file_report(ctx, report),
             Command::Session(change) => self.sessions.apply(change, self.now_ms),
             Command::Disk(command) => self.apply_disk(ctx, command),
-            Command::ConsoleOpened { guest, screen, by } => {
-                let text = format!("{by} opened the {} of {guest}", if *screen { "screen" } else { "serial console" });
-                ctx.event(EventKind::Console, None, Some(&InstanceId::plain(guest.clone())), text);
+            Command::ConsoleOpened { guest, is_screen, by } => {
+                let text =
+                    format!("{by} opened the {} of {guest}", if *is_screen { "screen" } else { "serial console" });
+                ctx.emit_event(EventKind::Console, None, Some(&InstanceId::plain(guest.clone())), text);
                 Ok(())
             }
-            Command::InSync { resource, node, began, is } => self.apply_in_sync(ctx, resource, node, *began, *is),
+            Command::InSync { resource, node, began, in_sync } => {
+                self.apply_in_sync(ctx, resource, node, *began, *in_sync)
+            }
             Command::Acknowledge { alarms, by, reason } => self.apply_acknowledge(ctx, alarms, by, reason),
             Command::AcceptLoss { resource, node, by, reason } => {
                 self.apply_accept_loss(ctx, resource, node, by, reason)
             }
             Command::AllowRejoin { resource, node, by } => self.apply_allow_rejoin(ctx, resource, node, by),
             Command::TargetRan { leader, revision } => self.apply_target_ran(leader, revision),
-            Command::RollbackRefused { leader, revision, why, refusal } => {
-                self.apply_rollback_refused(ctx, leader, revision, why, refusal)
+            Command::RollbackRefused { leader, revision, reason, refusal } => {
+                self.apply_rollback_refused(ctx, leader, revision, reason, refusal)
             }
         }
     }

@@ -1,9 +1,12 @@
 //! The commands of the log, and the reasons for refusing them.
 
-use super::{Announcement, ClaimKey, FitReport, NoticeAnswer, OverrideKind, Phase, Scope, Token, WatchdogReport};
+use super::{
+    Announcement, ClaimKey, NodeFileReport, NoticeAnswer, OverrideKind, OverrideScope, Phase, StoredToken,
+    WatchdogReport,
+};
 use hafen_model::{
-    ActionKind, AttemptId, BootId, CommitState, Delivery, DeviceId, Digest, Epoch, ExecStatus, FencingAction,
-    Incarnation, InstanceId, LogIndex, NodeId, OverrideId, Reading, Reason, ResourceId, Revision, Role,
+    ActionKind, AttemptId, BootId, CommitState, DeviceId, Digest, Epoch, ExecStatus, FencingAction, Incarnation,
+    InstanceId, LogIndex, MonitorResult, NodeId, OverrideId, Reason, ResourceId, Revision, Role, StatusDelivery,
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -50,7 +53,7 @@ pub enum Command {
     Join {
         node: NodeId,
         incarnation: Incarnation,
-        facts: JoinFacts,
+        facts: JoinInfo,
     },
     /// A node leaves the cluster. It runs nothing.
     Leave {
@@ -161,7 +164,7 @@ pub enum Command {
         reason: String,
     },
     SetOverride {
-        scope: Scope,
+        scope: OverrideScope,
         kind: OverrideKind,
         by: String,
         reason: String,
@@ -190,7 +193,7 @@ pub enum Command {
     /// A new token. Only the hash of its secret is stored.
     PutToken {
         id: u64,
-        token: Token,
+        token: StoredToken,
     },
     RevokeToken {
         id: u64,
@@ -234,7 +237,8 @@ pub enum Command {
     Recover {
         node: NodeId,
         generation: u64,
-        off: Vec<NodeId>,
+        #[serde(rename = "off")]
+        nodes_off: Vec<NodeId>,
         by: String,
         reason: String,
     },
@@ -259,7 +263,8 @@ pub enum Command {
     Overdue {
         leader: Incarnation,
         revision: Revision,
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     /// A person takes the cluster back to the last good target.
     Rollback {
@@ -284,7 +289,7 @@ pub enum Command {
         leader: Incarnation,
         revision: Revision,
         number: u64,
-        delivery: Delivery,
+        delivery: StatusDelivery,
     },
     /// Live migration: a running instance moves to its assigned node without a stop. One command changes the claim on
     /// the old node and grants the claim on the new one.
@@ -299,7 +304,8 @@ pub enum Command {
     /// then: the plan may treat that node as lost, and would move away services that it still runs.
     AssignSeen {
         leader: Incarnation,
-        seen: LogIndex,
+        #[serde(rename = "seen")]
+        seen_index: LogIndex,
         changes: Vec<AssignChange>,
     },
     /// Like [`Command::Advance`], but decided from the state after the entry `seen`. A stop or demotion is refused if
@@ -309,7 +315,8 @@ pub enum Command {
         key: ClaimKey,
         epoch: Epoch,
         incarnation: Incarnation,
-        seen: LogIndex,
+        #[serde(rename = "seen")]
+        seen_index: LogIndex,
         to: Phase,
     },
     /// The disk of this boot went back in time: ignore what the node reported, and fence it. This command and those
@@ -318,14 +325,16 @@ pub enum Command {
         leader: Incarnation,
         node: NodeId,
         boot: BootId,
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     /// A person wants this boot of a node powered off, even if the node is online. `test`: only to see whether this
     /// fencing level works.
     FenceBoot {
         node: NodeId,
         boot: BootId,
-        test: Option<u32>,
+        #[serde(rename = "test")]
+        test_level: Option<u32>,
         by: String,
         reason: String,
         expires_ms: Option<u64>,
@@ -356,13 +365,14 @@ pub enum Command {
         value: Option<String>,
     },
     /// How a set of files stands on a node.
-    Fits(FitReport),
+    Fits(NodeFileReport),
     /// Whether the copy on this node has all that the promoted copy has, as found out after the entry `began`.
     InSync {
         resource: ResourceId,
         node: NodeId,
         began: LogIndex,
-        is: bool,
+        #[serde(rename = "is")]
+        in_sync: bool,
     },
     Session(super::SessionChange),
     /// A node reports on a disk of a guest, or an operator decides about it.
@@ -370,7 +380,8 @@ pub enum Command {
     /// An operator opens the console of a guest. Only the events keep this.
     ConsoleOpened {
         guest: ResourceId,
-        screen: bool,
+        #[serde(rename = "screen")]
+        is_screen: bool,
         by: String,
     },
     /// An operator makes the replica on this node the primary, although it may lack writes. This command and those below
@@ -396,7 +407,8 @@ pub enum Command {
     RollbackRefused {
         leader: Incarnation,
         revision: Revision,
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
         refusal: String,
     },
 }
@@ -412,11 +424,11 @@ pub enum DeviceVerdict {
 }
 
 /// From this feature level on, `AssignSeen` and `AdvanceSeen` name the entry from which they were decided.
-pub const SEEN_LEVEL: u32 = 2;
+pub const SEEN_INDEX_LEVEL: u32 = 2;
 
 impl Command {
     /// The first format of stored bytes that can hold this command.
-    pub fn format(&self) -> u8 {
+    pub fn required_format(&self) -> u8 {
         if matches!(
             self,
             Self::AcceptLoss { .. }
@@ -429,12 +441,12 @@ impl Command {
         }
         let status = match self {
             Self::Report(report) => Some(report.status),
-            Self::Notified(told) => Some(told.status),
+            Self::Notified(answer) => Some(answer.status),
             _ => None,
         };
-        let newest = status.is_some_and(|status| status.format() > 2);
+        let needs_format_3 = status.is_some_and(|status| status.min_storage_format() > 2);
         use Command::{Acknowledge, Condemn, FenceBoot, JudgeDevice, SetClusterAttribute, Vacate};
-        let newest = newest
+        let needs_format_3 = needs_format_3
             || matches!(
                 self,
                 Condemn { .. }
@@ -449,10 +461,10 @@ impl Command {
                     | Self::ConsoleOpened { .. }
                     | Self::InSync { .. }
             );
-        if newest {
+        if needs_format_3 {
             return 3;
         }
-        let newer = matches!(
+        let needs_format_2 = matches!(
             self,
             Self::Announce(_)
                 | Self::Notified(_)
@@ -467,14 +479,14 @@ impl Command {
                 | Self::AdvanceSeen { .. }
                 | Self::Migrate { .. }
         );
-        let of_report = if let Self::Report(report) = self { report.action.format() } else { 1 };
-        if newer || matches!(self, Self::Advance { to: Phase::Reloading, .. }) { 2 } else { of_report }
+        let report_format = if let Self::Report(report) = self { report.action.min_storage_format() } else { 1 };
+        if needs_format_2 || matches!(self, Self::Advance { to: Phase::Reloading, .. }) { 2 } else { report_format }
     }
 }
 
 /// What a node reports about itself when it joins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JoinFacts {
+pub struct JoinInfo {
     pub addresses: Vec<IpAddr>,
     pub port: u16,
     pub version: String,
@@ -488,31 +500,31 @@ pub struct JoinFacts {
 pub struct AssignChange {
     pub instance: InstanceId,
     /// None: the instance is to run nowhere.
-    pub to: Option<Assigned>,
+    pub to: Option<AssignedPlacement>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Assigned {
+pub struct AssignedPlacement {
     pub node: NodeId,
     pub role: Role,
     pub reason: Reason,
     /// What must be true before the claim is granted.
-    pub after: Vec<Fact>,
+    pub after: Vec<Precondition>,
     /// What must also be true before the instance is promoted.
-    pub after_promote: Vec<Fact>,
+    pub after_promote: Vec<Precondition>,
 }
 
 /// A condition on another instance. It must be true before a claim or a promotion is granted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fact {
+pub struct Precondition {
     pub instance: InstanceId,
     /// None: on any node. `Gone` and `NotPromoted` must then be true on all nodes.
     pub node: Option<NodeId>,
-    pub phase: FactPhase,
+    pub phase: PreconditionPhase,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FactPhase {
+pub enum PreconditionPhase {
     /// The instance runs, in any role, and its claim has no failure.
     Running,
     Promoted,
@@ -531,7 +543,7 @@ pub struct OpReport {
     pub action: ActionKind,
     pub status: ExecStatus,
     /// The reading of a monitor, or of the monitor that followed the operation.
-    pub reading: Option<Reading>,
+    pub reading: Option<MonitorResult>,
     /// The last index that the node had applied when the operation began.
     pub began: LogIndex,
     pub duration_ms: u64,
@@ -544,9 +556,9 @@ pub struct ProbeReport {
     pub resource: ResourceId,
     pub node: NodeId,
     pub incarnation: Incarnation,
-    /// [`State::identity`](super::State::identity) of the definition that was probed.
+    /// [`State::identity_digest`](super::State::identity) of the definition that was probed.
     pub identity: Digest,
-    pub reading: Reading,
+    pub reading: MonitorResult,
     pub began: LogIndex,
     pub text: String,
 }
@@ -636,7 +648,8 @@ pub enum Refusal {
         digest: Digest,
     },
     BadSpec {
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     /// Another push was accepted in the meantime.
     TargetMoved {
@@ -645,7 +658,8 @@ pub enum Refusal {
     /// The cluster returned from a commit with the same manifests.
     Held {
         revision: Revision,
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     AttemptOpen {
         attempt: AttemptId,
@@ -655,10 +669,12 @@ pub enum Refusal {
     },
     NothingToDo,
     NotAllowed {
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
     },
     TooLarge {
-        what: String,
+        #[serde(rename = "what")]
+        subject: String,
     },
 }
 
@@ -686,19 +702,19 @@ impl fmt::Display for Refusal {
             Self::StaleObservation => f.write_str("the observation is older than the last change"),
             Self::UnknownResource { resource } => write!(f, "no resource `{resource}`"),
             Self::IncompleteSpec { digest } => write!(f, "spec {} is not complete", digest.short()),
-            Self::BadSpec { why } => write!(f, "the spec cannot be read: {why}"),
+            Self::BadSpec { reason } => write!(f, "the spec cannot be read: {reason}"),
             Self::TargetMoved { current: Some(revision) } => {
                 write!(f, "another push was accepted meanwhile, the target is now {}", revision.short())
             }
             Self::TargetMoved { current: None } => f.write_str("there is no target yet"),
-            Self::Held { revision, why } => {
-                write!(f, "the cluster returned from {}, which has the same manifests: {why}", revision.short())
+            Self::Held { revision, reason } => {
+                write!(f, "the cluster returned from {}, which has the same manifests: {reason}", revision.short())
             }
             Self::AttemptOpen { attempt } => write!(f, "fencing attempt {attempt} is still open"),
             Self::NoAttempt { attempt } => write!(f, "no open fencing attempt {attempt}"),
             Self::NothingToDo => f.write_str("nothing to do"),
-            Self::NotAllowed { why } => f.write_str(why),
-            Self::TooLarge { what } => write!(f, "{what} is too large"),
+            Self::NotAllowed { reason } => f.write_str(reason),
+            Self::TooLarge { subject } => write!(f, "{subject} is too large"),
         }
     }
 }

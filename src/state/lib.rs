@@ -46,19 +46,23 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use alarms::{Alarm, Cause};
-pub use claims::notices::{Announcement, Member, Notice, NoticeAnswer, NoticeStage};
+pub use alarms::{Alarm, AlarmCause};
+pub use claims::notices::{Announcement, Notice, NoticeAnswer, NoticeProgress, NoticeStage};
 pub use claims::reload::RELOAD_LEVEL;
 pub use command::{
-    AssignChange, Assigned, Command, DeviceVerdict, Entry, Fact, FactPhase, FailureKind, FenceOutcome, JoinFacts,
-    OpReport, ProbeReport, Refusal, SEEN_LEVEL,
+    AssignChange, AssignedPlacement, Command, DeviceVerdict, Entry, FailureKind, FenceOutcome, JoinInfo, OpReport,
+    Precondition, PreconditionPhase, ProbeReport, Refusal, SEEN_INDEX_LEVEL,
 };
-pub use data::disks::{Behind, CopyIs, CopyRecord, DiskCommand, DiskOrder, DiskRecord, DiskReport};
-pub use data::file_reports::{Fit, FitRecord, FitReport, Fits, Unsettled, Voided, places_of};
+pub use data::disks::{
+    BehindNote, DiskCommand, DiskDecision, DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskReport,
+};
+pub use data::file_reports::{
+    FileReport, FileReportRecord, FileReports, InvalidatedBy, NodeFileReport, UnsettledFiles, resource_placements_of,
+};
 pub use data::guests::BusyDisk;
-pub use data::primaries::{Primary, SyncCheck};
-pub use deploy::outbox::{Failing, LONGEST_WORD, OUTBOX_LEVEL, Outbox, Sent, Word};
-pub use deploy::renames::{Record, RenameError};
+pub use data::primaries::{PrimaryRecord, SyncCheckTiming};
+pub use deploy::outbox::{CommitStatusEntry, DeliveryState, MAX_STATUS_CHARS, OUTBOX_LEVEL, Outbox, OutboxFailure};
+pub use deploy::renames::{RenameError, ServiceRecordKind};
 pub use deploy::rollout::Rollout;
 pub use durations::Durations;
 pub use event::{Event, EventKind};
@@ -66,13 +70,13 @@ pub use nodes::fencing::PAUSE_BETWEEN_CYCLES_MS;
 pub use sessions::{Session, SessionChange, Sessions};
 pub use storage::document::{DocumentError, StateDocument};
 pub use storage::export::TargetEntry;
-pub use storage::sections::{SECTIONS_LEVEL, clear_newer};
+pub use storage::sections::{SECTIONS_LEVEL, clear_unsupported_fields};
 
 use hafen_model::spec::guest::Guest;
 use hafen_model::{
-    ActionKind, AttemptId, BootId, Definition, DeviceId, Digest, DiskId, Epoch, ExecStatus, FencingAction,
-    FencingDevice, Incarnation, InstanceId, LeaseTiming, LogIndex, Node, NodeId, OverrideId, Reading, ResourceId,
-    Revision, Role, Spec, WatchdogFacts,
+    ActionKind, AttemptId, BootId, DeviceId, Digest, DiskId, Epoch, ExecStatus, FencingAction, FencingDevice,
+    Incarnation, InstanceDefinition, InstanceId, LeaseTiming, LogIndex, MonitorResult, NodeDefinition, NodeId,
+    OverrideId, ResourceId, Revision, Role, Spec, WatchdogInfo,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,28 +114,30 @@ pub struct State {
     /// The target to which the cluster returns if the current one turns out to be bad. Its spec is kept.
     pub last_good: Option<Target>,
     /// Unused. It stays only because format 1 stores it. [`Rollout::held`] has the held revisions.
-    pub held: BTreeSet<Revision>,
+    #[serde(rename = "held")]
+    pub unused_held: BTreeSet<Revision>,
     /// Specs of which some chunks have arrived, but not all.
-    pub uploads: BTreeMap<Digest, Upload>,
+    pub uploads: BTreeMap<Digest, SpecUpload>,
     /// Complete specs: those of the target and of the last good target.
     pub specs: BTreeMap<Digest, Arc<Spec>>,
     /// The digest of each resource's definition in the target.
-    pub current: BTreeMap<ResourceId, Digest>,
+    #[serde(rename = "current")]
+    pub current_definitions: BTreeMap<ResourceId, Digest>,
     /// Definitions by digest. A definition is kept while the target or a claim refers to it.
-    pub definitions: BTreeMap<Digest, Arc<Definition>>,
+    pub definitions: BTreeMap<Digest, Arc<InstanceDefinition>>,
     /// Nodes that were admitted with a token: they may talk to the cluster. The value says where they listen. This and
     /// the tokens are agreed, so that any node can answer a join, and a used token is used on all nodes.
-    pub admitted: BTreeMap<NodeId, Admitted>,
-    pub tokens: BTreeMap<u64, Token>,
+    pub admitted: BTreeMap<NodeId, AdmittedNode>,
+    pub tokens: BTreeMap<u64, StoredToken>,
     pub nodes: BTreeMap<NodeId, NodeState>,
     pub assignment: BTreeMap<InstanceId, Assignment>,
     pub claims: BTreeMap<ClaimKey, Claim>,
     pub history: BTreeMap<ClaimKey, OpRecord>,
     pub probes: BTreeMap<ProbeKey, Probe>,
-    pub attempts: BTreeMap<AttemptId, Attempt>,
+    pub attempts: BTreeMap<AttemptId, FenceAttempt>,
     pub last_attempt: AttemptId,
     /// Fencing levels that were proved to work, or for which an operator vouches.
-    pub trust: BTreeMap<TrustKey, Trust>,
+    pub trust: BTreeMap<LevelTrustKey, LevelTrust>,
     pub overrides: BTreeMap<OverrideId, Override>,
     pub last_override: OverrideId,
     /// The leader with the newest `LeaderStart`. Only it may propose commands that have a `leader` field.
@@ -164,17 +170,17 @@ pub struct State {
     /// Boots whose disk went back in time. Their reports are ignored, and they must be fenced. Part of format 3
     /// (`sections`).
     #[serde(skip)]
-    pub condemned: BTreeMap<NodeId, Condemned>,
+    pub condemned: BTreeMap<NodeId, CondemnedBoot>,
     /// Resources that somebody may have moved by hand, each with the entry since which all nodes must look for it
     /// again. A probe that began before that entry does not count. Part of format 3.
     #[serde(skip)]
-    pub asked_anew: BTreeMap<ResourceId, LogIndex>,
+    pub reprobe_since: BTreeMap<ResourceId, LogIndex>,
     /// Fencing devices that read "off" for a node that was online, by the node that saw it. Part of format 3.
     #[serde(skip)]
-    pub distrusted: BTreeMap<NodeId, BTreeMap<DeviceId, String>>,
+    pub distrusted_devices: BTreeMap<NodeId, BTreeMap<DeviceId, String>>,
     /// Fencing devices that were distrusted once, and are trusted again. Part of format 3.
     #[serde(skip)]
-    pub once_distrusted: BTreeSet<DeviceId>,
+    pub previously_distrusted: BTreeSet<DeviceId>,
     /// What agents store for the whole cluster. Part of format 3.
     #[serde(skip)]
     pub cluster_attributes: BTreeMap<String, String>,
@@ -183,10 +189,10 @@ pub struct State {
     pub node_numbers: BTreeMap<NodeId, u32>,
     /// How each set of files stands on each node. Part of format 3.
     #[serde(skip)]
-    pub fits: Fits,
+    pub file_reports: FileReports,
     /// For promotable resources that have a set. Part of format 3.
     #[serde(skip)]
-    pub primaries: BTreeMap<ResourceId, Primary>,
+    pub primaries: BTreeMap<ResourceId, PrimaryRecord>,
     /// Part of format 3.
     #[serde(skip)]
     pub sessions: Sessions,
@@ -195,7 +201,7 @@ pub struct State {
     pub disks: BTreeMap<DiskId, DiskRecord>,
     /// What each guest was last started with. Part of format 3.
     #[serde(skip)]
-    pub started: BTreeMap<ResourceId, Arc<Guest>>,
+    pub started_guests: BTreeMap<ResourceId, Arc<Guest>>,
     /// The node that was fenced because a stop of each resource failed there. Part of format 4.
     #[serde(skip)]
     pub fenced_for_stop: BTreeMap<ResourceId, NodeId>,
@@ -220,11 +226,12 @@ pub struct Target {
 
 /// A spec of which some chunks have arrived.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upload {
+pub struct SpecUpload {
     pub total: u32,
     pub chunks: BTreeMap<u32, Vec<u8>>,
     /// The entry with the last chunk. When there are too many uploads, the one with the lowest value is dropped.
-    pub touched: LogIndex,
+    #[serde(rename = "touched")]
+    pub last_chunk_at: LogIndex,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -247,23 +254,24 @@ pub struct TicketState {
 
 /// A boot whose reports are ignored, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Condemned {
+pub struct CondemnedBoot {
     pub boot: BootId,
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
 }
 
 /// A node that holds a certificate of this cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admitted {
+pub struct AdmittedNode {
     pub addresses: Vec<std::net::IpAddr>,
     pub port: u16,
 }
 
 /// A token without its secret: only the hash is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Token {
+pub struct StoredToken {
     pub secret_hash: Digest,
-    pub role: TokenFor,
+    pub role: StoredTokenRole,
     /// Wall time, ms since 1970.
     pub expires_ms: u64,
     pub by: String,
@@ -273,7 +281,7 @@ pub struct Token {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum TokenFor {
+pub enum StoredTokenRole {
     Node,
     Viewer,
     Operator,
@@ -299,9 +307,11 @@ pub struct NodeState {
     /// Attributes that agents set with `--lifetime forever`.
     pub permanent_attributes: BTreeMap<String, String>,
     /// Boots that were proven off. They can never join or hold claims again.
-    pub burnt: BTreeSet<BootId>,
+    #[serde(rename = "burnt")]
+    pub fenced_boots: BTreeSet<BootId>,
     /// Boots that were heard after they had been proven off.
-    pub contradicted: BTreeSet<BootId>,
+    #[serde(rename = "contradicted")]
+    pub contradicted_boots: BTreeSet<BootId>,
     /// The node's daemon announced that it restarts. False again after its next `Join`.
     pub restarting: bool,
     pub suspicion: Option<Suspicion>,
@@ -313,34 +323,37 @@ pub struct NodeState {
     /// The target has a `Node` document for this node.
     pub listed: bool,
     /// When this node was fenced within the last hour.
-    pub fenced_ms: Vec<u64>,
+    #[serde(rename = "fenced_ms")]
+    pub fence_times_ms: Vec<u64>,
     /// Fencing devices that this node could not use at its last check. Deleted when the boot ends.
-    pub bad_devices: BTreeMap<DeviceId, BadDevice>,
+    pub bad_devices: BTreeMap<DeviceId, UnusableDevice>,
     /// The watchdog that this boot has armed, and its lease times.
     pub watchdog: Option<WatchdogReport>,
     /// The last boot that was proven off because its lease ran out. The machine may still be on: it may have stopped
     /// all resources in time, so that its watchdog did not fire.
-    pub lease_over: Option<BootId>,
+    #[serde(rename = "lease_over")]
+    pub lease_expired_boot: Option<BootId>,
 }
 
 /// What a node reports about its armed watchdog.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchdogReport {
-    pub facts: WatchdogFacts,
+    pub facts: WatchdogInfo,
     /// The lease times that the node uses. They can differ from those in git until the node has reported the new ones.
     pub timing: LeaseTiming,
 }
 
 /// A fencing device that failed its check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BadDevice {
+pub struct UnusableDevice {
     pub since_ms: u64,
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDocument {
-    pub node: Node,
+    pub node: NodeDefinition,
     pub devices: BTreeMap<DeviceId, FencingDevice>,
 }
 
@@ -368,7 +381,7 @@ pub struct Suspicion {
 /// Where an instance is to run, and what must be true before it starts there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
-    pub to: Assigned,
+    pub to: AssignedPlacement,
     /// The entry with this assignment. A `Claim` command must name it.
     pub index: LogIndex,
     pub since_ms: u64,
@@ -406,10 +419,11 @@ pub struct Claim {
     pub after: Vec<InstanceId>,
     /// A probe found this instance running without a claim. If its stop fails, the claim is blocked, and the node is
     /// not fenced.
-    pub found: bool,
+    #[serde(rename = "found")]
+    pub found_by_probe: bool,
     /// The failure since the last success. The claim's owner settles it: it stops the instance, checks that it is
     /// stopped, and releases the claim.
-    pub failure: Option<Failure>,
+    pub failure: Option<ClaimFailure>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -430,7 +444,7 @@ pub enum Phase {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
+pub struct ClaimFailure {
     pub action: ActionKind,
     pub kind: FailureKind,
     pub at_ms: u64,
@@ -477,9 +491,9 @@ pub struct ProbeKey {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
     pub incarnation: Incarnation,
-    /// [`State::identity`] of the definition that was probed.
+    /// [`State::identity_digest`] of the definition that was probed.
     pub identity: Digest,
-    pub reading: Reading,
+    pub reading: MonitorResult,
     pub at: LogIndex,
     pub text: String,
 }
@@ -491,7 +505,7 @@ impl Probe {
 
 /// One attempt to switch off one boot of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attempt {
+pub struct FenceAttempt {
     pub node: NodeId,
     pub boot: BootId,
     /// The index into the node's fencing levels, from 0.
@@ -506,11 +520,12 @@ pub struct Attempt {
     pub outcome: Option<FenceOutcome>,
     pub ended_ms: u64,
     /// Whether the node must be switched on again after this attempt, and the result of that.
-    pub on: SwitchOn,
+    #[serde(rename = "on")]
+    pub switch_on: SwitchOnState,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SwitchOn {
+pub enum SwitchOnState {
     NotWanted,
     /// The node is switched on as soon as the result of the attempt is committed.
     Wanted,
@@ -519,7 +534,7 @@ pub enum SwitchOn {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct TrustKey {
+pub struct LevelTrustKey {
     pub node: NodeId,
     pub level: u32,
     /// The digest of the level's agents and non-secret parameters.
@@ -527,7 +542,7 @@ pub struct TrustKey {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trust {
+pub struct LevelTrust {
     pub by: String,
     /// How the operator knows that the level works. Empty if a fencing proved it.
     pub reason: String,
@@ -538,7 +553,7 @@ pub struct Trust {
 /// daemon, so that it also holds after a change of the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Override {
-    pub scope: Scope,
+    pub scope: OverrideScope,
     pub kind: OverrideKind,
     pub by: String,
     pub reason: String,
@@ -548,14 +563,14 @@ pub struct Override {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Scope {
+pub enum OverrideScope {
     Cluster,
     Node(NodeId),
     /// A resource, group or clone.
     Resource(ResourceId),
 }
 
-impl std::fmt::Display for Scope {
+impl std::fmt::Display for OverrideScope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Cluster => f.write_str("the cluster"),

@@ -4,13 +4,13 @@ use super::DeviceVerdict;
 use hafen_model::{DeviceId, NodeId};
 use std::collections::BTreeMap;
 
-/// A check that reads "off" begins its error with this text. `reconcile::Event::Checked` has only one field for readings
+/// A check that reads "off" begins its error with this text. `reconcile::Event::DeviceChecked` has only one field for readings
 /// of "off" and for failures.
-const OFF: &str = "it reads off";
+const READS_OFF_PREFIX: &str = "it reads off";
 
 /// The result of the last check of a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Checked {
+pub struct DeviceCheckResult {
     /// The wall clock of this node, in ms since 1970.
     pub at_ms: u64,
     /// None: the device could be used.
@@ -28,21 +28,21 @@ pub struct DeviceAnswer {
 /// The last answer of each device about each node that it can switch.
 pub type DeviceAnswers = BTreeMap<(DeviceId, NodeId), DeviceAnswer>;
 
-impl Checked {
+impl DeviceCheckResult {
     /// The error of a check in which the device answered and read "off".
-    pub fn reads_off() -> String {
-        OFF.to_owned()
+    pub fn reads_off_error() -> String {
+        READS_OFF_PREFIX.to_owned()
     }
 
     /// Whether the error of a check is a reading of "off".
-    pub fn is_off(error: &str) -> bool {
-        error.starts_with(OFF)
+    pub fn is_reads_off_error(error: &str) -> bool {
+        error.starts_with(READS_OFF_PREFIX)
     }
 }
 
 /// What this node knows of an instance of its own while the log does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Uncommitted {
+pub enum UncommittedPhase {
     Stopping,
     /// A probe has seen it stopped.
     Stopped,

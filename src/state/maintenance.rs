@@ -5,69 +5,72 @@
 //! its replicas was monitored again.
 
 use super::{
-    Claim, ClaimKey, Failure, OpReport, Override, OverrideKind, Phase, SECTIONS_LEVEL, STRICT_LEVEL, Scope, State,
+    Claim, ClaimFailure, ClaimKey, OpReport, Override, OverrideKind, OverrideScope, Phase, SECTIONS_LEVEL,
+    STRICT_LEVEL, State,
 };
 use hafen_model::{ActionKind, LogIndex, NodeId, ResourceId, Role, Spec};
 use std::collections::BTreeSet;
 
 impl State {
     /// Whether hafen keeps its hands off a resource on this node.
-    pub fn is_hands_off(&self, resource: &ResourceId, node: &NodeId) -> bool {
-        self.spec().is_none_or(|spec| self.leaves_alone(spec, resource, node))
+    pub fn is_unmanaged_on(&self, resource: &ResourceId, node: &NodeId) -> bool {
+        self.spec().is_none_or(|spec| self.is_unmanaged_under(spec, resource, node))
     }
 
-    /// Like [`State::is_hands_off`], under a spec that need not be the target. A service that still has a claim under its
+    /// Like [`State::is_unmanaged_on`], under a spec that need not be the target. A service that still has a claim under its
     /// previous name is left alone as long as its new name is.
-    pub fn leaves_alone(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
-        let is_left_alone = |name: &ResourceId| {
+    pub fn is_unmanaged_under(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
+        let is_unmanaged_here = |name: &ResourceId| {
             is_unmanaged(spec, name)
                 || self.awaited_monitors.contains_key(name)
-                || self.maintenances().any(|o| covers(spec, &o.scope, name, node))
+                || self.maintenance_overrides().any(|override_| scope_covers(spec, &override_.scope, name, node))
         };
-        is_left_alone(resource) || self.new_name(spec, resource).is_some_and(is_left_alone)
+        is_unmanaged_here(resource) || self.renamed_to(spec, resource).is_some_and(is_unmanaged_here)
     }
 
-    pub(super) fn maintenances(&self) -> impl Iterator<Item = &Override> {
-        self.overrides.values().filter(|o| o.kind == OverrideKind::Maintenance)
+    pub(super) fn maintenance_overrides(&self) -> impl Iterator<Item = &Override> {
+        self.overrides.values().filter(|override_| override_.kind == OverrideKind::Maintenance)
     }
 
     /// Has all nodes probe the resources that hafen does not manage yet, but will manage under the next spec.
-    pub(super) fn probe_newly_managed(&mut self, next: &Spec) {
-        let Some(now) = self.spec().cloned() else { return };
+    pub(super) fn probe_newly_managed(&mut self, next_spec: &Spec) {
+        let Some(current_spec) = self.spec().cloned() else { return };
         let is_managed =
             |spec: &Spec, name: &ResourceId| spec.resources.contains_key(name) && !is_unmanaged(spec, name);
-        let newly_managed = next.resources.keys().filter(|name| !is_managed(&now, name) && is_managed(next, name));
+        let newly_managed =
+            next_spec.resources.keys().filter(|name| !is_managed(&current_spec, name) && is_managed(next_spec, name));
         let newly_managed: BTreeSet<&ResourceId> = newly_managed.collect();
         self.probes.retain(|key, _| !newly_managed.contains(&key.resource));
         self.await_monitors(|key| newly_managed.contains(&key.instance.resource));
-        self.refuse_earlier_probes(newly_managed.into_iter().filter(|name| now.resources.contains_key(*name)));
+        self.refuse_earlier_probes(newly_managed.into_iter().filter(|name| current_spec.resources.contains_key(*name)));
     }
 
     /// Has all nodes probe the resources of an override that has ended, if it was a maintenance.
-    pub(super) fn probe_after_maintenance(&mut self, over: &Override) {
-        if over.kind != OverrideKind::Maintenance {
+    pub(super) fn probe_after_maintenance(&mut self, maintenance: &Override) {
+        if maintenance.kind != OverrideKind::Maintenance {
             return;
         }
         let Some(spec) = self.spec().cloned() else { return };
-        let meant: Option<Vec<&ResourceId>> = match &over.scope {
-            Scope::Resource(name) => Some(spec.primitives_of(name)),
-            Scope::Cluster | Scope::Node(_) => None,
+        let affected_resources: Option<Vec<&ResourceId>> = match &maintenance.scope {
+            OverrideScope::Resource(name) => Some(spec.primitives_of(name)),
+            OverrideScope::Cluster | OverrideScope::Node(_) => None,
         };
-        let is_meant = |name: &ResourceId| meant.as_ref().is_none_or(|list| list.contains(&name));
-        self.probes.retain(|key, _| !is_meant(&key.resource));
-        self.refuse_earlier_probes(spec.resources.keys().filter(|name| is_meant(name)));
-        self.forgive(over, is_meant);
+        let is_affected =
+            |name: &ResourceId| affected_resources.as_ref().is_none_or(|resources| resources.contains(&name));
+        self.probes.retain(|key, _| !is_affected(&key.resource));
+        self.refuse_earlier_probes(spec.resources.keys().filter(|name| is_affected(name)));
+        self.clear_maintenance_failures(maintenance, is_affected);
         self.await_monitors(|key| {
-            is_meant(&key.instance.resource) && over.scope.node().is_none_or(|it| *it == key.node)
+            is_affected(&key.instance.resource) && maintenance.scope.node().is_none_or(|node| *node == key.node)
         });
     }
 
     /// Leaves the promotable resources of these claims alone until each claim was monitored again.
-    fn await_monitors(&mut self, is_meant: impl Fn(&ClaimKey) -> bool) {
+    fn await_monitors(&mut self, is_affected: impl Fn(&ClaimKey) -> bool) {
         if self.feature_level < STRICT_LEVEL {
             return;
         }
-        for (key, claim) in self.claims.iter().filter(|(key, _)| is_meant(key)) {
+        for (key, claim) in self.claims.iter().filter(|(key, _)| is_affected(key)) {
             if claim.role != Role::Started {
                 let nodes = self.awaited_monitors.entry(key.instance.resource.clone()).or_default();
                 nodes.insert(key.node.clone(), self.index);
@@ -81,7 +84,7 @@ impl State {
     }
 
     /// Notes a report that may be an awaited monitor.
-    pub(super) fn take_awaited_monitor(&mut self, report: &OpReport) {
+    pub(super) fn record_awaited_monitor(&mut self, report: &OpReport) {
         let is_fresh = self.awaited_monitor(&report.key).is_some_and(|since| since <= report.began);
         if let Some(nodes) = self.awaited_monitors.get_mut(&report.key.instance.resource).filter(|_| is_fresh) {
             nodes.remove(&report.key.node);
@@ -102,22 +105,25 @@ impl State {
     /// A probe that began during the maintenance may be reported after it.
     fn refuse_earlier_probes<'a>(&mut self, resources: impl Iterator<Item = &'a ResourceId>) {
         if self.feature_level >= STRICT_LEVEL {
-            self.asked_anew.extend(resources.map(|name| (name.clone(), self.index)));
+            self.reprobe_since.extend(resources.map(|name| (name.clone(), self.index)));
         }
     }
 
     /// Forgets what monitors found during a maintenance: people stopped and started services by hand. The next monitor
     /// tells how they are now.
-    fn forgive(&mut self, over: &Override, is_meant: impl Fn(&ResourceId) -> bool) {
+    fn clear_maintenance_failures(&mut self, maintenance: &Override, is_affected: impl Fn(&ResourceId) -> bool) {
         if self.feature_level < SECTIONS_LEVEL {
             return;
         }
-        let looked = |failure: &Failure| matches!(failure.action, ActionKind::Monitor | ActionKind::Probe);
+        let is_from_monitor =
+            |failure: &ClaimFailure| matches!(failure.action, ActionKind::Monitor | ActionKind::Probe);
         for (key, claim) in &mut self.claims {
-            let here = over.scope.node().is_none_or(|node| node == &key.node);
-            let covered = here && is_meant(&key.instance.resource);
-            let since = |failure: &&Failure| failure.at_ms >= over.since_ms && !failure.blocked && looked(failure);
-            if covered && claim.phase == Phase::Running && claim.failure.as_ref().filter(since).is_some() {
+            let is_on_node = maintenance.scope.node().is_none_or(|node| node == &key.node);
+            let is_covered = is_on_node && is_affected(&key.instance.resource);
+            let is_forgivable = |failure: &&ClaimFailure| {
+                failure.at_ms >= maintenance.since_ms && !failure.blocked && is_from_monitor(failure)
+            };
+            if is_covered && claim.phase == Phase::Running && claim.failure.as_ref().filter(is_forgivable).is_some() {
                 claim.failure = None;
                 self.history.remove(key);
             }
@@ -129,10 +135,10 @@ pub(super) fn is_unmanaged(spec: &Spec, resource: &ResourceId) -> bool {
     spec.resources.get(resource).is_some_and(|resource| resource.maintenance || !resource.managed)
 }
 
-pub(super) fn covers(spec: &Spec, scope: &Scope, resource: &ResourceId, node: &NodeId) -> bool {
+pub(super) fn scope_covers(spec: &Spec, scope: &OverrideScope, resource: &ResourceId, node: &NodeId) -> bool {
     match scope {
-        Scope::Cluster => true,
-        Scope::Node(name) => name == node,
-        Scope::Resource(name) => spec.primitives_of(name).contains(&resource),
+        OverrideScope::Cluster => true,
+        OverrideScope::Node(name) => name == node,
+        OverrideScope::Resource(name) => spec.primitives_of(name).contains(&resource),
     }
 }

@@ -42,8 +42,8 @@ pub struct Leadership {
     pub is_self: bool,
     pub voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
-    pub last_log: u64,
-    pub applied: u64,
+    pub last_log_index: u64,
+    pub applied_index: u64,
 }
 
 /// The log, as the daemon uses it.

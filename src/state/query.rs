@@ -1,26 +1,26 @@
 //! Questions about a state that several modules ask.
 
 use super::{
-    Attempt, Claim, ClaimKey, Membership, NodeState, Override, OverrideKind, Phase, ProbeKey, SECTIONS_LEVEL, Scope,
-    State,
+    Claim, ClaimKey, FenceAttempt, Membership, NodeState, Override, OverrideKind, OverrideScope, Phase, ProbeKey,
+    SECTIONS_LEVEL, State,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
-    AttemptId, CloneMeta, Definition, Digest, InstanceId, NodeId, NodeRole, OverrideId, ResourceId, Role, Spec,
+    AttemptId, CloneMeta, Digest, InstanceDefinition, InstanceId, NodeId, NodeRole, OverrideId, ResourceId, Role, Spec,
 };
 use std::sync::Arc;
 
 /// How many live claims a resource may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct ClaimLimits {
     pub total: u32,
     pub per_node: u32,
     pub promoted: u32,
     pub promoted_per_node: u32,
 }
 
-impl Limits {
-    pub fn of(definition: &Definition) -> Self {
+impl ClaimLimits {
+    pub fn from_definition(definition: &InstanceDefinition) -> Self {
         match &definition.clone {
             None => Self { total: 1, per_node: 1, promoted: 0, promoted_per_node: 0 },
             Some(clone) => Self {
@@ -43,13 +43,17 @@ impl Limits {
 }
 
 /// The definition of a resource in this spec. None: the spec has no such primitive.
-pub fn definition_of(spec: &Spec, resource: &ResourceId) -> Option<Definition> {
-    definition_in(spec, resource, spec.clone_of(resource).map(|(_, clone)| clone))
+pub fn definition_of(spec: &Spec, resource: &ResourceId) -> Option<InstanceDefinition> {
+    definition_with_clone(spec, resource, spec.clone_of(resource).map(|(_, clone)| clone))
 }
 
 /// Like [`definition_of`], for callers that know the clone of the resource ([`Spec::clones_by_resource`]).
-pub fn definition_in(spec: &Spec, resource: &ResourceId, clone: Option<&hafen_model::Clone>) -> Option<Definition> {
-    let mut definition = Definition { resource: spec.resources.get(resource)?.clone(), clone: None };
+pub fn definition_with_clone(
+    spec: &Spec,
+    resource: &ResourceId,
+    clone: Option<&hafen_model::CloneSpec>,
+) -> Option<InstanceDefinition> {
+    let mut definition = InstanceDefinition { resource: spec.resources.get(resource)?.clone(), clone: None };
     if let Some(clone) = clone {
         definition.clone = Some(CloneMeta {
             max: clone.max.unwrap_or_else(|| spec.resource_nodes().count() as u32),
@@ -73,7 +77,7 @@ impl State {
 
     /// The digest of the agent and its parameters. If it changes, the running instance counts as another service and
     /// must be restarted.
-    pub fn identity(definition: &Definition) -> Digest {
+    pub fn identity_digest(definition: &InstanceDefinition) -> Digest {
         // Serialising owned strings and maps to memory cannot fail.
         let bytes = postcard::to_stdvec(&(&definition.resource.agent, &definition.resource.params))
             .expect("strings and maps always serialise");
@@ -82,46 +86,47 @@ impl State {
 
     /// Whether two definitions with different names are the same service. The metadata of the target's agents says
     /// which parameters decide that.
-    pub fn is_same_service(&self, old: &Definition, new: &Definition) -> bool {
+    pub fn is_same_service(&self, old: &InstanceDefinition, new: &InstanceDefinition) -> bool {
         match self.spec() {
             Some(spec) => spec.is_same_service(&old.resource, &new.resource),
-            None => Self::identity(old) == Self::identity(new),
+            None => Self::identity_digest(old) == Self::identity_digest(new),
         }
     }
 
     /// Whether a cluster has agreed on this state and acts on it. A state that was read from a document is used only
     /// for planning. If it has a leader, the leader's term is 0.
-    pub fn is_acted_on(&self) -> bool {
+    pub fn is_from_live_cluster(&self) -> bool {
         self.leader.as_ref().is_some_and(|leader| leader.term > 0)
     }
 
     /// Whether the node is a remote node, which is not a member of the cluster. Git says so, or the last known `Node`
     /// document.
     pub fn is_remote(&self, node: &NodeId) -> bool {
-        let wanted = self.spec().and_then(|spec| spec.nodes.get(node));
-        let kept = self.nodes.get(node).and_then(|node| node.document.as_ref()).map(|kept| &kept.node);
-        wanted.or(kept).is_some_and(|document| document.role == NodeRole::Remote)
+        let target_document = self.spec().and_then(|spec| spec.nodes.get(node));
+        let stored_document =
+            self.nodes.get(node).and_then(|node| node.document.as_ref()).map(|stored_document| &stored_document.node);
+        target_document.or(stored_document).is_some_and(|document| document.role == NodeRole::Remote)
     }
 
     /// The definition that a start would use.
-    pub fn current_definition(&self, resource: &ResourceId) -> Option<(Digest, &Arc<Definition>)> {
-        let digest = self.current.get(resource)?;
+    pub fn current_definition(&self, resource: &ResourceId) -> Option<(Digest, &Arc<InstanceDefinition>)> {
+        let digest = self.current_definitions.get(resource)?;
         Some((*digest, self.definitions.get(digest)?))
     }
 
-    /// [`State::identity`] of the definition that a start or a probe would use.
+    /// [`State::identity_digest`] of the definition that a start or a probe would use.
     pub fn current_identity(&self, resource: &ResourceId) -> Option<Digest> {
-        self.current_definition(resource).map(|(_, definition)| Self::identity(definition))
+        self.current_definition(resource).map(|(_, definition)| Self::identity_digest(definition))
     }
 
     /// The live claims of all instances of a resource, on all nodes.
     pub fn claims_of<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = (&'a ClaimKey, &'a Claim)> {
-        let from = ClaimKey { instance: InstanceId::plain(resource.clone()), node: NodeId::default() };
-        self.claims.range(from..).take_while(move |(key, _)| &key.instance.resource == resource)
+        let first_key = ClaimKey { instance: InstanceId::plain(resource.clone()), node: NodeId::default() };
+        self.claims.range(first_key..).take_while(move |(key, _)| &key.instance.resource == resource)
     }
 
     /// Whether an instance has claims, and all of them are `Running` without a failure.
-    pub fn runs_as_told(&self, instance: &InstanceId) -> bool {
+    pub fn is_running_steadily(&self, instance: &InstanceId) -> bool {
         let mut claims = self.claims_of(&instance.resource).filter(|(key, _)| &key.instance == instance).peekable();
         claims.peek().is_some() && claims.all(|(_, claim)| claim.phase == Phase::Running && claim.failure.is_none())
     }
@@ -132,35 +137,47 @@ impl State {
 
     /// The limits of a resource. They come from git. But if an instance still runs that was started as another kind (no
     /// clone, clone, promotable clone), its old limits count too, and the stricter ones win.
-    pub fn limits(&self, resource: &ResourceId) -> Option<Limits> {
-        let now = self.current_definition(resource).map(|(_, definition)| definition);
-        let kind = |definition: &Definition| definition.clone.as_ref().map(|clone| clone.promoted_max.is_some());
+    pub fn limits(&self, resource: &ResourceId) -> Option<ClaimLimits> {
+        let current = self.current_definition(resource).map(|(_, definition)| definition);
+        let clone_kind =
+            |definition: &InstanceDefinition| definition.clone.as_ref().map(|clone| clone.promoted_max.is_some());
         // Nodes with older versions always count the limits of the running definitions too.
-        let by_git = self.feature_level >= SECTIONS_LEVEL && !planted(Planted::OldLimitsCount);
-        let counts = |old: &&Arc<Definition>| !by_git || now.is_none_or(|now| kind(now) != kind(old));
+        let prefers_git_limits = self.feature_level >= SECTIONS_LEVEL && !planted(Planted::OldLimitsCount);
+        let still_applies = |old: &&Arc<InstanceDefinition>| {
+            !prefers_git_limits || current.is_none_or(|current| clone_kind(current) != clone_kind(old))
+        };
         let pinned = self.claims_of(resource).filter_map(|(_, claim)| self.definitions.get(&claim.definition));
-        pinned.filter(counts).chain(now).map(|definition| Limits::of(definition)).reduce(Limits::strictest)
+        pinned
+            .filter(still_applies)
+            .chain(current)
+            .map(|definition| ClaimLimits::from_definition(definition))
+            .reduce(ClaimLimits::strictest)
     }
 
     /// The limit that the live claims of this resource exceed, in words. None: they exceed none.
-    pub fn exceeded(&self, resource: &ResourceId) -> Option<String> {
+    pub fn exceeded_limit(&self, resource: &ResourceId) -> Option<String> {
         let limits = self.limits(resource)?;
         let claims: Vec<_> = self.claims_of(resource).collect();
-        let on = |node: &NodeId| claims.iter().filter(|(key, _)| &key.node == node).count() as u32;
+        let claims_on_node = |node: &NodeId| claims.iter().filter(|(key, _)| &key.node == node).count() as u32;
         let promoted: Vec<_> = claims.iter().filter(|(_, claim)| claim.may_be_promoted()).collect();
-        let promoted_on = |node: &NodeId| promoted.iter().filter(|(key, _)| &key.node == node).count() as u32;
-        let copies = self.copies_claimed(resource);
-        if copies > limits.total {
-            return Some(format!("{copies} of at most {}", limits.total));
+        let promoted_on_node = |node: &NodeId| promoted.iter().filter(|(key, _)| &key.node == node).count() as u32;
+        let instance_count = self.claimed_instance_count(resource);
+        if instance_count > limits.total {
+            return Some(format!("{instance_count} of at most {}", limits.total));
         }
-        if let Some((key, _)) = claims.iter().find(|(key, _)| on(&key.node) > limits.per_node) {
-            return Some(format!("{} on {} of at most {}", on(&key.node), key.node, limits.per_node));
+        if let Some((key, _)) = claims.iter().find(|(key, _)| claims_on_node(&key.node) > limits.per_node) {
+            return Some(format!("{} on {} of at most {}", claims_on_node(&key.node), key.node, limits.per_node));
         }
         if promoted.len() as u32 > limits.promoted {
             return Some(format!("{} promoted of at most {}", promoted.len(), limits.promoted));
         }
-        let (key, _) = promoted.iter().find(|(key, _)| promoted_on(&key.node) > limits.promoted_per_node)?;
-        Some(format!("{} promoted on {} of at most {}", promoted_on(&key.node), key.node, limits.promoted_per_node))
+        let (key, _) = promoted.iter().find(|(key, _)| promoted_on_node(&key.node) > limits.promoted_per_node)?;
+        Some(format!(
+            "{} promoted on {} of at most {}",
+            promoted_on_node(&key.node),
+            key.node,
+            limits.promoted_per_node
+        ))
     }
 
     /// Whether this node has reported that the resource does not run there. The report must be from its current boot
@@ -178,14 +195,15 @@ impl State {
     ///
     /// Only nodes that may run resources have to report, and only if they have joined and are neither `Left` nor proven
     /// off. A live claim on a node counts as a report, because the limits include it.
-    pub fn unprobed(&self, resource: &ResourceId) -> Option<&NodeId> {
+    pub fn first_unprobed_node(&self, resource: &ResourceId) -> Option<&NodeId> {
         self.nodes.iter().find_map(|(name, node)| {
-            let asked = match node.membership {
-                Membership::Joining | Membership::Online | Membership::Suspect => node.may_have_run(),
+            let must_report = match node.membership {
+                Membership::Joining | Membership::Online | Membership::Suspect => node.may_run_resources(),
                 Membership::Fenced | Membership::Left => false,
             };
-            let known = || self.is_probed(resource, name) || self.claims_of(resource).any(|(key, _)| &key.node == name);
-            (asked && !known()).then_some(name)
+            let has_reported =
+                || self.is_probed(resource, name) || self.claims_of(resource).any(|(key, _)| &key.node == name);
+            (must_report && !has_reported()).then_some(name)
         })
     }
 
@@ -201,21 +219,28 @@ impl State {
     }
 
     /// The attempt against this node that has no result yet.
-    pub fn open_attempt(&self, node: &NodeId) -> Option<(AttemptId, &Attempt)> {
-        self.attempts.iter().rev().find(|(_, a)| &a.node == node && a.outcome.is_none()).map(|(id, a)| (*id, a))
+    pub fn open_attempt(&self, node: &NodeId) -> Option<(AttemptId, &FenceAttempt)> {
+        self.attempts
+            .iter()
+            .rev()
+            .find(|(_, attempt)| &attempt.node == node && attempt.outcome.is_none())
+            .map(|(id, attempt)| (*id, attempt))
     }
 
     /// The overrides of a scope, with their numbers.
-    pub fn overrides_of<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = (OverrideId, &'a Override)> {
-        self.overrides.iter().filter(move |(_, o)| &o.scope == scope).map(|(id, o)| (*id, o))
+    pub fn overrides_of<'a>(&'a self, scope: &'a OverrideScope) -> impl Iterator<Item = (OverrideId, &'a Override)> {
+        self.overrides
+            .iter()
+            .filter(move |(_, override_)| &override_.scope == scope)
+            .map(|(id, override_)| (*id, override_))
     }
 
     /// The drain or shutdown override of this node, if there is one.
-    pub fn drained(&self, node: &NodeId) -> Option<&Override> {
-        let scope = Scope::Node(node.clone());
-        self.overrides
-            .values()
-            .find(|o| o.scope == scope && matches!(o.kind, OverrideKind::Drain | OverrideKind::Shutdown))
+    pub fn drain_override(&self, node: &NodeId) -> Option<&Override> {
+        let scope = OverrideScope::Node(node.clone());
+        self.overrides.values().find(|override_| {
+            override_.scope == scope && matches!(override_.kind, OverrideKind::Drain | OverrideKind::Shutdown)
+        })
     }
 
     /// The digest of one fencing level, under which trust in it is stored. It covers the agents, targets and non-secret
@@ -249,7 +274,7 @@ impl Claim {
 
 impl NodeState {
     /// Whether the cluster may have started anything on this node. Witnesses never run resources.
-    pub fn may_have_run(&self) -> bool {
+    pub fn may_run_resources(&self) -> bool {
         self.document.as_ref().is_none_or(|document| document.node.role.runs_resources())
     }
 }

@@ -12,7 +12,8 @@ const MAX_SESSIONS: usize = 1_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sessions {
-    all: BTreeMap<Digest, Session>,
+    #[serde(rename = "all")]
+    by_secret: BTreeMap<Digest, Session>,
 }
 
 /// Its times are agreed times. Commands of the log contain it: add no field.
@@ -24,7 +25,8 @@ pub struct Session {
     /// `NAME <MAIL>`, for commits.
     pub author: String,
     pub may_act: bool,
-    pub made_ms: u64,
+    #[serde(rename = "made_ms")]
+    pub created_ms: u64,
     /// When the link expires. None: it was used, and the secret is that of a cookie.
     pub link_ends_ms: Option<u64>,
     pub ends_ms: u64,
@@ -39,34 +41,35 @@ pub enum SessionChange {
 
 impl Session {
     fn is_valid(&self, now_ms: u64) -> bool {
-        now_ms < self.ends_ms && self.link_ends_ms.is_none_or(|end| now_ms < end)
+        now_ms < self.ends_ms && self.link_ends_ms.is_none_or(|link_end_ms| now_ms < link_end_ms)
     }
 }
 
 impl Sessions {
-    pub fn valid(&self, now_ms: u64) -> impl Iterator<Item = (&Digest, &Session)> {
-        self.all.iter().filter(move |(_, session)| session.is_valid(now_ms))
+    pub fn valid_sessions(&self, now_ms: u64) -> impl Iterator<Item = (&Digest, &Session)> {
+        self.by_secret.iter().filter(move |(_, session)| session.is_valid(now_ms))
     }
 
     pub fn get(&self, secret: &Digest, now_ms: u64) -> Option<&Session> {
-        self.all.get(secret).filter(|session| session.is_valid(now_ms))
+        self.by_secret.get(secret).filter(|session| session.is_valid(now_ms))
     }
 
     pub fn apply(&mut self, change: &SessionChange, now_ms: u64) -> Result<(), Refusal> {
         match change {
-            SessionChange::Offer { .. } if self.valid(now_ms).count() >= MAX_SESSIONS => {
-                return Err(Refusal::TooLarge { what: "the number of sessions".into() });
+            SessionChange::Offer { .. } if self.valid_sessions(now_ms).count() >= MAX_SESSIONS => {
+                return Err(Refusal::TooLarge { subject: "the number of sessions".into() });
             }
-            SessionChange::Offer { link, session } => _ = self.all.insert(*link, session.clone()),
+            SessionChange::Offer { link, session } => _ = self.by_secret.insert(*link, session.clone()),
             SessionChange::Open { link, cookie } => {
                 let offered = self.get(link, now_ms).filter(|session| session.link_ends_ms.is_some()).cloned();
-                let offered = offered.ok_or(Refusal::NotAllowed { why: "the link was used, or is too old".into() })?;
-                self.all.remove(link);
-                self.all.insert(*cookie, Session { link_ends_ms: None, ..offered });
+                let offered =
+                    offered.ok_or(Refusal::NotAllowed { reason: "the link was used, or is too old".into() })?;
+                self.by_secret.remove(link);
+                self.by_secret.insert(*cookie, Session { link_ends_ms: None, ..offered });
             }
-            SessionChange::End(secret) => _ = self.all.remove(secret).ok_or(Refusal::NothingToDo)?,
+            SessionChange::End(secret) => _ = self.by_secret.remove(secret).ok_or(Refusal::NothingToDo)?,
         }
-        self.all.retain(|_, session| session.is_valid(now_ms));
+        self.by_secret.retain(|_, session| session.is_valid(now_ms));
         Ok(())
     }
 }
@@ -80,17 +83,17 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(18), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_link_opens_one_session_in_time_and_a_cookie_opens_none(tries in prop::collection::vec((0..4_u8, 1..4_u8, 0..9_u64), 0..9)) {
-            let (secret, mut sessions, mut now, mut opened) = (|number: u8| Digest::of(&[number]), Sessions::default(), 0, false);
+        fn a_link_opens_one_session_in_time_and_a_cookie_opens_none(attempts in prop::collection::vec((0..4_u8, 1..4_u8, 0..9_u64), 0..9)) {
+            let (secret, mut sessions, mut now, mut was_opened) = (|number: u8| Digest::of(&[number]), Sessions::default(), 0, false);
             let (user, author) = Default::default();
-            let session = Session { user, author, node: "n1".into(), may_act: true, made_ms: 0, link_ends_ms: Some(10), ends_ms: 30 };
+            let session = Session { user, author, node: "n1".into(), may_act: true, created_ms: 0, link_ends_ms: Some(10), ends_ms: 30 };
             sessions.apply(&SessionChange::Offer { link: secret(0), session }, now).unwrap();
-            for (link, cookie, pause) in tries {
+            for (link, cookie, pause) in attempts {
                 now += pause;
-                let opens = sessions.apply(&SessionChange::Open { link: secret(link), cookie: secret(cookie) }, now).is_ok();
-                prop_assert_eq!(opens, link == 0 && now < 10 && !opened);
-                opened |= opens;
-                prop_assert_eq!(sessions.valid(now).count(), usize::from(now < if opened { 30 } else { 10 }));
+                let is_opened = sessions.apply(&SessionChange::Open { link: secret(link), cookie: secret(cookie) }, now).is_ok();
+                prop_assert_eq!(is_opened, link == 0 && now < 10 && !was_opened);
+                was_opened |= is_opened;
+                prop_assert_eq!(sessions.valid_sessions(now).count(), usize::from(now < if was_opened { 30 } else { 10 }));
             }
         }
     }

@@ -3,121 +3,162 @@
 //! Input: a valid spec. Output: findings in the same form as those of `manifest`. These checks need the planner, which
 //! `manifest` does not use. So code that checks manifests must call both.
 
-use super::homes::Homeless;
-use super::outage::{Worst, outages};
-use super::survey::{Found, Part, Runner, Terms, survey};
+use super::homes::UnplacedResource;
+use super::outage::{OutageBound, worst_case_outages};
+use super::survey::{ClusterComponent, HarmfulLoss, JobRunner, SurveyOptions, survey};
 use hafen_manifest::codes::Code;
 use hafen_manifest::{Loaded, Waived};
 use hafen_model::{Diagnostic, Kind, Origin, ResourceId, Severity, Spec, duration};
 use std::collections::BTreeMap;
 
 /// The most losses to name in findings. One is enough to refuse the manifests, and `hafen simulate` lists all.
-const MOST_TOLD: usize = 10;
+const MAX_LOSSES_LISTED: usize = 10;
 
 /// Adds the promises that do not hold to the findings of loaded manifests. If there are any, the spec is dropped.
-pub fn check_promises(loaded: &mut Loaded, run: Runner<'_>) {
+pub fn check_promises(loaded: &mut Loaded, runner: JobRunner<'_>) {
     let Some(spec) = &loaded.spec else { return };
-    let mut found = too_long(spec);
+    let mut diagnostics = check_max_outages(spec);
     if spec.cluster.survive > 0 {
-        found.extend(does_not_survive(spec, &loaded.survive_waivers, &mut loaded.waived, run));
+        diagnostics.extend(check_survival(spec, &loaded.survive_waivers, &mut loaded.waived, runner));
     }
-    if found.iter().any(|finding| finding.severity == Severity::Error) {
+    if diagnostics.iter().any(|finding| finding.severity == Severity::Error) {
         loaded.spec = None;
     }
-    loaded.diagnostics.extend(found);
+    loaded.diagnostics.extend(diagnostics);
 }
 
 /// The promises in a spec that do not hold, without regard to waivers. Without promises there is no work to do.
-pub fn findings(spec: &Spec, run: Runner<'_>) -> Vec<Diagnostic> {
-    let mut found = too_long(spec);
+pub fn broken_promises(spec: &Spec, runner: JobRunner<'_>) -> Vec<Diagnostic> {
+    let mut diagnostics = check_max_outages(spec);
     if spec.cluster.survive > 0 {
-        found.extend(does_not_survive(spec, &BTreeMap::new(), &mut Vec::new(), run));
+        diagnostics.extend(check_survival(spec, &BTreeMap::new(), &mut Vec::new(), runner));
     }
-    found
+    diagnostics
 }
 
 /// Findings about the resources in `waivers` go to `waived`, one for each resource.
-fn does_not_survive(
+fn check_survival(
     spec: &Spec,
     waivers: &BTreeMap<ResourceId, String>,
     waived: &mut Vec<Waived>,
-    run: Runner<'_>,
+    runner: JobRunner<'_>,
 ) -> Vec<Diagnostic> {
-    let losses = usize::from(spec.cluster.survive);
-    let cluster = spec.origin(Kind::Cluster, &spec.cluster.name);
-    let help = || Some(format!("`hafen simulate --survive {losses}` shows every loss; or promise less: `survive`"));
-    let mut told = match survey(spec, &super::healthy(spec), &Terms::any(losses), run) {
-        Ok(told) => told,
+    let max_losses = usize::from(spec.cluster.survive);
+    let cluster_origin = spec.origin(Kind::Cluster, &spec.cluster.name);
+    let help = || Some(format!("`hafen simulate --survive {max_losses}` shows every loss; or promise less: `survive`"));
+    let mut report = match survey(spec, &super::healthy_state(spec), &SurveyOptions::all_kinds(max_losses), runner) {
+        Ok(report) => report,
         Err(error) => {
-            return vec![finding(Code::DoesNotSurvive, cluster, &spec.cluster.name, error.to_string(), help())];
+            return vec![new_diagnostic(
+                Code::DoesNotSurvive,
+                cluster_origin,
+                &spec.cluster.name,
+                error.to_string(),
+                help(),
+            )];
         }
     };
-    let mut found = Vec::new();
-    if !told.without_quorum.is_empty() {
-        let first: Vec<String> = told.without_quorum.iter().take(MOST_TOLD).map(|lost| words(lost)).collect();
-        let more = told.without_quorum.len() - first.len();
-        let more = if more > 0 { format!(", and {more} more") } else { String::new() };
+    let mut diagnostics = Vec::new();
+    if !report.quorum_losses.is_empty() {
+        let listed: Vec<String> =
+            report.quorum_losses.iter().take(MAX_LOSSES_LISTED).map(|lost_parts| describe_loss(lost_parts)).collect();
+        let hidden_count = report.quorum_losses.len() - listed.len();
+        let more_suffix = if hidden_count > 0 { format!(", and {hidden_count} more") } else { String::new() };
+        let message = format!(
+            "`survive: {max_losses}` does not hold: there is no quorum without {}{more_suffix}",
+            listed.join(", or ")
+        );
+        diagnostics.push(new_diagnostic(Code::DoesNotSurvive, cluster_origin, &spec.cluster.name, message, help()));
+    }
+    let unplaced_finding = |unplaced: &UnplacedResource, condition: &str| {
+        let name = unplaced.resource.as_str();
         let message =
-            format!("`survive: {losses}` does not hold: there is no quorum without {}{more}", first.join(", or "));
-        found.push(finding(Code::DoesNotSurvive, cluster, &spec.cluster.name, message, help()));
-    }
-    let homeless_finding = |one: &Homeless, when: &str| {
-        let name = one.resource.as_str();
-        let message = format!("`survive: {losses}` does not hold: {name} has no home{when}{}", one.reasons());
-        finding(Code::DoesNotSurvive, spec.origin(Kind::Resource, name).or(cluster), name, message, help())
+            format!("`survive: {max_losses}` does not hold: {name} has no home{condition}{}", unplaced.blockers_text());
+        new_diagnostic(
+            Code::DoesNotSurvive,
+            spec.origin(Kind::Resource, name).or(cluster_origin),
+            name,
+            message,
+            help(),
+        )
     };
-    let mut unused = waivers.clone();
-    for Found { lost, homeless, .. } in &mut told.found {
-        for one in homeless.extract_if(.., |one| waivers.contains_key(&one.resource)) {
-            let Some(reason) = unused.remove(&one.resource) else { continue };
-            waived.push(Waived { diagnostic: homeless_finding(&one, &format!(" without {}", words(lost))), reason });
+    let mut unused_waivers = waivers.clone();
+    for HarmfulLoss { lost_components: lost_parts, unplaced: unplaced_resources, .. } in &mut report.harmful_losses {
+        for unplaced in unplaced_resources.extract_if(.., |unplaced| waivers.contains_key(&unplaced.resource)) {
+            let Some(reason) = unused_waivers.remove(&unplaced.resource) else { continue };
+            waived.push(Waived {
+                diagnostic: unplaced_finding(&unplaced, &format!(" without {}", describe_loss(lost_parts))),
+                reason,
+            });
         }
     }
-    told.found.retain(|found| !found.homeless.is_empty());
-    told.before.retain(|one| !waivers.contains_key(&one.resource));
-    found.extend(told.before.iter().take(MOST_TOLD).map(|one| homeless_finding(one, ", although nothing is lost")));
-    for Found { lost, same, homeless } in told.found.iter().take(MOST_TOLD) {
-        let also = match same.len() {
+    report.harmful_losses.retain(|loss| !loss.unplaced.is_empty());
+    report.already_unplaced.retain(|unplaced| !waivers.contains_key(&unplaced.resource));
+    diagnostics.extend(
+        report
+            .already_unplaced
+            .iter()
+            .take(MAX_LOSSES_LISTED)
+            .map(|unplaced| unplaced_finding(unplaced, ", although nothing is lost")),
+    );
+    for HarmfulLoss { lost_components: lost_parts, equivalent_losses, unplaced: unplaced_resources } in
+        report.harmful_losses.iter().take(MAX_LOSSES_LISTED)
+    {
+        let others_suffix = match equivalent_losses.len() {
             0 => String::new(),
             1 => " (and one other loss)".to_owned(),
-            many => format!(" (and {many} other losses)"),
+            count => format!(" (and {count} other losses)"),
         };
-        let when = format!(" without {}{also}", words(lost));
-        found.extend(homeless.iter().map(|one| homeless_finding(one, &when)));
+        let condition = format!(" without {}{others_suffix}", describe_loss(lost_parts));
+        diagnostics.extend(unplaced_resources.iter().map(|unplaced| unplaced_finding(unplaced, &condition)));
     }
-    found
+    diagnostics
 }
 
 /// The lost parts as text: `node n1 and device pdu-n2`.
-fn words(lost: &[Part]) -> String {
-    lost.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
+fn describe_loss(lost_parts: &[ClusterComponent]) -> String {
+    lost_parts.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
 }
 
-fn too_long(spec: &Spec) -> Vec<Diagnostic> {
+fn check_max_outages(spec: &Spec) -> Vec<Diagnostic> {
     if !spec.resources.values().any(|resource| resource.max_outage.is_some()) {
         return Vec::new();
     }
-    let mut found = Vec::new();
-    for outage in outages(spec) {
-        let Some(most) = spec.resources.get(&outage.resource).and_then(|resource| resource.max_outage) else {
+    let mut diagnostics = Vec::new();
+    for outage in worst_case_outages(spec) {
+        let Some(max_outage) = spec.resources.get(&outage.resource).and_then(|resource| resource.max_outage) else {
             continue;
         };
-        let longer = match outage.worst() {
-            Worst::Within(sum) => sum.total() > most,
-            Worst::Endless(_) => true,
+        let exceeds_limit = match outage.longest() {
+            OutageBound::Bounded(sum) => sum.total() > max_outage,
+            OutageBound::Unbounded(_) => true,
         };
-        if longer {
-            let (name, most) = (outage.resource.as_str(), duration::format(most));
-            let message = format!("{name} may be down for longer than its `maxOutage` of {most}: {}", outage.worst());
+        if exceeds_limit {
+            let (name, max_outage) = (outage.resource.as_str(), duration::format(max_outage));
+            let message =
+                format!("{name} may be down for longer than its `maxOutage` of {max_outage}: {}", outage.longest());
             let help = "shorten what is longest in the sum, or allow more".to_owned();
-            found.push(finding(Code::LongOutage, spec.origin(Kind::Resource, name), name, message, Some(help)));
+            diagnostics.push(new_diagnostic(
+                Code::LongOutage,
+                spec.origin(Kind::Resource, name),
+                name,
+                message,
+                Some(help),
+            ));
         }
     }
-    found
+    diagnostics
 }
 
-fn finding(code: Code, at: Option<&Origin>, name: &str, message: String, help: Option<String>) -> Diagnostic {
-    let (file, line, column) = at.map_or((String::new(), 0, 0), |at| (at.file.clone(), at.line, at.column));
+fn new_diagnostic(
+    code: Code,
+    origin: Option<&Origin>,
+    name: &str,
+    message: String,
+    help: Option<String>,
+) -> Diagnostic {
+    let (file, line, column) =
+        origin.map_or((String::new(), 0, 0), |origin| (origin.file.clone(), origin.line, origin.column));
     let end_column = if line == 0 { 0 } else { column + name.chars().count() as u32 };
     Diagnostic {
         code: code.to_string(),
@@ -143,7 +184,7 @@ mod tests {
     }
 
     /// Checks these services in a cluster of three nodes that promises to survive one loss.
-    fn checked(fence_agent: &str, services: &[String]) -> Loaded {
+    fn load_and_check(fence_agent: &str, services: &[String]) -> Loaded {
         let mut text = document("Cluster", "c", "survive: 1");
         text += &document("FencingDevice", "pdu", &format!("agent: \"{fence_agent}\""));
         for n in 1..=3 {
@@ -153,7 +194,7 @@ mod tests {
         let file = SourceFile { path: "all.yaml".into(), bytes: (text + &services.concat()).into() };
         let mut loaded = load(&[file], &AgentCatalogue::default());
         assert!(loaded.spec.is_some(), "{:?}", loaded.diagnostics);
-        check_promises(&mut loaded, &crate::one_by_one);
+        check_promises(&mut loaded, &crate::run_sequentially);
         loaded.diagnostics.retain(|finding| finding.severity == Severity::Error);
         loaded
     }
@@ -164,24 +205,24 @@ mod tests {
     }
 
     #[test]
-    fn a_waiver_takes_one_service_out_of_the_promise() {
+    fn a_waiver_exempts_one_service_from_the_survive_check() {
         let waived = format!("# hafen: ignore[HA0701] its disk is local\n{}", bound_to_n3("scratch"));
-        let loaded = checked("fence_apc", std::slice::from_ref(&waived));
+        let loaded = load_and_check("fence_apc", std::slice::from_ref(&waived));
         assert!(loaded.spec.is_some(), "{:?}", loaded.diagnostics);
-        assert_eq!(loaded.waived.iter().map(|it| it.reason.as_str()).collect::<Vec<_>>(), ["its disk is local"]);
-        let loaded = checked("fence_apc", &[waived, bound_to_n3("db")]);
+        assert_eq!(loaded.waived.iter().map(|entry| entry.reason.as_str()).collect::<Vec<_>>(), ["its disk is local"]);
+        let loaded = load_and_check("fence_apc", &[waived, bound_to_n3("db")]);
         let [finding] = loaded.diagnostics.as_slice() else { panic!("{:?}", loaded.diagnostics) };
         assert!(loaded.spec.is_none() && finding.message.contains("db has no home"), "{finding:?}");
     }
 
     #[test]
-    fn the_promise_counts_on_nothing_that_a_cluster_never_runs() {
+    fn the_survive_check_does_not_rely_on_unsupported_agents() {
         for (fence_agent, agent, reason) in [
             ("stonith:external/sbd", "systemd:web", "hafen does not run the agent of pdu"),
             ("fence_apc", "lsb:web", "hafen does not run `lsb:web`"),
         ] {
-            let loaded = checked(fence_agent, &[document("Resource", "web", &format!("agent: \"{agent}\""))]);
-            assert!(loaded.diagnostics.iter().any(|it| it.message.contains(reason)), "{:?}", loaded.diagnostics);
+            let loaded = load_and_check(fence_agent, &[document("Resource", "web", &format!("agent: \"{agent}\""))]);
+            assert!(loaded.diagnostics.iter().any(|entry| entry.message.contains(reason)), "{:?}", loaded.diagnostics);
         }
     }
 }

@@ -5,47 +5,47 @@
 //!
 //! Invariant: a plan for this state has nothing to do.
 
-use super::agents::{self, Reports};
+use super::agents::{self, SimulatedAttributes};
 use hafen_model::{BootId, Incarnation, LogIndex, NodeId, NodeRole, Spec};
-use hafen_plan::Dream;
+use hafen_plan::DryRun;
 use hafen_state::{Membership, NodeDocument, NodeState, State};
 use std::sync::Arc;
 
 /// How often agents may change their reports. The limit ends a rule that stops the agent whose report it reads.
-const MOST_REPORTS: usize = 10;
+const MAX_ATTRIBUTE_ROUNDS: usize = 10;
 
 /// The state of a healthy cluster, with everything placed and started.
-pub fn healthy(spec: &Spec) -> State {
+pub fn healthy_state(spec: &Spec) -> State {
     let mut state = State { index: LogIndex(1), ..State::default() };
     let scores = promotion_scores(spec);
     for (name, node) in spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote) {
         let document = NodeDocument { node: node.clone(), devices: spec.devices.clone() };
-        let described = NodeState {
+        let node_state = NodeState {
             document: Some(Arc::new(document)),
             attributes: scores.iter().cloned().collect(),
             addresses: node.addresses.clone(),
-            ..there(name)
+            ..online_node_state(name)
         };
-        state.nodes.insert(name.clone(), described);
+        state.nodes.insert(name.clone(), node_state);
     }
     hafen_plan::mark_not_runnable(spec, &mut state);
-    let mut state = settle(spec, state);
-    let mut reports = Reports::default();
-    for _ in 0..MOST_REPORTS {
-        if !reports.update(spec, &mut state) {
+    let mut state = run_to_completion(spec, state);
+    let mut attributes = SimulatedAttributes::default();
+    for _ in 0..MAX_ATTRIBUTE_ROUNDS {
+        if !attributes.update(spec, &mut state) {
             break;
         }
-        state = settle(spec, state);
+        state = run_to_completion(spec, state);
     }
-    agents::catch_up(spec, &mut state);
+    agents::mark_all_in_sync(spec, &mut state);
     state
 }
 
 /// The state after all planned steps are done.
-pub(super) fn settle(spec: &Spec, state: State) -> State {
-    let mut dream = Dream::new(spec, &state);
-    dream.finish();
-    dream.state
+pub(super) fn run_to_completion(spec: &Spec, state: State) -> State {
+    let mut dry_run = DryRun::new(spec, &state);
+    dry_run.finish();
+    dry_run.state
 }
 
 /// The node attributes that allow the promotion of a copy, while none runs yet. Every node may get one.
@@ -53,20 +53,24 @@ fn promotion_scores(spec: &Spec) -> Vec<(String, String)> {
     let promotable = spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some());
     let mut scores = Vec::new();
     for (name, clone) in promotable {
-        let copies = clone.max.unwrap_or(spec.nodes.len() as u32).min(spec.nodes.len() as u32 * clone.per_node.max(1));
+        let instance_count =
+            clone.max.unwrap_or(spec.nodes.len() as u32).min(spec.nodes.len() as u32 * clone.per_node.max(1));
         for member in spec.primitives_of(name) {
             let name = format!("master-{member}");
             if clone.globally_unique {
-                scores.extend((0..copies).map(|number| (format!("{name}:{number}"), agents::EMPTY.to_owned())));
+                scores.extend(
+                    (0..instance_count)
+                        .map(|number| (format!("{name}:{number}"), agents::EMPTY_REPLICA_SCORE.to_owned())),
+                );
             }
-            scores.push((name, agents::EMPTY.to_owned()));
+            scores.push((name, agents::EMPTY_REPLICA_SCORE.to_owned()));
         }
     }
     scores
 }
 
 /// An online member in its first boot, with no other information.
-fn there(name: &NodeId) -> NodeState {
+fn online_node_state(name: &NodeId) -> NodeState {
     let incarnation = Incarnation { boot: BootId::new(format!("boot-1-of-{name}")), counter: 1 };
     NodeState {
         membership: Membership::Online,

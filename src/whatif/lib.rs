@@ -1,9 +1,9 @@
 //! Works out what happens to a cluster when parts of it fail, without a running cluster.
 //!
-//! Answers: [`Play`]: what happens after given faults, in order, and how it ends. [`survey()`]: which losses a cluster
-//! does not survive. [`outages`]: how long each service can be down at most.
+//! Answers: [`FaultSimulation`]: what happens after given faults, in order, and how it ends. [`survey()`]: which losses a cluster
+//! does not survive. [`worst_case_outages`]: how long each service can be down at most.
 //!
-//! Input: a [`Spec`](hafen_model::Spec), and a state or the healthy one ([`healthy()`]). Output: values; nothing is
+//! Input: a [`Spec`](hafen_model::Spec), and a state or the healthy one ([`healthy_state()`]). Output: values; nothing is
 //! changed. `plan::assign` and `plan::order` decide what runs where. A leader runs the same code, so this module has no
 //! rules of its own.
 //!
@@ -32,16 +32,17 @@ mod play;
 mod scenario;
 mod survey;
 
-pub use agents::catch_up_copies;
-pub use findings::{check_promises, findings};
-pub use healthy::healthy;
-pub use homes::{Bar, Homeless, Homes, Lack};
-pub use links::{Broken, Reach, reach};
-pub use outage::{Outage, Sum, Worst, outages};
-pub use play::{Ending, Happened, Play, StoryEvent};
-pub use scenario::{Tried, try_scenario};
+pub use agents::mark_replicas_in_sync;
+pub use findings::{broken_promises, check_promises};
+pub use healthy::healthy_state;
+pub use homes::{PlacementBlocker, RunningResources, Shortfall, UnplacedResource};
+pub use links::{Connectivity, FailedComponents, connectivity_after};
+pub use outage::{DurationSum, OutageBound, WorstCaseOutage, worst_case_outages};
+pub use play::{FaultSimulation, SimulationEvent, SimulationEventKind, SimulationResult};
+pub use scenario::{ScenarioResult, run_scenario};
 pub use survey::{
-    Among, Found, MOST_LOSSES, Part, Runner, Survival, Terms, TooMany, one_by_one, single_losses, survey,
+    ClusterComponent, ComponentKind, HarmfulLoss, JobRunner, MAX_LOSSES, SurveyOptions, SurvivalReport, TooManyLosses,
+    run_sequentially, single_losses, survey,
 };
 
 #[cfg(test)]

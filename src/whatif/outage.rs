@@ -14,363 +14,411 @@
 //! that are not promotable have no sum, because the service is not down while another copy runs. A promotable clone has
 //! the sum for its promotion.
 
-use super::healthy::healthy;
-use super::homes::{Homeless, without_home};
-use super::links::{Broken, Proof, proof, reach, working_levels};
-use hafen_model::{Clone as CloneSpec, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, duration};
+use super::healthy::healthy_state;
+use super::homes::{UnplacedResource, unplaced_resources};
+use super::links::{FailedComponents, FenceProof, connectivity_after, fence_proof, working_fence_levels};
+use hafen_model::{CloneSpec, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, duration};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 /// The longest times that a resource can be down.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outage {
+pub struct WorstCaseOutage {
     pub resource: ResourceId,
-    pub node_lost: Worst,
-    pub fails: Worst,
+    pub after_node_loss: OutageBound,
+    pub after_failure: OutageBound,
     /// Whether no node can run it, even if nothing is lost.
-    pub homeless: bool,
+    pub is_unplaced: bool,
 }
 
-impl Outage {
+impl WorstCaseOutage {
     /// The longer of the two times.
-    pub fn worst(&self) -> &Worst {
-        match (&self.node_lost, &self.fails) {
-            (Worst::Endless(_), _) => &self.node_lost,
-            (Worst::Within(_), Worst::Endless(_)) => &self.fails,
-            (Worst::Within(lost), Worst::Within(fails)) if lost.total() >= fails.total() => &self.node_lost,
-            (Worst::Within(_), Worst::Within(_)) => &self.fails,
+    pub fn longest(&self) -> &OutageBound {
+        match (&self.after_node_loss, &self.after_failure) {
+            (OutageBound::Unbounded(_), _) => &self.after_node_loss,
+            (OutageBound::Bounded(_), OutageBound::Unbounded(_)) => &self.after_failure,
+            (OutageBound::Bounded(node_loss), OutageBound::Bounded(failure))
+                if node_loss.total() >= failure.total() =>
+            {
+                &self.after_node_loss
+            }
+            (OutageBound::Bounded(_), OutageBound::Bounded(_)) => &self.after_failure,
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Worst {
-    Within(Sum),
+pub enum OutageBound {
+    Bounded(DurationSum),
     /// The service stays down until an operator acts. The text gives the reason.
-    Endless(String),
+    Unbounded(String),
 }
 
 /// Times that follow each other, each with its description.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Sum(pub Vec<(Duration, String)>);
+pub struct DurationSum(pub Vec<(Duration, String)>);
 
-impl Sum {
+impl DurationSum {
     pub fn total(&self) -> Duration {
         self.0.iter().fold(Duration::ZERO, |sum, (time, _)| sum.saturating_add(*time))
     }
 }
 
-impl fmt::Display for Sum {
+impl fmt::Display for DurationSum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addends: Vec<String> =
-            self.0.iter().map(|(time, what)| format!("{} {what}", duration::format(*time))).collect();
+            self.0.iter().map(|(time, description)| format!("{} {description}", duration::format(*time))).collect();
         write!(f, "{} = {}", addends.join(" + "), duration::format(self.total()))
     }
 }
 
-impl fmt::Display for Worst {
+impl fmt::Display for OutageBound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Within(sum) => sum.fmt(f),
-            Self::Endless(why) => write!(f, "until an operator acts: {why}"),
+            Self::Bounded(sum) => sum.fmt(f),
+            Self::Unbounded(reason) => write!(f, "until an operator acts: {reason}"),
         }
     }
 }
 
 /// The longest times for every resource that can be down as a whole, in order of name.
-pub fn outages(spec: &Spec) -> Vec<Outage> {
-    let chains = Chains::of(spec);
-    let fencing = fencing(spec);
-    let without = without_home(spec, &healthy(spec), &reach(spec, &Broken::default()));
-    let without: BTreeMap<&ResourceId, &Homeless> = without.iter().map(|one| (&one.resource, one)).collect();
-    let whole = spec.resources.keys().filter(|resource| match chains.clones.get(resource) {
-        Some(clone) => clone.promotable.is_some() || without.contains_key(resource),
+pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
+    let chains = DependencyChains::new(spec);
+    let fencing = fencing_bound(spec);
+    let unplaced =
+        unplaced_resources(spec, &healthy_state(spec), &connectivity_after(spec, &FailedComponents::default()));
+    let unplaced: BTreeMap<&ResourceId, &UnplacedResource> =
+        unplaced.iter().map(|entry| (&entry.resource, entry)).collect();
+    let single_services = spec.resources.keys().filter(|resource| match chains.clones.get(resource) {
+        Some(clone) => clone.promotable.is_some() || unplaced.contains_key(resource),
         None => true,
     });
-    let outage = |resource: &ResourceId| {
-        let (node_lost, fails) = match without.get(resource) {
-            Some(homeless) => {
-                let endless = Worst::Endless(format!("it has no home{}", homeless.reasons()));
-                (endless.clone(), endless)
+    let outage_of = |resource: &ResourceId| {
+        let (after_node_loss, after_failure) = match unplaced.get(resource) {
+            Some(entry) => {
+                let unbounded = OutageBound::Unbounded(format!("it has no home{}", entry.blockers_text()));
+                (unbounded.clone(), unbounded)
             }
-            None => (node_lost(spec, &chains, &fencing, resource), fails(&chains, &fencing, resource)),
+            None => (node_loss_bound(spec, &chains, &fencing, resource), failure_bound(&chains, &fencing, resource)),
         };
-        Outage { resource: resource.clone(), node_lost, fails, homeless: without.contains_key(resource) }
+        WorstCaseOutage {
+            resource: resource.clone(),
+            after_node_loss,
+            after_failure,
+            is_unplaced: unplaced.contains_key(resource),
+        }
     };
-    whole.map(outage).collect()
+    single_services.map(outage_of).collect()
 }
 
-fn node_lost(spec: &Spec, chains: &Chains<'_>, fencing: &Worst, resource: &ResourceId) -> Worst {
+fn node_loss_bound(
+    spec: &Spec,
+    chains: &DependencyChains<'_>,
+    fencing: &OutageBound,
+    resource: &ResourceId,
+) -> OutageBound {
     let fencing = match fencing {
-        Worst::Within(sum) => sum.0.clone(),
-        Worst::Endless(why) => return Worst::Endless(why.clone()),
+        OutageBound::Bounded(sum) => sum.0.clone(),
+        OutageBound::Unbounded(reason) => return OutageBound::Unbounded(reason.clone()),
     };
-    let mut sum = Sum(vec![(spec.cluster.detection.suspect_after, "suspectAfter".into())]);
+    let mut sum = DurationSum(vec![(spec.cluster.detection.suspect_after, "suspectAfter".into())]);
     sum.0.extend(fencing);
-    sum.0.extend(chains.starts(resource, Cause::NodeLost));
-    Worst::Within(sum)
+    sum.0.extend(chains.start_addends(resource, OutageCause::NodeLost));
+    OutageBound::Bounded(sum)
 }
 
-fn fails(chains: &Chains<'_>, fencing: &Worst, resource: &ResourceId) -> Worst {
-    let failed = match chains.failures.get(resource) {
-        Some(Failure::Unwatched(failed)) => return Worst::Endless(format!("no monitor watches {failed}")),
-        Some(Failure::Watched { failed, .. }) => *failed,
-        None => return Worst::Within(Sum::default()),
+fn failure_bound(chains: &DependencyChains<'_>, fencing: &OutageBound, resource: &ResourceId) -> OutageBound {
+    let failed_resource = match chains.slowest_failures.get(resource) {
+        Some(SlowestFailure::Unmonitored(failed_resource)) => {
+            return OutageBound::Unbounded(format!("no monitor watches {failed_resource}"));
+        }
+        Some(SlowestFailure::Monitored { failed_resource, .. }) => *failed_resource,
+        None => return OutageBound::Bounded(DurationSum::default()),
     };
-    let Some(Watch { interval, timeout, name }) = chains.watch(failed) else { return Worst::Within(Sum::default()) };
-    let mut sum = Sum(vec![(interval, format!("until the {name} of {failed}")), (timeout, "its time-out".to_owned())]);
-    sum.0.extend(chains.stops(failed));
-    let fences = chains.down.get(failed).is_some_and(|down| down.fences);
+    let Some(SlowestMonitor { interval, timeout, name }) = chains.slowest_monitor(failed_resource) else {
+        return OutageBound::Bounded(DurationSum::default());
+    };
+    let mut sum = DurationSum(vec![
+        (interval, format!("until the {name} of {failed_resource}")),
+        (timeout, "its time-out".to_owned()),
+    ]);
+    sum.0.extend(chains.stop_addends(failed_resource));
+    let may_fence = chains.stop_chains.get(failed_resource).is_some_and(|stop_chain| stop_chain.may_fence);
     match fencing {
-        Worst::Within(fencing) if fences => sum.0.extend(fencing.0.iter().cloned()),
-        Worst::Endless(why) if fences => return Worst::Endless(format!("a stop may fail, and {why}")),
-        Worst::Within(_) | Worst::Endless(_) => {}
+        OutageBound::Bounded(fencing) if may_fence => sum.0.extend(fencing.0.iter().cloned()),
+        OutageBound::Unbounded(reason) if may_fence => {
+            return OutageBound::Unbounded(format!("a stop may fail, and {reason}"));
+        }
+        OutageBound::Bounded(_) | OutageBound::Unbounded(_) => {}
     }
-    sum.0.extend(chains.starts(resource, Cause::Fails));
-    Worst::Within(sum)
+    sum.0.extend(chains.start_addends(resource, OutageCause::ResourceFails));
+    OutageBound::Bounded(sum)
 }
 
 /// The time until the slowest node is proven off.
-fn fencing(spec: &Spec) -> Worst {
-    let nothing = BTreeSet::new();
-    let mut slowest = Sum::default();
+fn fencing_bound(spec: &Spec) -> OutageBound {
+    let no_failed_devices = BTreeSet::new();
+    let mut slowest = DurationSum::default();
     for node in spec.resource_nodes() {
-        let sum = match proof(spec, node, &nothing) {
-            Proof::None(why) => return Worst::Endless(format!("nothing proves {node} off: {why}")),
-            Proof::ByItself => Sum(vec![(spec.cluster.watchdog.lease_ttl, format!("leaseTtl of {node}"))]),
-            Proof::Attempt => attempts(spec, node),
+        let sum = match fence_proof(spec, node, &no_failed_devices) {
+            FenceProof::Impossible(reason) => {
+                return OutageBound::Unbounded(format!("nothing proves {node} off: {reason}"));
+            }
+            FenceProof::Watchdog => DurationSum(vec![(spec.cluster.watchdog.lease_ttl, format!("leaseTtl of {node}"))]),
+            FenceProof::Device => fence_attempt_durations(spec, node),
         };
         if sum.total() > slowest.total() {
             slowest = sum;
         }
     }
-    Worst::Within(slowest)
+    OutageBound::Bounded(slowest)
 }
 
-fn attempts(spec: &Spec, node: &NodeId) -> Sum {
-    let levels = working_levels(spec, node, &BTreeSet::new()).len();
-    let name = |level: usize| match levels {
+fn fence_attempt_durations(spec: &Spec, node: &NodeId) -> DurationSum {
+    let level_count = working_fence_levels(spec, node, &BTreeSet::new()).len();
+    let describe_level = |level: usize| match level_count {
         1 => format!("fencing of {node}"),
         _ => format!("fencing of {node}, level {}", level + 1),
     };
-    Sum((0..levels).map(|level| (spec.cluster.fencing.timeout, name(level))).collect())
+    DurationSum((0..level_count).map(|level| (spec.cluster.fencing.timeout, describe_level(level))).collect())
 }
 
-fn time(spec: &Spec, resource: &ResourceId, operation: OpName) -> Duration {
-    let default = |op: OpName| spec.resources.get(resource).and_then(|document| document.operations.get(&op));
-    default(operation).or_else(|| default(OpName::Start)).map_or(Duration::ZERO, |operation| operation.timeout)
+fn operation_timeout(spec: &Spec, resource: &ResourceId, operation: OpName) -> Duration {
+    let configured = |op: OpName| spec.resources.get(resource).and_then(|document| document.operations.get(&op));
+    configured(operation).or_else(|| configured(OpName::Start)).map_or(Duration::ZERO, |operation| operation.timeout)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cause {
+enum OutageCause {
     NodeLost,
-    Fails,
+    ResourceFails,
 }
 
 /// The order in which resources must start, with the longest chain to each. Every resource is looked at once: its chain
 /// is its own time and the longest chain before it.
-struct Chains<'a> {
+struct DependencyChains<'a> {
     spec: &'a Spec,
     needs: BTreeMap<&'a ResourceId, Vec<&'a ResourceId>>,
     needed_by: BTreeMap<&'a ResourceId, Vec<&'a ResourceId>>,
     /// All resources, each after those that it needs. Resources in a cycle are missing.
     sorted: Vec<&'a ResourceId>,
     clones: BTreeMap<&'a ResourceId, &'a CloneSpec>,
-    up: [BTreeMap<&'a ResourceId, Link<'a>>; 2],
-    down: BTreeMap<&'a ResourceId, Link<'a>>,
-    failures: BTreeMap<&'a ResourceId, Failure<'a>>,
+    start_chains: [BTreeMap<&'a ResourceId, ChainEnd<'a>>; 2],
+    stop_chains: BTreeMap<&'a ResourceId, ChainEnd<'a>>,
+    slowest_failures: BTreeMap<&'a ResourceId, SlowestFailure<'a>>,
 }
 
 /// The end of a longest chain.
 #[derive(Clone, Copy, Default)]
-struct Link<'a> {
+struct ChainEnd<'a> {
     total: Duration,
-    before: Option<&'a ResourceId>,
+    predecessor: Option<&'a ResourceId>,
     /// A failed stop in this chain fences the node.
-    fences: bool,
+    may_fence: bool,
 }
 
 /// The failure, of a resource or of one that it needs, that takes longest.
 #[derive(Clone, Copy)]
-enum Failure<'a> {
-    Unwatched(&'a ResourceId),
-    Watched { fences: bool, total: Duration, failed: &'a ResourceId },
+enum SlowestFailure<'a> {
+    Unmonitored(&'a ResourceId),
+    Monitored { may_fence: bool, total: Duration, failed_resource: &'a ResourceId },
 }
 
-impl<'a> Failure<'a> {
+impl<'a> SlowestFailure<'a> {
     fn or_worse(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Unwatched(a), Self::Unwatched(b)) => Self::Unwatched(a.min(b)),
-            (Self::Unwatched(_), Self::Watched { .. }) => self,
-            (Self::Watched { .. }, Self::Unwatched(_)) => other,
-            (Self::Watched { fences: f, total: t, failed: a }, Self::Watched { fences: g, total: u, failed: b }) => {
-                if (f, t, std::cmp::Reverse(a)) >= (g, u, std::cmp::Reverse(b)) { self } else { other }
+            (Self::Unmonitored(a), Self::Unmonitored(b)) => Self::Unmonitored(a.min(b)),
+            (Self::Unmonitored(_), Self::Monitored { .. }) => self,
+            (Self::Monitored { .. }, Self::Unmonitored(_)) => other,
+            (
+                Self::Monitored { may_fence: a_fences, total: a_total, failed_resource: a },
+                Self::Monitored { may_fence: b_fences, total: b_total, failed_resource: b },
+            ) => {
+                if (a_fences, a_total, std::cmp::Reverse(a)) >= (b_fences, b_total, std::cmp::Reverse(b)) {
+                    self
+                } else {
+                    other
+                }
             }
         }
     }
 }
 
 /// The monitor that takes longest to notice a failure.
-struct Watch {
+struct SlowestMonitor {
     interval: Duration,
     timeout: Duration,
     name: &'static str,
 }
 
 /// How many addends of a chain are named at each end. The rest becomes one addend.
-const MOST_NAMED: usize = 6;
+const MAX_NAMED_ADDENDS: usize = 6;
 
-impl<'a> Chains<'a> {
-    fn of(spec: &'a Spec) -> Self {
+impl<'a> DependencyChains<'a> {
+    fn new(spec: &'a Spec) -> Self {
         let mut chains = Self {
             spec,
             needs: BTreeMap::new(),
             needed_by: BTreeMap::new(),
             sorted: Vec::new(),
             clones: spec.clones_by_resource(),
-            up: Default::default(),
-            down: BTreeMap::new(),
-            failures: BTreeMap::new(),
+            start_chains: Default::default(),
+            stop_chains: BTreeMap::new(),
+            slowest_failures: BTreeMap::new(),
         };
         for group in spec.groups.values() {
-            group.members.windows(2).for_each(|pair| chains.add(&pair[0], &pair[1]));
+            group.members.windows(2).for_each(|pair| chains.add_dependency(&pair[0], &pair[1]));
         }
-        let up = |action: OrderAction| matches!(action, OrderAction::Start | OrderAction::Promote);
+        let is_start_or_promote = |action: OrderAction| matches!(action, OrderAction::Start | OrderAction::Promote);
         for order in spec.orders.values().filter(|order| order.strength == OrderStrength::Required) {
-            for first in std::iter::once(&order.first).chain(&order.or) {
+            for first in std::iter::once(&order.first).chain(&order.alternatives) {
                 let ends = (spec.primitives_of(&first.resource), spec.primitives_of(&order.then.resource));
                 if let (Some(first_end), Some(then)) = (ends.0.last(), ends.1.first())
-                    && up(first.action)
-                    && up(order.then.action)
+                    && is_start_or_promote(first.action)
+                    && is_start_or_promote(order.then.action)
                 {
-                    chains.add(first_end, then);
+                    chains.add_dependency(first_end, then);
                 }
             }
         }
-        chains.sort();
-        chains.add_up();
+        chains.sort_topologically();
+        chains.compute_chains();
         chains
     }
 
-    fn add(&mut self, first: &'a ResourceId, then: &'a ResourceId) {
+    fn add_dependency(&mut self, first: &'a ResourceId, then: &'a ResourceId) {
         self.needs.entry(then).or_default().push(first);
         self.needed_by.entry(first).or_default().push(then);
     }
 
-    fn sort(&mut self) {
-        let mut open: BTreeMap<&ResourceId, usize> =
+    fn sort_topologically(&mut self) {
+        let mut unmet_counts: BTreeMap<&ResourceId, usize> =
             self.spec.resources.keys().map(|name| (name, self.needs.get(name).map_or(0, Vec::len))).collect();
         let mut ready: Vec<&'a ResourceId> =
             self.spec.resources.keys().filter(|name| !self.needs.contains_key(*name)).collect();
         while let Some(name) = ready.pop() {
             self.sorted.push(name);
-            for later in self.needed_by.get(name).into_iter().flatten() {
-                if let Some(left) = open.get_mut(*later) {
-                    *left -= 1;
-                    if *left == 0 {
-                        ready.push(later);
+            for dependant in self.needed_by.get(name).into_iter().flatten() {
+                if let Some(remaining) = unmet_counts.get_mut(*dependant) {
+                    *remaining -= 1;
+                    if *remaining == 0 {
+                        ready.push(dependant);
                     }
                 }
             }
         }
     }
 
-    fn add_up(&mut self) {
-        type Links<'a> = BTreeMap<&'a ResourceId, Link<'a>>;
-        let longest = |links: &Links<'a>, near: Option<&Vec<&'a ResourceId>>| {
-            let known = near.into_iter().flatten().filter_map(|name| Some((*name, *links.get(name)?)));
-            known.max_by_key(|(_, link)| link.total)
+    fn compute_chains(&mut self) {
+        type ChainEnds<'a> = BTreeMap<&'a ResourceId, ChainEnd<'a>>;
+        let longest = |chain_ends: &ChainEnds<'a>, neighbours: Option<&Vec<&'a ResourceId>>| {
+            let candidates = neighbours.into_iter().flatten().filter_map(|name| Some((*name, *chain_ends.get(name)?)));
+            candidates.max_by_key(|(_, chain_end)| chain_end.total)
         };
-        for (place, cause) in [Cause::NodeLost, Cause::Fails].into_iter().enumerate() {
-            let mut up = Links::new();
+        for (cause_index, cause) in [OutageCause::NodeLost, OutageCause::ResourceFails].into_iter().enumerate() {
+            let mut start_chains = ChainEnds::new();
             for name in &self.sorted {
-                let before = longest(&up, self.needs.get(name));
-                let own: Duration = self.own(name, cause).iter().map(|(time, _)| *time).sum();
-                let total = before.map_or(Duration::ZERO, |(_, link)| link.total) + own;
-                up.insert(name, Link { total, before: before.map(|(name, _)| name), fences: false });
+                let predecessor = longest(&start_chains, self.needs.get(name));
+                let own_duration: Duration = self.own_start_addends(name, cause).iter().map(|(time, _)| *time).sum();
+                let total = predecessor.map_or(Duration::ZERO, |(_, chain_end)| chain_end.total) + own_duration;
+                start_chains
+                    .insert(name, ChainEnd { total, predecessor: predecessor.map(|(name, _)| name), may_fence: false });
             }
-            self.up[place] = up;
+            self.start_chains[cause_index] = start_chains;
         }
-        let mut down = Links::new();
+        let mut stop_chains = ChainEnds::new();
         for name in self.sorted.iter().rev() {
-            let before = longest(&down, self.needed_by.get(name));
+            let predecessor = longest(&stop_chains, self.needed_by.get(name));
             let stop = self.spec.resources.get(*name).and_then(|document| document.operations.get(&OpName::Stop));
-            let fences = stop.is_some_and(|stop| stop.on_fail == OnFail::Fence);
-            let (total, earlier) = before.map_or((Duration::ZERO, false), |(_, link)| (link.total, link.fences));
-            let total = total + time(self.spec, name, OpName::Stop);
-            down.insert(name, Link { total, before: before.map(|(name, _)| name), fences: fences || earlier });
+            let may_fence = stop.is_some_and(|stop| stop.on_fail == OnFail::Fence);
+            let (total, earlier_may_fence) =
+                predecessor.map_or((Duration::ZERO, false), |(_, chain_end)| (chain_end.total, chain_end.may_fence));
+            let total = total + operation_timeout(self.spec, name, OpName::Stop);
+            stop_chains.insert(
+                name,
+                ChainEnd {
+                    total,
+                    predecessor: predecessor.map(|(name, _)| name),
+                    may_fence: may_fence || earlier_may_fence,
+                },
+            );
         }
-        self.down = down;
-        let mut failures: BTreeMap<&ResourceId, Failure<'a>> = BTreeMap::new();
+        self.stop_chains = stop_chains;
+        let mut failures: BTreeMap<&ResourceId, SlowestFailure<'a>> = BTreeMap::new();
         for name in &self.sorted {
-            let stops = self.down.get(name).copied().unwrap_or_default();
-            let own = match self.watch(name) {
-                None => Failure::Unwatched(name),
-                Some(Watch { interval, timeout, .. }) => {
-                    Failure::Watched { fences: stops.fences, total: interval + timeout + stops.total, failed: name }
-                }
+            let stop_chain = self.stop_chains.get(name).copied().unwrap_or_default();
+            let own_failure = match self.slowest_monitor(name) {
+                None => SlowestFailure::Unmonitored(name),
+                Some(SlowestMonitor { interval, timeout, .. }) => SlowestFailure::Monitored {
+                    may_fence: stop_chain.may_fence,
+                    total: interval + timeout + stop_chain.total,
+                    failed_resource: name,
+                },
             };
-            let needed = self.needs.get(name).into_iter().flatten().filter_map(|name| failures.get(name).copied());
-            let worst = needed.fold(own, Failure::or_worse);
+            let required_failures =
+                self.needs.get(name).into_iter().flatten().filter_map(|name| failures.get(name).copied());
+            let worst = required_failures.fold(own_failure, SlowestFailure::or_worse);
             failures.insert(name, worst);
         }
-        self.failures = failures;
+        self.slowest_failures = failures;
     }
 
     /// None: nothing watches the resource.
-    fn watch(&self, name: &ResourceId) -> Option<Watch> {
+    fn slowest_monitor(&self, name: &ResourceId) -> Option<SlowestMonitor> {
         let document = self.spec.resources.get(name)?;
-        let usual =
+        let regular =
             [OpName::Monitor, OpName::MonitorPromoted].into_iter().filter_map(|op| document.operations.get(&op));
-        let usual = usual.map(|op| Watch { interval: op.interval, timeout: op.timeout, name: "monitor" });
+        let regular = regular.map(|op| SlowestMonitor { interval: op.interval, timeout: op.timeout, name: "monitor" });
         let deep = self.spec.depths.get(name).and_then(|depths| depths.deep);
-        let deep = deep.map(|op| Watch { interval: op.interval, timeout: op.timeout, name: "deep monitor" });
-        usual.chain(deep).filter(|op| !op.interval.is_zero()).max_by_key(|op| op.interval + op.timeout)
+        let deep = deep.map(|op| SlowestMonitor { interval: op.interval, timeout: op.timeout, name: "deep monitor" });
+        regular.chain(deep).filter(|op| !op.interval.is_zero()).max_by_key(|op| op.interval + op.timeout)
     }
 
     /// The longest chain of starts that ends with this resource.
-    fn starts(&self, resource: &'a ResourceId, cause: Cause) -> Vec<(Duration, String)> {
-        self.chain(&self.up[cause as usize], resource, "starts", |name| self.own(name, cause))
+    fn start_addends(&self, resource: &'a ResourceId, cause: OutageCause) -> Vec<(Duration, String)> {
+        self.chain_addends(&self.start_chains[cause as usize], resource, "starts", |name| {
+            self.own_start_addends(name, cause)
+        })
     }
 
     /// The longest chain of stops that ends with this resource. Resources that need it stop first.
-    fn stops(&self, resource: &'a ResourceId) -> Vec<(Duration, String)> {
-        self.chain(&self.down, resource, "stops", |name| {
-            vec![(time(self.spec, name, OpName::Stop), format!("stop of {name}"))]
+    fn stop_addends(&self, resource: &'a ResourceId) -> Vec<(Duration, String)> {
+        self.chain_addends(&self.stop_chains, resource, "stops", |name| {
+            vec![(operation_timeout(self.spec, name, OpName::Stop), format!("stop of {name}"))]
         })
     }
 
     /// The addends of a chain: all of a short one, else the first and the last ones and the sum of the others.
-    fn chain(
+    fn chain_addends(
         &self,
-        links: &BTreeMap<&'a ResourceId, Link<'a>>,
+        chain_ends: &BTreeMap<&'a ResourceId, ChainEnd<'a>>,
         last: &'a ResourceId,
-        what: &str,
-        own: impl Fn(&ResourceId) -> Vec<(Duration, String)>,
+        label: &str,
+        addends_of: impl Fn(&ResourceId) -> Vec<(Duration, String)>,
     ) -> Vec<(Duration, String)> {
         let mut names = vec![last];
-        while let Some(before) = names.last().and_then(|name| links.get(*name)?.before) {
-            if names.len() == 2 * MOST_NAMED {
-                let rest = links.get(before).map_or(Duration::ZERO, |link| link.total);
-                let named = names.iter().rev().flat_map(|name| own(name));
-                return std::iter::once((rest, format!("the {what} before"))).chain(named).collect();
+        while let Some(predecessor) = names.last().and_then(|name| chain_ends.get(*name)?.predecessor) {
+            if names.len() == 2 * MAX_NAMED_ADDENDS {
+                let earlier_total = chain_ends.get(predecessor).map_or(Duration::ZERO, |chain_end| chain_end.total);
+                let named_addends = names.iter().rev().flat_map(|name| addends_of(name));
+                return std::iter::once((earlier_total, format!("the {label} before"))).chain(named_addends).collect();
             }
-            names.push(before);
+            names.push(predecessor);
         }
-        names.iter().rev().flat_map(|name| own(name)).collect()
+        names.iter().rev().flat_map(|name| addends_of(name)).collect()
     }
 
-    fn own(&self, name: &ResourceId, cause: Cause) -> Vec<(Duration, String)> {
-        let start = || (time(self.spec, name, OpName::Start), format!("start of {name}"));
-        let promote = || (time(self.spec, name, OpName::Promote), format!("promote of {name}"));
+    fn own_start_addends(&self, name: &ResourceId, cause: OutageCause) -> Vec<(Duration, String)> {
+        let start = || (operation_timeout(self.spec, name, OpName::Start), format!("start of {name}"));
+        let promote = || (operation_timeout(self.spec, name, OpName::Promote), format!("promote of {name}"));
         match (self.clones.get(name), cause) {
             (None, _) => vec![start()],
-            (Some(clone), Cause::NodeLost) if clone.promotable.is_some() => vec![promote()],
+            (Some(clone), OutageCause::NodeLost) if clone.promotable.is_some() => vec![promote()],
             // The copies on other nodes continue to run.
-            (Some(_), Cause::NodeLost) => Vec::new(),
-            (Some(clone), Cause::Fails) if clone.promotable.is_some() => vec![start(), promote()],
-            (Some(_), Cause::Fails) => vec![start()],
+            (Some(_), OutageCause::NodeLost) => Vec::new(),
+            (Some(clone), OutageCause::ResourceFails) if clone.promotable.is_some() => vec![start(), promote()],
+            (Some(_), OutageCause::ResourceFails) => vec![start()],
         }
     }
 }
@@ -378,76 +426,77 @@ impl<'a> Chains<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hafen_model::{DeepMonitor, Depths};
-    use hafen_state::testing::World;
+    use hafen_model::{DeepMonitor, MonitorDepths};
+    use hafen_state::testing::TestCluster;
 
-    fn worst(w: &World, name: &str) -> [String; 2] {
-        let outage = outages(&w.spec).into_iter().find(|outage| outage.resource.as_str() == name).unwrap();
-        [outage.node_lost.to_string(), outage.fails.to_string()]
+    fn bounds_text(w: &TestCluster, name: &str) -> [String; 2] {
+        let outage = worst_case_outages(&w.spec).into_iter().find(|outage| outage.resource.as_str() == name).unwrap();
+        [outage.after_node_loss.to_string(), outage.after_failure.to_string()]
     }
 
-    fn seconds(w: &mut World, name: &str, operation: OpName, timeout: u64, interval: u64) {
-        let operations = &mut w.resource(name).operations;
+    fn set_timing(w: &mut TestCluster, name: &str, operation: OpName, timeout: u64, interval: u64) {
+        let operations = &mut w.resource_mut(name).operations;
         let entry = operations[&OpName::Start].clone();
-        let operation_of = operations.entry(operation).or_insert(entry);
-        (operation_of.timeout, operation_of.interval) = (Duration::from_secs(timeout), Duration::from_secs(interval));
+        let configured = operations.entry(operation).or_insert(entry);
+        (configured.timeout, configured.interval) = (Duration::from_secs(timeout), Duration::from_secs(interval));
     }
 
     #[test]
     fn the_sum_follows_the_longest_chain() {
-        let mut w = World::new(&["n1", "n2", "n3"]);
-        w.resources(&["disk", "ip", "db"]);
-        w.order("disk", "db");
-        w.order("ip", "db");
+        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
+        w.add_resources(&["disk", "ip", "db"]);
+        w.add_order("disk", "db");
+        w.add_order("ip", "db");
         for (name, start) in [("disk", 40), ("ip", 5), ("db", 100)] {
-            seconds(&mut w, name, OpName::Start, start, 0);
-            seconds(&mut w, name, OpName::Monitor, 20, 10);
+            set_timing(&mut w, name, OpName::Start, start, 0);
+            set_timing(&mut w, name, OpName::Monitor, 20, 10);
         }
-        seconds(&mut w, "db", OpName::Stop, 60, 0);
-        let [lost, fails] = worst(&w, "db");
+        set_timing(&mut w, "db", OpName::Stop, 60, 0);
+        let [node_loss, failure] = bounds_text(&w, "db");
         let chain = "40s start of disk + 100s start of db";
         let chain = chain.replace("100s", "1m40s");
-        assert_eq!(lost, format!("1s500ms suspectAfter + 1m fencing of n1 + {chain} = 3m21s500ms"));
-        let failed = "10s until the monitor of disk + 20s its time-out + 1m stop of db + 20s stop of disk";
-        assert_eq!(fails, format!("{failed} + {chain} = 4m10s"));
-        w.resource("disk").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
-        assert!(worst(&w, "db")[1].contains("20s stop of disk + 1m fencing of n1 + 40s start of disk"));
-        w.levels("n2", 2);
-        assert!(worst(&w, "ip")[0].contains("1m fencing of n2, level 1 + 1m fencing of n2, level 2"));
+        assert_eq!(node_loss, format!("1s500ms suspectAfter + 1m fencing of n1 + {chain} = 3m21s500ms"));
+        let failure_text = "10s until the monitor of disk + 20s its time-out + 1m stop of db + 20s stop of disk";
+        assert_eq!(failure, format!("{failure_text} + {chain} = 4m10s"));
+        w.resource_mut("disk").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
+        assert!(bounds_text(&w, "db")[1].contains("20s stop of disk + 1m fencing of n1 + 40s start of disk"));
+        w.set_fencing_levels("n2", 2);
+        assert!(bounds_text(&w, "ip")[0].contains("1m fencing of n2, level 1 + 1m fencing of n2, level 2"));
     }
 
     #[test]
     fn a_failure_may_be_one_that_only_the_deep_monitor_sees() {
-        let mut w = World::new(&["n1", "n2", "n3"]);
-        w.resources(&["db"]);
-        seconds(&mut w, "db", OpName::Monitor, 20, 10);
-        assert!(worst(&w, "db")[1].starts_with("10s until the monitor of db + 20s its time-out + "));
+        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
+        w.add_resources(&["db"]);
+        set_timing(&mut w, "db", OpName::Monitor, 20, 10);
+        assert!(bounds_text(&w, "db")[1].starts_with("10s until the monitor of db + 20s its time-out + "));
         let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-        w.spec.depths.insert("db".into(), Depths { deep: Some(deep), ..Depths::default() });
-        let told = worst(&w, "db");
-        assert!(told[1].starts_with("5m until the deep monitor of db + 1m its time-out + "), "{}", told[1]);
-        assert!(!told[0].contains("monitor"), "a lost node is noticed by other means: {}", told[0]);
-        w.resource("db").operations.remove(&OpName::Monitor);
-        assert_eq!(worst(&w, "db"), told, "the deep monitor alone watches it too");
+        w.spec.depths.insert("db".into(), MonitorDepths { deep: Some(deep), ..MonitorDepths::default() });
+        let bounds = bounds_text(&w, "db");
+        assert!(bounds[1].starts_with("5m until the deep monitor of db + 1m its time-out + "), "{}", bounds[1]);
+        assert!(!bounds[0].contains("monitor"), "a lost node is noticed by other means: {}", bounds[0]);
+        w.resource_mut("db").operations.remove(&OpName::Monitor);
+        assert_eq!(bounds_text(&w, "db"), bounds, "the deep monitor alone watches it too");
     }
 
     #[test]
-    fn without_proof_or_monitor_it_has_no_end() {
-        let mut w = World::new(&["n1", "n2", "n3"]);
-        w.resources(&["a"]);
-        assert_eq!(worst(&w, "a")[1], "until an operator acts: no monitor watches a");
-        w.levels("n3", 0);
-        assert_eq!(worst(&w, "a")[0], "until an operator acts: nothing proves n3 off: it has no fencing devices");
+    fn an_outage_is_unbounded_without_fencing_or_a_monitor() {
+        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
+        w.add_resources(&["a"]);
+        assert_eq!(bounds_text(&w, "a")[1], "until an operator acts: no monitor watches a");
+        w.set_fencing_levels("n3", 0);
+        assert_eq!(bounds_text(&w, "a")[0], "until an operator acts: nothing proves n3 off: it has no fencing devices");
     }
 
     #[test]
     fn a_promotable_clone_is_down_for_its_promotion_and_others_are_not() {
-        let mut w = World::new(&["n1", "n2", "n3"]);
-        w.resources(&["drbd", "web"]);
-        w.cloned("c-drbd", "drbd").promotable = Some(hafen_model::Promotable { max: 1, per_node: 1 });
-        w.cloned("c-web", "web");
-        let names: Vec<String> = outages(&w.spec).into_iter().map(|outage| outage.resource.to_string()).collect();
+        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
+        w.add_resources(&["drbd", "web"]);
+        w.add_clone("c-drbd", "drbd").promotable = Some(hafen_model::Promotable { max: 1, per_node: 1 });
+        w.add_clone("c-web", "web");
+        let names: Vec<String> =
+            worst_case_outages(&w.spec).into_iter().map(|outage| outage.resource.to_string()).collect();
         assert_eq!(names, ["drbd"]);
-        assert!(worst(&w, "drbd")[0].ends_with("+ 20s promote of drbd = 1m21s500ms"));
+        assert!(bounds_text(&w, "drbd")[0].ends_with("+ 20s promote of drbd = 1m21s500ms"));
     }
 }

@@ -3,71 +3,89 @@
 //! Input: a spec, the first state, a [`Scenario`]. Output: the events, the final situation, and its differences from
 //! the expected result. Fields without an expectation are not checked.
 
-use super::homes::Homes;
-use super::play::{Ending, Play, StoryEvent};
-use hafen_model::scenario::{Expectation, Scenario};
+use super::homes::RunningResources;
+use super::play::{FaultSimulation, SimulationEvent, SimulationResult};
+use hafen_model::scenario::{Scenario, ScenarioExpectation};
 use hafen_model::{NodeId, ResourceId, Role, Spec};
 use hafen_state::State;
 use std::collections::BTreeSet;
 
 /// The result of a scenario.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tried {
+pub struct ScenarioResult {
     /// The events of each step.
-    pub told: Vec<Vec<StoryEvent>>,
-    pub end: Ending,
+    pub events_by_step: Vec<Vec<SimulationEvent>>,
+    pub result: SimulationResult,
     /// The differences as text. Empty: the result is as expected.
     pub differences: Vec<String>,
 }
 
 /// Plays a scenario and compares the result with the expected one.
-pub fn try_scenario(spec: &Spec, state: &State, scenario: &Scenario) -> Tried {
-    let mut play = Play::new(spec, state.clone());
-    let told = scenario.steps.iter().map(|step| play.step(step)).collect();
-    let end = play.end();
-    let differences = differences(spec, &scenario.expect, &end);
-    Tried { told, end, differences }
+pub fn run_scenario(spec: &Spec, state: &State, scenario: &Scenario) -> ScenarioResult {
+    let mut simulation = FaultSimulation::new(spec, state.clone());
+    let events_by_step = scenario.steps.iter().map(|step| simulation.step(step)).collect();
+    let result = simulation.result();
+    let differences = compare_with_expected(spec, &scenario.expect, &result);
+    ScenarioResult { events_by_step, result, differences }
 }
 
-fn differences(spec: &Spec, expect: &Expectation, end: &Ending) -> Vec<String> {
-    let mut found = Vec::new();
-    for (name, wanted) in &expect.placed {
+fn compare_with_expected(spec: &Spec, expect: &ScenarioExpectation, result: &SimulationResult) -> Vec<String> {
+    let mut differences = Vec::new();
+    for (name, expected) in &expect.placed {
         for member in spec.primitives_of(name) {
-            let is = nodes(&end.homes, member, |_| true);
-            if is != *wanted {
-                found.push(format!("{member} runs {}, expected {}", on(&is), on(wanted)));
+            let actual = nodes_in_role(&result.running, member, |_| true);
+            if actual != *expected {
+                differences.push(format!(
+                    "{member} runs {}, expected {}",
+                    describe_nodes(&actual),
+                    describe_nodes(expected)
+                ));
             }
         }
     }
-    for (name, wanted) in &expect.promoted {
+    for (name, expected) in &expect.promoted {
         for member in spec.primitives_of(name) {
-            let is = nodes(&end.homes, member, |role| role == Role::Promoted);
-            if is != *wanted {
-                found.push(format!("{member} is promoted {}, expected {}", on(&is), on(wanted)));
+            let actual = nodes_in_role(&result.running, member, |role| role == Role::Promoted);
+            if actual != *expected {
+                differences.push(format!(
+                    "{member} is promoted {}, expected {}",
+                    describe_nodes(&actual),
+                    describe_nodes(expected)
+                ));
             }
         }
     }
-    if let Some(wanted) = &expect.homeless {
-        let wanted: BTreeSet<&ResourceId> = wanted.iter().flat_map(|name| spec.primitives_of(name)).collect();
-        let is: BTreeSet<&ResourceId> = end.homeless.iter().chain(&end.never).map(|one| &one.resource).collect();
-        found.extend(is.difference(&wanted).map(|name| format!("{name} has no home")));
-        found.extend(wanted.difference(&is).map(|name| format!("{name} has a home, expected none")));
+    if let Some(expected) = &expect.unplaced {
+        let expected: BTreeSet<&ResourceId> = expected.iter().flat_map(|name| spec.primitives_of(name)).collect();
+        let actual: BTreeSet<&ResourceId> =
+            result.newly_unplaced.iter().chain(&result.never_placed).map(|unplaced| &unplaced.resource).collect();
+        differences.extend(actual.difference(&expected).map(|name| format!("{name} has no home")));
+        differences.extend(expected.difference(&actual).map(|name| format!("{name} has a home, expected none")));
     }
-    if let Some(wanted) = &expect.fenced {
-        found.extend(end.fenced.difference(wanted).map(|node| format!("{node} was fenced")));
-        found.extend(wanted.difference(&end.fenced).map(|node| format!("{node} was not fenced")));
+    if let Some(expected) = &expect.fenced {
+        differences.extend(result.fenced.difference(expected).map(|node| format!("{node} was fenced")));
+        differences.extend(expected.difference(&result.fenced).map(|node| format!("{node} was not fenced")));
     }
-    if let Some(wanted) = expect.quorum.filter(|wanted| *wanted != end.reach.quorum) {
-        found.push(if wanted { "there is no quorum" } else { "there is a quorum, expected none" }.to_owned());
+    if let Some(expected) = expect.quorum.filter(|expected| *expected != result.connectivity.has_quorum) {
+        differences.push(if expected { "there is no quorum" } else { "there is a quorum, expected none" }.to_owned());
     }
-    found
+    differences
 }
 
-fn nodes(homes: &Homes, resource: &ResourceId, role: impl Fn(Role) -> bool) -> BTreeSet<NodeId> {
-    homes.of(resource).iter().filter(|(_, is)| role(*is)).map(|(node, _)| node.clone()).collect()
+fn nodes_in_role(
+    running: &RunningResources,
+    resource: &ResourceId,
+    role_matches: impl Fn(Role) -> bool,
+) -> BTreeSet<NodeId> {
+    running
+        .nodes_of(resource)
+        .iter()
+        .filter(|(_, actual_role)| role_matches(*actual_role))
+        .map(|(node, _)| node.clone())
+        .collect()
 }
 
-fn on(nodes: &BTreeSet<NodeId>) -> String {
+fn describe_nodes(nodes: &BTreeSet<NodeId>) -> String {
     match nodes.is_empty() {
         true => "nowhere".to_owned(),
         false => format!("on {}", nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")),

@@ -77,7 +77,7 @@ impl Repository {
         let named = hafen::manifest::agents_named(&files);
         let spec = load(&files, &bundled::complete(AgentCatalogue::default(), &named)).spec.expect("it is valid");
         let (digest, _) = spec_to_chunks(&spec);
-        let mut state: State = hafen::whatif::healthy(&spec);
+        let mut state: State = hafen::whatif::healthy_state(&spec);
         state.target = Some(Target {
             revision: Revision::new("a".repeat(40)),
             spec: digest,
@@ -86,7 +86,7 @@ impl Repository {
             by: "ann".into(),
         });
         state.specs.insert(digest, std::sync::Arc::new(spec));
-        let document = StateDocument::export(&state, &listing(&files)).unwrap().text();
+        let document = StateDocument::export(&state, &listing(&files)).unwrap().to_json();
         self.ok("git init -q -b state ../node");
         std::fs::write(self.path("node/state.json"), document).unwrap();
         self.ok("cd ../node && git add . && git commit -qm state && git push -q ../origin HEAD:hafen-state");

@@ -1,14 +1,14 @@
-//! This node as a [`Machine`]. Every step blocks, so it runs on a thread of its own.
+//! This node as a [`FileHost`]. Every step blocks, so it runs on a thread of its own.
 
-use super::disk::{self, Spot, if_there};
-use super::{Store, view};
-use crate::journal::{Journal, JournalledOp};
+use super::disk::{self, FileInDir, none_if_missing};
+use super::{FileSetStore, view};
+use crate::journal::{JournalledOp, OperationJournal};
 use crate::ocf::SEARCH_PATH;
-use crate::process::{self, Capture, Program};
+use crate::process::{self, OutputCapture, Program};
 use crate::secrets;
 use crate::systemd::Systemd;
-use hafen_files::{Changes, Entry, Ledger, Machine, Progress, Records};
-use hafen_model::{ExecStatus, SecretRefs, SetId};
+use hafen_files::{FileEntry, FileHost, FileLedger, FileSetRecords, InstallProgress, PathChanges};
+use hafen_model::{ExecStatus, FileSetId, SecretRefs};
 use nix::unistd::{Gid, Group, Uid, User};
 use std::collections::BTreeMap;
 use std::io;
@@ -17,180 +17,203 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A push waits for the checks.
-const CHECK_TIME: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// For the `onChange` of a Files document: as long as the operations of a resource by default.
-const REACTION_TIME: Duration = hafen_model::Operation::TIMEOUT;
+const ON_CHANGE_TIMEOUT: Duration = hafen_model::OperationSettings::DEFAULT_TIMEOUT;
 /// How many of the last lines of a command are told. Programs name the mistake first, and then say that they failed.
-const TOLD_LINES: usize = 3;
+const MAX_ERROR_LINES: usize = 3;
 
 #[derive(Clone)]
-pub struct ThisMachine {
-    pub store: Arc<Store>,
+pub struct LocalMachine {
+    pub store: Arc<FileSetStore>,
     pub systemd: Arc<Systemd>,
-    pub journal: Arc<Journal>,
+    pub journal: Arc<OperationJournal>,
     pub key_file: PathBuf,
 }
 
 /// A command of a manifest, ready to run.
-pub fn program(command: &[String], timeout: Duration) -> Program {
+pub fn program_from_command(command: &[String], timeout: Duration) -> Program {
     let env = [("PATH", SEARCH_PATH), ("LC_ALL", "C.UTF-8"), ("HOME", "/root")];
     Program {
         path: command.first().cloned().unwrap_or_default().into(),
         args: command.iter().skip(1).cloned().collect(),
         env: env.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-        input: None,
+        stdin: None,
         timeout,
-        capture: Capture::Both,
+        capture: OutputCapture::StdoutAndStderr,
         cgroup: None,
-        journal: None,
-        view: None,
+        journal_file: None,
+        mount_namespace: None,
     }
 }
 
 /// Why a program failed, in one line.
-pub fn failure(status: ExecStatus, output: &str) -> String {
+pub fn failure_message(status: ExecStatus, output: &str) -> String {
     let lines: Vec<&str> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     match status {
         ExecStatus::TimedOut => "it did not end in time".to_owned(),
         ExecStatus::Exited(code) if lines.is_empty() => format!("it exited with {code}"),
-        _ => lines[lines.len().saturating_sub(TOLD_LINES)..].join("; "),
+        _ => lines[lines.len().saturating_sub(MAX_ERROR_LINES)..].join("; "),
     }
 }
 
 /// Waits for work on the daemon's runtime.
-pub fn wait<T: Send + 'static>(work: impl Future<Output = Result<T, String>> + Send + 'static) -> Result<T, String> {
+pub fn block_on<T: Send + 'static>(
+    future: impl Future<Output = Result<T, String>> + Send + 'static,
+) -> Result<T, String> {
     let runtime = tokio::runtime::Handle::current();
-    match runtime.block_on(runtime.spawn(work)) {
+    match runtime.block_on(runtime.spawn(future)) {
         Ok(result) => result,
         // The daemon ends. An error would be stored as a failure of the files.
         Err(error) => std::panic::resume_unwind(Box::new(error)),
     }
 }
 
-fn run(program: Program) -> Result<(), String> {
-    wait(async {
-        let ended = process::run(program).await;
-        ended.left.iter().for_each(|process| process.kill(nix::sys::signal::Signal::SIGKILL));
-        if ended.status == ExecStatus::Exited(0) { Ok(()) } else { Err(failure(ended.status, &ended.output)) }
+fn run_blocking(program: Program) -> Result<(), String> {
+    block_on(async {
+        let finished = process::run(program).await;
+        finished.survivors.iter().for_each(|process| process.kill(nix::sys::signal::Signal::SIGKILL));
+        if finished.status == ExecStatus::Exited(0) {
+            Ok(())
+        } else {
+            Err(failure_message(finished.status, &finished.output))
+        }
     })
 }
 
 /// None: the file or its folder is not there.
-fn at<T>(path: &str, act: impl FnOnce(&Spot) -> io::Result<T>) -> Result<Option<T>, String> {
-    if_there(Spot::at(Path::new(path), false).and_then(|spot| act(&spot))).map_err(|error| format!("{path}: {error}"))
+fn with_file<T>(path: &str, operation: impl FnOnce(&FileInDir) -> io::Result<T>) -> Result<Option<T>, String> {
+    none_if_missing(FileInDir::open(Path::new(path), false).and_then(|file| operation(&file)))
+        .map_err(|error| format!("{path}: {error}"))
 }
 
-fn number(what: &str, name: &str, find: impl FnOnce(&str) -> nix::Result<Option<u32>>) -> Result<u32, String> {
+fn resolve_id(kind: &str, name: &str, lookup: impl FnOnce(&str) -> nix::Result<Option<u32>>) -> Result<u32, String> {
     name.parse().or_else(|_| {
-        let found = find(name).map_err(|error| format!("failed to look up the {what} `{name}`: {error}"))?;
-        found.ok_or_else(|| format!("there is no {what} `{name}`"))
+        let id = lookup(name).map_err(|error| format!("failed to look up the {kind} `{name}`: {error}"))?;
+        id.ok_or_else(|| format!("there is no {kind} `{name}`"))
     })
 }
 
-impl Machine for ThisMachine {
-    fn records(&self, set: &SetId) -> Result<Records, String> {
-        self.store.records(set)
+impl FileHost for LocalMachine {
+    fn records(&self, file_set: &FileSetId) -> Result<FileSetRecords, String> {
+        self.store.records(file_set)
     }
 
-    fn other_ledgers(&self, set: &SetId) -> Vec<Arc<Ledger>> {
-        self.store.other_ledgers(set)
+    fn other_ledgers(&self, file_set: &FileSetId) -> Vec<Arc<FileLedger>> {
+        self.store.other_ledgers(file_set)
     }
 
-    fn save(&mut self, set: &SetId, ledger: Option<&Ledger>) -> Result<(), String> {
-        self.store.save(set, ledger).map_err(|error| format!("failed to write to hafen's data folder: {error}"))
+    fn save_ledger(&mut self, file_set: &FileSetId, ledger: Option<&FileLedger>) -> Result<(), String> {
+        self.store
+            .save_ledger(file_set, ledger)
+            .map_err(|error| format!("failed to write to hafen's data folder: {error}"))
     }
 
-    fn note(&mut self, set: &SetId, progress: &Progress) -> Result<(), String> {
-        self.store.note(set, progress).map_err(|error| format!("failed to note their progress: {error}"))
+    fn save_progress(&mut self, file_set: &FileSetId, progress: &InstallProgress) -> Result<(), String> {
+        self.store.save_progress(file_set, progress).map_err(|error| format!("failed to note their progress: {error}"))
     }
 
-    fn look(&self, path: &str) -> Result<Option<Entry>, String> {
-        at(path, Spot::look)
+    fn read_entry(&self, path: &str) -> Result<Option<FileEntry>, String> {
+        with_file(path, FileInDir::read)
     }
 
     fn real_path(&self, path: &str) -> String {
         let Some((directory, name)) = path.rsplit_once('/') else { return path.to_owned() };
         match std::fs::canonicalize(directory) {
-            Ok(real) => real.join(name).display().to_string(),
+            Ok(real_dir) => real_dir.join(name).display().to_string(),
             Err(_) => path.to_owned(),
         }
     }
 
-    fn has_folder(&self, path: &str) -> Result<bool, String> {
-        if_there(disk::folder(Path::new(path), false))
-            .map(|found| found.is_some())
+    fn has_dir(&self, path: &str) -> Result<bool, String> {
+        none_if_missing(disk::open_dir(Path::new(path), false))
+            .map(|dir| dir.is_some())
             .map_err(|error| format!("{path}: {error}"))
     }
 
-    fn stage(&mut self, path: &str, entry: &Entry, synced: bool) -> Result<(), String> {
-        Spot::at(Path::new(path), true)
-            .and_then(|spot| spot.stage(entry, synced))
+    fn stage(&mut self, path: &str, entry: &FileEntry, fsync: bool) -> Result<(), String> {
+        FileInDir::open(Path::new(path), true)
+            .and_then(|file| file.stage(entry, fsync))
             .map_err(|error| format!("{path}: {error}"))
     }
 
-    fn rename(&mut self, path: &str, synced: bool) -> Result<(), String> {
-        at(path, |spot| spot.rename(synced))?.ok_or_else(|| format!("{path}: somebody removed the new file"))?;
+    fn commit_staged(&mut self, path: &str, fsync: bool) -> Result<(), String> {
+        with_file(path, |file| file.rename_staged(fsync))?
+            .ok_or_else(|| format!("{path}: somebody removed the new file"))?;
         // A new file has the SELinux label of its folder, which may not be its own.
         if Path::new("/sys/fs/selinux/enforce").exists()
-            && let Err(why) = run(program(&["restorecon".to_owned(), path.to_owned()], CHECK_TIME))
+            && let Err(why) =
+                run_blocking(program_from_command(&["restorecon".to_owned(), path.to_owned()], CHECK_TIMEOUT))
         {
             tracing::warn!(path, why, "the file keeps the SELinux label of its folder");
         }
         Ok(())
     }
 
-    fn discard(&mut self, path: &str) -> Result<(), String> {
-        at(path, Spot::discard).map(drop)
+    fn discard_staged(&mut self, path: &str) -> Result<(), String> {
+        with_file(path, FileInDir::discard_staged).map(drop)
     }
 
     fn remove(&mut self, path: &str) -> Result<(), String> {
-        at(path, Spot::remove).map(drop)
+        with_file(path, FileInDir::remove).map(drop)
     }
 
-    fn remove_folder(&mut self, path: &str) -> Result<(), String> {
-        at(path, Spot::remove_if_empty).map(drop)
+    fn remove_empty_dir(&mut self, path: &str) -> Result<(), String> {
+        with_file(path, FileInDir::remove_dir_if_empty).map(drop)
     }
 
-    fn keep(&mut self, path: &str, entry: &Entry) -> Result<String, String> {
-        let copy =
-            self.store.keep(path, entry).map_err(|error| format!("failed to keep the edit of {path}: {error}"))?;
-        Ok(copy.display().to_string())
+    fn back_up(&mut self, path: &str, entry: &FileEntry) -> Result<String, String> {
+        let backup_path = self
+            .store
+            .back_up_edit(path, entry)
+            .map_err(|error| format!("failed to keep the edit of {path}: {error}"))?;
+        Ok(backup_path.display().to_string())
     }
 
-    fn ids(&self, owner: Option<&str>, group: Option<&str>) -> Result<(u32, u32), String> {
-        let user = |name| number("user", name, |name| Ok(User::from_name(name)?.map(|user| user.uid.as_raw())));
-        let of_group = |name| number("group", name, |name| Ok(Group::from_name(name)?.map(|group| group.gid.as_raw())));
-        Ok((owner.map_or(Ok(Uid::effective().as_raw()), user)?, group.map_or(Ok(Gid::effective().as_raw()), of_group)?))
+    fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> Result<(u32, u32), String> {
+        let resolve_user = |name| {
+            resolve_id("user", name, |name| Ok(User::from_name(name)?.map(|resolve_user| resolve_user.uid.as_raw())))
+        };
+        let resolve_group =
+            |name| resolve_id("group", name, |name| Ok(Group::from_name(name)?.map(|group| group.gid.as_raw())));
+        Ok((
+            owner.map_or(Ok(Uid::effective().as_raw()), resolve_user)?,
+            group.map_or(Ok(Gid::effective().as_raw()), resolve_group)?,
+        ))
     }
 
-    fn open(&self, secrets: &SecretRefs) -> Result<BTreeMap<String, String>, String> {
-        Ok(secrets::open_all(secrets, &self.key_file)?
+    fn decrypt_secrets(&self, secrets: &SecretRefs) -> Result<BTreeMap<String, String>, String> {
+        Ok(secrets::decrypt_all(secrets, &self.key_file)?
             .into_iter()
             .map(|(name, text)| (name, text.to_string()))
             .collect())
     }
 
-    fn check(&mut self, command: &[String], changes: &Changes) -> Result<(), String> {
-        let view = (!changes.is_empty()).then(|| view::with(changes, &self.store.scratch()?)).transpose();
-        let view = view.map_err(|error| format!("it needs a mount namespace of its own: {error}"))?;
-        run(Program { view, ..program(command, CHECK_TIME) })
+    fn run_check(&mut self, command: &[String], changes: &PathChanges) -> Result<(), String> {
+        let namespace =
+            (!changes.is_empty()).then(|| view::create_namespace(changes, &self.store.scratch_dir()?)).transpose();
+        let namespace = namespace.map_err(|error| format!("it needs a mount namespace of its own: {error}"))?;
+        run_blocking(Program { mount_namespace: namespace, ..program_from_command(command, CHECK_TIMEOUT) })
     }
 
-    fn react(&mut self, set: &SetId, command: &[String]) -> Result<(), String> {
-        let begun = self.journal.begin(JournalledOp::Reaction { set: set.clone() });
-        let (entry, journal) = begun.map_err(|error| format!("failed to write the journal: {error}"))?;
-        let result = run(Program { journal: Some(journal), ..program(command, REACTION_TIME) });
-        entry.done();
+    fn run_on_change(&mut self, file_set: &FileSetId, command: &[String]) -> Result<(), String> {
+        let begin_result = self.journal.begin(JournalledOp::Reaction { set: file_set.clone() });
+        let (entry, journal_file) = begin_result.map_err(|error| format!("failed to write the journal: {error}"))?;
+        let result = run_blocking(Program {
+            journal_file: Some(journal_file),
+            ..program_from_command(command, ON_CHANGE_TIMEOUT)
+        });
+        entry.finish();
         result
     }
 
     fn reload_units(&mut self) -> Result<(), String> {
         let systemd = Arc::clone(&self.systemd);
-        wait(async move { systemd.reload_units().await })
+        block_on(async move { systemd.reload_units().await })
     }
 
-    fn invocation(&self, unit: &str) -> Result<Option<String>, String> {
+    fn unit_invocation_id(&self, unit: &str) -> Result<Option<String>, String> {
         let (systemd, unit) = (Arc::clone(&self.systemd), unit.to_owned());
-        wait(async move { systemd.invocation(&unit).await })
+        block_on(async move { systemd.invocation_id(&unit).await })
     }
 }

@@ -6,7 +6,7 @@ mod machine;
 mod store;
 mod view;
 
-pub(super) use disk::if_there;
-pub(super) use machine::{ThisMachine, failure, program, wait};
+pub(super) use disk::none_if_missing;
+pub(super) use machine::{LocalMachine, block_on, failure_message, program_from_command};
+pub(super) use store::FileSetStore;
 pub use store::STORE_DIRECTORY;
-pub(super) use store::Store;

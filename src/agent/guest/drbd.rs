@@ -1,161 +1,178 @@
 //! What DRBD is told and asked. Each pair is a resource in a file of its own, because one bad file in `/etc/drbd.d`
 //! stops `drbdadm` for all resources of a host.
 
-use super::{ThisHost, ask, at, open_folder, read, remove, volumes};
-use hafen_guest::{Copy, Done, Drbd, Replica, Verdict, Volume};
-use hafen_model::spec::guest::Place;
+use super::{LocalHost, create_public_dir, query, read_if_exists, remove_if_exists, volumes, with_path_context};
+use hafen_guest::{DrbdDiskState, DrbdRequest, DrbdStatus, FencePeerVerdict, GuestResult, GuestVolume};
+use hafen_model::spec::guest::DiskLocation;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 /// The name of DRBD's `fence-peer` handler among the shims.
-pub const HANDLER: &str = "hafen-fence-peer";
+pub const FENCE_PEER_HANDLER: &str = "hafen-fence-peer";
 
 /// What the shim exits with. These are no codes of hafen's own errors, after which the handler asks again.
-pub fn handler_exit(verdict: Verdict) -> u8 {
+pub fn fence_peer_exit_code(verdict: FencePeerVerdict) -> u8 {
     match verdict {
-        Verdict::GoOn => 40,
-        Verdict::Never => 41,
-        Verdict::NotYet => 42,
+        FencePeerVerdict::ResumeWrites => 40,
+        FencePeerVerdict::Refuse => 41,
+        FencePeerVerdict::AskAgain => 42,
     }
 }
 
 /// For DRBD, 4 means that the peer's copy is outdated. Any code that it does not know lets the writes wait on.
-pub fn handler_script(binary: &str) -> String {
-    let (go_on, never) = (handler_exit(Verdict::GoOn), handler_exit(Verdict::Never));
+pub fn fence_peer_script(binary: &str) -> String {
+    let (proceed_code, refuse_code) =
+        (fence_peer_exit_code(FencePeerVerdict::ResumeWrites), fence_peer_exit_code(FencePeerVerdict::Refuse));
     format!(
-        "#!/bin/sh\nwhile :; do\n  '{binary}' shim {HANDLER} \"${{DRBD_RESOURCE#hafen-}}\"\n  \
-         case $? in {go_on}) exit 4 ;; {never}) exit 20 ;; esac\n  sleep 0.3\ndone\n"
+        "#!/bin/sh\nwhile :; do\n  '{binary}' shim {FENCE_PEER_HANDLER} \"${{DRBD_RESOURCE#hafen-}}\"\n  \
+         case $? in {proceed_code}) exit 4 ;; {refuse_code}) exit 20 ;; esac\n  sleep 0.3\ndone\n"
     )
 }
 
-fn resource(volume: &Volume) -> String {
+fn resource_name(volume: &GuestVolume) -> String {
     format!("hafen-{}", volume.id)
 }
 
-pub fn replica(volume: &Volume) -> Result<Option<Replica>, String> {
+pub fn query_replica(volume: &GuestVolume) -> Result<Option<DrbdStatus>, String> {
     if !Path::new("/proc/drbd").exists() {
         return Ok(None);
     }
-    let name = resource(volume);
-    let Some(replica) = parse(&ask(&["drbdsetup", "events2", "--now", "all"])?, &name) else { return Ok(None) };
-    let is_set = |line: &str| line.split_whitespace().eq(["allow-two-primaries", "yes;"]);
-    Ok(Some(Replica { allows_two: ask(&["drbdsetup", "show", &name])?.lines().any(is_set), ..replica }))
+    let name = resource_name(volume);
+    let Some(replica) = parse_events(&query(&["drbdsetup", "events2", "--now", "all"])?, &name) else {
+        return Ok(None);
+    };
+    let allows_two_primaries = |line: &str| line.split_whitespace().eq(["allow-two-primaries", "yes;"]);
+    Ok(Some(DrbdStatus {
+        allows_two_primaries: query(&["drbdsetup", "show", &name])?.lines().any(allows_two_primaries),
+        ..replica
+    }))
 }
 
-fn parse(events: &str, name: &str) -> Option<Replica> {
-    let value = |object: &str, key: &str| {
+fn parse_events(events: &str, name: &str) -> Option<DrbdStatus> {
+    let field_value = |object: &str, key: &str| {
         let line = events.lines().find_map(|line| line.strip_prefix(&format!("exists {object} name:{name} ")))?;
         line.split(' ').find_map(|pair| pair.strip_prefix(key)?.strip_prefix(':'))
     };
-    let copy = |word: Option<&str>| match word {
-        Some("UpToDate") => Copy::UpToDate,
-        Some("Consistent") => Copy::Consistent,
-        Some("Outdated") => Copy::Outdated,
-        Some("Diskless" | "Failed") | None => Copy::Diskless,
+    let parse_disk_state = |state_name: Option<&str>| match state_name {
+        Some("UpToDate") => DrbdDiskState::UpToDate,
+        Some("Consistent") => DrbdDiskState::Consistent,
+        Some("Outdated") => DrbdDiskState::Outdated,
+        Some("Diskless" | "Failed") | None => DrbdDiskState::Diskless,
         // Also while it attaches or negotiates.
-        Some(_) => Copy::Inconsistent,
+        Some(_) => DrbdDiskState::Inconsistent,
     };
-    let (connection, peer_disk) = (value("connection", "connection"), value("peer-device", "peer-disk"));
+    let (connection, peer_disk) = (field_value("connection", "connection"), field_value("peer-device", "peer-disk"));
     let is_connected = connection == Some("Connected") && peer_disk != Some("DUnknown");
-    Some(Replica {
-        primary: value("resource", "role")? == "Primary",
-        copy: copy(value("device", "disk")),
-        peer: is_connected.then(|| (value("connection", "role") == Some("Primary"), copy(peer_disk))),
-        stands_alone: connection.is_none_or(|connection| connection == "StandAlone"),
-        suspended: value("resource", "suspended").is_some_and(|why| why != "no"),
-        allows_two: false,
+    Some(DrbdStatus {
+        is_primary: field_value("resource", "role")? == "Primary",
+        disk_state: parse_disk_state(field_value("device", "disk")),
+        peer: is_connected.then(|| (field_value("connection", "role") == Some("Primary"), parse_disk_state(peer_disk))),
+        is_standalone: connection.is_none_or(|connection| connection == "StandAlone"),
+        is_suspended: field_value("resource", "suspended").is_some_and(|state| state != "no"),
+        allows_two_primaries: false,
     })
 }
 
-impl ThisHost {
-    pub(super) fn tell_drbd(&self, volume: &Volume, request: Drbd) -> Done {
-        let (name, minor) = (resource(volume), volume.record.port.to_string());
-        let link = volume.record.place.source(&volume.id);
-        let adm = |words: &[&str]| {
-            let file = self.write_resource(volume)?;
-            self.change(&[&["drbdadm", "-c", &file][..], words, &[&name]].concat())
+impl LocalHost {
+    pub(super) fn run_drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> GuestResult {
+        let (name, minor) = (resource_name(volume), volume.record.port.to_string());
+        let symlink_path = volume.record.place.source_path(&volume.id);
+        let drbdadm = |args: &[&str]| {
+            let file = self.write_resource_file(volume)?;
+            self.run_journalled(&[&["drbdadm", "-c", &file][..], args, &[&name]].concat())
         };
         match request {
-            Drbd::Format => adm(&["create-md", "--force"]),
-            Drbd::Up => {
-                Path::new(&link).parent().into_iter().try_for_each(open_folder).and_then(|()| remove(&link))?;
-                at(&link, std::os::unix::fs::symlink(format!("/dev/drbd{minor}"), &link))?;
+            DrbdRequest::Format => drbdadm(&["create-md", "--force"]),
+            DrbdRequest::Up => {
+                Path::new(&symlink_path)
+                    .parent()
+                    .into_iter()
+                    .try_for_each(create_public_dir)
+                    .and_then(|()| remove_if_exists(&symlink_path))?;
+                with_path_context(
+                    &symlink_path,
+                    std::os::unix::fs::symlink(format!("/dev/drbd{minor}"), &symlink_path),
+                )?;
                 // Finds the metadata of a volume that has grown since. If none has, this fails.
-                adm(&["check-resize"]).ok();
-                adm(&["up"])
+                drbdadm(&["check-resize"]).ok();
+                drbdadm(&["up"])
             }
             // These need no file, so they work for a node that has left git too.
-            Drbd::Down => self.change(&["drbdsetup", "down", &name]).and_then(|()| remove(&link)),
-            Drbd::Demote if is_nine()? => self.change(&["drbdsetup", "secondary", &name]),
-            Drbd::Demote => self.change(&["drbdsetup", "secondary", &minor]),
-            Drbd::ResumeWrites => self.change(&["drbdsetup", "resume-io", &minor]),
-            Drbd::Abandon => {
-                self.change(&["drbdsetup", "detach", &minor, "--force"])?;
-                self.tell_drbd(volume, Drbd::ResumeWrites)
+            DrbdRequest::Down => {
+                self.run_journalled(&["drbdsetup", "down", &name]).and_then(|()| remove_if_exists(&symlink_path))
             }
-            Drbd::Connect { discard: true } => adm(&["connect", "--discard-my-data"]),
-            Drbd::Connect { discard: false } => adm(&["connect"]),
-            Drbd::Disconnect => adm(&["disconnect", "--force"]),
-            Drbd::Promote { force: true } => adm(&["primary", "--force"]),
-            Drbd::Promote { force: false } => adm(&["primary"]),
-            Drbd::AllowTwo(true) => adm(&["net-options", "--allow-two-primaries=yes"]),
-            Drbd::AllowTwo(false) => adm(&["net-options", "--allow-two-primaries=no"]),
-            Drbd::Resize(size) => {
-                let holds = || {
-                    let sectors = read(format!("/sys/block/drbd{minor}/size"))?.and_then(|it| it.trim().parse().ok());
+            DrbdRequest::Demote if is_drbd_9()? => self.run_journalled(&["drbdsetup", "secondary", &name]),
+            DrbdRequest::Demote => self.run_journalled(&["drbdsetup", "secondary", &minor]),
+            DrbdRequest::ResumeWrites => self.run_journalled(&["drbdsetup", "resume-io", &minor]),
+            DrbdRequest::Abandon => {
+                self.run_journalled(&["drbdsetup", "detach", &minor, "--force"])?;
+                self.run_drbd(volume, DrbdRequest::ResumeWrites)
+            }
+            DrbdRequest::Connect { discard: true } => drbdadm(&["connect", "--discard-my-data"]),
+            DrbdRequest::Connect { discard: false } => drbdadm(&["connect"]),
+            DrbdRequest::Disconnect => drbdadm(&["disconnect", "--force"]),
+            DrbdRequest::Promote { force: true } => drbdadm(&["primary", "--force"]),
+            DrbdRequest::Promote { force: false } => drbdadm(&["primary"]),
+            DrbdRequest::AllowTwo(true) => drbdadm(&["net-options", "--allow-two-primaries=yes"]),
+            DrbdRequest::AllowTwo(false) => drbdadm(&["net-options", "--allow-two-primaries=no"]),
+            DrbdRequest::Resize(size) => {
+                let is_large_enough = || {
+                    let sectors = read_if_exists(format!("/sys/block/drbd{minor}/size"))?
+                        .and_then(|text| text.trim().parse().ok());
                     Ok::<_, String>(sectors.is_some_and(|sectors: u64| sectors * 512 >= size.bytes()))
                 };
-                if !holds()? {
-                    adm(&["resize"])?;
+                if !is_large_enough()? {
+                    drbdadm(&["resize"])?;
                 }
-                if holds()? { Ok(()) } else { Err(format!("it grows to {size} when the other volume has")) }
+                if is_large_enough()? { Ok(()) } else { Err(format!("it grows to {size} when the other volume has")) }
             }
         }
     }
 
     /// Lets DRBD write down where its metadata lies, before the end of the volume moves away from it. If the host dies
     /// before the pair has grown, `check-resize` finds the metadata by that.
-    pub(super) fn note_metadata(&self, volume: &Volume) -> Done {
-        if !volume.record.place.is_pair() || replica(volume)?.is_none() {
+    pub(super) fn save_metadata_location(&self, volume: &GuestVolume) -> GuestResult {
+        if !volume.record.place.is_drbd_pair() || query_replica(volume)?.is_none() {
             return Ok(());
         }
-        self.change(&["drbdsetup", "check-resize", &volume.record.port.to_string()])?;
-        self.change(&["sync", "--file-system", "/var/lib/drbd"])
+        self.run_journalled(&["drbdsetup", "check-resize", &volume.record.port.to_string()])?;
+        self.run_journalled(&["sync", "--file-system", "/var/lib/drbd"])
     }
 
     /// Writes the file of a pair, and returns its path.
-    fn write_resource(&self, volume: &Volume) -> Result<String, String> {
-        let Place::Volume { group, nodes } = &volume.record.place else { return Err("it is no pair".into()) };
+    fn write_resource_file(&self, volume: &GuestVolume) -> Result<String, String> {
+        let DiskLocation::Volume { group, nodes } = &volume.record.place else { return Err("it is no pair".into()) };
         if !Path::new("/proc/drbd").exists() {
-            self.change(&["modprobe", "drbd"])?;
+            self.run_journalled(&["modprobe", "drbd"])?;
         }
-        let (name, port, handler) = (resource(volume), volume.record.port, &self.handler);
-        let disk = volumes::activated(self, volume, group)?;
-        let end = |address: IpAddr| {
+        let (name, port, handler) = (resource_name(volume), volume.record.port, &self.fence_peer_command);
+        let disk = volumes::activate_volume(self, volume, group)?;
+        let address_line = |address: IpAddr| {
             format!(
                 "  floating {} {};\n",
                 if address.is_ipv4() { "ipv4" } else { "ipv6" },
                 SocketAddr::new(address, port)
             )
         };
-        let ends = nodes.iter().map(|node| self.address_of(node).map(end)).collect::<Result<String, _>>()?;
+        let address_lines =
+            nodes.iter().map(|node| self.address_of(node).map(address_line)).collect::<Result<String, _>>()?;
         let fencing = "fencing resource-and-stonith;";
-        let (in_disk, in_net, options) =
-            if is_nine()? { ("", fencing, "  options { auto-promote no; }\n") } else { (fencing, "", "") };
+        let (disk_options, net_options, options) =
+            if is_drbd_9()? { ("", fencing, "  options { auto-promote no; }\n") } else { (fencing, "", "") };
         // A lost peer holds writes up for 3 to 5 s. The least rate keeps a first sync going beside a busy guest.
         let text = format!(
             "global {{ usage-count no; }}\nresource {name} {{\n  device minor {port};\n  disk /dev/{disk};\n  \
-             meta-disk internal;\n{options}  disk {{ on-io-error detach; c-min-rate 10M; resync-rate 50M; {in_disk} }}\n  \
+             meta-disk internal;\n{options}  disk {{ on-io-error detach; c-min-rate 10M; resync-rate 50M; {disk_options} }}\n  \
              net {{ protocol C; timeout 30; ping-int 4; ping-timeout 10; connect-int 4; verify-alg crc32c;\n    \
-             after-sb-0pri discard-zero-changes; after-sb-1pri consensus; {in_net} }}\n  \
-             handlers {{ fence-peer \"{handler}\"; }}\n{ends}}}\n"
+             after-sb-0pri discard-zero-changes; after-sb-1pri consensus; {net_options} }}\n  \
+             handlers {{ fence-peer \"{handler}\"; }}\n{address_lines}}}\n"
         );
         let file = format!("{}.res", volume.id);
-        self.write(&file, &text)?;
-        Ok(self.file(&file).to_string_lossy().into_owned())
+        self.write_state_file(&file, &text)?;
+        Ok(self.state_file(&file).to_string_lossy().into_owned())
     }
 }
 
-fn is_nine() -> Result<bool, String> {
-    Ok(read("/proc/drbd")?.is_some_and(|text| !text.starts_with("version: 8")))
+fn is_drbd_9() -> Result<bool, String> {
+    Ok(read_if_exists("/proc/drbd")?.is_some_and(|text| !text.starts_with("version: 8")))
 }

@@ -1,4 +1,4 @@
-//! This node as the [`Host`] of a guest. Every call blocks, so it runs on a thread of its own.
+//! This node as the [`GuestHost`] of a guest. Every call blocks, so it runs on a thread of its own.
 //!
 //! libvirt, LVM, Ceph and DRBD are asked through their programs, so that hafen links none of them.
 
@@ -9,15 +9,18 @@ pub mod processes;
 mod tpm;
 mod volumes;
 
-pub use drbd::{HANDLER, handler_exit, handler_script};
-pub use libvirt::Console;
+pub use drbd::{FENCE_PEER_HANDLER, fence_peer_exit_code, fence_peer_script};
+pub use libvirt::GuestConsole;
 
-use super::cgroup::Place;
-use super::files::{failure, program, wait};
-use super::journal::{Journal, JournalledOp};
-use super::process::{self, Capture, Program};
-use hafen_guest::{Cluster, Done, Drbd, Found, Host, Libvirt, Move, Replica, Stage, Volume};
-use hafen_model::spec::guest::{Guest, GuestNetwork, Image, Size};
+use super::cgroup::CgroupHandle;
+use super::files::{block_on, failure_message, program_from_command};
+use super::journal::{JournalledOp, OperationJournal};
+use super::process::{self, OutputCapture, Program};
+use hafen_guest::{
+    DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestResult, GuestVolume, LibvirtRequest, MigrationProgress,
+    VolumeInfo, VolumeStage,
+};
+use hafen_model::spec::guest::{DiskImage, Guest, GuestNetwork, SizeMib};
 use hafen_model::{ActionKind, ExecStatus, InstanceId, LogIndex, NodeId};
 use std::io;
 use std::net::IpAddr;
@@ -26,104 +29,112 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// For a program that only asks.
-const ASK_TIME: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a program that changes something.
-const CHANGE_TIME: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// For downloading, checking or writing an image: 2 TB at 100 MB/s.
-pub const IMAGE_TIME: Duration = Duration::from_secs(6 * 3600);
+pub const IMAGE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
-pub struct ThisHost {
+pub struct LocalHost {
     pub instance: InstanceId,
-    pub cluster: Arc<dyn Cluster + Send + Sync>,
+    pub cluster: Arc<dyn GuestClusterView + Send + Sync>,
     pub cluster_id: String,
     /// For what the host remembers about this guest until it boots.
-    pub folder: PathBuf,
+    pub run_dir: PathBuf,
     /// The command line of DRBD's handler.
-    pub handler: String,
-    pub journal: Arc<Journal>,
+    pub fence_peer_command: String,
+    pub journal: Arc<OperationJournal>,
     /// Where `virsh migrate` runs, so that it outlives the daemon's unit.
-    pub cgroup: std::cell::Cell<Option<Place>>,
-    pub began: Instant,
+    pub migration_cgroup: std::cell::Cell<Option<CgroupHandle>>,
+    pub started_at: Instant,
 }
 
 /// Turns the error of a file into a text that names it.
-fn at<T>(path: impl AsRef<Path>, result: io::Result<T>) -> Result<T, String> {
+fn with_path_context<T>(path: impl AsRef<Path>, result: io::Result<T>) -> Result<T, String> {
     result.map_err(|error| format!("{}: {error}", path.as_ref().display()))
 }
 
 /// None: there is no such file.
-fn read(path: impl AsRef<Path>) -> Result<Option<String>, String> {
-    at(&path, super::files::if_there(std::fs::read_to_string(&path)))
+fn read_if_exists(path: impl AsRef<Path>) -> Result<Option<String>, String> {
+    with_path_context(&path, super::files::none_if_missing(std::fs::read_to_string(&path)))
 }
 
-fn remove(path: impl AsRef<Path>) -> Done {
-    at(&path, super::files::if_there(std::fs::remove_file(&path))).map(drop)
+fn remove_if_exists(path: impl AsRef<Path>) -> GuestResult {
+    with_path_context(&path, super::files::none_if_missing(std::fs::remove_file(&path))).map(drop)
 }
 
 /// Makes a folder that QEMU can enter, whatever its user and the daemon's umask are.
-fn open_folder(path: impl AsRef<Path>) -> Done {
-    let open = || std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755));
-    at(&path, std::fs::create_dir_all(&path).and_then(|()| open()))
+fn create_public_dir(path: impl AsRef<Path>) -> GuestResult {
+    let make_public = || std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755));
+    with_path_context(&path, std::fs::create_dir_all(&path).and_then(|()| make_public()))
 }
 
-fn command(words: &[&str], timeout: Duration) -> Program {
-    program(&words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>(), timeout)
+fn program_from_args(args: &[&str], timeout: Duration) -> Program {
+    program_from_command(&args.iter().map(|arg| (*arg).to_owned()).collect::<Vec<_>>(), timeout)
 }
 
-async fn output(program: Program) -> Result<String, String> {
+async fn run_for_output(program: Program) -> Result<String, String> {
     let name = program.path.display().to_string();
-    let ended = process::run(program).await;
-    ended.left.iter().for_each(|process| process.kill(nix::sys::signal::Signal::SIGKILL));
-    match ended.status {
-        ExecStatus::Exited(0) => Ok(ended.output),
+    let finished = process::run(program).await;
+    finished.survivors.iter().for_each(|process| process.kill(nix::sys::signal::Signal::SIGKILL));
+    match finished.status {
+        ExecStatus::Exited(0) => Ok(finished.output),
         ExecStatus::NotInstalled => Err(format!("`{name}` is not installed")),
-        status => Err(format!("{name}: {}", failure(status, &ended.output))),
+        status => Err(format!("{name}: {}", failure_message(status, &finished.output))),
     }
 }
 
 /// What a program prints, with its warnings.
-fn ask(words: &[&str]) -> Result<String, String> {
-    wait(output(command(words, ASK_TIME)))
+fn query(args: &[&str]) -> Result<String, String> {
+    block_on(run_for_output(program_from_args(args, QUERY_TIMEOUT)))
 }
 
 /// What a program prints as JSON. Its errors are not in that stream, so it runs again to tell them.
-fn ask_json(words: &[&str]) -> Result<serde_json::Value, String> {
-    let text = wait(output(Program { capture: Capture::Metadata, ..command(words, ASK_TIME) }));
-    let text = text.map_err(|why| ask(words).err().unwrap_or(why))?;
-    serde_json::from_str(&text).map_err(|error| format!("{}: {error}", words[0]))
+fn query_json(args: &[&str]) -> Result<serde_json::Value, String> {
+    let text = block_on(run_for_output(Program {
+        capture: OutputCapture::StdoutOnly,
+        ..program_from_args(args, QUERY_TIMEOUT)
+    }));
+    let text = text.map_err(|error| query(args).err().unwrap_or(error))?;
+    serde_json::from_str(&text).map_err(|error| format!("{}: {error}", args[0]))
 }
 
-impl ThisHost {
-    fn name(&self) -> &str {
+impl LocalHost {
+    fn guest_name(&self) -> &str {
         self.instance.resource.as_str()
     }
 
-    fn file(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+    fn state_file(&self, name: &str) -> PathBuf {
+        self.run_dir.join(name)
     }
 
-    fn write(&self, name: &str, text: &str) -> Done {
-        let (path, new) = (self.file(name), self.file(&format!("{name}.new")));
-        let written = std::fs::create_dir_all(&self.folder).and_then(|()| std::fs::write(&new, text));
-        at(&path, written.and_then(|()| std::fs::rename(&new, &path)))
+    fn write_state_file(&self, name: &str, text: &str) -> GuestResult {
+        let (path, temp_path) = (self.state_file(name), self.state_file(&format!("{name}.new")));
+        let write_result = std::fs::create_dir_all(&self.run_dir).and_then(|()| std::fs::write(&temp_path, text));
+        with_path_context(&path, write_result.and_then(|()| std::fs::rename(&temp_path, &path)))
     }
 
     /// Runs a program that the next daemon must end, if this one dies first.
-    fn begin(&self, words: &[&str], timeout: Duration) -> impl Future<Output = Done> + Send + 'static + use<> {
+    fn spawn_journalled(
+        &self,
+        args: &[&str],
+        timeout: Duration,
+    ) -> impl Future<Output = GuestResult> + Send + 'static + use<> {
         let op = JournalledOp::Action { instance: self.instance.clone(), kind: ActionKind::Start, epoch: None };
         // A full disk must not keep a guest from stopping, nor a copy from being demoted.
-        let begun = self.journal.begin(op).inspect_err(|error| tracing::warn!(%error, "failed to write the journal"));
-        let (entry, journal) = begun.ok().unzip();
-        let program = Program { journal, ..command(words, timeout) };
+        let begin_result =
+            self.journal.begin(op).inspect_err(|error| tracing::warn!(%error, "failed to write the journal"));
+        let (entry, journal_file) = begin_result.ok().unzip();
+        let program = Program { journal_file, ..program_from_args(args, timeout) };
         async move {
-            let done = output(program).await.map(drop);
-            entry.into_iter().for_each(super::journal::Entry::done);
-            done
+            let result = run_for_output(program).await.map(drop);
+            entry.into_iter().for_each(super::journal::OpenJournalEntry::finish);
+            result
         }
     }
 
-    fn change(&self, words: &[&str]) -> Done {
-        wait(self.begin(words, CHANGE_TIME))
+    fn run_journalled(&self, args: &[&str]) -> GuestResult {
+        block_on(self.spawn_journalled(args, CHANGE_TIMEOUT))
     }
 
     fn network(&self) -> GuestNetwork {
@@ -137,124 +148,124 @@ impl ThisHost {
     }
 }
 
-impl Host for ThisHost {
+impl GuestHost for LocalHost {
     fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.started_at.elapsed()
     }
 
-    fn pause(&self, time: Duration) -> Done {
-        wait(async move {
-            tokio::time::sleep(time).await;
+    fn sleep(&self, duration: Duration) -> GuestResult {
+        block_on(async move {
+            tokio::time::sleep(duration).await;
             Ok(())
         })
     }
 
-    fn runs(&self, guest: &Guest) -> Result<bool, String> {
-        let dying = read(self.file("killed"))?.unwrap_or_default();
-        Ok(!processes::of(&guest.uuid)?.is_empty() || dying.lines().any(processes::has_threads))
+    fn has_process(&self, guest: &Guest) -> Result<bool, String> {
+        let killed_stamps = read_if_exists(self.state_file("killed"))?.unwrap_or_default();
+        Ok(!processes::qemu_with_uuid(&guest.uuid)?.is_empty() || killed_stamps.lines().any(processes::has_threads))
     }
 
-    fn kill(&self, guest: &Guest) -> Done {
-        let all = processes::of(&guest.uuid)?;
-        let stamps: String = all.iter().map(|qemu| qemu.stamp() + "\n").collect();
-        all.iter().for_each(processes::Qemu::kill);
-        if !all.is_empty()
-            && let Err(why) = self.write("killed", &stamps)
+    fn kill(&self, guest: &Guest) -> GuestResult {
+        let qemus = processes::qemu_with_uuid(&guest.uuid)?;
+        let stamps: String = qemus.iter().map(|qemu| qemu.pid_and_start_time() + "\n").collect();
+        qemus.iter().for_each(processes::QemuProcess::kill);
+        if !qemus.is_empty()
+            && let Err(why) = self.write_state_file("killed", &stamps)
         {
-            tracing::warn!(guest = self.name(), why, "its threads are not watched while they end");
+            tracing::warn!(guest = self.guest_name(), why, "its threads are not watched while they end");
         }
         Ok(())
     }
 
-    fn is_marked(&self) -> Result<bool, String> {
-        Ok(read(self.file("marked"))?.is_some())
+    fn is_marked_unresumed(&self) -> Result<bool, String> {
+        Ok(read_if_exists(self.state_file("marked"))?.is_some())
     }
 
-    fn mark(&self, marked: bool) -> Done {
-        if marked { self.write("marked", "") } else { remove(self.file("marked")) }
+    fn set_unresumed_mark(&self, marked: bool) -> GuestResult {
+        if marked { self.write_state_file("marked", "") } else { remove_if_exists(self.state_file("marked")) }
     }
 
-    fn make_room(&self, guest: &Guest, arrives: bool) -> Done {
-        self.check_room(guest, arrives)?;
+    fn prepare_host(&self, guest: &Guest, is_migration: bool) -> GuestResult {
+        self.check_prerequisites(guest, is_migration)?;
         self.provide_media(guest)
     }
 
-    fn libvirt(&self, guest: &Guest, request: Libvirt<'_>) -> Done {
-        self.tell_libvirt(guest, request)
+    fn libvirt(&self, guest: &Guest, request: LibvirtRequest<'_>) -> GuestResult {
+        self.run_libvirt(guest, request)
     }
 
-    fn stands_still(&self, guest: &Guest) -> Result<bool, String> {
-        Ok(libvirt::ask_about(guest, "domstate")?.trim() != "running")
+    fn is_paused(&self, guest: &Guest) -> Result<bool, String> {
+        Ok(libvirt::virsh_on_guest(guest, "domstate")?.trim() != "running")
     }
 
-    fn begin_move(&self, guest: &Guest, to: &NodeId, ticket: LogIndex) -> Done {
+    fn begin_migration(&self, guest: &Guest, to: &NodeId, ticket: LogIndex) -> GuestResult {
         self.migrate(guest, to, ticket)
     }
 
-    fn last_move(&self) -> Result<Option<(LogIndex, Move)>, String> {
-        self.read_move()
+    fn last_migration(&self) -> Result<Option<(LogIndex, MigrationProgress)>, String> {
+        self.read_migration()
     }
 
-    fn forget_move(&self) -> Done {
-        remove(self.file(libvirt::MOVE))
+    fn forget_migration(&self) -> GuestResult {
+        remove_if_exists(self.state_file(libvirt::MIGRATION_FILE))
     }
 
-    fn find(&self, volume: &Volume) -> Result<Option<Found>, String> {
+    fn find_volume(&self, volume: &GuestVolume) -> Result<Option<VolumeInfo>, String> {
         self.storage(volume)?.find()
     }
 
-    fn make(&self, volume: &Volume, size: Size) -> Done {
-        self.storage(volume)?.make(size)
+    fn create_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
+        self.storage(volume)?.create(size)
     }
 
-    fn set_stage(&self, volume: &Volume, stage: Stage) -> Done {
+    fn set_stage(&self, volume: &GuestVolume, stage: VolumeStage) -> GuestResult {
         self.storage(volume)?.set_stage(stage)
     }
 
-    fn extend(&self, volume: &Volume, size: Size) -> Done {
+    fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
         let storage = self.storage(volume)?;
-        let found = storage.find()?.ok_or_else(|| format!("it is not {}", volume.record.place))?;
-        if found.size >= size {
+        let existing = storage.find()?.ok_or_else(|| format!("it is not {}", volume.record.place))?;
+        if existing.size >= size {
             return Ok(());
         }
-        self.note_metadata(volume)?;
+        self.save_metadata_location(volume)?;
         storage.extend(size)
     }
 
-    fn remove(&self, volume: &Volume) -> Done {
+    fn remove_volume(&self, volume: &GuestVolume) -> GuestResult {
         self.storage(volume)?.remove()
     }
 
-    fn user_of(&self, volume: &Volume, named: &[(hafen_model::ResourceId, String)]) -> Option<String> {
-        let path = volume.record.place.source(&volume.id);
-        if let Some((user, alias)) = named.iter().find(|(_, other)| volumes::is_same_file(&path, other)) {
+    fn volume_user(&self, volume: &GuestVolume, used_paths: &[(hafen_model::ResourceId, String)]) -> Option<String> {
+        let path = volume.record.place.source_path(&volume.id);
+        if let Some((user, alias)) = used_paths.iter().find(|(_, used_path)| volumes::is_same_file(&path, used_path)) {
             return Some(format!("{user} uses it as {alias}"));
         }
         std::fs::metadata(&path).ok()?;
         processes::require_unused(&path).err()
     }
 
-    fn fetch(&self, image: &Image) -> Result<Size, String> {
+    fn fetch_image(&self, image: &DiskImage) -> Result<SizeMib, String> {
         Ok(images::inspect(&self.fetch_file(image)?)?.1)
     }
 
-    fn fill(&self, volume: &Volume, image: &Image, progress: &dyn Fn(u8)) -> Done {
-        self.write_image(volume, image, progress)
+    fn write_image(&self, volume: &GuestVolume, image: &DiskImage, report_progress: &dyn Fn(u8)) -> GuestResult {
+        self.write_image(volume, image, report_progress)
     }
 
-    fn leave_token(&self, volume: &Volume, token: LogIndex) -> Done {
-        volumes::write_synced(&volumes::beside(volume, "token"), &token.0.to_string())
+    fn write_share_token(&self, volume: &GuestVolume, token: LogIndex) -> GuestResult {
+        volumes::write_synced(&volumes::sidecar_path(volume, "token"), &token.0.to_string())
     }
 
-    fn read_token(&self, volume: &Volume) -> Result<Option<LogIndex>, String> {
-        Ok(read(volumes::beside(volume, "token"))?.and_then(|text| text.parse().ok()).map(LogIndex))
+    fn read_share_token(&self, volume: &GuestVolume) -> Result<Option<LogIndex>, String> {
+        Ok(read_if_exists(volumes::sidecar_path(volume, "token"))?.and_then(|text| text.parse().ok()).map(LogIndex))
     }
 
-    fn replica(&self, volume: &Volume) -> Result<Option<Replica>, String> {
-        drbd::replica(volume)
+    fn drbd_status(&self, volume: &GuestVolume) -> Result<Option<DrbdStatus>, String> {
+        drbd::query_replica(volume)
     }
 
-    fn drbd(&self, volume: &Volume, request: Drbd) -> Done {
-        self.tell_drbd(volume, request)
+    fn drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> GuestResult {
+        self.run_drbd(volume, request)
     }
 }

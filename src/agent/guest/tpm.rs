@@ -3,7 +3,7 @@
 
 /// Where the `<backend` of an emulated TPM without `persistent_state` ends in the XML of a domain. None: the domain has
 /// no such TPM.
-fn unprotected_backend(xml: &str) -> Option<usize> {
+fn unprotected_backend_offset(xml: &str) -> Option<usize> {
     let document = roxmltree::Document::parse(xml).ok()?;
     let is_unprotected = |node: &roxmltree::Node<'_, '_>| {
         node.has_tag_name("backend")
@@ -16,12 +16,12 @@ fn unprotected_backend(xml: &str) -> Option<usize> {
 
 /// Whether libvirt would delete the state of this domain's TPM if the domain ended while it is transient.
 pub(super) fn is_unprotected(xml: &str) -> bool {
-    unprotected_backend(xml).is_some()
+    unprotected_backend_offset(xml).is_some()
 }
 
 /// The same domain with a TPM whose state lasts. None: it needs no change.
-pub(super) fn protected(xml: &str) -> Option<String> {
-    let (before, after) = xml.split_at(unprotected_backend(xml)?);
+pub(super) fn with_persistent_state(xml: &str) -> Option<String> {
+    let (before, after) = xml.split_at(unprotected_backend_offset(xml)?);
     Some(format!("{before} persistent_state='yes'{after}"))
 }
 
@@ -34,17 +34,17 @@ mod tests {
     }
 
     #[test]
-    fn an_emulated_tpm_gets_a_state_that_lasts() {
-        let changed = protected(&domain("<tpm><backend type='emulator' version='2.0'/></tpm>")).unwrap();
+    fn an_emulated_tpm_gets_persistent_state() {
+        let changed = with_persistent_state(&domain("<tpm><backend type='emulator' version='2.0'/></tpm>")).unwrap();
         assert_eq!(changed, domain("<tpm><backend persistent_state='yes' type='emulator' version='2.0'/></tpm>"));
         assert!(!is_unprotected(&changed));
     }
 
     #[test]
     fn other_domains_stay_as_they_are() {
-        let chosen = "<tpm><backend type='emulator' persistent_state='no'/></tpm>";
-        for devices in ["", "<tpm><backend type='passthrough'/></tpm>", chosen] {
-            assert_eq!(protected(&domain(devices)), None);
+        let explicit_setting = "<tpm><backend type='emulator' persistent_state='no'/></tpm>";
+        for devices in ["", "<tpm><backend type='passthrough'/></tpm>", explicit_setting] {
+            assert_eq!(with_persistent_state(&domain(devices)), None);
         }
     }
 }

@@ -1,248 +1,267 @@
 //! Where disks lie: files, logical volumes, and images of Ceph. Each carries a mark with the cluster's id and its stage.
 
-use super::{ThisHost, ask, ask_json, at, processes, read, remove};
-use crate::files::if_there;
-use hafen_guest::{Done, Found, Stage, Volume};
-use hafen_model::spec::guest::{Place, Size};
+use super::{LocalHost, processes, query, query_json, read_if_exists, remove_if_exists, with_path_context};
+use crate::files::none_if_missing;
+use hafen_guest::{GuestResult, GuestVolume, VolumeInfo, VolumeStage};
+use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-const STAGES: [(Stage, &str); 3] = [(Stage::Begun, "begun"), (Stage::Formatted, "formatted"), (Stage::Made, "made")];
+const STAGE_NAMES: [(VolumeStage, &str); 3] =
+    [(VolumeStage::Allocated, "begun"), (VolumeStage::Formatted, "formatted"), (VolumeStage::Ready, "made")];
 
-pub(super) trait Storage {
-    fn find(&self) -> Result<Option<Found>, String>;
-    fn make(&self, size: Size) -> Done;
-    fn set_stage(&self, stage: Stage) -> Done;
-    fn extend(&self, size: Size) -> Done;
-    fn remove(&self) -> Done;
+pub(super) trait VolumeStorage {
+    fn find(&self) -> Result<Option<VolumeInfo>, String>;
+    fn create(&self, size: SizeMib) -> GuestResult;
+    fn set_stage(&self, stage: VolumeStage) -> GuestResult;
+    fn extend(&self, size: SizeMib) -> GuestResult;
+    fn remove(&self) -> GuestResult;
 }
 
-impl ThisHost {
-    pub(super) fn storage<'a>(&'a self, volume: &'a Volume) -> Result<Box<dyn Storage + 'a>, String> {
-        let (host, source) = (self, volume.record.place.source(&volume.id));
+impl LocalHost {
+    pub(super) fn storage<'a>(&'a self, volume: &'a GuestVolume) -> Result<Box<dyn VolumeStorage + 'a>, String> {
+        let (host, source) = (self, volume.record.place.source_path(&volume.id));
         Ok(match &volume.record.place {
-            Place::Folder(_) => Box::new(InFolder { host, volume, path: source }),
-            Place::Volume { group, .. } => Box::new(InGroup { host, volume, group }),
-            Place::Rbd(_) => Box::new(InPool { host, image: source }),
-            Place::Device(path) => return Err(format!("{path} is used as it is")),
+            DiskLocation::Folder(_) => Box::new(FileStorage { host, volume, path: source }),
+            DiskLocation::Volume { group: volume_group, .. } => Box::new(LvmStorage { host, volume, volume_group }),
+            DiskLocation::Rbd(_) => Box::new(RbdStorage { host, image: source }),
+            DiskLocation::Device(path) => return Err(format!("{path} is used as it is")),
         })
     }
 
-    fn mark_of(&self, stage: Stage) -> String {
-        let word = STAGES.iter().find(|(its, _)| *its == stage).map_or("", |(_, word)| word);
-        format!("hafen-{}-{word}", self.cluster_id)
+    fn stage_marker(&self, stage: VolumeStage) -> String {
+        let stage_name =
+            STAGE_NAMES.iter().find(|(candidate, _)| *candidate == stage).map_or("", |(_, stage_name)| stage_name);
+        format!("hafen-{}-{stage_name}", self.cluster_id)
     }
 
-    fn stage_in(&self, marks: &str) -> Option<Stage> {
-        STAGES.into_iter().map(|(stage, _)| stage).find(|stage| marks.contains(&self.mark_of(*stage)))
+    fn parse_stage(&self, markers: &str) -> Option<VolumeStage> {
+        STAGE_NAMES.into_iter().map(|(stage, _)| stage).find(|stage| markers.contains(&self.stage_marker(*stage)))
     }
 }
 
 /// The path of a small file beside a disk in a folder.
-pub fn beside(volume: &Volume, ending: &str) -> String {
-    format!("{}.{ending}", volume.record.place.source(&volume.id))
+pub fn sidecar_path(volume: &GuestVolume, extension: &str) -> String {
+    format!("{}.{extension}", volume.record.place.source_path(&volume.id))
 }
 
-pub fn write_synced(path: &str, text: &str) -> Done {
+pub fn write_synced(path: &str, text: &str) -> GuestResult {
     let write = || {
-        let new = format!("{path}.new");
-        let mut file = File::create(&new)?;
+        let temp_path = format!("{path}.new");
+        let mut file = File::create(&temp_path)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&new, path)?;
+        fs::rename(&temp_path, path)?;
         sync_directory_of(path)
     };
-    at(path, write())
+    with_path_context(path, write())
 }
 
 /// Whether two paths lead to one file or one block device.
-pub(super) fn is_same_file(one: &str, other: &str) -> bool {
-    let (Ok(one), Ok(other)) = (fs::metadata(one), fs::metadata(other)) else { return false };
-    if one.file_type().is_block_device() && other.file_type().is_block_device() {
-        return one.rdev() == other.rdev();
+pub(super) fn is_same_file(a: &str, b: &str) -> bool {
+    let (Ok(a), Ok(b)) = (fs::metadata(a), fs::metadata(b)) else { return false };
+    if a.file_type().is_block_device() && b.file_type().is_block_device() {
+        return a.rdev() == b.rdev();
     }
-    (one.dev(), one.ino()) == (other.dev(), other.ino())
+    (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
 
 fn sync_directory_of(path: &str) -> std::io::Result<()> {
     File::open(Path::new(path).parent().unwrap_or(Path::new("/")))?.sync_all()
 }
 
-struct InFolder<'a> {
-    host: &'a ThisHost,
-    volume: &'a Volume,
+struct FileStorage<'a> {
+    host: &'a LocalHost,
+    volume: &'a GuestVolume,
     path: String,
 }
 
 /// The file in which a disk in a folder is made. It gets the disk's name only when it is whole, so whatever lies under
 /// that name is never a remainder that hafen may delete.
-pub(super) fn unfinished(volume: &Volume) -> String {
-    beside(volume, "hafen-part")
+pub(super) fn partial_path(volume: &GuestVolume) -> String {
+    sidecar_path(volume, "hafen-part")
 }
 
-fn set_len(path: &str, options: &mut OpenOptions, size: Size) -> Done {
+fn set_len(path: &str, options: &mut OpenOptions, size: SizeMib) -> GuestResult {
     let file = options.write(true).mode(0o600).open(path);
-    at(path, file.and_then(|file| file.set_len(size.bytes()).and_then(|()| file.sync_all())))
+    with_path_context(path, file.and_then(|file| file.set_len(size.bytes()).and_then(|()| file.sync_all())))
 }
 
-impl Storage for InFolder<'_> {
-    fn find(&self) -> Result<Option<Found>, String> {
-        if let Some(file) = at(&self.path, if_there(fs::metadata(&self.path)))? {
-            let stage = read(beside(self.volume, "mark"))?.and_then(|mark| self.host.stage_in(&mark));
-            return Ok(Some(Found { stage: stage.filter(|it| *it == Stage::Made), size: Size::holding(file.len()) }));
+impl VolumeStorage for FileStorage<'_> {
+    fn find(&self) -> Result<Option<VolumeInfo>, String> {
+        if let Some(file) = with_path_context(&self.path, none_if_missing(fs::metadata(&self.path)))? {
+            let stage =
+                read_if_exists(sidecar_path(self.volume, "mark"))?.and_then(|marker| self.host.parse_stage(&marker));
+            return Ok(Some(VolumeInfo {
+                stage: stage.filter(|stage| *stage == VolumeStage::Ready),
+                size: SizeMib::from_bytes_ceil(file.len()),
+            }));
         }
-        let part = unfinished(self.volume);
-        let file = at(&part, if_there(fs::metadata(&part)))?;
-        Ok(file.map(|file| Found { stage: Some(Stage::Begun), size: Size::holding(file.len()) }))
+        let partial_file = partial_path(self.volume);
+        let file = with_path_context(&partial_file, none_if_missing(fs::metadata(&partial_file)))?;
+        Ok(file
+            .map(|file| VolumeInfo { stage: Some(VolumeStage::Allocated), size: SizeMib::from_bytes_ceil(file.len()) }))
     }
 
-    fn make(&self, size: Size) -> Done {
-        self.set_stage(Stage::Begun)?;
-        set_len(&unfinished(self.volume), OpenOptions::new().create_new(true), size)
+    fn create(&self, size: SizeMib) -> GuestResult {
+        self.set_stage(VolumeStage::Allocated)?;
+        set_len(&partial_path(self.volume), OpenOptions::new().create_new(true), size)
     }
 
-    fn set_stage(&self, stage: Stage) -> Done {
-        write_synced(&beside(self.volume, "mark"), &self.host.mark_of(stage))?;
-        let part = unfinished(self.volume);
-        if stage != Stage::Made || !Path::new(&part).exists() {
+    fn set_stage(&self, stage: VolumeStage) -> GuestResult {
+        write_synced(&sidecar_path(self.volume, "mark"), &self.host.stage_marker(stage))?;
+        let partial_file = partial_path(self.volume);
+        if stage != VolumeStage::Ready || !Path::new(&partial_file).exists() {
             return Ok(());
         }
         if Path::new(&self.path).exists() {
-            return remove(part);
+            return remove_if_exists(partial_file);
         }
-        at(&self.path, fs::rename(&part, &self.path).and_then(|()| sync_directory_of(&self.path)))
+        with_path_context(
+            &self.path,
+            fs::rename(&partial_file, &self.path).and_then(|()| sync_directory_of(&self.path)),
+        )
     }
 
-    fn extend(&self, size: Size) -> Done {
+    fn extend(&self, size: SizeMib) -> GuestResult {
         set_len(&self.path, &mut OpenOptions::new(), size)
     }
 
-    fn remove(&self) -> Done {
+    fn remove(&self) -> GuestResult {
         // Only a file that carries the mark of a whole disk is hafen's.
-        if self.find()?.is_some_and(|found| found.stage == Some(Stage::Made)) {
+        if self.find()?.is_some_and(|existing| existing.stage == Some(VolumeStage::Ready)) {
             processes::require_unused(&self.path)?;
-            remove(&self.path)?;
+            remove_if_exists(&self.path)?;
         }
-        let others = [unfinished(self.volume), beside(self.volume, "mark"), beside(self.volume, "token")];
-        others.into_iter().try_for_each(remove)
+        let sidecar_files =
+            [partial_path(self.volume), sidecar_path(self.volume, "mark"), sidecar_path(self.volume, "token")];
+        sidecar_files.into_iter().try_for_each(remove_if_exists)
     }
 }
 
-struct InGroup<'a> {
-    host: &'a ThisHost,
-    volume: &'a Volume,
-    group: &'a str,
+struct LvmStorage<'a> {
+    host: &'a LocalHost,
+    volume: &'a GuestVolume,
+    volume_group: &'a str,
 }
 
 /// The logical volume of a disk, as `GROUP/NAME`. Activates it, because a host may not do that when it boots.
-pub fn activated(host: &ThisHost, volume: &Volume, group: &str) -> Result<String, String> {
-    let name = InGroup { host, volume, group }.name();
+pub fn activate_volume(host: &LocalHost, volume: &GuestVolume, volume_group: &str) -> Result<String, String> {
+    let name = LvmStorage { host, volume, volume_group }.full_name();
     if !Path::new("/dev").join(&name).exists() {
-        host.change(&["lvchange", "--activate", "y", &name])?;
+        host.run_journalled(&["lvchange", "--activate", "y", &name])?;
     }
     Ok(name)
 }
 
-impl InGroup<'_> {
-    fn name(&self) -> String {
-        format!("{}/hafen-{}", self.group, self.volume.id)
+impl LvmStorage<'_> {
+    fn full_name(&self) -> String {
+        format!("{}/hafen-{}", self.volume_group, self.volume.id)
     }
 
     /// DRBD keeps one bit for each 4 KiB at the end of the volume, and some tables.
-    fn metadata(&self, size: Size) -> u64 {
-        if self.volume.record.place.is_pair() { size.0 / 32_000 + 2 } else { 0 }
+    fn drbd_metadata_mib(&self, size: SizeMib) -> u64 {
+        if self.volume.record.place.is_drbd_pair() { size.0 / 32_000 + 2 } else { 0 }
     }
 
-    fn gross(&self, size: Size) -> String {
+    fn gross_size_arg(&self, size: SizeMib) -> String {
         // One more, so that `find` never tells less than was asked for.
         format!(
             "{}m",
-            size.0 + self.metadata(size) + u64::from(self.volume.record.place.is_pair()) * (1 + size.0 / 1_000_000)
+            size.0
+                + self.drbd_metadata_mib(size)
+                + u64::from(self.volume.record.place.is_drbd_pair()) * (1 + size.0 / 1_000_000)
         )
     }
 }
 
-impl Storage for InGroup<'_> {
-    fn find(&self) -> Result<Option<Found>, String> {
-        let fields = ["--units", "b", "--nosuffix", "--options", "lv_full_name,lv_size,lv_tags", self.group];
-        let report = ask_json(&[&["lvs", "--reportformat", "json"][..], &fields].concat())?;
-        let all = report["report"][0]["lv"].as_array().ok_or("lvs lists no volumes")?;
-        let Some(own) = all.iter().find(|lv| lv["lv_full_name"] == self.name()) else { return Ok(None) };
-        let bytes: u64 = own["lv_size"].as_str().and_then(|size| size.parse().ok()).ok_or("lvs tells no size")?;
-        let (gross, stage) = (Size(bytes >> 20), self.host.stage_in(own["lv_tags"].as_str().unwrap_or_default()));
+impl VolumeStorage for LvmStorage<'_> {
+    fn find(&self) -> Result<Option<VolumeInfo>, String> {
+        let options = ["--units", "b", "--nosuffix", "--options", "lv_full_name,lv_size,lv_tags", self.volume_group];
+        let report = query_json(&[&["lvs", "--reportformat", "json"][..], &options].concat())?;
+        let volumes = report["report"][0]["lv"].as_array().ok_or("lvs lists no volumes")?;
+        let Some(volume) = volumes.iter().find(|lv| lv["lv_full_name"] == self.full_name()) else { return Ok(None) };
+        let bytes: u64 = volume["lv_size"].as_str().and_then(|size| size.parse().ok()).ok_or("lvs tells no size")?;
+        let (gross_size, stage) =
+            (SizeMib(bytes >> 20), self.host.parse_stage(volume["lv_tags"].as_str().unwrap_or_default()));
         if stage.is_some() {
-            activated(self.host, self.volume, self.group)?;
+            activate_volume(self.host, self.volume, self.volume_group)?;
         }
-        Ok(Some(Found { stage, size: Size(gross.0.saturating_sub(self.metadata(gross))) }))
+        Ok(Some(VolumeInfo { stage, size: SizeMib(gross_size.0.saturating_sub(self.drbd_metadata_mib(gross_size))) }))
     }
 
-    fn make(&self, size: Size) -> Done {
-        let (name, mark) = (format!("hafen-{}", self.volume.id), self.host.mark_of(Stage::Begun));
-        self.host.change(&[
+    fn create(&self, size: SizeMib) -> GuestResult {
+        let (name, marker) = (format!("hafen-{}", self.volume.id), self.host.stage_marker(VolumeStage::Allocated));
+        self.host.run_journalled(&[
             "lvcreate",
             "--yes",
             "--name",
             &name,
             "--size",
-            &self.gross(size),
+            &self.gross_size_arg(size),
             "--addtag",
-            &mark,
-            self.group,
+            &marker,
+            self.volume_group,
         ])
     }
 
-    fn set_stage(&self, stage: Stage) -> Done {
-        let change =
-            |(its, _)| format!("--{}={}", if its == stage { "addtag" } else { "deltag" }, self.host.mark_of(its));
-        let [begun, formatted, made] = STAGES.map(change);
-        self.host.change(&["lvchange", &begun, &formatted, &made, &self.name()])?;
-        activated(self.host, self.volume, self.group).map(drop)
+    fn set_stage(&self, stage: VolumeStage) -> GuestResult {
+        let tag_option = |(marker_stage, _)| {
+            format!(
+                "--{}={}",
+                if marker_stage == stage { "addtag" } else { "deltag" },
+                self.host.stage_marker(marker_stage)
+            )
+        };
+        let [begun, formatted, made] = STAGE_NAMES.map(tag_option);
+        self.host.run_journalled(&["lvchange", &begun, &formatted, &made, &self.full_name()])?;
+        activate_volume(self.host, self.volume, self.volume_group).map(drop)
     }
 
-    fn extend(&self, size: Size) -> Done {
-        self.host.change(&["lvextend", "--size", &self.gross(size), &self.name()])
+    fn extend(&self, size: SizeMib) -> GuestResult {
+        self.host.run_journalled(&["lvextend", "--size", &self.gross_size_arg(size), &self.full_name()])
     }
 
-    fn remove(&self) -> Done {
-        self.host.change(&["lvremove", "--yes", &self.name()])
+    fn remove(&self) -> GuestResult {
+        self.host.run_journalled(&["lvremove", "--yes", &self.full_name()])
     }
 }
 
-struct InPool<'a> {
-    host: &'a ThisHost,
+struct RbdStorage<'a> {
+    host: &'a LocalHost,
     /// `POOL/IMAGE`.
     image: String,
 }
 
-impl Storage for InPool<'_> {
-    fn find(&self) -> Result<Option<Found>, String> {
+impl VolumeStorage for RbdStorage<'_> {
+    fn find(&self) -> Result<Option<VolumeInfo>, String> {
         let (pool, name) = self.image.split_once('/').unwrap_or_default();
-        let all = ask_json(&["rbd", "list", "--format", "json", pool])?;
-        if !all.as_array().ok_or("rbd lists no images")?.iter().any(|its| its == name) {
+        let images = query_json(&["rbd", "list", "--format", "json", pool])?;
+        if !images.as_array().ok_or("rbd lists no images")?.iter().any(|image_name| image_name == name) {
             return Ok(None);
         }
-        let bytes = ask_json(&["rbd", "info", "--format", "json", &self.image])?["size"].as_u64();
-        let stage = self.host.stage_in(&ask(&["rbd", "image-meta", "list", &self.image])?);
-        Ok(Some(Found { stage, size: Size::holding(bytes.ok_or("rbd tells no size")?) }))
+        let bytes = query_json(&["rbd", "info", "--format", "json", &self.image])?["size"].as_u64();
+        let stage = self.host.parse_stage(&query(&["rbd", "image-meta", "list", &self.image])?);
+        Ok(Some(VolumeInfo { stage, size: SizeMib::from_bytes_ceil(bytes.ok_or("rbd tells no size")?) }))
     }
 
-    fn make(&self, size: Size) -> Done {
-        self.host.change(&["rbd", "create", "--size", &format!("{}M", size.0), &self.image])?;
-        self.set_stage(Stage::Begun)
+    fn create(&self, size: SizeMib) -> GuestResult {
+        self.host.run_journalled(&["rbd", "create", "--size", &format!("{}M", size.0), &self.image])?;
+        self.set_stage(VolumeStage::Allocated)
     }
 
-    fn set_stage(&self, stage: Stage) -> Done {
-        self.host.change(&["rbd", "image-meta", "set", &self.image, "hafen", &self.host.mark_of(stage)])
+    fn set_stage(&self, stage: VolumeStage) -> GuestResult {
+        self.host.run_journalled(&["rbd", "image-meta", "set", &self.image, "hafen", &self.host.stage_marker(stage)])
     }
 
-    fn extend(&self, size: Size) -> Done {
-        self.host.change(&["rbd", "resize", "--no-progress", "--size", &format!("{}M", size.0), &self.image])
+    fn extend(&self, size: SizeMib) -> GuestResult {
+        self.host.run_journalled(&["rbd", "resize", "--no-progress", "--size", &format!("{}M", size.0), &self.image])
     }
 
-    fn remove(&self) -> Done {
+    fn remove(&self) -> GuestResult {
         // If this takes too long, the next round goes on with it.
-        self.host.change(&["rbd", "remove", "--no-progress", &self.image])
+        self.host.run_journalled(&["rbd", "remove", "--no-progress", &self.image])
     }
 }

@@ -12,38 +12,44 @@ use std::sync::{Arc, Mutex};
 
 /// How the simulated BMC behaves, and which requests it got.
 #[derive(Default)]
-struct Behaviour {
+struct MockBmc {
     systems: Vec<(&'static str, &'static str)>,
-    state: &'static str,
+    power_state: &'static str,
     /// After how many readings a change shows. None: never.
-    shows_after: Option<u32>,
+    readings_until_change: Option<u32>,
     /// The HTTP status of the answer to a change.
-    answer: u16,
-    pending: Option<(u32, &'static str)>,
-    changes: Vec<String>,
-    allowed: Option<Vec<&'static str>>,
-    target: Option<&'static str>,
-    silent: bool,
+    reset_status: u16,
+    pending_change: Option<(u32, &'static str)>,
+    reset_requests: Vec<String>,
+    allowed_reset_types: Option<Vec<&'static str>>,
+    reset_path: Option<&'static str>,
+    never_answers: bool,
 }
 
-type Bmc_ = Arc<Mutex<Behaviour>>;
+type SharedMockBmc = Arc<Mutex<MockBmc>>;
 
-fn one() -> Behaviour {
-    Behaviour { systems: vec![("s1", "n2")], state: "On", shows_after: Some(0), answer: 204, ..Behaviour::default() }
-}
-
-fn known(headers: &HeaderMap) -> bool {
-    use base64::Engine;
-    let wanted = base64::engine::general_purpose::STANDARD.encode("admin:hunter2");
-    headers.get("authorization").is_some_and(|value| value == &format!("Basic {wanted}"))
-}
-
-async fn systems(State(bmc): State<Bmc_>, headers: HeaderMap) -> axum::response::Response {
-    if !known(&headers) {
-        let words = json!({ "error": { "message": "login required" } });
-        return (StatusCode::UNAUTHORIZED, Json(words)).into_response();
+fn single_system() -> MockBmc {
+    MockBmc {
+        systems: vec![("s1", "n2")],
+        power_state: "On",
+        readings_until_change: Some(0),
+        reset_status: 204,
+        ..MockBmc::default()
     }
-    if bmc.lock().unwrap().silent {
+}
+
+fn is_authorized(headers: &HeaderMap) -> bool {
+    use base64::Engine;
+    let credentials = base64::engine::general_purpose::STANDARD.encode("admin:hunter2");
+    headers.get("authorization").is_some_and(|value| value == &format!("Basic {credentials}"))
+}
+
+async fn list_systems(State(bmc): State<SharedMockBmc>, headers: HeaderMap) -> axum::response::Response {
+    if !is_authorized(&headers) {
+        let error_body = json!({ "error": { "message": "login required" } });
+        return (StatusCode::UNAUTHORIZED, Json(error_body)).into_response();
+    }
+    if bmc.lock().unwrap().never_answers {
         std::future::pending::<()>().await;
     }
     let ids = bmc.lock().unwrap().systems.clone();
@@ -52,47 +58,51 @@ async fn systems(State(bmc): State<Bmc_>, headers: HeaderMap) -> axum::response:
     Json(json!({ "Members": members })).into_response()
 }
 
-async fn system(State(bmc): State<Bmc_>, Path(id): Path<String>) -> axum::response::Response {
+async fn get_system(State(bmc): State<SharedMockBmc>, Path(id): Path<String>) -> axum::response::Response {
     let mut bmc = bmc.lock().unwrap();
-    let Some((_, name)) = bmc.systems.iter().find(|(known, _)| *known == id).copied() else {
+    let Some((_, name)) = bmc.systems.iter().find(|(system_id, _)| *system_id == id).copied() else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    if let Some((left, to)) = bmc.pending {
-        match left.checked_sub(1) {
-            Some(left) => bmc.pending = Some((left, to)),
+    if let Some((readings_left, power_state)) = bmc.pending_change {
+        match readings_left.checked_sub(1) {
+            Some(readings_left) => bmc.pending_change = Some((readings_left, power_state)),
             None => {
-                bmc.state = to;
-                bmc.pending = None;
+                bmc.power_state = power_state;
+                bmc.pending_change = None;
             }
         }
     }
     let target =
-        bmc.target.map_or_else(|| format!("/redfish/v1/Systems/{id}/Actions/ComputerSystem.Reset"), Into::into);
+        bmc.reset_path.map_or_else(|| format!("/redfish/v1/Systems/{id}/Actions/ComputerSystem.Reset"), Into::into);
     let mut reset = json!({ "target": target });
-    if let Some(allowed) = &bmc.allowed {
+    if let Some(allowed) = &bmc.allowed_reset_types {
         reset["ResetType@Redfish.AllowableValues"] = json!(allowed);
     }
-    Json(json!({ "Name": name, "PowerState": bmc.state, "Actions": { "#ComputerSystem.Reset": reset } }))
+    Json(json!({ "Name": name, "PowerState": bmc.power_state, "Actions": { "#ComputerSystem.Reset": reset } }))
         .into_response()
 }
 
-async fn reset(State(bmc): State<Bmc_>, Path(_): Path<String>, Json(body): Json<Value>) -> axum::response::Response {
+async fn reset_system(
+    State(bmc): State<SharedMockBmc>,
+    Path(_): Path<String>,
+    Json(body): Json<Value>,
+) -> axum::response::Response {
     let mut bmc = bmc.lock().unwrap();
-    let wanted = body["ResetType"].as_str().unwrap().to_owned();
-    bmc.changes.push(wanted.clone());
-    let to = if wanted == "ForceOff" { "Off" } else { "On" };
-    bmc.pending = bmc.shows_after.map(|readings| (readings, to));
-    let words = json!({ "error": { "@Message.ExtendedInfo": [{ "Message": "not in this state" }] } });
-    let status = StatusCode::from_u16(bmc.answer).unwrap();
-    if status.is_success() { status.into_response() } else { (status, Json(words)).into_response() }
+    let reset_type = body["ResetType"].as_str().unwrap().to_owned();
+    bmc.reset_requests.push(reset_type.clone());
+    let power_state = if reset_type == "ForceOff" { "Off" } else { "On" };
+    bmc.pending_change = bmc.readings_until_change.map(|readings| (readings, power_state));
+    let error_body = json!({ "error": { "@Message.ExtendedInfo": [{ "Message": "not in this state" }] } });
+    let status = StatusCode::from_u16(bmc.reset_status).unwrap();
+    if status.is_success() { status.into_response() } else { (status, Json(error_body)).into_response() }
 }
 
-async fn bmc(behaviour: Behaviour) -> (Bmc_, String) {
+async fn start_bmc(behaviour: MockBmc) -> (SharedMockBmc, String) {
     let shared = Arc::new(Mutex::new(behaviour));
     let routes = Router::new()
-        .route("/redfish/v1/Systems", get(systems))
-        .route("/redfish/v1/Systems/{id}", get(system))
-        .route("/redfish/v1/Systems/{id}/Actions/ComputerSystem.Reset", post(reset))
+        .route("/redfish/v1/Systems", get(list_systems))
+        .route("/redfish/v1/Systems/{id}", get(get_system))
+        .route("/redfish/v1/Systems/{id}/Actions/ComputerSystem.Reset", post(reset_system))
         .with_state(shared.clone());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -100,110 +110,147 @@ async fn bmc(behaviour: Behaviour) -> (Bmc_, String) {
     (shared, url)
 }
 
-fn request(verb: Verb, timeout_ms: u64, params: &[(&str, &str)]) -> FenceRequest {
+fn request(verb: FenceAgentAction, timeout_ms: u64, params: &[(&str, &str)]) -> FenceAgentRequest {
     let params = params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    let device = FencingDevice { params, retries: 1, ..FencingDevice::new(AGENT) };
-    FenceRequest { name: "bmc".into(), device, target: "n2".into(), verb, timeout: Duration::from_millis(timeout_ms) }
+    let device = FencingDevice { params, retries: 1, ..FencingDevice::new(AGENT_NAME) };
+    FenceAgentRequest {
+        device_id: "bmc".into(),
+        device,
+        target: "n2".into(),
+        action: verb,
+        timeout: Duration::from_millis(timeout_ms),
+    }
 }
 
-async fn ask(url: &str, verb: Verb, timeout_ms: u64, more: &[(&str, &str)]) -> (FenceReading, String) {
+async fn run_action(
+    url: &str,
+    verb: FenceAgentAction,
+    timeout_ms: u64,
+    extra_params: &[(&str, &str)],
+) -> (FenceReading, String) {
     let mut params = vec![("url", url), ("username", "admin")];
-    params.extend_from_slice(more);
+    params.extend_from_slice(extra_params);
     run(&request(verb, timeout_ms, &params), &BTreeMap::from([("password".into(), "hunter2".to_owned().into())])).await
 }
 
-fn words(reading: FenceReading) -> String {
+fn failure_reason(reading: FenceReading) -> String {
     match reading {
-        FenceReading::Failed(why) => why,
+        FenceReading::Failed(reason) => reason,
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
 async fn power_is_read_back_after_every_change() {
-    let (bmc, url) = bmc(Behaviour { shows_after: Some(2), ..one() }).await;
+    let (bmc, url) = start_bmc(MockBmc { readings_until_change: Some(2), ..single_system() }).await;
     let mut readings = Vec::new();
-    for verb in [Verb::Status, Verb::Off, Verb::Status, Verb::On, Verb::Status, Verb::Monitor] {
-        readings.push(ask(&url, verb, 20_000, &[]).await.0);
+    for verb in [
+        FenceAgentAction::Status,
+        FenceAgentAction::Off,
+        FenceAgentAction::Status,
+        FenceAgentAction::On,
+        FenceAgentAction::Status,
+        FenceAgentAction::Monitor,
+    ] {
+        readings.push(run_action(&url, verb, 20_000, &[]).await.0);
     }
     use FenceReading::{Done, PoweredOff, PoweredOn};
     assert_eq!(readings, [PoweredOn, PoweredOff, PoweredOff, PoweredOn, PoweredOn, Done]);
-    assert_eq!(bmc.lock().unwrap().changes, ["ForceOff", "On"]);
+    assert_eq!(bmc.lock().unwrap().reset_requests, ["ForceOff", "On"]);
 }
 
 #[tokio::test]
 async fn a_bmc_that_accepts_and_does_nothing_is_never_off() {
-    let (_, url) = bmc(Behaviour { shows_after: None, answer: 200, ..one() }).await;
-    assert_eq!(ask(&url, Verb::Off, 900, &[]).await.0, FenceReading::TimedOut);
-    let (_, url) = bmc(Behaviour { state: "PoweringOff", shows_after: None, ..one() }).await;
-    assert_eq!(ask(&url, Verb::Status, 900, &[]).await.0, FenceReading::PoweredOn, "it may still write");
-    assert_eq!(ask(&url, Verb::Off, 900, &[]).await.0, FenceReading::TimedOut);
+    let (_, url) = start_bmc(MockBmc { readings_until_change: None, reset_status: 200, ..single_system() }).await;
+    assert_eq!(run_action(&url, FenceAgentAction::Off, 900, &[]).await.0, FenceReading::TimedOut);
+    let (_, url) =
+        start_bmc(MockBmc { power_state: "PoweringOff", readings_until_change: None, ..single_system() }).await;
+    assert_eq!(
+        run_action(&url, FenceAgentAction::Status, 900, &[]).await.0,
+        FenceReading::PoweredOn,
+        "it may still write"
+    );
+    assert_eq!(run_action(&url, FenceAgentAction::Off, 900, &[]).await.0, FenceReading::TimedOut);
 }
 
 #[tokio::test]
-async fn a_change_that_is_refused_counts_only_if_the_state_is_there_already() {
-    let (_, url) = bmc(Behaviour { state: "Off", shows_after: None, answer: 400, ..one() }).await;
-    assert_eq!(ask(&url, Verb::Off, 9_000, &[]).await.0, FenceReading::PoweredOff);
-    let (_, url) = bmc(Behaviour { shows_after: None, answer: 400, ..one() }).await;
-    let why = words(ask(&url, Verb::Off, 9_000, &[]).await.0);
-    assert!(why.contains("the system reads `On`") && why.contains("not in this state"), "{why}");
-    let (busy, url) = bmc(Behaviour { shows_after: None, answer: 503, ..one() }).await;
-    let why = words(ask(&url, Verb::Off, 9_000, &[]).await.0);
-    assert!(why.contains("503") && busy.lock().unwrap().changes.len() == 2, "tried again: {why}");
+async fn a_refused_reset_succeeds_only_if_the_power_state_already_matches() {
+    let (_, url) =
+        start_bmc(MockBmc { power_state: "Off", readings_until_change: None, reset_status: 400, ..single_system() })
+            .await;
+    assert_eq!(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0, FenceReading::PoweredOff);
+    let (_, url) = start_bmc(MockBmc { readings_until_change: None, reset_status: 400, ..single_system() }).await;
+    let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0);
+    assert!(reason.contains("the system reads `On`") && reason.contains("not in this state"), "{reason}");
+    let (busy, url) = start_bmc(MockBmc { readings_until_change: None, reset_status: 503, ..single_system() }).await;
+    let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0);
+    assert!(reason.contains("503") && busy.lock().unwrap().reset_requests.len() == 2, "tried again: {reason}");
 }
 
 #[tokio::test]
 async fn a_silent_bmc_times_out_and_a_missing_one_fails() {
-    let (_, url) = bmc(Behaviour { silent: true, ..one() }).await;
-    assert_eq!(ask(&url, Verb::Off, 700, &[]).await.0, FenceReading::TimedOut);
+    let (_, url) = start_bmc(MockBmc { never_answers: true, ..single_system() }).await;
+    assert_eq!(run_action(&url, FenceAgentAction::Off, 700, &[]).await.0, FenceReading::TimedOut);
     // Nothing listens on this port, because it was just closed.
-    let free = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let why = words(ask(&format!("http://{free}"), Verb::Status, 5_000, &[]).await.0);
-    assert!(why.contains("no connection to 127.0.0.1") && why.contains("refused"), "{why}");
+    let closed_address = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let reason =
+        failure_reason(run_action(&format!("http://{closed_address}"), FenceAgentAction::Status, 5_000, &[]).await.0);
+    assert!(reason.contains("no connection to 127.0.0.1") && reason.contains("refused"), "{reason}");
 }
 
 #[tokio::test]
 async fn errors_name_what_would_help() {
-    let (_, url) = bmc(one()).await;
+    let (_, url) = start_bmc(single_system()).await;
     let wrong = BTreeMap::from([("password".to_owned(), "wrong-secret".to_owned().into())]);
-    let asked = request(Verb::Off, 5_000, &[("url", &url), ("username", "admin")]);
-    let (reading, output) = run(&asked, &wrong).await;
-    let why = words(reading);
-    assert!(why.contains("401") && why.contains("`admin`") && why.contains("login required"), "{why}");
+    let fence_request = request(FenceAgentAction::Off, 5_000, &[("url", &url), ("username", "admin")]);
+    let (reading, output) = run(&fence_request, &wrong).await;
+    let reason = failure_reason(reading);
+    assert!(reason.contains("401") && reason.contains("`admin`") && reason.contains("login required"), "{reason}");
     assert!(!output.contains("wrong-secret") && output.contains("GET /redfish/v1/Systems: 401"), "{output}");
-    let why = words(ask(&url, Verb::Off, 5_000, &[("system", "s9")]).await.0);
-    assert!(why.contains("no system `s9`") && why.contains("the BMC has s1"), "{why}");
-    let why = words(ask(&url, Verb::Off, 5_000, &[("system", "/redfish/v1/Systems/s9")]).await.0);
-    assert!(why.contains("the BMC has s1"), "{why}");
-    let (_, several) = bmc(Behaviour { systems: vec![("s1", "n1"), ("s2", "n2")], ..one() }).await;
-    let why = words(ask(&several, Verb::Off, 5_000, &[]).await.0);
-    assert!(why.contains("`system` must name one: s1, s2"), "{why}");
-    let (_, weak) = bmc(Behaviour { allowed: Some(vec!["On", "GracefulShutdown"]), ..one() }).await;
-    let why = words(ask(&weak, Verb::Off, 5_000, &[]).await.0);
-    assert!(why.contains("cannot do `ForceOff`, only On, GracefulShutdown"), "{why}");
+    let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[("system", "s9")]).await.0);
+    assert!(reason.contains("no system `s9`") && reason.contains("the BMC has s1"), "{reason}");
+    let reason =
+        failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[("system", "/redfish/v1/Systems/s9")]).await.0);
+    assert!(reason.contains("the BMC has s1"), "{reason}");
+    let (_, multi_system_url) =
+        start_bmc(MockBmc { systems: vec![("s1", "n1"), ("s2", "n2")], ..single_system() }).await;
+    let reason = failure_reason(run_action(&multi_system_url, FenceAgentAction::Off, 5_000, &[]).await.0);
+    assert!(reason.contains("`system` must name one: s1, s2"), "{reason}");
+    let (_, limited_url) =
+        start_bmc(MockBmc { allowed_reset_types: Some(vec!["On", "GracefulShutdown"]), ..single_system() }).await;
+    let reason = failure_reason(run_action(&limited_url, FenceAgentAction::Off, 5_000, &[]).await.0);
+    assert!(reason.contains("cannot do `ForceOff`, only On, GracefulShutdown"), "{reason}");
 }
 
 #[tokio::test]
 async fn a_system_is_found_by_id_by_name_or_by_the_nodes_target() {
-    let (bmc, url) = bmc(Behaviour { systems: vec![("s1", "n1"), ("s2", "n2")], ..one() }).await;
+    let (bmc, url) = start_bmc(MockBmc { systems: vec![("s1", "n1"), ("s2", "n2")], ..single_system() }).await;
     for system in ["s2", "n2", "/redfish/v1/Systems/s2"] {
-        assert_eq!(ask(&url, Verb::Status, 5_000, &[("system", system)]).await.0, FenceReading::PoweredOn, "{system}");
+        assert_eq!(
+            run_action(&url, FenceAgentAction::Status, 5_000, &[("system", system)]).await.0,
+            FenceReading::PoweredOn,
+            "{system}"
+        );
     }
-    let mut asked = request(Verb::Off, 5_000, &[("url", &url), ("username", "admin"), ("system", "s1")]);
-    asked.device.targets.insert("n2".into(), "s2".into());
-    let (reading, said) = run(&asked, &BTreeMap::from([("password".into(), "hunter2".to_owned().into())])).await;
+    let mut fence_request =
+        request(FenceAgentAction::Off, 5_000, &[("url", &url), ("username", "admin"), ("system", "s1")]);
+    fence_request.device.targets.insert("n2".into(), "s2".into());
+    let (reading, output) =
+        run(&fence_request, &BTreeMap::from([("password".into(), "hunter2".to_owned().into())])).await;
     assert_eq!(reading, FenceReading::PoweredOff);
-    assert!(said.contains("POST /redfish/v1/Systems/s2/") && !said.contains("s1"), "{said}");
-    assert_eq!(bmc.lock().unwrap().changes, ["ForceOff"]);
+    assert!(output.contains("POST /redfish/v1/Systems/s2/") && !output.contains("s1"), "{output}");
+    assert_eq!(bmc.lock().unwrap().reset_requests, ["ForceOff"]);
 }
 
 #[tokio::test]
 async fn the_password_goes_nowhere_else() {
-    let (_, url) = bmc(Behaviour { target: Some("http://192.0.2.66/reset"), ..one() }).await;
-    let why = words(ask(&url, Verb::Off, 5_000, &[]).await.0);
-    assert!(why.contains("which is not on itself"), "{why}");
-    let (_, url) = bmc(Behaviour { target: Some("//192.0.2.66/reset"), ..one() }).await;
-    assert!(words(ask(&url, Verb::Off, 5_000, &[]).await.0).contains("which is not on itself"));
+    let (_, url) = start_bmc(MockBmc { reset_path: Some("http://192.0.2.66/reset"), ..single_system() }).await;
+    let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[]).await.0);
+    assert!(reason.contains("which is not on itself"), "{reason}");
+    let (_, url) = start_bmc(MockBmc { reset_path: Some("//192.0.2.66/reset"), ..single_system() }).await;
+    assert!(
+        failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[]).await.0).contains("which is not on itself")
+    );
 }
 
 /// A TLS server that presents this certificate and answers one request with an empty list of systems.
@@ -225,9 +272,9 @@ async fn tls_server(key: &rcgen::KeyPair, certificate: &rcgen::Certificate) -> u
             let mut buffer = [0; 4096];
             let _ = stream.read(&mut buffer).await;
             let body = r#"{"Members":[]}"#;
-            let answer =
+            let response =
                 format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len());
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let _ = stream.write_all(response.as_bytes()).await;
             let _ = stream.shutdown().await;
         }
     });
@@ -236,67 +283,71 @@ async fn tls_server(key: &rcgen::KeyPair, certificate: &rcgen::Certificate) -> u
 
 #[tokio::test]
 async fn a_self_signed_bmc_is_trusted_by_its_file_or_on_request_and_never_by_default() {
-    let folder = tempfile::tempdir().unwrap();
-    let make = |name: &str| {
+    let dir = tempfile::tempdir().unwrap();
+    let make_certificate = |name: &str| {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(vec!["bmc.invalid".to_owned()]).unwrap();
         // `openssl req -x509` and most BMCs create such certificates.
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let certificate = params.self_signed(&key).unwrap();
-        let file = folder.path().join(name);
+        let file = dir.path().join(name);
         std::fs::write(&file, certificate.pem()).unwrap();
         (key, certificate, file.display().to_string())
     };
-    let (key, certificate, file) = make("own.pem");
-    let (_, _, other) = make("other.pem");
+    let (key, certificate, file) = make_certificate("own.pem");
+    let (_, _, other) = make_certificate("other.pem");
     let port = tls_server(&key, &certificate).await.to_string();
-    let at = [("ip", "127.0.0.1"), ("ipport", port.as_str()), ("username", "admin")];
-    let status = async |more: &[(&str, &str)]| {
-        let params: Vec<_> = at.iter().chain(more).copied().collect();
-        words(run(&request(Verb::Status, 5_000, &params), &BTreeMap::new()).await.0)
+    let address_params = [("ip", "127.0.0.1"), ("ipport", port.as_str()), ("username", "admin")];
+    let status_error = async |extra_params: &[(&str, &str)]| {
+        let params: Vec<_> = address_params.iter().chain(extra_params).copied().collect();
+        failure_reason(run(&request(FenceAgentAction::Status, 5_000, &params), &BTreeMap::new()).await.0)
     };
-    for more in [&[][..], &[("ca", other.as_str())], &[("insecure", "false")]] {
-        let why = status(more).await;
-        assert!(why.contains("is not trusted") && why.contains("`ca`"), "{more:?}: {why}");
+    for extra_params in [&[][..], &[("ca", other.as_str())], &[("insecure", "false")]] {
+        let reason = status_error(extra_params).await;
+        assert!(reason.contains("is not trusted") && reason.contains("`ca`"), "{extra_params:?}: {reason}");
     }
-    for more in [[("ca", file.as_str())], [("insecure", "true")]] {
-        let why = status(&more).await;
-        assert!(why.contains("lists no systems"), "{more:?}: {why}");
+    for extra_params in [[("ca", file.as_str())], [("insecure", "true")]] {
+        let reason = status_error(&extra_params).await;
+        assert!(reason.contains("lists no systems"), "{extra_params:?}: {reason}");
     }
-    let why = status(&[("ca", "/nowhere/ca.pem")]).await;
-    assert!(why.contains("/nowhere/ca.pem") && why.contains("`ca`"), "{why}");
+    let reason = status_error(&[("ca", "/nowhere/ca.pem")]).await;
+    assert!(reason.contains("/nowhere/ca.pem") && reason.contains("`ca`"), "{reason}");
 }
 
 #[test]
-fn addresses_of_bmcs() {
-    let at = |url, ip, port| base_url(url, ip, port).map(|url| url.to_string());
-    assert_eq!(at(None, Some("192.0.2.7"), None).unwrap(), "https://192.0.2.7/");
-    assert_eq!(at(None, Some("2001:db8::7"), Some("8443")).unwrap(), "https://[2001:db8::7]:8443/");
-    assert_eq!(at(Some("http://bmc:8000/x"), None, None).unwrap(), "http://bmc:8000/x");
-    assert!(at(Some("ftp://bmc"), None, None).is_err());
-    assert!(at(None, Some("a b"), None).is_err());
-    assert!(at(None, None, None).is_err());
+fn the_base_url_is_built_from_url_or_ip_and_port() {
+    let url_of = |url, ip, port| base_url(url, ip, port).map(|url| url.to_string());
+    assert_eq!(url_of(None, Some("192.0.2.7"), None).unwrap(), "https://192.0.2.7/");
+    assert_eq!(url_of(None, Some("2001:db8::7"), Some("8443")).unwrap(), "https://[2001:db8::7]:8443/");
+    assert_eq!(url_of(Some("http://bmc:8000/x"), None, None).unwrap(), "http://bmc:8000/x");
+    assert!(url_of(Some("ftp://bmc"), None, None).is_err());
+    assert!(url_of(None, Some("a b"), None).is_err());
+    assert!(url_of(None, None, None).is_err());
 }
 
 /// A server that redirects every request to the same path at `to`.
-async fn redirecting(to: String) -> String {
-    let moved = move |uri: axum::http::Uri| async move {
+async fn start_redirect_server(to: String) -> String {
+    let redirect = move |uri: axum::http::Uri| async move {
         (StatusCode::MOVED_PERMANENTLY, [("location", format!("{to}{uri}"))])
     };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(moved)).await });
+    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(redirect)).await });
     url
 }
 
 #[tokio::test]
 async fn redirects_are_followed_on_the_same_host_only() {
-    let (bmc, url) = bmc(one()).await;
-    let off = async |to: String| ask(&redirecting(to).await, Verb::Off, 20_000, &[]).await.0;
-    assert!(words(off(url.replace("127.0.0.1", "localhost")).await).contains("redirects to http://localhost"));
-    assert!(words(off(String::new()).await).contains("more than 5 times"));
-    assert_eq!(off(url).await, FenceReading::PoweredOff);
-    assert_eq!(bmc.lock().unwrap().changes, ["ForceOff"]);
+    let (bmc, url) = start_bmc(single_system()).await;
+    let power_off_via =
+        async |to: String| run_action(&start_redirect_server(to).await, FenceAgentAction::Off, 20_000, &[]).await.0;
+    assert!(
+        failure_reason(power_off_via(url.replace("127.0.0.1", "localhost")).await)
+            .contains("redirects to http://localhost")
+    );
+    assert!(failure_reason(power_off_via(String::new()).await).contains("more than 5 times"));
+    assert_eq!(power_off_via(url).await, FenceReading::PoweredOff);
+    assert_eq!(bmc.lock().unwrap().reset_requests, ["ForceOff"]);
 }
 
 #[tokio::test]
@@ -311,6 +362,6 @@ async fn a_bmc_with_old_ciphers_gets_the_name_of_an_agent_that_has_them() {
         stream.write_all(&HANDSHAKE_FAILURE).await.unwrap();
         stream.read_to_end(&mut Vec::new()).await
     });
-    let why = words(ask(&url, Verb::Status, 20_000, &[("insecure", "true")]).await.0);
-    assert!(why.contains("old ciphers") && why.contains("fence_redfish"), "{why}");
+    let reason = failure_reason(run_action(&url, FenceAgentAction::Status, 20_000, &[("insecure", "true")]).await.0);
+    assert!(reason.contains("old ciphers") && reason.contains("fence_redfish"), "{reason}");
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates a client. Reads the file `ca` now.
-pub(crate) fn client(ca: Option<&str>, insecure: bool) -> Result<Client, String> {
+pub(crate) fn build_client(ca: Option<&str>, insecure: bool) -> Result<Client, String> {
     // reqwest's own verifier uses the default provider of the process. Installing it twice is harmless.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut builder = Client::builder()
@@ -30,24 +30,24 @@ pub(crate) fn client(ca: Option<&str>, insecure: bool) -> Result<Client, String>
         // Use a new connection for each request: BMCs allow few connections, and some answer wrongly on a reused one.
         .pool_max_idle_per_host(0);
     let trust = match (insecure, ca) {
-        (true, _) => Some(Trust::Anybody),
-        (false, Some(path)) => Some(Trust::These(read(path)?)),
+        (true, _) => Some(BmcTrust::AnyCertificate),
+        (false, Some(path)) => Some(BmcTrust::Certificates(read_certificates(path)?)),
         (false, None) => None,
     };
     if let Some(trust) = trust {
-        builder = builder.tls_backend_preconfigured(config(trust)?);
+        builder = builder.tls_backend_preconfigured(tls_config(trust)?);
     }
     builder.build().map_err(|error| format!("failed to prepare TLS: {error}"))
 }
 
 /// Whether the error means that the server's certificate was not trusted.
-pub(crate) fn is_about_trust(error: &reqwest::Error) -> bool {
+pub(crate) fn is_untrusted_certificate(error: &reqwest::Error) -> bool {
     matches!(tls_error(error), Some(rustls::Error::InvalidCertificate(_)))
 }
 
 /// Whether the error means that both sides have no cipher or version in common. rustls has neither CBC nor the key
 /// exchange by RSA.
-pub(crate) fn is_about_ciphers(error: &reqwest::Error) -> bool {
+pub(crate) fn is_cipher_mismatch(error: &reqwest::Error) -> bool {
     use rustls::AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
     use rustls::Error::{AlertReceived, PeerIncompatible};
     matches!(
@@ -63,51 +63,52 @@ fn tls_error(error: &reqwest::Error) -> Option<&rustls::Error> {
             return Some(tls);
         }
         // `source()` of an I/O error skips the error that it wraps, so take the wrapped error first.
-        let held = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-        cause = held.map(|held| held as &(dyn std::error::Error + 'static)).or_else(|| error.source());
+        let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+        cause = wrapped.map(|wrapped| wrapped as &(dyn std::error::Error + 'static)).or_else(|| error.source());
     }
     None
 }
 
-fn read(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let failed = |why: &dyn std::fmt::Display| format!("failed to read certificates from `{path}` (`ca`): {why}");
-    let bytes = std::fs::read(path).map_err(|error| failed(&error))?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err(failed(&"there are none in PEM")),
-        Ok(found) => Ok(found),
-        Err(error) => Err(failed(&error)),
+fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let read_error =
+        |error: &dyn std::fmt::Display| format!("failed to read certificates from `{path}` (`ca`): {error}");
+    let bytes = std::fs::read(path).map_err(|error| read_error(&error))?;
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+    match certificates {
+        Ok(certificates) if certificates.is_empty() => Err(read_error(&"there are none in PEM")),
+        Ok(certificates) => Ok(certificates),
+        Err(error) => Err(read_error(&error)),
     }
 }
 
-fn config(trust: Trust) -> Result<ClientConfig, String> {
+fn tls_config(trust: BmcTrust) -> Result<ClientConfig, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
-    if let Trust::These(certificates) = &trust {
+    if let BmcTrust::Certificates(certificates) = &trust {
         // The file may hold a BMC's own certificate, which need not be valid as a CA certificate. Skip such
         // certificates here.
         let _ = roots.add_parsable_certificates(certificates.iter().cloned());
     }
-    let verifier = Verifier { trust, roots, provider: provider.clone() };
+    let verifier = BmcCertVerifier { trust, roots, provider: provider.clone() };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("failed to prepare TLS: {error}"))?;
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
 
 #[derive(Debug)]
-enum Trust {
-    Anybody,
-    These(Vec<CertificateDer<'static>>),
+enum BmcTrust {
+    AnyCertificate,
+    Certificates(Vec<CertificateDer<'static>>),
 }
 
 #[derive(Debug)]
-struct Verifier {
-    trust: Trust,
+struct BmcCertVerifier {
+    trust: BmcTrust,
     roots: RootCertStore,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for BmcCertVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -117,9 +118,9 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         match &self.trust {
-            Trust::Anybody => {}
-            Trust::These(these) if these.iter().any(|known| known == end_entity) => {}
-            Trust::These(_) => {
+            BmcTrust::AnyCertificate => {}
+            BmcTrust::Certificates(certificates) if certificates.iter().any(|trusted| trusted == end_entity) => {}
+            BmcTrust::Certificates(_) => {
                 let server = ParsedCertificate::try_from(end_entity)?;
                 let algorithms = self.provider.signature_verification_algorithms.all;
                 verify_server_cert_signed_by_trust_anchor(&server, &self.roots, intermediates, now, algorithms)?;

@@ -31,12 +31,12 @@ const MAX_KEY_FILE_BYTES: u64 = 64 * 1024;
 /// The largest number of keys, old ones included. Each key is tried with each recipient of a secret.
 const MAX_KEYS: usize = 16;
 /// In a secret of several lines, each line of at least this length is also hidden by itself.
-const LONG_LINE: usize = 16;
+const MIN_REDACTED_LINE_LENGTH: usize = 16;
 /// How many recipients an error names.
-const SHOWN: usize = 4;
+const MAX_SHOWN_RECIPIENTS: usize = 4;
 
 /// The decrypted secrets, by parameter name.
-pub type Opened = BTreeMap<String, Zeroizing<String>>;
+pub type DecryptedSecrets = BTreeMap<String, Zeroizing<String>>;
 
 /// The path of this node's key file.
 pub fn key_file() -> PathBuf {
@@ -44,7 +44,7 @@ pub fn key_file() -> PathBuf {
 }
 
 /// The keys of this node, the newest first.
-pub struct Keys {
+pub struct AgeKeys {
     file: PathBuf,
     identities: Vec<Identity>,
 }
@@ -59,50 +59,51 @@ pub enum KeyError {
     #[error("failed to write `{}`", .path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error("`{}` {why}", .path.display())]
-    Unfit { path: PathBuf, why: String },
+    Unusable { path: PathBuf, why: String },
 }
 
-impl Keys {
+impl AgeKeys {
     /// Reads a file of age identities, as `age-keygen` and `hafen keygen` write it.
     ///
     /// # Errors The file is missing; it does not belong to root or the present user; others may read it; or it contains
     /// something else.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
-        let failed = |source: io::Error| match source.kind() {
+        let read_error = |source: io::Error| match source.kind() {
             io::ErrorKind::NotFound => KeyError::Missing { path: path.to_owned() },
             _ => KeyError::Read { path: path.to_owned(), source },
         };
-        let unfit = |why: &str| KeyError::Unfit { path: path.to_owned(), why: why.to_owned() };
+        let unusable = |reason: &str| KeyError::Unusable { path: path.to_owned(), why: reason.to_owned() };
         // Opening a pipe would block. A pipe is never a key file.
-        let file = OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path).map_err(failed)?;
-        let about = file.metadata().map_err(failed)?;
-        if !about.is_file() {
-            return Err(unfit("is not a file"));
+        let file = OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path).map_err(read_error)?;
+        let metadata = file.metadata().map_err(read_error)?;
+        if !metadata.is_file() {
+            return Err(unusable("is not a file"));
         }
-        if about.mode() & 0o077 != 0 {
-            let why = format!("may be read by others (mode {:04o}): `chmod 600` it", about.mode() & 0o7777);
-            return Err(unfit(&why));
+        if metadata.mode() & 0o077 != 0 {
+            let reason = format!("may be read by others (mode {:04o}): `chmod 600` it", metadata.mode() & 0o7777);
+            return Err(unusable(&reason));
         }
-        if about.uid() != 0 && about.uid() != Uid::effective().as_raw() {
-            return Err(unfit("is not root's: `chown root` it"));
+        if metadata.uid() != 0 && metadata.uid() != Uid::effective().as_raw() {
+            return Err(unusable("is not root's: `chown root` it"));
         }
-        if about.len() > MAX_KEY_FILE_BYTES {
-            return Err(unfit("is too large for a file of keys"));
+        if metadata.len() > MAX_KEY_FILE_BYTES {
+            return Err(unusable("is too large for a file of keys"));
         }
         let mut text = Zeroizing::new(String::new());
-        file.take(MAX_KEY_FILE_BYTES).read_to_string(&mut text).map_err(failed)?;
+        file.take(MAX_KEY_FILE_BYTES).read_to_string(&mut text).map_err(read_error)?;
         let mut identities = Vec::new();
         for (line, text) in text.lines().enumerate().map(|(line, text)| (line + 1, text.trim())) {
             if text.is_empty() || text.starts_with('#') {
                 continue;
             }
-            let identity = text.parse().map_err(|_| unfit(&format!("has no age key of kind X25519 in line {line}")))?;
+            let identity =
+                text.parse().map_err(|_| unusable(&format!("has no age key of kind X25519 in line {line}")))?;
             identities.push(identity);
         }
         match identities.len() {
-            0 => Err(unfit("has no key; `hafen keygen` makes one")),
+            0 => Err(unusable("has no key; `hafen keygen` makes one")),
             1..=MAX_KEYS => Ok(Self { file: path.to_owned(), identities }),
-            _ => Err(unfit(&format!("has more than {MAX_KEYS} keys"))),
+            _ => Err(unusable(&format!("has more than {MAX_KEYS} keys"))),
         }
     }
 
@@ -127,18 +128,18 @@ impl Keys {
             Err(error) => return Err(error.to_string()),
         };
         // Reserve the largest size: a buffer that grows would leave copies of the secret in memory.
-        let mut plain = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES + 1));
-        reader.take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut plain).map_err(|error| error.to_string())?;
-        if plain.len() > MAX_SECRET_BYTES { Err(too_long()) } else { Ok(Some(plain)) }
+        let mut plaintext = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES + 1));
+        reader.take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut plaintext).map_err(|error| error.to_string())?;
+        if plaintext.len() > MAX_SECRET_BYTES { Err(too_long_error()) } else { Ok(Some(plaintext)) }
     }
 
     /// The error text for a secret that is encrypted for other nodes.
-    fn others(&self, recipients: &[&str]) -> String {
-        let shown = recipients[..recipients.len().min(SHOWN)].join(", ");
-        let more = if recipients.len() > SHOWN { ", …" } else { "" };
-        let own = self.recipients().join(", ");
+    fn wrong_recipient_error(&self, recipients: &[&str]) -> String {
+        let shown = recipients[..recipients.len().min(MAX_SHOWN_RECIPIENTS)].join(", ");
+        let ellipsis = if recipients.len() > MAX_SHOWN_RECIPIENTS { ", …" } else { "" };
+        let own_recipients = self.recipients().join(", ");
         format!(
-            "it is encrypted for {} other recipient(s) ({shown}{more}); this node's is {own} (`{}`)",
+            "it is encrypted for {} other recipient(s) ({shown}{ellipsis}); this node's is {own_recipients} (`{}`)",
             recipients.len(),
             self.file.display()
         )
@@ -149,13 +150,13 @@ impl Keys {
 /// a service that was started with a secret for an old key must be stopped with it.
 ///
 /// # Errors The file cannot be read or written. An existing file is never lost.
-pub fn make_key(path: &Path, another: bool) -> Result<Keys, KeyError> {
-    match Keys::read(path) {
-        Ok(keys) if !another => return Ok(keys),
+pub fn generate_key(path: &Path, add_another: bool) -> Result<AgeKeys, KeyError> {
+    match AgeKeys::read(path) {
+        Ok(keys) if !add_another => return Ok(keys),
         Ok(_) | Err(KeyError::Missing { .. }) => {}
         Err(error) => return Err(error),
     }
-    let failed = |source| KeyError::Write { path: path.to_owned(), source };
+    let write_error = |source| KeyError::Write { path: path.to_owned(), source };
     let identity = Identity::generate();
     let mut text = Zeroizing::new(format!(
         "# public key: {}\n{}\n",
@@ -163,58 +164,67 @@ pub fn make_key(path: &Path, another: bool) -> Result<Keys, KeyError> {
         Zeroizing::new(identity.to_string().expose_secret().to_owned()).as_str()
     ));
     match File::open(path) {
-        Ok(mut old) => _ = old.read_to_string(&mut text).map_err(failed)?,
+        Ok(mut old_file) => _ = old_file.read_to_string(&mut text).map_err(write_error)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(write_error(error)),
     }
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).map_err(failed)?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir).map_err(write_error)?;
     }
-    let beside = path.with_extension("new");
-    let _ = std::fs::remove_file(&beside);
+    let temp_path = path.with_extension("new");
+    let _ = std::fs::remove_file(&temp_path);
     let write = || {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        std::fs::rename(&beside, path)?;
-        path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+        std::fs::rename(&temp_path, path)?;
+        path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     };
-    write().map_err(failed)?;
-    Keys::read(path)
+    write().map_err(write_error)?;
+    AgeKeys::read(path)
 }
 
 /// Opens all of these secrets.
 ///
 /// # Errors Which secret cannot be opened, and why.
-pub fn open_all(secrets: &SecretRefs, key_file: &Path) -> Result<Opened, String> {
+pub fn decrypt_all(secrets: &SecretRefs, key_file: &Path) -> Result<DecryptedSecrets, String> {
     let mut keys = None;
-    secrets.iter().map(|(name, secret)| Ok((name.clone(), open(name, secret, key_file, &mut keys)?))).collect()
+    secrets
+        .iter()
+        .map(|(name, secret)| Ok((name.clone(), decrypt_secret(name, secret, key_file, &mut keys)?)))
+        .collect()
 }
 
 /// Opens the secrets that can be opened, and says why the others cannot.
-pub fn open_what_can_be(secrets: &SecretRefs, key_file: &Path) -> (Opened, Vec<String>) {
-    let (mut keys, mut opened, mut faults) = (None, Opened::new(), Vec::new());
+pub fn decrypt_available(secrets: &SecretRefs, key_file: &Path) -> (DecryptedSecrets, Vec<String>) {
+    let (mut keys, mut decrypted, mut errors) = (None, DecryptedSecrets::new(), Vec::new());
     for (name, secret) in secrets {
-        match open(name, secret, key_file, &mut keys) {
-            Ok(text) => _ = opened.insert(name.clone(), text),
-            Err(why) => faults.push(why),
+        match decrypt_secret(name, secret, key_file, &mut keys) {
+            Ok(text) => _ = decrypted.insert(name.clone(), text),
+            Err(error) => errors.push(error),
         }
     }
-    (opened, faults)
+    (decrypted, errors)
 }
 
 /// The texts that output must not show: each secret, and each long line of a secret with several lines.
-pub(super) fn hidden(opened: &Opened) -> Vec<Zeroizing<String>> {
-    let lines = |secret: &Zeroizing<String>| -> Vec<Zeroizing<String>> {
-        let long = secret.lines().filter(|line| line.len() >= LONG_LINE && *line != secret.as_str());
-        long.map(|line| Zeroizing::new(line.to_owned())).collect()
+pub(super) fn values_to_redact(decrypted: &DecryptedSecrets) -> Vec<Zeroizing<String>> {
+    let long_lines_of = |secret: &Zeroizing<String>| -> Vec<Zeroizing<String>> {
+        let long_lines =
+            secret.lines().filter(|line| line.len() >= MIN_REDACTED_LINE_LENGTH && *line != secret.as_str());
+        long_lines.map(|line| Zeroizing::new(line.to_owned())).collect()
     };
-    opened.values().flat_map(|secret| [vec![secret.clone()], lines(secret)].concat()).collect()
+    decrypted.values().flat_map(|secret| [vec![secret.clone()], long_lines_of(secret)].concat()).collect()
 }
 
 /// Opens one secret. An empty one is missing: that is what a renewal on a full disk leaves behind.
-fn open(name: &str, secret: &SecretRef, key_file: &Path, keys: &mut Option<Keys>) -> Result<Zeroizing<String>, String> {
-    let text = text_behind(name, secret, key_file, keys)?;
+fn decrypt_secret(
+    name: &str,
+    secret: &SecretRef,
+    key_file: &Path,
+    keys: &mut Option<AgeKeys>,
+) -> Result<Zeroizing<String>, String> {
+    let text = secret_text(name, secret, key_file, keys)?;
     if !text.trim().is_empty() {
         return Ok(text);
     }
@@ -225,59 +235,59 @@ fn open(name: &str, secret: &SecretRef, key_file: &Path, keys: &mut Option<Keys>
 }
 
 /// The text of a secret. `keys` are read when the first encrypted secret needs them.
-fn text_behind(
+fn secret_text(
     name: &str,
     secret: &SecretRef,
     key_file: &Path,
-    keys: &mut Option<Keys>,
+    keys: &mut Option<AgeKeys>,
 ) -> Result<Zeroizing<String>, String> {
-    let at = match secret {
+    let origin = match secret {
         SecretRef::File { file } => {
-            return from_file(Path::new(file))
+            return read_secret_file(Path::new(file))
                 .map_err(|error| format!("failed to read secret `{name}` from `{file}`: {error}"));
         }
         SecretRef::Age(age) => &age.at,
         SecretRef::Sops(sops) => &sops.at,
     };
-    let closed = |why: String| format!("secret `{name}` ({at}) cannot be opened: {why}");
+    let decrypt_error = |reason: String| format!("secret `{name}` ({origin}) cannot be opened: {reason}");
     let keys = match keys {
         Some(keys) => keys,
-        None => keys.insert(Keys::read(key_file).map_err(|error| closed(in_full(&error)))?),
+        None => keys.insert(AgeKeys::read(key_file).map_err(|error| decrypt_error(error_chain(&error)))?),
     };
-    let plain = match secret {
+    let plaintext = match secret {
         SecretRef::Age(AgeSecret { armor, recipients, .. }) => {
             let recipients: Vec<&str> = recipients.iter().map(String::as_str).collect();
-            keys.decrypt(armor).and_then(|plain| plain.ok_or_else(|| keys.others(&recipients)))
+            keys.decrypt(armor).and_then(|plaintext| plaintext.ok_or_else(|| keys.wrong_recipient_error(&recipients)))
         }
         SecretRef::Sops(sops) => match &sops.document {
             None => Err("its file was left out of this copy".to_owned()),
-            Some(document) => sops::open(document, &sops.key, keys).and_then(|plain| {
+            Some(document) => sops::decrypt_value(document, &sops.key, keys).and_then(|plaintext| {
                 let recipients: Vec<&str> =
                     document.recipients.iter().map(|recipient| recipient.recipient.as_str()).collect();
-                plain.ok_or_else(|| keys.others(&recipients))
+                plaintext.ok_or_else(|| keys.wrong_recipient_error(&recipients))
             }),
         },
         // Already handled above.
         SecretRef::File { .. } => Err("it is a file".to_owned()),
     };
-    text_of(&plain.map_err(closed)?).map_err(closed)
+    decode_text(&plaintext.map_err(decrypt_error)?).map_err(decrypt_error)
 }
 
-fn from_file(path: &Path) -> io::Result<Zeroizing<String>> {
+fn read_secret_file(path: &Path) -> io::Result<Zeroizing<String>> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES + 1));
     File::open(path)?.take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > MAX_SECRET_BYTES {
-        return Err(io::Error::other(too_long()));
+        return Err(io::Error::other(too_long_error()));
     }
-    text_of(&bytes).map_err(io::Error::other)
+    decode_text(&bytes).map_err(io::Error::other)
 }
 
-fn too_long() -> String {
+fn too_long_error() -> String {
     format!("it is longer than {} KiB", MAX_SECRET_BYTES / 1024)
 }
 
 /// Removes line breaks at the end: editors add them, and they are not part of the secret.
-fn text_of(bytes: &[u8]) -> Result<Zeroizing<String>, String> {
+fn decode_text(bytes: &[u8]) -> Result<Zeroizing<String>, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "it is no text (UTF-8)".to_owned())?;
     if text.contains('\0') {
         return Err("it has a zero byte, which no agent can be given".to_owned());
@@ -285,7 +295,7 @@ fn text_of(bytes: &[u8]) -> Result<Zeroizing<String>, String> {
     Ok(Zeroizing::new(text.trim_end_matches(['\n', '\r']).to_owned()))
 }
 
-fn in_full(error: &KeyError) -> String {
+fn error_chain(error: &KeyError) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),

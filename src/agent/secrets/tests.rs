@@ -7,21 +7,21 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
-const FOR_NODE: &str = include_str!("../sealed/for-node.age");
-const FOR_OTHER: &str = include_str!("../sealed/for-other.age");
+const ENCRYPTED_FOR_NODE: &str = include_str!("../sealed/for-node.age");
+const ENCRYPTED_FOR_OTHER: &str = include_str!("../sealed/for-other.age");
 const NODE_KEY: &str = include_str!("../sealed/node.key");
-const NODE: &str = "age1frq62f25t6wargvat2n6q8a99tmlcnt47qmmehu2vt7stmt0peuqtqrm4k";
+const NODE_RECIPIENT: &str = "age1frq62f25t6wargvat2n6q8a99tmlcnt47qmmehu2vt7stmt0peuqtqrm4k";
 
-fn key_file(text: &str, mode: u32) -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("age.key");
+fn write_key_file(text: &str, mode: u32) -> (tempfile::TempDir, PathBuf) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("age.key");
     fs::write(&path, text).unwrap();
     fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
-    (folder, path)
+    (dir, path)
 }
 
 /// The secrets of a fencing device, read from manifests as on a node.
-fn secrets(secret: &str, files: &[(&str, &str)]) -> SecretRefs {
+fn load_secrets(secret: &str, files: &[(&str, &str)]) -> SecretRefs {
     let text = format!(
         "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: {{ name: c }}\nspec: {{}}\n---\napiVersion: hafen/v1alpha1\n\
          kind: FencingDevice\nmetadata: {{ name: pdu }}\nspec:\n  agent: fence_apc\n  secrets:\n    password:\n{secret}"
@@ -34,40 +34,41 @@ fn secrets(secret: &str, files: &[(&str, &str)]) -> SecretRefs {
     spec.devices["pdu"].secrets.clone()
 }
 
-fn age(armor: &str) -> SecretRefs {
-    secrets(
+fn age_secret(armor: &str) -> SecretRefs {
+    load_secrets(
         &format!("      age: |\n{}", armor.lines().map(|line| format!("        {line}\n")).collect::<String>()),
         &[],
     )
 }
 
-fn sops(file: &str, text: &str, key: &str) -> SecretRefs {
-    secrets(&format!("      sops: {{ file: {file}, key: {key} }}\n"), &[(file, text)])
+fn sops_secret(file: &str, text: &str, key: &str) -> SecretRefs {
+    load_secrets(&format!("      sops: {{ file: {file}, key: {key} }}\n"), &[(file, text)])
 }
 
-fn says(secrets: &SecretRefs) -> Result<String, String> {
-    let (_folder, path) = key_file(NODE_KEY, 0o600);
-    open_all(secrets, &path).map(|opened| opened["password"].to_string())
+fn decrypt_password(secrets: &SecretRefs) -> Result<String, String> {
+    let (_dir, path) = write_key_file(NODE_KEY, 0o600);
+    decrypt_all(secrets, &path).map(|decrypted| decrypted["password"].to_string())
 }
 
 #[test]
-fn what_age_sealed_is_opened_by_the_node_it_is_for_and_by_no_other() {
-    assert_eq!(says(&age(FOR_NODE)).unwrap(), "Pl4nted");
-    let why = says(&age(FOR_OTHER)).unwrap_err();
-    for part in ["secret `password` (pdu.yaml:13:7)", "for 1 other recipient(s) (X25519)", NODE, "age.key"] {
-        assert!(why.contains(part), "{part}: {why}");
+fn only_the_recipient_node_decrypts_an_age_secret() {
+    assert_eq!(decrypt_password(&age_secret(ENCRYPTED_FOR_NODE)).unwrap(), "Pl4nted");
+    let error = decrypt_password(&age_secret(ENCRYPTED_FOR_OTHER)).unwrap_err();
+    for part in ["secret `password` (pdu.yaml:13:7)", "for 1 other recipient(s) (X25519)", NODE_RECIPIENT, "age.key"] {
+        assert!(error.contains(part), "{part}: {error}");
     }
     // Change one letter of the payload.
-    let last = FOR_NODE.lines().rev().nth(1).unwrap();
-    let why = says(&age(&FOR_NODE.replace(last, &last.replace("alvU", "alvV")))).unwrap_err();
-    assert!(why.contains("cannot be opened") && !why.contains("other recipient"), "{why}");
+    let last = ENCRYPTED_FOR_NODE.lines().rev().nth(1).unwrap();
+    let error =
+        decrypt_password(&age_secret(&ENCRYPTED_FOR_NODE.replace(last, &last.replace("alvU", "alvV")))).unwrap_err();
+    assert!(error.contains("cannot be opened") && !error.contains("other recipient"), "{error}");
 }
 
 #[test]
-fn what_sops_sealed_is_opened_whatever_its_type_and_format() {
+fn sops_values_of_every_type_and_format_are_decrypted() {
     let yaml = include_str!("../sealed/both.enc.yaml");
     let json = include_str!("../sealed/both.enc.json");
-    let part = include_str!("../sealed/mac-only.enc.yaml");
+    let mac_only = include_str!("../sealed/mac-only.enc.yaml");
     for (file, text, key, expected) in [
         ("s/db.enc.yaml", yaml, "db.password", "correct horse"),
         ("db.yaml", yaml, "db.port", "3306"),
@@ -76,77 +77,87 @@ fn what_sops_sealed_is_opened_whatever_its_type_and_format() {
         ("db.yaml", yaml, "key", "-----BEGIN KEY-----\nseveral lines of a key\n-----END KEY-----"),
         ("db.enc.json", json, "db.password", "correct horse"),
         ("db.sops.json", json, "db.ratio", "1.5"),
-        ("db.enc.yaml", part, "db.password", "correct horse"),
+        ("db.enc.yaml", mac_only, "db.password", "correct horse"),
     ] {
-        assert_eq!(says(&sops(file, text, key)).as_deref(), Ok(expected), "{file} {key}");
+        assert_eq!(decrypt_password(&sops_secret(file, text, key)).as_deref(), Ok(expected), "{file} {key}");
     }
 }
 
 /// Opens the same secret after `change` has modified its file.
-fn changed(text: &str, key: &str, change: impl FnOnce(&mut SopsDocument)) -> Result<String, String> {
-    let mut secrets = sops("db.enc.yaml", text, key);
+fn decrypt_after_change(text: &str, key: &str, change: impl FnOnce(&mut SopsDocument)) -> Result<String, String> {
+    let mut secrets = sops_secret("db.enc.yaml", text, key);
     let Some(SecretRef::Sops(SopsSecret { document, .. })) = secrets.get_mut("password") else { panic!() };
     change(Arc::make_mut(document.as_mut().unwrap()));
-    says(&secrets)
+    decrypt_password(&secrets)
 }
 
 #[test]
-fn a_sops_file_that_anybody_changed_gives_nothing_away() {
+fn a_tampered_sops_file_reveals_no_value() {
     let text = include_str!("../sealed/both.enc.yaml");
-    let place = |document: &SopsDocument, key: &str| {
+    let value_index = |document: &SopsDocument, key: &str| {
         document.values.iter().position(|value| value.key == key).unwrap_or_else(|| panic!("{key}"))
     };
-    assert_eq!(changed(text, "db.password", |_| {}).as_deref(), Ok("correct horse"));
-    type Change = fn(&mut SopsDocument, &dyn Fn(&SopsDocument, &str) -> usize);
-    let changes: [(Change, &str); 7] = [
-        (|d, at| drop(d.values.remove(at(d, "db.hosts.0"))), "authentication code does not fit"),
+    assert_eq!(decrypt_after_change(text, "db.password", |_| {}).as_deref(), Ok("correct horse"));
+    type SopsTampering = fn(&mut SopsDocument, &dyn Fn(&SopsDocument, &str) -> usize);
+    let changes: [(SopsTampering, &str); 7] = [
         (
-            |d, at| {
-                let (a, b) = (at(d, "db.hosts.0"), at(d, "db.port"));
-                d.values.swap(a, b);
+            |document, index_of| drop(document.values.remove(index_of(document, "db.hosts.0"))),
+            "authentication code does not fit",
+        ),
+        (
+            |document, index_of| {
+                let (a, b) = (index_of(document, "db.hosts.0"), index_of(document, "db.port"));
+                document.values.swap(a, b);
             },
             "authentication code does not fit",
         ),
         (
-            |d, at| {
-                let size = at(d, "size_unencrypted");
-                d.values[size].text = SopsText::Clear("17".into());
+            |document, index_of| {
+                let size = index_of(document, "size_unencrypted");
+                document.values[size].text = SopsText::Clear("17".into());
             },
             "authentication code does not fit",
         ),
         // Put the value of another key in the place of the requested one.
         (
-            |d, at| {
-                let (from, to) = (at(d, "db.port"), at(d, "db.password"));
-                d.values[to].text = d.values[from].text.clone();
+            |document, index_of| {
+                let (from, to) = (index_of(document, "db.port"), index_of(document, "db.password"));
+                document.values[to].text = document.values[from].text.clone();
             },
             "`db.password`: it was changed, or moved",
         ),
-        (|d, _| d.last_modified = "2026-11-23T01:38:23Z".into(), "`sops.mac`: it was changed"),
-        (|d, _| d.mac = "ENC[AES256_GCM,data:,iv:AAAA,tag:AAAA,type:str]".into(), "nonce or tag has a wrong length"),
-        (|d, _| d.recipients.retain(|recipient| recipient.recipient != NODE), "for 1 other recipient(s) (age1eeg"),
+        (|document, _| document.last_modified = "2026-11-23T01:38:23Z".into(), "`sops.mac`: it was changed"),
+        (
+            |document, _| document.mac = "ENC[AES256_GCM,data:,iv:AAAA,tag:AAAA,type:str]".into(),
+            "nonce or tag has a wrong length",
+        ),
+        (
+            |document, _| document.recipients.retain(|recipient| recipient.recipient != NODE_RECIPIENT),
+            "for 1 other recipient(s) (age1eeg",
+        ),
     ];
     for (change, expected) in changes {
-        let why = changed(text, "db.password", |document| change(document, &place)).unwrap_err();
-        assert!(why.contains(expected), "{expected}: {why}");
-        assert!(!why.contains("horse") && !why.contains("3306"), "{why}");
+        let error = decrypt_after_change(text, "db.password", |document| change(document, &value_index)).unwrap_err();
+        assert!(error.contains(expected), "{expected}: {error}");
+        assert!(!error.contains("horse") && !error.contains("3306"), "{error}");
     }
     // With `mac_only_encrypted` the authentication code does not cover the clear values, so a change of them is not
     // detected.
-    let part = include_str!("../sealed/mac-only.enc.yaml");
-    let clear = |document: &mut SopsDocument| {
-        let size = place(document, "size_unencrypted");
+    let mac_only = include_str!("../sealed/mac-only.enc.yaml");
+    let change_clear_value = |document: &mut SopsDocument| {
+        let size = value_index(document, "size_unencrypted");
         document.values[size].text = SopsText::Clear("17".into());
     };
-    assert_eq!(changed(part, "db.password", clear).as_deref(), Ok("correct horse"));
-    let why = changed(part, "db.password", |document| document.mac_only_encrypted = false).unwrap_err();
-    assert!(why.contains("does not fit"), "{why}");
+    assert_eq!(decrypt_after_change(mac_only, "db.password", change_clear_value).as_deref(), Ok("correct horse"));
+    let error =
+        decrypt_after_change(mac_only, "db.password", |document| document.mac_only_encrypted = false).unwrap_err();
+    assert!(error.contains("does not fit"), "{error}");
 }
 
 #[test]
 fn keys_that_others_could_have_read_are_not_used() {
-    let (_folder, path) = key_file(NODE_KEY, 0o600);
-    assert_eq!(Keys::read(&path).unwrap().recipients(), [NODE]);
+    let (_dir, path) = write_key_file(NODE_KEY, 0o600);
+    assert_eq!(AgeKeys::read(&path).unwrap().recipients(), [NODE_RECIPIENT]);
     for (text, mode, expected) in [
         (NODE_KEY, 0o640, "may be read by others (mode 0640)"),
         (NODE_KEY, 0o604, "may be read by others (mode 0604)"),
@@ -155,50 +166,50 @@ fn keys_that_others_could_have_read_are_not_used() {
         (&NODE_KEY.repeat(17), 0o600, "more than 16 keys"),
         (&"#".repeat(70_000), 0o600, "too large"),
     ] {
-        let (_folder, path) = key_file(text, mode);
-        let error = Keys::read(&path).err().unwrap().to_string();
+        let (_dir, path) = write_key_file(text, mode);
+        let error = AgeKeys::read(&path).err().unwrap().to_string();
         assert!(error.contains(expected), "{error}");
     }
-    assert!(matches!(Keys::read(Path::new("/nowhere/age.key")), Err(KeyError::Missing { .. })));
-    assert!(matches!(Keys::read(Path::new("/")), Err(KeyError::Unfit { .. })));
-    let why = open_all(&age(FOR_NODE), Path::new("/nowhere/age.key")).unwrap_err();
-    assert!(why.contains("this node has no key") && why.contains("hafen keygen"), "{why}");
+    assert!(matches!(AgeKeys::read(Path::new("/nowhere/age.key")), Err(KeyError::Missing { .. })));
+    assert!(matches!(AgeKeys::read(Path::new("/")), Err(KeyError::Unusable { .. })));
+    let error = decrypt_all(&age_secret(ENCRYPTED_FOR_NODE), Path::new("/nowhere/age.key")).unwrap_err();
+    assert!(error.contains("this node has no key") && error.contains("hafen keygen"), "{error}");
 }
 
 #[test]
-fn a_new_key_comes_first_and_the_old_ones_still_open_what_was_sealed_for_them() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("etc/hafen/age.key");
-    let made = make_key(&path, false).unwrap().recipients();
+fn a_new_key_comes_first_and_old_keys_still_decrypt() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("etc/hafen/age.key");
+    let recipients = generate_key(&path, false).unwrap().recipients();
     assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
-    assert_eq!(make_key(&path, false).unwrap().recipients(), made, "one that is there is kept");
-    let (_folder, path) = key_file(NODE_KEY, 0o600);
-    let both = make_key(&path, true).unwrap().recipients();
-    assert_eq!((both.len(), both[1].as_str()), (2, NODE));
-    assert_eq!(*open_all(&age(FOR_NODE), &path).unwrap()["password"], "Pl4nted");
+    assert_eq!(generate_key(&path, false).unwrap().recipients(), recipients, "one that is there is kept");
+    let (_dir, path) = write_key_file(NODE_KEY, 0o600);
+    let both = generate_key(&path, true).unwrap().recipients();
+    assert_eq!((both.len(), both[1].as_str()), (2, NODE_RECIPIENT));
+    assert_eq!(*decrypt_all(&age_secret(ENCRYPTED_FOR_NODE), &path).unwrap()["password"], "Pl4nted");
     fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
-    assert!(make_key(&path, true).is_err(), "what is there is not overwritten");
-    assert_eq!(Keys::read(&path).err().map(|error| error.to_string().contains("others")), Some(true));
+    assert!(generate_key(&path, true).is_err(), "what is there is not overwritten");
+    assert_eq!(AgeKeys::read(&path).err().map(|error| error.to_string().contains("others")), Some(true));
 }
 
 #[test]
-fn files_are_bounded_and_every_line_of_a_key_is_hidden() {
-    let (_folder, path) = key_file(&"x".repeat(MAX_SECRET_BYTES + 1), 0o600);
+fn secret_files_are_limited_in_size_and_long_lines_are_redacted() {
+    let (_dir, path) = write_key_file(&"x".repeat(MAX_SECRET_BYTES + 1), 0o600);
     let file = SecretRef::File { file: path.display().to_string() };
-    let (opened, faults) = open_what_can_be(&SecretRefs::from([("a".into(), file)]), &path);
-    assert!(opened.is_empty() && faults[0].contains("longer than 64 KiB"), "{faults:?}");
+    let (decrypted, errors) = decrypt_available(&SecretRefs::from([("a".into(), file)]), &path);
+    assert!(decrypted.is_empty() && errors[0].contains("longer than 64 KiB"), "{errors:?}");
     let key = "-----BEGIN KEY-----\nabc\nseveral words of it\n";
-    let opened = Opened::from([("key".to_owned(), Zeroizing::new(key.to_owned()))]);
-    let all = hidden(&opened);
-    let lines: Vec<&str> = all.iter().map(|line| line.as_str()).collect();
+    let decrypted = DecryptedSecrets::from([("key".to_owned(), Zeroizing::new(key.to_owned()))]);
+    let redacted_values = values_to_redact(&decrypted);
+    let lines: Vec<&str> = redacted_values.iter().map(|line| line.as_str()).collect();
     assert_eq!(lines, [key, "-----BEGIN KEY-----", "several words of it"]);
 }
 
 #[test]
 fn an_empty_secret_is_missing() {
     for text in ["", "\n"] {
-        let (_folder, path) = key_file(text, 0o600);
-        let why = says(&secrets(&format!("      file: {}\n", path.display()), &[])).unwrap_err();
-        assert!(why.ends_with("the file is empty"), "{why}");
+        let (_dir, path) = write_key_file(text, 0o600);
+        let error = decrypt_password(&load_secrets(&format!("      file: {}\n", path.display()), &[])).unwrap_err();
+        assert!(error.ends_with("the file is empty"), "{error}");
     }
 }

@@ -1,146 +1,149 @@
 //! The options of Pacemaker's tools, and how they are read.
 
 /// An option by its short name, with its value.
-pub(super) type Parsed = (char, Option<String>);
+pub(super) type ParsedOption = (char, Option<String>);
 
-pub(super) fn has(options: &[Parsed], short: char) -> bool {
-    options.iter().any(|(found, _)| *found == short)
+pub(super) fn has_option(options: &[ParsedOption], short: char) -> bool {
+    options.iter().any(|(name, _)| *name == short)
 }
 
 /// The value of an option. If it is given several times, the last one counts.
-pub(super) fn value(options: &[Parsed], short: char) -> Option<&str> {
-    options.iter().rev().find(|(found, _)| *found == short).and_then(|(_, value)| value.as_deref())
+pub(super) fn option_value(options: &[ParsedOption], short: char) -> Option<&str> {
+    options.iter().rev().find(|(name, _)| *name == short).and_then(|(_, value)| value.as_deref())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Takes {
-    Nothing,
-    Value,
+pub(super) enum OptionArity {
+    NoValue,
+    RequiredValue,
     /// The value is attached to the option, or is the next argument unless that is an option.
-    MaybeValue,
+    OptionalValue,
 }
-use Takes::{MaybeValue, Nothing, Value};
+use OptionArity::{NoValue, OptionalValue, RequiredValue};
 
 /// Short name, long names, and whether a value follows.
-pub(super) type Known = &'static [(char, &'static [&'static str], Takes)];
+pub(super) type OptionTable = &'static [(char, &'static [&'static str], OptionArity)];
 
-const ATTRIBUTE: Known = &[
-    ('n', &["name", "attr-name"], Value),
-    ('P', &["pattern"], Value),
-    ('p', &["promotion"], MaybeValue),
-    ('N', &["node", "node-uname"], Value),
-    ('v', &["update", "attr-value"], Value),
-    ('D', &["delete"], Nothing),
-    ('G', &["query", "get-value"], Nothing),
-    ('l', &["lifetime"], Value),
-    ('t', &["type"], Value),
-    ('s', &["set-name"], Value),
-    ('d', &["default"], Value),
-    ('i', &["id", "attr-id"], Value),
-    ('r', &["resource", "resource-id"], Value),
-    ('z', &["utilization"], Nothing),
-    ('q', &["quiet"], Nothing),
-    ('V', &["verbose"], Nothing),
+const CRM_ATTRIBUTE_OPTIONS: OptionTable = &[
+    ('n', &["name", "attr-name"], RequiredValue),
+    ('P', &["pattern"], RequiredValue),
+    ('p', &["promotion"], OptionalValue),
+    ('N', &["node", "node-uname"], RequiredValue),
+    ('v', &["update", "attr-value"], RequiredValue),
+    ('D', &["delete"], NoValue),
+    ('G', &["query", "get-value"], NoValue),
+    ('l', &["lifetime"], RequiredValue),
+    ('t', &["type"], RequiredValue),
+    ('s', &["set-name"], RequiredValue),
+    ('d', &["default"], RequiredValue),
+    ('i', &["id", "attr-id"], RequiredValue),
+    ('r', &["resource", "resource-id"], RequiredValue),
+    ('z', &["utilization"], NoValue),
+    ('q', &["quiet"], NoValue),
+    ('V', &["verbose"], NoValue),
 ];
-const ATTRD: Known = &[
-    ('n', &["name"], Value),
-    ('P', &["pattern"], Value),
-    ('U', &["update"], Value),
-    ('v', &["value"], Value),
-    ('B', &["update-both"], Value),
-    ('D', &["delete"], Nothing),
-    ('G', &["query"], Nothing),
-    ('A', &["all"], Nothing),
-    ('N', &["node"], Value),
-    ('S', &["section"], Value),
-    ('s', &["set"], Value),
-    ('d', &["delay"], Value),
-    ('p', &["private"], Nothing),
-    ('q', &["quiet"], Nothing),
-    ('V', &["verbose"], Nothing),
+const ATTRD_UPDATER_OPTIONS: OptionTable = &[
+    ('n', &["name"], RequiredValue),
+    ('P', &["pattern"], RequiredValue),
+    ('U', &["update"], RequiredValue),
+    ('v', &["value"], RequiredValue),
+    ('B', &["update-both"], RequiredValue),
+    ('D', &["delete"], NoValue),
+    ('G', &["query"], NoValue),
+    ('A', &["all"], NoValue),
+    ('N', &["node"], RequiredValue),
+    ('S', &["section"], RequiredValue),
+    ('s', &["set"], RequiredValue),
+    ('d', &["delay"], RequiredValue),
+    ('p', &["private"], NoValue),
+    ('q', &["quiet"], NoValue),
+    ('V', &["verbose"], NoValue),
 ];
-const NODE: Known = &[
-    ('n', &["name"], Nothing),
-    ('i', &["cluster-id"], Nothing),
-    ('l', &["list"], Nothing),
-    ('p', &["partition"], Nothing),
-    ('q', &["quorum"], Nothing),
-    ('N', &["name-for-id"], Value),
-    ('R', &["remove"], Value),
-    ('f', &["force"], Nothing),
-    ('Q', &["quiet"], Nothing),
-    ('V', &["verbose"], Nothing),
+const CRM_NODE_OPTIONS: OptionTable = &[
+    ('n', &["name"], NoValue),
+    ('i', &["cluster-id"], NoValue),
+    ('l', &["list"], NoValue),
+    ('p', &["partition"], NoValue),
+    ('q', &["quorum"], NoValue),
+    ('N', &["name-for-id"], RequiredValue),
+    ('R', &["remove"], RequiredValue),
+    ('f', &["force"], NoValue),
+    ('Q', &["quiet"], NoValue),
+    ('V', &["verbose"], NoValue),
 ];
-const RESOURCE: Known = &[
-    ('r', &["resource"], Value),
-    ('N', &["node"], Value),
-    ('B', &["ban"], Nothing),
-    ('z', &["utilization"], Nothing),
-    ('m', &["meta"], Nothing),
-    ('g', &["get-parameter"], Value),
-    ('p', &["set-parameter"], Value),
-    ('d', &["delete-parameter"], Value),
-    ('v', &["parameter-value"], Value),
-    ('W', &["locate"], Nothing),
-    ('C', &["cleanup"], Nothing),
-    ('O', &["list-operations"], Nothing),
-    ('Q', &["quiet"], Nothing),
-    ('V', &["verbose"], Nothing),
+const CRM_RESOURCE_OPTIONS: OptionTable = &[
+    ('r', &["resource"], RequiredValue),
+    ('N', &["node"], RequiredValue),
+    ('B', &["ban"], NoValue),
+    ('z', &["utilization"], NoValue),
+    ('m', &["meta"], NoValue),
+    ('g', &["get-parameter"], RequiredValue),
+    ('p', &["set-parameter"], RequiredValue),
+    ('d', &["delete-parameter"], RequiredValue),
+    ('v', &["parameter-value"], RequiredValue),
+    ('W', &["locate"], NoValue),
+    ('C', &["cleanup"], NoValue),
+    ('O', &["list-operations"], NoValue),
+    ('Q', &["quiet"], NoValue),
+    ('V', &["verbose"], NoValue),
 ];
-const MON: Known = &[
-    ('1', &["one-shot"], Nothing),
-    ('r', &["inactive"], Nothing),
-    ('X', &["as-xml"], Nothing),
-    ('=', &["output-as"], Value),
+const CRM_MON_OPTIONS: OptionTable = &[
+    ('1', &["one-shot"], NoValue),
+    ('r', &["inactive"], NoValue),
+    ('X', &["as-xml"], NoValue),
+    ('=', &["output-as"], RequiredValue),
 ];
-const CIBADMIN: Known = &[('Q', &["query"], Nothing), ('A', &["xpath"], Value)];
+const CIBADMIN_OPTIONS: OptionTable = &[('Q', &["query"], NoValue), ('A', &["xpath"], RequiredValue)];
 
-pub(super) fn options_of(tool: &str) -> Option<Known> {
+pub(super) fn option_table_of(tool: &str) -> Option<OptionTable> {
     Some(match tool {
-        "crm_attribute" | "crm_master" => ATTRIBUTE,
-        "attrd_updater" => ATTRD,
-        "crm_node" => NODE,
-        "crm_resource" => RESOURCE,
-        "crm_mon" => MON,
-        "cibadmin" => CIBADMIN,
+        "crm_attribute" | "crm_master" => CRM_ATTRIBUTE_OPTIONS,
+        "attrd_updater" => ATTRD_UPDATER_OPTIONS,
+        "crm_node" => CRM_NODE_OPTIONS,
+        "crm_resource" => CRM_RESOURCE_OPTIONS,
+        "crm_mon" => CRM_MON_OPTIONS,
+        "cibadmin" => CIBADMIN_OPTIONS,
         _ => return None,
     })
 }
 
 /// Reads options as getopt_long(3) does. Skips arguments that are not options, as the tools do: some agents give a bare
 /// delay to `attrd_updater`.
-pub(super) fn options(known: Known, args: &[String]) -> Result<Vec<Parsed>, String> {
+pub(super) fn parse_options(table: OptionTable, args: &[String]) -> Result<Vec<ParsedOption>, String> {
     let mut parsed = Vec::new();
     let mut args = args.iter().map(String::as_str).peekable();
     while let Some(arg) = args.next() {
-        let mut next = |takes: Takes| match takes {
-            Nothing => None,
-            Value => args.next().map(str::to_owned),
-            MaybeValue => args.next_if(|next| !next.starts_with('-')).map(str::to_owned),
+        let mut next_value = |arity: OptionArity| match arity {
+            NoValue => None,
+            RequiredValue => args.next().map(str::to_owned),
+            OptionalValue => args.next_if(|next| !next.starts_with('-')).map(str::to_owned),
         };
         if let Some(long) = arg.strip_prefix("--") {
-            let (name, attached) = long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
-            let (short, _, takes) =
-                known.iter().find(|(_, names, _)| names.contains(&name)).ok_or_else(|| unknown(arg))?;
-            let value = attached.map(str::to_owned).or_else(|| next(*takes));
-            parsed.push(complete(*short, value, *takes, arg)?);
-        } else if let Some(cluster) = arg.strip_prefix('-').filter(|cluster| !cluster.is_empty()) {
-            let mut rest = cluster.chars();
+            let (name, attached_value) = long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
+            let (short, _, arity) = table
+                .iter()
+                .find(|(_, names, _)| names.contains(&name))
+                .ok_or_else(|| unsupported_option_error(arg))?;
+            let value = attached_value.map(str::to_owned).or_else(|| next_value(*arity));
+            parsed.push(require_value(*short, value, *arity, arg)?);
+        } else if let Some(short_flags) = arg.strip_prefix('-').filter(|short_flags| !short_flags.is_empty()) {
+            let mut rest = short_flags.chars();
             while let Some(short) = rest.next() {
                 // Old short names: `-Q` is quiet for `crm_attribute` and `crm_master`, but query for `attrd_updater`.
-                let short = match (short, known == ATTRIBUTE, known == ATTRD) {
+                let short = match (short, table == CRM_ATTRIBUTE_OPTIONS, table == ATTRD_UPDATER_OPTIONS) {
                     ('Q', true, _) => 'q',
                     ('Q', _, true) => 'G',
                     ('U', true, _) => 'N',
                     _ => short,
                 };
-                let (_, _, takes) = known.iter().find(|(known, ..)| *known == short).ok_or_else(|| unknown(arg))?;
-                if *takes == Nothing {
+                let (_, _, arity) =
+                    table.iter().find(|(name, ..)| *name == short).ok_or_else(|| unsupported_option_error(arg))?;
+                if *arity == NoValue {
                     parsed.push((short, None));
                     continue;
                 }
-                let attached = Some(rest.as_str()).filter(|rest| !rest.is_empty()).map(str::to_owned);
-                parsed.push(complete(short, attached.or_else(|| next(*takes)), *takes, arg)?);
+                let attached_value = Some(rest.as_str()).filter(|rest| !rest.is_empty()).map(str::to_owned);
+                parsed.push(require_value(short, attached_value.or_else(|| next_value(*arity)), *arity, arg)?);
                 break;
             }
         }
@@ -148,10 +151,10 @@ pub(super) fn options(known: Known, args: &[String]) -> Result<Vec<Parsed>, Stri
     Ok(parsed)
 }
 
-fn complete(short: char, value: Option<String>, takes: Takes, arg: &str) -> Result<Parsed, String> {
-    if takes == Value && value.is_none() { Err(format!("`{arg}` needs a value")) } else { Ok((short, value)) }
+fn require_value(short: char, value: Option<String>, arity: OptionArity, arg: &str) -> Result<ParsedOption, String> {
+    if arity == RequiredValue && value.is_none() { Err(format!("`{arg}` needs a value")) } else { Ok((short, value)) }
 }
 
-fn unknown(arg: &str) -> String {
+fn unsupported_option_error(arg: &str) -> String {
     format!("`{arg}` is not supported")
 }

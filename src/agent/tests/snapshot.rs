@@ -4,7 +4,7 @@
 //! package versions are installed, the agents must print what the snapshot contains. With other versions there is
 //! nothing to compare, and `make test` skips this test.
 
-use crate::catalogue::catalogue;
+use crate::catalogue::read_catalogue;
 use hafen_manifest::bundled;
 use hafen_model::AgentMetadata;
 use hafen_model::testing::repository_path;
@@ -12,14 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
-const SNAPSHOT: &str = "src/manifest/agents.txt";
+const SNAPSHOT_PATH: &str = "src/manifest/agents.txt";
 
 /// The package of each file, with its version. Files that dpkg does not know are left out.
-fn package_of(files: &[String]) -> BTreeMap<String, String> {
-    let found = Command::new("dpkg-query").arg("-S").args(files).output().map(|output| output.stdout);
-    let found = String::from_utf8(found.unwrap_or_default()).unwrap();
+fn packages_by_file(files: &[String]) -> BTreeMap<String, String> {
+    let dpkg_output = Command::new("dpkg-query").arg("-S").args(files).output().map(|output| output.stdout);
+    let dpkg_output = String::from_utf8(dpkg_output.unwrap_or_default()).unwrap();
     let mut versions = BTreeMap::new();
-    let owner = |line: &str| {
+    let parse_line = |line: &str| {
         let (package, file) = line.split_once(": ")?;
         let package = package.split(':').next()?;
         let version = versions.entry(package.to_owned()).or_insert_with(|| {
@@ -28,10 +28,10 @@ fn package_of(files: &[String]) -> BTreeMap<String, String> {
         });
         Some((file.to_owned(), format!("{package} {version}")))
     };
-    found.lines().filter_map(owner).collect()
+    dpkg_output.lines().filter_map(parse_line).collect()
 }
 
-fn file_of(agent: &str) -> String {
+fn agent_path(agent: &str) -> String {
     match agent.strip_prefix("ocf:").and_then(|agent| agent.split_once(':')) {
         Some((provider, name)) => format!("/usr/lib/ocf/resource.d/{provider}/{name}"),
         None => format!("/usr/sbin/{agent}"),
@@ -40,37 +40,38 @@ fn file_of(agent: &str) -> String {
 
 /// Asks the installed agents whose package is `wanted` for their metadata. Returns how many were asked, and the package
 /// and the metadata of each that answered.
-async fn installed_agents(wanted: fn(&str) -> bool) -> (usize, BTreeMap<String, (String, AgentMetadata)>) {
+async fn installed_agents(include_package: fn(&str) -> bool) -> (usize, BTreeMap<String, (String, AgentMetadata)>) {
     let root = Path::new("/usr/lib/ocf");
-    let fence = ["/usr/sbin".into()];
-    let mut names = catalogue(&BTreeSet::new(), root, &fence).await.installed;
-    let packages = package_of(&names.iter().map(|agent| file_of(agent)).collect::<Vec<_>>());
-    names.retain(|agent| packages.get(&file_of(agent)).is_some_and(|package| wanted(package)));
-    let mut answers = BTreeMap::new();
-    for (name, metadata) in catalogue(&names, root, &fence).await.metadata {
-        let package = packages[&file_of(&name)].clone();
-        answers.insert(name, (package, metadata));
+    let fence_dirs = ["/usr/sbin".into()];
+    let mut names = read_catalogue(&BTreeSet::new(), root, &fence_dirs).await.installed;
+    let packages = packages_by_file(&names.iter().map(|agent| agent_path(agent)).collect::<Vec<_>>());
+    names.retain(|agent| packages.get(&agent_path(agent)).is_some_and(|package| include_package(package)));
+    let mut agents = BTreeMap::new();
+    for (name, metadata) in read_catalogue(&names, root, &fence_dirs).await.metadata {
+        let package = packages[&agent_path(&name)].clone();
+        agents.insert(name, (package, metadata));
     }
-    (names.len(), answers)
+    (names.len(), agents)
 }
 
 #[tokio::test]
 #[ignore = "writes a source file; `make agents` runs it"]
 async fn write_the_snapshot_of_agents() {
-    let (_, answers) = installed_agents(|_| true).await;
-    let count = answers.len();
+    let (_, agents) = installed_agents(|_| true).await;
+    let count = agents.len();
     assert!(count > 200, "only {count} agents answered: are resource-agents and fence-agents installed?");
-    std::fs::write(repository_path(SNAPSHOT), bundled::write(&answers)).unwrap();
+    std::fs::write(repository_path(SNAPSHOT_PATH), bundled::format_snapshot(&agents)).unwrap();
 }
 
 #[tokio::test]
 async fn the_snapshot_of_agents_is_what_the_packages_of_its_version_say() {
-    let (asked, answers) = installed_agents(|package| bundled::packages().contains(package)).await;
-    assert!(asked > 0, "the installed agents are not those of {:?}", bundled::packages());
+    let (queried_count, agents) = installed_agents(|package| bundled::packages().contains(package)).await;
+    assert!(queried_count > 0, "the installed agents are not those of {:?}", bundled::packages());
     // On a busy machine some agents may not answer in time. The answers that do arrive must match.
-    assert!(answers.len() * 2 >= asked, "{} of {asked} agents answered", answers.len());
-    let stored = std::fs::read_to_string(repository_path(SNAPSHOT)).unwrap();
-    let missing: Vec<String> = entries(&bundled::write(&answers)).difference(&entries(&stored)).cloned().collect();
+    assert!(agents.len() * 2 >= queried_count, "{} of {queried_count} agents answered", agents.len());
+    let stored = std::fs::read_to_string(repository_path(SNAPSHOT_PATH)).unwrap();
+    let missing: Vec<String> =
+        entries(&bundled::format_snapshot(&agents)).difference(&entries(&stored)).cloned().collect();
     assert!(missing.is_empty(), "the snapshot is out of date, run `make agents`:\n{}", missing.join("\n"));
 }
 

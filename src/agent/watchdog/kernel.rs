@@ -7,7 +7,7 @@
 
 #![allow(unsafe_code, reason = "a watchdog is controlled with ioctl")]
 
-use hafen_model::watchdog::Timeouts;
+use hafen_model::watchdog::WatchdogTimeouts;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -17,70 +17,72 @@ use std::time::Duration;
 
 /// `WDIOF_SETTIMEOUT` and `WDIOF_MAGICCLOSE` of linux/watchdog.h. The first: the time-out can be set. The second: the
 /// device runs on after a close, unless `V` was written before.
-const SET_TIMEOUT: u32 = 0x0080;
-pub const MAGIC_CLOSE: u32 = 0x0100;
+const WDIOF_SETTIMEOUT: u32 = 0x0080;
+pub const WDIOF_MAGICCLOSE: u32 = 0x0100;
 /// Device numbers of `/dev/watchdog`, a misc device. It is the first watchdog in the kernel's list, or belongs to a
 /// driver that is not in the list.
-const MISC: (u64, u64) = (10, 130);
+const MISC_DEVICE_NUMBERS: (u64, u64) = (10, 130);
 
 /// The facts about a device that can be read without opening it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct WatchdogSysfsInfo {
     /// None: only the open device can report them.
-    pub timeouts: Option<Timeouts>,
+    pub timeouts: Option<WatchdogTimeouts>,
     /// Whether the device cannot be stopped once it runs. None: unknown.
     pub nowayout: Option<bool>,
     /// Whether the device runs.
-    pub active: bool,
+    pub is_active: bool,
     /// Why the device would never reset this machine. None: it would.
-    pub harmless: Option<String>,
+    pub no_reset_reason: Option<String>,
 }
 
 /// The description that an open device gives of itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Support {
+pub struct WatchdogSupport {
     pub options: u32,
     pub identity: String,
 }
 
 /// The kernel's interface. Tests replace it.
-pub trait Kernel: Send + Sync {
-    fn known(&self, path: &Path) -> Known;
-    fn support(&self, device: &File) -> io::Result<Support>;
+pub trait WatchdogDriver: Send + Sync {
+    fn sysfs_info(&self, path: &Path) -> WatchdogSysfsInfo;
+    fn query_support(&self, device: &File) -> io::Result<WatchdogSupport>;
     /// Sets the time-out in seconds, as near as the driver can, and reads it back.
     fn set_timeout(&self, device: &File, seconds: Option<i32>) -> io::Result<i32>;
     fn keep_alive(&self, device: &File) -> io::Result<()>;
 }
 
-pub struct Linux;
+pub struct LinuxWatchdogDriver;
 
 mod ioctl {
     /// `struct watchdog_info` of linux/watchdog.h.
     #[repr(C)]
     #[derive(Default)]
-    pub struct Info {
+    pub struct RawWatchdogInfo {
         pub options: u32,
         pub firmware: u32,
         pub identity: [u8; 32],
     }
-    nix::ioctl_read!(support, b'W', 0, Info);
+    nix::ioctl_read!(support, b'W', 0, RawWatchdogInfo);
     nix::ioctl_read!(keep_alive, b'W', 5, nix::libc::c_int);
     nix::ioctl_readwrite!(set_timeout, b'W', 6, nix::libc::c_int);
     nix::ioctl_read!(timeout, b'W', 7, nix::libc::c_int);
 }
 
-impl Kernel for Linux {
-    fn known(&self, path: &Path) -> Known {
-        let Ok(device) = fs::metadata(path).map(|data| data.rdev()) else { return Known::default() };
-        Known::read(Path::new("/sys"), (nix::sys::stat::major(device), nix::sys::stat::minor(device)))
+impl WatchdogDriver for LinuxWatchdogDriver {
+    fn sysfs_info(&self, path: &Path) -> WatchdogSysfsInfo {
+        let Ok(device) = fs::metadata(path).map(|metadata| metadata.rdev()) else {
+            return WatchdogSysfsInfo::default();
+        };
+        WatchdogSysfsInfo::read(Path::new("/sys"), (nix::sys::stat::major(device), nix::sys::stat::minor(device)))
     }
 
-    fn support(&self, device: &File) -> io::Result<Support> {
-        let mut info = ioctl::Info::default();
+    fn query_support(&self, device: &File) -> io::Result<WatchdogSupport> {
+        let mut info = ioctl::RawWatchdogInfo::default();
         // SAFETY: the descriptor is open for as long as `device`, and the driver fills a struct of this very layout.
         unsafe { ioctl::support(device.as_raw_fd(), &raw mut info) }?;
         let identity = String::from_utf8_lossy(&info.identity).trim_end_matches('\0').to_owned();
-        Ok(Support { options: info.options, identity })
+        Ok(WatchdogSupport { options: info.options, identity })
     }
 
     fn set_timeout(&self, device: &File, seconds: Option<i32>) -> io::Result<i32> {
@@ -102,52 +104,53 @@ impl Kernel for Linux {
     }
 }
 
-impl Known {
+impl WatchdogSysfsInfo {
     /// Reads the facts about the device with these numbers below `sys`.
-    fn read(sys: &Path, (major, minor): (u64, u64)) -> Self {
-        let first = sys.join("class/watchdog/watchdog0");
-        let listed = match (major, minor) == MISC {
-            true => Some(first).filter(|folder| folder.exists()),
-            false => Some(sys.join(format!("dev/char/{major}:{minor}"))),
+    fn read(sysfs_root: &Path, (major, minor): (u64, u64)) -> Self {
+        let first_watchdog = sysfs_root.join("class/watchdog/watchdog0");
+        let device_dir = match (major, minor) == MISC_DEVICE_NUMBERS {
+            true => Some(first_watchdog).filter(|dir| dir.exists()),
+            false => Some(sysfs_root.join(format!("dev/char/{major}:{minor}"))),
         };
-        match listed {
-            Some(folder) => Self::of_list(&folder),
-            None => Self::of_ipmi(&sys.join("module/ipmi_watchdog/parameters")),
+        match device_dir {
+            Some(dir) => Self::from_device_dir(&dir),
+            None => Self::from_ipmi_parameters(&sysfs_root.join("module/ipmi_watchdog/parameters")),
         }
     }
 
-    fn of_list(folder: &Path) -> Self {
-        let number = |name: &str| Some(Duration::from_secs(text(folder.join(name))?.parse().ok()?));
-        let options = text(folder.join("options"));
+    fn from_device_dir(dir: &Path) -> Self {
+        let read_seconds = |name: &str| Some(Duration::from_secs(read_trimmed(dir.join(name))?.parse().ok()?));
+        let options = read_trimmed(dir.join("options"));
         let options = options.and_then(|text| u32::from_str_radix(text.trim_start_matches("0x"), 16).ok());
-        let timeouts = number("timeout").map(|now| Timeouts {
-            now,
-            shortest: number("min_timeout").unwrap_or_default(),
+        let timeouts = read_seconds("timeout").map(|current| WatchdogTimeouts {
+            current,
+            min: read_seconds("min_timeout").unwrap_or_default(),
             // 0 means no limit.
-            longest: number("max_timeout").filter(|longest| !longest.is_zero()),
-            fixed: options.is_some_and(|options| options & SET_TIMEOUT == 0),
+            max: read_seconds("max_timeout").filter(|longest| !longest.is_zero()),
+            is_fixed: options.is_some_and(|options| options & WDIOF_SETTIMEOUT == 0),
         });
         Self {
             timeouts,
-            nowayout: text(folder.join("nowayout")).map(|text| text != "0"),
-            active: text(folder.join("state")).as_deref() == Some("active"),
-            harmless: None,
+            nowayout: read_trimmed(dir.join("nowayout")).map(|text| text != "0"),
+            is_active: read_trimmed(dir.join("state")).as_deref() == Some("active"),
+            no_reset_reason: None,
         }
     }
 
     /// The driver for BMCs, which is not in the kernel's list. It accepts any time-out.
-    fn of_ipmi(parameters: &Path) -> Self {
-        let idle = text(parameters.join("action")).filter(|action| action == "none");
+    fn from_ipmi_parameters(parameters: &Path) -> Self {
+        let no_action = read_trimmed(parameters.join("action")).filter(|action| action == "none");
         Self {
             timeouts: None,
-            nowayout: text(parameters.join("nowayout")).map(|text| text != "N"),
-            active: false,
-            harmless: idle.map(|_| "`ipmi_watchdog` has the parameter `action=none`: it resets nothing".to_owned()),
+            nowayout: read_trimmed(parameters.join("nowayout")).map(|text| text != "N"),
+            is_active: false,
+            no_reset_reason: no_action
+                .map(|_| "`ipmi_watchdog` has the parameter `action=none`: it resets nothing".to_owned()),
         }
     }
 }
 
-fn text(path: PathBuf) -> Option<String> {
+fn read_trimmed(path: PathBuf) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.trim().to_owned())
 }
 
@@ -155,19 +158,19 @@ fn text(path: PathBuf) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn written(files: &[(&str, &str)]) -> tempfile::TempDir {
-        let sys = tempfile::tempdir().unwrap();
+    fn fake_sysfs(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let sysfs_root = tempfile::tempdir().unwrap();
         for (name, text) in files {
-            let path = sys.path().join(name);
+            let path = sysfs_root.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, format!("{text}\n")).unwrap();
         }
-        sys
+        sysfs_root
     }
 
     #[test]
-    fn sysfs_says_what_a_device_takes_before_it_is_opened() {
-        let of = |folder: &str, nowayout: &str| {
+    fn sysfs_gives_the_timeouts_of_a_device_before_it_is_opened() {
+        let sysfs_with = |dir: &str, nowayout: &str| {
             let files = [
                 ("timeout", "30"),
                 ("min_timeout", "2"),
@@ -176,34 +179,41 @@ mod tests {
                 ("nowayout", nowayout),
                 ("state", "active"),
             ];
-            let files: Vec<_> = files.iter().map(|(name, text)| (format!("{folder}/{name}"), *text)).collect();
-            written(&files.iter().map(|(name, text)| (name.as_str(), *text)).collect::<Vec<_>>())
+            let files: Vec<_> = files.iter().map(|(name, text)| (format!("{dir}/{name}"), *text)).collect();
+            fake_sysfs(&files.iter().map(|(name, text)| (name.as_str(), *text)).collect::<Vec<_>>())
         };
-        let s = Duration::from_secs;
-        let timeouts = Some(Timeouts { now: s(30), shortest: s(2), longest: Some(s(613)), fixed: false });
-        let known = Known { timeouts, nowayout: Some(false), active: true, harmless: None };
-        assert_eq!(Known::read(of("dev/char/246:1", "0").path(), (246, 1)), known);
+        let seconds = Duration::from_secs;
+        let timeouts =
+            Some(WatchdogTimeouts { current: seconds(30), min: seconds(2), max: Some(seconds(613)), is_fixed: false });
+        let expected = WatchdogSysfsInfo { timeouts, nowayout: Some(false), is_active: true, no_reset_reason: None };
+        assert_eq!(WatchdogSysfsInfo::read(sysfs_with("dev/char/246:1", "0").path(), (246, 1)), expected);
         assert_eq!(
-            Known::read(of("class/watchdog/watchdog0", "1").path(), MISC),
-            Known { nowayout: Some(true), ..known }
+            WatchdogSysfsInfo::read(sysfs_with("class/watchdog/watchdog0", "1").path(), MISC_DEVICE_NUMBERS),
+            WatchdogSysfsInfo { nowayout: Some(true), ..expected }
         );
     }
 
     #[test]
     fn the_watchdog_of_a_bmc_is_known_by_the_parameters_of_its_driver() {
-        let of = |action, nowayout| {
-            let folder = "module/ipmi_watchdog/parameters";
-            let (first, second) = (format!("{folder}/action"), format!("{folder}/nowayout"));
-            Known::read(written(&[(&first, action), (&second, nowayout)]).path(), MISC)
+        let info_with = |action, nowayout| {
+            let dir = "module/ipmi_watchdog/parameters";
+            let (action_path, nowayout_path) = (format!("{dir}/action"), format!("{dir}/nowayout"));
+            WatchdogSysfsInfo::read(
+                fake_sysfs(&[(&action_path, action), (&nowayout_path, nowayout)]).path(),
+                MISC_DEVICE_NUMBERS,
+            )
         };
-        assert_eq!(of("reset", "N"), Known { nowayout: Some(false), ..Known::default() });
-        assert_eq!(of("reset", "Y"), Known { nowayout: Some(true), ..Known::default() });
-        assert!(of("none", "N").harmless.is_some());
+        assert_eq!(
+            info_with("reset", "N"),
+            WatchdogSysfsInfo { nowayout: Some(false), ..WatchdogSysfsInfo::default() }
+        );
+        assert_eq!(info_with("reset", "Y"), WatchdogSysfsInfo { nowayout: Some(true), ..WatchdogSysfsInfo::default() });
+        assert!(info_with("none", "N").no_reset_reason.is_some());
     }
 
     #[test]
-    fn where_the_kernel_says_nothing_nothing_is_known() {
-        assert_eq!(Known::read(written(&[]).path(), (246, 1)), Known::default());
-        assert_eq!(Known::read(written(&[]).path(), MISC), Known::default());
+    fn an_empty_sysfs_gives_no_information() {
+        assert_eq!(WatchdogSysfsInfo::read(fake_sysfs(&[]).path(), (246, 1)), WatchdogSysfsInfo::default());
+        assert_eq!(WatchdogSysfsInfo::read(fake_sysfs(&[]).path(), MISC_DEVICE_NUMBERS), WatchdogSysfsInfo::default());
     }
 }

@@ -1,81 +1,81 @@
 //! Tests with files and pipes as devices, and a table as their driver.
 
-use super::kernel::{Known, Support};
+use super::kernel::{WatchdogSupport, WatchdogSysfsInfo};
 use super::*;
-use hafen_model::watchdog::Timeouts;
+use hafen_model::watchdog::WatchdogTimeouts;
 use std::io::Read;
 
 /// A simulated driver that counts the pets.
 #[derive(Clone)]
-struct Driver {
-    known: Known,
+struct FakeWatchdogDriver {
+    sysfs_info: WatchdogSysfsInfo,
     options: u32,
     identity: &'static str,
     /// The time-out must be a multiple of this, in seconds.
-    step: i32,
-    pets: Arc<Mutex<u32>>,
+    timeout_step: i32,
+    pet_count: Arc<Mutex<u32>>,
 }
 
-impl Driver {
+impl FakeWatchdogDriver {
     fn new(nowayout: bool) -> Self {
-        let known = Known { nowayout: Some(nowayout), ..Known::default() };
-        Self { known, options: MAGIC_CLOSE, identity: "i6300ESB", step: 1, pets: Arc::default() }
+        let sysfs_info = WatchdogSysfsInfo { nowayout: Some(nowayout), ..WatchdogSysfsInfo::default() };
+        Self { sysfs_info, options: WDIOF_MAGICCLOSE, identity: "i6300ESB", timeout_step: 1, pet_count: Arc::default() }
     }
 
-    fn on(&self, dir: &Path) -> Watchdog {
-        Watchdog::with(Box::new(self.clone()), dir, &BootId::new("b"))
+    fn start_watchdog(&self, dir: &Path) -> Watchdog {
+        Watchdog::with_driver(Box::new(self.clone()), dir, &BootId::new("b"))
     }
 
-    fn pets(&self) -> u32 {
-        *self.pets.lock().unwrap()
+    fn pet_count(&self) -> u32 {
+        *self.pet_count.lock().unwrap()
     }
 
     /// Waits for the next pet. With a time-out of one second there are eight pets a second.
     fn is_petted(&self) -> bool {
-        let before = self.pets();
+        let before = self.pet_count();
         (0..30).any(|_| {
             std::thread::sleep(Duration::from_millis(50));
-            self.pets() > before
+            self.pet_count() > before
         })
     }
 }
 
-impl Kernel for Driver {
-    fn known(&self, _: &Path) -> Known {
-        self.known.clone()
+impl WatchdogDriver for FakeWatchdogDriver {
+    fn sysfs_info(&self, _: &Path) -> WatchdogSysfsInfo {
+        self.sysfs_info.clone()
     }
-    fn support(&self, _: &File) -> io::Result<Support> {
-        Ok(Support { options: self.options, identity: self.identity.into() })
+    fn query_support(&self, _: &File) -> io::Result<WatchdogSupport> {
+        Ok(WatchdogSupport { options: self.options, identity: self.identity.into() })
     }
     fn set_timeout(&self, _: &File, seconds: Option<i32>) -> io::Result<i32> {
-        Ok((seconds.unwrap_or(1) + self.step - 1) / self.step * self.step)
+        Ok((seconds.unwrap_or(1) + self.timeout_step - 1) / self.timeout_step * self.timeout_step)
     }
     fn keep_alive(&self, _: &File) -> io::Result<()> {
-        *self.pets.lock().unwrap() += 1;
+        *self.pet_count.lock().unwrap() += 1;
         Ok(())
     }
 }
 
-fn arm(watchdog: &Watchdog, path: &Path) -> Result<WatchdogFacts, WatchdogError> {
-    let (done, is_done) = mpsc::channel();
-    watchdog.arm(path, Duration::from_secs(1), LeaseTiming::DEFAULT, move |armed| done.send(armed).unwrap());
-    is_done.recv().unwrap()
+fn arm(watchdog: &Watchdog, path: &Path) -> Result<WatchdogInfo, WatchdogError> {
+    let (sender, receiver) = mpsc::channel();
+    watchdog.arm(path, Duration::from_secs(1), LeaseTiming::DEFAULT, move |armed| sender.send(armed).unwrap());
+    receiver.recv().unwrap()
 }
 
-fn let_go(watchdog: &Watchdog) -> Option<String> {
-    let (done, is_done) = mpsc::channel();
-    watchdog.let_go(move |kept| done.send(kept).unwrap());
-    is_done.recv().unwrap()
+fn release(watchdog: &Watchdog) -> Option<String> {
+    let (sender, receiver) = mpsc::channel();
+    watchdog.release(move |warning| sender.send(warning).unwrap());
+    receiver.recv().unwrap()
 }
 
-fn device(dir: &Path) -> PathBuf {
+fn create_device_file(dir: &Path) -> PathBuf {
     let path = dir.join("watchdog0");
     fs::write(&path, "").unwrap();
     path
 }
 
 #[test]
-fn what_is_no_watchdog_is_refused_with_its_path() {
+fn a_file_that_is_no_watchdog_is_refused_with_its_path() {
     let dir = tempfile::tempdir().unwrap();
     let watchdog = Watchdog::resume(dir.path(), &BootId::new("b"));
     let error = arm(&watchdog, Path::new("/dev/null")).unwrap_err();
@@ -87,101 +87,103 @@ fn what_is_no_watchdog_is_refused_with_its_path() {
 #[test]
 fn a_daemon_pets_no_longer_than_the_one_before_it_was_allowed_to() {
     let dir = tempfile::tempdir().unwrap();
-    let left = |boot: &str| Watchdog::resume(dir.path(), &BootId::new(boot)).shared.left_behind();
-    assert_eq!(left("b"), []);
+    let leases_of = |boot: &str| Watchdog::resume(dir.path(), &BootId::new(boot)).shared.read_lease_file();
+    assert_eq!(leases_of("b"), []);
     fs::write(dir.path().join(LEASE_FILE), "b 1500 /dev/none 1\n").unwrap();
-    assert_eq!(left("b"), [("/dev/none 1".into(), Duration::from_millis(1_500))]);
-    assert_eq!(left("c"), [], "another boot has no lease of this one");
+    assert_eq!(leases_of("b"), [("/dev/none 1".into(), Duration::from_millis(1_500))]);
+    assert_eq!(leases_of("c"), [], "another boot has no lease of this one");
     fs::write(dir.path().join(LEASE_FILE), "b 15").unwrap();
-    assert_eq!(left("b"), [], "half a file allows nothing");
+    assert_eq!(leases_of("b"), [], "half a file allows nothing");
 }
 
 #[test]
 fn a_device_that_can_be_stopped_is_stopped_and_forgotten() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, driver) = (device(dir.path()), Driver::new(false));
-    let watchdog = driver.on(dir.path());
+    let (path, driver) = (create_device_file(dir.path()), FakeWatchdogDriver::new(false));
+    let watchdog = driver.start_watchdog(dir.path());
     arm(&watchdog, &path).unwrap();
     watchdog.pet_until(boot_time() + Duration::from_secs(60));
-    assert_eq!(let_go(&watchdog), None);
+    assert_eq!(release(&watchdog), None);
     assert_eq!(fs::read_to_string(&path).unwrap(), "V");
     assert!(!dir.path().join(LEASE_FILE).exists());
     assert!(!driver.is_petted());
 }
 
 #[test]
-fn a_device_without_a_way_out_is_petted_on_by_this_daemon_and_by_the_next() {
+fn a_nowayout_device_is_still_petted_by_this_daemon_and_the_next() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, driver) = (device(dir.path()), Driver::new(true));
+    let (path, driver) = (create_device_file(dir.path()), FakeWatchdogDriver::new(true));
     {
-        let watchdog = driver.on(dir.path());
+        let watchdog = driver.start_watchdog(dir.path());
         arm(&watchdog, &path).unwrap();
         watchdog.pet_until(boot_time());
-        assert!(let_go(&watchdog).unwrap().contains("`nowayout`"));
+        assert!(release(&watchdog).unwrap().contains("`nowayout`"));
         assert!(driver.is_petted(), "whatever the lease says");
     }
     assert_eq!(fs::read_to_string(&path).unwrap(), "", "`V` would end nothing, and a close all petting");
-    let next = Driver::new(true);
-    let watchdog = next.on(dir.path());
-    assert!(next.is_petted());
-    assert!(let_go(&watchdog).is_some(), "it is told again");
+    let next_driver = FakeWatchdogDriver::new(true);
+    let watchdog = next_driver.start_watchdog(dir.path());
+    assert!(next_driver.is_petted());
+    assert!(release(&watchdog).is_some(), "it is told again");
     // The device is armed again, so its lease limits the petting again.
     arm(&watchdog, &path).unwrap();
     watchdog.pet_until(boot_time());
-    assert!(!next.is_petted());
+    assert!(!next_driver.is_petted());
 }
 
 #[test]
-fn a_device_that_cannot_fit_is_not_opened() {
+fn an_unusable_device_is_not_opened() {
     let dir = tempfile::tempdir().unwrap();
-    let mut driver = Driver::new(true);
+    let mut driver = FakeWatchdogDriver::new(true);
     let (now, shortest) = (Duration::from_secs(60), Duration::from_secs(30));
-    driver.known.timeouts = Some(Timeouts { now, shortest, longest: None, fixed: false });
+    driver.sysfs_info.timeouts = Some(WatchdogTimeouts { current: now, min: shortest, max: None, is_fixed: false });
     // The file does not exist, so opening it would give another error.
-    let error = arm(&driver.on(dir.path()), &dir.path().join("none")).unwrap_err();
+    let error = arm(&driver.start_watchdog(dir.path()), &dir.path().join("none")).unwrap_err();
     assert!(error.to_string().contains("2 x 30s watchdog time-out"), "{error}");
-    driver.known = Known { harmless: Some("it resets nothing".into()), ..Known::default() };
-    let error = arm(&driver.on(dir.path()), &dir.path().join("none")).unwrap_err();
+    driver.sysfs_info =
+        WatchdogSysfsInfo { no_reset_reason: Some("it resets nothing".into()), ..WatchdogSysfsInfo::default() };
+    let error = arm(&driver.start_watchdog(dir.path()), &dir.path().join("none")).unwrap_err();
     assert!(error.to_string().ends_with("it resets nothing"), "{error}");
 }
 
 #[test]
-fn a_time_out_that_was_rounded_is_told() {
+fn a_rounded_timeout_is_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let driver = Driver { step: 10, ..Driver::new(true) };
-    let armed = arm(&driver.on(dir.path()), &device(dir.path())).unwrap();
+    let driver = FakeWatchdogDriver { timeout_step: 10, ..FakeWatchdogDriver::new(true) };
+    let armed = arm(&driver.start_watchdog(dir.path()), &create_device_file(dir.path())).unwrap();
     assert_eq!(armed.timeout.as_secs(), 10);
 }
 
 #[test]
-fn letting_go_waits_for_the_arming_that_was_asked_for_before() {
+fn a_release_waits_for_an_earlier_arm_command() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pipe");
     nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
-    let driver = Driver::new(false);
-    let watchdog = driver.on(dir.path());
-    let (done, is_done) = mpsc::channel();
-    let then = done.clone();
+    let driver = FakeWatchdogDriver::new(false);
+    let watchdog = driver.start_watchdog(dir.path());
+    let (sender, receiver) = mpsc::channel();
+    let arm_sender = sender.clone();
     // Opening the pipe blocks until a reader opens it.
     watchdog.arm(&path, Duration::from_secs(1), LeaseTiming::DEFAULT, move |armed| {
-        then.send(if armed.is_ok() { "armed" } else { "failed" }).unwrap();
+        arm_sender.send(if armed.is_ok() { "armed" } else { "failed" }).unwrap();
     });
-    watchdog.let_go(move |_| done.send("let go").unwrap());
-    assert!(is_done.recv_timeout(Duration::from_millis(100)).is_err());
-    let mut said = String::new();
-    File::open(&path).unwrap().read_to_string(&mut said).unwrap();
-    assert_eq!([is_done.recv().unwrap(), is_done.recv().unwrap()], ["armed", "let go"]);
-    assert_eq!(said, "V");
+    watchdog.release(move |_| sender.send("let go").unwrap());
+    assert!(receiver.recv_timeout(Duration::from_millis(100)).is_err());
+    let mut written = String::new();
+    File::open(&path).unwrap().read_to_string(&mut written).unwrap();
+    assert_eq!([receiver.recv().unwrap(), receiver.recv().unwrap()], ["armed", "let go"]);
+    assert_eq!(written, "V");
     assert!(watchdog.shared.lock().device.is_none());
 }
 
 #[test]
-fn a_driver_that_ends_with_its_program_is_refused_and_that_of_a_bmc_is_not_one() {
+fn a_driver_without_magic_close_is_refused_unless_nowayout_or_ipmi() {
     let dir = tempfile::tempdir().unwrap();
-    let path = device(dir.path());
-    let armed = |driver: Driver| arm(&driver.on(dir.path()), &path);
-    let silent = |nowayout| Driver { options: 0, ..Driver::new(nowayout) };
-    assert!(matches!(armed(silent(false)), Err(WatchdogError::NoMagicClose { .. })));
-    armed(silent(true)).expect("nothing stops it");
-    armed(Driver { identity: "IPMI", ..silent(false) }).expect("it goes on after an unexpected close");
+    let path = create_device_file(dir.path());
+    let arm_with = |driver: FakeWatchdogDriver| arm(&driver.start_watchdog(dir.path()), &path);
+    let without_magic_close = |nowayout| FakeWatchdogDriver { options: 0, ..FakeWatchdogDriver::new(nowayout) };
+    assert!(matches!(arm_with(without_magic_close(false)), Err(WatchdogError::NoMagicClose { .. })));
+    arm_with(without_magic_close(true)).expect("nothing stops it");
+    arm_with(FakeWatchdogDriver { identity: "IPMI", ..without_magic_close(false) })
+        .expect("it goes on after an unexpected close");
 }

@@ -4,7 +4,7 @@
 //! it. `reconcile` makes the checks, as it does by the clock. An answer counts only if its check began after the
 //! request: somebody may have mended a password a moment ago. Pure.
 
-use super::{known_node, target_spec};
+use super::{resolve_node, target_spec};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{DeviceAnswerState, DeviceAnswerView, FenceCheckRequest};
 use hafen_model::{DeviceId, NodeId};
@@ -14,67 +14,73 @@ use std::collections::BTreeSet;
 
 /// The answers of the devices.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct FenceCheckProgress {
     pub devices: Vec<DeviceAnswerView>,
     /// Whether a device has yet to answer.
-    pub waits: bool,
+    pub is_pending: bool,
 }
 
 /// Collects the answers whose checks began at `since_ms` or later. Refuses a request that no answer can follow.
-pub fn find(
+pub fn collect_answers(
     state: &State,
-    me: &NodeId,
+    this_node: &NodeId,
     request: &FenceCheckRequest,
     answers: &DeviceAnswers,
     since_ms: u64,
-) -> Result<Found, ApiError> {
-    let only = request.node.as_deref().map(|name| known_node(state, name)).transpose()?;
-    if only.as_ref() == Some(me) {
-        let error = ApiError::new(ErrorCode::Refused, format!("the fencing devices of {me} are for the other nodes"));
-        return Err(error.hint(format!("on another node: `hafen fence check {me}`")));
+) -> Result<FenceCheckProgress, ApiError> {
+    let only_node = request.node.as_deref().map(|name| resolve_node(state, name)).transpose()?;
+    if only_node.as_ref() == Some(this_node) {
+        let error =
+            ApiError::new(ErrorCode::Refused, format!("the fencing devices of {this_node} are for the other nodes"));
+        return Err(error.hint(format!("on another node: `hafen fence check {this_node}`")));
     }
-    let none = |message: &str, hint: &str| Err(ApiError::new(ErrorCode::NoSuchObject, message).hint(hint));
+    let not_found = |message: &str, hint: &str| Err(ApiError::new(ErrorCode::NoSuchObject, message).hint(hint));
     let Some(spec) = target_spec(state) else {
-        return none("there are no fencing devices yet", "push manifests that have some");
+        return not_found("there are no fencing devices yet", "push manifests that have some");
     };
     if !spec.cluster.fencing.enabled {
-        return none("fencing is disabled", "set `fencing.enabled: true` in the Cluster document");
+        return not_found("fencing is disabled", "set `fencing.enabled: true` in the Cluster document");
     }
-    let refused = spec.unproven_devices();
-    let in_use = |device: &DeviceId| state.attempts.values().any(|a| a.outcome.is_none() && a.devices.contains(device));
-    let mut found = Found { devices: Vec::new(), waits: false };
-    let nodes = spec.nodes.iter().filter(|(node, _)| *node != me && only.as_ref().is_none_or(|only| only == *node));
+    let unproven_devices = spec.unproven_devices();
+    let is_in_use = |device: &DeviceId| {
+        state.attempts.values().any(|attempt| attempt.outcome.is_none() && attempt.devices.contains(device))
+    };
+    let mut progress = FenceCheckProgress { devices: Vec::new(), is_pending: false };
+    let nodes = spec
+        .nodes
+        .iter()
+        .filter(|(node, _)| *node != this_node && only_node.as_ref().is_none_or(|only_node| only_node == *node));
     for (node, document) in nodes {
         for name in document.fencing.iter().flatten().collect::<BTreeSet<_>>() {
             let Some(device) = spec.devices.get(name).filter(|device| !device.is_watchdog()) else { continue };
-            let fresh = answers.get(&(name.clone(), node.clone())).filter(|answer| answer.began_ms >= since_ms);
-            let (answer, why) = match (refused.get(name), fresh.map(|answer| &answer.verdict)) {
-                (Some(why), _) => (DeviceAnswerState::Unusable, Some(why.clone())),
+            let fresh_answer = answers.get(&(name.clone(), node.clone())).filter(|answer| answer.began_ms >= since_ms);
+            let (answer, reason) = match (unproven_devices.get(name), fresh_answer.map(|answer| &answer.verdict)) {
+                (Some(reason), _) => (DeviceAnswerState::Unusable, Some(reason.clone())),
                 (None, Some(DeviceVerdict::Usable)) => (DeviceAnswerState::Usable, None),
-                (None, Some(DeviceVerdict::Unusable(why) | DeviceVerdict::Distrusted(why))) => {
-                    (DeviceAnswerState::Unusable, Some(why.clone()))
+                (None, Some(DeviceVerdict::Unusable(reason) | DeviceVerdict::Distrusted(reason))) => {
+                    (DeviceAnswerState::Unusable, Some(reason.clone()))
                 }
                 (None, None) if device.check.is_zero() => {
                     (DeviceAnswerState::Unknown, Some("its checks are switched off (`check: 0s`)".to_owned()))
                 }
                 (None, None) => {
-                    found.waits = true;
-                    let why = if in_use(name) { "a fencing attempt uses it" } else { "it has not answered yet" };
-                    (DeviceAnswerState::Unknown, Some(why.to_owned()))
+                    progress.is_pending = true;
+                    let reason = if is_in_use(name) { "a fencing attempt uses it" } else { "it has not answered yet" };
+                    (DeviceAnswerState::Unknown, Some(reason.to_owned()))
                 }
             };
             let (device, agent) = (name.to_string(), device.agent.clone());
-            found.devices.push(DeviceAnswerView { device, agent, node: node.to_string(), answer, why });
+            progress.devices.push(DeviceAnswerView { device, agent, node: node.to_string(), answer, why: reason });
         }
     }
-    if found.devices.is_empty() {
-        let message = match only {
+    if progress.devices.is_empty() {
+        let message = match only_node {
             Some(node) => format!("{node} has no fencing device that another node could ask"),
-            None => format!("no other node has a fencing device that {me} could ask"),
+            None => format!("no other node has a fencing device that {this_node} could ask"),
         };
-        return none(&message, "add `fencing:` to its Node document");
+        return not_found(&message, "add `fencing:` to its Node document");
     }
-    Ok(found)
+    Ok(progress)
 }
 
 #[cfg(test)]
@@ -83,23 +89,27 @@ mod tests {
     use hafen_model::{Digest, Revision};
     use hafen_state::Target;
     use hafen_state::local::DeviceAnswer;
-    use hafen_state::testing::World;
+    use hafen_state::testing::TestCluster;
     use std::sync::Arc;
     use std::time::Duration;
 
-    fn look(w: &World, node: Option<&str>, answers: &DeviceAnswers) -> Result<Found, ApiError> {
-        let mut state = w.state.clone();
-        state.specs.insert(Digest::default(), Arc::new(w.spec.clone()));
+    fn collect(
+        world: &TestCluster,
+        node: Option<&str>,
+        answers: &DeviceAnswers,
+    ) -> Result<FenceCheckProgress, ApiError> {
+        let mut state = world.state.clone();
+        state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
         let (revision, by) = (Revision::new("a".repeat(40)), "anna".to_owned());
         state.target = Some(Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by });
-        find(&state, &"n1".into(), &FenceCheckRequest { node: node.map(Into::into) }, answers, 100)
+        collect_answers(&state, &"n1".into(), &FenceCheckRequest { node: node.map(Into::into) }, answers, 100)
     }
 
-    fn rows(found: &Found) -> Vec<String> {
+    fn rows(progress: &FenceCheckProgress) -> Vec<String> {
         let row = |row: &DeviceAnswerView| {
             format!("{} {} {:?} {}", row.device, row.node, row.answer, row.why.as_deref().unwrap_or("-"))
         };
-        found.devices.iter().map(row).collect()
+        progress.devices.iter().map(row).collect()
     }
 
     fn answer(device: &str, node: &str, began_ms: u64, verdict: DeviceVerdict) -> DeviceAnswers {
@@ -108,38 +118,38 @@ mod tests {
 
     #[test]
     fn only_answers_to_this_request_count() {
-        let w = World::new(&["n1", "n2", "n3"]);
+        let world = TestCluster::new(&["n1", "n2", "n3"]);
         let mut answers = answer("pdu-n2", "n2", 99, DeviceVerdict::Usable);
-        let found = look(&w, None, &answers).unwrap();
-        assert!(found.waits);
-        assert_eq!(rows(&found)[0], "pdu-n2 n2 Unknown it has not answered yet", "that was before the request");
+        let progress = collect(&world, None, &answers).unwrap();
+        assert!(progress.is_pending);
+        assert_eq!(rows(&progress)[0], "pdu-n2 n2 Unknown it has not answered yet", "that was before the request");
         answers = answer("pdu-n2", "n2", 100, DeviceVerdict::Usable);
         answers.extend(answer("pdu-n3", "n3", 101, DeviceVerdict::Unusable("login failed".into())));
-        let found = look(&w, None, &answers).unwrap();
-        assert!(!found.waits);
-        assert_eq!(rows(&found), ["pdu-n2 n2 Usable -", "pdu-n3 n3 Unusable login failed"]);
-        assert_eq!(rows(&look(&w, Some("n3"), &answers).unwrap()), ["pdu-n3 n3 Unusable login failed"]);
+        let progress = collect(&world, None, &answers).unwrap();
+        assert!(!progress.is_pending);
+        assert_eq!(rows(&progress), ["pdu-n2 n2 Usable -", "pdu-n3 n3 Unusable login failed"]);
+        assert_eq!(rows(&collect(&world, Some("n3"), &answers).unwrap()), ["pdu-n3 n3 Unusable login failed"]);
     }
 
     #[test]
-    fn what_is_not_asked_is_unknown_and_not_waited_for() {
-        let mut w = World::new(&["n1", "n2"]);
-        w.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
-        let found = look(&w, None, &DeviceAnswers::new()).unwrap();
-        assert!(!found.waits);
-        assert_eq!(rows(&found), ["pdu-n2 n2 Unknown its checks are switched off (`check: 0s`)"]);
+    fn a_device_with_checks_switched_off_is_unknown_and_not_waited_for() {
+        let mut world = TestCluster::new(&["n1", "n2"]);
+        world.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
+        let progress = collect(&world, None, &DeviceAnswers::new()).unwrap();
+        assert!(!progress.is_pending);
+        assert_eq!(rows(&progress), ["pdu-n2 n2 Unknown its checks are switched off (`check: 0s`)"]);
     }
 
     #[test]
     fn a_request_without_devices_is_refused() {
-        let w = World::new(&["n1", "n2"]);
-        let refused = |w: &World, node| look(w, node, &DeviceAnswers::new()).unwrap_err();
-        assert!(refused(&w, Some("n1")).hints[0].contains("on another node"));
-        assert!(refused(&w, Some("n7")).message.contains("no node `n7`"));
-        let mut bare = w.clone();
-        bare.spec.nodes.values_mut().for_each(|node| node.fencing.clear());
-        assert_eq!(refused(&bare, None).message, "no other node has a fencing device that n1 could ask");
-        bare.spec.cluster.fencing.enabled = false;
-        assert_eq!(refused(&bare, None).message, "fencing is disabled");
+        let world = TestCluster::new(&["n1", "n2"]);
+        let refusal = |world: &TestCluster, node| collect(world, node, &DeviceAnswers::new()).unwrap_err();
+        assert!(refusal(&world, Some("n1")).hints[0].contains("on another node"));
+        assert!(refusal(&world, Some("n7")).message.contains("no node `n7`"));
+        let mut without_devices = world.clone();
+        without_devices.spec.nodes.values_mut().for_each(|node| node.fencing.clear());
+        assert_eq!(refusal(&without_devices, None).message, "no other node has a fencing device that n1 could ask");
+        without_devices.spec.cluster.fencing.enabled = false;
+        assert_eq!(refusal(&without_devices, None).message, "fencing is disabled");
     }
 }

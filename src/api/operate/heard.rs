@@ -1,6 +1,6 @@
 //! Decides whether an operator may state that a node is off. The answer is no while any node still hears it.
 //!
-//! Input → output: when this node heard the others, and what the others report that they heard ([`Contacts`]) → yes; or
+//! Input → output: when this node heard the others, and what the others report that they heard ([`HeartbeatContacts`]) → yes; or
 //! which node heard the boot, and how long ago. Pure.
 //!
 //! A suspect node is not always silent. A failed stop, an operator's request to fence it, or a contradiction makes a
@@ -10,62 +10,68 @@
 
 use crate::error::{ApiError, ErrorCode};
 use hafen_model::{BootId, NodeId, duration};
-use hafen_net::Contacts;
+use hafen_net::HeartbeatContacts;
 use std::time::Duration;
 
 /// Refuses the statement that `boot` of `node` is off, unless no node heard it for `within`.
 pub fn refuse_if_heard(
-    contacts: &Contacts,
+    contacts: &HeartbeatContacts,
     leader: Option<&NodeId>,
     node: &NodeId,
     boot: &BootId,
-    within: Duration,
+    required_silence: Duration,
 ) -> Result<(), ApiError> {
-    if *node == contacts.me {
+    if *node == contacts.local_node {
         return Err(ApiError::new(ErrorCode::Unsafe, format!("{node} itself was asked, and answers: it is not off")));
     }
     // After `hafen recover` this node no longer listens for the nodes that were left behind. For those nodes only the
     // operator's statement is available.
     let Some(silence) = contacts.silent_for(node, boot) else { return Ok(()) };
-    if let Some((by, ago)) = last_heard(contacts, node, boot).filter(|(_, ago)| *ago < within) {
-        let message = format!("{node} is heard: {by} heard it {} ago, so it is not off", duration::format(ago));
+    if let Some((heard_by, ago)) = last_heard(contacts, node, boot).filter(|(_, ago)| *ago < required_silence) {
+        let message = format!("{node} is heard: {heard_by} heard it {} ago, so it is not off", duration::format(ago));
         return Err(ApiError::new(ErrorCode::Unsafe, message)
             .hint(format!("switch it off first; `hafen fence {node}` does that where it has devices")));
     }
-    let again = |why: String| Err(ApiError::new(ErrorCode::Unsafe, why).hint("try again in a moment"));
-    if silence < within {
-        return again(format!("{} has just begun to listen, and cannot say yet whether {node} is silent", contacts.me));
+    let retry_later = |message: String| Err(ApiError::new(ErrorCode::Unsafe, message).hint("try again in a moment"));
+    if silence < required_silence {
+        return retry_later(format!(
+            "{} has just begun to listen, and cannot say yet whether {node} is silent",
+            contacts.local_node
+        ));
     }
-    if let Some(leader) = leader.filter(|leader| **leader != contacts.me) {
+    if let Some(leader) = leader.filter(|leader| **leader != contacts.local_node) {
         let report = contacts.peers.get(leader).and_then(|contact| contact.reports.get(node));
-        if report.is_none_or(|report| contacts.as_of.saturating_sub(report.reported_at) >= within) {
-            return again(format!("{} does not know whether {leader}, which leads, hears {node}", contacts.me));
+        if report.is_none_or(|report| contacts.as_of.saturating_sub(report.reported_at) >= required_silence) {
+            return retry_later(format!(
+                "{} does not know whether {leader}, which leads, hears {node}",
+                contacts.local_node
+            ));
         }
     }
     Ok(())
 }
 
 /// The node that heard this boot last, and how long ago. It is this node or a peer that reported it.
-fn last_heard<'a>(contacts: &'a Contacts, node: &NodeId, boot: &BootId) -> Option<(&'a NodeId, Duration)> {
-    let here = contacts.peers.get(node).and_then(|contact| contact.boot(boot));
-    let here = here.map(|found| (&contacts.me, found.last_heard));
-    let told = contacts.peers.iter().filter_map(|(peer, contact)| {
+fn last_heard<'a>(contacts: &'a HeartbeatContacts, node: &NodeId, boot: &BootId) -> Option<(&'a NodeId, Duration)> {
+    let own_contact = contacts.peers.get(node).and_then(|contact| contact.boot(boot));
+    let own_contact = own_contact.map(|boot_contact| (&contacts.local_node, boot_contact.last_heard));
+    let peer_reports = contacts.peers.iter().filter_map(|(peer, contact)| {
         let report = contact.reports.get(node)?;
-        let same = report.incarnation.as_ref().is_some_and(|incarnation| incarnation.boot == *boot);
-        same.then_some((peer, report.heard_at))
+        let is_same_boot = report.incarnation.as_ref().is_some_and(|incarnation| incarnation.boot == *boot);
+        is_same_boot.then_some((peer, report.heard_at))
     });
-    let (by, at) = told.chain(here).max_by_key(|(_, at)| *at)?;
-    Some((by, contacts.as_of.saturating_sub(at)))
+    let (heard_by, heard_at) = peer_reports.chain(own_contact).max_by_key(|(_, heard_at)| *heard_at)?;
+    Some((heard_by, contacts.as_of.saturating_sub(heard_at)))
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
     use hafen_model::Incarnation;
-    use hafen_net::contacts::Table;
-    use hafen_net::datagram::{Beat, Heard};
+    use hafen_net::contacts::HeartbeatTable;
+    use hafen_net::datagram::{HeardEntry, Heartbeat};
 
-    const WITHIN: Duration = Duration::from_millis(1500);
+    const REQUIRED_SILENCE: Duration = Duration::from_millis(1500);
     /// The present time in these tests, in ms. The daemon began to listen at 0.
     const NOW: u64 = 10_000;
 
@@ -78,37 +84,38 @@ pub(crate) mod tests {
     type Arrival<'a> = (&'a str, &'a str, u64, Option<(&'a str, u32)>);
 
     /// The contacts of n1 with n2 and n3 at [`NOW`].
-    pub(crate) fn contacts(beats: &[Arrival]) -> Contacts {
+    pub(crate) fn contacts(beats: &[Arrival]) -> HeartbeatContacts {
         let interval = Duration::from_millis(100);
         let stall_after = Duration::from_secs(60);
-        let mut table = Table::new("n1".into(), incarnation("b1"), interval, stall_after, Duration::ZERO);
+        let mut table = HeartbeatTable::new("n1".into(), incarnation("b1"), interval, stall_after, Duration::ZERO);
         table.set_peers(&[("n2".into(), 1), ("n3".into(), 1)].into(), Duration::ZERO);
-        for (seq, (from, boot, at, heard)) in (1..).zip(beats) {
-            let about = |(boot, age_ms): &(&str, u32)| Heard {
+        for (seq, (from, boot, arrival_ms, heard)) in (1..).zip(beats) {
+            let report_about_n2 = |(boot, age_ms): &(&str, u32)| HeardEntry {
                 node: "n2".into(),
                 incarnation: Some(incarnation(boot)),
                 seq: 1,
                 age_ms: *age_ms,
                 acknowledged: None,
             };
-            let beat = Beat {
+            let beat = Heartbeat {
                 from: (*from).into(),
                 incarnation: incarnation(boot),
                 seq,
                 link: 0,
-                pace: None,
-                heard: heard.iter().map(about).collect(),
+                log_progress: None,
+                heard: heard.iter().map(report_about_n2).collect(),
             };
-            table.accept(&beat, Duration::from_millis(*at)).unwrap();
+            table.accept(&beat, Duration::from_millis(*arrival_ms)).unwrap();
         }
-        table.drained(Duration::from_millis(NOW));
+        table.finish_receive(Duration::from_millis(NOW));
         table.contacts().clone()
     }
 
     /// Whether an operator may state that n2's boot `b2` is off.
-    fn may(beats: &[Arrival], leader: &str) -> Result<(), String> {
-        let answer = refuse_if_heard(&contacts(beats), Some(&leader.into()), &"n2".into(), &"b2".into(), WITHIN);
-        answer.map_err(|error| {
+    fn confirm_off(beats: &[Arrival], leader: &str) -> Result<(), String> {
+        let result =
+            refuse_if_heard(&contacts(beats), Some(&leader.into()), &"n2".into(), &"b2".into(), REQUIRED_SILENCE);
+        result.map_err(|error| {
             assert_eq!(error.code, ErrorCode::Unsafe);
             error.message
         })
@@ -116,42 +123,42 @@ pub(crate) mod tests {
 
     #[test]
     fn a_boot_that_this_node_hears_is_not_off() {
-        let heard = may(&[("n2", "b2", NOW - 40, None)], "n1");
+        let heard = confirm_off(&[("n2", "b2", NOW - 40, None)], "n1");
         assert_eq!(heard, Err("n2 is heard: n1 heard it 40ms ago, so it is not off".into()));
-        assert!(may(&[("n2", "b2", NOW - 1499, None)], "n1").is_err());
-        assert_eq!(may(&[("n2", "b2", NOW - 1500, None)], "n1"), Ok(()));
-        assert_eq!(may(&[], "n1"), Ok(()), "never heard, though listened for long enough");
-        assert_eq!(may(&[("n2", "a newer one", NOW, None)], "n1"), Ok(()), "the boot in question is over");
+        assert!(confirm_off(&[("n2", "b2", NOW - 1499, None)], "n1").is_err());
+        assert_eq!(confirm_off(&[("n2", "b2", NOW - 1500, None)], "n1"), Ok(()));
+        assert_eq!(confirm_off(&[], "n1"), Ok(()), "never heard, though listened for long enough");
+        assert_eq!(confirm_off(&[("n2", "a newer one", NOW, None)], "n1"), Ok(()), "the boot in question is over");
     }
 
     #[test]
-    fn nor_is_one_that_another_node_hears() {
-        let told = |age| [("n3", "b3", NOW - 100, Some(("b2", age)))];
-        let heard = may(&told(200), "n1");
+    fn a_boot_that_another_node_hears_is_not_off() {
+        let heard_by_n3 = |age| [("n3", "b3", NOW - 100, Some(("b2", age)))];
+        let heard = confirm_off(&heard_by_n3(200), "n1");
         assert_eq!(heard, Err("n2 is heard: n3 heard it 300ms ago, so it is not off".into()));
-        assert_eq!(may(&told(1400), "n1"), Ok(()));
-        assert_eq!(may(&[("n3", "b3", NOW, Some(("a newer one", 0)))], "n1"), Ok(()));
+        assert_eq!(confirm_off(&heard_by_n3(1400), "n1"), Ok(()));
+        assert_eq!(confirm_off(&[("n3", "b3", NOW, Some(("a newer one", 0)))], "n1"), Ok(()));
     }
 
     #[test]
-    fn what_the_leader_hears_must_be_known() {
-        let said = |at| [("n3", "b3", at, Some(("b2", 5000)))];
-        assert_eq!(may(&said(NOW - 100), "n3"), Ok(()));
-        for beats in [&said(NOW - 1500)[..], &[], &[("n3", "b3", NOW, None)]] {
-            assert_eq!(may(beats, "n3"), Err("n1 does not know whether n3, which leads, hears n2".into()));
+    fn confirming_off_needs_a_recent_report_of_the_leader() {
+        let leader_report = |arrival_ms| [("n3", "b3", arrival_ms, Some(("b2", 5000)))];
+        assert_eq!(confirm_off(&leader_report(NOW - 100), "n3"), Ok(()));
+        for beats in [&leader_report(NOW - 1500)[..], &[], &[("n3", "b3", NOW, None)]] {
+            assert_eq!(confirm_off(beats, "n3"), Err("n1 does not know whether n3, which leads, hears n2".into()));
         }
-        assert!(may(&[], "n2").is_err(), "it leads, as far as anybody knows");
+        assert!(confirm_off(&[], "n2").is_err(), "it leads, as far as anybody knows");
     }
 
     #[test]
-    fn who_does_not_know_yet_believes_nothing() {
-        let mut young = contacts(&[]);
-        young.listening_since = Duration::from_millis(NOW - 1000);
-        let refuse = |contacts: &Contacts, node: &str| {
-            refuse_if_heard(contacts, None, &node.into(), &"b2".into(), WITHIN).map_err(|error| error.message)
+    fn a_node_that_has_just_begun_to_listen_refuses() {
+        let mut just_started = contacts(&[]);
+        just_started.listening_since = Duration::from_millis(NOW - 1000);
+        let refuse = |contacts: &HeartbeatContacts, node: &str| {
+            refuse_if_heard(contacts, None, &node.into(), &"b2".into(), REQUIRED_SILENCE).map_err(|error| error.message)
         };
-        assert!(refuse(&young, "n2").unwrap_err().contains("has just begun to listen"));
-        assert!(refuse(&young, "n1").unwrap_err().contains("itself was asked"));
-        assert_eq!(refuse(&young, "n9"), Ok(()), "nobody listens for it");
+        assert!(refuse(&just_started, "n2").unwrap_err().contains("has just begun to listen"));
+        assert!(refuse(&just_started, "n1").unwrap_err().contains("itself was asked"));
+        assert_eq!(refuse(&just_started, "n9"), Ok(()), "nobody listens for it");
     }
 }

@@ -15,122 +15,131 @@ use super::error::{ApiError, ErrorCode};
 use super::types::{OperateRequest, Operation, WaitFor};
 use hafen_model::text::suggest;
 use hafen_model::{InstanceId, Kind, LogIndex, NodeId, ResourceId, Revision, Spec, TargetRole};
-use hafen_plan::{Allowed, Proposal, check_target};
-use hafen_state::{Command, DiskOrder, Membership, Override, OverrideKind, SECTIONS_LEVEL, Scope, State};
-use preflight::foresee;
+use hafen_plan::{TargetProposal, WaivedChecks, check_target};
+use hafen_state::{Command, DiskDecision, Membership, Override, OverrideKind, OverrideScope, SECTIONS_LEVEL, State};
+use preflight::preflight;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The smallest number of digits that may stand for a revision.
-const SHORTEST_REVISION: usize = 4;
+const MIN_REVISION_DIGITS: usize = 4;
 
 /// A leader advances the agreed time at least every 30 s, and that tick must also be committed.
-const LATE_TICK_MS: u64 = 35_000;
+const MAX_TICK_DELAY_MS: u64 = 35_000;
 
 /// An operation, ready to be proposed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ready {
+pub struct PreparedOperation {
     pub commands: Vec<Command>,
     pub wait_for: WaitFor,
     pub summary: String,
     /// Services that will run nowhere because of the operation, and why.
-    pub stops: Vec<String>,
+    pub stop_warnings: Vec<String>,
 }
 
 /// Turns a request into commands, or refuses it if it can have no effect.
-pub fn prepare(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, ApiError> {
+pub fn prepare(state: &State, request: &OperateRequest, by: &str) -> Result<PreparedOperation, ApiError> {
     if let Operation::Promote { resource, node, .. } = &request.operation
         && replicas::is_in_sync(state, resource, node)?
     {
         let operation = Operation::Move { resource: resource.clone(), to: node.clone() };
         return prepare(state, &OperateRequest { operation, ..request.clone() }, by);
     }
-    let mut ready = commands(state, request, by)?;
-    let outlook = foresee(state, &request.operation, &ready.commands, request.force)?;
-    match &mut ready.wait_for {
+    let mut prepared = build_commands(state, request, by)?;
+    let prediction = preflight(state, &request.operation, &prepared.commands, request.force)?;
+    match &mut prepared.wait_for {
         // For a clone, only one copy moves to the node, so wait only for that copy.
-        WaitFor::RunsOn { instances, .. } | WaitFor::PromotedOn { instances, .. } if !outlook.instances.is_empty() => {
-            *instances = outlook.instances
+        WaitFor::RunsOn { instances, .. } | WaitFor::PromotedOn { instances, .. }
+            if !prediction.instances.is_empty() =>
+        {
+            *instances = prediction.instances
         }
-        WaitFor::Started { instances } => *instances = outlook.instances,
+        WaitFor::Started { instances } => *instances = prediction.instances,
         _ => {}
     }
-    ready.stops = outlook.stops;
-    Ok(ready)
+    prepared.stop_warnings = prediction.stop_warnings;
+    Ok(prepared)
 }
 
-fn commands(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, ApiError> {
-    let set = |scope, kind| Command::SetOverride {
+fn build_commands(state: &State, request: &OperateRequest, by: &str) -> Result<PreparedOperation, ApiError> {
+    let set_override = |scope, kind| Command::SetOverride {
         scope,
         kind,
         by: by.to_owned(),
         reason: request.reason.clone(),
         expires_ms: request.expires_ms,
     };
-    let one = |command, wait_for, summary| Ok(Ready { commands: vec![command], wait_for, summary, stops: Vec::new() });
-    let order = |disk, order| crate::report::guests::order(state, disk, order, by, request.dry_run);
+    let single_command = |command, wait_for, summary| {
+        Ok(PreparedOperation { commands: vec![command], wait_for, summary, stop_warnings: Vec::new() })
+    };
+    let disk_order =
+        |disk, disk_order| crate::report::guests::prepare_disk_order(state, disk, disk_order, by, request.dry_run);
     match &request.operation {
-        Operation::DestroyDisk { disk } => order(disk, DiskOrder::Destroy),
-        Operation::AcceptDisk { disk, node } => order(disk, DiskOrder::Accept(known_node(state, node)?)),
-        Operation::AdoptDisk { disk } => order(disk, DiskOrder::Adopt),
+        Operation::DestroyDisk { disk } => disk_order(disk, DiskDecision::Destroy),
+        Operation::AcceptDisk { disk, node } => disk_order(disk, DiskDecision::Accept(resolve_node(state, node)?)),
+        Operation::AdoptDisk { disk } => disk_order(disk, DiskDecision::Adopt),
         Operation::Promote { resource, node, accept_loss } => {
             replicas::promote(state, request, (resource, node), *accept_loss, by)
         }
         Operation::Rejoin { resource, node } => replicas::rejoin(state, resource, node, by, request.dry_run),
         Operation::Drain { node } => {
-            let name = known_node(state, node)?;
+            let name = resolve_node(state, node)?;
             if !request.force {
                 refuse_last_node(state, &name)?;
             }
-            one(
-                set(Scope::Node(name), OverrideKind::Drain),
+            single_command(
+                set_override(OverrideScope::Node(name), OverrideKind::Drain),
                 WaitFor::NodeEmpty { node: node.clone() },
                 format!("draining {node}"),
             )
         }
         Operation::Undrain { node } => {
-            let scope = Scope::Node(known_node(state, node)?);
-            clear(state, by, &format!("{node} is not drained"), |o| o.scope == scope && o.kind == OverrideKind::Drain)
+            let scope = OverrideScope::Node(resolve_node(state, node)?);
+            clear_overrides(state, by, &format!("{node} is not drained"), |override_| {
+                override_.scope == scope && override_.kind == OverrideKind::Drain
+            })
         }
         Operation::Move { resource, to } => {
-            let (name, node) = (known_resource(state, resource)?, known_node(state, to)?);
-            if state.nodes.get(&node).is_none_or(|n| n.membership != Membership::Online) && !request.force {
+            let (name, node) = (resolve_resource(state, resource)?, resolve_node(state, to)?);
+            if state.nodes.get(&node).is_none_or(|member| member.membership != Membership::Online) && !request.force {
                 return Err(ApiError::new(ErrorCode::Unsafe, format!("{to} is not online"))
                     .hint("`hafen status` shows which nodes are"));
             }
             let instances = instances_of(state, &name);
-            let moves_role = |member: &ResourceId| state.spec().is_some_and(|spec| spec.files.decides_roles(member));
-            let wait_for = match primitives(state, &name).iter().all(moves_role) {
+            let moves_promoted_role =
+                |member: &ResourceId| state.spec().is_some_and(|spec| spec.files.decides_roles(member));
+            let wait_for = match primitives(state, &name).iter().all(moves_promoted_role) {
                 true => WaitFor::PromotedOn { instances, node: to.clone() },
                 false => WaitFor::RunsOn { instances, node: to.clone() },
             };
-            one(
-                set(Scope::Resource(name), OverrideKind::Move { to: node }),
+            single_command(
+                set_override(OverrideScope::Resource(name), OverrideKind::Move { to: node }),
                 wait_for,
                 format!("moving {resource} to {to}"),
             )
         }
         Operation::Ban { resource, node } => {
-            let (name, banned) = (known_resource(state, resource)?, known_node(state, node)?);
+            let (name, banned) = (resolve_resource(state, resource)?, resolve_node(state, node)?);
             let instances = instances_of(state, &name);
-            one(
-                set(Scope::Resource(name), OverrideKind::Ban { node: banned }),
+            single_command(
+                set_override(OverrideScope::Resource(name), OverrideKind::Ban { node: banned }),
                 WaitFor::GoneFrom { instances, node: node.clone() },
                 format!("moving {resource} away from {node}"),
             )
         }
         Operation::Unmove { resource } => {
-            let scope = Scope::Resource(known_resource(state, resource)?);
-            clear(state, by, &format!("{resource} has no move or ban"), |o| {
-                o.scope == scope && matches!(o.kind, OverrideKind::Move { .. } | OverrideKind::Ban { .. })
+            let scope = OverrideScope::Resource(resolve_resource(state, resource)?);
+            clear_overrides(state, by, &format!("{resource} has no move or ban"), |override_| {
+                override_.scope == scope
+                    && matches!(override_.kind, OverrideKind::Move { .. } | OverrideKind::Ban { .. })
             })
         }
         Operation::Stop { resource } => {
-            let name = known_resource(state, resource)?;
+            let name = resolve_resource(state, resource)?;
             let resources = primitives(state, &name).iter().map(ToString::to_string).collect();
-            one(
-                set(Scope::Resource(name), OverrideKind::Stop),
+            single_command(
+                set_override(OverrideScope::Resource(name), OverrideKind::Stop),
                 WaitFor::Stopped { resources },
                 format!("stopping {resource}; `hafen start {resource}` starts it again"),
             )
@@ -140,59 +149,64 @@ fn commands(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, 
         Operation::Maintenance { node, resource } => {
             let scope = scope_of(state, node.as_deref(), resource.as_deref())?;
             let summary = format!("{scope} is in maintenance");
-            one(set(scope, OverrideKind::Maintenance), WaitFor::Nothing, summary)
+            single_command(set_override(scope, OverrideKind::Maintenance), WaitFor::Nothing, summary)
         }
         Operation::EndMaintenance { node, resource } => {
             let scope = scope_of(state, node.as_deref(), resource.as_deref())?;
-            clear(state, by, &format!("{scope} is not in maintenance"), |o| {
-                o.scope == scope && o.kind == OverrideKind::Maintenance
+            clear_overrides(state, by, &format!("{scope} is not in maintenance"), |override_| {
+                override_.scope == scope && override_.kind == OverrideKind::Maintenance
             })
         }
         Operation::Cleanup { resource, node } => cleanup(state, resource.as_deref(), node.as_deref(), by),
-        Operation::Suspend => one(
-            set(Scope::Cluster, OverrideKind::Suspend),
+        Operation::Suspend => single_command(
+            set_override(OverrideScope::Cluster, OverrideKind::Suspend),
             WaitFor::Nothing,
             "changes are suspended: pushes are refused, what runs is looked after as ever".to_owned(),
         ),
-        Operation::Resume => clear(state, by, "changes are not suspended", |o| matches!(o.kind, OverrideKind::Suspend)),
+        Operation::Resume => clear_overrides(state, by, "changes are not suspended", |override_| {
+            matches!(override_.kind, OverrideKind::Suspend)
+        }),
         Operation::Confirm { revision } => {
-            let target = named_target(state, revision.as_deref())?;
+            let target = target_revision(state, revision.as_deref())?;
             let command = Command::Confirm { leader: None, revision: target.clone(), by: by.to_owned() };
-            one(command, WaitFor::Nothing, format!("{} is confirmed", target.short()))
+            single_command(command, WaitFor::Nothing, format!("{} is confirmed", target.short()))
         }
         Operation::Rollback => {
-            let from = named_target(state, None)?;
+            let from = target_revision(state, None)?;
             let Some(to) = &state.last_good else {
                 return Err(ApiError::new(ErrorCode::NoSuchObject, "there is no earlier target that was good")
                     .hint("`git push --force -o allow-rewind` goes back to any commit"));
             };
             check_rollback(state, request.force)?;
-            let (is, will_be) = (from.short(), to.revision.short());
+            let (current_revision, next_revision) = (from.short(), to.revision.short());
             let summary = match request.dry_run {
-                true => format!("the cluster follows {is}, and would return to {will_be}"),
-                false => format!("the cluster returns from {is} to {will_be}"),
+                true => format!("the cluster follows {current_revision}, and would return to {next_revision}"),
+                false => format!("the cluster returns from {current_revision} to {next_revision}"),
             };
             let reason = if request.reason.is_empty() { "by hand" } else { &request.reason };
             let command = Command::Rollback { from, by: by.to_owned(), reason: reason.to_owned() };
-            one(command, WaitFor::Nothing, summary)
+            single_command(command, WaitFor::Nothing, summary)
         }
         Operation::ConfirmOff { node, boot } => {
-            let name = known_node(state, node)?;
+            let name = resolve_node(state, node)?;
             let Some(member) = state.nodes.get(&name) else {
                 return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{node} never joined: it holds nothing")));
             };
-            let current = &member.incarnation.boot;
-            if let Some(seen) = boot.as_ref().filter(|seen| seen.as_str() != current.as_str()) {
-                let message = format!("{node} has booted since you looked: its boot is {current}, not {seen}");
+            let current_boot = &member.incarnation.boot;
+            if let Some(requested_boot) =
+                boot.as_ref().filter(|requested_boot| requested_boot.as_str() != current_boot.as_str())
+            {
+                let message =
+                    format!("{node} has booted since you looked: its boot is {current_boot}, not {requested_boot}");
                 return Err(ApiError::new(ErrorCode::Refused, message).hint("look again, then say it of this boot"));
             }
             let command = Command::ConfirmOff {
                 node: name,
-                boot: current.clone(),
+                boot: current_boot.clone(),
                 by: by.to_owned(),
                 reason: request.reason.clone(),
             };
-            one(command, WaitFor::Nothing, format!("{node} is taken to be off, as {by} states"))
+            single_command(command, WaitFor::Nothing, format!("{node} is taken to be off, as {by} states"))
         }
     }
 }
@@ -200,8 +214,10 @@ fn commands(state: &State, request: &OperateRequest, by: &str) -> Result<Ready, 
 /// A rollback passes the checks of a push. `force` waives what the options of a push can waive.
 fn check_rollback(state: &State, force: bool) -> Result<(), ApiError> {
     let Some(spec) = state.last_good_spec() else { return Ok(()) };
-    let allowed = if force { Allowed::ALL } else { Allowed::default() };
-    let Err(refusal) = check_target(Proposal { spec, allowed, via: None, now_ms: state.now_ms }, state) else {
+    let allowed = if force { WaivedChecks::ALL } else { WaivedChecks::default() };
+    let Err(refusal) =
+        check_target(TargetProposal { spec, waived: allowed, proposer: None, now_ms: state.now_ms }, state)
+    else {
         return Ok(());
     };
     let message = format!("the rollback is refused: {refusal}");
@@ -214,108 +230,133 @@ fn check_rollback(state: &State, force: bool) -> Result<(), ApiError> {
 /// Estimates the present agreed time. `agreed_ms` is the last agreed time that this node knows, which may be one tick
 /// old. The wall clock fills this gap if its value is plausible.
 pub fn agreed_now(agreed_ms: u64, wall_ms: u64) -> u64 {
-    let fits = (agreed_ms..=agreed_ms.saturating_add(LATE_TICK_MS)).contains(&wall_ms);
+    let is_plausible = (agreed_ms..=agreed_ms.saturating_add(MAX_TICK_DELAY_MS)).contains(&wall_ms);
     // 0 means that no leader has set the agreed time yet.
-    if fits || agreed_ms == 0 { wall_ms } else { agreed_ms }
+    if is_plausible || agreed_ms == 0 { wall_ms } else { agreed_ms }
 }
 
 /// The agreed time when `since` has passed after `agreed_ms`. It stays 0 until a leader sets the time.
-pub fn later(agreed_ms: u64, since: Duration) -> u64 {
-    if agreed_ms == 0 { 0 } else { agreed_ms.saturating_add(since.as_millis() as u64) }
+pub fn advance_agreed_time(agreed_ms: u64, elapsed: Duration) -> u64 {
+    if agreed_ms == 0 { 0 } else { agreed_ms.saturating_add(elapsed.as_millis() as u64) }
 }
 
 /// Converts the end times of commands from the wall clock to agreed time. An override then lasts as long as requested,
 /// even if this node's clock is wrong. If the clocks are right, both times are equal.
-pub fn in_agreed_time(commands: Vec<Command>, agreed_ms: u64, wall_ms: u64) -> Vec<Command> {
-    let agreed = |at: u64| agreed_now(agreed_ms, wall_ms).saturating_add(at.saturating_sub(wall_ms));
-    let adapt = |mut command: Command| {
+pub fn convert_to_agreed_time(commands: Vec<Command>, agreed_ms: u64, wall_ms: u64) -> Vec<Command> {
+    let to_agreed_ms = |at_ms: u64| agreed_now(agreed_ms, wall_ms).saturating_add(at_ms.saturating_sub(wall_ms));
+    let convert = |mut command: Command| {
         if let Command::SetOverride { expires_ms, .. } | Command::FenceBoot { expires_ms, .. } = &mut command {
-            *expires_ms = expires_ms.map(agreed);
+            *expires_ms = expires_ms.map(to_agreed_ms);
         }
         command
     };
-    commands.into_iter().map(adapt).collect()
+    commands.into_iter().map(convert).collect()
 }
 
 /// The revision of the target. If the request names a revision, it must be the target.
-fn named_target(state: &State, named: Option<&str>) -> Result<Revision, ApiError> {
-    let none = |message: String| ApiError::new(ErrorCode::NoSuchObject, message);
-    let Some(target) = &state.target else { return Err(none("no manifests were pushed yet".into())) };
-    match named {
-        Some(named) if named.len() < SHORTEST_REVISION || !target.revision.as_str().starts_with(named) => {
-            Err(none(format!("the target is {}, not `{named}`", target.revision.short()))
-                .hint(format!("at least {SHORTEST_REVISION} digits of it; `hafen status` shows it")))
+fn target_revision(state: &State, requested: Option<&str>) -> Result<Revision, ApiError> {
+    let not_found = |message: String| ApiError::new(ErrorCode::NoSuchObject, message);
+    let Some(target) = &state.target else { return Err(not_found("no manifests were pushed yet".into())) };
+    match requested {
+        Some(requested)
+            if requested.len() < MIN_REVISION_DIGITS || !target.revision.as_str().starts_with(requested) =>
+        {
+            Err(not_found(format!("the target is {}, not `{requested}`", target.revision.short()))
+                .hint(format!("at least {MIN_REVISION_DIGITS} digits of it; `hafen status` shows it")))
         }
         Some(_) | None => Ok(target.revision.clone()),
     }
 }
 
-fn cleanup(state: &State, resource: Option<&str>, node: Option<&str>, by: &str) -> Result<Ready, ApiError> {
-    let node = node.map(|node| known_node(state, node)).transpose()?;
-    let has_files = |name: &str| state.fits.keys().any(|set| set.name() == name);
-    let resource =
-        resource.map(|name| if has_files(name) { Ok(name.into()) } else { known_resource(state, name) }).transpose()?;
+fn cleanup(state: &State, resource: Option<&str>, node: Option<&str>, by: &str) -> Result<PreparedOperation, ApiError> {
+    let node = node.map(|node| resolve_node(state, node)).transpose()?;
+    let has_files = |name: &str| state.file_reports.keys().any(|file_set| file_set.name() == name);
+    let resource = resource
+        .map(|name| if has_files(name) { Ok(name.into()) } else { resolve_resource(state, name) })
+        .transpose()?;
     let summary = match (&resource, &node) {
         (Some(resource), Some(node)) => format!("failures of {resource} on {node} are forgotten"),
         (Some(resource), None) => format!("failures of {resource} are forgotten"),
         (None, Some(node)) => format!("failures on {node} are forgotten"),
         (None, None) => "all failures are forgotten".to_owned(),
     };
-    let files = resource.as_ref().is_some_and(|name| has_files(name.as_str()));
-    let summary = if files { summary + ", and its files are brought up to date" } else { summary };
+    let is_file_set = resource.as_ref().is_some_and(|name| has_files(name.as_str()));
+    let summary = if is_file_set { summary + ", and its files are brought up to date" } else { summary };
     let resources: Vec<Option<ResourceId>> = match &resource {
         None => vec![None],
         Some(name) => primitives(state, name).into_iter().map(Some).collect(),
     };
-    let command = |resource| Command::ClearFailures { resource, node: node.clone(), by: by.to_owned() };
-    let commands = resources.into_iter().map(command).collect();
-    Ok(Ready { commands, wait_for: WaitFor::Nothing, summary, stops: Vec::new() })
+    let clear_failures = |resource| Command::ClearFailures { resource, node: node.clone(), by: by.to_owned() };
+    let commands = resources.into_iter().map(clear_failures).collect();
+    Ok(PreparedOperation { commands, wait_for: WaitFor::Nothing, summary, stop_warnings: Vec::new() })
 }
 
 /// Ends every override that matches.
-fn clear(state: &State, by: &str, none: &str, fits: impl Fn(&Override) -> bool) -> Result<Ready, ApiError> {
-    let found: Vec<_> = state.overrides.iter().filter(|(_, o)| fits(o)).collect();
-    let summary = match found.first() {
-        None => return Err(ApiError::new(ErrorCode::NoSuchObject, none)),
+fn clear_overrides(
+    state: &State,
+    by: &str,
+    not_found_message: &str,
+    predicate: impl Fn(&Override) -> bool,
+) -> Result<PreparedOperation, ApiError> {
+    let matching: Vec<_> = state.overrides.iter().filter(|(_, override_)| predicate(override_)).collect();
+    let summary = match matching.first() {
+        None => return Err(ApiError::new(ErrorCode::NoSuchObject, not_found_message)),
         Some((_, first)) => {
-            format!("{} of {} has ended", crate::report::status::override_words(&first.kind), first.scope)
+            format!("{} of {} has ended", crate::report::status::override_label(&first.kind), first.scope)
         }
     };
-    let commands = found.iter().map(|(id, _)| Command::ClearOverride { id: **id, by: by.to_owned() }).collect();
-    Ok(Ready { commands, wait_for: WaitFor::Nothing, summary, stops: Vec::new() })
+    let commands = matching.iter().map(|(id, _)| Command::ClearOverride { id: **id, by: by.to_owned() }).collect();
+    Ok(PreparedOperation { commands, wait_for: WaitFor::Nothing, summary, stop_warnings: Vec::new() })
 }
 
 /// Ends the stops of a resource and of its members.
-fn start(state: &State, resource: &str, by: &str) -> Result<Ready, ApiError> {
-    let name = known_resource(state, resource)?;
+fn start(state: &State, resource: &str, by: &str) -> Result<PreparedOperation, ApiError> {
+    let name = resolve_resource(state, resource)?;
     let members: BTreeSet<ResourceId> = primitives(state, &name).into_iter().collect();
-    let stops: Vec<_> = state
+    let stop_overrides: Vec<_> = state
         .overrides
         .iter()
-        .filter_map(|(id, o)| match &o.scope {
-            Scope::Resource(of) if o.kind == OverrideKind::Stop => Some((*id, o, of, primitives(state, of))),
-            Scope::Resource(_) | Scope::Cluster | Scope::Node(_) => None,
+        .filter_map(|(id, override_)| match &override_.scope {
+            OverrideScope::Resource(stopped) if override_.kind == OverrideKind::Stop => {
+                Some((*id, override_, stopped, primitives(state, stopped)))
+            }
+            OverrideScope::Resource(_) | OverrideScope::Cluster | OverrideScope::Node(_) => None,
         })
         .collect();
-    let ended = stops.iter().filter(|(.., them)| them.iter().all(|one| members.contains(one)));
-    let commands: Vec<Command> = ended.map(|(id, ..)| Command::ClearOverride { id: *id, by: by.to_owned() }).collect();
+    let covered_stops = stop_overrides
+        .iter()
+        .filter(|(.., stopped_members)| stopped_members.iter().all(|member| members.contains(member)));
+    let commands: Vec<Command> =
+        covered_stops.map(|(id, ..)| Command::ClearOverride { id: *id, by: by.to_owned() }).collect();
     if !commands.is_empty() {
         let wait_for = WaitFor::Started { instances: Vec::new() };
-        return Ok(Ready { commands, wait_for, summary: format!("starting {resource}"), stops: Vec::new() });
+        return Ok(PreparedOperation {
+            commands,
+            wait_for,
+            summary: format!("starting {resource}"),
+            stop_warnings: Vec::new(),
+        });
     }
     let refuse = |message: String| ApiError::new(ErrorCode::Refused, message);
-    if let Some((_, o, of, _)) = stops.iter().find(|(.., them)| them.iter().any(|one| members.contains(one))) {
-        return Err(
-            refuse(format!("{} stopped {of}, and {resource} with it", o.by)).hint(format!("`hafen start {of}`"))
-        );
+    if let Some((_, override_, stopped, _)) = stop_overrides
+        .iter()
+        .find(|(.., stopped_members)| stopped_members.iter().any(|member| members.contains(member)))
+    {
+        return Err(refuse(format!("{} stopped {stopped}, and {resource} with it", override_.by))
+            .hint(format!("`hafen start {stopped}`")));
     }
-    if let Some((member, at)) = target_spec(state).and_then(|spec| stopped_by_manifest(spec, &members)) {
-        return Err(refuse(format!("{member} is stopped by its manifest{at}"))
+    if let Some((member, location)) = target_spec(state).and_then(|spec| stopped_by_manifest(spec, &members)) {
+        return Err(refuse(format!("{member} is stopped by its manifest{location}"))
             .hint("change `targetRole: Stopped` there, commit and push"));
     }
     // The service may be down for another reason. `hafen start` waits for it, and so reports the reason.
     let summary = format!("nothing to do: nobody stopped {resource}");
-    Ok(Ready { commands, wait_for: WaitFor::Started { instances: Vec::new() }, summary, stops: Vec::new() })
+    Ok(PreparedOperation {
+        commands,
+        wait_for: WaitFor::Started { instances: Vec::new() },
+        summary,
+        stop_warnings: Vec::new(),
+    })
 }
 
 /// A resource with `targetRole: Stopped`, and the place of its manifest as text.
@@ -327,37 +368,39 @@ pub(super) fn stopped_by_manifest<'a>(
         spec.resources.get(name).is_some_and(|resource| resource.target_role == TargetRole::Stopped)
     };
     let name = names.into_iter().find(|name| is_stopped(name))?;
-    let at = spec.origin(Kind::Resource, name.as_str()).map_or_else(String::new, |at| format!(" ({at})"));
-    Some((name, at))
+    let location =
+        spec.origin(Kind::Resource, name.as_str()).map_or_else(String::new, |location| format!(" ({location})"));
+    Some((name, location))
 }
 
 /// Acknowledges the open alarms, or those that name this node or resource.
-fn acknowledge(state: &State, about: Option<&str>, reason: &str, by: &str) -> Result<Ready, ApiError> {
+fn acknowledge(state: &State, about: Option<&str>, reason: &str, by: &str) -> Result<PreparedOperation, ApiError> {
     if state.feature_level < SECTIONS_LEVEL {
         return Err(ApiError::new(ErrorCode::Refused, "not every node can acknowledge alarms yet")
             .hint("update hafen on the other nodes; `hafen status` is degraded by an alarm for no more than a day"));
     }
     let names: Option<BTreeSet<String>> = match about {
         None => None,
-        Some(name) if known_node(state, name).is_ok() => Some(BTreeSet::from([name.to_owned()])),
+        Some(name) if resolve_node(state, name).is_ok() => Some(BTreeSet::from([name.to_owned()])),
         Some(name) => {
-            let resource = known_resource(state, name)
+            let resource = resolve_resource(state, name)
                 .map_err(|error| ApiError { message: format!("no node or resource `{name}`"), ..error })?;
             let members = primitives(state, &resource).into_iter().map(|member| member.to_string());
             Some(members.chain([name.to_owned()]).collect())
         }
     };
-    let is_name = |letter: char| letter.is_alphanumeric() || "-_.".contains(letter);
-    let is_meant = |text: &str| {
-        let mut words = text.split(|letter| !is_name(letter)).map(|word| word.trim_end_matches('.'));
+    let is_name_char = |character: char| character.is_alphanumeric() || "-_.".contains(character);
+    let mentions_subject = |text: &str| {
+        let mut words = text.split(|character| !is_name_char(character)).map(|word| word.trim_end_matches('.'));
         names.as_ref().is_none_or(|names| words.any(|word| names.contains(word)))
     };
-    let open = state.alarms.iter().filter(|alarm| state.end_of_alarm(alarm).is_none() && is_meant(&alarm.text));
-    let alarms: Vec<LogIndex> = open.map(|alarm| alarm.at).collect();
+    let open_alarms =
+        state.alarms.iter().filter(|alarm| state.alarm_end_reason(alarm).is_none() && mentions_subject(&alarm.text));
+    let alarms: Vec<LogIndex> = open_alarms.map(|alarm| alarm.at).collect();
     let (commands, summary) = match alarms.len() {
         0 => {
-            let which = about.map_or_else(String::new, |name| format!(" about {name}"));
-            (Vec::new(), format!("nothing to do: there is no open alarm{which}"))
+            let subject_suffix = about.map_or_else(String::new, |name| format!(" about {name}"));
+            (Vec::new(), format!("nothing to do: there is no open alarm{subject_suffix}"))
         }
         count => {
             let summary = if count == 1 { "1 alarm".to_owned() } else { format!("{count} alarms") };
@@ -365,33 +408,33 @@ fn acknowledge(state: &State, about: Option<&str>, reason: &str, by: &str) -> Re
             (vec![command], format!("acknowledged {summary}"))
         }
     };
-    Ok(Ready { commands, wait_for: WaitFor::Nothing, summary, stops: Vec::new() })
+    Ok(PreparedOperation { commands, wait_for: WaitFor::Nothing, summary, stop_warnings: Vec::new() })
 }
 
-fn scope_of(state: &State, node: Option<&str>, resource: Option<&str>) -> Result<Scope, ApiError> {
+fn scope_of(state: &State, node: Option<&str>, resource: Option<&str>) -> Result<OverrideScope, ApiError> {
     match (node, resource) {
-        (None, None) => Ok(Scope::Cluster),
-        (Some(node), None) => known_node(state, node).map(Scope::Node),
-        (None, Some(resource)) => known_resource(state, resource).map(Scope::Resource),
+        (None, None) => Ok(OverrideScope::Cluster),
+        (Some(node), None) => resolve_node(state, node).map(OverrideScope::Node),
+        (None, Some(resource)) => resolve_resource(state, resource).map(OverrideScope::Resource),
         (Some(_), Some(_)) => Err(ApiError::new(ErrorCode::Usage, "name a node or a resource, not both")),
     }
 }
 
 /// Refuses to drain the last node that can run services, because the drain would stop them instead of moving them.
 fn refuse_last_node(state: &State, node: &NodeId) -> Result<(), ApiError> {
-    let drained = |name: &NodeId| {
-        let scope = Scope::Node(name.clone());
-        state.overrides.values().any(|o| o.scope == scope && o.kind == OverrideKind::Drain)
+    let is_drained = |name: &NodeId| {
+        let scope = OverrideScope::Node(name.clone());
+        state.overrides.values().any(|override_| override_.scope == scope && override_.kind == OverrideKind::Drain)
     };
-    let runs = |name: &NodeId, member: &hafen_state::NodeState| match target_spec(state) {
-        Some(spec) => spec.nodes.get(name).is_some_and(|n| n.role.runs_resources()),
+    let can_run_resources = |name: &NodeId, member: &hafen_state::NodeState| match target_spec(state) {
+        Some(spec) => spec.nodes.get(name).is_some_and(|document| document.role.runs_resources()),
         None => member.listed,
     };
-    let holds_something = state.claims.keys().any(|key| &key.node == node);
-    let other = state.nodes.iter().any(|(name, member)| {
-        name != node && member.membership == Membership::Online && runs(name, member) && !drained(name)
+    let has_claims = state.claims.keys().any(|key| &key.node == node);
+    let has_other_node = state.nodes.iter().any(|(name, member)| {
+        name != node && member.membership == Membership::Online && can_run_resources(name, member) && !is_drained(name)
     });
-    if other || !holds_something {
+    if has_other_node || !has_claims {
         return Ok(());
     }
     Err(ApiError::new(ErrorCode::Unsafe, format!("no other online node could run what runs on {node}"))
@@ -402,11 +445,11 @@ fn refuse_last_node(state: &State, node: &NodeId) -> Result<(), ApiError> {
 /// be recorded, and the node would not be switched on again.
 pub(super) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), ApiError> {
     let voters = state.voters();
-    let left = voters.iter().filter(|name| **name != node && state.is_online(name)).count();
-    if left > voters.len() / 2 || voters.is_empty() {
+    let remaining = voters.iter().filter(|name| **name != node && state.is_online(name)).count();
+    if remaining > voters.len() / 2 || voters.is_empty() {
         return Ok(());
     }
-    let message = format!("without {node} only {left} of {} voters would be up: no quorum", voters.len());
+    let message = format!("without {node} only {remaining} of {} voters would be up: no quorum", voters.len());
     Err(ApiError::new(ErrorCode::Unsafe, message).hint("wait until the others are back: `hafen status`"))
 }
 
@@ -414,27 +457,27 @@ pub(super) fn target_spec(state: &State) -> Option<&Arc<Spec>> {
     state.specs.get(&state.target.as_ref()?.spec)
 }
 
-pub(super) fn known_node(state: &State, name: &str) -> Result<NodeId, ApiError> {
-    let listed = target_spec(state).into_iter().flat_map(|spec| spec.nodes.keys());
-    let names: BTreeSet<&str> = listed.chain(state.nodes.keys()).map(NodeId::as_str).collect();
-    if names.contains(name) { Ok(NodeId::new(name)) } else { Err(unknown("node", name, names)) }
+pub(super) fn resolve_node(state: &State, name: &str) -> Result<NodeId, ApiError> {
+    let listed_nodes = target_spec(state).into_iter().flat_map(|spec| spec.nodes.keys());
+    let names: BTreeSet<&str> = listed_nodes.chain(state.nodes.keys()).map(NodeId::as_str).collect();
+    if names.contains(name) { Ok(NodeId::new(name)) } else { Err(not_found_error("node", name, names)) }
 }
 
-pub fn known_resource(state: &State, name: &str) -> Result<ResourceId, ApiError> {
+pub fn resolve_resource(state: &State, name: &str) -> Result<ResourceId, ApiError> {
     let mut names: BTreeSet<&str> = state.claims.keys().map(|key| key.instance.resource.as_str()).collect();
     if let Some(spec) = target_spec(state) {
         names.extend(spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys()).map(ResourceId::as_str));
     }
     // An override stays when its resource leaves git, and must be ended by its name.
-    for o in state.overrides.values() {
-        if let Scope::Resource(name) = &o.scope {
+    for override_ in state.overrides.values() {
+        if let OverrideScope::Resource(name) = &override_.scope {
             names.insert(name.as_str());
         }
     }
-    let file = || state.spec()?.files.sets.get(&hafen_model::SetId::Files(name.into()))?.files().next();
-    match (names.contains(name), file()) {
+    let first_file = || state.spec()?.files.sets.get(&hafen_model::FileSetId::Files(name.into()))?.files().next();
+    match (names.contains(name), first_file()) {
         (true, _) => Ok(ResourceId::new(name)),
-        (false, None) => Err(unknown("resource", name, names)),
+        (false, None) => Err(not_found_error("resource", name, names)),
         (false, Some((path, _))) => {
             Err(ApiError::new(ErrorCode::NoSuchObject, format!("`{name}` is a Files document, and no resource"))
                 .hint(format!("`hafen why {path}`")))
@@ -442,10 +485,10 @@ pub fn known_resource(state: &State, name: &str) -> Result<ResourceId, ApiError>
     }
 }
 
-fn unknown(kind: &str, name: &str, names: BTreeSet<&str>) -> ApiError {
+fn not_found_error(kind: &str, name: &str, names: BTreeSet<&str>) -> ApiError {
     let error = ApiError::new(ErrorCode::NoSuchObject, format!("no {kind} `{name}`"));
-    match suggest::nearest(name, names.iter().copied()) {
-        Some(near) => error.hint(format!("did you mean `{near}`?")),
+    match suggest::closest_match(name, names.iter().copied()) {
+        Some(nearest) => error.hint(format!("did you mean `{nearest}`?")),
         None => error.hint("`hafen status` lists them"),
     }
 }
@@ -460,8 +503,8 @@ fn primitives(state: &State, name: &ResourceId) -> Vec<ResourceId> {
 /// The assigned instances of a resource, group or clone.
 fn instances_of(state: &State, name: &ResourceId) -> Vec<String> {
     let primitives = primitives(state, name);
-    let mine = |instance: &&InstanceId| primitives.contains(&instance.resource);
-    state.assignment.keys().filter(mine).map(ToString::to_string).collect()
+    let is_member = |instance: &&InstanceId| primitives.contains(&instance.resource);
+    state.assignment.keys().filter(is_member).map(ToString::to_string).collect()
 }
 
 #[cfg(test)]

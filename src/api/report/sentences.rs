@@ -5,7 +5,7 @@ use hafen_model::Role;
 use std::collections::BTreeSet;
 
 /// How many names a clause has. It counts the others.
-const NAMED: usize = 3;
+const MAX_NAMES_IN_CLAUSE: usize = 3;
 
 /// `web` of `web:1`.
 pub fn resource_of(instance: &str) -> &str {
@@ -13,7 +13,7 @@ pub fn resource_of(instance: &str) -> &str {
 }
 
 /// `db`, `db and ip`, `db, ip and web`.
-pub fn list(names: &[&str]) -> String {
+pub fn join_names(names: &[&str]) -> String {
     match names {
         [] => String::new(),
         [only] => (*only).to_owned(),
@@ -22,15 +22,21 @@ pub fn list(names: &[&str]) -> String {
 }
 
 /// `db waits`, or `a, b, c and 2 more wait`. None without names.
-pub fn clause(names: impl IntoIterator<Item = impl AsRef<str>>, one: &str, many: &str) -> Option<String> {
+pub fn names_with_verb(
+    names: impl IntoIterator<Item = impl AsRef<str>>,
+    singular: &str,
+    plural: &str,
+) -> Option<String> {
     let names: BTreeSet<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
-    let more = (names.len() > NAMED).then(|| format!("{} more", names.len() - NAMED));
-    let named: Vec<&str> = names.iter().map(String::as_str).take(NAMED).chain(more.as_deref()).collect();
-    (!names.is_empty()).then(|| format!("{} {}", list(&named), if names.len() == 1 { one } else { many }))
+    let more = (names.len() > MAX_NAMES_IN_CLAUSE).then(|| format!("{} more", names.len() - MAX_NAMES_IN_CLAUSE));
+    let shown_names: Vec<&str> =
+        names.iter().map(String::as_str).take(MAX_NAMES_IN_CLAUSE).chain(more.as_deref()).collect();
+    (!names.is_empty())
+        .then(|| format!("{} {}", join_names(&shown_names), if names.len() == 1 { singular } else { plural }))
 }
 
 /// Rounded up, with a unit.
-pub fn span(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     match ms.div_ceil(1_000).max(1) {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7_200 => format!("{} min", seconds.div_ceil(60)),
@@ -39,24 +45,33 @@ pub fn span(ms: u64) -> String {
 }
 
 /// `about 9 s`, or `up to 40 s` where it rests on time-outs.
-pub fn about(estimate: EstimateView) -> String {
-    format!("{} {}", if estimate.basis == EstimateBasis::Measured { "about" } else { "up to" }, span(estimate.ms))
+pub fn format_estimate(estimate: EstimateView) -> String {
+    format!(
+        "{} {}",
+        if estimate.basis == EstimateBasis::Measured { "about" } else { "up to" },
+        format_duration(estimate.ms)
+    )
 }
 
 /// The actions of a plan, each beginning when those before it have ended.
-pub fn timed(plan: &PlanView) -> Vec<TimedAction> {
-    let mut all: Vec<TimedAction> = Vec::new();
+pub fn timed_actions(plan: &PlanView) -> Vec<TimedAction> {
+    let mut actions: Vec<TimedAction> = Vec::new();
     for action in &plan.actions {
         let begins =
-            action.after.iter().filter_map(|before| Some(all.get(*before as usize)?.ends)).max().unwrap_or_default();
-        let takes = action.takes.unwrap_or_default();
-        let ends = EstimateView { ms: begins.ms + takes.ms, basis: begins.basis.max(takes.basis) };
-        all.push(TimedAction { object: action.object.clone(), does: does(action), begins_ms: begins.ms, ends });
+            action.after.iter().filter_map(|index| Some(actions.get(*index as usize)?.ends)).max().unwrap_or_default();
+        let duration = action.takes.unwrap_or_default();
+        let ends = EstimateView { ms: begins.ms + duration.ms, basis: begins.basis.max(duration.basis) };
+        actions.push(TimedAction {
+            object: action.object.clone(),
+            does: action_phrase(action),
+            begins_ms: begins.ms,
+            ends,
+        });
     }
-    all
+    actions
 }
 
-fn does(action: &PlannedAction) -> String {
+fn action_phrase(action: &PlannedAction) -> String {
     let verb = match action.impact {
         Impact::Start => "starts on",
         Impact::Stop => "stops on",
@@ -72,44 +87,48 @@ fn does(action: &PlannedAction) -> String {
 }
 
 /// What the users of the services notice of a plan, the worst first.
-pub fn result(plan: &PlanView) -> String {
-    let away = || plan.outages.iter().filter(|outage| outage.returns);
-    let long = away().filter_map(|outage| outage.lasts).max().map_or("a while".to_owned(), about);
-    let lacking = |role: Option<Role>| {
-        let ended = plan.outages.iter().filter(move |outage| !outage.returns && outage.role == role);
-        ended
-            .map(|outage| &outage.object)
-            .chain(plan.unplaced.iter().filter(move |one| one.role == role).map(|one| &one.instance))
+pub fn describe_impact(plan: &PlanView) -> String {
+    let temporary_outages = || plan.outages.iter().filter(|outage| outage.returns);
+    let duration_text =
+        temporary_outages().filter_map(|outage| outage.lasts).max().map_or("a while".to_owned(), format_estimate);
+    let permanently_without = |role: Option<Role>| {
+        let permanent_outages = plan.outages.iter().filter(move |outage| !outage.returns && outage.role == role);
+        permanent_outages.map(|outage| &outage.object).chain(
+            plan.unplaced.iter().filter(move |unplaced| unplaced.role == role).map(|unplaced| &unplaced.instance),
+        )
     };
-    let starts = timed(plan).into_iter().zip(&plan.actions).filter(|(_, action)| action.impact == Impact::Start);
+    let starts =
+        timed_actions(plan).into_iter().zip(&plan.actions).filter(|(_, action)| action.impact == Impact::Start);
     let starts: Vec<TimedAction> = starts.map(|(timed, _)| timed).collect();
-    let soon = about(starts.iter().map(|start| start.ends).max().unwrap_or_default());
+    let ready_in = format_estimate(starts.iter().map(|start| start.ends).max().unwrap_or_default());
     let fenced = plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object);
     let parts = [
-        clause(fenced, "is switched off", "are switched off"),
-        clause(lacking(None), "stays off", "stay off"),
-        clause(
-            lacking(Some(Role::Promoted)).map(|name| resource_of(name)),
+        names_with_verb(fenced, "is switched off", "are switched off"),
+        names_with_verb(permanently_without(None), "stays off", "stay off"),
+        names_with_verb(
+            permanently_without(Some(Role::Promoted)).map(|name| resource_of(name)),
             "is promoted nowhere",
             "are promoted nowhere",
         ),
-        clause(away().map(|outage| &outage.object), "is", "are").map(|who| format!("{who} down for {long}")),
-        clause(starts.iter().map(|start| &start.object), "runs", "run").map(|who| format!("{who} in {soon}")),
+        names_with_verb(temporary_outages().map(|outage| &outage.object), "is", "are")
+            .map(|subject| format!("{subject} down for {duration_text}")),
+        names_with_verb(starts.iter().map(|start| &start.object), "runs", "run")
+            .map(|subject| format!("{subject} in {ready_in}")),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     if parts.is_empty() { "Nothing that runs is disturbed".to_owned() } else { parts.join("; ") }
 }
 
 /// What a button for an operation says, and the command that does the same.
-pub fn named(operation: &Operation) -> (String, String) {
-    let option = |name: &str, value: &Option<String>| {
+pub fn label_and_command(operation: &Operation) -> (String, String) {
+    let format_option = |name: &str, value: &Option<String>| {
         value.as_ref().map(|value| format!(" --{name} {value}")).unwrap_or_default()
     };
     let maintenance = |verb: &str, state: &str, node: &Option<String>, resource: &Option<String>| {
-        let of = node.as_deref().or(resource.as_deref()).unwrap_or("the cluster");
+        let subject = node.as_deref().or(resource.as_deref()).unwrap_or("the cluster");
         (
-            format!("{verb} maintenance of {of}"),
-            format!("maintenance {state}{}{}", option("node", node), option("resource", resource)),
+            format!("{verb} maintenance of {subject}"),
+            format!("maintenance {state}{}{}", format_option("node", node), format_option("resource", resource)),
         )
     };
     let (label, command) = match operation {
@@ -129,7 +148,7 @@ pub fn named(operation: &Operation) -> (String, String) {
             (format!("Forget the failures on {node}"), format!("cleanup --node {node}"))
         }
         Operation::Cleanup { resource: Some(resource), node } => {
-            (format!("Try {resource} again"), format!("cleanup {resource}{}", option("node", node)))
+            (format!("Try {resource} again"), format!("cleanup {resource}{}", format_option("node", node)))
         }
         Operation::Suspend => ("Suspend changes".into(), "suspend".into()),
         Operation::Resume => ("Allow changes again".into(), "resume".into()),
@@ -160,8 +179,8 @@ pub fn named(operation: &Operation) -> (String, String) {
 }
 
 /// Splits `file:line:column` into file and line.
-pub fn line_of(at: &str) -> Option<(&str, u32)> {
-    let mut parts = at.rsplitn(3, ':');
+pub fn parse_location(location: &str) -> Option<(&str, u32)> {
+    let mut parts = location.rsplitn(3, ':');
     let (column, line, file) = (parts.next()?, parts.next()?, parts.next()?);
     column.parse::<u32>().ok()?;
     Some((file, line.parse().ok()?))

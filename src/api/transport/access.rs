@@ -23,7 +23,7 @@ pub enum Access {
 
 /// The listener through which a request arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Door {
+pub enum ApiListener {
     /// `DATA_DIR/hafen.sock`.
     Local,
     /// The cluster's TLS port.
@@ -117,22 +117,24 @@ impl Route {
 }
 
 /// Whether a caller may use a route that needs `needed`. `caller` is None if the request has no valid token.
-pub fn allowed(door: Door, caller: Option<&Caller>, needed: Access) -> bool {
-    match (needed, door) {
-        (Access::Anyone, _) | (Access::Viewer | Access::Operator | Access::Local, Door::Local) => true,
-        (Access::Local, Door::Network) => false,
-        (Access::Viewer | Access::Operator, Door::Network) => caller.is_some_and(|caller| caller.access >= needed),
+pub fn is_allowed(listener: ApiListener, caller: Option<&Caller>, needed: Access) -> bool {
+    match (needed, listener) {
+        (Access::Anyone, _) | (Access::Viewer | Access::Operator | Access::Local, ApiListener::Local) => true,
+        (Access::Local, ApiListener::Network) => false,
+        (Access::Viewer | Access::Operator, ApiListener::Network) => {
+            caller.is_some_and(|caller| caller.access >= needed)
+        }
     }
 }
 
 /// Why a request from the network was refused, and a hint. `caller` is the caller, or the reason why it is unknown.
-pub fn refusal(needed: Access, caller: Result<&Caller, &String>) -> (String, &'static str) {
-    const TOKEN: &str = "`hafen token --role viewer` or `--role operator` on a node makes a token for this";
+pub fn refusal_message(needed: Access, caller: Result<&Caller, &String>) -> (String, &'static str) {
+    const TOKEN_HINT: &str = "`hafen token --role viewer` or `--role operator` on a node makes a token for this";
     match (needed, caller) {
         (Access::Local, _) => {
             ("this is answered on the machine itself only".into(), "call it on a node, over its local socket")
         }
-        (Access::Anyone | Access::Viewer | Access::Operator, Err(why)) => (why.clone(), TOKEN),
+        (Access::Anyone | Access::Viewer | Access::Operator, Err(reason)) => (reason.clone(), TOKEN_HINT),
         (Access::Anyone | Access::Viewer | Access::Operator, Ok(_)) => (
             "a viewer's token reads, and this changes something or shows all there is".into(),
             "`hafen token --role operator` on a node makes a token for this",
@@ -146,8 +148,8 @@ mod tests {
 
     #[test]
     fn the_table_holds_every_route_once_and_only_reading_is_open_to_viewers() {
-        for (place, (route, method, _, access)) in Route::TABLE.iter().enumerate() {
-            assert_eq!(*route as usize, place);
+        for (index, (route, method, _, access)) in Route::TABLE.iter().enumerate() {
+            assert_eq!(*route as usize, index);
             // `plan` uses POST, but it only computes a plan from the request and changes nothing.
             if *access == Access::Viewer && *route != Route::Plan {
                 assert_eq!(*method, Method::GET, "{route:?}");
@@ -156,15 +158,15 @@ mod tests {
     }
 
     #[test]
-    fn a_viewer_never_writes_and_the_network_never_does_what_is_local() {
+    fn a_viewer_cannot_write_and_local_routes_are_refused_on_the_network() {
         let viewer = Caller { name: "v".into(), access: Access::Viewer };
         let operator = Caller { name: "o".into(), access: Access::Operator };
-        assert!(allowed(Door::Network, Some(&viewer), Access::Viewer));
-        assert!(!allowed(Door::Network, Some(&viewer), Access::Operator));
-        assert!(allowed(Door::Network, Some(&operator), Access::Operator));
-        assert!(!allowed(Door::Network, Some(&operator), Access::Local));
-        assert!(!allowed(Door::Network, None, Access::Viewer));
-        assert!(allowed(Door::Network, None, Access::Anyone));
-        assert!(allowed(Door::Local, None, Access::Local));
+        assert!(is_allowed(ApiListener::Network, Some(&viewer), Access::Viewer));
+        assert!(!is_allowed(ApiListener::Network, Some(&viewer), Access::Operator));
+        assert!(is_allowed(ApiListener::Network, Some(&operator), Access::Operator));
+        assert!(!is_allowed(ApiListener::Network, Some(&operator), Access::Local));
+        assert!(!is_allowed(ApiListener::Network, None, Access::Viewer));
+        assert!(is_allowed(ApiListener::Network, None, Access::Anyone));
+        assert!(is_allowed(ApiListener::Local, None, Access::Local));
     }
 }

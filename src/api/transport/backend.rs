@@ -8,7 +8,7 @@ use super::access::Caller;
 use super::webhook::Webhooks;
 use crate::error::ApiError;
 use crate::report::guests::OpenConsole;
-use crate::report::status::Alone;
+use crate::report::status::LocalKnowledge;
 use crate::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
     FenceRequest, FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall,
@@ -16,25 +16,25 @@ use crate::types::{
 };
 use axum::body::Bytes;
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
-use hafen_net::Contacts;
-use hafen_state::local::Checked;
+use hafen_net::HeartbeatContacts;
+use hafen_state::local::DeviceCheckResult;
 use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{Command, Event, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-type Answer<T> = Result<T, ApiError>;
+type BackendResult<T> = Result<T, ApiError>;
 
 /// What a node keeps in memory for its API.
 #[derive(Default)]
-pub struct Kept {
+pub struct ApiCache {
     /// Counts up when the status may have changed.
-    pub changes: tokio::sync::watch::Sender<u64>,
-    pub past: Mutex<crate::report::history::Past>,
-    pub(crate) sessions: Mutex<hafen_state::Sessions>,
-    pub(crate) losses: tokio::sync::Mutex<crate::report::overview::losses::Losses>,
-    pub(crate) present: tokio::sync::Mutex<Option<Arc<super::cache::Present>>>,
+    pub change_counter: tokio::sync::watch::Sender<u64>,
+    pub history: Mutex<crate::report::history::History>,
+    pub(crate) local_sessions: Mutex<hafen_state::Sessions>,
+    pub(crate) losses: tokio::sync::Mutex<crate::report::overview::losses::LossCache>,
+    pub(crate) status: tokio::sync::Mutex<Option<Arc<super::cache::CachedStatus>>>,
 }
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -51,67 +51,75 @@ pub trait Backend: Send + Sync + 'static {
     /// Every link to every other node, as this node measures it.
     fn links(&self) -> Vec<LinkView>;
     /// When this node and the others last heard each node.
-    fn contacts(&self) -> Contacts;
+    fn contacts(&self) -> HeartbeatContacts;
     /// This node's clock, in ms since 1970.
     fn wall_ms(&self) -> u64;
     /// The present agreed time. Tokens and sessions end by it.
     fn agreed_ms(&self) -> u64;
-    fn kept(&self) -> &Kept;
+    fn cache(&self) -> &ApiCache;
     /// The first address of this node, and the digest of its certificate.
-    fn listens_at(&self) -> Answer<(std::net::SocketAddr, Digest)>;
+    fn address_and_fingerprint(&self) -> BackendResult<(std::net::SocketAddr, Digest)>;
     /// The planner's verdict for each instance of the newest state.
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView>;
     /// Conditions that degrade the cluster and are not in the state, such as untested fencing levels or an unreadable
     /// source.
     fn conditions(&self) -> Vec<String>;
     /// The results of this node's last checks of fencing devices.
-    fn checked(&self) -> Arc<BTreeMap<DeviceId, Checked>>;
+    fn device_checks(&self) -> Arc<BTreeMap<DeviceId, DeviceCheckResult>>;
     /// What this node knows while the log tells it nothing.
-    fn alone(&self) -> Alone;
+    fn local_knowledge(&self) -> LocalKnowledge;
     /// The events after an index, oldest first. About `limit` of them: the events of one log entry are never split.
     fn events(&self, after: LogIndex, limit: usize) -> Vec<Event>;
     /// Returns when there may be events after this index. It may also return too early.
-    fn events_after(&self, after: LogIndex) -> impl Future<Output = ()> + Send;
+    fn wait_for_events(&self, after: LogIndex) -> impl Future<Output = ()> + Send;
     /// The newest events, oldest first.
     fn recent_events(&self, limit: usize) -> Vec<Event>;
 
     /// Commits commands as one log entry.
     fn propose(&self, commands: Vec<Command>) -> impl Future<Output = Result<Applied, ProposeError>> + Send;
     /// Predicts the effects of these commands.
-    fn predict(&self, commands: Vec<Command>) -> impl Future<Output = Answer<PlanView>> + Send;
+    fn predict(&self, commands: Vec<Command>) -> impl Future<Output = BackendResult<PlanView>> + Send;
     /// Validates manifests and plans them against the newest state.
-    fn check(&self, request: CheckRequest) -> impl Future<Output = Answer<CheckView>> + Send;
+    fn check(&self, request: CheckRequest) -> impl Future<Output = BackendResult<CheckView>> + Send;
     /// Compares manifests with the target.
-    fn diff(&self, request: CheckRequest) -> impl Future<Output = Answer<DiffView>> + Send;
+    fn diff(&self, request: CheckRequest) -> impl Future<Output = BackendResult<DiffView>> + Send;
     /// Like `check`, for a revision that is being pushed. `refusal` in the answer says why a push would be refused.
-    fn check_push(&self, request: PushRequest) -> impl Future<Output = Answer<CheckView>> + Send;
+    fn check_push(&self, request: PushRequest) -> impl Future<Output = BackendResult<CheckView>> + Send;
     /// Makes a revision of the local repository the target.
-    fn push(&self, request: PushRequest, by: Caller) -> impl Future<Output = Answer<PushView>> + Send;
-    fn text(&self, revision: Revision, path: String) -> impl Future<Output = Answer<TextView>> + Send;
+    fn push(&self, request: PushRequest, caller: Caller) -> impl Future<Output = BackendResult<PushView>> + Send;
+    fn read_file(&self, revision: Revision, path: String) -> impl Future<Output = BackendResult<TextView>> + Send;
     /// The commits that last changed these `file:line:column` of the target, as far as they are found in time.
-    fn commits(&self, places: BTreeSet<String>) -> impl Future<Output = Vec<LineCommit>> + Send;
+    fn blame_lines(&self, locations: BTreeSet<String>) -> impl Future<Output = Vec<LineCommit>> + Send;
     /// Commits a changed file, and checks that like a push. With the id of a plan it also delivers the commit.
-    fn edit(&self, request: EditRequest, by: Caller) -> impl Future<Output = Answer<EditView>> + Send;
+    fn edit(&self, request: EditRequest, caller: Caller) -> impl Future<Output = BackendResult<EditView>> + Send;
     /// The signature of a revision, if this node has already checked it. Never waits.
     fn signature(&self, revision: &Revision) -> Option<SignatureView>;
     /// The target and the commits before it, newest first. At most `limit` commits.
-    fn history(&self, limit: usize) -> impl Future<Output = Answer<HistoryView>> + Send;
+    fn history(&self, limit: usize) -> impl Future<Output = BackendResult<HistoryView>> + Send;
     /// All reasons for the place of a resource, group or clone. With `not`, also why it is not on that node.
-    fn why(&self, resource: ResourceId, not: Option<NodeId>) -> impl Future<Output = Answer<WhyView>> + Send;
+    fn why(
+        &self,
+        resource: ResourceId,
+        not_on_node: Option<NodeId>,
+    ) -> impl Future<Output = BackendResult<WhyView>> + Send;
     /// The causes of the events in one log entry.
-    fn why_event(&self, index: LogIndex) -> impl Future<Output = Answer<EventWhyView>> + Send;
+    fn why_event(&self, index: LogIndex) -> impl Future<Output = BackendResult<EventWhyView>> + Send;
     /// The agreed state without secrets, as a State document for `hafen plan --state` and bug reports.
-    fn export(&self) -> impl Future<Output = Answer<Vec<u8>>> + Send;
+    fn export(&self) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
     /// Starts to fence or to test a node, and returns the attempt without waiting for its end. Or records trust in a
     /// fencing level.
-    fn fence(&self, request: FenceRequest, by: Caller) -> impl Future<Output = Answer<FenceView>> + Send;
+    fn fence(&self, request: FenceRequest, caller: Caller) -> impl Future<Output = BackendResult<FenceView>> + Send;
     /// Has this node ask the fencing devices of the others, and waits for their answers.
-    fn fence_check(&self, request: FenceCheckRequest) -> impl Future<Output = Answer<FenceCheckView>> + Send;
-    fn token(&self, request: TokenRequest, by: Caller) -> impl Future<Output = Answer<TokenView>> + Send;
+    fn fence_check(&self, request: FenceCheckRequest) -> impl Future<Output = BackendResult<FenceCheckView>> + Send;
+    fn create_token(
+        &self,
+        request: TokenRequest,
+        caller: Caller,
+    ) -> impl Future<Output = BackendResult<TokenView>> + Send;
     /// The caller to whom this bearer token belongs, or why the token is not valid.
-    fn bearer(&self, token: &str) -> impl Future<Output = Result<Caller, String>> + Send;
+    fn authenticate_bearer(&self, token: &str) -> impl Future<Output = Result<Caller, String>> + Send;
     /// Answers a join request. Request and answer are encoded by `net`.
-    fn join(&self, request: Vec<u8>) -> impl Future<Output = Answer<Vec<u8>>> + Send;
+    fn join(&self, request: Vec<u8>) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
     /// Handles a hint that `source.url` has new commits. The sender may be unknown.
     fn source_changed(&self);
     /// Limits and counts the webhooks.
@@ -121,17 +129,21 @@ pub trait Backend: Send + Sync + 'static {
     fn webhook_secret(&self) -> impl Future<Output = Result<Option<Vec<u8>>, String>> + Send;
     /// Answers a call of one of Pacemaker's tools by an agent. Unknown tools and arguments get an exit code, as the
     /// real tool would give.
-    fn shim(&self, call: ShimCall) -> impl Future<Output = Answer<ShimView>> + Send;
+    fn shim(&self, call: ShimCall) -> impl Future<Output = BackendResult<ShimView>> + Send;
     /// The last output of the instance's agent on a node. None: on this one.
-    fn output(&self, instance: InstanceId, node: Option<NodeId>) -> impl Future<Output = Answer<OutputView>> + Send;
+    fn output(
+        &self,
+        instance: InstanceId,
+        node: Option<NodeId>,
+    ) -> impl Future<Output = BackendResult<OutputView>> + Send;
     /// Begins to drain and stop this daemon. Returns at once.
-    fn shutdown(&self, what: ShutdownKind) -> impl Future<Output = Answer<()>> + Send;
+    fn shutdown(&self, kind: ShutdownKind) -> impl Future<Output = BackendResult<()>> + Send;
     /// Opens the screen or the serial line of a guest, on whichever node it runs.
     fn open_console(
         &self,
         guest: ResourceId,
-        screen: bool,
-        by: Caller,
-    ) -> impl Future<Output = Answer<OpenConsole>> + Send;
-    fn send_keys(&self, console: String, keys: Bytes) -> impl Future<Output = Answer<()>> + Send;
+        is_graphical: bool,
+        caller: Caller,
+    ) -> impl Future<Output = BackendResult<OpenConsole>> + Send;
+    fn send_keys(&self, console: String, keys: Bytes) -> impl Future<Output = BackendResult<()>> + Send;
 }

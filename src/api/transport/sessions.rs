@@ -10,104 +10,116 @@ use hafen_model::Digest;
 use hafen_state::{Command, SECTIONS_LEVEL, Session, SessionChange};
 
 /// Enough to copy a link, and to get past the browser's warning about the certificate.
-const LINK_MS: u64 = 5 * 60_000;
+const LINK_LIFETIME_MS: u64 = 5 * 60_000;
 /// As for tokens.
-const LONGEST_MS: u64 = 30 * 24 * 3_600_000;
+const MAX_SESSION_MS: u64 = 30 * 24 * 3_600_000;
 /// Names and addresses are far shorter. The log stores the author.
-const LONGEST_AUTHOR: usize = 200;
+const MAX_AUTHOR_LEN: usize = 200;
 
-type Answer<T> = Result<T, ApiError>;
+type SessionResult<T> = Result<T, ApiError>;
 
 /// Refuses what git would not take as `NAME <MAIL>`.
-pub fn check_author(author: &str) -> Answer<()> {
+pub fn check_author(author: &str) -> SessionResult<()> {
     let is_plain = |part: &str| !part.trim().is_empty() && !part.contains(|c: char| c.is_control() || "<>".contains(c));
     match author.strip_suffix('>').and_then(|rest| rest.split_once(" <")) {
-        Some((name, mail)) if is_plain(name) && is_plain(mail) && author.len() <= LONGEST_AUTHOR => Ok(()),
+        Some((name, mail)) if is_plain(name) && is_plain(mail) && author.len() <= MAX_AUTHOR_LEN => Ok(()),
         _ => Err(ApiError::new(ErrorCode::Usage, format!("{author:?} is no author"))
             .hint("write it as 'Ada Lovelace <ada@example.org>'")),
     }
 }
 
-pub async fn offer(backend: &impl Backend, request: LoginRequest, user: String) -> Answer<LoginView> {
-    let (node, made_ms) = (backend.node(), backend.agreed_ms());
+pub async fn create_login_link(
+    backend: &impl Backend,
+    request: LoginRequest,
+    user: String,
+) -> SessionResult<LoginView> {
+    let (node, created_ms) = (backend.node(), backend.agreed_ms());
     let author = request.author.unwrap_or_else(|| format!("{user} <{user}@{node}>"));
     check_author(&author)?;
-    let local = backend.leadership().leader.is_none() || backend.state().feature_level < SECTIONS_LEVEL;
-    let ends_ms = made_ms + request.ttl_ms.min(LONGEST_MS);
-    let link_ends_ms = Some(ends_ms.min(made_ms + LINK_MS));
-    let session = Session { user, node, author, may_act: request.may_act && !local, made_ms, link_ends_ms, ends_ms };
-    let ((secret, link), (address, fingerprint)) = (new_secret()?, backend.listens_at()?);
-    let told = view(backend, &link, &session, local);
-    change(backend, SessionChange::Offer { link, session }, local).await?;
+    let is_local = backend.leadership().leader.is_none() || backend.state().feature_level < SECTIONS_LEVEL;
+    let ends_ms = created_ms + request.ttl_ms.min(MAX_SESSION_MS);
+    let link_ends_ms = Some(ends_ms.min(created_ms + LINK_LIFETIME_MS));
+    let session =
+        Session { user, node, author, may_act: request.may_act && !is_local, created_ms, link_ends_ms, ends_ms };
+    let ((secret, link), (address, fingerprint)) = (new_secret()?, backend.address_and_fingerprint()?);
+    let created_session = session_view(backend, &link, &session, is_local);
+    commit_change(backend, SessionChange::Offer { link, session }, is_local).await?;
     let link = format!("https://{address}/login/{secret}");
-    Ok(LoginView { link, fingerprint: fingerprint.to_string(), session: told, ..LoginView::default() })
+    Ok(LoginView { link, fingerprint: fingerprint.to_string(), session: created_session, ..LoginView::default() })
 }
 
 /// The link or session with this secret.
 pub fn find(backend: &impl Backend, secret: &str) -> Option<SessionView> {
     let (key, now_ms) = (Digest::of(secret.as_bytes()), backend.agreed_ms());
-    let agreed = backend.state().sessions.get(&key, now_ms).map(|session| view(backend, &key, session, false));
-    agreed
-        .or_else(|| lock(&backend.kept().sessions).get(&key, now_ms).map(|session| view(backend, &key, session, true)))
+    let replicated =
+        backend.state().sessions.get(&key, now_ms).map(|session| session_view(backend, &key, session, false));
+    replicated.or_else(|| {
+        lock(&backend.cache().local_sessions)
+            .get(&key, now_ms)
+            .map(|session| session_view(backend, &key, session, true))
+    })
 }
 
 /// Uses a link up. Returns the secret for the cookie.
-pub async fn open(backend: &impl Backend, link: &str) -> Answer<String> {
-    let found =
+pub async fn redeem_link(backend: &impl Backend, link: &str) -> SessionResult<String> {
+    let session =
         find(backend, link).ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the link was used, or is too old"))?;
     let (secret, cookie) = new_secret()?;
-    change(backend, SessionChange::Open { link: Digest::of(link.as_bytes()), cookie }, found.local)
+    commit_change(backend, SessionChange::Open { link: Digest::of(link.as_bytes()), cookie }, session.local)
         .await
         .map(|()| secret)
 }
 
 pub fn list(backend: &impl Backend) -> SessionsView {
-    let mut sessions: Vec<SessionView> = all(backend).into_iter().map(|(_, view)| view).collect();
+    let mut sessions: Vec<SessionView> = all_sessions(backend).into_iter().map(|(_, view)| view).collect();
     sessions.sort_by_key(|session| session.made_ms);
     SessionsView { sessions, ..SessionsView::default() }
 }
 
-pub async fn end(backend: &impl Backend, id: &str) -> Answer<()> {
-    let missing =
+pub async fn end(backend: &impl Backend, id: &str) -> SessionResult<()> {
+    let not_found =
         || ApiError::new(ErrorCode::NoSuchObject, format!("no session `{id}`")).hint("`hafen sessions` lists them");
-    let (key, found) = all(backend).into_iter().find(|(_, view)| view.id == id).ok_or_else(missing)?;
-    change(backend, SessionChange::End(key), found.local).await
+    let (key, session) = all_sessions(backend).into_iter().find(|(_, view)| view.id == id).ok_or_else(not_found)?;
+    commit_change(backend, SessionChange::End(key), session.local).await
 }
 
-fn all(backend: &impl Backend) -> Vec<(Digest, SessionView)> {
-    let (state, own, now_ms) = (backend.state(), lock(&backend.kept().sessions), backend.agreed_ms());
-    let both = [(&state.sessions, false), (&*own, true)].into_iter();
-    both.flat_map(|(all, local)| {
-        all.valid(now_ms).map(move |(key, session)| (*key, view(backend, key, session, local)))
-    })
-    .collect()
+fn all_sessions(backend: &impl Backend) -> Vec<(Digest, SessionView)> {
+    let (state, local_sessions, now_ms) = (backend.state(), lock(&backend.cache().local_sessions), backend.agreed_ms());
+    let stores = [(&state.sessions, false), (&*local_sessions, true)].into_iter();
+    stores
+        .flat_map(|(sessions, is_local)| {
+            sessions
+                .valid_sessions(now_ms)
+                .map(move |(key, session)| (*key, session_view(backend, key, session, is_local)))
+        })
+        .collect()
 }
 
-async fn change(backend: &impl Backend, change: SessionChange, local: bool) -> Answer<()> {
-    if local {
-        return Ok(lock(&backend.kept().sessions).apply(&change, backend.agreed_ms())?);
+async fn commit_change(backend: &impl Backend, change: SessionChange, is_local: bool) -> SessionResult<()> {
+    if is_local {
+        return Ok(lock(&backend.cache().local_sessions).apply(&change, backend.agreed_ms())?);
     }
     let applied = backend.propose(vec![Command::Session(change)]).await?;
-    Ok(applied.answers.into_iter().try_for_each(|answer| answer.map(drop))?)
+    Ok(applied.answers.into_iter().try_for_each(|result| result.map(drop))?)
 }
 
-fn new_secret() -> Answer<(String, Digest)> {
+fn new_secret() -> SessionResult<(String, Digest)> {
     let secret = hafen_net::token::new_secret().map_err(ApiError::internal)?;
     let digest = Digest::of(secret.as_bytes());
     Ok((secret, digest))
 }
 
-fn view(backend: &impl Backend, key: &Digest, session: &Session, local: bool) -> SessionView {
-    let on_the_wall = |ms: u64| (ms + backend.wall_ms()).saturating_sub(backend.agreed_ms());
+fn session_view(backend: &impl Backend, key: &Digest, session: &Session, is_local: bool) -> SessionView {
+    let to_wall_ms = |ms: u64| (ms + backend.wall_ms()).saturating_sub(backend.agreed_ms());
     SessionView {
         id: key.short(),
         user: session.user.clone(),
         node: session.node.to_string(),
         author: session.author.clone(),
         may_act: session.may_act,
-        made_ms: on_the_wall(session.made_ms),
-        link_ends_ms: session.link_ends_ms.map(on_the_wall),
-        ends_ms: on_the_wall(session.ends_ms),
-        local,
+        made_ms: to_wall_ms(session.created_ms),
+        link_ends_ms: session.link_ends_ms.map(to_wall_ms),
+        ends_ms: to_wall_ms(session.ends_ms),
+        local: is_local,
     }
 }

@@ -3,7 +3,7 @@
 //! The file mode of the socket is the access check. It is 0660, owned by root and the group `hafen`, if this group
 //! exists. Otherwise it is 0600.
 
-use super::access::{Access, Caller, Door};
+use super::access::{Access, ApiListener, Caller};
 use super::backend::Backend;
 use super::routes::router;
 use axum::extract::connect_info::Connected;
@@ -17,9 +17,9 @@ use std::sync::Arc;
 use tokio::net::UnixListener;
 
 /// The group whose members are operators.
-pub const GROUP: &str = "hafen";
+pub const OPERATOR_GROUP: &str = "hafen";
 /// Header in which root names the user who called `sudo`. The socket itself shows only root.
-pub const ON_BEHALF: &str = "hafen-user";
+pub const SUDO_USER_HEADER: &str = "hafen-user";
 
 /// The path of the socket for a data directory.
 pub fn path(data_dir: &Path) -> PathBuf {
@@ -28,24 +28,24 @@ pub fn path(data_dir: &Path) -> PathBuf {
 
 /// The process at the other end, as the kernel identifies it.
 #[derive(Debug, Clone)]
-pub struct Peer {
+pub struct SocketPeer {
     pub uid: Option<u32>,
 }
 
-impl Connected<IncomingStream<'_, UnixListener>> for Peer {
+impl Connected<IncomingStream<'_, UnixListener>> for SocketPeer {
     fn connect_info(stream: IncomingStream<'_, UnixListener>) -> Self {
         Self { uid: stream.io().peer_cred().ok().map(|cred| cred.uid()) }
     }
 }
 
 /// The operator who sent a local request.
-pub(crate) fn caller(peer: Option<&Peer>, headers: &HeaderMap) -> Caller {
+pub(crate) fn identify_caller(peer: Option<&SocketPeer>, headers: &HeaderMap) -> Caller {
     let uid = peer.and_then(|peer| peer.uid);
-    let behalf = headers
-        .get(ON_BEHALF)
+    let sudo_user = headers
+        .get(SUDO_USER_HEADER)
         .and_then(|value| value.to_str().ok())
         .filter(|name| uid == Some(0) && (1..=64).contains(&name.len()));
-    let name = match (behalf, uid) {
+    let name = match (sudo_user, uid) {
         (Some(name), _) => name.to_owned(),
         (None, Some(uid)) => user_name(uid),
         (None, None) => "local".to_owned(),
@@ -69,17 +69,21 @@ pub fn bind(data_dir: &Path) -> io::Result<UnixListener> {
         Err(error) => return Err(error),
     }
     // Bind under a temporary name, so that no client can connect before the mode is set.
-    let hidden = data_dir.join("hafen.sock.new");
-    match std::fs::remove_file(&hidden) {
+    let temporary_path = data_dir.join("hafen.sock.new");
+    match std::fs::remove_file(&temporary_path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    let listener = UnixListener::bind(&hidden)?;
-    let group = nix::unistd::Group::from_name(GROUP).ok().flatten();
-    let shared = group.is_some_and(|group| nix::unistd::chown(&hidden, None, Some(group.gid)).is_ok());
-    std::fs::set_permissions(&hidden, std::fs::Permissions::from_mode(if shared { 0o660 } else { 0o600 }))?;
-    std::fs::rename(&hidden, &path)?;
+    let listener = UnixListener::bind(&temporary_path)?;
+    let group = nix::unistd::Group::from_name(OPERATOR_GROUP).ok().flatten();
+    let has_group_access =
+        group.is_some_and(|group| nix::unistd::chown(&temporary_path, None, Some(group.gid)).is_ok());
+    std::fs::set_permissions(
+        &temporary_path,
+        std::fs::Permissions::from_mode(if has_group_access { 0o660 } else { 0o600 }),
+    )?;
+    std::fs::rename(&temporary_path, &path)?;
     Ok(listener)
 }
 
@@ -87,8 +91,8 @@ pub fn bind(data_dir: &Path) -> io::Result<UnixListener> {
 pub async fn serve<B: Backend>(
     listener: UnixListener,
     backend: Arc<B>,
-    until: impl Future<Output = ()> + Send + 'static,
+    shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let service = router(backend, Door::Local).into_make_service_with_connect_info::<Peer>();
-    axum::serve(listener, service).with_graceful_shutdown(until).await
+    let service = router(backend, ApiListener::Local).into_make_service_with_connect_info::<SocketPeer>();
+    axum::serve(listener, service).with_graceful_shutdown(shutdown).await
 }

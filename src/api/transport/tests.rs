@@ -5,60 +5,60 @@ use super::socket;
 use crate::client::{Client, ClientError};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::*;
-use crate::{Access, Caller, Door, router};
+use crate::{Access, ApiListener, Caller, router};
 use axum::http::{Request, StatusCode};
 use hafen_model::{
     BootId, Digest, Epoch, Incarnation, InstanceId, LogIndex, NodeId, OverrideId, ResourceId, Revision, Role,
 };
 use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{
-    Claim, ClaimKey, Command, Event, EventKind, Membership, NodeState, Override, OverrideKind, Phase, Refusal, Scope,
-    State, Target,
+    Claim, ClaimKey, Command, Event, EventKind, Membership, NodeState, Override, OverrideKind, OverrideScope, Phase,
+    Refusal, State, Target,
 };
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tower::ServiceExt;
 
 /// A simulated daemon that answers with fixed values and remembers the proposed commands.
-struct StandIn {
+struct FakeBackend {
     state: State,
     events: Mutex<Vec<Event>>,
-    woken: tokio::sync::Notify,
+    new_event: tokio::sync::Notify,
     proposed: Mutex<Vec<Command>>,
-    refuse: Option<Refusal>,
-    hints: std::sync::atomic::AtomicU64,
-    contacts: hafen_net::Contacts,
+    refusal: Option<Refusal>,
+    hint_count: std::sync::atomic::AtomicU64,
+    contacts: hafen_net::HeartbeatContacts,
     webhooks: crate::Webhooks,
-    kept: super::backend::Kept,
+    cache: super::backend::ApiCache,
     secret: Result<Option<Vec<u8>>, String>,
 }
 
-impl StandIn {
+impl FakeBackend {
     fn new(state: State) -> Self {
         let (events, proposed) = (Mutex::default(), Mutex::default());
         Self {
             state,
             events,
-            woken: tokio::sync::Notify::new(),
+            new_event: tokio::sync::Notify::new(),
             proposed,
-            refuse: None,
-            hints: Default::default(),
-            contacts: hafen_net::Contacts {
+            refusal: None,
+            hint_count: Default::default(),
+            contacts: hafen_net::HeartbeatContacts {
                 incarnation: Incarnation { boot: BootId::new("b"), counter: 1 },
                 ..crate::operate::heard::tests::contacts(&[])
             },
             webhooks: Default::default(),
-            kept: Default::default(),
+            cache: Default::default(),
             secret: Ok(None),
         }
     }
 }
 
-fn nothing<T>() -> Result<T, ApiError> {
+fn unsupported<T>() -> Result<T, ApiError> {
     Err(ApiError::new(ErrorCode::Internal, "not in this test"))
 }
 
-impl Backend for StandIn {
+impl Backend for FakeBackend {
     fn node(&self) -> NodeId {
         "n1".into()
     }
@@ -71,7 +71,7 @@ impl Backend for StandIn {
     fn links(&self) -> Vec<LinkView> {
         vec![]
     }
-    fn contacts(&self) -> hafen_net::Contacts {
+    fn contacts(&self) -> hafen_net::HeartbeatContacts {
         self.contacts.clone()
     }
     fn wall_ms(&self) -> u64 {
@@ -80,29 +80,29 @@ impl Backend for StandIn {
     fn agreed_ms(&self) -> u64 {
         1000
     }
-    fn kept(&self) -> &super::backend::Kept {
-        &self.kept
+    fn cache(&self) -> &super::backend::ApiCache {
+        &self.cache
     }
-    fn listens_at(&self) -> Result<(std::net::SocketAddr, hafen_model::Digest), ApiError> {
-        nothing()
+    fn address_and_fingerprint(&self) -> Result<(std::net::SocketAddr, hafen_model::Digest), ApiError> {
+        unsupported()
     }
-    async fn text(&self, _: hafen_model::Revision, _: String) -> Result<crate::types::TextView, ApiError> {
-        nothing()
+    async fn read_file(&self, _: hafen_model::Revision, _: String) -> Result<crate::types::TextView, ApiError> {
+        unsupported()
     }
-    async fn commits(&self, _: std::collections::BTreeSet<String>) -> Vec<crate::types::LineCommit> {
+    async fn blame_lines(&self, _: std::collections::BTreeSet<String>) -> Vec<crate::types::LineCommit> {
         Vec::new()
     }
     async fn edit(&self, _: crate::types::EditRequest, _: Caller) -> Result<crate::types::EditView, ApiError> {
-        nothing()
+        unsupported()
     }
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         BTreeMap::new()
     }
-    fn checked(&self) -> Arc<BTreeMap<hafen_model::DeviceId, hafen_state::local::Checked>> {
+    fn device_checks(&self) -> Arc<BTreeMap<hafen_model::DeviceId, hafen_state::local::DeviceCheckResult>> {
         Arc::default()
     }
-    fn alone(&self) -> crate::report::status::Alone {
-        crate::report::status::Alone::default()
+    fn local_knowledge(&self) -> crate::report::status::LocalKnowledge {
+        crate::report::status::LocalKnowledge::default()
     }
     fn conditions(&self) -> Vec<String> {
         vec![]
@@ -110,14 +110,14 @@ impl Backend for StandIn {
     fn events(&self, after: LogIndex, _limit: usize) -> Vec<Event> {
         self.events.lock().unwrap().iter().filter(|event| event.index > after).cloned().collect()
     }
-    async fn events_after(&self, _after: LogIndex) {
-        self.woken.notified().await;
+    async fn wait_for_events(&self, _after: LogIndex) {
+        self.new_event.notified().await;
     }
     fn recent_events(&self, limit: usize) -> Vec<Event> {
         self.events(LogIndex(0), limit)
     }
     async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
-        let answers = commands.iter().map(|_| self.refuse.clone().map_or(Ok(()), Err)).collect();
+        let answers = commands.iter().map(|_| self.refusal.clone().map_or(Ok(()), Err)).collect();
         self.proposed.lock().unwrap().extend(commands);
         Ok(Applied { index: LogIndex(7), answers })
     }
@@ -129,13 +129,13 @@ impl Backend for StandIn {
         Ok(CheckView { plan: Some(PlanView { warnings, ..PlanView::default() }), ..CheckView::default() })
     }
     async fn diff(&self, _request: CheckRequest) -> Result<DiffView, ApiError> {
-        nothing()
+        unsupported()
     }
     async fn check_push(&self, _request: PushRequest) -> Result<CheckView, ApiError> {
-        nothing()
+        unsupported()
     }
-    async fn push(&self, _request: PushRequest, _by: Caller) -> Result<PushView, ApiError> {
-        nothing()
+    async fn push(&self, _request: PushRequest, _caller: Caller) -> Result<PushView, ApiError> {
+        unsupported()
     }
     async fn why(&self, resource: ResourceId, not: Option<NodeId>) -> Result<WhyView, ApiError> {
         let resource = format!("{resource} not on {}", not.map(|node| node.to_string()).unwrap_or_default());
@@ -153,29 +153,29 @@ impl Backend for StandIn {
         None
     }
     async fn history(&self, _limit: usize) -> Result<HistoryView, ApiError> {
-        nothing()
+        unsupported()
     }
     async fn why_event(&self, _index: LogIndex) -> Result<EventWhyView, ApiError> {
-        nothing()
+        unsupported()
     }
     async fn export(&self) -> Result<Vec<u8>, ApiError> {
         Ok(vec![0, 255])
     }
-    async fn fence(&self, _request: FenceRequest, _by: Caller) -> Result<FenceView, ApiError> {
-        nothing()
+    async fn fence(&self, _request: FenceRequest, _caller: Caller) -> Result<FenceView, ApiError> {
+        unsupported()
     }
     async fn fence_check(&self, _request: FenceCheckRequest) -> Result<FenceCheckView, ApiError> {
-        nothing()
+        unsupported()
     }
-    async fn token(&self, _request: TokenRequest, _by: Caller) -> Result<TokenView, ApiError> {
-        nothing()
+    async fn create_token(&self, _request: TokenRequest, _caller: Caller) -> Result<TokenView, ApiError> {
+        unsupported()
     }
-    async fn bearer(&self, token: &str) -> Result<Caller, String> {
+    async fn authenticate_bearer(&self, token: &str) -> Result<Caller, String> {
         let access = match token {
             "viewer" => Access::Viewer,
             "operator" => Access::Operator,
             // It is good for one request.
-            "brief" if self.hints.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 0 => Access::Viewer,
+            "brief" if self.hint_count.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 0 => Access::Viewer,
             _ => return Err("the token is unknown".into()),
         };
         Ok(Caller { name: token.to_owned(), access })
@@ -184,7 +184,7 @@ impl Backend for StandIn {
         Ok(request)
     }
     fn source_changed(&self) {
-        self.hints.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+        self.hint_count.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
     }
     fn webhooks(&self) -> &crate::Webhooks {
         &self.webhooks
@@ -193,7 +193,7 @@ impl Backend for StandIn {
         self.secret.clone()
     }
     async fn shim(&self, _call: ShimCall) -> Result<ShimView, ApiError> {
-        nothing()
+        unsupported()
     }
     async fn open_console(
         &self,
@@ -201,15 +201,15 @@ impl Backend for StandIn {
         _: bool,
         _: Caller,
     ) -> Result<crate::report::guests::OpenConsole, ApiError> {
-        nothing()
+        unsupported()
     }
     async fn send_keys(&self, _: String, _: axum::body::Bytes) -> Result<(), ApiError> {
-        nothing()
+        unsupported()
     }
     async fn output(&self, _instance: InstanceId, _: Option<NodeId>) -> Result<OutputView, ApiError> {
-        nothing()
+        unsupported()
     }
-    async fn shutdown(&self, _what: ShutdownKind) -> Result<(), ApiError> {
+    async fn shutdown(&self, _kind: ShutdownKind) -> Result<(), ApiError> {
         Ok(())
     }
 }
@@ -238,7 +238,7 @@ fn state(other: Membership) -> State {
         changed_at: LogIndex(1),
         since_ms: 0,
         after: Vec::new(),
-        found: false,
+        found_by_probe: false,
         failure: None,
     };
     let target = Target {
@@ -258,13 +258,13 @@ fn state(other: Membership) -> State {
 }
 
 /// Serves the socket. Returns its folder, a client and the simulated daemon.
-async fn served(stand_in: StandIn) -> (tempfile::TempDir, Client, Arc<StandIn>) {
-    let folder = tempfile::tempdir().unwrap();
-    let backend = Arc::new(stand_in);
-    let listener = socket::bind(folder.path()).unwrap();
+async fn start_server(fake: FakeBackend) -> (tempfile::TempDir, Client, Arc<FakeBackend>) {
+    let dir = tempfile::tempdir().unwrap();
+    let backend = Arc::new(fake);
+    let listener = socket::bind(dir.path()).unwrap();
     tokio::spawn(socket::serve(listener, backend.clone(), std::future::pending()));
-    let client = Client::new(folder.path()).unwrap();
-    (folder, client, backend)
+    let client = Client::new(dir.path()).unwrap();
+    (dir, client, backend)
 }
 
 fn drain(node: &str) -> OperateRequest {
@@ -280,7 +280,7 @@ fn drain(node: &str) -> OperateRequest {
 
 #[tokio::test]
 async fn a_status_travels_over_the_socket() {
-    let (_folder, client, _) = served(StandIn::new(state(Membership::Online))).await;
+    let (_dir, client, _) = start_server(FakeBackend::new(state(Membership::Online))).await;
     let status: StatusView = client.get("/v1/status", &[]).await.unwrap();
     assert_eq!(status.summary, "healthy: 2 nodes online, 1 resource running");
     assert_eq!((status.resources[0].instance.as_str(), status.resources[0].node.as_deref()), ("db", Some("n1")));
@@ -290,59 +290,59 @@ async fn a_status_travels_over_the_socket() {
 }
 
 #[tokio::test]
-async fn nobody_listening_is_unreachable_and_a_stale_socket_too() {
-    let folder = tempfile::tempdir().unwrap();
-    let client = Client::new(folder.path()).unwrap();
-    let answer = client.get::<StatusView>("/v1/status", &[]).await.unwrap_err();
-    assert!(matches!(answer, ClientError::Unreachable { .. }), "{answer:?}");
-    drop(socket::bind(folder.path()).unwrap());
+async fn a_missing_or_stale_socket_is_unreachable() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = Client::new(dir.path()).unwrap();
+    let error = client.get::<StatusView>("/v1/status", &[]).await.unwrap_err();
+    assert!(matches!(error, ClientError::Unreachable { .. }), "{error:?}");
+    drop(socket::bind(dir.path()).unwrap());
     // Another test may have just forked a process, which holds a copy of every socket until it executes its program. So
     // try again.
-    let mut answer = client.get::<StatusView>("/v1/status", &[]).await.unwrap_err();
+    let mut error = client.get::<StatusView>("/v1/status", &[]).await.unwrap_err();
     for _ in 0..10 {
-        if matches!(answer, ClientError::Unreachable { .. }) {
+        if matches!(error, ClientError::Unreachable { .. }) {
             break;
         }
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        answer = client.get::<StatusView>("/v1/status", &[]).await.unwrap_err();
+        error = client.get::<StatusView>("/v1/status", &[]).await.unwrap_err();
     }
-    assert!(matches!(answer, ClientError::Unreachable { .. }), "{answer:?}");
+    assert!(matches!(error, ClientError::Unreachable { .. }), "{error:?}");
     // A new daemon replaces the socket of the dead one.
-    socket::bind(folder.path()).unwrap();
+    socket::bind(dir.path()).unwrap();
 }
 
 #[tokio::test]
 async fn the_socket_is_closed_to_others() {
     use std::os::unix::fs::PermissionsExt;
-    let (folder, _, _) = served(StandIn::new(State::default())).await;
-    let mode = std::fs::metadata(socket::path(folder.path())).unwrap().permissions().mode();
+    let (dir, _, _) = start_server(FakeBackend::new(State::default())).await;
+    let mode = std::fs::metadata(socket::path(dir.path())).unwrap().permissions().mode();
     assert_eq!(mode & 0o007, 0, "{mode:o}");
 }
 
 #[tokio::test]
 async fn a_drain_is_proposed_in_the_name_of_the_caller() {
-    let (_folder, client, backend) = served(StandIn::new(state(Membership::Online))).await;
-    let answer: OperationView = client.post("/v1/operate", &drain("n1")).await.unwrap();
-    assert_eq!(answer.index, Some(7));
-    assert_eq!(answer.wait_for, WaitFor::NodeEmpty { node: "n1".into() });
+    let (_dir, client, backend) = start_server(FakeBackend::new(state(Membership::Online))).await;
+    let view: OperationView = client.post("/v1/operate", &drain("n1")).await.unwrap();
+    assert_eq!(view.index, Some(7));
+    assert_eq!(view.wait_for, WaitFor::NodeEmpty { node: "n1".into() });
     let proposed = backend.proposed.lock().unwrap().clone();
     let [Command::SetOverride { scope, kind, by, .. }] = proposed.as_slice() else { panic!("{proposed:?}") };
-    assert_eq!((scope, kind), (&Scope::Node("n1".into()), &OverrideKind::Drain));
-    let me = nix::unistd::User::from_uid(nix::unistd::getuid()).unwrap().unwrap().name;
-    assert_eq!(*by, std::env::var("SUDO_USER").unwrap_or(me));
+    assert_eq!((scope, kind), (&OverrideScope::Node("n1".into()), &OverrideKind::Drain));
+    let user_name = nix::unistd::User::from_uid(nix::unistd::getuid()).unwrap().unwrap().name;
+    assert_eq!(*by, std::env::var("SUDO_USER").unwrap_or(user_name));
 }
 
 #[tokio::test]
 async fn a_dry_run_proposes_nothing() {
-    let (_folder, client, backend) = served(StandIn::new(state(Membership::Online))).await;
+    let (_dir, client, backend) = start_server(FakeBackend::new(state(Membership::Online))).await;
     let request = OperateRequest { dry_run: true, ..drain("n1") };
-    let answer: OperationView = client.post("/v1/operate", &request).await.unwrap();
-    assert!(answer.plan.is_some() && answer.index.is_none());
+    let view: OperationView = client.post("/v1/operate", &request).await.unwrap();
+    assert!(view.plan.is_some() && view.index.is_none());
     assert!(backend.proposed.lock().unwrap().is_empty());
 }
 
-async fn refusal(stand_in: StandIn, request: &OperateRequest) -> ApiError {
-    let (_folder, client, _) = served(stand_in).await;
+async fn refusal(fake: FakeBackend, request: &OperateRequest) -> ApiError {
+    let (_dir, client, _) = start_server(fake).await;
     match client.post::<OperationView>("/v1/operate", request).await {
         Err(ClientError::Refused(error)) => error,
         other => panic!("{other:?}"),
@@ -351,21 +351,21 @@ async fn refusal(stand_in: StandIn, request: &OperateRequest) -> ApiError {
 
 #[tokio::test]
 async fn draining_the_last_node_is_unsafe_unless_forced() {
-    let error = refusal(StandIn::new(state(Membership::Fenced)), &drain("n1")).await;
+    let error = refusal(FakeBackend::new(state(Membership::Fenced)), &drain("n1")).await;
     assert_eq!(error.code, ErrorCode::Unsafe);
     assert!(error.hints[0].contains("--force"));
     // A drained node cannot take over services either.
-    let mut both = state(Membership::Online);
+    let mut both_drained = state(Membership::Online);
     let other = Override {
-        scope: Scope::Node("n2".into()),
+        scope: OverrideScope::Node("n2".into()),
         kind: OverrideKind::Drain,
         by: "a".into(),
         reason: String::new(),
         since_ms: 0,
         expires_ms: None,
     };
-    both.overrides.insert(OverrideId(1), other);
-    assert_eq!(refusal(StandIn::new(both), &drain("n1")).await.code, ErrorCode::Unsafe);
+    both_drained.overrides.insert(OverrideId(1), other);
+    assert_eq!(refusal(FakeBackend::new(both_drained), &drain("n1")).await.code, ErrorCode::Unsafe);
     let forced = OperateRequest { force: true, ..drain("n1") };
     assert!(crate::operate::prepare(&state(Membership::Fenced), &forced, "a").is_ok());
 }
@@ -377,15 +377,15 @@ async fn a_node_that_is_heard_or_has_booted_since_is_not_confirmed_off() {
         OperateRequest { operation, ..drain("n1") }
     };
     // A failed stop makes the node suspect, although it still sends heartbeats.
-    let mut heard = StandIn::new(state(Membership::Suspect));
+    let mut heard = FakeBackend::new(state(Membership::Suspect));
     heard.contacts = crate::operate::heard::tests::contacts(&[("n2", "b", 9_950, None)]);
     let error = refusal(heard, &confirm(Some("b"))).await;
     assert_eq!(error.code, ErrorCode::Unsafe);
     assert_eq!(error.message, "n2 is heard: n1 heard it 50ms ago, so it is not off");
-    let error = refusal(StandIn::new(state(Membership::Suspect)), &confirm(Some("an older one"))).await;
+    let error = refusal(FakeBackend::new(state(Membership::Suspect)), &confirm(Some("an older one"))).await;
     assert_eq!((error.code, error.message.contains("has booted since")), (ErrorCode::Refused, true));
     // An older client names no boot.
-    let (_folder, client, backend) = served(StandIn::new(state(Membership::Suspect))).await;
+    let (_dir, client, backend) = start_server(FakeBackend::new(state(Membership::Suspect))).await;
     for request in [serde_json::to_value(confirm(Some("b"))).unwrap(), {
         let mut old = serde_json::to_value(confirm(None)).unwrap();
         old["operation"].as_object_mut().unwrap().remove("boot").unwrap();
@@ -406,35 +406,35 @@ fn a_node_is_not_switched_off_when_too_few_voters_would_be_up_to_record_it() {
         format!("apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: {{ name: c }}\nspec: {{}}\n{}", nodes.concat());
     let file = hafen_manifest::SourceFile { path: "a.yaml".into(), bytes: text.into_bytes() };
     let spec = hafen_manifest::load(&[file], &Default::default()).spec.expect("valid");
-    let with = |third| {
+    let state_with_n3 = |third| {
         let mut state = state(Membership::Online);
         state.nodes.insert("n3".into(), member(third));
         state.specs.insert(Digest::default(), Arc::new(spec.clone()));
         state
     };
-    let refused = |state: &State, node: &str| crate::operate::refuse_loss_of_quorum(state, &node.into()).is_err();
-    assert!(!refused(&with(Membership::Online), "n1"), "two of three are left");
-    assert!(refused(&with(Membership::Fenced), "n1"), "one of three is left");
-    assert!(!refused(&with(Membership::Suspect), "n3"), "the hanging node itself is not counted");
+    let is_refused = |state: &State, node: &str| crate::operate::refuse_loss_of_quorum(state, &node.into()).is_err();
+    assert!(!is_refused(&state_with_n3(Membership::Online), "n1"), "two of three are left");
+    assert!(is_refused(&state_with_n3(Membership::Fenced), "n1"), "one of three is left");
+    assert!(!is_refused(&state_with_n3(Membership::Suspect), "n3"), "the hanging node itself is not counted");
 }
 
 #[tokio::test]
 async fn an_unknown_node_is_no_such_object_with_the_nearest_name() {
-    let error = refusal(StandIn::new(state(Membership::Online)), &drain("n1x")).await;
+    let error = refusal(FakeBackend::new(state(Membership::Online)), &drain("n1x")).await;
     assert_eq!((error.code, error.hints[0].as_str()), (ErrorCode::NoSuchObject, "did you mean `n1`?"));
 }
 
 #[tokio::test]
-async fn what_the_state_machine_refuses_is_refused_with_its_words() {
-    let mut stand_in = StandIn::new(state(Membership::Online));
-    stand_in.refuse = Some(Refusal::NotAllowed { why: "n1 is still heard".into() });
-    let error = refusal(stand_in, &drain("n1")).await;
+async fn a_refusal_of_the_state_machine_keeps_its_message() {
+    let mut fake = FakeBackend::new(state(Membership::Online));
+    fake.refusal = Some(Refusal::NotAllowed { reason: "n1 is still heard".into() });
+    let error = refusal(fake, &drain("n1")).await;
     assert_eq!((error.code, error.message.as_str()), (ErrorCode::Unsafe, "n1 is still heard"));
 }
 
 #[tokio::test]
 async fn followed_events_come_as_they_happen() {
-    let (_folder, client, backend) = served(StandIn::new(state(Membership::Online))).await;
+    let (_dir, client, backend) = start_server(FakeBackend::new(state(Membership::Online))).await;
     let mut stream = client.stream("/v1/events/follow", &[("after", "0".into())]).await.unwrap();
     for index in [1, 2] {
         let event = Event {
@@ -447,7 +447,7 @@ async fn followed_events_come_as_they_happen() {
             text: "n1 joined".into(),
         };
         backend.events.lock().unwrap().push(event);
-        backend.woken.notify_one();
+        backend.new_event.notify_one();
         let chunk = stream.chunk().await.unwrap().unwrap();
         let view: EventView = serde_json::from_slice(&chunk).unwrap();
         assert_eq!((view.index, view.kind), (index, EventKind::Joined));
@@ -455,10 +455,10 @@ async fn followed_events_come_as_they_happen() {
 }
 
 #[tokio::test]
-async fn on_the_network_the_token_decides_and_the_reason_is_told() {
-    let backend = Arc::new(StandIn::new(state(Membership::Online)));
-    let app = router(backend.clone(), Door::Network);
-    let ask = |method: &'static str, path: &'static str, token: Option<&'static str>| {
+async fn on_the_network_the_token_decides_and_a_refusal_has_a_reason() {
+    let backend = Arc::new(FakeBackend::new(state(Membership::Online)));
+    let app = router(backend.clone(), ApiListener::Network);
+    let send_request = |method: &'static str, path: &'static str, token: Option<&'static str>| {
         let mut request = Request::builder().method(method).uri(path).header("content-type", "application/json");
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
@@ -466,36 +466,40 @@ async fn on_the_network_the_token_decides_and_the_reason_is_told() {
         let body = serde_json::to_vec(&drain("n1")).unwrap();
         let call = app.clone().oneshot(request.body(axum::body::Body::from(body)).unwrap());
         async move {
-            let answer = call.await.unwrap();
-            let status = answer.status();
-            let body = axum::body::to_bytes(answer.into_body(), 1 << 20).await.unwrap();
+            let response = call.await.unwrap();
+            let status = response.status();
+            let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
             (status, String::from_utf8_lossy(&body).into_owned())
         }
     };
-    let refused = async |method, path, token, why: &str| {
-        let (status, body) = ask(method, path, token).await;
+    let assert_forbidden = async |method, path, token, reason: &str| {
+        let (status, body) = send_request(method, path, token).await;
         assert_eq!(status, StatusCode::FORBIDDEN, "{method} {path} {token:?}");
-        assert!(body.contains(why), "{method} {path} {token:?}: {body}");
+        assert!(body.contains(reason), "{method} {path} {token:?}: {body}");
     };
-    refused("GET", "/v1/status", None, "no token was shown").await;
-    refused("GET", "/v1/status", Some("wrong"), "the token is unknown").await;
+    assert_forbidden("GET", "/v1/status", None, "no token was shown").await;
+    assert_forbidden("GET", "/v1/status", Some("wrong"), "the token is unknown").await;
     for path in ["/v1/operate", "/v1/fence"] {
-        refused("POST", path, Some("viewer"), "a viewer's token reads, and this changes something").await;
+        assert_forbidden("POST", path, Some("viewer"), "a viewer's token reads, and this changes something").await;
     }
-    refused("GET", "/v1/export", Some("viewer"), "shows all there is").await;
+    assert_forbidden("GET", "/v1/export", Some("viewer"), "shows all there is").await;
     for path in ["/v1/shutdown", "/v1/push", "/v1/token", "/v1/shim"] {
-        refused("POST", path, Some("operator"), "on the machine itself only").await;
+        assert_forbidden("POST", path, Some("operator"), "on the machine itself only").await;
     }
     assert!(backend.proposed.lock().unwrap().is_empty());
-    assert_eq!(ask("GET", "/v1/status", Some("viewer")).await.0, StatusCode::OK);
-    assert_eq!(ask("POST", "/v1/operate", Some("operator")).await.0, StatusCode::OK);
-    assert_eq!(ask("POST", "/v1/join", None).await.0, StatusCode::OK);
-    assert_eq!(ask("GET", "/v1/events/follow", Some("brief")).await.0, StatusCode::OK, "a stream ends with its token");
+    assert_eq!(send_request("GET", "/v1/status", Some("viewer")).await.0, StatusCode::OK);
+    assert_eq!(send_request("POST", "/v1/operate", Some("operator")).await.0, StatusCode::OK);
+    assert_eq!(send_request("POST", "/v1/join", None).await.0, StatusCode::OK);
+    assert_eq!(
+        send_request("GET", "/v1/events/follow", Some("brief")).await.0,
+        StatusCode::OK,
+        "a stream ends with its token"
+    );
 }
 
 #[tokio::test]
-async fn who_has_proved_nothing_sends_little_and_who_may_not_call_is_told_before_the_body_is_read() {
-    let app = router(Arc::new(StandIn::new(state(Membership::Online))), Door::Network);
+async fn anonymous_bodies_are_limited_and_access_is_checked_before_the_body_is_read() {
+    let app = router(Arc::new(FakeBackend::new(state(Membership::Online))), ApiListener::Network);
     let post = |path: &'static str, token: &'static str, bytes: usize| {
         let request = Request::post(path).header("content-type", "application/json").header("authorization", token);
         app.clone().oneshot(request.body(axum::body::Body::from(vec![b' '; bytes])).unwrap())
@@ -510,11 +514,11 @@ async fn who_has_proved_nothing_sends_little_and_who_may_not_call_is_told_before
 }
 
 #[tokio::test]
-async fn a_webhook_with_a_secret_hints_only_if_it_is_signed_and_what_it_may_cost_is_bounded() {
+async fn a_webhook_with_a_secret_must_be_signed_and_its_cost_is_bounded() {
     let secret = Ok(Some(b"It's a Secret to Everybody".to_vec()));
-    let backend = Arc::new(StandIn { secret, ..StandIn::new(state(Membership::Online)) });
-    let hints = || backend.hints.load(std::sync::atomic::Ordering::SeqCst);
-    let app = router(backend.clone(), Door::Network);
+    let backend = Arc::new(FakeBackend { secret, ..FakeBackend::new(state(Membership::Online)) });
+    let hint_count = || backend.hint_count.load(std::sync::atomic::Ordering::SeqCst);
+    let app = router(backend.clone(), ApiListener::Network);
     let post = |header: (&'static str, &'static str), body: axum::body::Body| {
         app.clone().oneshot(Request::post("/v1/webhook").header(header.0, header.1).body(body).unwrap())
     };
@@ -531,37 +535,37 @@ async fn a_webhook_with_a_secret_hints_only_if_it_is_signed_and_what_it_may_cost
         (("x-gitlab-token", "It's a Secret to Everybody"), vec![b' '; 1 << 20], StatusCode::ACCEPTED),
         (signature, vec![b' '; (1 << 20) + 1], StatusCode::PAYLOAD_TOO_LARGE),
     ] {
-        let answer = post(header, body.into()).await.unwrap();
-        assert_eq!(answer.status(), expected, "{header:?}");
-        let words = axum::body::to_bytes(answer.into_body(), 1 << 10).await.unwrap();
-        assert!(!String::from_utf8_lossy(&words).contains("Secret to"), "an answer never holds the secret");
+        let response = post(header, body.into()).await.unwrap();
+        assert_eq!(response.status(), expected, "{header:?}");
+        let text = axum::body::to_bytes(response.into_body(), 1 << 10).await.unwrap();
+        assert!(!String::from_utf8_lossy(&text).contains("Secret to"), "an answer never holds the secret");
     }
-    assert_eq!(hints(), 3, "what was refused hinted at nothing");
+    assert_eq!(hint_count(), 3, "what was refused hinted at nothing");
     let view = super::routes::status_of(&*backend).webhook.expect("some came");
     assert_eq!((view.accepted, view.refused), (3, 4));
     // Bodies that never arrive only fill the limited number of places, and further messages are refused.
     let endless = || axum::body::Body::from_stream(futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>());
     let waiting: Vec<_> = (0..4).map(|_| tokio::spawn(post(signature, endless()))).collect();
-    while backend.webhooks.room.available_permits() > 0 {
+    while backend.webhooks.body_permits.available_permits() > 0 {
         tokio::task::yield_now().await;
     }
-    let answer = post(signature, endless()).await.unwrap();
-    assert_eq!(answer.status(), StatusCode::TOO_MANY_REQUESTS);
-    assert_eq!(answer.headers()["retry-after"], "1");
+    let response = post(signature, endless()).await.unwrap();
+    assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
+    assert_eq!(response.headers()["retry-after"], "1");
     waiting.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
 #[tokio::test]
-async fn a_webhook_is_refused_while_its_secret_cannot_be_read_and_open_where_none_is_asked_for() {
-    for (secret, expected, hints) in
+async fn a_webhook_is_refused_if_its_secret_is_unreadable_and_accepted_if_none_is_set() {
+    for (secret, expected, hint_count) in
         [(Err("gone".to_owned()), StatusCode::SERVICE_UNAVAILABLE, 0), (Ok(None), StatusCode::ACCEPTED, 1)]
     {
-        let backend = Arc::new(StandIn { secret, ..StandIn::new(state(Membership::Online)) });
-        let app = router(backend.clone(), Door::Network);
+        let backend = Arc::new(FakeBackend { secret, ..FakeBackend::new(state(Membership::Online)) });
+        let app = router(backend.clone(), ApiListener::Network);
         // Without a secret the server does not wait for the body.
         let body = axum::body::Body::from_stream(futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>());
-        let answer = app.oneshot(Request::post("/v1/webhook").body(body).unwrap()).await.unwrap();
-        assert_eq!(answer.status(), expected);
-        assert_eq!(backend.hints.load(std::sync::atomic::Ordering::SeqCst), hints);
+        let response = app.oneshot(Request::post("/v1/webhook").body(body).unwrap()).await.unwrap();
+        assert_eq!(response.status(), expected);
+        assert_eq!(backend.hint_count.load(std::sync::atomic::Ordering::SeqCst), hint_count);
     }
 }

@@ -152,8 +152,8 @@ pub struct Unplaced {
 impl Unplaced {
     /// What is missing, as a clause.
     pub fn words(&self) -> String {
-        let lack = if self.role.is_some() { "is promoted nowhere" } else { "has no node" };
-        format!("{} {lack}: {}", self.instance, self.reason)
+        let problem = if self.role.is_some() { "is promoted nowhere" } else { "has no node" };
+        format!("{} {problem}: {}", self.instance, self.reason)
     }
 }
 
@@ -179,13 +179,13 @@ impl PlanView {
     }
 
     /// Whether the plan contains what `--fail-on` looks for.
-    pub fn does(&self, what: FailOn) -> bool {
-        let any = |wanted: &[Impact]| self.actions.iter().any(|action| wanted.contains(&action.impact));
-        match what {
-            FailOn::Restart => any(&[Impact::Restart]),
-            FailOn::Move => any(&[Impact::Move, Impact::Migrate]),
+    pub fn does(&self, condition: FailOn) -> bool {
+        let has_impact = |impacts: &[Impact]| self.actions.iter().any(|action| impacts.contains(&action.impact));
+        match condition {
+            FailOn::Restart => has_impact(&[Impact::Restart]),
+            FailOn::Move => has_impact(&[Impact::Move, Impact::Migrate]),
             FailOn::Outage => !self.outages.is_empty(),
-            FailOn::Fence => any(&[Impact::Fence]),
+            FailOn::Fence => has_impact(&[Impact::Fence]),
             FailOn::Any => !self.actions.is_empty() || !self.files.is_empty(),
         }
     }

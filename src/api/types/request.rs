@@ -235,9 +235,9 @@ pub enum Progress {
 impl WaitFor {
     /// Whether the operation missed its goal: all instances run, but at least one of them is on a wrong node.
     pub fn missed_by(&self, status: &StatusView) -> bool {
-        let (instances, is_wrong): (_, &dyn Fn(&str) -> bool) = match self {
-            Self::RunsOn { instances, node } => (instances, &move |at| at != node),
-            Self::GoneFrom { instances, node } => (instances, &move |at| at == node),
+        let (instances, is_wrong_node): (_, &dyn Fn(&str) -> bool) = match self {
+            Self::RunsOn { instances, node } => (instances, &move |actual_node| actual_node != node),
+            Self::GoneFrom { instances, node } => (instances, &move |actual_node| actual_node == node),
             Self::PromotedOn { .. } => return self.progress(status) != Progress::Reached,
             Self::Nothing
             | Self::NodeEmpty { .. }
@@ -246,94 +246,104 @@ impl WaitFor {
             | Self::Attempt { .. }
             | Self::BackAfter { .. } => return false,
         };
-        let homes = |name: &String| -> Vec<&str> {
-            let runs = status.resources.iter().filter(|row| &row.instance == name);
-            runs.filter(|row| row.phase.as_deref() == Some("Running")).filter_map(|row| row.node.as_deref()).collect()
+        let running_nodes_of = |name: &String| -> Vec<&str> {
+            let rows = status.resources.iter().filter(|row| &row.instance == name);
+            rows.filter(|row| row.phase.as_deref() == Some("Running")).filter_map(|row| row.node.as_deref()).collect()
         };
-        let homes: Vec<Vec<&str>> = instances.iter().map(homes).collect();
-        homes.iter().all(|homes| !homes.is_empty()) && homes.iter().any(|homes| homes.iter().all(|at| is_wrong(at)))
+        let nodes_per_instance: Vec<Vec<&str>> = instances.iter().map(running_nodes_of).collect();
+        nodes_per_instance.iter().all(|nodes| !nodes.is_empty())
+            && nodes_per_instance.iter().any(|nodes| nodes.iter().all(|node| is_wrong_node(node)))
     }
 
     /// Why an instance that should start has no node, if no other one is still on its way.
     pub fn without_node(&self, status: &StatusView) -> Option<String> {
         let Self::Started { instances } = self else { return None };
-        let mut missing = instances.iter().filter_map(|name| not_started(name, status)).peekable();
-        missing.peek()?;
-        let mut why = None;
-        for (name, row) in missing {
+        let mut pending = instances.iter().filter_map(|name| pending_instance(name, status)).peekable();
+        pending.peek()?;
+        let mut reason = None;
+        for (name, row) in pending {
             // It may also be down as desired, because somebody stopped what it needs.
-            let stays = |row: &&super::ResourceView| {
+            let is_settled = |row: &&super::ResourceView| {
                 matches!(row.verdict.verdict, super::Verdict::Blocked | super::Verdict::Keep)
             };
-            let row = row.filter(|row| row.phase.is_none()).filter(stays)?;
-            why.get_or_insert_with(|| format!("{name} has no node: {}", row.verdict.reason));
+            let row = row.filter(|row| row.phase.is_none()).filter(is_settled)?;
+            reason.get_or_insert_with(|| format!("{name} has no node: {}", row.verdict.reason));
         }
-        why
+        reason
     }
 
     /// Evaluates a status that is at least as new as the operation's log entry.
     pub fn progress(&self, status: &StatusView) -> Progress {
-        let claimed = |instance: &str, node: &str| {
+        let claimed_row = |instance: &str, node: &str| {
             status
                 .resources
                 .iter()
-                .find(|r| r.phase.is_some() && r.instance == instance && r.node.as_deref() == Some(node))
+                .find(|row| row.phase.is_some() && row.instance == instance && row.node.as_deref() == Some(node))
         };
         match self {
             Self::Nothing => Progress::Reached,
             Self::NodeEmpty { node } => {
-                let left = status.resources.iter().filter(|r| r.phase.is_some() && r.node.as_deref() == Some(node));
-                missing(left.collect(), &format!("still on {node}"))
+                let remaining =
+                    status.resources.iter().filter(|row| row.phase.is_some() && row.node.as_deref() == Some(node));
+                progress_of_remaining(remaining.collect(), &format!("still on {node}"))
             }
-            Self::GoneFrom { instances, node } => {
-                missing(instances.iter().filter_map(|i| claimed(i, node)).collect(), &format!("still on {node}"))
-            }
+            Self::GoneFrom { instances, node } => progress_of_remaining(
+                instances.iter().filter_map(|instance| claimed_row(instance, node)).collect(),
+                &format!("still on {node}"),
+            ),
             Self::Stopped { resources } => {
-                let name = |row: &super::ResourceView| row.instance.split(':').next().unwrap_or_default().to_owned();
-                let left = status.resources.iter().filter(|row| row.phase.is_some() && resources.contains(&name(row)));
-                missing(left.collect(), "still there")
+                let resource_name =
+                    |row: &super::ResourceView| row.instance.split(':').next().unwrap_or_default().to_owned();
+                let remaining = status
+                    .resources
+                    .iter()
+                    .filter(|row| row.phase.is_some() && resources.contains(&resource_name(row)));
+                progress_of_remaining(remaining.collect(), "still there")
             }
             Self::Started { instances } => {
-                let left: Vec<_> = instances.iter().filter_map(|name| not_started(name, status)).collect();
-                match missing(left.iter().filter_map(|(_, row)| *row).collect(), "not started yet") {
-                    Progress::Reached if !left.is_empty() => {
-                        let names: Vec<&str> = left.iter().map(|(name, _)| *name).collect();
+                let remaining: Vec<_> = instances.iter().filter_map(|name| pending_instance(name, status)).collect();
+                match progress_of_remaining(remaining.iter().filter_map(|(_, row)| *row).collect(), "not started yet") {
+                    Progress::Reached if !remaining.is_empty() => {
+                        let names: Vec<&str> = remaining.iter().map(|(name, _)| *name).collect();
                         Progress::Missing(format!("{} not started yet", names.join(", ")))
                     }
                     other => other,
                 }
             }
-            Self::PromotedOn { instances, node } if instances.iter().all(|it| is_promoted_on(status, it, node)) => {
+            Self::PromotedOn { instances, node }
+                if instances.iter().all(|instance| is_promoted_on(status, instance, node)) =>
+            {
                 Progress::Reached
             }
             Self::RunsOn { instances, node } | Self::PromotedOn { instances, node } => {
-                let elsewhere = status.resources.iter().filter(|r| {
-                    let there = r.node.as_deref() == Some(node) && r.phase.as_deref() == Some("Running");
-                    let has_role = matches!(self, Self::RunsOn { .. }) || r.role == Some(hafen_model::Role::Promoted);
-                    instances.contains(&r.instance) && !(there && has_role)
+                let not_arrived = status.resources.iter().filter(|row| {
+                    let runs_on_node = row.node.as_deref() == Some(node) && row.phase.as_deref() == Some("Running");
+                    let has_role = matches!(self, Self::RunsOn { .. }) || row.role == Some(hafen_model::Role::Promoted);
+                    instances.contains(&row.instance) && !(runs_on_node && has_role)
                 });
-                let unseen: Vec<&str> = instances
+                let without_row: Vec<&str> = instances
                     .iter()
-                    .filter(|i| !status.resources.iter().any(|r| &r.instance == *i))
+                    .filter(|instance| !status.resources.iter().any(|row| &row.instance == *instance))
                     .map(String::as_str)
                     .collect();
-                match missing(elsewhere.collect(), &format!("not on {node} yet")) {
-                    Progress::Reached if !unseen.is_empty() => {
-                        Progress::Missing(format!("{} not on {node} yet", unseen.join(", ")))
+                match progress_of_remaining(not_arrived.collect(), &format!("not on {node} yet")) {
+                    Progress::Reached if !without_row.is_empty() => {
+                        Progress::Missing(format!("{} not on {node} yet", without_row.join(", ")))
                     }
                     other => other,
                 }
             }
             Self::BackAfter { node, boot } => {
-                let found = status.nodes.iter().find(|found| &found.name == node);
-                let rebooted = found.is_some_and(|found| found.boot.as_deref().is_some_and(|now| now != boot));
-                match found.map(|found| found.membership) {
-                    Some(super::MembershipView::Online) if rebooted => Progress::Reached,
+                let node_view = status.nodes.iter().find(|node_view| &node_view.name == node);
+                let has_rebooted =
+                    node_view.is_some_and(|view| view.boot.as_deref().is_some_and(|current_boot| current_boot != boot));
+                match node_view.map(|view| view.membership) {
+                    Some(super::MembershipView::Online) if has_rebooted => Progress::Reached,
                     Some(super::MembershipView::Left) => Progress::Stuck(format!("{node} left")),
                     Some(_) | None => Progress::Missing(format!("{node} is not back yet")),
                 }
             }
-            Self::Attempt { attempt } => match status.fencing.iter().find(|f| f.attempt == *attempt) {
+            Self::Attempt { attempt } => match status.fencing.iter().find(|fencing| fencing.attempt == *attempt) {
                 None => Progress::Missing(format!("attempt {attempt} has not begun")),
                 Some(view) => match view.outcome {
                     super::AttemptOutcome::Off => Progress::Reached,
@@ -353,31 +363,31 @@ impl WaitFor {
 }
 
 /// An instance that does not run as it should, with its row. The name of a clone's resource means any of its copies.
-fn not_started<'a>(name: &'a str, status: &'a StatusView) -> Option<(&'a str, Option<&'a super::ResourceView>)> {
-    let is_meant = |row: &&super::ResourceView| {
+fn pending_instance<'a>(name: &'a str, status: &'a StatusView) -> Option<(&'a str, Option<&'a super::ResourceView>)> {
+    let matches_name = |row: &&super::ResourceView| {
         row.instance.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
     };
-    let rows = || status.resources.iter().filter(is_meant);
-    let runs = |row: &super::ResourceView| {
+    let rows = || status.resources.iter().filter(matches_name);
+    let is_running = |row: &super::ResourceView| {
         row.phase.as_deref() == Some("Running") && row.verdict.verdict == super::Verdict::Keep
     };
-    (!rows().any(runs)).then(|| (name, rows().next()))
+    (!rows().any(is_running)).then(|| (name, rows().next()))
 }
 
 /// Reached if no row is left, stuck if a row is blocked, otherwise missing.
-fn missing(left: Vec<&super::ResourceView>, how: &str) -> Progress {
-    if left.is_empty() {
+fn progress_of_remaining(remaining: Vec<&super::ResourceView>, state_text: &str) -> Progress {
+    if remaining.is_empty() {
         return Progress::Reached;
     }
     // Check `blocked_by` and not the verdict. The verdict `Blocked` may only mean that no other node can run the
     // instance, which can still be stopped.
-    if let Some((row, why)) = left.iter().find_map(|row| row.blocked_by.as_ref().map(|why| (row, why))) {
-        return Progress::Stuck(format!("{} is blocked: {why}", row.instance));
+    if let Some((row, reason)) = remaining.iter().find_map(|row| row.blocked_by.as_ref().map(|reason| (row, reason))) {
+        return Progress::Stuck(format!("{} is blocked: {reason}", row.instance));
     }
     // A moving instance has two rows: one for its present node and one for its next node. Name it once.
-    let names: std::collections::BTreeSet<&str> = left.iter().map(|r| r.instance.as_str()).collect();
+    let names: std::collections::BTreeSet<&str> = remaining.iter().map(|row| row.instance.as_str()).collect();
     let names: Vec<&str> = names.into_iter().collect();
-    Progress::Missing(format!("{} {how}", names.join(", ")))
+    Progress::Missing(format!("{} {state_text}", names.join(", ")))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

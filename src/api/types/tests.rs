@@ -5,9 +5,9 @@ use expect_test::expect_file;
 
 #[test]
 fn the_schemas_of_the_outputs_are_current() {
-    let folder = hafen_model::testing::repository_path("schemas");
+    let dir = hafen_model::testing::repository_path("schemas");
     for (name, schema) in schemas() {
-        let path = folder.join(format!("output-{name}.json"));
+        let path = dir.join(format!("output-{name}.json"));
         let text = serde_json::to_string_pretty(&schema).unwrap() + "\n";
         expect_file![path].assert_eq(&text);
     }

@@ -7,23 +7,23 @@
 //! Invariants: the token comes from a file or the environment, never from an argument, because other processes can read
 //! arguments; a second run changes the comment of the first.
 
-use crate::error::{CliError, Exit, Kind};
+use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
-use crate::{Context, Format, OutputFormat};
+use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::types::{CommentOutcome, CommentView};
-use hafen_forge::{Commented, Forge, ForgeError, Token};
+use hafen_forge::{ForgeClient, ForgeCommentResult, ForgeError, ForgeToken};
 use hafen_model::Provider;
 use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Read at most this much, so that an endless input ends. Forges accept less anyway, so the comment is cut.
-const LONGEST_TEXT: u64 = 4 * 1024 * 1024;
-const LONGEST_TOKEN: u64 = 4096;
+const MAX_TEXT_BYTES: u64 = 4 * 1024 * 1024;
+const MAX_TOKEN_BYTES: u64 = 4096;
 /// Retries when the forge is busy. They are few and short, so that the CI job does not hang.
-const TRIES: u32 = 3;
-const PAUSE: Duration = Duration::from_secs(2);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MAX_ATTEMPTS: u32 = 3;
+const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(2);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The first environment variable to look for the token in.
 const TOKEN_VARIABLE: &str = "HAFEN_FORGE_TOKEN";
 
@@ -38,7 +38,7 @@ const TOKEN_VARIABLE: &str = "HAFEN_FORGE_TOKEN";
   hafen comment --file plan.md --context hafen/prod
   hafen comment --provider gitea --url https://git.example.com --project ops/cluster --merge-request 12 \\
       --token-file /run/secrets/forge --file plan.md")]
-pub struct Args {
+pub struct CommentArgs {
     /// The type of the forge
     #[arg(long, value_enum, value_name = "NAME")]
     provider: Option<ProviderName>,
@@ -64,7 +64,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     ca: Option<String>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormatArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -87,41 +87,43 @@ impl From<ProviderName> for Provider {
 
 /// The merge request to comment on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct MergeRequestRef {
     provider: Provider,
     url: String,
     project: String,
     merge_request: u64,
 }
 
-pub async fn run(args: &Args, _context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliError> {
     let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let place = place(args, &env)?;
-    let token = token(args, place.provider, &env)?;
-    let text = text(&args.file)?;
-    let forge = Forge::new(place.provider, &place.url, &place.project, token, args.ca.as_deref());
+    let request_ref = resolve_merge_request(args, &env)?;
+    let token = read_token(args, request_ref.provider, &env)?;
+    let text = read_comment_text(&args.file)?;
+    let forge =
+        ForgeClient::new(request_ref.provider, &request_ref.url, &request_ref.project, token, args.ca.as_deref());
     let forge = forge.map_err(|error| CliError::usage(error.to_string()))?;
-    let commented =
-        write(&forge, place.merge_request, &args.context, &text).await.map_err(|error| refused(&place, &error))?;
-    let outcome = match commented {
-        Commented::Created => CommentOutcome::Created,
-        Commented::Updated => CommentOutcome::Updated,
-        Commented::Unchanged => CommentOutcome::Unchanged,
+    let result = post_comment(&forge, request_ref.merge_request, &args.context, &text)
+        .await
+        .map_err(|error| forge_failure(&request_ref, &error))?;
+    let outcome = match result {
+        ForgeCommentResult::Created => CommentOutcome::Created,
+        ForgeCommentResult::Updated => CommentOutcome::Updated,
+        ForgeCommentResult::Unchanged => CommentOutcome::Unchanged,
     };
     let (api_version, kind) = Default::default();
-    let Place { provider, project, merge_request, .. } = place;
+    let MergeRequestRef { provider, project, merge_request, .. } = request_ref;
     let view = CommentView { api_version, kind, provider, project, merge_request, outcome };
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => {
-            let word = match outcome {
+            let outcome_text = match outcome {
                 CommentOutcome::Created => "written",
                 CommentOutcome::Updated => "brought up to date",
                 CommentOutcome::Unchanged => "up to date already",
             };
             term::print(&format!(
-                "the comment on {} {merge_request} of {} is {word}\n",
-                request_word(provider),
+                "the comment on {} {merge_request} of {} is {outcome_text}\n",
+                merge_request_term(provider),
                 view.project
             ))?;
         }
@@ -131,60 +133,65 @@ pub async fn run(args: &Args, _context: &Context) -> Result<Exit, CliError> {
 
 /// Writes the comment, and retries after temporary errors. A retry writes no second comment: it finds the first one if
 /// an earlier try succeeded after all.
-async fn write(forge: &Forge, number: u64, context: &str, text: &str) -> Result<Commented, ForgeError> {
-    let mut tries = 1;
+async fn post_comment(
+    forge: &ForgeClient,
+    number: u64,
+    context: &str,
+    text: &str,
+) -> Result<ForgeCommentResult, ForgeError> {
+    let mut attempts = 1;
     loop {
-        let error = match forge.comment(number, context, text).await {
-            Ok(commented) => return Ok(commented),
+        let error = match forge.upsert_comment(number, context, text).await {
+            Ok(result) => return Ok(result),
             Err(error) => error,
         };
-        let pause = error.retry_after().unwrap_or(PAUSE);
-        if !error.may_pass() || tries == TRIES || pause > LONGEST_PAUSE {
+        let retry_delay = error.retry_after().unwrap_or(DEFAULT_RETRY_DELAY);
+        if !error.is_transient() || attempts == MAX_ATTEMPTS || retry_delay > MAX_RETRY_DELAY {
             return Err(error);
         }
-        term::say(&format!("{error}; trying again in {} s", pause.as_secs()));
-        tokio::time::sleep(pause).await;
-        tries += 1;
+        term::print_stderr(&format!("{error}; trying again in {} s", retry_delay.as_secs()));
+        tokio::time::sleep(retry_delay).await;
+        attempts += 1;
     }
 }
 
-fn refused(place: &Place, error: &ForgeError) -> CliError {
-    let kind = if error.may_pass() { Kind::CouldNotTell } else { Kind::Failed };
+fn forge_failure(request_ref: &MergeRequestRef, error: &ForgeError) -> CliError {
+    let kind = if error.is_transient() { CliErrorKind::CouldNotTell } else { CliErrorKind::Failed };
     let hint = match error {
-        ForgeError::Unauthorized { .. } | ForgeError::Forbidden { .. } => match place.provider {
+        ForgeError::Unauthorized { .. } | ForgeError::Forbidden { .. } => match request_ref.provider {
             Provider::GitHub => "the token needs the permission `pull-requests: write` (of a job: `permissions:`)",
             Provider::GitLab => {
                 "the token needs the scope `api` and the role Reporter; CI_JOB_TOKEN may not write comments"
             }
             Provider::Gitea => "the token needs the scope `write:issue`",
         },
-        ForgeError::Trouble { .. }
+        ForgeError::ServerError { .. }
         | ForgeError::TimedOut
         | ForgeError::Unreachable { .. }
         | ForgeError::Throttled { .. } => "run it again: it changes the comment that is there",
         ForgeError::BadToken
         | ForgeError::BadUrl { .. }
         | ForgeError::BadProject { .. }
-        | ForgeError::Prepare { .. }
+        | ForgeError::ClientSetup { .. }
         | ForgeError::UnknownCommit { .. }
         | ForgeError::Refused { .. }
         | ForgeError::Redirected { .. }
         | ForgeError::TooLong { .. }
         | ForgeError::NotUnderstood { .. }
-        | ForgeError::TooManyComments { .. } => return CliError::new(kind, not_written(place, error)),
+        | ForgeError::TooManyComments { .. } => return CliError::new(kind, not_written_message(request_ref, error)),
     };
-    CliError::new(kind, not_written(place, error)).hint(hint)
+    CliError::new(kind, not_written_message(request_ref, error)).hint(hint)
 }
 
-fn not_written(place: &Place, error: &ForgeError) -> String {
-    let Place { provider, project, merge_request, .. } = place;
+fn not_written_message(request_ref: &MergeRequestRef, error: &ForgeError) -> String {
+    let MergeRequestRef { provider, project, merge_request, .. } = request_ref;
     format!(
         "the comment on {} {merge_request} of {project} was not written: {provider}: {error}",
-        request_word(*provider)
+        merge_request_term(*provider)
     )
 }
 
-fn request_word(provider: Provider) -> &'static str {
+fn merge_request_term(provider: Provider) -> &'static str {
     match provider {
         Provider::GitHub | Provider::Gitea => "pull request",
         Provider::GitLab => "merge request",
@@ -192,50 +199,53 @@ fn request_word(provider: Provider) -> &'static str {
 }
 
 /// Finds the merge request. Options win over the variables of the CI job.
-fn place(args: &Args, env: &dyn Fn(&str) -> Option<String>) -> Result<Place, CliError> {
-    let ci = ci(env);
-    let missing = |what: &str, how: &str| {
+fn resolve_merge_request(
+    args: &CommentArgs,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<MergeRequestRef, CliError> {
+    let ci_provider = detect_ci_provider(env);
+    let missing_option = |subject: &str, option: &str| {
         CliError::usage(format!(
-            "{what} is not known here: this is no job of GitHub Actions, GitLab CI or Gitea Actions"
+            "{subject} is not known here: this is no job of GitHub Actions, GitLab CI or Gitea Actions"
         ))
-        .hint(format!("say `{how}`"))
+        .hint(format!("say `{option}`"))
     };
-    let found = |given: Option<Provider>| given.or(ci);
-    let provider = found(args.provider.map(Provider::from))
-        .ok_or_else(|| missing("the forge", "--provider github|gitlab|gitea"))?;
+    let or_ci_provider = |explicit: Option<Provider>| explicit.or(ci_provider);
+    let provider = or_ci_provider(args.provider.map(Provider::from))
+        .ok_or_else(|| missing_option("the forge", "--provider github|gitlab|gitea"))?;
     // If the job runs on another forge, its variables describe that forge, so ignore them.
-    let said = |name: &str| if ci == Some(provider) { env(name) } else { None };
-    let of_provider = |github: &str, gitlab: &str| match provider {
-        Provider::GitHub | Provider::Gitea => said(github),
-        Provider::GitLab => said(gitlab),
+    let ci_variable = |name: &str| if ci_provider == Some(provider) { env(name) } else { None };
+    let provider_variable = |github: &str, gitlab: &str| match provider {
+        Provider::GitHub | Provider::Gitea => ci_variable(github),
+        Provider::GitLab => ci_variable(gitlab),
     };
-    let url = args.url.clone().or_else(|| of_provider("GITHUB_SERVER_URL", "CI_SERVER_URL"));
-    let url = url.or_else(|| provider.usual_url().map(str::to_owned));
+    let url = args.url.clone().or_else(|| provider_variable("GITHUB_SERVER_URL", "CI_SERVER_URL"));
+    let url = url.or_else(|| provider.default_url().map(str::to_owned));
     // The job of a merge request from a fork runs in the fork, but the number belongs to the target.
-    let project = args.project.clone().or_else(|| said("CI_MERGE_REQUEST_PROJECT_ID"));
-    let project = project.or_else(|| of_provider("GITHUB_REPOSITORY", "CI_PROJECT_ID"));
+    let project = args.project.clone().or_else(|| ci_variable("CI_MERGE_REQUEST_PROJECT_ID"));
+    let project = project.or_else(|| provider_variable("GITHUB_REPOSITORY", "CI_PROJECT_ID"));
     let number = args.merge_request.or_else(|| match provider {
         Provider::GitHub | Provider::Gitea => {
-            said("GITHUB_REF")?.strip_prefix("refs/pull/")?.split('/').next()?.parse().ok()
+            ci_variable("GITHUB_REF")?.strip_prefix("refs/pull/")?.split('/').next()?.parse().ok()
         }
-        Provider::GitLab => said("CI_MERGE_REQUEST_IID")?.parse().ok(),
+        Provider::GitLab => ci_variable("CI_MERGE_REQUEST_IID")?.parse().ok(),
     });
-    Ok(Place {
+    Ok(MergeRequestRef {
         provider,
-        url: url.ok_or_else(|| missing("the forge's address", "--url https://git.example.com"))?,
-        project: project.ok_or_else(|| missing("the project", "--project OWNER/REPOSITORY"))?,
-        merge_request: number.ok_or_else(|| match ci == Some(provider) {
+        url: url.ok_or_else(|| missing_option("the forge's address", "--url https://git.example.com"))?,
+        project: project.ok_or_else(|| missing_option("the project", "--project OWNER/REPOSITORY"))?,
+        merge_request: number.ok_or_else(|| match ci_provider == Some(provider) {
             true => CliError::usage("this job does not run for a merge request")
                 .hint("let it run for those alone, or say `--merge-request NUMBER`"),
-            false => missing("the merge request", "--merge-request NUMBER"),
+            false => missing_option("the merge request", "--merge-request NUMBER"),
         })?,
     })
 }
 
 /// Whose CI runs this process. Check Gitea first, because its jobs also set `GITHUB_ACTIONS`.
-fn ci(env: &dyn Fn(&str) -> Option<String>) -> Option<Provider> {
-    let is = |name: &str| env(name).as_deref() == Some("true");
-    match (is("GITEA_ACTIONS") || is("FORGEJO_ACTIONS"), is("GITHUB_ACTIONS"), is("GITLAB_CI")) {
+fn detect_ci_provider(env: &dyn Fn(&str) -> Option<String>) -> Option<Provider> {
+    let is_true = |name: &str| env(name).as_deref() == Some("true");
+    match (is_true("GITEA_ACTIONS") || is_true("FORGEJO_ACTIONS"), is_true("GITHUB_ACTIONS"), is_true("GITLAB_CI")) {
         (true, _, _) => Some(Provider::Gitea),
         (false, true, _) => Some(Provider::GitHub),
         (false, false, true) => Some(Provider::GitLab),
@@ -243,45 +253,50 @@ fn ci(env: &dyn Fn(&str) -> Option<String>) -> Option<Provider> {
     }
 }
 
-fn token(args: &Args, provider: Provider, env: &dyn Fn(&str) -> Option<String>) -> Result<Token, CliError> {
-    let own = match provider {
+fn read_token(
+    args: &CommentArgs,
+    provider: Provider,
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<ForgeToken, CliError> {
+    let provider_variable = match provider {
         Provider::GitHub => "GITHUB_TOKEN",
         Provider::GitLab => "GITLAB_TOKEN",
         Provider::Gitea => "GITEA_TOKEN",
     };
-    let (text, from) = match &args.token_file {
+    let (text, source) = match &args.token_file {
         Some(path) => {
-            let unread = |why: &dyn std::fmt::Display| {
-                CliError::usage(format!("the token in `{}` cannot be read: {why}", path.display()))
+            let read_error = |error: &dyn std::fmt::Display| {
+                CliError::usage(format!("the token in `{}` cannot be read: {error}", path.display()))
             };
             let mut text = String::new();
-            let file = std::fs::File::open(path).map_err(|error| unread(&error))?;
-            file.take(LONGEST_TOKEN).read_to_string(&mut text).map_err(|error| unread(&error.kind()))?;
+            let file = std::fs::File::open(path).map_err(|error| read_error(&error))?;
+            file.take(MAX_TOKEN_BYTES).read_to_string(&mut text).map_err(|error| read_error(&error.kind()))?;
             (text, format!("`{}`", path.display()))
         }
         None => env(TOKEN_VARIABLE)
             .map(|text| (text, TOKEN_VARIABLE.to_owned()))
-            .or_else(|| Some((env(own)?, own.into())))
+            .or_else(|| Some((env(provider_variable)?, provider_variable.into())))
             .ok_or_else(|| {
                 CliError::usage("there is no token")
-                    .hint(format!("set {TOKEN_VARIABLE} or {own}, or say `--token-file FILE`"))
+                    .hint(format!("set {TOKEN_VARIABLE} or {provider_variable}, or say `--token-file FILE`"))
             })?,
     };
-    Token::new(&text).map_err(|error| CliError::usage(format!("{from}: {error}")))
+    ForgeToken::new(&text).map_err(|error| CliError::usage(format!("{source}: {error}")))
 }
 
-fn text(path: &std::path::Path) -> Result<String, CliError> {
-    let shown = if path == "-" { "stdin".to_owned() } else { format!("`{}`", path.display()) };
-    let unread =
-        |why: &dyn std::fmt::Display| CliError::new(Kind::CouldNotTell, format!("{shown} cannot be read: {why}"));
-    let mut text = String::new();
-    let read = match path == "-" {
-        true => std::io::stdin().take(LONGEST_TEXT).read_to_string(&mut text),
-        false => std::fs::File::open(path).and_then(|file| file.take(LONGEST_TEXT).read_to_string(&mut text)),
+fn read_comment_text(path: &std::path::Path) -> Result<String, CliError> {
+    let display_name = if path == "-" { "stdin".to_owned() } else { format!("`{}`", path.display()) };
+    let read_error = |error: &dyn std::fmt::Display| {
+        CliError::new(CliErrorKind::CouldNotTell, format!("{display_name} cannot be read: {error}"))
     };
-    read.map_err(|error| unread(&error))?;
+    let mut text = String::new();
+    let read_result = match path == "-" {
+        true => std::io::stdin().take(MAX_TEXT_BYTES).read_to_string(&mut text),
+        false => std::fs::File::open(path).and_then(|file| file.take(MAX_TEXT_BYTES).read_to_string(&mut text)),
+    };
+    read_result.map_err(|error| read_error(&error))?;
     if text.trim().is_empty() {
-        return Err(CliError::usage(format!("{shown} is empty: there is nothing to say"))
+        return Err(CliError::usage(format!("{display_name} is empty: there is nothing to say"))
             .hint("did the command before it fail? `set -o pipefail` stops a job there"));
     }
     Ok(text)
@@ -293,36 +308,43 @@ mod tests {
     use clap::Parser;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct CommentCommandLine {
         #[command(flatten)]
-        args: Args,
+        args: CommentArgs,
     }
 
-    fn found(words: &[&str], variables: &[(&str, &str)]) -> Result<Place, CliError> {
-        let line = Line::try_parse_from(["comment"].iter().chain(words)).expect("these are options");
-        let env = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
-        place(&line.args, &env)
+    fn resolve(argv: &[&str], variables: &[(&str, &str)]) -> Result<MergeRequestRef, CliError> {
+        let command_line =
+            CommentCommandLine::try_parse_from(["comment"].iter().chain(argv)).expect("these are options");
+        let env = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
+        resolve_merge_request(&command_line.args, &env)
     }
 
-    fn at(provider: Provider, url: &str, project: &str, merge_request: u64) -> Place {
-        Place { provider, url: url.into(), project: project.into(), merge_request }
+    fn merge_request_ref(provider: Provider, url: &str, project: &str, merge_request: u64) -> MergeRequestRef {
+        MergeRequestRef { provider, url: url.into(), project: project.into(), merge_request }
     }
 
     #[test]
-    fn a_job_of_ci_knows_where_its_comment_belongs() {
+    fn ci_variables_identify_the_merge_request() {
         let github = [
             ("GITHUB_ACTIONS", "true"),
             ("GITHUB_SERVER_URL", "https://github.com"),
             ("GITHUB_REPOSITORY", "ops/cluster"),
             ("GITHUB_REF", "refs/pull/12/merge"),
         ];
-        assert_eq!(found(&[], &github), Ok(at(Provider::GitHub, "https://github.com", "ops/cluster", 12)));
-        assert_eq!(found(&["--mr", "7"], &github).map(|place| place.merge_request), Ok(7));
+        assert_eq!(
+            resolve(&[], &github),
+            Ok(merge_request_ref(Provider::GitHub, "https://github.com", "ops/cluster", 12))
+        );
+        assert_eq!(resolve(&["--mr", "7"], &github).map(|request_ref| request_ref.merge_request), Ok(7));
         let mut gitea = github.to_vec();
         gitea.extend([("GITEA_ACTIONS", "true")]);
         gitea[1].1 = "https://git.example.com";
         gitea[3].1 = "refs/pull/3/head";
-        assert_eq!(found(&[], &gitea), Ok(at(Provider::Gitea, "https://git.example.com", "ops/cluster", 3)));
+        assert_eq!(
+            resolve(&[], &gitea),
+            Ok(merge_request_ref(Provider::Gitea, "https://git.example.com", "ops/cluster", 3))
+        );
         let gitlab = [
             ("GITLAB_CI", "true"),
             ("CI_SERVER_URL", "https://gitlab.example.com"),
@@ -330,16 +352,19 @@ mod tests {
             ("CI_MERGE_REQUEST_PROJECT_ID", "4711"),
             ("CI_MERGE_REQUEST_IID", "5"),
         ];
-        assert_eq!(found(&[], &gitlab), Ok(at(Provider::GitLab, "https://gitlab.example.com", "4711", 5)));
+        assert_eq!(
+            resolve(&[], &gitlab),
+            Ok(merge_request_ref(Provider::GitLab, "https://gitlab.example.com", "4711", 5))
+        );
         // For another forge the options must name everything, and the variables of this CI job are ignored.
-        let said = ["--provider", "gitea", "--url", "https://g", "--project", "a/b", "--merge-request", "1"];
-        assert_eq!(found(&said, &gitlab), Ok(at(Provider::Gitea, "https://g", "a/b", 1)));
+        let options = ["--provider", "gitea", "--url", "https://g", "--project", "a/b", "--merge-request", "1"];
+        assert_eq!(resolve(&options, &gitlab), Ok(merge_request_ref(Provider::Gitea, "https://g", "a/b", 1)));
     }
 
     #[test]
-    fn what_is_not_known_is_asked_for_by_its_option() {
-        let hint = |words: &[&str], variables: &[(&str, &str)]| {
-            let error = found(words, variables).unwrap_err();
+    fn a_missing_value_hints_at_its_option() {
+        let hint = |argv: &[&str], variables: &[(&str, &str)]| {
+            let error = resolve(argv, variables).unwrap_err();
             assert_eq!(error.exit(), Exit::Usage);
             error.hints.join(" ")
         };
@@ -353,35 +378,37 @@ mod tests {
 
     #[test]
     fn the_token_comes_from_a_file_or_the_environment_and_is_in_no_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("token");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("token");
         std::fs::write(&file, "hunter22 hunter23\n").unwrap();
         let file = file.display().to_string();
-        let read = |words: &[&str], variables: &[(&str, &str)]| {
-            let line = Line::try_parse_from(["comment"].iter().chain(words)).unwrap();
+        let load_token = |argv: &[&str], variables: &[(&str, &str)]| {
+            let command_line = CommentCommandLine::try_parse_from(["comment"].iter().chain(argv)).unwrap();
             let env = |name: &str| variables.iter().find(|(n, _)| *n == name).map(|(_, value)| (*value).to_owned());
-            token(&line.args, Provider::GitLab, &env).map(|_| ()).map_err(|error| error.render())
+            read_token(&command_line.args, Provider::GitLab, &env).map(|_| ()).map_err(|error| error.render())
         };
-        assert_eq!(read(&[], &[("GITLAB_TOKEN", "abc")]), Ok(()));
-        assert_eq!(read(&[], &[("HAFEN_FORGE_TOKEN", "abc")]), Ok(()));
-        assert!(read(&[], &[("GITHUB_TOKEN", "abc")]).unwrap_err().contains("GITLAB_TOKEN"));
-        let why = read(&["--token-file", &file], &[]).unwrap_err();
-        assert!(why.contains(&file) && !why.contains("hunter"), "{why}");
+        assert_eq!(load_token(&[], &[("GITLAB_TOKEN", "abc")]), Ok(()));
+        assert_eq!(load_token(&[], &[("HAFEN_FORGE_TOKEN", "abc")]), Ok(()));
+        assert!(load_token(&[], &[("GITHUB_TOKEN", "abc")]).unwrap_err().contains("GITLAB_TOKEN"));
+        let error = load_token(&["--token-file", &file], &[]).unwrap_err();
+        assert!(error.contains(&file) && !error.contains("hunter"), "{error}");
     }
 
     /// A forge that sends these answers in turn. The thread returns the requests: first line and body of each.
-    fn server(answers: &'static [&'static str]) -> (String, std::thread::JoinHandle<Vec<(String, String)>>) {
+    fn spawn_mock_forge(
+        responses: &'static [&'static str],
+    ) -> (String, std::thread::JoinHandle<Vec<(String, String)>>) {
         use std::io::Write;
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
-        let asked = std::thread::spawn(move || {
-            let take = |answer: &&str| {
+        let requests = std::thread::spawn(move || {
+            let serve_one = |response: &&str| {
                 let (mut stream, _) = listener.accept().unwrap();
                 let (mut bytes, mut chunk) = (Vec::new(), [0; 4096]);
                 loop {
-                    let read = stream.read(&mut chunk).unwrap();
-                    assert_ne!(read, 0, "the client hung up");
-                    bytes.extend_from_slice(&chunk[..read]);
+                    let bytes_read = stream.read(&mut chunk).unwrap();
+                    assert_ne!(bytes_read, 0, "the client hung up");
+                    bytes.extend_from_slice(&chunk[..bytes_read]);
                     let text = String::from_utf8_lossy(&bytes).into_owned();
                     let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
                     let length = head
@@ -390,52 +417,52 @@ mod tests {
                         .nth(1)
                         .map_or(0, |rest| rest.lines().next().unwrap_or_default().parse::<usize>().unwrap());
                     if body.len() >= length {
-                        stream.write_all(answer.as_bytes()).unwrap();
+                        stream.write_all(response.as_bytes()).unwrap();
                         return (head.lines().next().unwrap_or_default().to_owned(), body.to_owned());
                     }
                 }
             };
-            answers.iter().map(take).collect()
+            responses.iter().map(serve_one).collect()
         });
-        (address, asked)
+        (address, requests)
     }
 
-    fn commented(url: &str, folder: &std::path::Path) -> Result<Exit, CliError> {
+    fn run_comment(url: &str, dir: &std::path::Path) -> Result<Exit, CliError> {
         let write = |name: &str, text: &str| {
-            std::fs::write(folder.join(name), text).unwrap();
-            folder.join(name).display().to_string()
+            std::fs::write(dir.join(name), text).unwrap();
+            dir.join(name).display().to_string()
         };
         let (token, plan) = (write("token", "t0ken\n"), write("plan.md", "1 to start\n"));
-        let words = ["comment", "--provider", "gitea", "--url", url, "--project", "ops/cluster", "--mr", "12"];
-        let words = words.iter().copied().chain(["--token-file", &token, "--file", &plan, "--context", "prod"]);
-        let line = Line::try_parse_from(words).unwrap();
-        crate::wait_for(run(&line.args, &Context { data_dir: PathBuf::new() }))
+        let argv = ["comment", "--provider", "gitea", "--url", url, "--project", "ops/cluster", "--mr", "12"];
+        let argv = argv.iter().copied().chain(["--token-file", &token, "--file", &plan, "--context", "prod"]);
+        let command_line = CommentCommandLine::try_parse_from(argv).unwrap();
+        crate::block_on(run(&command_line.args, &CliContext { data_dir: PathBuf::new() }))
     }
 
     #[test]
-    fn what_the_forge_answers_is_what_the_command_exits_with() {
-        let folder = tempfile::tempdir().unwrap();
-        let (url, asked) = server(&[
+    fn the_exit_code_follows_the_forge_response() {
+        let dir = tempfile::tempdir().unwrap();
+        let (url, requests) = spawn_mock_forge(&[
             "HTTP/1.1 503 Busy\r\nretry-after: 0\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
             "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\n[]",
             "HTTP/1.1 201 Created\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}",
         ]);
-        assert_eq!(commented(&url, folder.path()), Ok(Exit::Ok), "what passes is tried again");
-        let asked = asked.join().unwrap();
-        assert!(asked[2].0.starts_with("POST /api/v1/repos/ops/cluster/issues/12/comments"), "{asked:?}");
-        assert!(asked[2].1.contains("<!-- hafen plan: prod -->\\n1 to start"), "{asked:?}");
+        assert_eq!(run_comment(&url, dir.path()), Ok(Exit::Ok), "what passes is tried again");
+        let requests = requests.join().unwrap();
+        assert!(requests[2].0.starts_with("POST /api/v1/repos/ops/cluster/issues/12/comments"), "{requests:?}");
+        assert!(requests[2].1.contains("<!-- hafen plan: prod -->\\n1 to start"), "{requests:?}");
 
-        let (url, asked) = server(&["HTTP/1.1 401 No\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"]);
-        let refused = commented(&url, folder.path()).unwrap_err();
-        assert_eq!(refused.exit(), Exit::No);
-        assert!(refused.render().contains("pull request 12 of ops/cluster was not written"), "{}", refused.render());
-        assert!(refused.render().contains("write:issue"), "{}", refused.render());
-        asked.join().unwrap();
+        let (url, requests) = spawn_mock_forge(&["HTTP/1.1 401 No\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"]);
+        let error = run_comment(&url, dir.path()).unwrap_err();
+        assert_eq!(error.exit(), Exit::No);
+        assert!(error.render().contains("pull request 12 of ops/cluster was not written"), "{}", error.render());
+        assert!(error.render().contains("write:issue"), "{}", error.render());
+        requests.join().unwrap();
 
         const BUSY: &str = "HTTP/1.1 429 Busy\r\nretry-after: 0\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-        let (url, asked) = server(&[BUSY, BUSY, BUSY]);
-        assert_eq!(commented(&url, folder.path()).unwrap_err().exit(), Exit::CouldNotTell);
-        asked.join().unwrap();
-        assert_eq!(commented("nowhere", folder.path()).unwrap_err().exit(), Exit::Usage);
+        let (url, requests) = spawn_mock_forge(&[BUSY, BUSY, BUSY]);
+        assert_eq!(run_comment(&url, dir.path()).unwrap_err().exit(), Exit::CouldNotTell);
+        requests.join().unwrap();
+        assert_eq!(run_comment("nowhere", dir.path()).unwrap_err().exit(), Exit::Usage);
     }
 }

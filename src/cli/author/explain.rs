@@ -6,12 +6,12 @@ use crate::error::{CliError, Exit};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen explain HA0101")]
-pub struct Args {
+pub struct ExplainArgs {
     /// The code: `HA` and four digits
     code: String,
 }
 
-pub fn run(args: &Args) -> Result<Exit, CliError> {
+pub fn run(args: &ExplainArgs) -> Result<Exit, CliError> {
     match hafen_manifest::codes::explain(&args.code) {
         Some(text) => crate::print::term::print(&text)?,
         None => return Err(CliError::usage(format!("no finding has the code `{}`", args.code))),

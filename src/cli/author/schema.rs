@@ -13,25 +13,25 @@ use std::path::{Path, PathBuf};
 #[command(after_help = "Examples:
   hafen schema Resource
   hafen schema --out schemas/")]
-pub struct Args {
+pub struct SchemaArgs {
     /// Only this kind of document, such as Resource
-    #[arg(value_parser = kind)]
+    #[arg(value_parser = parse_kind)]
     pub kind: Option<Kind>,
     /// Write all schemas into this folder
     #[arg(long, conflicts_with = "kind")]
     pub out: Option<PathBuf>,
 }
 
-fn kind(text: &str) -> Result<Kind, String> {
-    let found = Kind::ALL.into_iter().find(|kind| kind.as_str().eq_ignore_ascii_case(text));
-    found.ok_or_else(|| format!("the kinds are {}", Kind::ALL.map(Kind::as_str).join(", ")))
+fn parse_kind(text: &str) -> Result<Kind, String> {
+    let matching = Kind::ALL.into_iter().find(|kind| kind.as_str().eq_ignore_ascii_case(text));
+    matching.ok_or_else(|| format!("the kinds are {}", Kind::ALL.map(Kind::as_str).join(", ")))
 }
 
 /// Runs the command and returns its exit code.
-pub fn run(args: &Args) -> u8 {
+pub fn run(args: &SchemaArgs) -> u8 {
     let result = match &args.out {
-        Some(folder) => write_all(folder),
-        None => print(args.kind),
+        Some(dir) => write_all_schemas(dir),
+        None => print_schema(args.kind),
     };
     match result {
         Ok(()) => 0,
@@ -42,9 +42,9 @@ pub fn run(args: &Args) -> u8 {
     }
 }
 
-fn print(kind: Option<Kind>) -> io::Result<()> {
+fn print_schema(kind: Option<Kind>) -> io::Result<()> {
     let name = kind.map_or_else(|| "manifest.json".to_owned(), |kind| format!("{}.json", kind.as_str().to_lowercase()));
-    let text = manifest::schema().remove(&name).map(|schema| format!("{schema:#}\n")).unwrap_or_default();
+    let text = manifest::json_schemas().remove(&name).map(|schema| format!("{schema:#}\n")).unwrap_or_default();
     match io::stdout().write_all(text.as_bytes()) {
         // The reader closed the pipe early, which is no error.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -52,14 +52,14 @@ fn print(kind: Option<Kind>) -> io::Result<()> {
     }
 }
 
-fn write_all(folder: &Path) -> io::Result<()> {
-    let failed = |path: &Path, error: io::Error| {
+fn write_all_schemas(dir: &Path) -> io::Result<()> {
+    let write_error = |path: &Path, error: io::Error| {
         io::Error::new(error.kind(), format!("failed to write `{}`: {error}", path.display()))
     };
-    std::fs::create_dir_all(folder).map_err(|error| failed(folder, error))?;
-    for (name, schema) in manifest::schema() {
-        let path = folder.join(name);
-        std::fs::write(&path, format!("{schema:#}\n")).map_err(|error| failed(&path, error))?;
+    std::fs::create_dir_all(dir).map_err(|error| write_error(dir, error))?;
+    for (name, schema) in manifest::json_schemas() {
+        let path = dir.join(name);
+        std::fs::write(&path, format!("{schema:#}\n")).map_err(|error| write_error(&path, error))?;
     }
     Ok(())
 }
@@ -70,14 +70,14 @@ mod tests {
 
     #[test]
     fn every_schema_is_written() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(run(&Args { kind: None, out: Some(folder.path().join("schemas")) }), 0);
-        for (name, schema) in manifest::schema() {
-            let written = std::fs::read_to_string(folder.path().join("schemas").join(&name)).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(run(&SchemaArgs { kind: None, out: Some(dir.path().join("schemas")) }), 0);
+        for (name, schema) in manifest::json_schemas() {
+            let written = std::fs::read_to_string(dir.path().join("schemas").join(&name)).unwrap();
             assert_eq!(written, serde_json::to_string_pretty(&schema).unwrap() + "\n", "{name}");
         }
-        assert_eq!(run(&Args { kind: None, out: Some("/dev/null/x".into()) }), 2);
-        assert_eq!(kind("resource"), Ok(Kind::Resource));
-        assert!(kind("Pod").is_err());
+        assert_eq!(run(&SchemaArgs { kind: None, out: Some("/dev/null/x".into()) }), 2);
+        assert_eq!(parse_kind("resource"), Ok(Kind::Resource));
+        assert!(parse_kind("Pod").is_err());
     }
 }

@@ -3,9 +3,9 @@
 use super::leave;
 use crate::error::{CliError, Exit};
 use crate::print::term;
-use crate::{Context, wait_for};
+use crate::{CliContext, block_on};
 use hafen_api::types::ShutdownKind;
-use hafen_daemon::{self as daemon, Ended, RunOptions};
+use hafen_daemon::{self as daemon, DaemonExit, RunOptions};
 use std::time::Duration;
 
 /// Run the daemon in the foreground
@@ -22,7 +22,7 @@ Environment:
   HAFEN_OCF_ROOT      where OCF agents are, instead of /usr/lib/ocf
   HAFEN_FENCE_DIRS    where fence agents are, separated by colons, instead of /usr/sbin
   HAFEN_BOOT_ID_FILE  a file with the boot id, instead of the kernel's: for tests of several nodes on one machine")]
-pub struct Args {
+pub struct AgentArgs {
     /// Tell the running daemon to drain this node, record in the log that the node left, and exit
     #[arg(long)]
     stop: bool,
@@ -67,16 +67,16 @@ fn start_logging(format: LogFormat, filter: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub fn run(args: &AgentArgs, context: &CliContext) -> Result<Exit, CliError> {
     if args.stop {
-        return wait_for(leave::shut_down(context, ShutdownKind::Stop, args.timeout));
+        return block_on(leave::shut_down(context, ShutdownKind::Stop, args.timeout));
     }
     start_logging(args.log_format, &args.log)?;
     match daemon::run(&RunOptions { data_dir: context.data_dir.clone() })? {
-        Ended::Left => Ok(Exit::Ok),
+        DaemonExit::Left => Ok(Exit::Ok),
         // With its own exit code, the unit's `Restart=always` restarts the daemon after a stray SIGTERM, but not after
         // a requested stop.
-        Ended::Terminated => Ok(Exit::Terminated),
+        DaemonExit::Terminated => Ok(Exit::Terminated),
     }
 }
 

@@ -7,9 +7,9 @@
 //!
 //! Invariant: if the outcome is unknown, the answer is never ok, and never a plain refusal.
 
-use crate::Context;
+use crate::CliContext;
 use crate::author::plan;
-use crate::error::{CliError, Exit, Kind};
+use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::{changes, diagnostics, term};
 use hafen_api::client::{Client, ClientError};
 use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView};
@@ -18,82 +18,83 @@ use hafen_model::git::files::MAX_FILE_BYTES;
 use hafen_model::{Revision, Severity};
 use hafen_source::Repo;
 use hafen_source::receive::{
-    Asked, PLAN_ANSWER, PLAN_READY, PushOptions, Report, asked, check_updates, parse_updates, read_request,
-    write_report,
+    PLAN_ANSWER_PREFIX, PLAN_READY, PlanQuery, PushOptions, RefReport, check_updates, parse_updates, plan_query,
+    read_request, write_report,
 };
 use std::io::Write;
 use std::path::PathBuf;
 
 /// Answer git (the repository's hooks call this, not people)
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct HookArgs {
     #[arg(value_enum)]
-    name: Hook,
+    name: GitHook,
     /// The daemon's socket
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Hook {
+enum GitHook {
     PreReceive,
     ProcReceive,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &HookArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = match &args.socket {
         Some(socket) => Client::at(socket.clone())?,
         None => context.client()?,
     };
     match args.name {
-        Hook::PreReceive => pre_receive(&client).await,
-        Hook::ProcReceive => proc_receive(&client).await,
+        GitHook::PreReceive => pre_receive(&client).await,
+        GitHook::ProcReceive => proc_receive(&client).await,
     }
 }
 
-fn refused(why: impl std::fmt::Display) -> CliError {
-    CliError::new(Kind::Failed, format!("push refused: {why}"))
+fn push_refused(reason: impl std::fmt::Display) -> CliError {
+    CliError::new(CliErrorKind::Failed, format!("push refused: {reason}"))
 }
 
 async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
-    let updates = parse_updates(std::io::stdin().lock()).map_err(refused)?;
-    match asked(&updates) {
-        Some(Asked::Whether) => return answer(PLAN_READY),
-        Some(Asked::Plan(revision)) => {
-            let (options, repo) = (PushOptions::from_env().map_err(refused)?, Repo::open_in_hook().map_err(refused)?);
-            let check = check(client, revision, None, &options, &repo).await?;
-            let json = serde_json::to_string(&check).map_err(refused)?;
+    let updates = parse_updates(std::io::stdin().lock()).map_err(push_refused)?;
+    match plan_query(&updates) {
+        Some(PlanQuery::IsSupported) => return answer_plan_request(PLAN_READY),
+        Some(PlanQuery::Plan(revision)) => {
+            let (options, repo) =
+                (PushOptions::from_env().map_err(push_refused)?, Repo::open_in_hook().map_err(push_refused)?);
+            let check = check_revision(client, revision, None, &options, &repo).await?;
+            let json = serde_json::to_string(&check).map_err(push_refused)?;
             // git shows a control character as something else.
-            return answer(&json.replace('\u{7f}', "\\u007f"));
+            return answer_plan_request(&json.replace('\u{7f}', "\\u007f"));
         }
         None => {}
     }
-    let (update, revision) = check_updates(&updates).map_err(refused)?;
-    let options = PushOptions::from_env().map_err(refused)?;
-    let repo = Repo::open_in_hook().map_err(refused)?;
-    let check = check(client, revision, update.old.as_ref(), &options, &repo).await?;
+    let (update, revision) = check_updates(&updates).map_err(push_refused)?;
+    let options = PushOptions::from_env().map_err(push_refused)?;
+    let repo = Repo::open_in_hook().map_err(push_refused)?;
+    let check = check_revision(client, revision, update.old.as_ref(), &options, &repo).await?;
     show_findings(&check, &repo, revision);
     if check.has_errors() {
-        return Err(refused("the manifests are not valid").hint("`hafen explain CODE` says more about a finding"));
+        return Err(push_refused("the manifests are not valid").hint("`hafen explain CODE` says more about a finding"));
     }
-    if let Some(found) = &check.plan {
-        term::say(plan::text(found, changes::Detail::Concise).trim_end());
+    if let Some(plan_view) = &check.plan {
+        term::print_stderr(plan::format_text(plan_view, changes::Detail::Concise).trim_end());
     }
     match &check.refusal {
-        Some(refusal) => Err(refused(refusal)),
-        None if options.dry_run => Err(refused("it was a dry run")),
+        Some(refusal) => Err(push_refused(refusal)),
+        None if options.dry_run => Err(push_refused("it was a dry run")),
         None => Ok(Exit::Ok),
     }
 }
 
 /// Answers `hafen plan --remote`. The exit code makes git refuse the push, so that nothing changes.
-fn answer(text: &str) -> Result<Exit, CliError> {
-    writeln!(std::io::stderr(), "{PLAN_ANSWER}{text}")?;
+fn answer_plan_request(text: &str) -> Result<Exit, CliError> {
+    writeln!(std::io::stderr(), "{PLAN_ANSWER_PREFIX}{text}")?;
     Ok(Exit::No)
 }
 
 /// Has the daemon check a revision that is still in git's quarantine.
-async fn check(
+async fn check_revision(
     client: &Client,
     revision: &Revision,
     parent: Option<&Revision>,
@@ -103,7 +104,7 @@ async fn check(
     let request = PushRequest {
         revision: revision.to_string(),
         parent: parent.map(ToString::to_string),
-        options: names(options),
+        options: push_option_names(options),
         quarantine: repo.quarantine().map(|path| path.to_string_lossy().into_owned()),
     };
     client.post("/v1/check", &request).await.map_err(|error| {
@@ -113,7 +114,7 @@ async fn check(
 }
 
 /// The names of the push options that are set, as git passes them with `-o`.
-fn names(options: &PushOptions) -> Vec<String> {
+fn push_option_names(options: &PushOptions) -> Vec<String> {
     let PushOptions { allow_rewind, allow_removals, abandon, allow_held, outside_window, dry_run, plan, path } =
         options.clone();
     let flags = [
@@ -126,34 +127,37 @@ fn names(options: &PushOptions) -> Vec<String> {
     ];
     flags
         .into_iter()
-        .filter(|(_, given)| *given)
+        .filter(|(_, is_set)| *is_set)
         .map(|(name, _)| name.to_owned())
         .chain(plan.map(|id| format!("plan={id}")))
-        .chain(path.map(|folder| format!("path={folder}")))
+        .chain(path.map(|dir| format!("path={dir}")))
         .collect()
 }
 
 fn show_findings(check: &CheckView, repo: &Repo, revision: &Revision) {
     // Show a pusher only what needs action. `hafen validate` shows the notes too.
-    let found: Vec<_> = check.diagnostics.iter().filter(|found| found.severity != Severity::Note).cloned().collect();
-    if found.is_empty() {
+    let diagnostics: Vec<_> =
+        check.diagnostics.iter().filter(|diagnostic| diagnostic.severity != Severity::Note).cloned().collect();
+    if diagnostics.is_empty() {
         return;
     }
     // If the files cannot be read, show the findings without the source lines.
-    let read = repo.named_files(revision, MAX_FILE_BYTES).ok();
-    let paths: std::collections::BTreeSet<&String> = found.iter().map(|found| &found.file).collect();
-    let file = |path: &String| Some(SourceFile { path: path.clone(), bytes: read.as_ref()?(path).ok()?? });
-    let files: Vec<SourceFile> = paths.into_iter().filter_map(file).collect();
-    term::say(diagnostics::render(diagnostics::Format::Text, &found, &[], &files, true).trim_end());
+    let read_file = repo.file_reader(revision, MAX_FILE_BYTES).ok();
+    let paths: std::collections::BTreeSet<&String> = diagnostics.iter().map(|diagnostic| &diagnostic.file).collect();
+    let source_file = |path: &String| Some(SourceFile { path: path.clone(), bytes: read_file.as_ref()?(path).ok()?? });
+    let files: Vec<SourceFile> = paths.into_iter().filter_map(source_file).collect();
+    term::print_stderr(
+        diagnostics::render(diagnostics::DiagnosticsFormat::Text, &diagnostics, &[], &files, true).trim_end(),
+    );
 }
 
 async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
     let (mut input, mut output) = (std::io::stdin().lock(), std::io::stdout().lock());
-    let request = read_request(&mut input, &mut output).map_err(refused)?;
-    let reports: Vec<Report> = match check_updates(&request.updates) {
+    let request = read_request(&mut input, &mut output).map_err(push_refused)?;
+    let reports: Vec<RefReport> = match check_updates(&request.updates) {
         Err(error) => {
-            let refuse = |name: &String| Report::Refused { name: name.clone(), reason: error.to_string() };
-            request.updates.iter().map(|update| refuse(&update.name)).collect()
+            let refusal_for = |name: &String| RefReport::Refused { name: name.clone(), reason: error.to_string() };
+            request.updates.iter().map(|update| refusal_for(&update.name)).collect()
         }
         Ok((update, revision)) => {
             let push = PushRequest {
@@ -164,27 +168,27 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
             };
             let answer = client.post::<PushView>("/v1/push", &push).await;
             for warning in answer.iter().flat_map(|view| &view.warnings) {
-                term::say(&format!("{}: {warning}", term::warn("warning")));
+                term::print_stderr(&format!("{}: {warning}", term::style_warning("warning")));
             }
-            vec![report(&update.name, revision, answer)]
+            vec![push_report(&update.name, revision, answer)]
         }
     };
-    write_report(&mut output, &reports).map_err(refused)?;
+    write_report(&mut output, &reports).map_err(push_refused)?;
     Ok(Exit::Ok)
 }
 
 /// What to tell git about the pushed ref.
-fn report(name: &str, revision: &Revision, answer: Result<PushView, ClientError>) -> Report {
+fn push_report(name: &str, revision: &Revision, answer: Result<PushView, ClientError>) -> RefReport {
     let name = name.to_owned();
     // Begin with what to do, because git may cut the line.
-    let unknown = |why: &str| {
-        format!("UNKNOWN, it may have been accepted: run `hafen status --revision {}` ({why})", revision.short())
+    let unknown_outcome = |reason: &str| {
+        format!("UNKNOWN, it may have been accepted: run `hafen status --revision {}` ({reason})", revision.short())
     };
     let reason = match answer {
-        Ok(PushView { answer: PushAnswer::Accepted, .. }) => return Report::Accepted { name },
+        Ok(PushView { answer: PushAnswer::Accepted, .. }) => return RefReport::Accepted { name },
         Ok(PushView { answer: PushAnswer::Refused, reason, .. }) => reason.unwrap_or_else(|| "refused".to_owned()),
         Ok(PushView { answer: PushAnswer::Unknown, reason, .. }) => {
-            unknown(reason.as_deref().unwrap_or("no answer from the cluster"))
+            unknown_outcome(reason.as_deref().unwrap_or("no answer from the cluster"))
         }
         Err(ClientError::Refused(error)) if error.code != hafen_api::ErrorCode::Unknown => error.message,
         Err(error @ (ClientError::Unreachable { .. } | ClientError::Denied { .. })) => {
@@ -195,9 +199,9 @@ fn report(name: &str, revision: &Revision, answer: Result<PushView, ClientError>
             | ClientError::TimedOut { .. }
             | ClientError::Broken(_)
             | ClientError::BadAnswer(_)),
-        ) => unknown(&error.to_string()),
+        ) => unknown_outcome(&error.to_string()),
     };
-    Report::Refused { name, reason }
+    RefReport::Refused { name, reason }
 }
 
 #[cfg(test)]
@@ -205,14 +209,14 @@ mod tests {
     use super::*;
     use hafen_api::{ApiError, ErrorCode};
 
-    fn told(answer: Result<PushView, ClientError>) -> Result<(), String> {
-        match report("refs/heads/main", &Revision::new("a".repeat(40)), answer) {
-            Report::Accepted { .. } => Ok(()),
-            Report::Refused { reason, .. } => Err(reason),
+    fn report_result(answer: Result<PushView, ClientError>) -> Result<(), String> {
+        match push_report("refs/heads/main", &Revision::new("a".repeat(40)), answer) {
+            RefReport::Accepted { .. } => Ok(()),
+            RefReport::Refused { reason, .. } => Err(reason),
         }
     }
 
-    fn view(answer: PushAnswer, reason: Option<&str>) -> PushView {
+    fn push_view(answer: PushAnswer, reason: Option<&str>) -> PushView {
         PushView {
             warnings: Vec::new(),
             api_version: Default::default(),
@@ -226,20 +230,23 @@ mod tests {
 
     #[test]
     fn only_an_accepted_push_is_ok() {
-        assert_eq!(told(Ok(view(PushAnswer::Accepted, None))), Ok(()));
-        assert_eq!(told(Ok(view(PushAnswer::Refused, Some("another push won")))), Err("another push won".into()));
+        assert_eq!(report_result(Ok(push_view(PushAnswer::Accepted, None))), Ok(()));
+        assert_eq!(
+            report_result(Ok(push_view(PushAnswer::Refused, Some("another push won")))),
+            Err("another push won".into())
+        );
         let refused = ClientError::Refused(ApiError::new(ErrorCode::NoQuorum, "no quorum"));
-        assert_eq!(told(Err(refused)), Err("no quorum".into()));
-        let gone = ClientError::Unreachable { socket: "/x".into() };
-        assert!(told(Err(gone)).unwrap_err().contains("systemctl start hafen"));
+        assert_eq!(report_result(Err(refused)), Err("no quorum".into()));
+        let unreachable = ClientError::Unreachable { socket: "/x".into() };
+        assert!(report_result(Err(unreachable)).unwrap_err().contains("systemctl start hafen"));
     }
 
     #[test]
-    fn what_is_not_known_is_said_to_be_unknown_with_the_question_to_ask() {
-        let late = ClientError::TimedOut { after: std::time::Duration::from_secs(60) };
-        let unsure = ClientError::Refused(ApiError::new(ErrorCode::Unknown, "the outcome is unknown"));
-        for answer in [Ok(view(PushAnswer::Unknown, None)), Err(late), Err(unsure)] {
-            let reason = told(answer).unwrap_err();
+    fn an_unknown_outcome_is_reported_with_the_command_to_check_it() {
+        let timed_out = ClientError::TimedOut { after: std::time::Duration::from_secs(60) };
+        let unknown = ClientError::Refused(ApiError::new(ErrorCode::Unknown, "the outcome is unknown"));
+        for answer in [Ok(push_view(PushAnswer::Unknown, None)), Err(timed_out), Err(unknown)] {
+            let reason = report_result(answer).unwrap_err();
             assert!(reason.starts_with("UNKNOWN"), "{reason}");
             assert!(reason.contains("hafen status --revision aaaaaaaaaa"), "{reason}");
         }
@@ -249,7 +256,7 @@ mod tests {
     fn options_are_named_as_the_pusher_wrote_them() {
         let plan = "00010203-ff000001-09090909".parse().ok();
         let options = PushOptions { allow_removals: true, dry_run: true, plan, ..PushOptions::default() };
-        assert_eq!(names(&options), ["allow-removals", "dry-run", "plan=00010203-ff000001-09090909"]);
-        assert_eq!(PushOptions::parse(names(&options).iter().map(String::as_str)).unwrap(), options);
+        assert_eq!(push_option_names(&options), ["allow-removals", "dry-run", "plan=00010203-ff000001-09090909"]);
+        assert_eq!(PushOptions::parse(push_option_names(&options).iter().map(String::as_str)).unwrap(), options);
     }
 }

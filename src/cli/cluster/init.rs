@@ -1,6 +1,6 @@
 //! `hafen init`: makes this machine the first node of a new cluster.
 
-use crate::Context;
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use hafen_daemon::{self as daemon, InitOptions};
@@ -8,9 +8,9 @@ use std::net::IpAddr;
 
 /// Parses the name of a node, by the same rules as manifests.
 pub fn parse_name(text: &str) -> Result<String, String> {
-    let first = text.chars().next().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
-    let rest = text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
-    if first && rest && text.len() <= 128 {
+    let is_first_valid = text.chars().next().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
+    let are_all_valid = text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+    if is_first_valid && are_all_valid && text.len() <= 128 {
         Ok(text.to_owned())
     } else {
         Err("a name has letters, digits, `_`, `.` and `-`, begins with one of the first three, and has 128 at most"
@@ -19,12 +19,12 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 }
 
 /// Warns if the node's name is not the name of the machine.
-pub fn warn_of_hostname(name: &str) {
+pub fn warn_if_hostname_differs(name: &str) {
     if let Some(host) = nix::unistd::gethostname().ok().filter(|host| host != name) {
-        term::say(&format!(
+        term::print_stderr(&format!(
             "{}: this machine is called `{}`, and some agents, such as those of DRBD and conntrackd, take that for the \
              node's name; for them run `hostnamectl hostname {name}`",
-            term::warn("warning"),
+            term::style_warning("warning"),
             host.display()
         ));
     }
@@ -37,7 +37,7 @@ pub fn warn_of_hostname(name: &str) {
 #[command(after_help = "Examples:
   hafen init --name n1 --addresses 192.0.2.1
   hafen init --name n1 --addresses 192.0.2.1,198.51.100.1 --cluster prod")]
-pub struct Args {
+pub struct InitArgs {
     /// This node's name, the same as in its Node document
     #[arg(long, value_parser = parse_name)]
     name: String,
@@ -52,7 +52,7 @@ pub struct Args {
     listen: u16,
 }
 
-pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub fn run(args: &InitArgs, context: &CliContext) -> Result<Exit, CliError> {
     daemon::init(&InitOptions {
         data_dir: context.data_dir.clone(),
         name: args.name.clone(),
@@ -60,9 +60,9 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
         cluster: args.cluster.clone(),
         port: args.listen,
     })?;
-    term::say(&format!("{} is the first node of cluster {}", args.name, args.cluster));
-    warn_of_hostname(&args.name);
-    term::say("next: `systemctl enable --now hafen`, then `hafen token` here for each further node");
+    term::print_stderr(&format!("{} is the first node of cluster {}", args.name, args.cluster));
+    warn_if_hostname_differs(&args.name);
+    term::print_stderr("next: `systemctl enable --now hafen`, then `hafen token` here for each further node");
     Ok(Exit::Ok)
 }
 

@@ -1,7 +1,7 @@
 //! `hafen join`: makes this machine a node of an existing cluster.
 
-use super::init::{parse_name, warn_of_hostname};
-use crate::Context;
+use super::init::{parse_name, warn_if_hostname_differs};
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use hafen_daemon::{self as daemon, JoinOptions};
@@ -17,7 +17,7 @@ use std::net::IpAddr;
 #[command(after_help = "Examples:
   hafen join TOKEN --name n2 --addresses 192.0.2.2
   ssh n1 hafen token | hafen join - --name n2 --addresses 192.0.2.2,198.51.100.2")]
-pub struct Args {
+pub struct JoinArgs {
     /// The output of `hafen token`, or `-`
     token: String,
     /// This node's name, the same as in its Node document
@@ -31,25 +31,25 @@ pub struct Args {
     listen: u16,
 }
 
-pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub fn run(args: &JoinArgs, context: &CliContext) -> Result<Exit, CliError> {
     let token = match args.token.as_str() {
         "-" => std::io::read_to_string(std::io::stdin())?.trim().to_owned(),
         token => token.to_owned(),
     };
-    let joined = daemon::join(&JoinOptions {
+    let outcome = daemon::join(&JoinOptions {
         data_dir: context.data_dir.clone(),
         token,
         name: args.name.clone(),
         addresses: args.addresses.clone(),
         port: args.listen,
     })?;
-    if let Some(earlier) = &joined.earlier {
-        term::say(earlier);
+    if let Some(earlier_join_note) = &outcome.predecessor_note {
+        term::print_stderr(earlier_join_note);
     }
-    if let Some(aside) = &joined.aside {
-        term::say(&format!("the data of the earlier join is in {}, and may be deleted", aside.display()));
+    if let Some(backup_dir) = &outcome.archive_dir {
+        term::print_stderr(&format!("the data of the earlier join is in {}, and may be deleted", backup_dir.display()));
     }
-    warn_of_hostname(&args.name);
-    term::say(&format!("{} may join; next: `systemctl enable --now hafen`", args.name));
+    warn_if_hostname_differs(&args.name);
+    term::print_stderr(&format!("{} may join; next: `systemctl enable --now hafen`", args.name));
     Ok(Exit::Ok)
 }

@@ -1,9 +1,9 @@
 //! `hafen keygen`: creates this node's key for secrets in git.
 
-use crate::error::{CliError, Exit, Kind};
+use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
-use crate::{Format, OutputFormat};
-use hafen_agent::secrets::{self, Keys};
+use crate::{OutputFormat, OutputFormatArgs};
+use hafen_agent::secrets::{self, AgeKeys};
 use hafen_api::types::KeyView;
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ use std::path::PathBuf;
   printf %s \"$PASSWORD\" | age --armor -r \"$(hafen keygen)\" -r \"$(ssh n2 hafen keygen)\"
   hafen keygen --another      # from now on; what older keys open stays open until you remove them
   sops encrypt --age \"$(hafen keygen)\" --in-place secrets.enc.yaml")]
-pub struct Args {
+pub struct KeygenArgs {
     /// Create one more key and make it the first; older keys are kept
     #[arg(long)]
     another: bool,
@@ -31,12 +31,12 @@ pub struct Args {
     #[arg(long, value_name = "FILE", env = secrets::KEY_FILE_VARIABLE, default_value = secrets::KEY_FILE)]
     file: PathBuf,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormatArgs,
 }
 
-pub fn run(args: &Args) -> Result<Exit, CliError> {
-    let keys = if args.show { Keys::read(&args.file) } else { secrets::make_key(&args.file, args.another) };
-    let recipients = keys.map_err(|error| CliError::new(Kind::CouldNotTell, error.to_string()))?.recipients();
+pub fn run(args: &KeygenArgs) -> Result<Exit, CliError> {
+    let keys = if args.show { AgeKeys::read(&args.file) } else { secrets::generate_key(&args.file, args.another) };
+    let recipients = keys.map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?.recipients();
     match args.format.output {
         OutputFormat::Json => {
             let file = args.file.display().to_string();
@@ -46,8 +46,8 @@ pub fn run(args: &Args) -> Result<Exit, CliError> {
             // Print only the first recipient, so that scripts can pass the output to age.
             term::print(&format!("{}\n", recipients.first().map_or("", String::as_str)))?;
             match recipients.len() {
-                0 | 1 => term::say(&format!("the key is in {}", args.file.display())),
-                more => term::say(&format!("the first of {more} keys in {}", args.file.display())),
+                0 | 1 => term::print_stderr(&format!("the key is in {}", args.file.display())),
+                key_count => term::print_stderr(&format!("the first of {key_count} keys in {}", args.file.display())),
             }
         }
     }

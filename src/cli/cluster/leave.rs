@@ -1,8 +1,8 @@
 //! `hafen leave`, and the function with which it and `hafen agent --stop` stop the daemon.
 
-use crate::Context;
-use crate::error::{CliError, Exit, Kind};
-use crate::operate::request::POLL;
+use crate::CliContext;
+use crate::error::{CliError, CliErrorKind, Exit};
+use crate::operate::request::POLL_INTERVAL;
 use crate::print::term;
 use hafen_api::client::ClientError;
 use hafen_api::types::{Progress, ShutdownKind, ShutdownRequest, StatusView, WaitFor};
@@ -18,24 +18,24 @@ use std::time::{Duration, Instant};
 #[command(after_help = "Examples:
   hafen leave
   hafen leave --timeout 30m")]
-pub struct Args {
+pub struct LeaveArgs {
     /// How long to wait for the daemon to end before giving up with exit code 124
     #[arg(long, default_value = "10m", value_parser = term::parse_duration, value_name = "TIME")]
     timeout: Duration,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &LeaveArgs, context: &CliContext) -> Result<Exit, CliError> {
     shut_down(context, ShutdownKind::Leave, args.timeout).await
 }
 
 /// Asks the daemon to end, and waits until it has ended.
-pub async fn shut_down(context: &Context, what: ShutdownKind, timeout: Duration) -> Result<Exit, CliError> {
+pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Duration) -> Result<Exit, CliError> {
     let client = context.client()?;
-    let () = client.post("/v1/shutdown", &ShutdownRequest { what }).await?;
+    let () = client.post("/v1/shutdown", &ShutdownRequest { what: kind }).await?;
     let deadline = Instant::now() + timeout;
-    let mut said = String::new();
+    let mut last_message = String::new();
     loop {
-        let missing = match client.get::<StatusView>("/v1/status", &[]).await {
+        let pending = match client.get::<StatusView>("/v1/status", &[]).await {
             // The socket is closed a moment before the process ends. A service manager would not start a new daemon yet.
             Err(ClientError::Unreachable { .. } | ClientError::Broken(_)) if log::is_open(&context.data_dir) => {
                 "the daemon is ending".to_owned()
@@ -47,17 +47,20 @@ pub async fn shut_down(context: &Context, what: ShutdownKind, timeout: Duration)
             }
             Ok(status) => match (WaitFor::NodeEmpty { node: status.node.clone() }).progress(&status) {
                 Progress::Reached => "everything is stopped here, leaving".to_owned(),
-                Progress::Missing(missing) | Progress::Stuck(missing) => missing,
+                Progress::Missing(pending) | Progress::Stuck(pending) => pending,
             },
         };
-        if missing != said {
-            term::say(&term::faint(&missing));
-            said.clone_from(&missing);
+        if pending != last_message {
+            term::print_stderr(&term::dim(&pending));
+            last_message.clone_from(&pending);
         }
         if Instant::now() >= deadline {
-            let waited = hafen_model::duration::format(timeout);
-            return Err(CliError::new(Kind::TimedOut, format!("the daemon still runs after {waited}: {missing}")));
+            let timeout_text = hafen_model::duration::format(timeout);
+            return Err(CliError::new(
+                CliErrorKind::TimedOut,
+                format!("the daemon still runs after {timeout_text}: {pending}"),
+            ));
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

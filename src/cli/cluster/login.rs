@@ -2,7 +2,7 @@
 
 use crate::error::{CliError, Exit};
 use crate::print::term;
-use crate::{Context, Format, OutputFormat};
+use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::client::escape;
 use hafen_api::types::{LoginRequest, LoginView, SessionView, SessionsView};
 use qrcode::render::unicode::Dense1x2;
@@ -30,7 +30,7 @@ pub struct LoginArgs {
     #[arg(long)]
     qr: bool,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormatArgs,
 }
 
 /// List the sessions of the console, or end one
@@ -43,60 +43,69 @@ pub struct SessionsArgs {
     #[arg(long, value_name = "ID")]
     end: Option<String>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormatArgs,
 }
 
-pub async fn login(args: &LoginArgs, context: &Context) -> Result<Exit, CliError> {
+pub async fn login(args: &LoginArgs, context: &CliContext) -> Result<Exit, CliError> {
     let request =
         LoginRequest { author: args.author.clone(), may_act: !args.viewer, ttl_ms: args.ttl.as_millis() as u64 };
-    let answer: LoginView = context.client()?.post("/v1/login", &request).await?;
+    let response: LoginView = context.client()?.post("/v1/login", &request).await?;
     if args.format.output == OutputFormat::Json {
-        return term::print_json(&answer).map(|()| Exit::Ok);
+        return term::print_json(&response).map(|()| Exit::Ok);
     }
     if args.qr {
-        let code = qrcode::QrCode::new(&answer.link).map_err(|error| CliError::usage(error.to_string()))?;
-        term::say(&code.render::<Dense1x2>().dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build());
+        let qr_code = qrcode::QrCode::new(&response.link).map_err(|error| CliError::usage(error.to_string()))?;
+        term::print_stderr(
+            &qr_code.render::<Dense1x2>().dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build(),
+        );
     }
-    term::print(&format!("{}\n", answer.link))?;
-    let session = &answer.session;
-    term::say(&format!(
+    term::print(&format!("{}\n", response.link))?;
+    let session = &response.session;
+    term::print_stderr(&format!(
         "good once, for 5 minutes; {} may then {} until {}",
         session.author,
-        may(session),
-        term::time(session.ends_ms)
+        permission_label(session),
+        term::format_time(session.ends_ms)
     ));
-    term::say(&format!("the browser will not know the certificate; its SHA-256 is {}", answer.fingerprint));
+    term::print_stderr(&format!("the browser will not know the certificate; its SHA-256 is {}", response.fingerprint));
     if session.local {
-        term::say(&format!(
+        term::print_stderr(&format!(
             "{}: without a quorum, or during an upgrade, a session only reads, and only on this node",
-            term::warn("warning")
+            term::style_warning("warning")
         ));
     }
     Ok(Exit::Ok)
 }
 
-pub async fn sessions(args: &SessionsArgs, context: &Context) -> Result<Exit, CliError> {
+pub async fn sessions(args: &SessionsArgs, context: &CliContext) -> Result<Exit, CliError> {
     let view: SessionsView = match &args.end {
         Some(id) => context.client()?.post(&format!("/v1/sessions/{}/end", escape(id)), &()).await?,
         None => context.client()?.get("/v1/sessions", &[]).await?,
     };
-    let row = |one: &SessionView| {
-        let until = one
-            .link_ends_ms
-            .map_or_else(|| term::time(one.ends_ms), |end| format!("{} (unused link)", term::time(end)));
-        vec![one.id.clone(), one.author.clone(), format!("{} on {}", one.user, one.node), may(one).to_owned(), until]
+    let session_row = |session: &SessionView| {
+        let until = session.link_ends_ms.map_or_else(
+            || term::format_time(session.ends_ms),
+            |end| format!("{} (unused link)", term::format_time(end)),
+        );
+        vec![
+            session.id.clone(),
+            session.author.clone(),
+            format!("{} on {}", session.user, session.node),
+            permission_label(session).to_owned(),
+            until,
+        ]
     };
-    let head = ["ID", "WHO", "MADE BY", "MAY", "UNTIL"].map(term::faint).to_vec();
+    let header = ["ID", "WHO", "MADE BY", "MAY", "UNTIL"].map(term::dim).to_vec();
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
-        OutputFormat::Text if view.sessions.is_empty() => term::say("nobody is signed in"),
-        OutputFormat::Text => {
-            term::print(&term::table(&[head].into_iter().chain(view.sessions.iter().map(row)).collect::<Vec<_>>()))?
-        }
+        OutputFormat::Text if view.sessions.is_empty() => term::print_stderr("nobody is signed in"),
+        OutputFormat::Text => term::print(&term::format_table(
+            &[header].into_iter().chain(view.sessions.iter().map(session_row)).collect::<Vec<_>>(),
+        ))?,
     }
     Ok(Exit::Ok)
 }
 
-fn may(session: &SessionView) -> &'static str {
+fn permission_label(session: &SessionView) -> &'static str {
     if session.may_act { "act" } else { "read" }
 }

@@ -1,6 +1,6 @@
 //! `hafen recover`: lets this node continue alone after the quorum is lost for good.
 
-use crate::Context;
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use hafen_daemon::{self as daemon, RecoverOptions};
@@ -17,7 +17,7 @@ use std::io::IsTerminal;
 #[command(after_help = "Examples:
   hafen recover --alone --off n2 --reason 'burnt down; unplugged it myself'
   hafen recover --alone --off n2 --off n3 --reason 'the other room has no power'")]
-pub struct Args {
+pub struct RecoverArgs {
     /// Make this node the only voter
     #[arg(long, required = true)]
     alone: bool,
@@ -32,7 +32,7 @@ pub struct Args {
     yes: bool,
 }
 
-pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub fn run(args: &RecoverArgs, context: &CliContext) -> Result<Exit, CliError> {
     debug_assert!(args.alone, "clap requires it");
     if args.reason.trim().is_empty() {
         return Err(CliError::usage("`--reason` is empty: it stays in the log for those who ask later"));
@@ -40,32 +40,38 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
     if !args.yes {
         confirm(args)?;
     }
-    let by = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_else(|_| "root".into());
-    let options =
-        RecoverOptions { data_dir: context.data_dir.clone(), off: args.off.clone(), by, reason: args.reason.clone() };
+    let operator = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_else(|_| "root".into());
+    let options = RecoverOptions {
+        data_dir: context.data_dir.clone(),
+        off_nodes: args.off.clone(),
+        by: operator,
+        reason: args.reason.clone(),
+    };
     let generation = daemon::recover(&options)?;
-    term::say(&format!("This node goes on alone, in generation {generation}, as soon as its daemon runs:"));
-    term::say("  systemctl start hafen        # or: hafen agent");
+    term::print_stderr(&format!("This node goes on alone, in generation {generation}, as soon as its daemon runs:"));
+    term::print_stderr("  systemctl start hafen        # or: hafen agent");
     match args.off.as_slice() {
-        [] => term::say(
+        [] => term::print_stderr(
             "You named no node as powered off. The services of the other nodes start after `hafen fence confirm NODE --reason WHY`.",
         ),
-        off => term::say(&format!("What {} ran is started here then.", off.join(", "))),
+        off_nodes => term::print_stderr(&format!("What {} ran is started here then.", off_nodes.join(", "))),
     }
-    term::say("The others come back with an empty data directory: `hafen token` here, `hafen join` there.");
+    term::print_stderr("The others come back with an empty data directory: `hafen token` here, `hafen join` there.");
     Ok(Exit::Ok)
 }
 
 /// Asks the operator to type the names of the nodes that are off, to prevent mistakes.
-fn confirm(args: &Args) -> Result<(), CliError> {
-    let wanted = if args.off.is_empty() { "alone".to_owned() } else { args.off.join(" ") };
+fn confirm(args: &RecoverArgs) -> Result<(), CliError> {
+    let expected_input = if args.off.is_empty() { "alone".to_owned() } else { args.off.join(" ") };
     if !std::io::stdin().is_terminal() {
         return Err(CliError::usage("not confirmed").hint("without a terminal, add `--yes`"));
     }
-    term::say("This node becomes the only voter. The other nodes can only return by joining again.");
+    term::print_stderr("This node becomes the only voter. The other nodes can only return by joining again.");
     if !args.off.is_empty() {
         let off = args.off.join(", ");
-        term::say(&format!("You state that {off} is powered off. If not, services run twice and data is lost."));
+        term::print_stderr(&format!(
+            "You state that {off} is powered off. If not, services run twice and data is lost."
+        ));
     }
-    term::confirm(&wanted)
+    term::confirm_by_typing(&expected_input)
 }

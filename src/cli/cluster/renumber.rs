@@ -1,7 +1,7 @@
 //! `hafen renumber`: tells a stopped node the new addresses of the cluster's nodes.
 
 use super::init::parse_name;
-use crate::Context;
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use hafen_daemon::{self as daemon, RenumberOptions};
@@ -18,7 +18,7 @@ use std::net::IpAddr;
 #[command(after_help = "Examples:
   hafen renumber n1=192.0.2.11 n2=192.0.2.12 n3=192.0.2.13
   hafen renumber n1=192.0.2.11,198.51.100.11 n2=192.0.2.12,198.51.100.12")]
-pub struct Args {
+pub struct RenumberArgs {
     /// The name of a node, and its addresses in the order of its Node document
     #[arg(required = true, value_parser = parse_node, value_name = "NODE=A[,B]")]
     nodes: Vec<(String, Vec<IpAddr>)>,
@@ -30,16 +30,17 @@ fn parse_node(text: &str) -> Result<(String, Vec<IpAddr>), String> {
     Ok((parse_name(name)?, addresses.split(',').map(parse).collect::<Result<_, _>>()?))
 }
 
-pub fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub fn run(args: &RenumberArgs, context: &CliContext) -> Result<Exit, CliError> {
     let addresses = args.nodes.iter().map(|(name, addresses)| (name.as_str().into(), addresses.clone())).collect();
     let node = daemon::renumber(&RenumberOptions { data_dir: context.data_dir.clone(), addresses })?;
-    let list = |addresses: &[IpAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    term::say(&format!("{} listens on {}", node.name, list(&node.addresses)));
-    for (name, addresses) in node.moved.iter().filter(|(name, _)| **name != node.name) {
-        term::say(&format!("{} expects {name} at {}", node.name, list(addresses)));
+    let format_addresses =
+        |addresses: &[IpAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    term::print_stderr(&format!("{} listens on {}", node.name, format_addresses(&node.addresses)));
+    for (name, addresses) in node.renumbered.iter().filter(|(name, _)| **name != node.name) {
+        term::print_stderr(&format!("{} expects {name} at {}", node.name, format_addresses(addresses)));
     }
-    term::say("next: the same command on every other node, then `systemctl start hafen` on each");
-    term::say("then change `addresses` in the Node documents and push");
+    term::print_stderr("next: the same command on every other node, then `systemctl start hafen` on each");
+    term::print_stderr("then change `addresses` in the Node documents and push");
     Ok(Exit::Ok)
 }
 

@@ -3,7 +3,7 @@
 //! Passes the call to the daemon, prints the daemon's answer, and exits with the code in it. The parameters of the
 //! agent can contain secrets, so they are not sent.
 
-use crate::Context;
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::client::Client;
 use hafen_api::types::{ShimCall, ShimView};
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 /// Act as a helper program of agents (agents call this, not people)
 #[derive(Debug, clap::Args)]
-pub struct Args {
+pub struct ShimArgs {
     /// The daemon's socket
     #[arg(long, env = "HAFEN_SOCKET", value_name = "PATH")]
     socket: Option<PathBuf>,
@@ -26,38 +26,40 @@ pub struct Args {
 
 /// Whether to send this environment variable to the daemon. The daemon needs to know whose call it is, but no parameter
 /// of the agent.
-fn is_shared(name: &str) -> bool {
+fn is_forwarded(name: &str) -> bool {
     name.starts_with("HAFEN_")
         || name.starts_with("OCF_RESKEY_CRM_meta_")
         || (name.starts_with("OCF_") && !name.starts_with("OCF_RESKEY_"))
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &ShimArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = match &args.socket {
         Some(socket) => Client::at(socket.clone())?,
         None => context.client()?,
     };
     let environment: BTreeMap<String, String> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .filter(|(name, _)| is_shared(name))
+        .filter(|(name, _)| is_forwarded(name))
         .collect();
     let call = ShimCall { name: args.name.clone(), arguments: args.arguments.clone(), environment };
-    let answer: ShimView = client.post("/v1/shim", &call).await?;
-    std::io::stdout().write_all(answer.stdout.as_bytes())?;
-    std::io::stderr().write_all(answer.stderr.as_bytes())?;
+    let response: ShimView = client.post("/v1/shim", &call).await?;
+    std::io::stdout().write_all(response.stdout.as_bytes())?;
+    std::io::stderr().write_all(response.stderr.as_bytes())?;
     // Exit with the helper's own code, because agents compare it.
-    std::process::exit(i32::from(answer.exit))
+    std::process::exit(i32::from(response.exit))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::is_shared;
+    use super::is_forwarded;
 
     #[test]
     fn parameters_of_agents_are_not_passed_on() {
         assert!(
-            is_shared("OCF_RESOURCE_INSTANCE") && is_shared("HAFEN_EPOCH") && is_shared("OCF_RESKEY_CRM_meta_clone")
+            is_forwarded("OCF_RESOURCE_INSTANCE")
+                && is_forwarded("HAFEN_EPOCH")
+                && is_forwarded("OCF_RESKEY_CRM_meta_clone")
         );
-        assert!(!is_shared("OCF_RESKEY_password") && !is_shared("PATH"));
+        assert!(!is_forwarded("OCF_RESKEY_password") && !is_forwarded("PATH"));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::error::{CliError, Exit};
 use crate::print::term;
-use crate::{Context, Format, OutputFormat};
+use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::types::{TokenRequest, TokenRoleName, TokenView};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 #[command(after_help = "Examples:
   hafen token
   hafen token --role viewer --ttl 30d > viewer.token")]
-pub struct Args {
+pub struct TokenArgs {
     /// What the token allows
     #[arg(long, value_enum, default_value = "node")]
     role: TokenRoleName,
@@ -21,17 +21,17 @@ pub struct Args {
     #[arg(long, default_value = "1h", value_parser = term::parse_duration, value_name = "TIME")]
     ttl: Duration,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormatArgs,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &TokenArgs, context: &CliContext) -> Result<Exit, CliError> {
     let request = TokenRequest { role: args.role, ttl_ms: args.ttl.as_millis() as u64 };
-    let answer: TokenView = context.client()?.post("/v1/token", &request).await?;
+    let response: TokenView = context.client()?.post("/v1/token", &request).await?;
     match args.format.output {
-        OutputFormat::Json => term::print_json(&answer)?,
+        OutputFormat::Json => term::print_json(&response)?,
         OutputFormat::Text => {
-            term::print(&format!("{}\n", answer.token))?;
-            term::say(&format!("valid until {}", term::time(answer.expires_ms)));
+            term::print(&format!("{}\n", response.token))?;
+            term::print_stderr(&format!("valid until {}", term::format_time(response.expires_ms)));
         }
     }
     Ok(Exit::Ok)

@@ -1,6 +1,6 @@
 //! `hafen completion`: prints completion scripts for shells, and answers them.
 //!
-//! A script calls `hafen` with the words of the line and the variable [`ASKED`]. So it needs no change when commands
+//! A script calls `hafen` with the words of the line and the variable [`COMPLETE_VARIABLE`]. So it needs no change when commands
 //! are added, and names come from the cluster ([`names`]).
 //!
 //! Invariant: an answer is a list of candidates or nothing. An error message would end up in the line that is being
@@ -13,10 +13,10 @@ use clap_complete::env::{CompleteEnv, Shells};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The variable with which a script asks. It names the shell.
-const ASKED: &str = "HAFEN_COMPLETE";
+const COMPLETE_VARIABLE: &str = "HAFEN_COMPLETE";
 
 /// zsh runs a file of its `fpath` at the first completion. Without this line, the first Tab would only load it.
-const ZSH_FIRST: &str = "\n[[ ${funcstack[1]} == _hafen ]] && _clap_dynamic_completer_hafen \"$@\"\n";
+const ZSH_AUTOLOAD_CALL: &str = "\n[[ ${funcstack[1]} == _hafen ]] && _clap_dynamic_completer_hafen \"$@\"\n";
 
 /// Print a shell's completion script
 ///
@@ -25,34 +25,35 @@ const ZSH_FIRST: &str = "\n[[ ${funcstack[1]} == _hafen ]] && _clap_dynamic_comp
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen completion bash > /etc/bash_completion.d/hafen")]
-pub struct Args {
+pub struct CompletionArgs {
     #[arg(value_enum)]
     shell: clap_complete::Shell,
 }
 
-pub fn run(args: &Args) -> Result<Exit, CliError> {
-    term::print_as_is(&script(args.shell)?)?;
+pub fn run(args: &CompletionArgs) -> Result<Exit, CliError> {
+    term::print_raw(&completion_script(args.shell)?)?;
     Ok(Exit::Ok)
 }
 
-fn script(shell: clap_complete::Shell) -> Result<String, CliError> {
+fn completion_script(shell: clap_complete::Shell) -> Result<String, CliError> {
     let (name, shells) = (shell.to_string(), Shells::builtins());
     let writer = shells.completer(&name).ok_or_else(|| CliError::usage(format!("no completion for {name}")))?;
     let mut script = Vec::new();
-    writer.write_registration(ASKED, "hafen", "hafen", "hafen", &mut script)?;
+    writer.write_registration(COMPLETE_VARIABLE, "hafen", "hafen", "hafen", &mut script)?;
     if shell == clap_complete::Shell::Zsh {
-        script.extend_from_slice(ZSH_FIRST.as_bytes());
+        script.extend_from_slice(ZSH_AUTOLOAD_CALL.as_bytes());
     }
     Ok(String::from_utf8_lossy(&script).into_owned())
 }
 
 /// Answers a shell's question. None if this is a normal call.
-pub fn answer(command: fn() -> clap::Command) -> Option<Exit> {
-    std::env::var_os(ASKED)?;
+pub fn complete_if_requested(command: fn() -> clap::Command) -> Option<Exit> {
+    std::env::var_os(COMPLETE_VARIABLE)?;
     std::panic::set_hook(Box::new(|_| {}));
-    let folder = std::env::current_dir().ok();
-    let asked = CompleteEnv::with_factory(|| names::attach(command(), names::known)).var(ASKED);
-    match catch_unwind(AssertUnwindSafe(|| asked.try_complete(std::env::args_os(), folder.as_deref()))) {
+    let current_dir = std::env::current_dir().ok();
+    let completer =
+        CompleteEnv::with_factory(|| names::attach_candidates(command(), names::lookup_names)).var(COMPLETE_VARIABLE);
+    match catch_unwind(AssertUnwindSafe(|| completer.try_complete(std::env::args_os(), current_dir.as_deref()))) {
         Ok(Ok(true)) => Some(Exit::Ok),
         Ok(Ok(false)) => None,
         Ok(Err(_)) | Err(_) => Some(Exit::No),
@@ -67,8 +68,8 @@ mod tests {
     #[test]
     fn every_shell_that_was_ever_offered_has_a_script_that_asks_hafen() {
         for shell in clap_complete::Shell::value_variants() {
-            let script = script(*shell).unwrap();
-            assert!(script.contains(ASKED) && script.contains("hafen"), "{shell}: {script}");
+            let script = completion_script(*shell).unwrap();
+            assert!(script.contains(COMPLETE_VARIABLE) && script.contains("hafen"), "{shell}: {script}");
         }
     }
 }

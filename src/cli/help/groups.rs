@@ -7,7 +7,7 @@ use clap::Command;
 use std::fmt::Write;
 
 /// What people do, and their commands for it, the most frequent first.
-const GROUPS: [(&str, &[&str]); 4] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     ("Before a push", &["validate", "fmt", "diff", "plan", "simulate", "explain", "render", "comment"]),
     (
         "Every day",
@@ -52,33 +52,33 @@ const GROUPS: [(&str, &[&str]); 4] = [
 ];
 
 /// Puts the commands in order, and lists them by group in the help.
-pub fn arrange(command: Command) -> Command {
-    let order: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
-    let last = order.len();
-    let place = |name: &str| order.iter().position(|known| *known == name).unwrap_or(last);
-    let command = command.mut_subcommands(|sub| {
-        let place = place(sub.get_name());
-        sub.display_order(place)
+pub fn with_grouped_help(command: Command) -> Command {
+    let order: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+    let last_position = order.len();
+    let position_of = |name: &str| order.iter().position(|listed| *listed == name).unwrap_or(last_position);
+    let command = command.mut_subcommands(|subcommand| {
+        let position = position_of(subcommand.get_name());
+        subcommand.display_order(position)
     });
-    let template = template(&command);
+    let template = help_template(&command);
     command.help_template(template)
 }
 
 /// The commands of each group.
-pub fn grouped(command: &Command) -> Vec<(&'static str, Vec<&Command>)> {
-    let found = |names: &[&str]| names.iter().filter_map(|name| command.find_subcommand(name)).collect();
-    GROUPS.iter().map(|(heading, names)| (*heading, found(names))).collect()
+pub fn commands_by_group(command: &Command) -> Vec<(&'static str, Vec<&Command>)> {
+    let find_subcommands = |names: &[&str]| names.iter().filter_map(|name| command.find_subcommand(name)).collect();
+    COMMAND_GROUPS.iter().map(|(heading, names)| (*heading, find_subcommands(names))).collect()
 }
 
-fn template(command: &Command) -> String {
+fn help_template(command: &Command) -> String {
     let (header, literal) = (command.get_styles().get_header(), command.get_styles().get_literal());
-    let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or(0);
+    let width = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or(0);
     let mut list = String::new();
-    for (heading, commands) in grouped(command) {
+    for (heading, commands) in commands_by_group(command) {
         let _ = writeln!(list, "{header}{heading}:{header:#}");
-        for sub in commands {
-            let about = sub.get_about().map(ToString::to_string).unwrap_or_default();
-            let _ = writeln!(list, "  {literal}{:width$}{literal:#}  {about}", sub.get_name());
+        for subcommand in commands {
+            let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
+            let _ = writeln!(list, "  {literal}{:width$}{literal:#}  {about}", subcommand.get_name());
         }
         list.push('\n');
     }
@@ -98,8 +98,8 @@ mod tests {
     fn every_visible_command_is_in_exactly_one_group() {
         let command = crate::Cli::command();
         let visible: BTreeSet<&str> =
-            command.get_subcommands().filter(|sub| !sub.is_hide_set()).map(Command::get_name).collect();
-        let listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+            command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).map(Command::get_name).collect();
+        let listed: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
         assert_eq!(
             listed.iter().copied().collect::<BTreeSet<_>>(),
             visible,
@@ -110,12 +110,12 @@ mod tests {
 
     #[test]
     fn the_help_has_the_groups_and_all_that_it_had_before() {
-        let help = arrange(crate::Cli::command()).render_long_help().to_string();
-        let places: Vec<Option<usize>> =
+        let help = with_grouped_help(crate::Cli::command()).render_long_help().to_string();
+        let positions: Vec<Option<usize>> =
             ["Usage: hafen", "Before a push:\n  validate     Check", "Every day:\n  status", "Options:", "Exit codes:"]
                 .map(|text| help.find(text))
                 .to_vec();
-        assert!(places.iter().all(Option::is_some) && places.is_sorted(), "{places:?}\n{help}");
+        assert!(positions.iter().all(Option::is_some) && positions.is_sorted(), "{positions:?}\n{help}");
         assert!(!help.contains("Commands:") && help.contains("--data-dir"), "{help}");
     }
 }

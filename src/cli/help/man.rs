@@ -1,7 +1,7 @@
 //! `hafen man`: writes the manual pages.
 
 use super::groups;
-use crate::error::{CliError, Exit, Kind};
+use crate::error::{CliError, CliErrorKind, Exit};
 use clap_mangen::Man;
 use std::io::Write;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use std::path::PathBuf;
 #[command(after_help = "Examples:
   hafen man drain | man -l -
   hafen man --out /usr/local/share/man/man1")]
-pub struct Args {
+pub struct ManArgs {
     /// The command whose page to print; default: the page of hafen itself
     command: Option<String>,
     /// Write all pages into this folder
@@ -19,17 +19,19 @@ pub struct Args {
     out: Option<PathBuf>,
 }
 
-pub fn run(args: &Args, mut command: clap::Command) -> Result<Exit, CliError> {
+pub fn run(args: &ManArgs, mut command: clap::Command) -> Result<Exit, CliError> {
     command.build();
-    if let Some(folder) = &args.out {
-        std::fs::create_dir_all(folder)
-            .and_then(|()| clap_mangen::generate_to(command.clone(), folder))
-            .and_then(|()| std::fs::write(folder.join("hafen.1"), overview(&command)?))
-            .map_err(|e| CliError::new(Kind::CouldNotTell, format!("failed to write `{}`: {e}", folder.display())))?;
+    if let Some(dir) = &args.out {
+        std::fs::create_dir_all(dir)
+            .and_then(|()| clap_mangen::generate_to(command.clone(), dir))
+            .and_then(|()| std::fs::write(dir.join("hafen.1"), main_page(&command)?))
+            .map_err(|e| {
+                CliError::new(CliErrorKind::CouldNotTell, format!("failed to write `{}`: {e}", dir.display()))
+            })?;
         return Ok(Exit::Ok);
     }
     let text = match &args.command {
-        None => overview(&command)?,
+        None => main_page(&command)?,
         Some(name) => {
             let page = command
                 .find_subcommand(name)
@@ -45,7 +47,7 @@ pub fn run(args: &Args, mut command: clap::Command) -> Result<Exit, CliError> {
 }
 
 /// The page of hafen itself, with the commands in their groups.
-fn overview(command: &clap::Command) -> std::io::Result<Vec<u8>> {
+fn main_page(command: &clap::Command) -> std::io::Result<Vec<u8>> {
     let mut text = Vec::new();
     let page = Man::new(command.clone());
     page.render_title(&mut text)?;
@@ -53,7 +55,7 @@ fn overview(command: &clap::Command) -> std::io::Result<Vec<u8>> {
     page.render_synopsis_section(&mut text)?;
     page.render_description_section(&mut text)?;
     page.render_options_section(&mut text)?;
-    for (heading, commands) in groups::grouped(command) {
+    for (heading, commands) in groups::commands_by_group(command) {
         let group = clap::Command::new("hafen")
             .disable_help_subcommand(true)
             .subcommand_help_heading(heading.to_uppercase())
@@ -71,14 +73,19 @@ mod tests {
 
     #[test]
     fn the_first_page_lists_every_command_once_under_its_group() {
-        let mut command = crate::command();
+        let mut command = crate::build_command();
         command.build();
-        let page = String::from_utf8(overview(&command).unwrap()).unwrap().replace('\\', "");
-        let (everyday, burning) = (page.find("EVERY DAY").unwrap(), page.find("WHEN IT BURNS").unwrap());
+        let page = String::from_utf8(main_page(&command).unwrap()).unwrap().replace('\\', "");
+        let (everyday, emergency) = (page.find("EVERY DAY").unwrap(), page.find("WHEN IT BURNS").unwrap());
         let drain = page.find("hafen-drain(1)").unwrap();
-        assert!(everyday < drain && drain < burning, "{page}");
-        for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
-            assert_eq!(page.matches(&format!("hafen-{}(1)", sub.get_name())).count(), 1, "{}", sub.get_name());
+        assert!(everyday < drain && drain < emergency, "{page}");
+        for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+            assert_eq!(
+                page.matches(&format!("hafen-{}(1)", subcommand.get_name())).count(),
+                1,
+                "{}",
+                subcommand.get_name()
+            );
         }
     }
 }

@@ -14,10 +14,11 @@
 use crate::author::plan;
 use crate::print::term;
 use hafen_files::MAX_TEMPLATE_BYTES;
-use hafen_manifest::{self as manifest, SourceFile, Tree};
+use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::Severity;
 use hafen_model::git::files::{
-    self, FileKind, LOOKED_AT, MAX_DEPTH, MAX_ENTRIES, MAX_FILES, MAX_LOOKED_INTO, MAX_TOTAL_BYTES, PassedOver, Why,
+    self, FileKind, FileSkipReason, MAX_DEPTH, MAX_ENTRIES, MAX_FILES, MAX_SNIFFED_FILES, MAX_TOTAL_BYTES, SNIFF_BYTES,
+    SkippedFile,
 };
 use hafen_source::is_ignored;
 use std::convert::Infallible;
@@ -25,163 +26,168 @@ use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 
 /// Reads all manifests below `path`, the bases that their overlays build on, and their templates.
-pub fn find(path: &Path) -> io::Result<Tree> {
+pub fn scan_tree(path: &Path) -> io::Result<SourceTree> {
     let root = if path.is_dir() { path } else { path.parent().unwrap_or(Path::new("")) };
     let root = if root == Path::new("") { Path::new(".") } else { root };
-    let repository = repository(root);
-    let mut reader = Reader::default();
-    let own = reader.read(path, "")?;
-    let read = |folder: &str| -> io::Result<Vec<SourceFile>> {
-        let below = root.join(folder);
-        match std::fs::canonicalize(&below) {
+    let repository = repository_root(root);
+    let mut reader = ManifestDirReader::default();
+    let own_files = reader.read(path, "")?;
+    let read_base = |dir: &str| -> io::Result<Vec<SourceFile>> {
+        let base_dir = root.join(dir);
+        match std::fs::canonicalize(&base_dir) {
             // A push carries only files of the repository, so ignore a base outside it.
-            Ok(real) if repository.as_ref().is_some_and(|repository| !real.starts_with(repository)) => Ok(Vec::new()),
-            Ok(real) if real.is_dir() => {
-                let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
-                reader.read(&below, &prefix)
+            Ok(real_path) if repository.as_ref().is_some_and(|repository| !real_path.starts_with(repository)) => {
+                Ok(Vec::new())
+            }
+            Ok(real_path) if real_path.is_dir() => {
+                let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
+                reader.read(&base_dir, &prefix)
             }
             Ok(_) => Ok(Vec::new()),
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 Ok(Vec::new())
             }
-            Err(error) => Err(at(&below, error)),
+            Err(error) => Err(read_error(&base_dir, error)),
         }
     };
-    let files = manifest::with_bases(own, read)?;
-    let files = manifest::with_templates(files, |name| template(root, repository.as_deref(), name))?;
+    let files = manifest::with_bases(own_files, read_base)?;
+    let files = manifest::with_templates(files, |name| read_template(root, repository.as_deref(), name))?;
     // A base may be a folder that was read already.
-    reader.passed_over.sort();
-    reader.passed_over.dedup();
-    Ok(Tree { files, passed_over: reader.passed_over })
+    reader.skipped.sort();
+    reader.skipped.dedup();
+    Ok(SourceTree { files, skipped: reader.skipped })
 }
 
 /// None: a push would not carry it, because it is missing, behind a link or outside of the repository.
-fn template(root: &Path, repository: Option<&Path>, name: &str) -> io::Result<Option<Vec<u8>>> {
-    let path = plain(&std::fs::canonicalize(root)?.join(name));
-    let is_plain = std::fs::canonicalize(&path).is_ok_and(|real| real == path) && path.is_file();
-    if !is_plain
+fn read_template(root: &Path, repository: Option<&Path>, name: &str) -> io::Result<Option<Vec<u8>>> {
+    let path = normalize(&std::fs::canonicalize(root)?.join(name));
+    let is_regular_file = std::fs::canonicalize(&path).is_ok_and(|real_path| real_path == path) && path.is_file();
+    if !is_regular_file
         || repository
             .is_some_and(|repository| !path.starts_with(repository) || path.starts_with(repository.join(".git")))
     {
         return Ok(None);
     }
     let mut bytes = Vec::new();
-    let read =
+    let read_result =
         std::fs::File::open(&path).and_then(|file| file.take(MAX_TEMPLATE_BYTES as u64 + 1).read_to_end(&mut bytes));
-    read.map(|_| Some(bytes)).map_err(|error| at(&path, error))
+    read_result.map(|_| Some(bytes)).map_err(|error| read_error(&path, error))
 }
 
-/// Like [`find`], for commands that do not check manifests: names on stderr what looks like a manifest and is not read.
+/// Like [`scan_tree`], for commands that do not check manifests: names on stderr what looks like a manifest and is not read.
 /// Fails at links, as a push does.
 pub fn read_tree(path: &Path) -> io::Result<Vec<SourceFile>> {
-    let Tree { files, passed_over } = find(path)?;
-    for mut found in manifest::not_read(&passed_over) {
-        found.file = from_here(path, &found.file);
-        if found.severity == Severity::Error {
-            let help = found.help.unwrap_or_default();
-            return Err(io::Error::other(format!("failed to read `{}`: {}; {help}", found.file, found.message)));
+    let SourceTree { files, skipped: passed_over } = scan_tree(path)?;
+    for mut diagnostic in manifest::skipped_file_diagnostics(&passed_over) {
+        diagnostic.file = relative_to_cwd(path, &diagnostic.file);
+        if diagnostic.severity == Severity::Error {
+            let help = diagnostic.help.unwrap_or_default();
+            return Err(io::Error::other(format!(
+                "failed to read `{}`: {}; {help}",
+                diagnostic.file, diagnostic.message
+            )));
         }
-        term::say(&plan::diagnostic(&found));
+        term::print_stderr(&plan::format_diagnostic(&diagnostic));
     }
     Ok(files)
 }
 
 /// The root of the git repository that contains a folder, without symbolic links. `None` if no repository contains it.
-pub fn repository(folder: &Path) -> Option<PathBuf> {
-    let real = std::fs::canonicalize(folder).ok()?;
-    real.ancestors().find(|folder| folder.join(".git").exists()).map(Path::to_owned)
+pub fn repository_root(dir: &Path) -> Option<PathBuf> {
+    let real_path = std::fs::canonicalize(dir).ok()?;
+    real_path.ancestors().find(|dir| dir.join(".git").exists()).map(Path::to_owned)
 }
 
 /// The manifests below `path`, without the bases of overlays.
-pub fn read_alone(path: &Path) -> io::Result<Vec<SourceFile>> {
-    Reader::default().read(path, "")
+pub fn read_without_bases(path: &Path) -> io::Result<Vec<SourceFile>> {
+    ManifestDirReader::default().read(path, "")
 }
 
 /// Like [`read_tree`], but with paths relative to the working directory, so that editors and code hosts find the files.
-pub fn read_from_here(path: &Path) -> io::Result<Vec<SourceFile>> {
+pub fn read_relative_to_cwd(path: &Path) -> io::Result<Vec<SourceFile>> {
     let mut files = read_tree(path)?;
-    files.iter_mut().for_each(|file| file.path = from_here(path, &file.path));
+    files.iter_mut().for_each(|file| file.path = relative_to_cwd(path, &file.path));
     Ok(files)
 }
 
 /// Converts a path that is relative to `path` into one that is relative to the working directory.
-pub fn from_here(path: &Path, file: &str) -> String {
+pub fn relative_to_cwd(path: &Path, file: &str) -> String {
     let root = if path.is_dir() { path } else { path.parent().unwrap_or(Path::new("")) };
-    plain(&root.strip_prefix(".").unwrap_or(root).join(file)).to_string_lossy().into_owned()
+    normalize(&root.strip_prefix(".").unwrap_or(root).join(file)).to_string_lossy().into_owned()
 }
 
 /// Simplifies `prod/../base` to `base`. Keeps a leading `..`, which leads out of the working directory.
-fn plain(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::new();
-    for part in path.components() {
-        match part {
-            Component::ParentDir if matches!(plain.components().next_back(), Some(Component::Normal(_))) => {
-                plain.pop();
+fn normalize(path: &Path) -> PathBuf {
+    let mut normalized = PathBuf::new();
+    for component in path.components() {
+        match component {
+            Component::ParentDir if matches!(normalized.components().next_back(), Some(Component::Normal(_))) => {
+                normalized.pop();
             }
-            part => plain.push(part),
+            component => normalized.push(component),
         }
     }
-    plain
+    normalized
 }
 
 /// Reads folders. The limits hold for all of them together.
 #[derive(Default)]
-struct Reader {
+struct ManifestDirReader {
     /// The manifests of the present folder.
     files: Vec<SourceFile>,
-    passed_over: Vec<PassedOver>,
-    count: usize,
-    entries: usize,
-    looked_into: usize,
-    bytes: u64,
+    skipped: Vec<SkippedFile>,
+    file_count: usize,
+    entry_count: usize,
+    sniffed_count: usize,
+    total_bytes: u64,
 }
 
-impl Reader {
+impl ManifestDirReader {
     /// The manifests below `path`, in order of their names. `prefix` goes before their names.
     fn read(&mut self, path: &Path, prefix: &str) -> io::Result<Vec<SourceFile>> {
-        let metadata = std::fs::metadata(path).map_err(|error| at(path, error))?;
+        let metadata = std::fs::metadata(path).map_err(|error| read_error(path, error))?;
         if metadata.is_dir() {
-            self.folder(path, prefix, 0)?;
+            self.read_dir(path, prefix, 0)?;
         } else {
             let name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy();
-            self.file(path, name.into_owned())?;
+            self.read_file(path, name.into_owned())?;
         }
         let mut files = std::mem::take(&mut self.files);
         files.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(files)
     }
 
-    fn folder(&mut self, path: &Path, prefix: &str, depth: usize) -> io::Result<()> {
+    fn read_dir(&mut self, path: &Path, prefix: &str, depth: usize) -> io::Result<()> {
         if depth > MAX_DEPTH {
-            return Err(limit(path, format!("more than {MAX_DEPTH} folders deep")));
+            return Err(limit_error(path, format!("more than {MAX_DEPTH} folders deep")));
         }
-        for entry in std::fs::read_dir(path).map_err(|error| at(path, error))? {
-            let entry = entry.map_err(|error| at(path, error))?;
-            self.entries += 1;
-            if self.entries > MAX_ENTRIES {
-                return Err(limit(path, format!("more than {MAX_ENTRIES} files and folders")));
+        for entry in std::fs::read_dir(path).map_err(|error| read_error(path, error))? {
+            let entry = entry.map_err(|error| read_error(path, error))?;
+            self.entry_count += 1;
+            if self.entry_count > MAX_ENTRIES {
+                return Err(limit_error(path, format!("more than {MAX_ENTRIES} files and folders")));
             }
             let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
-            let kind = entry.file_type().map_err(|error| at(&path, error))?;
+            let kind = entry.file_type().map_err(|error| read_error(&path, error))?;
             if name.starts_with('.') {
                 continue;
             }
-            let inner = format!("{prefix}{name}");
+            let relative_path = format!("{prefix}{name}");
             if kind.is_dir() {
-                self.folder(&path, &format!("{inner}/"), depth + 1)?;
+                self.read_dir(&path, &format!("{relative_path}/"), depth + 1)?;
             } else if kind.is_symlink() {
-                if is_refused(&path, &name) {
-                    self.pass_over(&path, inner, Why::Link);
+                if is_refused_link(&path, &name) {
+                    self.record_skipped(&path, relative_path, FileSkipReason::Symlink);
                 }
             } else if !kind.is_file() {
                 if files::is_manifest(name.as_bytes()) {
-                    self.pass_over(&path, inner, Why::NoFile);
+                    self.record_skipped(&path, relative_path, FileSkipReason::NotRegularFile);
                 }
             } else {
-                let Ok(kind) = files::kind_of(name.as_bytes(), |most| self.first_bytes(&path, most));
+                let Ok(kind) = files::classify_file(name.as_bytes(), |max_bytes| self.first_bytes(&path, max_bytes));
                 match kind {
-                    FileKind::Manifest => self.file(&path, inner)?,
-                    FileKind::LooksLikeOne => self.pass_over(&path, inner, Why::Name),
+                    FileKind::Manifest => self.read_file(&path, relative_path)?,
+                    FileKind::MisnamedManifest => self.record_skipped(&path, relative_path, FileSkipReason::WrongName),
                     FileKind::Other => {}
                 }
             }
@@ -189,59 +195,63 @@ impl Reader {
         Ok(())
     }
 
-    fn pass_over(&mut self, path: &Path, name: String, why: Why) {
+    fn record_skipped(&mut self, path: &Path, name: String, reason: FileSkipReason) {
         if !is_ignored(path) {
-            self.passed_over.push(PassedOver { path: name, why });
+            self.skipped.push(SkippedFile { path: name, reason });
         }
     }
 
     /// The beginning of a file that is no manifest by its name. Empty if it has more than `most` bytes, if enough files
     /// were looked into, or if it cannot be read: it is probably none of ours.
-    fn first_bytes(&mut self, path: &Path, most: u64) -> Result<Vec<u8>, Infallible> {
+    fn first_bytes(&mut self, path: &Path, max_bytes: u64) -> Result<Vec<u8>, Infallible> {
         let mut bytes = Vec::new();
-        self.looked_into += 1;
-        if self.looked_into <= MAX_LOOKED_INTO && std::fs::metadata(path).is_ok_and(|meta| meta.len() <= most) {
-            let read = std::fs::File::open(path).and_then(|file| file.take(LOOKED_AT as u64).read_to_end(&mut bytes));
-            if read.is_err() {
+        self.sniffed_count += 1;
+        if self.sniffed_count <= MAX_SNIFFED_FILES && std::fs::metadata(path).is_ok_and(|meta| meta.len() <= max_bytes)
+        {
+            let read_result =
+                std::fs::File::open(path).and_then(|file| file.take(SNIFF_BYTES as u64).read_to_end(&mut bytes));
+            if read_result.is_err() {
                 bytes.clear();
             }
         }
         Ok(bytes)
     }
 
-    fn file(&mut self, path: &Path, name: String) -> io::Result<()> {
-        self.count += 1;
-        if self.count > MAX_FILES {
-            return Err(limit(path, format!("more than {MAX_FILES} files")));
+    fn read_file(&mut self, path: &Path, name: String) -> io::Result<()> {
+        self.file_count += 1;
+        if self.file_count > MAX_FILES {
+            return Err(limit_error(path, format!("more than {MAX_FILES} files")));
         }
         let mut bytes = Vec::new();
-        let file = std::fs::File::open(path).map_err(|error| at(path, error))?;
-        file.take(MAX_TOTAL_BYTES - self.bytes + 1).read_to_end(&mut bytes).map_err(|error| at(path, error))?;
-        if bytes.len() as u64 > MAX_TOTAL_BYTES - self.bytes {
-            return Err(limit(path, format!("more than {MAX_TOTAL_BYTES} bytes of manifests")));
+        let file = std::fs::File::open(path).map_err(|error| read_error(path, error))?;
+        file.take(MAX_TOTAL_BYTES - self.total_bytes + 1)
+            .read_to_end(&mut bytes)
+            .map_err(|error| read_error(path, error))?;
+        if bytes.len() as u64 > MAX_TOTAL_BYTES - self.total_bytes {
+            return Err(limit_error(path, format!("more than {MAX_TOTAL_BYTES} bytes of manifests")));
         }
-        self.bytes += bytes.len() as u64;
+        self.total_bytes += bytes.len() as u64;
         self.files.push(SourceFile { path: name, bytes });
         Ok(())
     }
 }
 
 /// Whether a push would refuse this link: it has the name of a manifest, or leads to a folder or out of the repository.
-fn is_refused(link: &Path, name: &str) -> bool {
+fn is_refused_link(link: &Path, name: &str) -> bool {
     if files::is_manifest(name.as_bytes()) || link.is_dir() {
         return true;
     }
-    let Some(folder) = link.parent().and_then(|folder| std::fs::canonicalize(folder).ok()) else { return false };
-    let (Some(root), Ok(target)) = (repository(&folder), std::fs::read_link(link)) else { return false };
-    target.is_absolute() || !plain(&folder.join(target)).starts_with(root)
+    let Some(dir) = link.parent().and_then(|dir| std::fs::canonicalize(dir).ok()) else { return false };
+    let (Some(root), Ok(target)) = (repository_root(&dir), std::fs::read_link(link)) else { return false };
+    target.is_absolute() || !normalize(&dir.join(target)).starts_with(root)
 }
 
-fn at(path: &Path, error: io::Error) -> io::Error {
+fn read_error(path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("failed to read `{}`: {error}", path.display()))
 }
 
-fn limit(path: &Path, what: String) -> io::Error {
-    io::Error::new(io::ErrorKind::FileTooLarge, format!("failed to read `{}`: {what}", path.display()))
+fn limit_error(path: &Path, message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::FileTooLarge, format!("failed to read `{}`: {message}", path.display()))
 }
 
 #[cfg(test)]
@@ -254,8 +264,8 @@ mod tests {
 
     #[test]
     fn only_manifests_are_read_in_order_of_their_names() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path();
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
         for path in ["b.yaml", "a/z.yml", "a/README.md", ".git/c.yaml", "a/.hidden.yaml", "a.yaml", "C.YAML"] {
             fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
             fs::write(root.join(path), path).unwrap();
@@ -270,20 +280,23 @@ mod tests {
     }
 
     #[test]
-    fn what_looks_like_a_manifest_is_read_or_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().join("m");
-        let git = git2::Repository::init(folder.path()).unwrap();
+    fn files_that_look_like_manifests_are_read_or_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("m");
+        let git = git2::Repository::init(dir.path()).unwrap();
         fs::create_dir_all(root.join("more")).unwrap();
         for name in ["more/web.yaml.txt", "web.yaml~", "old.yaml.bak"] {
             fs::write(root.join(name), WEB).unwrap();
         }
-        fs::write(folder.path().join(".gitignore"), "*.bak\nresult\n").unwrap();
+        fs::write(dir.path().join(".gitignore"), "*.bak\nresult\n").unwrap();
         fs::write(root.join("README"), "text").unwrap();
         nix::unistd::mkfifo(&root.join("pipe.yaml"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-        let passed = |path: &str, why| PassedOver { path: path.into(), why };
-        let mut expected = vec![passed("more/web.yaml.txt", Why::Name), passed("pipe.yaml", Why::NoFile)];
-        assert_eq!(find(&root).unwrap().passed_over, expected);
+        let skipped = |path: &str, reason| SkippedFile { path: path.into(), reason };
+        let mut expected = vec![
+            skipped("more/web.yaml.txt", FileSkipReason::WrongName),
+            skipped("pipe.yaml", FileSkipReason::NotRegularFile),
+        ];
+        assert_eq!(scan_tree(&root).unwrap().skipped, expected);
         assert!(read_tree(&root).unwrap().is_empty());
 
         // The links that a push refuses, and some that it does not.
@@ -297,15 +310,15 @@ mod tests {
         ] {
             symlink(target, root.join(name)).unwrap();
         }
-        expected.extend(["a.yaml", "away", "folder"].map(|name| passed(name, Why::Link)));
+        expected.extend(["a.yaml", "away", "folder"].map(|name| skipped(name, FileSkipReason::Symlink)));
         expected.sort();
-        assert_eq!(find(&root).unwrap().passed_over, expected);
+        assert_eq!(scan_tree(&root).unwrap().skipped, expected);
         let error = read_tree(&root).unwrap_err().to_string();
         assert!(error.contains("symbolic links are not followed"), "{error}");
         // What git ignores and has all the same is in a push.
         let mut index = git.index().unwrap();
         index.add_path(Path::new("m/old.yaml.bak")).unwrap();
         index.write().unwrap();
-        assert!(find(&root).unwrap().passed_over.contains(&passed("old.yaml.bak", Why::Name)));
+        assert!(scan_tree(&root).unwrap().skipped.contains(&skipped("old.yaml.bak", FileSkipReason::WrongName)));
     }
 }

@@ -1,13 +1,13 @@
 //! `hafen events`: prints what happened in the cluster.
 
-use crate::error::{CliError, Exit, Kind};
+use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
-use crate::{Context, Format, OutputFormat};
+use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::types::{EventView, EventsView};
 use hafen_state::EventKind;
 
 /// The longest line accepted in a followed stream, in bytes. No event is longer.
-const LINE_LIMIT: usize = 1024 * 1024;
+const MAX_LINE_BYTES: usize = 1024 * 1024;
 
 /// Show what happened, oldest first
 #[derive(Debug, clap::Args)]
@@ -15,7 +15,7 @@ const LINE_LIMIT: usize = 1024 * 1024;
   hafen events
   hafen events -n 20 -f
   hafen events -f -o json | jq 'select(.kind == \"Failed\")'")]
-pub struct Args {
+pub struct EventsArgs {
     /// Keep running and print new events as they happen
     #[arg(short, long)]
     follow: bool,
@@ -26,58 +26,62 @@ pub struct Args {
     #[arg(long, value_name = "INDEX")]
     after: Option<u64>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormatArgs,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &EventsArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
     let mut query = vec![("limit", args.count.to_string())];
     query.extend(args.after.map(|after| ("after", after.to_string())));
-    let found: EventsView = client.get("/v1/events", &query).await?;
+    let view: EventsView = client.get("/v1/events", &query).await?;
     match args.format.output {
-        OutputFormat::Json if !args.follow => term::print_json(&found)?,
+        OutputFormat::Json if !args.follow => term::print_json(&view)?,
         OutputFormat::Json | OutputFormat::Text => {
-            found.events.iter().try_for_each(|event| show(event, args.format.output))?;
+            view.events.iter().try_for_each(|event| print_event(event, args.format.output))?;
         }
     }
     if !args.follow {
         return Ok(Exit::Ok);
     }
-    let last = found.events.last().map(|event| event.index).or(args.after);
-    let query: Vec<_> = last.map(|after| ("after", after.to_string())).into_iter().collect();
+    let last_index = view.events.last().map(|event| event.index).or(args.after);
+    let query: Vec<_> = last_index.map(|after| ("after", after.to_string())).into_iter().collect();
     let mut stream = client.stream("/v1/events/follow", &query).await?;
-    let mut rest: Vec<u8> = Vec::new();
+    let mut buffer: Vec<u8> = Vec::new();
     while let Some(chunk) = stream.chunk().await.map_err(hafen_api::client::ClientError::Broken)? {
-        rest.extend_from_slice(&chunk);
-        while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = rest.drain(..=end).collect();
-            let event: EventView = serde_json::from_slice(&line)
-                .map_err(|error| CliError::new(Kind::Unreachable, format!("an event cannot be read: {error}")))?;
-            show(&event, args.format.output)?;
+        buffer.extend_from_slice(&chunk);
+        while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = buffer.drain(..=end).collect();
+            let event: EventView = serde_json::from_slice(&line).map_err(|error| {
+                CliError::new(CliErrorKind::Unreachable, format!("an event cannot be read: {error}"))
+            })?;
+            print_event(&event, args.format.output)?;
         }
-        if rest.len() > LINE_LIMIT {
-            return Err(CliError::new(Kind::Unreachable, "an event is too long to be one"));
+        if buffer.len() > MAX_LINE_BYTES {
+            return Err(CliError::new(CliErrorKind::Unreachable, "an event is too long to be one"));
         }
     }
-    Err(CliError::new(Kind::Unreachable, "the daemon ended").hint("`hafen status` shows whether it is back"))
+    Err(CliError::new(CliErrorKind::Unreachable, "the daemon ended").hint("`hafen status` shows whether it is back"))
 }
 
-fn show(event: &EventView, format: OutputFormat) -> Result<(), CliError> {
+fn print_event(event: &EventView, format: OutputFormat) -> Result<(), CliError> {
     match format {
-        OutputFormat::Text => term::print(&line(event)),
+        OutputFormat::Text => term::print(&format_event(event)),
         OutputFormat::Json => {
-            let text = serde_json::to_string(event).map_err(|error| CliError::new(Kind::Bug, error.to_string()))?;
+            let text =
+                serde_json::to_string(event).map_err(|error| CliError::new(CliErrorKind::Bug, error.to_string()))?;
             term::print(&(text + "\n"))
         }
     }
 }
 
 /// Formats an event as one line.
-pub fn line(event: &EventView) -> String {
+pub fn format_event(event: &EventView) -> String {
     let kind = format!("{:?}", event.kind);
     let padded = format!("{kind:<13}");
     let kind = match event.kind {
-        EventKind::Failed | EventKind::Suspected | EventKind::FenceFailed | EventKind::Alarm => term::bad(&padded),
+        EventKind::Failed | EventKind::Suspected | EventKind::FenceFailed | EventKind::Alarm => {
+            term::style_error(&padded)
+        }
         EventKind::FenceStarted
         | EventKind::FenceCheck
         | EventKind::Files
@@ -87,13 +91,13 @@ pub fn line(event: &EventView) -> String {
         | EventKind::Report
         | EventKind::Found
         | EventKind::Evidence
-        | EventKind::Override => term::warn(&padded),
+        | EventKind::Override => term::style_warning(&padded),
         EventKind::Started
         | EventKind::Promoted
         | EventKind::Reloaded
         | EventKind::Joined
         | EventKind::Cleared
-        | EventKind::FenceSucceeded => term::good(&padded),
+        | EventKind::FenceSucceeded => term::style_success(&padded),
         EventKind::Target
         | EventKind::Assigned
         | EventKind::Claimed
@@ -104,7 +108,7 @@ pub fn line(event: &EventView) -> String {
         | EventKind::Leader
         | EventKind::Announced => padded,
     };
-    format!("{} {:>6} {kind} {}\n", term::faint(&term::time_ms(event.at_ms)), event.index, event.text)
+    format!("{} {:>6} {kind} {}\n", term::dim(&term::format_time_ms(event.at_ms)), event.index, event.text)
 }
 
 #[cfg(test)]
@@ -121,7 +125,7 @@ mod tests {
             instance: Some("db".into()),
             text: "db failed on n1: monitor said not running".into(),
         };
-        let plain = anstream::adapter::strip_str(&line(&event)).to_string();
+        let plain = anstream::adapter::strip_str(&format_event(&event)).to_string();
         assert_eq!(plain, "2026-05-01T12:00:00.123Z     42 Failed        db failed on n1: monitor said not running\n");
     }
 }

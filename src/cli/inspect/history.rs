@@ -3,7 +3,7 @@
 use super::status;
 use crate::error::{CliError, Exit};
 use crate::print::term;
-use crate::{Context, Format, OutputFormat};
+use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, Standing};
 
 /// Show the commits that led to the target, and who signed them
@@ -14,49 +14,49 @@ use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, Standing};
 #[command(after_help = "Examples:
   hafen history
   hafen history -n 100 -o json")]
-pub struct Args {
+pub struct HistoryArgs {
     /// How many commits to show, the newest first; at most 500
     #[arg(short = 'n', long, default_value_t = 20, value_name = "COUNT")]
     count: usize,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormatArgs,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &HistoryArgs, context: &CliContext) -> Result<Exit, CliError> {
     let query = [("limit", args.count.to_string())];
-    let found: HistoryView = context.client()?.get("/v1/history", &query).await?;
+    let history: HistoryView = context.client()?.get("/v1/history", &query).await?;
     match args.format.output {
-        OutputFormat::Json => term::print_json(&found)?,
-        OutputFormat::Text => term::print(&text(&found))?,
+        OutputFormat::Json => term::print_json(&history)?,
+        OutputFormat::Text => term::print(&format_text(&history))?,
     }
     Ok(Exit::Ok)
 }
 
-fn text(history: &HistoryView) -> String {
+fn format_text(history: &HistoryView) -> String {
     if history.commits.is_empty() {
         return "nothing was pushed yet\n".to_owned();
     }
-    term::table(&history.commits.iter().map(row).collect::<Vec<_>>())
+    term::format_table(&history.commits.iter().map(commit_row).collect::<Vec<_>>())
 }
 
-fn row(commit: &HistoryCommit) -> Vec<String> {
+fn commit_row(commit: &HistoryCommit) -> Vec<String> {
     let day = jiff::Timestamp::from_second(commit.time).map(|time| time.strftime("%Y-%m-%d").to_string());
     let standing = match commit.standing {
-        Standing::Target => term::good("target"),
+        Standing::Target => term::style_success("target"),
         Standing::LastGood => "last good".to_owned(),
         Standing::Past => String::new(),
     };
-    let signed = commit.signature.as_ref().map(|signature| match signature.state {
+    let signature_text = commit.signature.as_ref().map(|signature| match signature.state {
         SignatureState::Good => signature.words(),
-        SignatureState::Unsigned => term::warn(&signature.words()),
-        SignatureState::NotCounted => term::bad(&signature.words()),
+        SignatureState::Unsigned => term::style_warning(&signature.words()),
+        SignatureState::NotCounted => term::style_error(&signature.words()),
     });
     vec![
-        status::short(&commit.revision).to_owned(),
+        status::short_revision(&commit.revision).to_owned(),
         day.unwrap_or_default(),
         standing,
         commit.author.clone(),
-        signed.unwrap_or_default(),
+        signature_text.unwrap_or_default(),
         commit.subject.clone(),
     ]
 }
@@ -85,13 +85,13 @@ mod tests {
             ],
             ..HistoryView::default()
         };
-        let plain = anstream::adapter::strip_str(&text(&history)).to_string();
+        let plain = anstream::adapter::strip_str(&format_text(&history)).to_string();
         let lines: Vec<Vec<&str>> =
             plain.lines().map(|line| line.split("  ").map(str::trim).filter(|w| !w.is_empty()).collect()).collect();
-        let (day, ada, why) = ("2026-05-01", "Ada <ada@example.org>", "web: for the shop");
-        assert_eq!(lines[0], ["3f2a91c0de", day, "target", ada, "signed by ada@example.org", why]);
-        assert_eq!(lines[1], ["3f2a91c0de", day, "last good", ada, "not signed", why]);
-        assert_eq!(lines[2], ["3f2a91c0de", day, ada, why]);
-        assert_eq!(text(&HistoryView::default()), "nothing was pushed yet\n");
+        let (day, ada, subject) = ("2026-05-01", "Ada <ada@example.org>", "web: for the shop");
+        assert_eq!(lines[0], ["3f2a91c0de", day, "target", ada, "signed by ada@example.org", subject]);
+        assert_eq!(lines[1], ["3f2a91c0de", day, "last good", ada, "not signed", subject]);
+        assert_eq!(lines[2], ["3f2a91c0de", day, ada, subject]);
+        assert_eq!(format_text(&HistoryView::default()), "nothing was pushed yet\n");
     }
 }

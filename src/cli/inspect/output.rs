@@ -2,7 +2,7 @@
 
 use crate::error::{CliError, Exit};
 use crate::print::term;
-use crate::{Context, Format, OutputFormat};
+use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::client::escape;
 use hafen_api::types::OutputView;
 
@@ -15,29 +15,32 @@ use hafen_api::types::OutputView;
   hafen output db
   hafen output web:1
   hafen output my-group")]
-pub struct Args {
+pub struct OutputArgs {
     /// The resource, group or clone, or one copy of a clone, such as `web:1`
     resource: String,
     /// Ask this node instead
     #[arg(long)]
     node: Option<String>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormatArgs,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &OutputArgs, context: &CliContext) -> Result<Exit, CliError> {
     let path = format!("/v1/output/{}", escape(&args.resource));
     let node = args.node.clone().map(|node| ("node", node));
-    let found: OutputView = context.client()?.get(&path, node.as_slice()).await?;
+    let view: OutputView = context.client()?.get(&path, node.as_slice()).await?;
     match args.format.output {
-        OutputFormat::Json => term::print_json(&found)?,
+        OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => {
-            let when = term::time(found.at_ms);
-            term::say(&format!("{} of {} on {} at {when}: {}", found.action, found.instance, found.node, found.status));
-            let end = if found.output.is_empty() || found.output.ends_with('\n') { "" } else { "\n" };
-            term::print(&format!("{}{end}", found.output))?;
-            if let Some(more) = more(&args.resource, &found.others) {
-                term::say(&term::faint(&more));
+            let time = term::format_time(view.at_ms);
+            term::print_stderr(&format!(
+                "{} of {} on {} at {time}: {}",
+                view.action, view.instance, view.node, view.status
+            ));
+            let newline = if view.output.is_empty() || view.output.ends_with('\n') { "" } else { "\n" };
+            term::print(&format!("{}{newline}", view.output))?;
+            if let Some(hint) = other_members_hint(&args.resource, &view.others) {
+                term::print_stderr(&term::dim(&hint));
             }
         }
     }
@@ -45,7 +48,7 @@ pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
 }
 
 /// The commands for the other members of a group, or copies of a clone.
-fn more(name: &str, others: &[String]) -> Option<String> {
+fn other_members_hint(name: &str, others: &[String]) -> Option<String> {
     let commands: Vec<String> = others.iter().map(|other| format!("`hafen output {other}`")).collect();
     (!others.is_empty()).then(|| format!("also in {name}: {}", commands.join(", ")))
 }
@@ -56,8 +59,8 @@ mod tests {
 
     #[test]
     fn the_rest_of_a_group_is_named_with_its_commands() {
-        assert_eq!(more("db", &[]), None);
-        let told = more("g", &["ip".into(), "fs".into()]);
-        assert_eq!(told.as_deref(), Some("also in g: `hafen output ip`, `hafen output fs`"));
+        assert_eq!(other_members_hint("db", &[]), None);
+        let hint = other_members_hint("g", &["ip".into(), "fs".into()]);
+        assert_eq!(hint.as_deref(), Some("also in g: `hafen output ip`, `hafen output fs`"));
     }
 }

@@ -6,9 +6,9 @@
 //! cannot be read; 105 no such resource or event.
 
 use crate::error::{CliError, Exit};
-use crate::input::offline::{Elsewhere, Lines};
+use crate::input::offline::{LineNumbers, OfflineArgs};
 use crate::print::term;
-use crate::{Context, Format, OutputFormat};
+use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::client::escape;
 use hafen_api::report::words;
 use hafen_api::types::{
@@ -32,7 +32,7 @@ use std::path::PathBuf;
   hafen why --event 1342
   hafen why db --cib /var/lib/pacemaker/cib/cib.xml
   hafen why db manifests/ --state state.json")]
-pub struct Args {
+pub struct WhyArgs {
     /// The resource, group or clone, or the absolute path of a rendered file
     #[arg(required_unless_present = "event")]
     resource: Option<String>,
@@ -40,7 +40,7 @@ pub struct Args {
     #[arg(default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
-    elsewhere: Elsewhere,
+    elsewhere: OfflineArgs,
     /// Explain why it does not run on this node
     #[arg(long, value_name = "NODE")]
     not: Option<String>,
@@ -48,158 +48,174 @@ pub struct Args {
     #[arg(long, value_name = "INDEX", conflicts_with_all = ["resource", "not", "state", "cib"])]
     event: Option<u64>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormatArgs,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &WhyArgs, context: &CliContext) -> Result<Exit, CliError> {
     if let Some(index) = args.event {
-        let found: EventWhyView = context.client()?.get(&format!("/v1/events/{index}/why"), &[]).await?;
+        let view: EventWhyView = context.client()?.get(&format!("/v1/events/{index}/why"), &[]).await?;
         match args.format.output {
-            OutputFormat::Json => term::print_json(&found)?,
-            OutputFormat::Text => term::print(&event_text(&found))?,
+            OutputFormat::Json => term::print_json(&view)?,
+            OutputFormat::Text => term::print(&format_event_causes(&view))?,
         }
         return Ok(Exit::Ok);
     }
     // clap requires a resource if there is no `--event`.
     let resource = args.resource.as_deref().unwrap_or_default();
-    let found: WhyView = match args.elsewhere.read(&args.path, Lines::Told)? {
-        Some((spec, state)) => alone(args, resource, &spec, &state)?,
-        None if resource.starts_with('/') => return of_file(args, resource, context).await,
+    let view: WhyView = match args.elsewhere.read(&args.path, LineNumbers::Needed)? {
+        Some((spec, state)) => explain_offline(args, resource, &spec, &state)?,
+        None if resource.starts_with('/') => return explain_file(args, resource, context).await,
         None => {
             let query: Vec<_> = args.not.iter().map(|node| ("not", node.clone())).collect();
             context.client()?.get(&format!("/v1/why/{}", escape(resource)), &query).await?
         }
     };
     match args.format.output {
-        OutputFormat::Json => term::print_json(&found)?,
-        OutputFormat::Text => term::print(&text(&found))?,
+        OutputFormat::Json => term::print_json(&view)?,
+        OutputFormat::Text => term::print(&format_text(&view))?,
     }
-    Ok(if found.as_desired() { Exit::Ok } else { Exit::No })
+    Ok(if view.as_desired() { Exit::Ok } else { Exit::No })
 }
 
-async fn of_file(args: &Args, path: &str, context: &Context) -> Result<Exit, CliError> {
-    let found: FileWhyView = context.client()?.get(&format!("/v1/files/{}/why", escape(path)), &[]).await?;
+async fn explain_file(args: &WhyArgs, path: &str, context: &CliContext) -> Result<Exit, CliError> {
+    let view: FileWhyView = context.client()?.get(&format!("/v1/files/{}/why", escape(path)), &[]).await?;
     match args.format.output {
-        OutputFormat::Json => term::print_json(&found)?,
+        OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => {
-            for owner in &found.owners {
-                let (at, commit) = (owner.at.as_deref().unwrap_or_default(), super::status::short(&found.revision));
-                let head = format!("{} ({at}), from {} of commit {commit}", term::strong(&owner.of), owner.template);
-                term::print(&format!("{head}\n  {}\n", owner.nodes.join("\n  ")))?;
+            for owner in &view.owners {
+                let (location, commit) =
+                    (owner.at.as_deref().unwrap_or_default(), super::status::short_revision(&view.revision));
+                let header =
+                    format!("{} ({location}), from {} of commit {commit}", term::bold(&owner.of), owner.template);
+                term::print(&format!("{header}\n  {}\n", owner.nodes.join("\n  ")))?;
             }
         }
     }
-    Ok(if found.as_desired { Exit::Ok } else { Exit::No })
+    Ok(if view.as_desired { Exit::Ok } else { Exit::No })
 }
 
 /// The same answer without a daemon.
-fn alone(args: &Args, resource: &str, spec: &Spec, state: &State) -> Result<WhyView, CliError> {
-    let not = args.not.as_deref().map(NodeId::new);
+fn explain_offline(args: &WhyArgs, resource: &str, spec: &Spec, state: &State) -> Result<WhyView, CliError> {
+    let excluded_node = args.not.as_deref().map(NodeId::new);
     let graph = plan::order(spec, state);
-    Ok(words::why(spec, state, &graph, &ResourceId::new(resource), not.as_ref(), &|| true)?)
+    Ok(words::why_view(spec, state, &graph, &ResourceId::new(resource), excluded_node.as_ref(), &|| true)?)
 }
 
 /// One paragraph per instance: where it runs, why, and the scores behind that.
-pub fn text(why: &WhyView) -> String {
-    let commits = Commits::of(&why.commits);
-    let instances = why.instances.iter().map(|found| instance(found, &commits)).collect::<Vec<_>>().join("\n");
+pub fn format_text(view: &WhyView) -> String {
+    let commits = CommitsByLocation::new(&view.commits);
+    let instances =
+        view.instances.iter().map(|instance| format_instance(instance, &commits)).collect::<Vec<_>>().join("\n");
     let mut text = instances;
-    text.extend(why.otherwise.iter().map(|found| otherwise(found, &commits)));
-    if why.otherwise_cut_short {
+    text.extend(view.otherwise.iter().map(|alternative| format_alternative(alternative, &commits)));
+    if view.otherwise_cut_short {
         text += "  not all changes that might move it there were tried: the time limit was reached\n";
     }
     text
 }
 
 /// What led to an event, beginning with the nearest cause.
-pub fn event_text(why: &EventWhyView) -> String {
-    let commits = Commits::of(&why.commits);
-    let mut text = why.stories.iter().map(|links| story(links, &commits)).collect::<Vec<_>>().join("\n");
-    if why.manifests_changed_since {
+pub fn format_event_causes(view: &EventWhyView) -> String {
+    let commits = CommitsByLocation::new(&view.commits);
+    let mut text = view.stories.iter().map(|links| format_cause_chain(links, &commits)).collect::<Vec<_>>().join("\n");
+    if view.manifests_changed_since {
         text += "  the manifests have changed since: line numbers refer to the current ones\n";
     }
     text
 }
 
 /// For each place in the manifests, the commit that last changed its line.
-struct Commits<'a>(BTreeMap<&'a str, &'a LineCommit>);
+struct CommitsByLocation<'a>(BTreeMap<&'a str, &'a LineCommit>);
 
-impl<'a> Commits<'a> {
-    fn of(commits: &'a [LineCommit]) -> Self {
+impl<'a> CommitsByLocation<'a> {
+    fn new(commits: &'a [LineCommit]) -> Self {
         Self(commits.iter().map(|commit| (commit.at.as_str(), commit)).collect())
     }
 
     /// A place with its commit: `db.yaml:4:9, 3f2a91c0de Ada <ada@example.org> 2026-05-01`.
-    fn told(&self, at: &str) -> String {
-        match self.0.get(at) {
-            Some(commit) => format!("{at}, {}", Self::commit(commit)),
-            None => at.to_owned(),
+    fn with_commit(&self, location: &str) -> String {
+        match self.0.get(location) {
+            Some(commit) => format!("{location}, {}", Self::format_commit(commit)),
+            None => location.to_owned(),
         }
     }
 
-    fn commit(commit: &LineCommit) -> String {
+    fn format_commit(commit: &LineCommit) -> String {
         let day = jiff::Timestamp::from_second(commit.time).map(|time| time.strftime("%Y-%m-%d").to_string());
-        let short = super::status::short(&commit.revision);
-        format!("{short} {} {}", commit.author, day.unwrap_or_default()).trim_end().to_owned()
+        let short_revision = super::status::short_revision(&commit.revision);
+        format!("{short_revision} {} {}", commit.author, day.unwrap_or_default()).trim_end().to_owned()
     }
 }
 
-fn story(links: &[ChainLink], commits: &Commits<'_>) -> String {
+fn format_cause_chain(links: &[ChainLink], commits: &CommitsByLocation<'_>) -> String {
     let mut text = String::new();
-    for (place, link) in links.iter().enumerate() {
-        let word = match (place, link.likely) {
+    for (index, link) in links.iter().enumerate() {
+        let prefix = match (index, link.likely) {
             (0, _) => "",
             (_, false) => "  because  ",
             (_, true) => "  likely because  ",
         };
-        text += &format!("{word}{}", super::events::line(&link.event));
+        text += &format!("{prefix}{}", super::events::format_event(&link.event));
         if let Some(rule) = &link.rule {
-            text += &format!("           {}\n", term::faint(&format!("{} ({})", rule.what, commits.told(&rule.at))));
+            text +=
+                &format!("           {}\n", term::dim(&format!("{} ({})", rule.what, commits.with_commit(&rule.at))));
         }
         if let Some(commit) = link.revision.as_deref().and_then(|revision| commits.0.get(revision)) {
-            text +=
-                &format!("           {}\n", term::faint(&format!("{}: {}", Commits::commit(commit), commit.subject)));
+            text += &format!(
+                "           {}\n",
+                term::dim(&format!("{}: {}", CommitsByLocation::format_commit(commit), commit.subject))
+            );
         }
     }
     text
 }
 
-fn otherwise(found: &Otherwise, commits: &Commits<'_>) -> String {
-    let place = |at: &str| term::faint(&format!(" ({})", commits.told(at)));
-    let told =
-        |change: &OtherwiseChange| format!("{}{}", change.what, change.at.as_deref().map(place).unwrap_or_default());
-    let changes: Vec<String> = found.changes.iter().map(told).collect();
-    format!("  would run on {} {}\n", found.node, changes.join(" and "))
+fn format_alternative(alternative: &Otherwise, commits: &CommitsByLocation<'_>) -> String {
+    let format_location = |location: &str| term::dim(&format!(" ({})", commits.with_commit(location)));
+    let describe_change = |change: &OtherwiseChange| {
+        format!("{}{}", change.what, change.at.as_deref().map(format_location).unwrap_or_default())
+    };
+    let changes: Vec<String> = alternative.changes.iter().map(describe_change).collect();
+    format!("  would run on {} {}\n", alternative.node, changes.join(" and "))
 }
 
-fn instance(found: &WhyInstance, commits: &Commits<'_>) -> String {
-    let runs = match found.runs_on.as_slice() {
+fn format_instance(instance: &WhyInstance, commits: &CommitsByLocation<'_>) -> String {
+    let current_text = match instance.runs_on.as_slice() {
         [] => "runs nowhere".to_owned(),
         nodes => format!("runs on {}", nodes.join(", ")),
     };
-    let wanted = match (&found.assigned_to, found.role) {
+    let desired_text = match (&instance.assigned_to, instance.role) {
         (Some(node), Some(role)) => format!(", is to be {role} on {node}"),
         (Some(node), None) => format!(", is to be on {node}"),
         (None, _) => ", is to be nowhere".to_owned(),
     };
-    let at = found.verdict.at.as_ref().map(|at| format!(" ({})", commits.told(at))).unwrap_or_default();
+    let location = instance
+        .verdict
+        .at
+        .as_ref()
+        .map(|location| format!(" ({})", commits.with_commit(location)))
+        .unwrap_or_default();
     let mut text = format!(
-        "{} {runs}{wanted}\n  {}: {}{at}\n",
-        term::strong(&found.instance),
-        super::status::verdict_word(found.verdict.verdict),
-        found.verdict.reason
+        "{} {current_text}{desired_text}\n  {}: {}{location}\n",
+        term::bold(&instance.instance),
+        super::status::verdict_label(instance.verdict.verdict),
+        instance.verdict.reason
     );
-    let row = |c: &hafen_api::types::Contribution| {
-        let score = Score::new(i64::from(c.score)).to_string();
-        let at = c.at.as_deref().map(|at| commits.told(at)).unwrap_or_default();
-        vec![c.node.clone(), format!("{score:>9}"), c.reason.clone(), term::faint(&at)]
+    let contribution_row = |contribution: &hafen_api::types::Contribution| {
+        let score = Score::new(i64::from(contribution.score)).to_string();
+        let location = contribution.at.as_deref().map(|location| commits.with_commit(location)).unwrap_or_default();
+        vec![contribution.node.clone(), format!("{score:>9}"), contribution.reason.clone(), term::dim(&location)]
     };
-    text += &term::table(&found.contributions.iter().map(row).collect::<Vec<_>>());
-    if !found.promotion.is_empty() {
-        text += &format!("  promotion\n{}", term::table(&found.promotion.iter().map(row).collect::<Vec<_>>()));
+    text += &term::format_table(&instance.contributions.iter().map(contribution_row).collect::<Vec<_>>());
+    if !instance.promotion.is_empty() {
+        text += &format!(
+            "  promotion\n{}",
+            term::format_table(&instance.promotion.iter().map(contribution_row).collect::<Vec<_>>())
+        );
     }
-    if !found.story.is_empty() {
-        let lines: String = story(&found.story, commits).lines().map(|line| format!("  {line}\n")).collect();
+    if !instance.story.is_empty() {
+        let lines: String =
+            format_cause_chain(&instance.story, commits).lines().map(|line| format!("  {line}\n")).collect();
         text += &format!("  last\n{lines}");
     }
     text
@@ -217,30 +233,30 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_told_with_what_led_to_it_its_rules_and_their_commits() {
-        let at = "web.yaml:4:19".to_owned();
-        let commit = |at: &str, subject: &str| LineCommit {
-            at: at.into(),
+    fn an_event_is_shown_with_its_causes_rules_and_commits() {
+        let location = "web.yaml:4:19".to_owned();
+        let commit = |location: &str, subject: &str| LineCommit {
+            at: location.into(),
             revision: "3f2a91c0de".repeat(4),
             author: "Ada <ada@example.org>".into(),
             subject: subject.into(),
             time: 1_777_636_800,
         };
-        let rule = Some(RuleView { what: "Resource web".into(), at: at.clone() });
-        let followed = link(9, EventKind::Target, "following 3f2a91c0de (ann)");
-        let why = EventWhyView {
+        let rule = Some(RuleView { what: "Resource web".into(), at: location.clone() });
+        let target_link = link(9, EventKind::Target, "following 3f2a91c0de (ann)");
+        let view = EventWhyView {
             api_version: Default::default(),
             kind: Default::default(),
             index: 12,
             stories: vec![vec![
                 ChainLink { rule, ..link(12, EventKind::Started, "web@n1 started in 80 ms") },
                 link(11, EventKind::Assigned, "web is to be Started on n1: the best node for it"),
-                ChainLink { likely: true, revision: Some("3f2a91c0de".into()), ..followed },
+                ChainLink { likely: true, revision: Some("3f2a91c0de".into()), ..target_link },
             ]],
-            commits: vec![commit(&at, "web: for the shop"), commit("3f2a91c0de", "web: for the shop")],
+            commits: vec![commit(&location, "web: for the shop"), commit("3f2a91c0de", "web: for the shop")],
             manifests_changed_since: true,
         };
-        let plain = anstream::adapter::strip_str(&event_text(&why)).to_string();
+        let plain = anstream::adapter::strip_str(&format_event_causes(&view)).to_string();
         let expected = "\
 2026-05-01T12:00:00.123Z     12 Started       web@n1 started in 80 ms
            Resource web (web.yaml:4:19, 3f2a91c0de Ada <ada@example.org> 2026-05-01)

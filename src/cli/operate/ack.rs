@@ -1,7 +1,7 @@
 //! `hafen ack`: acknowledges alarms.
 
-use super::request::{Remark, operate};
-use crate::Context;
+use super::request::{OneShotArgs, run_operation};
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
@@ -14,7 +14,7 @@ use hafen_api::types::Operation;
   hafen ack n3 --reason 'new power supply'
   hafen ack --all")]
 #[command(group(clap::ArgGroup::new("alarms").required(true).args(["about", "all"])))]
-pub struct Args {
+pub struct AckArgs {
     /// The node, resource, group or clone that the alarms name
     #[arg(value_name = "NODE|RESOURCE")]
     about: Option<String>,
@@ -22,9 +22,16 @@ pub struct Args {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    remark: Remark,
+    remark: OneShotArgs,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
-    operate(context, Operation::Acknowledge { about: args.about.clone() }, &args.remark.wish(), false, None).await
+pub async fn run(args: &AckArgs, context: &CliContext) -> Result<Exit, CliError> {
+    run_operation(
+        context,
+        Operation::Acknowledge { about: args.about.clone() },
+        &args.remark.to_override_args(),
+        false,
+        None,
+    )
+    .await
 }

@@ -1,7 +1,7 @@
 //! `hafen cleanup`: forgets failures, so that the cluster tries again.
 
-use super::request::{Remark, operate};
-use crate::Context;
+use super::request::{OneShotArgs, run_operation};
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
@@ -11,7 +11,7 @@ use hafen_api::types::Operation;
   hafen cleanup db
   hafen cleanup db --node n1
   hafen cleanup --all")]
-pub struct Args {
+pub struct CleanupArgs {
     /// The resource, group or clone
     #[arg(required_unless_present_any = ["all", "node"])]
     resource: Option<String>,
@@ -22,10 +22,10 @@ pub struct Args {
     #[arg(long, conflicts_with = "resource")]
     all: bool,
     #[command(flatten)]
-    remark: Remark,
+    remark: OneShotArgs,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &CleanupArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Cleanup { resource: args.resource.clone(), node: args.node.clone() };
-    operate(context, operation, &args.remark.wish(), false, None).await
+    run_operation(context, operation, &args.remark.to_override_args(), false, None).await
 }

@@ -1,7 +1,7 @@
 //! `hafen drain` and `hafen undrain`: empty a node for maintenance, and use it again.
 
-use super::request::{Remark, Waiting, Wish, operate};
-use crate::Context;
+use super::request::{OneShotArgs, OverrideArgs, WaitOptions, run_operation};
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use hafen_api::types::{EventsView, Operation, StatusView};
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long one guest may take to return: the usual time-out of a live move.
-const RETURN_TIME: Duration = Duration::from_secs(30 * 60);
+const GUEST_RETURN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Move everything away from a node, before maintenance on it
 ///
@@ -29,9 +29,9 @@ pub struct DrainArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    wish: Wish,
+    wish: OverrideArgs,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: WaitOptions,
 }
 
 /// Let a drained node run resources again
@@ -46,38 +46,48 @@ pub struct UndrainArgs {
     #[arg(long = "return")]
     brings_back: bool,
     #[command(flatten)]
-    remark: Remark,
+    remark: OneShotArgs,
 }
 
-pub async fn drain(args: &DrainArgs, context: &Context) -> Result<Exit, CliError> {
+pub async fn drain(args: &DrainArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Drain { node: args.node.clone() };
-    operate(context, operation, &args.wish, args.force, Some(&args.waiting)).await
+    run_operation(context, operation, &args.wish, args.force, Some(&args.waiting)).await
 }
 
-pub async fn undrain(args: &UndrainArgs, context: &Context) -> Result<Exit, CliError> {
-    let (node, wish) = (&args.node, args.remark.wish());
-    let guests = if args.brings_back { left_by_drain(context, node).await? } else { BTreeSet::new() };
-    operate(context, Operation::Undrain { node: node.clone() }, &wish, false, None).await?;
+pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let (node, options) = (&args.node, args.remark.to_override_args());
+    let guests = if args.brings_back { guests_moved_by_drain(context, node).await? } else { BTreeSet::new() };
+    run_operation(context, Operation::Undrain { node: node.clone() }, &options, false, None).await?;
     for resource in guests {
-        if wish.dry_run {
+        if options.dry_run {
             term::print(&format!("{resource} would return to {node}\n"))?;
             continue;
         }
-        let waiting = Waiting { timeout: RETURN_TIME, no_wait: false };
-        operate(context, Operation::Move { resource, to: node.clone() }, &wish, false, Some(&waiting)).await?;
+        let wait_options = WaitOptions { timeout: GUEST_RETURN_TIMEOUT, no_wait: false };
+        run_operation(context, Operation::Move { resource, to: node.clone() }, &options, false, Some(&wait_options))
+            .await?;
     }
     Ok(Exit::Ok)
 }
 
 /// The running guests whose claims on a node ended since its drain began, unless somebody has placed them by hand.
-async fn left_by_drain(context: &Context, node: &str) -> Result<BTreeSet<String>, CliError> {
+async fn guests_moved_by_drain(context: &CliContext, node: &str) -> Result<BTreeSet<String>, CliError> {
     let client = context.client()?;
     let status: StatusView = client.get("/v1/status", &[]).await?;
     let EventsView { events, .. } = client.get("/v1/events", &[("limit", u32::MAX.to_string())]).await?;
-    let drain = status.overrides.iter().find(|it| it.scope == format!("node {node}") && it.what == "drain");
-    let is_free = |name: &String| status.overrides.iter().all(|it| it.scope != format!("resource {name}"));
-    let runs = |name: &String| status.guests.iter().any(|guest| guest.name == *name && guest.state == "running");
-    let since = events.into_iter().filter(|event| drain.is_some_and(|drain| event.at_ms >= drain.since_ms));
-    let ended = since.filter(|event| event.kind == EventKind::Stopped && event.node.as_deref() == Some(node));
-    Ok(ended.filter_map(|event| event.instance).filter(|name| runs(name) && is_free(name)).collect())
+    let drain = status
+        .overrides
+        .iter()
+        .find(|override_| override_.scope == format!("node {node}") && override_.what == "drain");
+    let has_no_override =
+        |name: &String| status.overrides.iter().all(|override_| override_.scope != format!("resource {name}"));
+    let is_running = |name: &String| status.guests.iter().any(|guest| guest.name == *name && guest.state == "running");
+    let events_since_drain =
+        events.into_iter().filter(|event| drain.is_some_and(|drain| event.at_ms >= drain.since_ms));
+    let stop_events =
+        events_since_drain.filter(|event| event.kind == EventKind::Stopped && event.node.as_deref() == Some(node));
+    Ok(stop_events
+        .filter_map(|event| event.instance)
+        .filter(|name| is_running(name) && has_no_override(name))
+        .collect())
 }

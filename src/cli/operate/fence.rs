@@ -1,10 +1,10 @@
 //! `hafen fence NODE` and its subcommands: power a node off, test its fencing, confirm that it is off, and control its
 //! watchdog.
 
-use super::request::{Waiting, wait_for};
+use super::request::{WaitOptions, wait_for_effect};
 use crate::error::{CliError, Exit};
 use crate::print::term;
-use crate::{Context, Format, OutputFormat};
+use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use clap::Subcommand;
 use hafen_api::Client;
 use hafen_api::types::{
@@ -33,20 +33,20 @@ use std::time::{Duration, Instant};
   hafen fence trust n2 --reason 'tested by hand'
   hafen fence confirm n2 --reason 'unplugged it myself'"
 )]
-pub struct Args {
+pub struct FenceCommandArgs {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<FenceSubcommand>,
     #[command(flatten)]
-    fence: FenceArgs,
+    fence: FenceNodeArgs,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum FenceSubcommand {
     /// Prove that a node's fencing devices work, by switching the drained node off and on
     ///
     /// Waits until the node is proven off, and then until it is back with a new boot. Makes one attempt with one
     /// fencing level. If the attempt fails, the node stays on.
-    Test(TestArgs),
+    Test(FenceTestArgs),
     /// Check now whether this node could use the fencing devices of the others
     ///
     /// Asks each device for the power of its node, and switches nothing. Every node does this by the clock; run it after
@@ -55,7 +55,7 @@ enum Verb {
         /// Only the devices of this node; default: those of all other nodes
         node: Option<String>,
         #[command(flatten)]
-        format: Format,
+        format: OutputFormatArgs,
     },
     /// Withdraw a request to fence or test a node
     ///
@@ -80,16 +80,16 @@ enum Verb {
         node: String,
     },
     /// Declare that the fencing devices of a node work, without a test
-    Trust(StatementArgs),
+    Trust(FenceTrustArgs),
     /// Confirm that a node is off, when no device can prove it
     ///
     /// The cluster starts everything that the node ran on other nodes. If the node is not off, services run twice and
     /// data is lost.
-    Confirm(ConfirmArgs),
+    Confirm(FenceConfirmArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct FenceArgs {
+struct FenceNodeArgs {
     /// The node
     #[arg(required = true)]
     node: Option<String>,
@@ -100,20 +100,20 @@ struct FenceArgs {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: WaitOptions,
 }
 
 #[derive(Debug, clap::Args)]
-struct TestArgs {
+struct FenceTestArgs {
     #[command(flatten)]
-    fence: FenceArgs,
+    fence: FenceNodeArgs,
     /// Which fencing level of the node to test, from 1
     #[arg(long, default_value_t = 1, value_name = "N")]
     level: u32,
 }
 
 #[derive(Debug, clap::Args)]
-struct StatementArgs {
+struct FenceTrustArgs {
     /// The node
     node: String,
     /// Only this fencing level of the node, from 1; default: all
@@ -125,7 +125,7 @@ struct StatementArgs {
 }
 
 #[derive(Debug, clap::Args)]
-struct ConfirmArgs {
+struct FenceConfirmArgs {
     /// The node
     node: String,
     /// How you know that the node is off
@@ -136,102 +136,115 @@ struct ConfirmArgs {
     yes: bool,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &FenceCommandArgs, context: &CliContext) -> Result<Exit, CliError> {
     match &args.verb {
-        None => fence(&args.fence, FenceKind::Fence, None, context).await,
-        Some(Verb::Test(test)) => fence(&test.fence, FenceKind::Test, Some(test.level), context).await,
-        Some(Verb::Check { node, format }) => check(node.clone(), format, context).await,
-        Some(Verb::Cancel { node }) => say(node, FenceKind::Cancel, "", None, context).await,
-        Some(Verb::Arm { node }) => say(node, FenceKind::Arm, "", None, context).await,
-        Some(Verb::Disarm { node, reason }) => say(node, FenceKind::Disarm, reason, None, context).await,
-        Some(Verb::Trust(statement)) => {
-            say(&statement.node, FenceKind::Trust, &statement.reason, statement.level, context).await
+        None => fence_node(&args.fence, FenceKind::Fence, None, context).await,
+        Some(FenceSubcommand::Test(test)) => fence_node(&test.fence, FenceKind::Test, Some(test.level), context).await,
+        Some(FenceSubcommand::Check { node, format }) => check_devices(node.clone(), format, context).await,
+        Some(FenceSubcommand::Cancel { node }) => send_request(node, FenceKind::Cancel, "", None, context).await,
+        Some(FenceSubcommand::Arm { node }) => send_request(node, FenceKind::Arm, "", None, context).await,
+        Some(FenceSubcommand::Disarm { node, reason }) => {
+            send_request(node, FenceKind::Disarm, reason, None, context).await
         }
-        Some(Verb::Confirm(statement)) => confirm(statement, context).await,
+        Some(FenceSubcommand::Trust(trust)) => {
+            send_request(&trust.node, FenceKind::Trust, &trust.reason, trust.level, context).await
+        }
+        Some(FenceSubcommand::Confirm(confirmation)) => confirm_off(confirmation, context).await,
     }
 }
 
 /// Sends a request that is complete as soon as it is accepted: there is no attempt to wait for.
-async fn say(
+async fn send_request(
     node: &str,
-    what: FenceKind,
+    kind: FenceKind,
     reason: &str,
     level: Option<u32>,
-    context: &Context,
+    context: &CliContext,
 ) -> Result<Exit, CliError> {
-    let request = FenceRequest { node: node.to_owned(), what, reason: reason.to_owned(), level, boot: None };
-    let answer: FenceView = context.client()?.post("/v1/fence", &request).await?;
-    term::say(&answer.summary);
+    let request = FenceRequest { node: node.to_owned(), what: kind, reason: reason.to_owned(), level, boot: None };
+    let response: FenceView = context.client()?.post("/v1/fence", &request).await?;
+    term::print_stderr(&response.summary);
     Ok(Exit::Ok)
 }
 
-async fn check(node: Option<String>, format: &Format, context: &Context) -> Result<Exit, CliError> {
+async fn check_devices(
+    node: Option<String>,
+    format: &OutputFormatArgs,
+    context: &CliContext,
+) -> Result<Exit, CliError> {
     let view: FenceCheckView = context.client()?.post("/v1/fence/check", &FenceCheckRequest { node }).await?;
     match format.output {
         OutputFormat::Json => term::print_json(&view)?,
-        OutputFormat::Text => term::print(&answers(&view))?,
+        OutputFormat::Text => term::print(&format_device_check(&view))?,
     }
-    Ok(verdict(&view.devices))
+    Ok(exit_for_devices(&view.devices))
 }
 
-fn answers(view: &FenceCheckView) -> String {
-    let row = |found: &DeviceAnswerView| {
-        let word = match found.answer {
-            DeviceAnswerState::Usable => term::good("can be used"),
-            DeviceAnswerState::Unusable => term::bad("cannot be used"),
-            DeviceAnswerState::Unknown => term::warn("unknown"),
+fn format_device_check(view: &FenceCheckView) -> String {
+    let device_row = |device: &DeviceAnswerView| {
+        let label = match device.answer {
+            DeviceAnswerState::Usable => term::style_success("can be used"),
+            DeviceAnswerState::Unusable => term::style_error("cannot be used"),
+            DeviceAnswerState::Unknown => term::style_warning("unknown"),
         };
-        let why = found.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        vec![found.device.clone(), format!("of {}", found.node), word + &why]
+        let reason = device.why.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        vec![device.device.clone(), format!("of {}", device.node), label + &reason]
     };
-    let rows: Vec<Vec<String>> = view.devices.iter().map(row).collect();
-    format!("{}\n{}", term::strong(&format!("Fencing devices, asked by {}", view.node)), term::table(&rows))
+    let rows: Vec<Vec<String>> = view.devices.iter().map(device_row).collect();
+    format!("{}\n{}", term::bold(&format!("Fencing devices, asked by {}", view.node)), term::format_table(&rows))
 }
 
 /// What cannot be used counts more than what is not known.
-fn verdict(devices: &[DeviceAnswerView]) -> Exit {
-    let any = |state: DeviceAnswerState| devices.iter().any(|found| found.answer == state);
-    match (any(DeviceAnswerState::Unusable), any(DeviceAnswerState::Unknown)) {
+fn exit_for_devices(devices: &[DeviceAnswerView]) -> Exit {
+    let has_state = |state: DeviceAnswerState| devices.iter().any(|device| device.answer == state);
+    match (has_state(DeviceAnswerState::Unusable), has_state(DeviceAnswerState::Unknown)) {
         (true, _) => Exit::No,
         (false, true) => Exit::CouldNotTell,
         (false, false) => Exit::Ok,
     }
 }
 
-async fn fence(args: &FenceArgs, what: FenceKind, level: Option<u32>, context: &Context) -> Result<Exit, CliError> {
+async fn fence_node(
+    args: &FenceNodeArgs,
+    kind: FenceKind,
+    level: Option<u32>,
+    context: &CliContext,
+) -> Result<Exit, CliError> {
     let node = args.node.clone().ok_or_else(|| CliError::usage("name the node"))?;
     let client = context.client()?;
     let status: StatusView = client.get("/v1/status", &[]).await?;
     let boot = boot_of(&status, &node);
-    let is_off = |found: &NodeView| found.name == node && found.membership == MembershipView::Fenced;
-    if what == FenceKind::Fence && status.nodes.iter().any(is_off) {
-        term::say(&format!("{node} is off already{}: nothing was done", shown(boot.as_ref())));
+    let is_off = |node_view: &NodeView| node_view.name == node && node_view.membership == MembershipView::Fenced;
+    if kind == FenceKind::Fence && status.nodes.iter().any(is_off) {
+        term::print_stderr(&format!("{node} is off already{}: nothing was done", boot_suffix(boot.as_ref())));
         return Ok(Exit::Ok);
     }
     if !args.yes {
-        let (name, boot_shown) = (term::strong(&node), shown(boot.as_ref()));
-        term::say(&format!("{name}{boot_shown} will be powered off; {}", runs(&status, &node)));
-        ask_for_name(&node)?;
+        let (name, boot_text) = (term::bold(&node), boot_suffix(boot.as_ref()));
+        term::print_stderr(&format!("{name}{boot_text} will be powered off; {}", describe_workload(&status, &node)));
+        confirm_node_name(&node)?;
         // The node may have booted while the operator was typing. Compare the boots here, because an older daemon
         // ignores the boot in the request.
-        let now = boot_of(&client.get("/v1/status", &[]).await?, &node);
-        if now != boot {
-            let message = format!("{node} has booted since you looked{}: nothing was done", shown(now.as_ref()));
+        let current_boot = boot_of(&client.get("/v1/status", &[]).await?, &node);
+        if current_boot != boot {
+            let message =
+                format!("{node} has booted since you looked{}: nothing was done", boot_suffix(current_boot.as_ref()));
             return Err(CliError::usage(message).hint("look again: `hafen status`"));
         }
     }
-    let request = FenceRequest { node: node.clone(), what, reason: args.reason.clone(), level, boot: boot.clone() };
-    let answer: FenceView = client.post("/v1/fence", &request).await?;
-    term::say(&answer.summary);
-    match answer.attempt {
+    let request =
+        FenceRequest { node: node.clone(), what: kind, reason: args.reason.clone(), level, boot: boot.clone() };
+    let response: FenceView = client.post("/v1/fence", &request).await?;
+    term::print_stderr(&response.summary);
+    match response.attempt {
         Some(attempt) if !args.waiting.no_wait => {
-            let begin = Instant::now();
-            let exit = wait_for(&client, &WaitFor::Attempt { attempt }, 0, args.waiting.timeout).await?;
-            term::say(&term::good("proven off"));
+            let started_at = Instant::now();
+            let exit = wait_for_effect(&client, &WaitFor::Attempt { attempt }, 0, args.waiting.timeout).await?;
+            term::print_stderr(&term::style_success("proven off"));
             match boot {
-                Some(boot) if what == FenceKind::Test => {
-                    let left = args.waiting.timeout.saturating_sub(begin.elapsed());
-                    back(&client, attempt, node, boot, left).await
+                Some(boot) if kind == FenceKind::Test => {
+                    let remaining = args.waiting.timeout.saturating_sub(started_at.elapsed());
+                    wait_until_back(&client, attempt, node, boot, remaining).await
                 }
                 Some(_) | None => Ok(exit),
             }
@@ -241,19 +254,27 @@ async fn fence(args: &FenceArgs, what: FenceKind, level: Option<u32>, context: &
 }
 
 /// Waits until a tested node is back with a new boot. Returns at once if its policy leaves it switched off.
-async fn back(client: &Client, attempt: u64, node: String, boot: String, left: Duration) -> Result<Exit, CliError> {
+async fn wait_until_back(
+    client: &Client,
+    attempt: u64,
+    node: String,
+    boot: String,
+    remaining: Duration,
+) -> Result<Exit, CliError> {
     let status: StatusView = client.get("/v1/status", &[]).await?;
-    let action = status.fencing.iter().find(|found| found.attempt == attempt).map(|found| found.action);
+    let action = status.fencing.iter().find(|fencing| fencing.attempt == attempt).map(|fencing| fencing.action);
     if action == Some(FencingAction::Off) {
-        term::say(&format!("{node} stays off (`fencing.action: Off`, or fenced too often): switch it on yourself"));
+        term::print_stderr(&format!(
+            "{node} stays off (`fencing.action: Off`, or fenced too often): switch it on yourself"
+        ));
         return Ok(Exit::Ok);
     }
-    let exit = wait_for(client, &WaitFor::BackAfter { node: node.clone(), boot }, 0, left).await?;
-    term::say(&format!("{node} {}", term::good("is back")));
+    let exit = wait_for_effect(client, &WaitFor::BackAfter { node: node.clone(), boot }, 0, remaining).await?;
+    term::print_stderr(&format!("{node} {}", term::style_success("is back")));
     Ok(exit)
 }
 
-async fn confirm(args: &ConfirmArgs, context: &Context) -> Result<Exit, CliError> {
+async fn confirm_off(args: &FenceConfirmArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
     if args.reason.trim().is_empty() {
         return Err(CliError::usage("an empty reason").hint("say how you know that it is off"));
@@ -263,13 +284,13 @@ async fn confirm(args: &ConfirmArgs, context: &Context) -> Result<Exit, CliError
         let status: StatusView = client.get("/v1/status", &[]).await?;
         // The operator confirms the boot that was shown, not one that joined while the operator was typing.
         boot = boot_of(&status, &args.node);
-        let shown = shown(boot.as_ref());
-        term::say(&format!(
-            "You state that {}{shown} is powered off; {}.\nIf it is not, its services run twice and data is lost.",
-            term::strong(&args.node),
-            runs(&status, &args.node)
+        let boot_text = boot_suffix(boot.as_ref());
+        term::print_stderr(&format!(
+            "You state that {}{boot_text} is powered off; {}.\nIf it is not, its services run twice and data is lost.",
+            term::bold(&args.node),
+            describe_workload(&status, &args.node)
         ));
-        ask_for_name(&args.node)?;
+        confirm_node_name(&args.node)?;
     }
     let request = OperateRequest {
         operation: Operation::ConfirmOff { node: args.node.clone(), boot },
@@ -279,31 +300,31 @@ async fn confirm(args: &ConfirmArgs, context: &Context) -> Result<Exit, CliError
         dry_run: false,
         force: false,
     };
-    let answer: OperationView = client.post("/v1/operate", &request).await?;
-    term::say(&answer.summary);
+    let response: OperationView = client.post("/v1/operate", &request).await?;
+    term::print_stderr(&response.summary);
     Ok(Exit::Ok)
 }
 
 fn boot_of(status: &StatusView, node: &str) -> Option<String> {
-    status.nodes.iter().find(|found| found.name == node)?.boot.clone()
+    status.nodes.iter().find(|node_view| node_view.name == node)?.boot.clone()
 }
 
-fn shown(boot: Option<&String>) -> String {
+fn boot_suffix(boot: Option<&String>) -> String {
     boot.map(|boot| format!(" (boot {boot})")).unwrap_or_default()
 }
 
-fn runs(status: &StatusView, node: &str) -> String {
-    let mine = |row: &&hafen_api::types::ResourceView| row.phase.is_some() && row.node.as_deref() == Some(node);
-    let names: Vec<&str> = status.resources.iter().filter(mine).map(|row| row.instance.as_str()).collect();
+fn describe_workload(status: &StatusView, node: &str) -> String {
+    let is_on_node = |row: &&hafen_api::types::ResourceView| row.phase.is_some() && row.node.as_deref() == Some(node);
+    let names: Vec<&str> = status.resources.iter().filter(is_on_node).map(|row| row.instance.as_str()).collect();
     if names.is_empty() { "it runs nothing".to_owned() } else { format!("it may run {}", names.join(", ")) }
 }
 
 /// Asks the operator to type the node's name, to prevent mistakes.
-fn ask_for_name(node: &str) -> Result<(), CliError> {
+fn confirm_node_name(node: &str) -> Result<(), CliError> {
     if !std::io::stdin().is_terminal() {
         return Err(CliError::usage("not confirmed").hint("without a terminal, add `--yes`"));
     }
-    term::say(&format!("Type the node's name to go on ({node}):"));
+    term::print_stderr(&format!("Type the node's name to go on ({node}):"));
     let mut line = String::new();
     std::io::stdin().lock().read_line(&mut line)?;
     if line.trim() == node { Ok(()) } else { Err(CliError::usage("not confirmed: nothing was done")) }
@@ -313,22 +334,22 @@ fn ask_for_name(node: &str) -> Result<(), CliError> {
 mod tests {
     use super::*;
 
-    fn found(device: &str, answer: DeviceAnswerState, why: Option<&str>) -> DeviceAnswerView {
+    fn device_answer(device: &str, answer: DeviceAnswerState, reason: Option<&str>) -> DeviceAnswerView {
         let (agent, node) = ("fence_ipmilan".to_owned(), "n2".to_owned());
-        DeviceAnswerView { device: device.into(), agent, node, answer, why: why.map(Into::into) }
+        DeviceAnswerView { device: device.into(), agent, node, answer, why: reason.map(Into::into) }
     }
 
     #[test]
-    fn a_check_shows_the_words_of_the_agent_and_tells_broken_from_unknown() {
-        let fine = found("pdu", DeviceAnswerState::Usable, None);
-        let broken = found("ipmi-n2", DeviceAnswerState::Unusable, Some("wrong password"));
-        let silent = found("ipmi", DeviceAnswerState::Unknown, Some("it has not answered yet"));
-        let exits = [vec![fine.clone()], vec![fine.clone(), silent.clone()], vec![silent, broken.clone()]];
-        assert_eq!(exits.map(|devices| verdict(&devices)), [Exit::Ok, Exit::CouldNotTell, Exit::No]);
+    fn a_check_shows_the_agent_error_and_distinguishes_broken_from_unknown() {
+        let usable = device_answer("pdu", DeviceAnswerState::Usable, None);
+        let broken = device_answer("ipmi-n2", DeviceAnswerState::Unusable, Some("wrong password"));
+        let silent = device_answer("ipmi", DeviceAnswerState::Unknown, Some("it has not answered yet"));
+        let exits = [vec![usable.clone()], vec![usable.clone(), silent.clone()], vec![silent, broken.clone()]];
+        assert_eq!(exits.map(|devices| exit_for_devices(&devices)), [Exit::Ok, Exit::CouldNotTell, Exit::No]);
         let (api_version, kind) = Default::default();
-        let view = FenceCheckView { api_version, kind, node: "n1".into(), devices: vec![fine, broken] };
+        let view = FenceCheckView { api_version, kind, node: "n1".into(), devices: vec![usable, broken] };
         assert_eq!(
-            anstream::adapter::strip_str(&answers(&view)).to_string(),
+            anstream::adapter::strip_str(&format_device_check(&view)).to_string(),
             "Fencing devices, asked by n1\n  pdu      of n2  can be used\n  ipmi-n2  of n2  cannot be used: wrong password\n"
         );
     }

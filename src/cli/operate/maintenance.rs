@@ -1,7 +1,7 @@
 //! `hafen maintenance`: makes the cluster start, stop and move nothing.
 
-use super::request::{Wish, operate};
-use crate::Context;
+use super::request::{OverrideArgs, run_operation};
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
@@ -14,7 +14,7 @@ use hafen_api::types::Operation;
   hafen maintenance on --until 30m --reason 'switch upgrade'
   hafen maintenance on --resource db
   hafen maintenance off --resource db")]
-pub struct Args {
+pub struct MaintenanceArgs {
     /// Begin maintenance, or end it
     #[arg(value_enum)]
     state: OnOff,
@@ -25,7 +25,7 @@ pub struct Args {
     #[arg(long)]
     resource: Option<String>,
     #[command(flatten)]
-    wish: Wish,
+    wish: OverrideArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -34,11 +34,11 @@ enum OnOff {
     Off,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &MaintenanceArgs, context: &CliContext) -> Result<Exit, CliError> {
     let (node, resource) = (args.node.clone(), args.resource.clone());
     let operation = match args.state {
         OnOff::On => Operation::Maintenance { node, resource },
         OnOff::Off => Operation::EndMaintenance { node, resource },
     };
-    operate(context, operation, &args.wish, false, None).await
+    run_operation(context, operation, &args.wish, false, None).await
 }

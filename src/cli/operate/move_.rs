@@ -1,7 +1,7 @@
 //! `hafen move`: moves a resource to another node.
 
-use super::request::{Waiting, Wish, operate};
-use crate::Context;
+use super::request::{OverrideArgs, WaitOptions, run_operation};
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
@@ -14,23 +14,23 @@ use hafen_api::types::Operation;
   hafen move db --to n2 --reason 'balance'
   hafen move db --away-from n1 --until 1h
   hafen move db --clear")]
-pub struct Args {
+pub struct MoveArgs {
     /// The resource, group or clone
     resource: String,
     #[command(flatten)]
-    place: Place,
+    place: MoveDestinationArgs,
     /// Move it even if it cannot run there now, or if the move stops it
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    wish: Wish,
+    wish: OverrideArgs,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: WaitOptions,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct Place {
+struct MoveDestinationArgs {
     /// The node to move it to
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
@@ -42,12 +42,12 @@ struct Place {
     clear: bool,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &MoveArgs, context: &CliContext) -> Result<Exit, CliError> {
     let resource = args.resource.clone();
     let operation = match (&args.place.to, &args.place.away_from) {
         (Some(to), _) => Operation::Move { resource, to: to.clone() },
         (None, Some(node)) => Operation::Ban { resource, node: node.clone() },
         (None, None) => Operation::Unmove { resource },
     };
-    operate(context, operation, &args.wish, args.force, Some(&args.waiting)).await
+    run_operation(context, operation, &args.wish, args.force, Some(&args.waiting)).await
 }

@@ -1,7 +1,7 @@
 //! `hafen promote` and `hafen rejoin`: an operator's decisions about replicas that do not have the same data.
 
-use super::request::{Remark, Waiting, operate};
-use crate::Context;
+use super::request::{OneShotArgs, WaitOptions, run_operation};
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
@@ -24,9 +24,9 @@ pub struct PromoteArgs {
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
-    remark: Remark,
+    remark: OneShotArgs,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: WaitOptions,
 }
 
 /// Let a previous primary rejoin after a loss was accepted
@@ -44,16 +44,16 @@ pub struct RejoinArgs {
     #[arg(long, value_name = "NODE")]
     on: String,
     #[command(flatten)]
-    remark: Remark,
+    remark: OneShotArgs,
 }
 
-pub async fn promote(args: &PromoteArgs, context: &Context) -> Result<Exit, CliError> {
+pub async fn promote(args: &PromoteArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation =
         Operation::Promote { resource: args.resource.clone(), node: args.on.clone(), accept_loss: args.accept_loss };
-    operate(context, operation, &args.remark.wish(), false, Some(&args.waiting)).await
+    run_operation(context, operation, &args.remark.to_override_args(), false, Some(&args.waiting)).await
 }
 
-pub async fn rejoin(args: &RejoinArgs, context: &Context) -> Result<Exit, CliError> {
+pub async fn rejoin(args: &RejoinArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Rejoin { resource: args.resource.clone(), node: args.on.clone() };
-    operate(context, operation, &args.remark.wish(), false, None).await
+    run_operation(context, operation, &args.remark.to_override_args(), false, None).await
 }

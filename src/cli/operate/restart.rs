@@ -3,9 +3,9 @@
 //! The stop is an override that ends after a minute, and this command renews it while it waits. So a command that is
 //! killed leaves nothing stopped.
 
-use super::request::{Wish, operate, timed_out, wait_for};
-use crate::Context;
-use crate::error::{CliError, Exit, Kind};
+use super::request::{OverrideArgs, run_operation, timeout_error, wait_for_effect};
+use crate::CliContext;
+use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
 use hafen_api::Client;
 use hafen_api::types::{OperateRequest, Operation, OperationView, OverrideView, ResourceView, StatusView, WaitFor};
@@ -15,11 +15,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// How long the stop lasts if this command is killed.
-const LEASE: Duration = Duration::from_secs(60);
-const RENEW: Duration = Duration::from_secs(20);
+const OVERRIDE_TTL: Duration = Duration::from_secs(60);
+const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How long an interrupted command tries to end its stop.
-const FAREWELL: Duration = Duration::from_secs(5);
-const BY_ITSELF: &str = "it starts by itself within a minute";
+const INTERRUPT_CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+const AUTO_START_HINT: &str = "it starts by itself within a minute";
 
 /// Stop a resource, group or clone, and start it again
 ///
@@ -31,7 +31,7 @@ const BY_ITSELF: &str = "it starts by itself within a minute";
 #[command(after_help = "Examples:
   hafen restart db
   hafen restart db --timeout 2m --reason 'new certificate'")]
-pub struct Args {
+pub struct RestartArgs {
     /// The resource, group or clone
     resource: String,
     /// Your reason, shown in the status and with the events
@@ -45,148 +45,162 @@ pub struct Args {
     dry_run: bool,
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
+pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliError> {
     if args.dry_run {
-        let wish = Wish { reason: args.reason.clone(), until: None, dry_run: true };
-        return operate(context, Operation::Stop { resource: args.resource.clone() }, &wish, false, None).await;
+        let options = OverrideArgs { reason: args.reason.clone(), until: None, dry_run: true };
+        return run_operation(context, Operation::Stop { resource: args.resource.clone() }, &options, false, None)
+            .await;
     }
-    let restart =
-        Restart { client: context.client()?, args, deadline: Instant::now() + args.timeout, moves: false.into() };
+    let restart = RestartOperation {
+        client: context.client()?,
+        args,
+        deadline: Instant::now() + args.timeout,
+        has_pinned_node: false.into(),
+    };
     tokio::select! {
-        done = restart.run() => done,
+        result = restart.run() => result,
         _ = tokio::signal::ctrl_c() => {
-            let error = CliError::new(Kind::Failed, format!("interrupted; {} starts again", args.resource));
-            let ended = tokio::time::timeout(FAREWELL, restart.give_up(error)).await;
-            Err(ended.unwrap_or_else(|_| CliError::new(Kind::Failed, "interrupted").hint(BY_ITSELF)))
+            let error = CliError::new(CliErrorKind::Failed, format!("interrupted; {} starts again", args.resource));
+            let abort_result = tokio::time::timeout(INTERRUPT_CLEANUP_TIMEOUT, restart.abort(error)).await;
+            Err(abort_result.unwrap_or_else(|_| CliError::new(CliErrorKind::Failed, "interrupted").hint(AUTO_START_HINT)))
         }
     }
 }
 
-struct Restart<'a> {
+struct RestartOperation<'a> {
     client: Client,
-    args: &'a Args,
+    args: &'a RestartArgs,
     deadline: Instant,
     /// Whether this command ties the service to its node.
-    moves: Cell<bool>,
+    has_pinned_node: Cell<bool>,
 }
 
-impl Restart<'_> {
+impl RestartOperation<'_> {
     async fn run(&self) -> Result<Exit, CliError> {
         let resource = &self.args.resource;
-        let before = self.status().await?;
-        if let Some(stop) = self.found(&before, "stop") {
-            return Err(self.stopped_by(stop));
+        let status_before = self.fetch_status().await?;
+        if let Some(stop) = self.find_override(&status_before, "stop") {
+            return Err(self.already_stopped_error(stop));
         }
-        let stop = self.ask(Operation::Stop { resource: resource.clone() }, false).await?;
-        warn(&stop.stops);
-        term::say(&format!("restarting {resource}"));
-        if let Err(error) = self.until_stopped(&stop).await {
-            return Err(self.give_up(error).await);
+        let stop = self.send_operation(Operation::Stop { resource: resource.clone() }, false).await?;
+        print_warnings(&stop.stops);
+        term::print_stderr(&format!("restarting {resource}"));
+        if let Err(error) = self.wait_until_stopped(&stop).await {
+            return Err(self.abort(error).await);
         }
-        self.check_ours().await?;
-        let home = home(&before, &stop.wait_for).filter(|_| !self.is_moved(&before));
-        if let Some(to) = &home {
+        self.ensure_stop_is_ours().await?;
+        let previous_node =
+            sole_node(&status_before, &stop.wait_for).filter(|_| !self.has_move_override(&status_before));
+        if let Some(to) = &previous_node {
             // Without a claim nothing else ties the service to its node.
-            self.moves.set(true);
-            self.ask(Operation::Move { resource: resource.clone(), to: to.clone() }, true).await?;
+            self.has_pinned_node.set(true);
+            self.send_operation(Operation::Move { resource: resource.clone(), to: to.clone() }, true).await?;
         }
-        let start = self.ask(Operation::Start { resource: resource.clone() }, false).await?;
-        warn(&start.stops);
+        let start = self.send_operation(Operation::Start { resource: resource.clone() }, false).await?;
+        print_warnings(&start.stops);
         if starts_nothing(&start) {
-            return Err(CliError::new(Kind::Failed, format!("{resource} was not running, and does not start")));
+            return Err(CliError::new(CliErrorKind::Failed, format!("{resource} was not running, and does not start")));
         }
-        let started = self.wait(&start).await;
-        self.unmove().await;
-        started
+        let start_result = self.wait(&start).await;
+        self.unpin().await;
+        start_result
     }
 
     /// Lets the service run again after this error. Returns the error to report.
-    async fn give_up(&self, error: CliError) -> CliError {
-        if let Err(theirs) = self.check_ours().await {
-            return theirs;
+    async fn abort(&self, error: CliError) -> CliError {
+        if let Err(other_stop_error) = self.ensure_stop_is_ours().await {
+            return other_stop_error;
         }
-        let ended = self.ask(Operation::Start { resource: self.args.resource.clone() }, false).await;
-        self.unmove().await;
-        if ended.is_ok() { error } else { error.hint(BY_ITSELF) }
+        let start_result = self.send_operation(Operation::Start { resource: self.args.resource.clone() }, false).await;
+        self.unpin().await;
+        if start_result.is_ok() { error } else { error.hint(AUTO_START_HINT) }
     }
 
-    async fn unmove(&self) {
-        if self.moves.get() {
+    async fn unpin(&self) {
+        if self.has_pinned_node.get() {
             // The move ends by itself if this fails.
-            let _ = self.ask(Operation::Unmove { resource: self.args.resource.clone() }, false).await;
+            let _ = self.send_operation(Operation::Unmove { resource: self.args.resource.clone() }, false).await;
         }
     }
 
-    async fn status(&self) -> Result<StatusView, CliError> {
+    async fn fetch_status(&self) -> Result<StatusView, CliError> {
         Ok(self.client.get("/v1/status", &[]).await?)
     }
 
-    async fn ask(&self, operation: Operation, force: bool) -> Result<OperationView, CliError> {
-        let lasts = matches!(operation, Operation::Stop { .. } | Operation::Move { .. });
+    async fn send_operation(&self, operation: Operation, force: bool) -> Result<OperationView, CliError> {
+        let has_ttl = matches!(operation, Operation::Stop { .. } | Operation::Move { .. });
         let request = OperateRequest {
             operation,
             reason: self.args.reason.clone(),
             expires_ms: None,
-            lasts_ms: lasts.then_some(LEASE.as_millis() as u64),
+            lasts_ms: has_ttl.then_some(OVERRIDE_TTL.as_millis() as u64),
             dry_run: false,
             force,
         };
         Ok(self.client.post("/v1/operate", &request).await?)
     }
 
-    fn left(&self) -> Duration {
+    fn remaining_time(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    async fn wait(&self, answer: &OperationView) -> Result<Exit, CliError> {
-        wait_for(&self.client, &answer.wait_for, answer.index.unwrap_or(0), self.left()).await
+    async fn wait(&self, response: &OperationView) -> Result<Exit, CliError> {
+        wait_for_effect(&self.client, &response.wait_for, response.index.unwrap_or(0), self.remaining_time()).await
     }
 
     /// Waits until nothing of the service is left, and renews the stop meanwhile.
-    async fn until_stopped(&self, stop: &OperationView) -> Result<(), CliError> {
+    async fn wait_until_stopped(&self, stop: &OperationView) -> Result<(), CliError> {
         let mut index = stop.index.unwrap_or(0);
         loop {
-            match wait_for(&self.client, &stop.wait_for, index, self.left().min(RENEW)).await {
+            match wait_for_effect(&self.client, &stop.wait_for, index, self.remaining_time().min(RENEW_INTERVAL)).await
+            {
                 Ok(_) => return Ok(()),
-                Err(error) if error.kind != Kind::TimedOut => return Err(error),
-                Err(_) if self.left().is_zero() => {
-                    return Err(timed_out(self.args.timeout, &format!("{} is still stopping", self.args.resource)));
+                Err(error) if error.kind != CliErrorKind::TimedOut => return Err(error),
+                Err(_) if self.remaining_time().is_zero() => {
+                    return Err(timeout_error(self.args.timeout, &format!("{} is still stopping", self.args.resource)));
                 }
                 Err(_) => {
-                    self.check_ours().await?;
-                    let stop = self.ask(Operation::Stop { resource: self.args.resource.clone() }, true).await?;
+                    self.ensure_stop_is_ours().await?;
+                    let stop =
+                        self.send_operation(Operation::Stop { resource: self.args.resource.clone() }, true).await?;
                     index = stop.index.unwrap_or(index);
                 }
             }
         }
     }
 
-    fn found<'s>(&self, status: &'s StatusView, what: &str) -> Option<&'s OverrideView> {
+    fn find_override<'s>(&self, status: &'s StatusView, prefix: &str) -> Option<&'s OverrideView> {
         let scope = format!("resource {}", self.args.resource);
-        status.overrides.iter().find(|o| o.scope == scope && o.what.starts_with(what))
+        status.overrides.iter().find(|override_| override_.scope == scope && override_.what.starts_with(prefix))
     }
 
-    fn stopped_by(&self, stop: &OverrideView) -> CliError {
-        CliError::new(Kind::Failed, format!("{} stopped {}, so it is not restarted", stop.by, self.args.resource))
-            .hint(format!("`hafen start {}` starts it", self.args.resource))
+    fn already_stopped_error(&self, stop: &OverrideView) -> CliError {
+        CliError::new(
+            CliErrorKind::Failed,
+            format!("{} stopped {}, so it is not restarted", stop.by, self.args.resource),
+        )
+        .hint(format!("`hafen start {}` starts it", self.args.resource))
     }
 
     /// Fails if somebody else stopped the service meanwhile. That stop must stay.
-    async fn check_ours(&self) -> Result<(), CliError> {
-        let status = self.status().await?;
-        let other = |o: &&OverrideView| o.reason != self.args.reason || o.expires_ms.is_none();
-        self.found(&status, "stop").filter(other).map_or(Ok(()), |stop| Err(self.stopped_by(stop)))
+    async fn ensure_stop_is_ours(&self) -> Result<(), CliError> {
+        let status = self.fetch_status().await?;
+        let is_foreign =
+            |override_: &&OverrideView| override_.reason != self.args.reason || override_.expires_ms.is_none();
+        self.find_override(&status, "stop")
+            .filter(is_foreign)
+            .map_or(Ok(()), |stop| Err(self.already_stopped_error(stop)))
     }
 
     /// Whether an operator already says where the service is to run. That must outlast the restart.
-    fn is_moved(&self, status: &StatusView) -> bool {
-        self.found(status, "move to ").is_some() || self.found(status, "ban from ").is_some()
+    fn has_move_override(&self, status: &StatusView) -> bool {
+        self.find_override(status, "move to ").is_some() || self.find_override(status, "ban from ").is_some()
     }
 }
 
-fn warn(stops: &[String]) {
+fn print_warnings(stops: &[String]) {
     for stop in stops {
-        term::say(&format!("{}: {stop}", term::warn("warning")));
+        term::print_stderr(&format!("{}: {stop}", term::style_warning("warning")));
     }
 }
 
@@ -196,16 +210,16 @@ fn starts_nothing(start: &OperationView) -> bool {
 }
 
 /// The only node on which these resources run, or on which they are promoted. None for other clones.
-fn home(status: &StatusView, stopped: &WaitFor) -> Option<String> {
+fn sole_node(status: &StatusView, stopped: &WaitFor) -> Option<String> {
     let WaitFor::Stopped { resources } = stopped else { return None };
-    let is_meant = |row: &&ResourceView| match row.instance.split_once(':') {
+    let is_affected = |row: &&ResourceView| match row.instance.split_once(':') {
         Some((resource, _)) => row.role == Some(Role::Promoted) && resources.iter().any(|name| name == resource),
         None => resources.contains(&row.instance),
     };
-    let ran = status.resources.iter().filter(|row| row.phase.is_some()).filter(is_meant);
-    let nodes: BTreeSet<&String> = ran.filter_map(|row| row.node.as_ref()).collect();
+    let active_rows = status.resources.iter().filter(|row| row.phase.is_some()).filter(is_affected);
+    let nodes: BTreeSet<&String> = active_rows.filter_map(|row| row.node.as_ref()).collect();
     match nodes.into_iter().collect::<Vec<_>>().as_slice() {
-        [only] => Some((*only).clone()),
+        [node] => Some((*node).clone()),
         _ => None,
     }
 }
@@ -213,19 +227,19 @@ fn home(status: &StatusView, stopped: &WaitFor) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inspect::status::tests::healthy;
+    use crate::inspect::status::tests::healthy_status;
 
     #[test]
-    fn only_a_service_that_ran_on_one_node_has_a_home() {
-        let mut status = healthy();
+    fn only_a_service_that_ran_on_one_node_is_pinned() {
+        let mut status = healthy_status();
         let stopped = WaitFor::Stopped { resources: vec!["db".into(), "ip".into()] };
-        assert_eq!(home(&status, &stopped).as_deref(), Some("n1"));
+        assert_eq!(sole_node(&status, &stopped).as_deref(), Some("n1"));
         let mut other = status.resources[0].clone();
         (other.instance, other.node) = ("ip".into(), Some("n2".into()));
         status.resources.push(other);
-        assert_eq!(home(&status, &stopped), None);
+        assert_eq!(sole_node(&status, &stopped), None);
         status.resources.clear();
-        assert_eq!(home(&status, &stopped), None);
+        assert_eq!(sole_node(&status, &stopped), None);
     }
 
     #[test]

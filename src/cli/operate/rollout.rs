@@ -1,7 +1,7 @@
 //! `hafen confirm` and `hafen rollback`: keep the target, or return to the last good one.
 
-use super::request::{Waiting, Wish, operate};
-use crate::Context;
+use super::request::{OverrideArgs, WaitOptions, run_operation};
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
@@ -39,15 +39,15 @@ pub struct RollbackArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: WaitOptions,
 }
 
-pub async fn confirm(args: &ConfirmArgs, context: &Context) -> Result<Exit, CliError> {
-    let wish = Wish { reason: String::new(), until: None, dry_run: false };
-    operate(context, Operation::Confirm { revision: args.revision.clone() }, &wish, false, None).await
+pub async fn confirm(args: &ConfirmArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let options = OverrideArgs { reason: String::new(), until: None, dry_run: false };
+    run_operation(context, Operation::Confirm { revision: args.revision.clone() }, &options, false, None).await
 }
 
-pub async fn rollback(args: &RollbackArgs, context: &Context) -> Result<Exit, CliError> {
-    let wish = Wish { reason: args.reason.clone(), until: None, dry_run: args.dry_run };
-    operate(context, Operation::Rollback, &wish, args.force, Some(&args.waiting)).await
+pub async fn rollback(args: &RollbackArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let options = OverrideArgs { reason: args.reason.clone(), until: None, dry_run: args.dry_run };
+    run_operation(context, Operation::Rollback, &options, args.force, Some(&args.waiting)).await
 }

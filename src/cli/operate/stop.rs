@@ -1,7 +1,7 @@
 //! `hafen stop` and `hafen start`: stop a service for a while without a commit, and let it run again.
 
-use super::request::{Waiting, Wish, operate};
-use crate::Context;
+use super::request::{OverrideArgs, WaitOptions, run_operation};
+use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
@@ -22,9 +22,9 @@ pub struct StopArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    wish: Wish,
+    wish: OverrideArgs,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: WaitOptions,
 }
 
 /// Start a resource, group or clone that was stopped with `hafen stop`
@@ -42,16 +42,16 @@ pub struct StartArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    waiting: Waiting,
+    waiting: WaitOptions,
 }
 
-pub async fn stop(args: &StopArgs, context: &Context) -> Result<Exit, CliError> {
+pub async fn stop(args: &StopArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Stop { resource: args.resource.clone() };
-    operate(context, operation, &args.wish, args.force, Some(&args.waiting)).await
+    run_operation(context, operation, &args.wish, args.force, Some(&args.waiting)).await
 }
 
-pub async fn start(args: &StartArgs, context: &Context) -> Result<Exit, CliError> {
-    let wish = Wish { reason: String::new(), until: None, dry_run: args.dry_run };
+pub async fn start(args: &StartArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let options = OverrideArgs { reason: String::new(), until: None, dry_run: args.dry_run };
     let operation = Operation::Start { resource: args.resource.clone() };
-    operate(context, operation, &wish, false, Some(&args.waiting)).await
+    run_operation(context, operation, &options, false, Some(&args.waiting)).await
 }

@@ -1,8 +1,8 @@
 //! `hafen suspend` and `hafen resume`: refuse new targets for a while, and accept them again.
 
-use super::request::{Wish, operate};
-use crate::Context;
-use crate::error::{CliError, Exit, Kind};
+use super::request::{OverrideArgs, run_operation};
+use crate::CliContext;
+use crate::error::{CliError, CliErrorKind, Exit};
 use hafen_api::types::Operation;
 
 /// Accept no new target for a while
@@ -17,7 +17,7 @@ use hafen_api::types::Operation;
   hafen resume")]
 pub struct SuspendArgs {
     #[command(flatten)]
-    wish: Wish,
+    wish: OverrideArgs,
 }
 
 /// Accept new targets again
@@ -26,15 +26,15 @@ pub struct SuspendArgs {
   hafen resume")]
 pub struct ResumeArgs {}
 
-pub async fn suspend(args: &SuspendArgs, context: &Context) -> Result<Exit, CliError> {
+pub async fn suspend(args: &SuspendArgs, context: &CliContext) -> Result<Exit, CliError> {
     if args.wish.reason.is_empty() {
-        return Err(CliError::new(Kind::Usage, "a suspension needs a reason")
+        return Err(CliError::new(CliErrorKind::Usage, "a suspension needs a reason")
             .hint("hafen suspend --until 2h --reason 'storage is being migrated'"));
     }
-    operate(context, Operation::Suspend, &args.wish, false, None).await
+    run_operation(context, Operation::Suspend, &args.wish, false, None).await
 }
 
-pub async fn resume(_: &ResumeArgs, context: &Context) -> Result<Exit, CliError> {
-    let wish = Wish { reason: String::new(), until: None, dry_run: false };
-    operate(context, Operation::Resume, &wish, false, None).await
+pub async fn resume(_: &ResumeArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let options = OverrideArgs { reason: String::new(), until: None, dry_run: false };
+    run_operation(context, Operation::Resume, &options, false, None).await
 }

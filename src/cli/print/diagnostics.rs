@@ -18,7 +18,7 @@ use std::fmt::Write;
 
 /// The formats of `-o`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
-pub enum Format {
+pub enum DiagnosticsFormat {
     /// Text for people: the source line, a mark below the place, and a hint
     #[default]
     Text,
@@ -40,121 +40,123 @@ pub enum Format {
 /// give an empty report. Only `Json` and `Sarif` include waived findings (SARIF: as suppressed results), because the
 /// other formats have no place for them.
 pub fn render(
-    format: Format,
+    format: DiagnosticsFormat,
     diagnostics: &[Diagnostic],
     waived: &[Waived],
     files: &[SourceFile],
-    colour: bool,
+    use_colour: bool,
 ) -> String {
     match format {
-        Format::Text => text(diagnostics, files, colour),
-        Format::Json => pretty(&json!({
+        DiagnosticsFormat::Text => format_text(diagnostics, files, use_colour),
+        DiagnosticsFormat::Json => pretty_json(&json!({
             "apiVersion": API_VERSION,
             "kind": "Diagnostics",
             "diagnostics": diagnostics,
             "waived": waived,
         })),
-        Format::Sarif => pretty(&sarif(diagnostics, waived, files)),
-        Format::SarifGithub => pretty(&sarif(diagnostics, &[], files)),
-        Format::Github => diagnostics.iter().map(github).collect(),
-        Format::Gitlab => pretty(&gitlab(diagnostics)),
-        Format::Junit => junit(diagnostics, files),
+        DiagnosticsFormat::Sarif => pretty_json(&sarif_report(diagnostics, waived, files)),
+        DiagnosticsFormat::SarifGithub => pretty_json(&sarif_report(diagnostics, &[], files)),
+        DiagnosticsFormat::Github => diagnostics.iter().map(github_annotation).collect(),
+        DiagnosticsFormat::Gitlab => pretty_json(&gitlab_report(diagnostics)),
+        DiagnosticsFormat::Junit => junit_report(diagnostics, files),
     }
 }
 
-fn pretty(value: &Value) -> String {
+fn pretty_json(value: &Value) -> String {
     // Formatting a `Value` with `{:#}` pretty-prints it and cannot fail.
     format!("{value:#}\n")
 }
 
 /// The message, followed by the help.
-fn words(found: &Diagnostic) -> String {
-    match &found.help {
-        Some(help) => format!("{}\nhelp: {help}", found.message),
-        None => found.message.clone(),
+fn message_with_help(diagnostic: &Diagnostic) -> String {
+    match &diagnostic.help {
+        Some(help) => format!("{}\nhelp: {help}", diagnostic.message),
+        None => diagnostic.message.clone(),
     }
 }
 
-fn text(diagnostics: &[Diagnostic], files: &[SourceFile], colour: bool) -> String {
-    let named: BTreeSet<&str> = diagnostics.iter().map(|found| found.file.as_str()).collect();
+fn format_text(diagnostics: &[Diagnostic], files: &[SourceFile], use_colour: bool) -> String {
+    let affected_paths: BTreeSet<&str> = diagnostics.iter().map(|diagnostic| diagnostic.file.as_str()).collect();
     let sources: BTreeMap<&str, Cow<str>> = files
         .iter()
-        .filter(|file| named.contains(file.path.as_str()))
+        .filter(|file| affected_paths.contains(file.path.as_str()))
         .map(|file| (file.path.as_str(), file.text().map_or_else(|| String::from_utf8_lossy(&file.bytes), Cow::Owned)))
         .collect();
     let lines: BTreeMap<&str, Vec<&str>> =
         sources.iter().map(|(path, source)| (*path, source.lines().collect())).collect();
-    let renderer = if colour { Renderer::styled() } else { Renderer::plain() };
+    let renderer = if use_colour { Renderer::styled() } else { Renderer::plain() };
     let mut text = String::new();
-    for found in diagnostics {
-        let line = found.line.checked_sub(1).and_then(|line| lines.get(found.file.as_str())?.get(line as usize));
-        text += &renderer.render(&[group(found, line.copied())]);
+    for diagnostic in diagnostics {
+        let line =
+            diagnostic.line.checked_sub(1).and_then(|line| lines.get(diagnostic.file.as_str())?.get(line as usize));
+        text += &renderer.render(&[snippet_group(diagnostic, line.copied())]);
         text += "\n\n";
     }
     text
 }
 
-fn group<'a>(found: &'a Diagnostic, line: Option<&'a str>) -> Group<'a> {
-    let level = match found.severity {
+fn snippet_group<'a>(diagnostic: &'a Diagnostic, line: Option<&'a str>) -> Group<'a> {
+    let level = match diagnostic.severity {
         Severity::Error => Level::ERROR,
         Severity::Warning => Level::WARNING,
         Severity::Note => Level::NOTE,
     };
-    let title = level.primary_title(found.message.as_str()).id(found.code.as_str());
+    let title = level.primary_title(diagnostic.message.as_str()).id(diagnostic.code.as_str());
     let mut group = Group::with_title(title);
     if let Some(line) = line {
-        let byte = |column: u32| {
+        let byte_offset = |column: u32| {
             let skip = (column as usize).saturating_sub(1);
             line.char_indices().nth(skip).map_or(line.len(), |(offset, _)| offset)
         };
-        let end = if found.end_line == found.line { byte(found.end_column) } else { line.len() };
-        let start = byte(found.column).min(end);
+        let end = if diagnostic.end_line == diagnostic.line { byte_offset(diagnostic.end_column) } else { line.len() };
+        let start = byte_offset(diagnostic.column).min(end);
         let snippet = Snippet::source(line)
-            .line_start(found.line as usize)
-            .path(found.file.as_str())
+            .line_start(diagnostic.line as usize)
+            .path(diagnostic.file.as_str())
             .annotation(AnnotationKind::Primary.span(start..end));
         group = group.element(snippet);
-    } else if !found.file.is_empty() {
-        group = group.element(annotate_snippets::Origin::path(found.file.as_str()));
+    } else if !diagnostic.file.is_empty() {
+        group = group.element(annotate_snippets::Origin::path(diagnostic.file.as_str()));
     }
-    match &found.help {
+    match &diagnostic.help {
         Some(help) => group.element(Level::HELP.message(normalize_untrusted_str(help))),
         None => group,
     }
 }
 
-fn sarif(diagnostics: &[Diagnostic], waived: &[Waived], files: &[SourceFile]) -> Value {
-    let all = diagnostics.iter().chain(waived.iter().map(|waived| &waived.diagnostic));
-    let codes: BTreeSet<&str> = all.map(|found| found.code.as_str()).collect();
-    let rule = |code: &&str| {
-        let known = codes::find(code);
+fn sarif_report(diagnostics: &[Diagnostic], waived: &[Waived], files: &[SourceFile]) -> Value {
+    let all_diagnostics = diagnostics.iter().chain(waived.iter().map(|waived| &waived.diagnostic));
+    let codes: BTreeSet<&str> = all_diagnostics.map(|diagnostic| diagnostic.code.as_str()).collect();
+    let sarif_rule = |code: &&str| {
+        let known_code = codes::parse_code(code);
         json!({
             "id": code,
-            "shortDescription": { "text": known.map_or("", codes::Code::title) },
-            "fullDescription": { "text": known.map_or("", codes::Code::explanation) },
+            "shortDescription": { "text": known_code.map_or("", codes::Code::title) },
+            "fullDescription": { "text": known_code.map_or("", codes::Code::explanation) },
         })
     };
-    let result = |found: &Diagnostic| {
+    let sarif_result = |diagnostic: &Diagnostic| {
         // GitHub refuses the whole report if a result has no location. A finding about all files gets the first one.
-        let first = || files.iter().map(|file| file.path.as_str()).min().unwrap_or(".");
-        let artifact = json!({ "uri": uri(if found.file.is_empty() { first() } else { &found.file }) });
+        let first_path = || files.iter().map(|file| file.path.as_str()).min().unwrap_or(".");
+        let artifact =
+            json!({ "uri": path_to_uri(if diagnostic.file.is_empty() { first_path() } else { &diagnostic.file }) });
         let mut location =
             json!({ "physicalLocation": { "artifactLocation": artifact, "region": { "startLine": 1 } } });
-        if found.line > 0 {
+        if diagnostic.line > 0 {
             location["physicalLocation"]["region"] = json!({
-                "startLine": found.line, "startColumn": found.column,
-                "endLine": found.end_line, "endColumn": found.end_column,
+                "startLine": diagnostic.line, "startColumn": diagnostic.column,
+                "endLine": diagnostic.end_line, "endColumn": diagnostic.end_column,
             });
         }
         json!({
-            "ruleId": found.code,
-            "level": found.severity.to_string(),
-            "message": { "text": words(found) },
+            "ruleId": diagnostic.code,
+            "level": diagnostic.severity.to_string(),
+            "message": { "text": message_with_help(diagnostic) },
             "locations": [location],
         })
     };
-    let suppressed = |waived: &Waived| {
-        let mut result = result(&waived.diagnostic);
+    let suppressed_result = |waived: &Waived| {
+        let mut result = sarif_result(&waived.diagnostic);
         result["suppressions"] = json!([{ "kind": "inSource", "justification": waived.reason }]);
         result
     };
@@ -165,16 +167,16 @@ fn sarif(diagnostics: &[Diagnostic], waived: &[Waived], files: &[SourceFile]) ->
             "tool": { "driver": {
                 "name": "hafen",
                 "version": env!("CARGO_PKG_VERSION"),
-                "rules": codes.iter().map(rule).collect::<Vec<_>>(),
+                "rules": codes.iter().map(sarif_rule).collect::<Vec<_>>(),
             } },
             "columnKind": "unicodeCodePoints",
-            "results": diagnostics.iter().map(result).chain(waived.iter().map(suppressed)).collect::<Vec<_>>(),
+            "results": diagnostics.iter().map(sarif_result).chain(waived.iter().map(suppressed_result)).collect::<Vec<_>>(),
         }],
     })
 }
 
 /// A path as a relative URI reference (RFC 3986). Escapes everything but unreserved characters and `/`.
-fn uri(path: &str) -> String {
+fn path_to_uri(path: &str) -> String {
     let mut uri = String::new();
     for byte in path.bytes() {
         match byte {
@@ -185,76 +187,85 @@ fn uri(path: &str) -> String {
     uri
 }
 
-fn github(found: &Diagnostic) -> String {
-    let command = match found.severity {
+fn github_annotation(diagnostic: &Diagnostic) -> String {
+    let command = match diagnostic.severity {
         Severity::Error => "error",
         Severity::Warning => "warning",
         Severity::Note => "notice",
     };
-    let data = |text: &str| text.replace('%', "%25").replace('\r', "%0D").replace('\n', "%0A");
-    let property = |text: &str| data(text).replace(':', "%3A").replace(',', "%2C");
-    let mut place = format!("title={}", found.code);
-    if !found.file.is_empty() {
-        place += &format!(",file={}", property(&found.file));
+    let escape_data = |text: &str| text.replace('%', "%25").replace('\r', "%0D").replace('\n', "%0A");
+    let escape_property = |text: &str| escape_data(text).replace(':', "%3A").replace(',', "%2C");
+    let mut properties = format!("title={}", diagnostic.code);
+    if !diagnostic.file.is_empty() {
+        properties += &format!(",file={}", escape_property(&diagnostic.file));
     }
-    if found.line > 0 {
-        place += &format!(",line={},endLine={}", found.line, found.end_line);
+    if diagnostic.line > 0 {
+        properties += &format!(",line={},endLine={}", diagnostic.line, diagnostic.end_line);
         // GitHub accepts columns only if the finding begins and ends on the same line.
-        if found.line == found.end_line {
-            place += &format!(",col={},endColumn={}", found.column, found.end_column);
+        if diagnostic.line == diagnostic.end_line {
+            properties += &format!(",col={},endColumn={}", diagnostic.column, diagnostic.end_column);
         }
     }
-    format!("::{command} {place}::{}\n", data(&words(found)))
+    format!("::{command} {properties}::{}\n", escape_data(&message_with_help(diagnostic)))
 }
 
-fn gitlab(diagnostics: &[Diagnostic]) -> Value {
+fn gitlab_report(diagnostics: &[Diagnostic]) -> Value {
     // The fingerprint leaves out the line number, so that a finding stays the same when lines are added above it.
-    let mut seen: BTreeMap<String, u32> = BTreeMap::new();
-    let mut issue = |found: &Diagnostic| {
-        let identity = format!("{}\0{}\0{}", found.code, found.file, found.message);
-        let count = seen.entry(identity.clone()).or_insert(0);
+    let mut occurrences: BTreeMap<String, u32> = BTreeMap::new();
+    let mut to_issue = |diagnostic: &Diagnostic| {
+        let identity = format!("{}\0{}\0{}", diagnostic.code, diagnostic.file, diagnostic.message);
+        let count = occurrences.entry(identity.clone()).or_insert(0);
         *count += 1;
         json!({
-            "description": words(found),
-            "check_name": found.code,
+            "description": message_with_help(diagnostic),
+            "check_name": diagnostic.code,
             "fingerprint": Digest::of(format!("{identity}\0{count}").as_bytes()).to_string(),
-            "severity": match found.severity {
+            "severity": match diagnostic.severity {
                 Severity::Error => "critical",
                 Severity::Warning => "minor",
                 Severity::Note => "info",
             },
             // GitLab ignores entries without a path, so findings about the whole tree get a made-up one.
-            "location": { "path": if found.file.is_empty() { "manifests" } else { &found.file }, "lines": { "begin": found.line.max(1) } },
+            "location": { "path": if diagnostic.file.is_empty() { "manifests" } else { &diagnostic.file }, "lines": { "begin": diagnostic.line.max(1) } },
         })
     };
-    diagnostics.iter().map(&mut issue).collect()
+    diagnostics.iter().map(&mut to_issue).collect()
 }
 
-fn junit(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
+fn junit_report(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
     let mut cases: BTreeMap<&str, Vec<&Diagnostic>> =
         files.iter().map(|file| (file.path.as_str(), Vec::new())).collect();
-    for found in diagnostics {
-        cases.entry(&found.file).or_default().push(found);
+    for diagnostic in diagnostics {
+        cases.entry(&diagnostic.file).or_default().push(diagnostic);
     }
-    let is_error = |found: &&&Diagnostic| found.severity == Severity::Error;
-    let failures = cases.values().filter(|found| found.iter().any(|found| is_error(&found))).count();
-    let line = |found: &Diagnostic| {
-        let place = format!("{}:{}", found.line, found.column);
-        format!("{place}: {}[{}]: {}\n", found.severity, found.code, words(found))
+    let is_error = |diagnostic: &&&Diagnostic| diagnostic.severity == Severity::Error;
+    let failures = cases.values().filter(|in_file| in_file.iter().any(|in_file| is_error(&in_file))).count();
+    let format_line = |diagnostic: &Diagnostic| {
+        let position = format!("{}:{}", diagnostic.line, diagnostic.column);
+        format!("{position}: {}[{}]: {}\n", diagnostic.severity, diagnostic.code, message_with_help(diagnostic))
     };
     let mut body = String::new();
-    for (file, found) in &cases {
+    for (file, in_file) in &cases {
         let name = if file.is_empty() { "(the whole tree)" } else { file };
-        let errors: Vec<&Diagnostic> = found.iter().filter(is_error).copied().collect();
-        let others: String = found.iter().filter(|found| !is_error(found)).map(|found| line(found)).collect();
-        let _ = writeln!(body, "    <testcase classname=\"hafen.validate\" name=\"{}\">", xml(name));
+        let errors: Vec<&Diagnostic> = in_file.iter().filter(is_error).copied().collect();
+        let non_error_text: String = in_file
+            .iter()
+            .filter(|diagnostic| !is_error(diagnostic))
+            .map(|diagnostic| format_line(diagnostic))
+            .collect();
+        let _ = writeln!(body, "    <testcase classname=\"hafen.validate\" name=\"{}\">", escape_xml(name));
         if let Some(first) = errors.first() {
-            let all: String = errors.iter().map(|found| line(found)).collect();
+            let error_text: String = errors.iter().map(|diagnostic| format_line(diagnostic)).collect();
             let message = format!("{} errors, the first: {}", errors.len(), first.message);
-            let _ = writeln!(body, "      <failure message=\"{}\">{}</failure>", xml(&message), xml(&all));
+            let _ = writeln!(
+                body,
+                "      <failure message=\"{}\">{}</failure>",
+                escape_xml(&message),
+                escape_xml(&error_text)
+            );
         }
-        if !others.is_empty() {
-            let _ = writeln!(body, "      <system-out>{}</system-out>", xml(&others));
+        if !non_error_text.is_empty() {
+            let _ = writeln!(body, "      <system-out>{}</system-out>", escape_xml(&non_error_text));
         }
         body += "    </testcase>\n";
     }
@@ -265,7 +276,7 @@ fn junit(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
 }
 
 /// Escapes text for XML 1.0. Most control characters are not allowed there, even escaped.
-fn xml(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -289,7 +300,7 @@ mod tests {
     use hafen_model::AgentCatalogue;
 
     /// Findings about a misspelt field behind a non-ASCII character, a warning, and a finding about the whole tree.
-    fn findings() -> (Vec<Diagnostic>, Vec<SourceFile>) {
+    fn example_findings() -> (Vec<Diagnostic>, Vec<SourceFile>) {
         let text = "apiVersion: hafen/v1alpha1
 kind: Resource
 metadata: { name: a }
@@ -306,9 +317,9 @@ spec: { params: { ä: \"<&>\" }, agnet: x, agent: systemd:a }
     }
 
     #[test]
-    fn text_points_at_the_place() {
-        let (diagnostics, files) = findings();
-        let text = render(Format::Text, &diagnostics[..2], &[], &files, false);
+    fn text_points_at_the_source_position() {
+        let (diagnostics, files) = example_findings();
+        let text = render(DiagnosticsFormat::Text, &diagnostics[..2], &[], &files, false);
         let expected = "\
 error[HA0403]: there is no Cluster document
  |
@@ -324,42 +335,45 @@ error[HA0204]: unknown field `agnet` in `spec`
 
 ";
         assert_eq!(text, expected);
-        assert!(render(Format::Text, &diagnostics, &[], &files, true).contains("\u{1b}["));
-        assert_eq!(render(Format::Text, &[], &[], &files, false), "");
+        assert!(render(DiagnosticsFormat::Text, &diagnostics, &[], &files, true).contains("\u{1b}["));
+        assert_eq!(render(DiagnosticsFormat::Text, &[], &[], &files, false), "");
     }
 
     #[test]
-    fn text_bears_findings_that_do_not_fit_their_file() {
-        let (mut diagnostics, mut files) = findings();
+    fn text_tolerates_findings_outside_of_their_file() {
+        let (mut diagnostics, mut files) = example_findings();
         diagnostics[1].column = 4_000;
         diagnostics[2].line = 99;
         files[0].bytes[5] = 0xff;
-        let text = render(Format::Text, &diagnostics, &[], &files, false);
+        let text = render(DiagnosticsFormat::Text, &diagnostics, &[], &files, false);
         assert_eq!(text.matches("HA0").count(), 3);
-        assert!(render(Format::Text, &diagnostics, &[], &[], false).contains("a b.yaml"));
+        assert!(render(DiagnosticsFormat::Text, &diagnostics, &[], &[], false).contains("a b.yaml"));
     }
 
     #[test]
-    fn json_is_the_type_itself() {
-        let (diagnostics, files) = findings();
-        let value: Value = serde_json::from_str(&render(Format::Json, &diagnostics, &[], &files, false)).unwrap();
+    fn json_output_deserializes_to_the_diagnostics() {
+        let (diagnostics, files) = example_findings();
+        let value: Value =
+            serde_json::from_str(&render(DiagnosticsFormat::Json, &diagnostics, &[], &files, false)).unwrap();
         assert_eq!((&value["apiVersion"], &value["kind"]), (&json!(API_VERSION), &json!("Diagnostics")));
         assert_eq!(serde_json::from_value::<Vec<Diagnostic>>(value["diagnostics"].clone()).unwrap(), diagnostics);
     }
 
     #[test]
-    fn sarif_and_gitlab_name_rule_and_place() {
-        let (diagnostics, files) = findings();
-        let value: Value = serde_json::from_str(&render(Format::Sarif, &diagnostics, &[], &files, false)).unwrap();
+    fn sarif_and_gitlab_name_rule_and_location() {
+        let (diagnostics, files) = example_findings();
+        let value: Value =
+            serde_json::from_str(&render(DiagnosticsFormat::Sarif, &diagnostics, &[], &files, false)).unwrap();
         let results = value["runs"][0]["results"].as_array().unwrap();
         assert_eq!((results.len(), results[0]["locations"].as_array().map(Vec::len)), (3, Some(1)));
-        let place = &results[1]["locations"][0]["physicalLocation"];
-        assert_eq!(place["artifactLocation"]["uri"], "a%20b.yaml");
-        assert_eq!(place["region"], json!({"startLine": 4, "startColumn": 31, "endLine": 4, "endColumn": 36}));
+        let location = &results[1]["locations"][0]["physicalLocation"];
+        assert_eq!(location["artifactLocation"]["uri"], "a%20b.yaml");
+        assert_eq!(location["region"], json!({"startLine": 4, "startColumn": 31, "endLine": 4, "endColumn": 36}));
         assert_eq!(value["runs"][0]["tool"]["driver"]["rules"][0]["id"], "HA0204");
 
         let twice = [diagnostics.clone(), diagnostics].concat();
-        let value: Value = serde_json::from_str(&render(Format::Gitlab, &twice, &[], &files, false)).unwrap();
+        let value: Value =
+            serde_json::from_str(&render(DiagnosticsFormat::Gitlab, &twice, &[], &files, false)).unwrap();
         let issues = value.as_array().unwrap();
         let fingerprints: BTreeSet<String> = issues.iter().map(|issue| issue["fingerprint"].to_string()).collect();
         assert_eq!((issues.len(), fingerprints.len()), (6, 6));
@@ -372,21 +386,23 @@ error[HA0204]: unknown field `agnet` in `spec`
     #[test]
     fn sarif_keeps_to_its_schema_with_waived_findings_and_without_any() {
         let validator = jsonschema::validator_for(&serde_json::from_str(SARIF_SCHEMA).unwrap()).unwrap();
-        let (diagnostics, files) = findings();
+        let (diagnostics, files) = example_findings();
         let waived = [Waived { diagnostic: diagnostics[1].clone(), reason: "known".into() }];
-        for (found, waived) in [(&diagnostics[..], &waived[..]), (&diagnostics[..1], &[]), (&[], &[])] {
-            let value: Value = serde_json::from_str(&render(Format::Sarif, found, waived, &files, false)).unwrap();
-            let faults: Vec<String> = validator.iter_errors(&value).map(|error| error.to_string()).collect();
-            assert!(faults.is_empty(), "{faults:?}");
+        for (reported, waived) in [(&diagnostics[..], &waived[..]), (&diagnostics[..1], &[]), (&[], &[])] {
+            let value: Value =
+                serde_json::from_str(&render(DiagnosticsFormat::Sarif, reported, waived, &files, false)).unwrap();
+            let schema_errors: Vec<String> = validator.iter_errors(&value).map(|error| error.to_string()).collect();
+            assert!(schema_errors.is_empty(), "{schema_errors:?}");
             let results = value["runs"][0]["results"].as_array().unwrap();
-            assert_eq!(results.len(), found.len() + waived.len());
+            assert_eq!(results.len(), reported.len() + waived.len());
             let suppressed =
                 results.iter().filter(|result| result["suppressions"][0]["justification"] == "known").count();
             assert_eq!(suppressed, waived.len());
         }
-        let mut wrong: Value = serde_json::from_str(&render(Format::Sarif, &diagnostics, &[], &files, false)).unwrap();
-        wrong["runs"][0]["results"][0]["level"] = "fatal".into();
-        assert!(!validator.is_valid(&wrong), "the schema would let anything pass");
+        let mut invalid_report: Value =
+            serde_json::from_str(&render(DiagnosticsFormat::Sarif, &diagnostics, &[], &files, false)).unwrap();
+        invalid_report["runs"][0]["results"][0]["level"] = "fatal".into();
+        assert!(!validator.is_valid(&invalid_report), "the schema would let anything pass");
     }
 
     /// GitLab's documentation requires all these fields, and one of its five severities.
@@ -404,17 +420,18 @@ error[HA0204]: unknown field `agnet` in `spec`
                 } },
             },
         } });
-        let (diagnostics, files) = findings();
-        let value: Value = serde_json::from_str(&render(Format::Gitlab, &diagnostics, &[], &files, false)).unwrap();
-        let faults: Vec<String> =
+        let (diagnostics, files) = example_findings();
+        let value: Value =
+            serde_json::from_str(&render(DiagnosticsFormat::Gitlab, &diagnostics, &[], &files, false)).unwrap();
+        let schema_errors: Vec<String> =
             jsonschema::validator_for(&schema).unwrap().iter_errors(&value).map(|error| error.to_string()).collect();
-        assert!(faults.is_empty(), "{faults:?}");
+        assert!(schema_errors.is_empty(), "{schema_errors:?}");
     }
 
     #[test]
     fn github_annotations_are_one_escaped_line_each() {
-        let (diagnostics, files) = findings();
-        let text = render(Format::Github, &diagnostics, &[], &files, false);
+        let (diagnostics, files) = example_findings();
+        let text = render(DiagnosticsFormat::Github, &diagnostics, &[], &files, false);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
             lines[1],
@@ -426,26 +443,28 @@ error[HA0204]: unknown field `agnet` in `spec`
 
     #[test]
     fn junit_is_xml_with_a_case_per_file() {
-        let (diagnostics, mut files) = findings();
+        let (diagnostics, mut files) = example_findings();
         files.push(SourceFile { path: "good.yaml".into(), bytes: Vec::new() });
-        let text = render(Format::Junit, &diagnostics, &[], &files, false);
+        let text = render(DiagnosticsFormat::Junit, &diagnostics, &[], &files, false);
         let document = roxmltree::Document::parse(&text).unwrap();
         let cases: Vec<_> = document.descendants().filter(|node| node.has_tag_name("testcase")).collect();
-        let failed = |case: &roxmltree::Node| case.children().any(|child| child.has_tag_name("failure"));
-        let names: Vec<_> = cases.iter().map(|case| (case.attribute("name").unwrap(), failed(case))).collect();
+        let has_failure = |case: &roxmltree::Node| case.children().any(|child| child.has_tag_name("failure"));
+        let names: Vec<_> = cases.iter().map(|case| (case.attribute("name").unwrap(), has_failure(case))).collect();
         assert_eq!(names, [("(the whole tree)", true), ("a b.yaml", true), ("good.yaml", false)]);
         assert!(document.descendants().any(|node| node.text().is_some_and(|text| text.contains("100% \"<x>\""))));
     }
 
     #[test]
-    fn sarif_for_github_has_a_place_for_every_finding_and_no_waived_one() {
+    fn sarif_for_github_locates_every_finding_and_omits_waived_ones() {
         let files = [SourceFile { path: "empty.yaml".into(), bytes: Vec::new() }];
-        let mut found = hafen_manifest::load(&files, &Default::default()).diagnostics;
-        found.retain(|found| found.file.is_empty());
-        let waived = [Waived { diagnostic: found[0].clone(), reason: "known".into() }];
-        let value: Value = serde_json::from_str(&render(Format::SarifGithub, &found, &waived, &files, false)).unwrap();
+        let mut diagnostics = hafen_manifest::load(&files, &Default::default()).diagnostics;
+        diagnostics.retain(|diagnostic| diagnostic.file.is_empty());
+        let waived = [Waived { diagnostic: diagnostics[0].clone(), reason: "known".into() }];
+        let value: Value =
+            serde_json::from_str(&render(DiagnosticsFormat::SarifGithub, &diagnostics, &waived, &files, false))
+                .unwrap();
         let results = value["runs"][0]["results"].as_array().unwrap();
-        assert_eq!(results.len(), found.len());
+        assert_eq!(results.len(), diagnostics.len());
         assert_eq!(results[0]["locations"][0]["physicalLocation"]["artifactLocation"]["uri"], "empty.yaml");
     }
 }

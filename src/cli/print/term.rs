@@ -1,8 +1,8 @@
 //! Helpers for text output: styles, tables, times.
 //!
 //! All text is styled when it is made. Printing removes the styles if the terminal, `--color` or `NO_COLOR` asks for
-//! it, so colour alone never carries information. Pure, except [`print()`], [`print_as_is()`], [`print_json()`] and
-//! [`say()`].
+//! it, so colour alone never carries information. Pure, except [`print()`], [`print_raw()`], [`print_json()`] and
+//! [`print_stderr()`].
 
 use crate::error::CliError;
 use anstyle::{AnsiColor, Style};
@@ -12,22 +12,22 @@ use std::time::Duration;
 fn styled(style: Style, text: &str) -> String {
     format!("{style}{text}{style:#}")
 }
-pub fn strong(text: &str) -> String {
+pub fn bold(text: &str) -> String {
     styled(Style::new().bold(), text)
 }
-pub fn faint(text: &str) -> String {
+pub fn dim(text: &str) -> String {
     styled(Style::new().dimmed(), text)
 }
-pub fn good(text: &str) -> String {
+pub fn style_success(text: &str) -> String {
     styled(AnsiColor::Green.on_default(), text)
 }
-pub fn busy(text: &str) -> String {
+pub fn style_progress(text: &str) -> String {
     styled(AnsiColor::Cyan.on_default(), text)
 }
-pub fn warn(text: &str) -> String {
+pub fn style_warning(text: &str) -> String {
     styled(AnsiColor::Yellow.on_default(), text)
 }
-pub fn bad(text: &str) -> String {
+pub fn style_error(text: &str) -> String {
     styled(AnsiColor::Red.on_default().bold(), text)
 }
 
@@ -40,7 +40,7 @@ pub fn print(text: &str) -> Result<(), CliError> {
 }
 
 /// Prints a text without styles on stdout. [`print()`] would take a U+007F in it for a part of a style.
-pub fn print_as_is(text: &str) -> std::io::Result<()> {
+pub fn print_raw(text: &str) -> std::io::Result<()> {
     let mut stdout = std::io::stdout();
     stdout.write_all(text.as_bytes())?;
     stdout.flush()
@@ -49,29 +49,30 @@ pub fn print_as_is(text: &str) -> std::io::Result<()> {
 /// Prints a document as JSON, one line break at the end.
 pub fn print_json(value: &impl serde::Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string_pretty(value)
-        .map_err(|error| CliError::new(crate::error::Kind::Bug, format!("failed to write JSON: {error}")))?;
-    Ok(print_as_is(&(text + "\n"))?)
+        .map_err(|error| CliError::new(crate::error::CliErrorKind::Bug, format!("failed to write JSON: {error}")))?;
+    Ok(print_raw(&(text + "\n"))?)
 }
 
 /// Prints a message for people on stderr.
-pub fn say(text: &str) {
+pub fn print_stderr(text: &str) {
     // Ignore a failed write: if stderr is closed, there is no other place for the message.
     let _ = writeln!(anstream::stderr(), "{text}");
 }
 
 /// Formats rows as a table. Columns are two spaces apart, and lines are indented by two. Styles do not count as width.
-pub fn table(rows: &[Vec<String>]) -> String {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width =
-        |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| visible(cell)).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..columns).map(width).collect();
+pub fn format_table(rows: &[Vec<String>]) -> String {
+    let column_count = rows.iter().map(Vec::len).max().unwrap_or(0);
+    let column_width = |column: usize| {
+        rows.iter().filter_map(|row| row.get(column)).map(|cell| visible_width(cell)).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..column_count).map(column_width).collect();
     let mut text = String::new();
     for row in rows {
         let mut line = String::from("  ");
         for (column, cell) in row.iter().enumerate() {
             line += cell;
             if row[column + 1..].iter().any(|later| !later.is_empty()) {
-                line += &" ".repeat(widths[column] - visible(cell) + 2);
+                line += &" ".repeat(widths[column] - visible_width(cell) + 2);
             }
         }
         text += line.trim_end();
@@ -80,12 +81,12 @@ pub fn table(rows: &[Vec<String>]) -> String {
     text
 }
 
-fn visible(text: &str) -> usize {
+fn visible_width(text: &str) -> usize {
     anstream::adapter::strip_str(text).to_string().chars().count()
 }
 
 /// How long ago something was, in one suitable unit: `5s`, `12m`, `3h`, `9d`.
-pub fn age(now_ms: u64, then_ms: u64) -> String {
+pub fn format_age(now_ms: u64, then_ms: u64) -> String {
     let seconds = now_ms.saturating_sub(then_ms) / 1000;
     match seconds {
         0..120 => format!("{seconds}s"),
@@ -96,26 +97,26 @@ pub fn age(now_ms: u64, then_ms: u64) -> String {
 }
 
 /// A time in UTC, to the second: `2026-05-01T12:00:00Z`.
-pub fn time(ms: u64) -> String {
+pub fn format_time(ms: u64) -> String {
     let seconds = i64::try_from(ms / 1000).unwrap_or(i64::MAX);
-    jiff::Timestamp::from_second(seconds).map_or_else(|_| format!("{ms} ms"), |moment| moment.to_string())
+    jiff::Timestamp::from_second(seconds).map_or_else(|_| format!("{ms} ms"), |timestamp| timestamp.to_string())
 }
 
 /// Like `time`, with milliseconds.
-pub fn time_ms(ms: u64) -> String {
-    let known = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    known.map_or_else(|| format!("{ms} ms"), |moment| format!("{moment:.3}"))
+pub fn format_time_ms(ms: u64) -> String {
+    let parsed = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    parsed.map_or_else(|| format!("{ms} ms"), |timestamp| format!("{timestamp:.3}"))
 }
 
 /// Parses a point in time. Accepts a duration from now (`10m`), a local time of day (`18:30`, its next occurrence), a
 /// local date and time, or RFC 3339. Returns milliseconds since 1970.
 pub fn parse_until(text: &str, now: &jiff::Zoned) -> Result<u64, String> {
-    let to_ms = |moment: jiff::Timestamp| u64::try_from(moment.as_millisecond()).unwrap_or(0);
+    let to_ms = |timestamp: jiff::Timestamp| u64::try_from(timestamp.as_millisecond()).unwrap_or(0);
     let now_ms = to_ms(now.timestamp());
-    let at = if let Ok(duration) = hafen_model::duration::parse(text) {
+    let until_ms = if let Ok(duration) = hafen_model::duration::parse(text) {
         now_ms.saturating_add(duration.as_millis() as u64)
-    } else if let Ok(moment) = text.parse::<jiff::Timestamp>() {
-        to_ms(moment)
+    } else if let Ok(timestamp) = text.parse::<jiff::Timestamp>() {
+        to_ms(timestamp)
     } else if let Ok(local) = text.parse::<jiff::civil::DateTime>().map(|dt| dt.to_zoned(now.time_zone().clone())) {
         to_ms(local.map_err(|error| error.to_string())?.timestamp())
     } else if let (true, Ok(clock)) = (text.contains(':'), text.parse::<jiff::civil::Time>()) {
@@ -125,7 +126,7 @@ pub fn parse_until(text: &str, now: &jiff::Zoned) -> Result<u64, String> {
     } else {
         return Err(format!("`{text}` is no time: write `10m`, `18:30`, `2026-05-01T12:00` or `2026-05-01T12:00:00Z`"));
     };
-    if at <= now_ms { Err(format!("`{text}` has passed already")) } else { Ok(at) }
+    if until_ms <= now_ms { Err(format!("`{text}` has passed already")) } else { Ok(until_ms) }
 }
 
 /// Parses a duration such as `5m`, for clap.
@@ -134,16 +135,16 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// A number with its noun: `1 loss`, `2 losses`.
-pub fn count(number: usize, one: &str, many: &str) -> String {
-    if number == 1 { format!("1 {one}") } else { format!("{number} {many}") }
+pub fn pluralize(number: usize, singular: &str, plural: &str) -> String {
+    if number == 1 { format!("1 {singular}") } else { format!("{number} {plural}") }
 }
 
 /// Asks the operator to type a text, to prevent mistakes.
-pub fn confirm(wanted: &str) -> Result<(), CliError> {
-    say(&format!("Type this to go on ({wanted}):"));
+pub fn confirm_by_typing(expected_input: &str) -> Result<(), CliError> {
+    print_stderr(&format!("Type this to go on ({expected_input}):"));
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
-    if line.trim() == wanted { Ok(()) } else { Err(CliError::usage("not confirmed: nothing was done")) }
+    if line.trim() == expected_input { Ok(()) } else { Err(CliError::usage("not confirmed: nothing was done")) }
 }
 
 #[cfg(test)]
@@ -153,30 +154,30 @@ mod tests {
     #[test]
     fn columns_line_up_whatever_their_colour() {
         let rows = vec![
-            vec!["n1".to_owned(), good("Online"), "x".to_owned()],
-            vec!["node-2".to_owned(), bad("Suspect"), String::new()],
+            vec!["n1".to_owned(), style_success("Online"), "x".to_owned()],
+            vec!["node-2".to_owned(), style_error("Suspect"), String::new()],
         ];
-        let plain = anstream::adapter::strip_str(&table(&rows)).to_string();
+        let plain = anstream::adapter::strip_str(&format_table(&rows)).to_string();
         assert_eq!(plain, "  n1      Online   x\n  node-2  Suspect\n");
     }
 
     #[test]
     fn an_age_has_one_unit() {
-        let ages: Vec<String> = [0, 119, 120, 7199, 7200, 172_800].iter().map(|s| age(s * 1000, 0)).collect();
+        let ages: Vec<String> = [0, 119, 120, 7199, 7200, 172_800].iter().map(|s| format_age(s * 1000, 0)).collect();
         assert_eq!(ages, ["0s", "119s", "2m", "119m", "2h", "2d"]);
-        assert_eq!(age(0, 5000), "0s", "clocks differ");
+        assert_eq!(format_age(0, 5000), "0s", "clocks differ");
     }
 
     #[test]
     fn until_is_a_duration_a_time_of_day_or_a_moment() {
         let now: jiff::Zoned = "2026-05-01T12:00:00+02:00[Europe/Berlin]".parse().unwrap();
-        let at = |text: &str| parse_until(text, &now).map(time);
-        assert_eq!(at("10m").unwrap(), "2026-05-01T10:10:00Z");
-        assert_eq!(at("18:30").unwrap(), "2026-05-01T16:30:00Z");
-        assert_eq!(at("09:00").unwrap(), "2026-05-02T07:00:00Z", "the next one");
-        assert_eq!(at("2026-05-01T12:00:01").unwrap(), "2026-05-01T10:00:01Z");
-        assert_eq!(at("2026-05-01T13:00:00Z").unwrap(), "2026-05-01T13:00:00Z");
-        assert!(at("2026-04-01T13:00:00Z").unwrap_err().contains("has passed"));
-        assert!(at("soon").is_err() && at("10").is_err());
+        let parse = |text: &str| parse_until(text, &now).map(format_time);
+        assert_eq!(parse("10m").unwrap(), "2026-05-01T10:10:00Z");
+        assert_eq!(parse("18:30").unwrap(), "2026-05-01T16:30:00Z");
+        assert_eq!(parse("09:00").unwrap(), "2026-05-02T07:00:00Z", "the next one");
+        assert_eq!(parse("2026-05-01T12:00:01").unwrap(), "2026-05-01T10:00:01Z");
+        assert_eq!(parse("2026-05-01T13:00:00Z").unwrap(), "2026-05-01T13:00:00Z");
+        assert!(parse("2026-04-01T13:00:00Z").unwrap_err().contains("has passed"));
+        assert!(parse("soon").is_err() && parse("10").is_err());
     }
 }

@@ -1,11 +1,11 @@
 //! Tests that an exported state, read on another machine, gives the same cluster and the same plan, and contains no
 //! secret.
 
-use crate::input::offline::{self, Other};
+use crate::input::offline::{self, OfflineCluster};
 use hafen_api::differences;
 use hafen_api::types::{DiffView, Impact};
 use hafen_manifest::{self as manifest, Purpose, SourceFile};
-use hafen_model::{AgentCatalogue, Listing, Spec};
+use hafen_model::{AgentCatalogue, ManifestListing, Spec};
 use hafen_state::{State, StateDocument};
 
 const CLUSTER: &str = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: c }\nspec: { fencing: { enabled: false } }\n---\n\
@@ -13,7 +13,7 @@ apiVersion: hafen/v1alpha1\nkind: Node\nmetadata: { name: n1 }\nspec: { addresse
 apiVersion: hafen/v1alpha1\nkind: Node\nmetadata: { name: n2 }\nspec: { addresses: [192.0.2.2] }\n---\n\
 apiVersion: hafen/v1alpha1\nkind: Location\nmetadata: { name: here }\nspec: { resource: db, nodes: [n1], strength: Preferred }\n---\n";
 
-fn db(params: &str) -> String {
+fn db_manifest(params: &str) -> String {
     format!(
         "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: db }}\nspec:\n  agent: ocf:heartbeat:Dummy\n  \
          params: {{ {params} }}\n"
@@ -22,11 +22,11 @@ fn db(params: &str) -> String {
 
 const PARAMS: &str = "state: /run/db, password: planted1, options: \"user=u,password=planted2\", args: \"-p planted1\"";
 
-fn read(params: &str) -> (Spec, Listing) {
-    read_text(&db(params))
+fn load_with_params(params: &str) -> (Spec, ManifestListing) {
+    load_with_db(&db_manifest(params))
 }
 
-fn read_text(db: &str) -> (Spec, Listing) {
+fn load_with_db(db: &str) -> (Spec, ManifestListing) {
     let text = (CLUSTER.to_owned() + db).replace(", labels: { rack: a }", "");
     let files = [SourceFile { path: "a.yaml".into(), bytes: text.into_bytes() }];
     let loaded = manifest::load_for(Purpose::Plan, &files, &AgentCatalogue::default());
@@ -34,7 +34,7 @@ fn read_text(db: &str) -> (Spec, Listing) {
 }
 
 /// A cluster that follows these manifests. Every text that people or agents can write contains a planted secret.
-fn running(spec: &Spec, documents: &Listing) -> State {
+fn running_state(spec: &Spec, documents: &ManifestListing) -> State {
     let node = |n: u32| {
         format!(
             "\"n{n}\": {{ \"membership\": \"Online\", \"boot\": \"b{n}\", \"sinceMs\": 5, \
@@ -54,14 +54,14 @@ fn running(spec: &Spec, documents: &Listing) -> State {
         node(2)
     );
     let mut document = StateDocument::parse(&text).unwrap();
-    let mut followed = StateDocument::export(&following(spec), documents).unwrap().target.unwrap();
-    followed.spec = spec.clone();
-    document.target = Some(followed);
-    document.state(spec)
+    let mut target = StateDocument::export(&state_with_target(spec), documents).unwrap().target.unwrap();
+    target.spec = spec.clone();
+    document.target = Some(target);
+    document.to_state(spec)
 }
 
 /// A state that has a target and nothing else.
-fn following(spec: &Spec) -> State {
+fn state_with_target(spec: &Spec) -> State {
     let (digest, _) = hafen_state::deploy::target::spec_to_chunks(spec);
     let target = hafen_state::Target {
         revision: hafen_model::Revision::new("a".repeat(40)),
@@ -74,9 +74,9 @@ fn following(spec: &Spec) -> State {
 }
 
 fn export() -> (State, String) {
-    let (spec, documents) = read(PARAMS);
-    let state = running(&spec, &documents);
-    let text = StateDocument::export(&state, &documents).unwrap().text();
+    let (spec, documents) = load_with_params(PARAMS);
+    let state = running_state(&spec, &documents);
+    let text = StateDocument::export(&state, &documents).unwrap().to_json();
     (state, text)
 }
 
@@ -91,17 +91,17 @@ fn no_planted_secret_survives_an_export() {
 #[test]
 fn read_beside_its_own_manifests_an_export_is_the_same_state() {
     let (mut state, text) = export();
-    let (spec, _) = read(PARAMS);
-    let mut back = StateDocument::parse(&text).unwrap().state(&spec);
+    let (spec, _) = load_with_params(PARAMS);
+    let mut restored = StateDocument::parse(&text).unwrap().to_state(&spec);
     // The export hides texts of people and agents. Plans do not depend on them, so leave them out of the comparison.
-    for state in [&mut state, &mut back] {
+    for state in [&mut state, &mut restored] {
         state.history.values_mut().for_each(|record| record.last_failure.clear());
         state.probes.values_mut().for_each(|probe| probe.text.clear());
-        state.overrides.values_mut().for_each(|o| o.reason.clear());
+        state.overrides.values_mut().for_each(|override_| override_.reason.clear());
         state.nodes.values_mut().for_each(|node| node.attributes.clear());
     }
-    assert_eq!(back, state);
-    assert_eq!(back.spec().map(|spec| spec.resources["db"].params["password"].as_str()), Some("planted1"));
+    assert_eq!(restored, state);
+    assert_eq!(restored.spec().map(|spec| spec.resources["db"].params["password"].as_str()), Some("planted1"));
 }
 
 #[test]
@@ -110,51 +110,55 @@ fn an_export_that_was_saved_as_utf_16_is_read() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(file.path(), utf16).unwrap();
-    let read = offline::document(file.path()).unwrap();
-    assert_eq!(read.text(), StateDocument::parse(&text).unwrap().text());
+    let document = offline::read_state_document(file.path()).unwrap();
+    assert_eq!(document.to_json(), StateDocument::parse(&text).unwrap().to_json());
 }
 
-fn plan(params: &str) -> hafen_api::types::PlanView {
-    planned(&export().1, read(params))
+fn plan_with_params(params: &str) -> hafen_api::types::PlanView {
+    plan_against_export(&export().1, load_with_params(params))
 }
 
 /// The plan for these manifests on the cluster of an export.
-fn planned(text: &str, (spec, documents): (Spec, Listing)) -> hafen_api::types::PlanView {
+fn plan_against_export(text: &str, (spec, documents): (Spec, ManifestListing)) -> hafen_api::types::PlanView {
     let document = StateDocument::parse(text).unwrap();
     let target = document.target.as_ref().unwrap();
     let diff = DiffView { from: Some(target.revision.to_string()), ..differences(&target.documents, &documents) };
-    offline::plan(&Other { state: document.state(&spec), spec, diff: Some(diff) })
+    offline::plan_offline(&OfflineCluster { state: document.to_state(&spec), spec, diff: Some(diff) })
 }
 
 #[test]
 fn a_plan_beside_an_export_is_that_of_the_cluster() {
-    let same = plan(PARAMS);
-    assert_eq!((same.changes.len(), same.actions.len()), (0, 0), "{same:?}");
-    assert_eq!(same.warnings.len(), 3, "what is hidden is not compared: {:?}", same.warnings);
-    let changed = plan(&PARAMS.replace("/run/db", "/run/other"));
+    let unchanged = plan_with_params(PARAMS);
+    assert_eq!((unchanged.changes.len(), unchanged.actions.len()), (0, 0), "{unchanged:?}");
+    assert_eq!(unchanged.warnings.len(), 3, "what is hidden is not compared: {:?}", unchanged.warnings);
+    let changed = plan_with_params(&PARAMS.replace("/run/db", "/run/other"));
     assert_eq!(changed.actions.iter().map(|a| a.impact).collect::<Vec<_>>(), [Impact::Restart]);
     let field = &changed.changes[0].fields[0];
     assert_eq!((field.path.as_str(), field.at.as_deref()), ("params.state", Some("a.yaml:26:20")));
 }
 
 #[test]
-fn ciphertext_stays_at_home_and_a_change_of_it_is_seen_all_the_same() {
-    let sealed = |armor: &str| {
+fn ciphertext_is_not_exported_but_its_change_is_detected() {
+    let load_encrypted = |armor: &str| {
         let armor: String = armor.lines().map(|line| format!("        {line}\n")).collect();
-        read_text(&format!("{}  secrets:\n    passwd:\n      age: |\n{armor}", db("state: /run/db")))
+        load_with_db(&format!("{}  secrets:\n    passwd:\n      age: |\n{armor}", db_manifest("state: /run/db")))
     };
     let armor = include_str!("../../agent/sealed/for-node.age");
-    let (spec, documents) = sealed(armor);
-    let text = StateDocument::export(&running(&spec, &documents), &documents).unwrap().text();
+    let (spec, documents) = load_encrypted(armor);
+    let text = StateDocument::export(&running_state(&spec, &documents), &documents).unwrap().to_json();
     let line = armor.lines().nth(1).unwrap();
     assert!(!text.contains(line) && !text.contains("BEGIN AGE"), "{text}");
-    let same = planned(&text, sealed(armor));
-    assert_eq!((same.changes.len(), same.actions.len(), same.warnings.len()), (0, 0, 0), "{same:?}");
-    let changed = planned(&text, sealed(include_str!("../../agent/sealed/for-other.age")));
+    let unchanged = plan_against_export(&text, load_encrypted(armor));
+    assert_eq!(
+        (unchanged.changes.len(), unchanged.actions.len(), unchanged.warnings.len()),
+        (0, 0, 0),
+        "{unchanged:?}"
+    );
+    let changed = plan_against_export(&text, load_encrypted(include_str!("../../agent/sealed/for-other.age")));
     assert_eq!(changed.actions.iter().map(|a| a.impact).collect::<Vec<_>>(), [Impact::Restart]);
     let field = &changed.changes[0].fields[0];
-    let shown =
+    let is_fingerprint =
         |text: &Option<String>| text.as_deref().is_some_and(|text| text.starts_with("(sealed ") && text.len() == 21);
     assert_eq!(field.path, "secrets.passwd.age");
-    assert!(shown(&field.from) && shown(&field.to) && field.from != field.to, "{field:?}");
+    assert!(is_fingerprint(&field.from) && is_fingerprint(&field.to) && field.from != field.to, "{field:?}");
 }

@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn the_arguments_of_all_commands_fit_together() {
-    command().debug_assert();
+    build_command().debug_assert();
 }
 
 #[test]
@@ -19,15 +19,15 @@ fn every_command_for_people_has_examples_in_its_help() {
 
 #[test]
 fn the_version_names_the_commit_where_it_is_known() {
-    let printed = |commit| parse(["hafen".into(), "--version".into()], commit).unwrap_err().to_string();
+    let version_output = |commit| parse(["hafen".into(), "--version".into()], commit).unwrap_err().to_string();
     let number = env!("CARGO_PKG_VERSION");
-    assert_eq!(printed(Some("344c330 2026-12-25")), format!("hafen {number} (344c330 2026-12-25)\n"));
-    assert_eq!(printed(None), format!("hafen {number}\n"));
+    assert_eq!(version_output(Some("344c330 2026-12-25")), format!("hafen {number} (344c330 2026-12-25)\n"));
+    assert_eq!(version_output(None), format!("hafen {number}\n"));
 }
 
 #[test]
 fn wrong_usage_is_64_and_help_is_0() {
-    let exit = |words: &[&str]| refuse_usage(&parse(words.iter().map(Into::into), None).unwrap_err()) as u8;
+    let exit = |argv: &[&str]| report_clap_error(&parse(argv.iter().map(Into::into), None).unwrap_err()) as u8;
     assert_eq!(exit(&["hafen", "nonsense"]), 64);
     assert_eq!(exit(&["hafen", "drain"]), 64);
     assert_eq!(exit(&["hafen", "--version"]), 0);

@@ -1,20 +1,20 @@
 //! The form of an act: its outage first, then the reason, the end and the command.
 
 use super::frame::Page;
-use super::parts::{SHOWN, link, plan, prose, refusal};
-use hafen_api::report::sentences::named;
-use hafen_api::transport::cache::Present;
+use super::parts::{MAX_ITEMS_SHOWN, error_box, link, plan, with_code_spans};
+use hafen_api::report::sentences::label_and_command;
+use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{MapRow, MapView, Mark, Operation, PlanView};
 use hafen_api::{ApiError, ErrorCode};
 use maud::html;
 use serde::{Deserialize, Serialize};
 
-const ENDS: [(&str, &str); 5] =
+const DURATION_CHOICES: [(&str, &str); 5] =
     [("15m", "15 minutes"), ("2h", "2 hours"), ("8h", "8 hours"), ("1d", "a day"), ("7d", "a week")];
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Act {
+pub enum ConsoleAction {
     Operate(Operation),
     Fence {
         fence: String,
@@ -27,7 +27,7 @@ pub enum Act {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-pub struct Wish {
+pub struct ActionOptions {
     pub reason: String,
     pub until: String,
     pub force: bool,
@@ -35,19 +35,19 @@ pub struct Wish {
     pub seen: String,
 }
 
-pub struct Outlook {
+pub struct ActionPreview {
     pub plan: PlanView,
-    pub stops: Vec<String>,
+    pub warnings: Vec<String>,
     pub id: String,
 }
 
-impl Act {
+impl ConsoleAction {
     pub fn link(&self) -> String {
         link("/act", self)
     }
 
     /// The act that takes this one back. Ask before this one is done.
-    pub fn undo(&self, now: &Present, wish: &Wish) -> Option<Self> {
+    pub fn undo(&self, current: &CachedStatus, options: &ActionOptions) -> Option<Self> {
         let operation = match self.clone() {
             Self::Operate(operation) => operation,
             Self::Retry { .. } => return Some(Self::Operate(Operation::Rollback)),
@@ -56,19 +56,19 @@ impl Act {
         Some(Self::Operate(match operation {
             Operation::Drain { node } => Operation::Undrain { node },
             Operation::Undrain { node } => Operation::Drain { node },
-            Operation::Move { resource, .. } => match row_of(&now.overview.map, &resource).and_then(place_of) {
+            Operation::Move { resource, .. } => match row_of(&current.overview.map, &resource).and_then(current_node) {
                 Some(from) => Operation::Move { to: from.clone(), resource },
-                None if wish.until.is_empty() => return None,
+                None if options.until.is_empty() => return None,
                 None => Operation::Unmove { resource },
             },
             Operation::Ban { resource, .. } => Operation::Unmove { resource },
             Operation::Stop { resource } => Operation::Start { resource },
-            Operation::Start { resource } => is_stopped(now, &resource).then_some(Operation::Stop { resource })?,
+            Operation::Start { resource } => is_stopped(current, &resource).then_some(Operation::Stop { resource })?,
             Operation::Maintenance { node, resource } => Operation::EndMaintenance { node, resource },
             Operation::EndMaintenance { node, resource } => Operation::Maintenance { node, resource },
             Operation::Suspend => Operation::Resume,
             Operation::Resume => Operation::Suspend,
-            Operation::Rollback => return now.state.tip().map(|tip| Self::Retry { retry: tip.to_string() }),
+            Operation::Rollback => return current.state.git_tip().map(|tip| Self::Retry { retry: tip.to_string() }),
             Operation::Unmove { .. }
             | Operation::Cleanup { .. }
             | Operation::Confirm { .. }
@@ -84,12 +84,13 @@ impl Act {
 }
 
 /// Whether an operator has stopped this very resource, group or clone.
-pub fn is_stopped(now: &Present, name: &str) -> bool {
-    now.state
+pub fn is_stopped(current: &CachedStatus, name: &str) -> bool {
+    current
+        .state
         .overrides
         .values()
-        .filter_map(hafen_api::report::overview::end_of)
-        .any(|end| end == Operation::Start { resource: name.to_owned() })
+        .filter_map(hafen_api::report::overview::operation_to_end)
+        .any(|operation| operation == Operation::Start { resource: name.to_owned() })
 }
 
 fn row_of<'a>(map: &'a MapView, name: &str) -> Option<&'a MapRow> {
@@ -97,77 +98,92 @@ fn row_of<'a>(map: &'a MapView, name: &str) -> Option<&'a MapRow> {
 }
 
 /// Where the promoted copy is, or else the first.
-fn place_of(row: &MapRow) -> Option<&String> {
+fn current_node(row: &MapRow) -> Option<&String> {
     [Mark::Promoted, Mark::Runs]
         .iter()
-        .find_map(|wanted| row.marks.iter().find(|(_, mark)| *mark == wanted))
+        .find_map(|preferred_mark| row.marks.iter().find(|(_, mark)| *mark == preferred_mark))
         .map(|(node, _)| node)
 }
 
-fn goals<'a>(map: &'a MapView, row: &'a MapRow) -> impl Iterator<Item = &'a String> {
+fn move_targets<'a>(map: &'a MapView, row: &'a MapRow) -> impl Iterator<Item = &'a String> {
     let nodes = map.nodes.iter().filter(|node| !node.lost).map(|node| &node.name);
-    nodes.filter(|node| Some(*node) != place_of(row) && row.homes.as_ref().is_none_or(|homes| homes.contains(node)))
+    nodes.filter(|node| {
+        Some(*node) != current_node(row)
+            && row.homes.as_ref().is_none_or(|eligible_nodes| eligible_nodes.contains(node))
+    })
 }
 
 /// The address of the form that moves a resource.
 pub fn move_link(map: &MapView, row: &MapRow) -> Option<String> {
-    Some(Act::Operate(Operation::Move { resource: row.moves_with.clone(), to: goals(map, row).next()?.clone() }).link())
+    Some(
+        ConsoleAction::Operate(Operation::Move {
+            resource: row.moves_with.clone(),
+            to: move_targets(map, row).next()?.clone(),
+        })
+        .link(),
+    )
 }
 
-pub fn page(now: &Present, act: &Act, wish: &Wish, outlook: &Result<Outlook, ApiError>, moved_on: bool) -> Page {
+pub fn action_page(
+    current: &CachedStatus,
+    action: &ConsoleAction,
+    options: &ActionOptions,
+    preview: &Result<ActionPreview, ApiError>,
+    plan_changed: bool,
+) -> Page {
     use Operation::{Ban, ConfirmOff, Drain, Maintenance, Move, Stop, Suspend};
-    let (label, command) = match act {
-        Act::Operate(operation) => named(operation),
-        Act::Fence { fence } => (format!("Switch {fence} off"), format!("hafen fence {fence}")),
-        Act::Retry { retry } => {
+    let (label, command) = match action {
+        ConsoleAction::Operate(operation) => label_and_command(operation),
+        ConsoleAction::Fence { fence } => (format!("Switch {fence} off"), format!("hafen fence {fence}")),
+        ConsoleAction::Retry { retry } => {
             (format!("Follow {retry:.8} again"), "git commit --allow-empty -m again && git push -o allow-held".into())
         }
     };
-    let can_force = matches!(act, Act::Operate(Drain { .. } | Move { .. } | Ban { .. } | Stop { .. }));
-    let is_unsafe = wish.force || outlook.as_ref().is_err_and(|error| error.code == ErrorCode::Unsafe);
-    let fixed: Vec<(String, String)> = serde_urlencoded::from_str(&link("", act)[1..]).unwrap_or_default();
-    let map = &now.overview.map;
+    let can_force = matches!(action, ConsoleAction::Operate(Drain { .. } | Move { .. } | Ban { .. } | Stop { .. }));
+    let is_unsafe = options.force || preview.as_ref().is_err_and(|error| error.code == ErrorCode::Unsafe);
+    let hidden_fields: Vec<(String, String)> = serde_urlencoded::from_str(&link("", action)[1..]).unwrap_or_default();
+    let map = &current.overview.map;
     let main = html! {
         form #act .plan.act method="post" action="/act" {
             h1 #act-is { (label) }
             div aria-live="polite" {
-                @match outlook {
-                    Ok(outlook) => {
-                        @if moved_on { p.refused { "Nothing was done, because the plan has changed. Here is the new one." } }
-                        (plan(&outlook.plan))
-                        @for stop in outlook.stops.iter().take(SHOWN) { p.hint { (prose(stop)) } }
-                        input type="hidden" name="seen" value=(outlook.id);
+                @match preview {
+                    Ok(current_preview) => {
+                        @if plan_changed { p.refused { "Nothing was done, because the plan has changed. Here is the new one." } }
+                        (plan(&current_preview.plan))
+                        @for warning in current_preview.warnings.iter().take(MAX_ITEMS_SHOWN) { p.hint { (with_code_spans(warning)) } }
+                        input type="hidden" name="seen" value=(current_preview.id);
                     }
-                    Err(error) => (refusal(error)),
+                    Err(error) => (error_box(error)),
                 }
-                @if let Act::Operate(ConfirmOff { node, .. }) = act {
+                @if let ConsoleAction::Operate(ConfirmOff { node, .. }) = action {
                     p.refused { "If " (node) " still runs, its services will run twice, and may destroy their data." }
                 }
             }
-            @for (name, value) in fixed.iter().filter(|(name, _)| name != "to") { input type="hidden" name=(name) value=(value); }
-            @if let Act::Operate(Move { resource, to }) = act {
-                @let nodes: std::collections::BTreeSet<_> = row_of(map, resource).into_iter().flat_map(|row| goals(map, row)).chain([to]).collect();
+            @for (name, value) in hidden_fields.iter().filter(|(name, _)| name != "to") { input type="hidden" name=(name) value=(value); }
+            @if let ConsoleAction::Operate(Move { resource, to }) = action {
+                @let nodes: std::collections::BTreeSet<_> = row_of(map, resource).into_iter().flat_map(|row| move_targets(map, row)).chain([to]).collect();
                 label { "To " select name="to" { @for node in nodes { option selected[node == to] { (node) } } } }
             }
-            label { "Why " input name="reason" value=(wish.reason) required maxlength="200" placeholder="For whoever reads this at night"; }
-            @if can_force || matches!(act, Act::Operate(Maintenance { .. } | Suspend)) {
+            label { "Why " input name="reason" value=(options.reason) required maxlength="200" placeholder="For whoever reads this at night"; }
+            @if can_force || matches!(action, ConsoleAction::Operate(Maintenance { .. } | Suspend)) {
                 label {
                     "How long "
                     select name="until" {
-                        option value="" { @if let Act::Operate(Move { .. }) = act { "until a failure or a rule moves it" } @else { "until somebody ends it" } }
-                        @for (value, words) in ENDS { option value=(value) selected[wish.until == value] { "for " (words) } }
+                        option value="" { @if let ConsoleAction::Operate(Move { .. }) = action { "until a failure or a rule moves it" } @else { "until somebody ends it" } }
+                        @for (value, duration_label) in DURATION_CHOICES { option value=(value) selected[options.until == value] { "for " (duration_label) } }
                     }
                 }
             }
-            label hidden[!(can_force && is_unsafe)] { input type="checkbox" name="force" value="true" checked[wish.force]; "Do it all the same" }
+            label hidden[!(can_force && is_unsafe)] { input type="checkbox" name="force" value="true" checked[options.force]; "Do it all the same" }
             p {
-                @if outlook.is_ok() { code.cmd { (command) @if !wish.until.is_empty() { " --until " (wish.until) } @if wish.force { " --force" } } }
+                @if preview.is_ok() { code.cmd { (command) @if !options.until.is_empty() { " --until " (options.until) } @if options.force { " --force" } } }
             }
             .row {
-                button.b.main disabled[outlook.is_err()] { (label) }
+                button.b.main disabled[preview.is_err()] { (label) }
                 button.b.without-script formmethod="get" formnovalidate { "Plan again" }
                 a.b.leave href="/" { "Leave it" }
-                @if act.undo(now, wish).is_none() { small { "This cannot be undone." } }
+                @if action.undo(current, options).is_none() { small { "This cannot be undone." } }
             }
         }
     };

@@ -1,66 +1,68 @@
 //! Every single loss with its answer, and one of them as a map.
 
 use super::frame::Page;
-use super::map::Map;
-use super::parts::{SHOWN, Sight, link, prose, sign, verdict};
-use hafen_api::report::sentences::about;
+use super::map::ServiceMap;
+use super::parts::{MAX_ITEMS_SHOWN, PageContext, icon, link, verdict_header, with_code_spans};
+use hafen_api::report::sentences::format_estimate;
 use hafen_api::types::{LossAnswer, LossesView, MapRow, MapView};
 use maud::{Markup, html};
 
-const KINDS: [(&str, &str); 4] =
+const LOSS_KINDS: [(&str, &str); 4] =
     [("node ", "a node"), ("rack ", "a rack"), ("link ", "a network"), ("device ", "a fencing device")];
 
-pub fn page(sight: Sight<'_>, view: &LossesView) -> Page {
+pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
     let worst = view.losses.iter().rev().max_by_key(|loss| (!loss.is_survived(), loss.longest()));
-    let Some(loss) = view.losses.iter().find(|loss| sight.look.lost.as_ref() == Some(&loss.part)).or(worst) else {
+    let Some(loss) = view.losses.iter().find(|loss| ctx.query.lost.as_ref() == Some(&loss.part)).or(worst) else {
         return Page {
-            unfinished: !view.untried.is_empty(),
+            is_incomplete: !view.untried.is_empty(),
             ..Page::new("What if", "/what-if", html! { h1 { "No loss was tried yet" } })
         };
     };
     let title = format!("Without {}, {}", loss.part.trim_start_matches("node "), loss.answer);
-    let means = html! { p { "Only tried: nothing was touched. Times are those that this cluster has measured, or else its time-outs." } };
-    let answer = |row: &MapRow| loss.outages.get(&row.name).map(|long| long.map_or("a while".to_owned(), about));
+    let explanation = html! { p { "Only tried: nothing was touched. Times are those that this cluster has measured, or else its time-outs." } };
+    let outage_text = |row: &MapRow| {
+        loss.outages.get(&row.name).map(|duration| duration.map_or("a while".to_owned(), format_estimate))
+    };
     let main = html! {
         .two.rev {
-            (list(view, loss))
+            (loss_list(view, loss))
             div {
-                (verdict(if loss.is_survived() { "well" } else { "warn" }, &title, means))
+                (verdict_header(if loss.is_survived() { "well" } else { "warn" }, &title, explanation))
                 .notes {
-                    @for (one, bar) in loss.homeless.iter().flat_map(|one| one.bars.iter().map(move |bar| (one, bar))).take(SHOWN) {
+                    @for (unplaced, blocker) in loss.homeless.iter().flat_map(|unplaced| unplaced.bars.iter().map(move |blocker| (unplaced, blocker))).take(MAX_ITEMS_SHOWN) {
                         p {
-                            b { (one.resource) @if let Some(node) = &bar.node { " on " (node) } } ": " (prose(&bar.why)) " "
-                            small { (prose(bar.hint.as_deref().unwrap_or_default())) " " (sight.place(bar.at.as_deref())) }
+                            b { (unplaced.resource) @if let Some(node) = &blocker.node { " on " (node) } } ": " (with_code_spans(&blocker.why)) " "
+                            small { (with_code_spans(blocker.hint.as_deref().unwrap_or_default())) " " (ctx.location_link(blocker.at.as_deref())) }
                         }
                     }
                 }
-                (Map { view: &after(sight.now.overview.map.clone(), loss), look: sight.look, sight: None, question: "Down for", answer: &answer }.html())
+                (ServiceMap { view: &map_after_loss(ctx.current.overview.map.clone(), loss), query: ctx.query, ctx: None, extra_heading: "Down for", extra_cell: &outage_text }.html())
             }
         }
     };
-    Page { unfinished: !view.untried.is_empty(), ..Page::new(&title, "/what-if", main) }
+    Page { is_incomplete: !view.untried.is_empty(), ..Page::new(&title, "/what-if", main) }
 }
 
-fn list(view: &LossesView, chosen: &LossAnswer) -> Markup {
-    let all =
+fn loss_list(view: &LossesView, chosen: &LossAnswer) -> Markup {
+    let entries =
         view.losses.iter().map(|loss| (&loss.part, Some(loss))).chain(view.untried.iter().map(|part| (part, None)));
-    let answer = |loss: Option<&LossAnswer>| match loss {
+    let result_text = |loss: Option<&LossAnswer>| match loss {
         None => html! { "not tried yet" },
-        Some(loss) if !loss.is_survived() => html! { (sign("warn")) " " (loss.answer) },
+        Some(loss) if !loss.is_survived() => html! { (icon("warn")) " " (loss.answer) },
         Some(loss) if loss.outages.is_empty() => html! { "0 s" },
-        Some(loss) => html! { (loss.longest().map_or("a while".to_owned(), about)) },
+        Some(loss) => html! { (loss.longest().map_or("a while".to_owned(), format_estimate)) },
     };
     html! {
         nav.losses aria-label="What could be lost" {
             .head { h2 { "What if you lose…" } small { "longest outage" } }
-            @for (kind, words) in KINDS.into_iter().filter(|(kind, _)| all.clone().any(|(part, _)| part.starts_with(kind))) {
+            @for (prefix, heading) in LOSS_KINDS.into_iter().filter(|(prefix, _)| entries.clone().any(|(part, _)| part.starts_with(prefix))) {
                 div {
-                    h3 { (words) }
+                    h3 { (heading) }
                     ul {
-                        @for (part, loss) in all.clone().filter(|(part, _)| part.starts_with(kind)) {
+                        @for (part, loss) in entries.clone().filter(|(part, _)| part.starts_with(prefix)) {
                             li { a href=(link("/what-if", &[("lost", part)])) aria-current=[(*part == chosen.part).then_some("true")] {
-                                b { @if kind == "link " { (part) } @else { (part[kind.len()..]) } }
-                                span { (answer(loss)) }
+                                b { @if prefix == "link " { (part) } @else { (part[prefix.len()..]) } }
+                                span { (result_text(loss)) }
                             } }
                         }
                     }
@@ -71,15 +73,15 @@ fn list(view: &LossesView, chosen: &LossAnswer) -> Markup {
     }
 }
 
-fn after(mut map: MapView, loss: &LossAnswer) -> MapView {
+fn map_after_loss(mut map: MapView, loss: &LossAnswer) -> MapView {
     map.nodes
         .iter_mut()
         .for_each(|node| (node.lost, node.capacity) = (node.lost || loss.nodes.contains(&node.name), None));
     for row in &mut map.rows {
         let Some(marks) = loss.marks.get(&row.name) else { continue };
-        let goal = marks.iter().find(|(node, mark)| mark.serves() && row.marks.get(*node) != Some(mark));
-        row.wrong = loss.homeless.iter().any(|one| one.resource == row.name);
-        row.note = Some(match goal {
+        let new_placement = marks.iter().find(|(node, mark)| mark.serves() && row.marks.get(*node) != Some(mark));
+        row.wrong = loss.homeless.iter().any(|unplaced| unplaced.resource == row.name);
+        row.note = Some(match new_placement {
             Some((node, _)) => format!("goes to {node}"),
             None if marks.values().any(|mark| mark.serves()) => "loses a copy".to_owned(),
             None => "stays off".to_owned(),

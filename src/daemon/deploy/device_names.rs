@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 /// Fencing waits at most this long for the resolver. A name without an answer is compared as it is written.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The devices that switch the same machine for two nodes, with the reason.
 pub(crate) async fn shared_devices(spec: Option<&Spec>) -> BTreeMap<DeviceId, String> {
@@ -22,8 +22,8 @@ pub(crate) async fn shared_devices(spec: Option<&Spec>) -> BTreeMap<DeviceId, St
 }
 
 async fn resolve(name: String) -> (String, Vec<IpAddr>) {
-    let addresses = match tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((name.clone(), 0))).await {
-        Ok(Ok(found)) => found.map(|address| address.ip()).collect(),
+    let addresses = match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((name.clone(), 0))).await {
+        Ok(Ok(resolved)) => resolved.map(|address| address.ip()).collect(),
         Ok(Err(_)) | Err(_) => Vec::new(),
     };
     (name, addresses)
@@ -33,10 +33,10 @@ async fn resolve(name: String) -> (String, Vec<IpAddr>) {
 mod tests {
     use super::*;
     use hafen_model::FencingDevice;
-    use hafen_state::testing::World;
+    use hafen_state::testing::TestCluster;
 
     async fn shared_with_localhost(address: &str) -> Vec<DeviceId> {
-        let mut spec = World::new(&["n1", "n2"]).spec;
+        let mut spec = TestCluster::new(&["n1", "n2"]).spec;
         for (node, address) in [("n1", "localhost"), ("n2", address)] {
             let params = [("ip".to_owned(), address.to_owned())].into();
             spec.devices.insert(node.into(), FencingDevice { params, ..FencingDevice::new("fence_ipmilan") });

@@ -18,32 +18,32 @@ use hafen_state::{Command, Membership, SECTIONS_LEVEL, State};
 use std::time::Duration;
 
 /// How long the leader may take to remove the old member. The joining machine waits longer for its answer.
-const REMOVAL: Duration = Duration::from_secs(20);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The place of an admitted machine.
-pub(crate) struct Place {
+pub(crate) struct MachineAdmission {
     /// The number of the machine. 0: some members cannot read numbers yet.
-    pub machine: u64,
+    pub machine_number: u64,
     /// What happened to an earlier machine or join of this name.
-    pub earlier: Option<String>,
+    pub predecessor_note: Option<String>,
 }
 
-pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Place, ApiError> {
+pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<MachineAdmission, ApiError> {
     let JoinRequest { token, name, addresses, port, .. } = request;
     let state = daemon.log().state();
-    let numbered = state.feature_level >= SECTIONS_LEVEL;
-    let mut earlier = None;
-    if numbered && state.admitted.contains_key(name) {
+    let supports_numbers = state.feature_level >= SECTIONS_LEVEL;
+    let mut predecessor_note = None;
+    if supports_numbers && state.admitted.contains_key(name) {
         if !state.is_vacant(name) {
-            return Err(not_proven(&state, name, &daemon.facts().name));
+            return Err(name_taken_error(&state, name, &daemon.node_config().name));
         }
-        earlier = Some(gone(&state, name));
+        predecessor_note = Some(describe_predecessor(&state, name));
         daemon.commit(vec![Command::Vacate { node: name.clone() }]).await?;
     }
-    if numbered {
-        let mut standing = daemon.log().standing();
-        let removed = standing.wait_for(|now| !now.members.contains_key(name));
-        if !matches!(tokio::time::timeout(REMOVAL, removed).await, Ok(Ok(_))) {
+    if supports_numbers {
+        let mut raft_status = daemon.log().watch_view();
+        let removed = raft_status.wait_for(|status| !status.members.contains_key(name));
+        if !matches!(tokio::time::timeout(REMOVAL_TIMEOUT, removed).await, Ok(Ok(_))) {
             let message = format!("the earlier {name} could not be removed from the voters in time");
             return Err(ApiError::new(ErrorCode::TimedOut, message).hint(
                 "`hafen status` on a node of the cluster shows whether it has a quorum; then repeat this command",
@@ -52,11 +52,11 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Plac
     }
     let (node, addresses) = (name.clone(), addresses.clone());
     let applied = daemon.commit(vec![Command::Admit { token: token.0, node, addresses, port: *port }]).await?;
-    Ok(Place { machine: if numbered { applied.index.0 } else { 0 }, earlier })
+    Ok(MachineAdmission { machine_number: if supports_numbers { applied.index.0 } else { 0 }, predecessor_note })
 }
 
 /// Why the name is free although it was taken, for the person who joins the new machine.
-fn gone(state: &State, name: &NodeId) -> String {
+fn describe_predecessor(state: &State, name: &NodeId) -> String {
     match state.nodes.get(name).map(|node| node.membership) {
         None => format!("an earlier join as {name} did not end: this one begins anew"),
         Some(Membership::Left) => format!("this machine takes the place of {name}, which had left"),
@@ -65,62 +65,64 @@ fn gone(state: &State, name: &NodeId) -> String {
 }
 
 /// The refusal for a name whose machine may be alive. `here` is the node on which the commands work.
-fn not_proven(state: &State, name: &NodeId, here: &NodeId) -> ApiError {
+fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiError {
     let membership = state.nodes.get(name).map(|node| node.membership);
-    let shown = membership.map_or_else(String::new, |membership| format!(" ({membership:?})"));
-    let message = format!("there is a node {name} already{shown}, and nothing proves that its machine is off");
+    let membership_suffix = membership.map_or_else(String::new, |membership| format!(" ({membership:?})"));
+    let message =
+        format!("there is a node {name} already{membership_suffix}, and nothing proves that its machine is off");
     let error = ApiError::new(ErrorCode::Unsafe, message);
     if let Some((_, attempt)) = state.open_attempt(name) {
-        let who = &attempt.executor_node;
+        let executor = &attempt.executor_node;
         return error.hint(format!(
-            "{who} is switching it off now: repeat this command as soon as `hafen status` on {here} shows it as Fenced"
+            "{executor} is switching it off now: repeat this command as soon as `hafen status` on {this_node} shows it as Fenced"
         ));
     }
-    let asked =
+    let fence_request =
         FenceRequest { node: name.to_string(), what: FenceKind::Fence, reason: String::new(), level: None, boot: None };
-    let listed = state.nodes.get(name).is_some_and(|node| node.listed);
-    let by_device = listed && fencing::prepare(state, &asked, "").is_ok_and(|ready| !ready.commands.is_empty());
-    let error = match by_device {
-        true => error.hint(format!("on {here}, `hafen fence {name}` switches it off and proves it")),
+    let is_listed = state.nodes.get(name).is_some_and(|node| node.listed);
+    let can_fence =
+        is_listed && fencing::prepare(state, &fence_request, "").is_ok_and(|prepared| !prepared.commands.is_empty());
+    let error = match can_fence {
+        true => error.hint(format!("on {this_node}, `hafen fence {name}` switches it off and proves it")),
         false => error,
     };
     let confirm = format!("`hafen fence confirm {name} --reason 'switched it off by hand'`");
-    let by_hand = match membership {
+    let manual_hint = match membership {
         Some(Membership::Online | Membership::Joining) => {
             format!(
-                "without a device: switch it off by hand, wait until `hafen status` on {here} shows it as Suspect, then {confirm} there"
+                "without a device: switch it off by hand, wait until `hafen status` on {this_node} shows it as Suspect, then {confirm} there"
             )
         }
-        _ => format!("without a device: switch it off by hand, then on {here} {confirm}"),
+        _ => format!("without a device: switch it off by hand, then on {this_node} {confirm}"),
     };
-    error.hint(by_hand).hint("then repeat this command: the token still works; or choose another name")
+    error.hint(manual_hint).hint("then repeat this command: the token still works; or choose another name")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use hafen_model::{AttemptId, FencingAction, Incarnation};
-    use hafen_state::testing::World;
-    use hafen_state::{Attempt, NodeState, SwitchOn};
+    use hafen_state::testing::TestCluster;
+    use hafen_state::{FenceAttempt, NodeState, SwitchOnState};
 
-    fn with(membership: Membership) -> State {
-        let mut state = World::new(&["n1", "n2", "n3"]).state;
+    fn state_with_n3(membership: Membership) -> State {
+        let mut state = TestCluster::new(&["n1", "n2", "n3"]).state;
         let node = NodeState::new(&Incarnation { boot: "b".into(), counter: 1 });
         state.nodes.insert("n3".into(), NodeState { membership, ..node });
         state
     }
 
     #[test]
-    fn a_refusal_names_the_commands_that_prove_it() {
-        let lost = not_proven(&with(Membership::Suspect), &"n3".into(), &"n1".into());
+    fn a_refusal_names_the_commands_that_prove_the_old_machine_off() {
+        let lost = name_taken_error(&state_with_n3(Membership::Suspect), &"n3".into(), &"n1".into());
         assert!(lost.message.contains("n3 already (Suspect)"), "{lost:?}");
         let confirm = "on n1 `hafen fence confirm n3 --reason 'switched it off by hand'`";
         assert!(lost.hints[0].ends_with(confirm), "it is in no manifest, so no device counts: {lost:?}");
-        let alive = not_proven(&with(Membership::Online), &"n3".into(), &"n1".into());
+        let alive = name_taken_error(&state_with_n3(Membership::Online), &"n3".into(), &"n1".into());
         assert!(alive.hints[0].contains("shows it as Suspect"), "{alive:?}");
 
-        let mut state = with(Membership::Suspect);
-        let attempt = Attempt {
+        let mut state = state_with_n3(Membership::Suspect);
+        let attempt = FenceAttempt {
             node: "n3".into(),
             boot: "b".into(),
             level: 0,
@@ -133,18 +135,21 @@ mod tests {
             reason: String::new(),
             outcome: None,
             ended_ms: 0,
-            on: SwitchOn::NotWanted,
+            switch_on: SwitchOnState::NotWanted,
         };
         state.attempts.insert(AttemptId(1), attempt);
-        let soon = not_proven(&state, &"n3".into(), &"n1".into());
-        assert!(soon.hints.len() == 1 && soon.hints[0].starts_with("n2 is switching it off now"), "{soon:?}");
+        let being_fenced = name_taken_error(&state, &"n3".into(), &"n1".into());
+        assert!(
+            being_fenced.hints.len() == 1 && being_fenced.hints[0].starts_with("n2 is switching it off now"),
+            "{being_fenced:?}"
+        );
     }
 
     #[test]
-    fn a_machine_that_never_came_is_told_from_one_that_is_gone() {
-        let mut state = with(Membership::Fenced);
-        assert!(gone(&state, &"n3".into()).contains("proven off"));
+    fn an_unfinished_join_and_a_fenced_machine_get_different_notes() {
+        let mut state = state_with_n3(Membership::Fenced);
+        assert!(describe_predecessor(&state, &"n3".into()).contains("proven off"));
         state.nodes.remove("n3");
-        assert!(gone(&state, &"n3".into()).contains("begins anew"));
+        assert!(describe_predecessor(&state, &"n3".into()).contains("begins anew"));
     }
 }

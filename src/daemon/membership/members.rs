@@ -4,13 +4,13 @@
 //! This runs on every node, but only the leader acts. A failed change is tried again. Each call computes the wanted
 //! members anew.
 
-use super::addresses::Moved;
+use super::addresses::RenumberedAddresses;
 use crate::run::transport::PeerTransport;
 use hafen_log::{RaftLog, RaftNode};
 use hafen_model::NodeId;
-use hafen_net::{Heartbeats, PeerAddr, Peers};
+use hafen_net::{HeartbeatService, PeerAddr, PeerClients};
 use hafen_reconcile::desired_voters;
-use hafen_state::{Membership, State, Token};
+use hafen_state::{Membership, State, StoredToken};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,42 +18,51 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Pause after a failed change, and between two changes.
-const PAUSE: Duration = Duration::from_millis(500);
+const CHANGE_PAUSE: Duration = Duration::from_millis(500);
 /// How many further lists of addresses a peer may have. Heartbeats go to all of them.
-const MOST_LISTS: usize = 6;
+const MAX_ADDRESS_LISTS: usize = 6;
 
 /// The addresses of all other members: what `hafen renumber` was told, then those in the Node document, then those with
 /// which the node joined. While these differ, the node may listen on any of them.
-pub(crate) fn peers_of(state: &State, me: &NodeId, moved: &Moved) -> BTreeMap<NodeId, PeerAddr> {
-    let others = state.admitted.iter().filter(|(name, _)| *name != me);
+pub(crate) fn peer_addresses(
+    state: &State,
+    this_node: &NodeId,
+    renumbered: &RenumberedAddresses,
+) -> BTreeMap<NodeId, PeerAddr> {
+    let others = state.admitted.iter().filter(|(name, _)| *name != this_node);
     others
         .map(|(name, admitted)| {
             let document = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
-            let known = moved.get(name).into_iter().chain(document).chain([&admitted.addresses]);
-            let mut also: Vec<Vec<IpAddr>> = Vec::new();
-            for addresses in known.filter(|addresses| !addresses.is_empty()) {
-                if !also.contains(addresses) {
-                    also.push(addresses.clone());
+            let candidates = renumbered.get(name).into_iter().chain(document).chain([&admitted.addresses]);
+            let mut address_lists: Vec<Vec<IpAddr>> = Vec::new();
+            for addresses in candidates.filter(|addresses| !addresses.is_empty()) {
+                if !address_lists.contains(addresses) {
+                    address_lists.push(addresses.clone());
                 }
             }
-            let addresses = if also.is_empty() { Vec::new() } else { also.remove(0) };
-            (name.clone(), PeerAddr { addresses, port: admitted.port, also })
+            let addresses = if address_lists.is_empty() { Vec::new() } else { address_lists.remove(0) };
+            (name.clone(), PeerAddr { addresses, port: admitted.port, alternate_addresses: address_lists })
         })
         .collect()
 }
 
 /// Adds the addresses at which the peers were expected so far. Git may name addresses that a machine does not have, and
 /// until it has them, its node stays where it was. That need not be where it joined.
-fn with_earlier(
+fn with_previous_addresses(
     mut peers: BTreeMap<NodeId, PeerAddr>,
-    earlier: &BTreeMap<NodeId, PeerAddr>,
+    previous: &BTreeMap<NodeId, PeerAddr>,
 ) -> BTreeMap<NodeId, PeerAddr> {
     for (name, peer) in &mut peers {
-        let lists =
-            earlier.get(name).into_iter().flat_map(|before| [&before.addresses].into_iter().chain(&before.also));
+        let lists = previous
+            .get(name)
+            .into_iter()
+            .flat_map(|previous_peer| [&previous_peer.addresses].into_iter().chain(&previous_peer.alternate_addresses));
         for list in lists.filter(|list| !list.is_empty()) {
-            if peer.also.len() < MOST_LISTS && peer.addresses != *list && !peer.also.contains(list) {
-                peer.also.push(list.clone());
+            if peer.alternate_addresses.len() < MAX_ADDRESS_LISTS
+                && peer.addresses != *list
+                && !peer.alternate_addresses.contains(list)
+            {
+                peer.alternate_addresses.push(list.clone());
             }
         }
     }
@@ -62,44 +71,45 @@ fn with_earlier(
 
 /// Whether a node may use its token again. This is allowed if the answer to its join request may have been lost. Once
 /// the node is in the cluster, it has its certificate, so a new request in its name comes from another machine.
-pub(crate) fn may_ask_again(state: &State, token: &Token, node: &NodeId) -> bool {
-    let is_there = state.nodes.get(node).is_some_and(|known| match known.membership {
+pub(crate) fn may_reuse_token(state: &State, token: &StoredToken, node: &NodeId) -> bool {
+    let has_joined = state.nodes.get(node).is_some_and(|member| match member.membership {
         Membership::Joining | Membership::Online => true,
         // This may be an earlier installation of the machine: a node that `hafen recover` left behind joins again under
         // its old name.
         Membership::Suspect | Membership::Fenced | Membership::Left => false,
     });
-    token.used_by.as_ref() == Some(node) && !is_there
+    token.used_by.as_ref() == Some(node) && !has_joined
 }
 
-pub(crate) async fn follow(
+pub(crate) async fn reconcile_members(
     log: RaftLog<PeerTransport>,
-    (me, moved): (NodeId, Moved),
-    peers: Peers,
-    heartbeats: Arc<Heartbeats>,
-    end: CancellationToken,
+    (this_node, renumbered): (NodeId, RenumberedAddresses),
+    peers: PeerClients,
+    heartbeats: Arc<HeartbeatService>,
+    shutdown: CancellationToken,
 ) {
-    let mut states = log.states();
-    let mut standing = log.standing();
+    let mut states = log.watch_state();
+    let mut raft_status = log.watch_view();
     // None, so that even an empty set of peers is applied. After `hafen recover` this node may be alone. It must then
     // stop its heartbeats to the old members, so that they notice that they were left behind.
-    let mut known = None;
+    let mut applied_peers = None;
     loop {
         let state = states.borrow_and_update().clone();
-        let now = standing.borrow_and_update().clone();
-        let wanted = with_earlier(peers_of(&state, &me, &moved), &peers.known());
-        if !state.admitted.is_empty() && known.as_ref() != Some(&wanted) {
-            match peers.set(wanted.clone()) {
+        let status = raft_status.borrow_and_update().clone();
+        let desired_peers =
+            with_previous_addresses(peer_addresses(&state, &this_node, &renumbered), &peers.addresses());
+        if !state.admitted.is_empty() && applied_peers.as_ref() != Some(&desired_peers) {
+            match peers.set_peers(desired_peers.clone()) {
                 Ok(()) => {
-                    heartbeats.set_peers(wanted.clone());
-                    known = Some(wanted);
+                    heartbeats.set_peers(desired_peers.clone());
+                    applied_peers = Some(desired_peers);
                 }
                 Err(error) => tracing::warn!(%error, "failed to take over the peers' addresses"),
             }
         }
-        let mut again = false;
-        if now.leadership.is_self {
-            again = match change_one(&log, &state, &now.members, &now.leadership.voters).await {
+        let mut should_repeat = false;
+        if status.leadership.is_self {
+            should_repeat = match apply_next_change(&log, &state, &status.members, &status.leadership.voters).await {
                 Ok(changed) => changed,
                 Err(error) => {
                     tracing::info!(%error, "the log's members could not be changed yet");
@@ -108,16 +118,16 @@ pub(crate) async fn follow(
             };
         }
         tokio::select! {
-            () = end.cancelled() => return,
+            () = shutdown.cancelled() => return,
             changed = states.changed() => if changed.is_err() { return },
-            changed = standing.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(PAUSE), if again => {}
+            changed = raft_status.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(CHANGE_PAUSE), if should_repeat => {}
         }
     }
 }
 
 /// Makes at most one change. Returns true if it made one or if more are wanted.
-async fn change_one(
+async fn apply_next_change(
     log: &RaftLog<PeerTransport>,
     state: &State,
     members: &BTreeMap<NodeId, RaftNode>,
@@ -126,29 +136,31 @@ async fn change_one(
     for (name, admitted) in &state.admitted {
         let document = state.spec().and_then(|spec| spec.nodes.get(name));
         let addresses = document.map_or(&admitted.addresses, |node| &node.addresses).clone();
-        let wanted = RaftNode { name: name.clone(), addresses, port: admitted.port };
-        if members.get(name) != Some(&wanted) {
+        let desired_member = RaftNode { name: name.clone(), addresses, port: admitted.port };
+        if members.get(name) != Some(&desired_member) {
             tracing::info!(node = %name, "adding to the log's members");
-            log.add_learner(wanted).await?;
+            log.add_learner(desired_member).await?;
             return Ok(true);
         }
     }
     let current: BTreeSet<NodeId> = voters.iter().cloned().collect();
     let desired = desired_voters(state);
     if !desired.is_empty() {
-        let online = |name: &&NodeId| state.nodes.get(*name).is_some_and(|node| node.membership == Membership::Online);
-        let joins = desired.difference(&current).find(online).cloned();
-        let next = match joins {
+        let is_online =
+            |name: &&NodeId| state.nodes.get(*name).is_some_and(|node| node.membership == Membership::Online);
+        let new_voter = desired.difference(&current).find(is_online).cloned();
+        let next_voters = match new_voter {
             Some(name) => Some(current.iter().cloned().chain([name]).collect::<BTreeSet<_>>()),
             // Remove a voter only when all new voters are there.
-            None if desired.is_subset(&current) => {
-                current.difference(&desired).next().map(|gone| current.iter().filter(|n| *n != gone).cloned().collect())
-            }
+            None if desired.is_subset(&current) => current
+                .difference(&desired)
+                .next()
+                .map(|removed| current.iter().filter(|name| *name != removed).cloned().collect()),
             None => None,
         };
-        if let Some(next) = next {
-            tracing::info!(voters = ?next, "changing the voters");
-            log.set_voters(next).await?;
+        if let Some(next_voters) = next_voters {
+            tracing::info!(voters = ?next_voters, "changing the voters");
+            log.set_voters(next_voters).await?;
             return Ok(true);
         }
     }
@@ -166,47 +178,55 @@ async fn change_one(
 mod tests {
     use super::*;
     use hafen_model::{Digest, Incarnation};
-    use hafen_state::{NodeState, TokenFor};
+    use hafen_state::{NodeState, StoredTokenRole};
 
     #[test]
-    fn a_node_is_tried_where_git_sees_it_and_where_it_joined_each_address_once() {
+    fn a_peer_is_tried_once_at_each_configured_and_admitted_address() {
         let ip = |last| IpAddr::from([192, 0, 2, last]);
         let mut state = State::default();
-        let admitted = hafen_state::Admitted { addresses: vec![ip(1), ip(2)], port: 7443 };
+        let admitted = hafen_state::AdmittedNode { addresses: vec![ip(1), ip(2)], port: 7443 };
         state.admitted.insert("n2".into(), admitted);
-        let moved: Moved = [("n2".into(), vec![ip(1), ip(3)])].into();
-        let peer = &peers_of(&state, &"n1".into(), &moved)["n2"];
-        assert_eq!(peer.all(), [(0, ip(1)), (1, ip(3)), (1, ip(2))]);
-        assert_eq!(peers_of(&state, &"n2".into(), &moved).len(), 0, "not itself");
+        let renumbered: RenumberedAddresses = [("n2".into(), vec![ip(1), ip(3)])].into();
+        let peer = &peer_addresses(&state, &"n1".into(), &renumbered)["n2"];
+        assert_eq!(peer.link_addresses(), [(0, ip(1)), (1, ip(3)), (1, ip(2))]);
+        assert_eq!(peer_addresses(&state, &"n2".into(), &renumbered).len(), 0, "not itself");
     }
 
     #[test]
-    fn a_node_is_still_tried_where_it_was_when_git_names_addresses_that_it_does_not_have() {
-        let at = |last: u8, also: &[u8]| {
+    fn a_peer_keeps_its_previous_addresses_when_git_names_new_ones() {
+        let peer_at = |last: u8, also: &[u8]| {
             let list = |last: u8| vec![IpAddr::from([192, 0, 2, last])];
             let also = also.iter().map(|last| list(*last)).collect();
-            BTreeMap::from([(NodeId::new("n3"), PeerAddr { addresses: list(last), port: 7443, also })])
+            BTreeMap::from([(
+                NodeId::new("n3"),
+                PeerAddr { addresses: list(last), port: 7443, alternate_addresses: also },
+            )])
         };
         // It joined at 3 and moved to 13. Then git names 9.
-        let now = with_earlier(at(9, &[3]), &at(13, &[3]));
-        assert_eq!(now, at(9, &[3, 13]));
-        assert_eq!(with_earlier(at(9, &[3]), &now), now, "nothing changes without a reason");
-        assert_eq!(with_earlier(at(13, &[3]), &now), at(13, &[3, 9]));
+        let merged = with_previous_addresses(peer_at(9, &[3]), &peer_at(13, &[3]));
+        assert_eq!(merged, peer_at(9, &[3, 13]));
+        assert_eq!(with_previous_addresses(peer_at(9, &[3]), &merged), merged, "nothing changes without a reason");
+        assert_eq!(with_previous_addresses(peer_at(13, &[3]), &merged), peer_at(13, &[3, 9]));
     }
 
     #[test]
-    fn a_used_token_is_good_for_a_lost_answer_and_no_more_once_its_node_is_there() {
+    fn a_used_token_can_be_reused_only_until_its_node_has_joined() {
         let (secret_hash, used_by) = (Digest::of(b"s"), Some("n2".into()));
-        let token = Token { secret_hash, role: TokenFor::Node, expires_ms: u64::MAX, by: "ann".into(), used_by };
+        let token =
+            StoredToken { secret_hash, role: StoredTokenRole::Node, expires_ms: u64::MAX, by: "ann".into(), used_by };
         let mut state = State::default();
-        assert!(may_ask_again(&state, &token, &"n2".into()));
-        assert!(!may_ask_again(&state, &token, &"n3".into()));
-        assert!(!may_ask_again(&state, &Token { used_by: None, ..token.clone() }, &"n2".into()), "it was not used");
+        assert!(may_reuse_token(&state, &token, &"n2".into()));
+        assert!(!may_reuse_token(&state, &token, &"n3".into()));
+        assert!(
+            !may_reuse_token(&state, &StoredToken { used_by: None, ..token.clone() }, &"n2".into()),
+            "it was not used"
+        );
         let node = NodeState::new(&Incarnation { boot: "b".into(), counter: 1 });
-        for (membership, may) in [(Membership::Joining, false), (Membership::Online, false), (Membership::Fenced, true)]
+        for (membership, expected) in
+            [(Membership::Joining, false), (Membership::Online, false), (Membership::Fenced, true)]
         {
             state.nodes.insert("n2".into(), NodeState { membership, ..node.clone() });
-            assert_eq!(may_ask_again(&state, &token, &"n2".into()), may, "{membership:?}");
+            assert_eq!(may_reuse_token(&state, &token, &"n2".into()), expected, "{membership:?}");
         }
     }
 }

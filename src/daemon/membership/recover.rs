@@ -9,12 +9,12 @@
 //! Invariants: nothing is committed while a node that was stated to be off is still heard. Until the commit, no node is
 //! admitted to the log again, and this node starts and promotes nothing.
 
-use super::setup::{NodeFacts, log_identity};
+use super::setup::{LocalNodeConfig, log_identity};
 use crate::DaemonError;
 use crate::shared::Daemon;
 use hafen_log::{self as log, RaftNode};
 use hafen_model::{BootId, NodeId};
-use hafen_net::{Heartbeats, Identity};
+use hafen_net::{HeartbeatService, NodeIdentity};
 use hafen_state::port::Log;
 use hafen_state::{Command, Membership, NodeState};
 use serde::{Deserialize, Serialize};
@@ -24,27 +24,27 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The file with the statement in the data directory. It stays there until the statement is committed.
-const STATEMENT: &str = "recover.json";
+const STATEMENT_FILE: &str = "recover.json";
 /// Pause between two checks whether this node leads, and between two proposals.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to listen for the nodes that were stated to be off. A living machine sends many heartbeats in this time.
-const LISTEN: Duration = Duration::from_secs(2);
+const REQUIRED_SILENCE: Duration = Duration::from_secs(2);
 /// The key of the condition that this node was left behind, or that a statement is not true.
-pub(crate) const CONDITION: &str = "recover";
+pub(crate) const RECOVERY_CONDITION: &str = "recover";
 
 /// The operator's statement.
 #[derive(Debug, Clone)]
 pub struct RecoverOptions {
     pub data_dir: PathBuf,
     /// The nodes that are off.
-    pub off: Vec<String>,
+    pub off_nodes: Vec<String>,
     pub by: String,
     pub reason: String,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct Statement {
+pub(crate) struct RecoveryStatement {
     pub generation: u64,
     off: Vec<NodeId>,
     by: String,
@@ -53,27 +53,27 @@ pub(crate) struct Statement {
 
 pub(crate) fn recover(options: &RecoverOptions) -> Result<u64, DaemonError> {
     let dir = &options.data_dir;
-    let identity = Identity::load(dir)?;
-    let facts = NodeFacts::load(dir)?;
-    let off: Vec<NodeId> = options.off.iter().map(|name| NodeId::new(name.as_str())).collect();
+    let identity = NodeIdentity::load(dir)?;
+    let facts = LocalNodeConfig::load(dir)?;
+    let off: Vec<NodeId> = options.off_nodes.iter().map(|name| NodeId::new(name.as_str())).collect();
     if off.contains(&facts.name) {
         return Err(DaemonError::Other(format!("{} is this node: it goes on, and is not off", facts.name)));
     }
-    let old = log_identity(&identity, log::generation_of(dir)?.unwrap_or(facts.generation));
-    let generation = old.generation.saturating_add(1);
-    let statement = Statement { generation, off, by: options.by.clone(), reason: options.reason.clone() };
+    let old_identity = log_identity(&identity, log::read_generation(dir)?.unwrap_or(facts.generation));
+    let generation = old_identity.generation.saturating_add(1);
+    let statement = RecoveryStatement { generation, off, by: options.by.clone(), reason: options.reason.clone() };
     let node = RaftNode { name: facts.name, addresses: facts.addresses, port: facts.port };
-    let alone = log::Alone::prepare(dir, &old, node)?;
+    let recovery = log::SingleNodeRecovery::prepare(dir, &old_identity, node)?;
     let text = serde_json::to_vec_pretty(&statement).expect("plain data always serialises");
-    super::setup::write_durably(&dir.join(STATEMENT), &text)?;
-    Ok(alone.go_on()?.generation)
+    super::setup::write_durably(&dir.join(STATEMENT_FILE), &text)?;
+    Ok(recovery.commit()?.generation)
 }
 
 /// The statement that is still to be committed for this generation of the log.
-pub(crate) fn pending_statement(dir: &Path, generation: u64) -> Option<Statement> {
-    let path = dir.join(STATEMENT);
+pub(crate) fn pending_statement(dir: &Path, generation: u64) -> Option<RecoveryStatement> {
+    let path = dir.join(STATEMENT_FILE);
     let text = std::fs::read(&path).ok()?;
-    match serde_json::from_slice::<Statement>(&text) {
+    match serde_json::from_slice::<RecoveryStatement>(&text) {
         Ok(statement) if statement.generation == generation => return Some(statement),
         Ok(statement) => tracing::warn!(
             generation = statement.generation,
@@ -88,41 +88,43 @@ pub(crate) fn pending_statement(dir: &Path, generation: u64) -> Option<Statement
 pub(crate) async fn commit_statement(
     daemon: &Arc<Daemon>,
     dir: &Path,
-    statement: Statement,
+    statement: RecoveryStatement,
     boot: &BootId,
-    heartbeats: &Heartbeats,
+    heartbeats: &HeartbeatService,
 ) {
-    let (log, path) = (daemon.log(), dir.join(STATEMENT));
-    tokio::time::sleep(LISTEN).await;
+    let (log, path) = (daemon.log(), dir.join(STATEMENT_FILE));
+    tokio::time::sleep(REQUIRED_SILENCE).await;
     while log.state().generation < statement.generation {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if !log.leadership().is_self {
             continue;
         }
         let state = log.state();
         // The claims of an earlier boot of this node must end first: others may have taken its services over.
-        let is_earlier = |own: &NodeState| own.incarnation.boot != *boot && own.membership != Membership::Fenced;
-        let me = &log.identity().node;
-        if state.nodes.get(me).is_some_and(is_earlier) && state.claims_on(me).next().is_some() {
+        let is_earlier_boot = |node_state: &NodeState| {
+            node_state.incarnation.boot != *boot && node_state.membership != Membership::Fenced
+        };
+        let this_node = &log.identity().node;
+        if state.nodes.get(this_node).is_some_and(is_earlier_boot) && state.claims_on(this_node).next().is_some() {
             continue;
         }
         let contacts = heartbeats.contacts();
-        let lives = |name: &&NodeId| {
+        let is_alive = |name: &&NodeId| {
             let Some(node) = state.nodes.get(*name) else { return false };
             let contact = contacts.peers.get(*name).and_then(|contact| contact.boot(&node.incarnation.boot));
-            contact.is_some_and(|boot| contacts.as_of.saturating_sub(boot.last_heard) < LISTEN)
+            contact.is_some_and(|boot| contacts.as_of.saturating_sub(boot.last_heard) < REQUIRED_SILENCE)
         };
-        if let Some(name) = statement.off.iter().find(lives) {
+        if let Some(name) = statement.off.iter().find(is_alive) {
             let text = format!(
                 "{name} was stated to be off, and is heard: switch it off; until then this node takes over no services"
             );
-            daemon.set_condition(CONDITION, Some(text));
+            daemon.set_condition(RECOVERY_CONDITION, Some(text));
             continue;
         }
-        daemon.set_condition(CONDITION, None);
-        let Statement { generation, off, by, reason } = statement.clone();
+        daemon.set_condition(RECOVERY_CONDITION, None);
+        let RecoveryStatement { generation, off, by, reason } = statement.clone();
         let node = log.identity().node.clone();
-        let command = Command::Recover { node, generation, off, by, reason };
+        let command = Command::Recover { node, generation, nodes_off: off, by, reason };
         if let Err(error) = log.propose(vec![command]).await {
             tracing::info!(%error, "the recovery could not be committed yet");
         }
@@ -134,11 +136,11 @@ pub(crate) async fn commit_statement(
 
 /// Shows in `status` that peers say that this node was left behind. Only messages about this node's own generation
 /// count. The log handles a newer generation, and a peer that reports an older one was itself left behind.
-pub(crate) async fn tell_when_left_behind(daemon: Arc<Daemon>, mut left: watch::Receiver<Option<(u64, String)>>) {
-    while left.changed().await.is_ok() {
-        let said = left.borrow_and_update().clone();
-        if let Some((_, words)) = said.filter(|(generation, _)| *generation == daemon.log().identity().generation) {
-            daemon.set_condition(CONDITION, Some(words));
+pub(crate) async fn report_left_behind(daemon: Arc<Daemon>, mut left_behind: watch::Receiver<Option<(u64, String)>>) {
+    while left_behind.changed().await.is_ok() {
+        let notice = left_behind.borrow_and_update().clone();
+        if let Some((_, message)) = notice.filter(|(generation, _)| *generation == daemon.log().identity().generation) {
+            daemon.set_condition(RECOVERY_CONDITION, Some(message));
         }
     }
 }

@@ -3,10 +3,10 @@
 use super::fencing;
 use super::transport::PeerTransport;
 use crate::deploy::{commit_status, device_names};
-use crate::serve::outputs::Outputs;
-use hafen_agent::{Runner, Watchdog};
+use crate::serve::outputs::AgentOutputs;
+use hafen_agent::{AgentRunner, Watchdog};
 use hafen_log::RaftLog;
-use hafen_net::Heartbeats;
+use hafen_net::HeartbeatService;
 use hafen_reconcile::{Effect, Event};
 use hafen_state::FenceOutcome;
 use hafen_state::port::Log;
@@ -16,17 +16,17 @@ use tokio::sync::mpsc;
 
 /// Everything that is needed to perform effects.
 #[derive(Clone)]
-pub(crate) struct Performer {
+pub(crate) struct EffectExecutor {
     pub log: RaftLog<PeerTransport>,
-    pub runner: Runner,
+    pub runner: AgentRunner,
     pub events: mpsc::UnboundedSender<Event>,
-    pub outputs: Outputs,
-    pub heartbeats: Arc<Heartbeats>,
+    pub outputs: AgentOutputs,
+    pub heartbeats: Arc<HeartbeatService>,
     pub watchdog: Arc<Watchdog>,
 }
 
-impl Performer {
-    pub fn perform(&self, effect: Effect) {
+impl EffectExecutor {
+    pub fn execute(&self, effect: Effect) {
         match effect {
             Effect::Propose { id, commands, term } => {
                 tracing::debug!(id = id.0, commands = commands.len(), first = ?commands.first(), "propose");
@@ -36,40 +36,40 @@ impl Performer {
                         None => log.propose(commands).await,
                         Some(term) => log.propose_as_leader(term, commands).await,
                     };
-                    let _ = events.send(Event::Answered { id, result });
+                    let _ = events.send(Event::ProposalAnswered { id, result });
                 });
             }
-            Effect::Run { op, request } => {
-                let this = self.clone();
+            Effect::RunAgent { op, request } => {
+                let executor = self.clone();
                 tokio::spawn(async move {
-                    let outcome = this.runner.run(request.clone()).await;
-                    this.outputs.keep(request, &outcome);
-                    let _ = this.events.send(Event::Finished { op, outcome });
+                    let outcome = executor.runner.run(request.clone()).await;
+                    executor.outputs.record(request, &outcome);
+                    let _ = executor.events.send(Event::OpFinished { op, outcome });
                 });
             }
-            Effect::Files(job) => {
+            Effect::RunFileJob(job) => {
                 let (runner, events) = (self.runner.clone(), self.events.clone());
-                tokio::spawn(async move { events.send(Event::FilesDone(runner.tend(job).await)).ok() });
+                tokio::spawn(async move { events.send(Event::FileJobFinished(runner.run_file_job(job).await)).ok() });
             }
-            Effect::Keep { guest } => {
-                let (runner, events) = (self.runner.clone(), self.events.clone());
-                tokio::spawn(async move {
-                    let pause = runner.keep_guest(&guest).await;
-                    let _ = events.send(Event::Kept { guest, pause });
-                });
-            }
-            Effect::AskCopy { resource, command, timeout } => {
+            Effect::ReconcileGuest { guest } => {
                 let (runner, events) = (self.runner.clone(), self.events.clone());
                 tokio::spawn(async move {
-                    let answer = runner.ask_copy(&resource, &command, timeout).await;
-                    let _ = events.send(Event::CopyAnswered { resource, answer });
+                    let pause = runner.reconcile_guest(&guest).await;
+                    let _ = events.send(Event::GuestReconciled { guest, requeue_after: pause });
                 });
             }
-            Effect::Watch { instance, agent } => {
+            Effect::CheckSync { resource, command, timeout } => {
+                let (runner, events) = (self.runner.clone(), self.events.clone());
+                tokio::spawn(async move {
+                    let answer = runner.run_promote_if(&resource, &command, timeout).await;
+                    let _ = events.send(Event::SyncChecked { resource, in_sync: answer });
+                });
+            }
+            Effect::WatchProcesses { instance, agent } => {
                 let runner = self.runner.clone();
                 tokio::spawn(async move { runner.watch(&instance, &agent).await });
             }
-            Effect::Unwatch { instance } => {
+            Effect::UnwatchProcesses { instance } => {
                 let runner = self.runner.clone();
                 tokio::spawn(async move { runner.unwatch(&instance).await });
             }
@@ -77,13 +77,13 @@ impl Performer {
                 tracing::warn!(attempt = attempt.0, node = %target, "fencing");
                 let (runner, events, state) = (self.runner.clone(), self.events.clone(), self.log.state());
                 tokio::spawn(async move {
-                    let shared = device_names::shared_devices(state.spec().map(Arc::as_ref)).await;
-                    let outcome = match devices.iter().find_map(|(name, _)| shared.get_key_value(name)) {
-                        Some((name, why)) => FenceOutcome::Failed(format!("{name} is not tried: {why}")),
+                    let shared_devices = device_names::shared_devices(state.spec().map(Arc::as_ref)).await;
+                    let outcome = match devices.iter().find_map(|(name, _)| shared_devices.get_key_value(name)) {
+                        Some((name, reason)) => FenceOutcome::Failed(format!("{name} is not tried: {reason}")),
                         None => fencing::switch_off(&runner, &target, &devices, timeout).await,
                     };
                     tracing::warn!(attempt = attempt.0, node = %target, ?outcome, "fencing ended");
-                    let _ = events.send(Event::Fenced { attempt, outcome });
+                    let _ = events.send(Event::FenceFinished { attempt, outcome });
                 });
             }
             Effect::SwitchOn { attempt, target, devices, timeout } => {
@@ -94,50 +94,50 @@ impl Performer {
                     let _ = events.send(Event::SwitchedOn { attempt, error });
                 });
             }
-            Effect::Check { name, device, target } => {
+            Effect::CheckDevice { name, device, target } => {
                 let (runner, events, state) = (self.runner.clone(), self.events.clone(), self.log.state());
                 tokio::spawn(async move {
-                    let (checked, mut shared) = tokio::join!(
-                        fencing::check(&runner, &name, device, target),
+                    let (check_result, mut shared_devices) = tokio::join!(
+                        fencing::check_device(&runner, &name, device, target),
                         device_names::shared_devices(state.spec().map(Arc::as_ref))
                     );
                     // A device that switches another node's machine must not be believed when it reads "off" either.
-                    let error = shared.remove(&name).or(checked.err());
+                    let error = shared_devices.remove(&name).or(check_result.err());
                     if let Some(error) = &error {
                         tracing::warn!(device = %name, error, "a fencing device fails its check");
                     }
-                    let _ = events.send(Event::Checked { device: name, error });
+                    let _ = events.send(Event::DeviceChecked { device: name, error });
                 });
             }
-            Effect::Acknowledge { acks } => self.heartbeats.acknowledge(acks),
-            Effect::Arm { path, timeout } => {
+            Effect::AcknowledgeHeartbeats { acks } => self.heartbeats.acknowledge(acks),
+            Effect::ArmWatchdog { path, timeout } => {
                 let (events, timing) = (self.events.clone(), self.log.state().lease_timing());
-                self.watchdog.arm(Path::new(&path), timeout, timing, move |armed| {
-                    if let Ok(facts) = &armed {
+                self.watchdog.arm(Path::new(&path), timeout, timing, move |result| {
+                    if let Ok(facts) = &result {
                         tracing::info!(identity = facts.identity, timeout = ?facts.timeout, "the watchdog is armed");
                     }
-                    let _ = events.send(Event::Armed(armed.map_err(|error| error.to_string())));
+                    let _ = events.send(Event::WatchdogArmed(result.map_err(|error| error.to_string())));
                 });
             }
-            Effect::Pet { until } => self.watchdog.pet_until(until),
-            Effect::Disarm => {
+            Effect::PetWatchdog { until } => self.watchdog.pet_until(until),
+            Effect::DisarmWatchdog => {
                 let events = self.events.clone();
-                self.watchdog.let_go(move |kept| {
-                    if let Some(why) = kept {
-                        let _ = events.send(Event::Armed(Err(why)));
+                self.watchdog.release(move |failure| {
+                    if let Some(error) = failure {
+                        let _ = events.send(Event::WatchdogArmed(Err(error)));
                     }
                 });
             }
-            Effect::Note { key, text } => match key {
+            Effect::Log { key, text } => match key {
                 Some(key) => tracing::info!(resource = %key.instance, "{text}"),
                 None => tracing::info!("{text}"),
             },
-            Effect::Report { number, status, to } => {
+            Effect::SendCommitStatus { number, status, destination: to } => {
                 let events = self.events.clone();
                 tokio::spawn(async move {
-                    let (delivery, after) = commit_status::tell(to, &status).await;
+                    let (delivery, retry_after) = commit_status::report_status(to, &status).await;
                     tracing::info!(revision = status.revision.short(), state = %status.state, ?delivery, "told the forge");
-                    let _ = events.send(Event::Reported { number, status, delivery, after });
+                    let _ = events.send(Event::CommitStatusSent { number, status, delivery, retry_after });
                 });
             }
             // The event loop handles this effect itself.

@@ -9,20 +9,20 @@ pub(crate) mod transport;
 
 use super::{DaemonError, RunOptions, private, shared};
 use crate::deploy::{follow, history, sync};
-use crate::membership::setup::{NodeFacts, log_identity};
+use crate::membership::setup::{LocalNodeConfig, log_identity};
 use crate::membership::{addresses, members, recover, retired, setup};
-use crate::serve::outputs::Outputs;
+use crate::serve::outputs::AgentOutputs;
 use crate::serve::{backend, routes};
-use effects::Performer;
-use event_loop::{Inputs, Insight};
-use hafen_agent::{self as agent, Runner, Watchdog, install_shims};
+use effects::EffectExecutor;
+use event_loop::{CoreStatus, EventLoopInputs};
+use hafen_agent::{self as agent, AgentRunner, Watchdog, install_shims};
 use hafen_log::{self as log, RaftLog};
-use hafen_model::Detection;
-use hafen_net::{self as net, HeartbeatConfig, Heartbeats, Identity, Peers, clock};
+use hafen_model::FailureDetection;
+use hafen_net::{self as net, HeartbeatConfig, HeartbeatService, NodeIdentity, PeerClients, clock};
 use hafen_reconcile as reconcile;
 use hafen_source::Repo;
 use hafen_state::port::Log;
-use hafen_state::{FEATURE_LEVEL, JoinFacts};
+use hafen_state::{FEATURE_LEVEL, JoinInfo};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,86 +31,89 @@ use tokio_util::sync::CancellationToken;
 use transport::PeerTransport;
 
 /// How many ends of processes may wait for the core. The sender waits while the queue is full.
-const MAX_DEATHS: usize = 256;
+const MAX_QUEUED_EXITS: usize = 256;
 /// How long to wait for the core after a signal. The core's own limits are shorter, so this only matters if it does not
 /// answer.
-const RESTART: Duration = Duration::from_secs(8);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long open requests and tasks may go on when the daemon ends.
-const LAST_WORDS: Duration = Duration::from_millis(300);
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
 /// Runs until the node has left, a signal ends the daemon, or it cannot go on. Returns true if the node has left and
 /// nothing runs here.
 pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
     let data_dir = options.data_dir.clone();
     let run_dir = run_dir(&data_dir);
-    let identity = Identity::load(&data_dir)?;
-    let facts = addresses::at_start(&data_dir, NodeFacts::load(&data_dir)?)?;
-    let peers = Peers::new(&identity, facts.addresses.clone())?;
-    peers.set(facts.peers.clone())?;
+    let identity = NodeIdentity::load(&data_dir)?;
+    let node_config = addresses::adopt_pending_addresses(&data_dir, LocalNodeConfig::load(&data_dir)?)?;
+    let peers = PeerClients::new(&identity, node_config.addresses.clone())?;
+    peers.set_peers(node_config.peers.clone())?;
     // Take over the watchdog first: its time-out is running, and opening the log may take longer than that. The earlier
     // daemon's permission to pet it still holds. If that daemon still runs, it holds the device, so this one cannot
     // open it.
-    let boot = net::boot::boot_id_of(&data_dir)?.on_machine(facts.machine);
+    let boot = net::boot::effective_boot_id(&data_dir)?.with_machine_number(node_config.machine);
     std::fs::create_dir_all(&run_dir).map_err(DaemonError::file(&run_dir))?;
     let watchdog = Arc::new(Watchdog::resume(&run_dir, &boot));
     // Starting the log takes the lock that allows one daemon per data directory. Do this before anything else is
     // changed.
-    let generation = log::generation_of(&data_dir)?.unwrap_or(facts.generation);
-    let transport = PeerTransport::new(peers.clone(), facts.machine);
+    let generation = log::read_generation(&data_dir)?.unwrap_or(node_config.generation);
+    let transport = PeerTransport::new(peers.clone(), node_config.machine);
     let left_behind = transport.left_behind.subscribe();
     let log_identity = log_identity(&identity, generation);
     // The number of a machine is the index of the entry that admitted it. `recover` may have continued a shorter log.
-    let joined_at = hafen_model::LogIndex(if generation == facts.generation { facts.machine } else { 0 });
+    let joined_at = hafen_model::LogIndex(if generation == node_config.generation { node_config.machine } else { 0 });
     let log =
-        RaftLog::start(log::Config { joined_at, ..log::Config::DEFAULT }, &data_dir, log_identity, transport).await?;
+        RaftLog::start(log::LogConfig { joined_at, ..log::LogConfig::DEFAULT }, &data_dir, log_identity, transport)
+            .await?;
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
-    tracing::info!(node = %facts.name, %incarnation, version = env!("CARGO_PKG_VERSION"), "starting");
+    tracing::info!(node = %node_config.name, %incarnation, version = env!("CARGO_PKG_VERSION"), "starting");
 
-    let listeners = addresses::listen(&facts)?;
-    let bound = listeners.iter().filter_map(|listener| Some(listener.local_addr().ok()?.ip())).collect();
-    let admitted = members::peers_of(&log.state(), &facts.name, &facts.moved);
-    let known = if admitted.is_empty() { facts.peers.clone() } else { admitted };
+    let listeners = addresses::listen(&node_config)?;
+    let bound_addresses = listeners.iter().filter_map(|listener| Some(listener.local_addr().ok()?.ip())).collect();
+    let admitted = members::peer_addresses(&log.state(), &node_config.name, &node_config.renumbered);
+    let initial_peers = if admitted.is_empty() { node_config.peers.clone() } else { admitted };
     // Send heartbeats before the journal is settled, because settling may take longer than the others wait for a
     // heartbeat.
-    let heartbeats = Arc::new(Heartbeats::start(
+    let heartbeats = Arc::new(HeartbeatService::start(
         &identity,
         HeartbeatConfig {
             incarnation: incarnation.clone(),
-            links: facts.addresses.clone(),
-            port: facts.port,
-            interval: Detection::DEFAULT.heartbeat,
-            stall_after: Detection::DEFAULT.suspect_after / 2,
-            peers: known,
+            links: node_config.addresses.clone(),
+            port: node_config.port,
+            interval: FailureDetection::DEFAULT.heartbeat,
+            stall_after: FailureDetection::DEFAULT.suspect_after / 2,
+            peers: initial_peers,
         },
     )?);
 
     let binary = std::env::current_exe().map_err(DaemonError::file("/proc/self/exe"))?;
     let socket = data_dir.join("hafen.sock");
-    let agent_config =
-        agent::Config { socket: socket.clone(), ..agent::Config::new(data_dir.clone(), run_dir, facts.name.clone()) };
+    let agent_config = agent::RunnerConfig {
+        socket: socket.clone(),
+        ..agent::RunnerConfig::new(data_dir.clone(), run_dir, node_config.name.clone())
+    };
     install_shims(&agent_config.shim_dir, &binary)?;
-    let (deaths_in, deaths) = mpsc::channel(MAX_DEATHS);
-    let runner = Runner::new(agent_config, deaths_in)?;
-    for entry in runner.settle_journal().await {
+    let (exit_sender, process_exits) = mpsc::channel(MAX_QUEUED_EXITS);
+    let runner = AgentRunner::new(agent_config, exit_sender)?;
+    for entry in runner.clean_up_interrupted_ops().await {
         tracing::warn!(op = ?entry.op, fate = ?entry.fate, "an operation of an earlier daemon was settled");
     }
     let repo = Repo::open_or_init(&data_dir.join("repo.git"), &binary, &socket)?;
-    private::mend(&data_dir)?;
+    private::restrict_permissions(&data_dir)?;
 
-    let end = CancellationToken::new();
-    let (events_in, events) = mpsc::unbounded_channel();
-    let outputs = Outputs::default();
-    let performer = Performer {
+    let shutdown = CancellationToken::new();
+    let (event_sender, events) = mpsc::unbounded_channel();
+    let outputs = AgentOutputs::default();
+    let executor = EffectExecutor {
         log: log.clone(),
         runner: runner.clone(),
-        events: events_in.clone(),
+        events: event_sender.clone(),
         outputs: outputs.clone(),
         heartbeats: heartbeats.clone(),
         watchdog: watchdog.clone(),
     };
-    let (insight_in, insight) = watch::channel(Insight::default());
-    let backend = Arc::new(shared::Daemon::new(shared::Parts {
-        facts: facts.clone(),
+    let (core_status_sender, core_status) = watch::channel(CoreStatus::default());
+    let daemon = Arc::new(shared::Daemon::new(shared::DaemonParts {
+        node_config: node_config.clone(),
         boot: boot.clone(),
         identity: identity.clone(),
         log: log.clone(),
@@ -119,91 +122,100 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
         runner: runner.clone(),
         repo: repo.clone(),
         outputs,
-        insight,
-        events: events_in.clone(),
-        end: end.clone(),
+        core_status,
+        events: event_sender.clone(),
+        shutdown: shutdown.clone(),
     }));
-    runner.host_guests_of(Arc::new(crate::serve::guests::ThisCluster::of(&backend)), identity.cluster_id.clone());
+    runner
+        .attach_cluster(Arc::new(crate::serve::guests::DaemonClusterHandle::new(&daemon)), identity.cluster_id.clone());
     let tls = net::tls::server_config(&identity)?;
-    let router = routes::node_routes(backend.clone()).merge(backend::remote_routes(backend.clone()));
-    let ends = end.clone();
+    let router = routes::node_routes(daemon.clone()).merge(backend::remote_routes(daemon.clone()));
+    let server_shutdown = shutdown.clone();
     let mut serve = move |listener| {
-        tokio::spawn(net::serve(listener, tls.clone(), router.clone(), ends.clone()));
+        tokio::spawn(net::serve(listener, tls.clone(), router.clone(), server_shutdown.clone()));
     };
     listeners.into_iter().for_each(&mut serve);
-    tokio::spawn(addresses::follow(backend.clone(), data_dir.clone(), bound, serve));
-    backend::serve_socket(backend.clone(), &socket, end.clone()).await?;
-    tokio::spawn(shared::keep_events(backend.clone()));
-    tokio::spawn(crate::serve::history_file::keep(backend.clone(), data_dir.clone()));
-    tokio::spawn(crate::serve::changes::count(backend.clone()));
+    tokio::spawn(addresses::follow_addresses(daemon.clone(), data_dir.clone(), bound_addresses, serve));
+    backend::serve_socket(daemon.clone(), &socket, shutdown.clone()).await?;
+    tokio::spawn(shared::collect_events(daemon.clone()));
+    tokio::spawn(crate::serve::history_file::record_history(daemon.clone(), data_dir.clone()));
+    tokio::spawn(crate::serve::changes::count_status_changes(daemon.clone()));
     // Admit no node to the log before the recovery of this node is committed.
-    let (to_follow, to_recover) = (log.clone(), backend.clone());
-    let (me, peers_to_set) = ((facts.name.clone(), facts.moved.clone()), peers.clone());
-    let (beats, ends) = (heartbeats.clone(), end.clone());
+    let (members_log, recovery_daemon) = (log.clone(), daemon.clone());
+    let (name_and_renumbered, members_peers) =
+        ((node_config.name.clone(), node_config.renumbered.clone()), peers.clone());
+    let (members_heartbeats, members_shutdown) = (heartbeats.clone(), shutdown.clone());
     let (dir, own_boot) = (data_dir.clone(), boot.clone());
     let statement = recover::pending_statement(&dir, log.identity().generation);
     if let Some(statement) = &statement {
-        let _ = events_in.send(reconcile::Event::Recovering { generation: statement.generation });
+        let _ = event_sender.send(reconcile::Event::Recovering { generation: statement.generation });
     }
     tokio::spawn(async move {
         if let Some(statement) = statement {
-            recover::commit_statement(&to_recover, &dir, statement, &own_boot, &beats).await;
+            recover::commit_statement(&recovery_daemon, &dir, statement, &own_boot, &members_heartbeats).await;
         }
-        members::follow(to_follow, me, peers_to_set, beats, ends).await;
+        members::reconcile_members(
+            members_log,
+            name_and_renumbered,
+            members_peers,
+            members_heartbeats,
+            members_shutdown,
+        )
+        .await;
     });
-    tokio::spawn(recover::tell_when_left_behind(backend.clone(), left_behind));
-    tokio::spawn(retired::tell_who_is_awaited(backend.clone()));
-    tokio::spawn(retired::hear(backend.clone(), events_in.clone()));
-    tokio::spawn(rounds::confirm(log.clone(), heartbeats.clone(), events_in.clone()));
-    tokio::spawn(disk::watch(backend.clone(), data_dir.clone()));
-    let (held, to_check) = watch::channel(None);
-    tokio::spawn(sync::follow_target(backend.clone(), held));
-    tokio::spawn(history::check_targets(backend.clone(), to_check));
-    tokio::spawn(follow::follow_source(backend.clone()));
-    tokio::spawn(end_by_signal(events_in.clone(), end.clone()));
+    tokio::spawn(recover::report_left_behind(daemon.clone(), left_behind));
+    tokio::spawn(retired::report_awaited_nodes(daemon.clone()));
+    tokio::spawn(retired::forward_reverted_notices(daemon.clone(), event_sender.clone()));
+    tokio::spawn(rounds::run_leadership_rounds(log.clone(), heartbeats.clone(), event_sender.clone()));
+    tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.clone()));
+    let (local_revision_sender, local_revision) = watch::channel(None);
+    tokio::spawn(sync::follow_target(daemon.clone(), local_revision_sender));
+    tokio::spawn(history::verify_target_signatures(daemon.clone(), local_revision));
+    tokio::spawn(follow::follow_source(daemon.clone()));
+    tokio::spawn(shut_down_on_signal(event_sender.clone(), shutdown.clone()));
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
-    let config = reconcile::Config {
-        node: facts.name.clone(),
+    let config = reconcile::ReconcilerConfig {
+        node: node_config.name.clone(),
         incarnation,
-        facts: JoinFacts {
-            addresses: facts.addresses.clone(),
-            port: facts.port,
+        facts: JoinInfo {
+            addresses: node_config.addresses.clone(),
+            port: node_config.port,
             version: env!("CARGO_PKG_VERSION").into(),
             feature_level: FEATURE_LEVEL,
-            recipient: recipient(),
+            recipient: secrets_recipient(),
         },
         cores: std::thread::available_parallelism().map_or(1, usize::from),
     };
-    let inputs = Inputs { events, deaths, heartbeats: heartbeats.clone(), peers };
+    let inputs = EventLoopInputs { events, process_exits, heartbeats: heartbeats.clone(), peers };
     let clean = tokio::select! {
-        clean = event_loop::run(config, log.clone(), inputs, performer, insight_in, end.clone()) => clean,
-        reason = retired::log_stops(backend.clone(), boot.clone(), events_in.clone()) => {
-            end.cancel();
+        clean = event_loop::run(config, log.clone(), inputs, executor, core_status_sender, shutdown.clone()) => clean,
+        reason = retired::wait_for_log_halt(daemon.clone(), boot.clone(), event_sender.clone()) => {
+            shutdown.cancel();
             return Err(reason.into());
         }
     };
-    if let Err(reason) = retired::end(&backend, &boot).await {
-        end.cancel();
+    if let Err(reason) = retired::fail_if_disk_reverted(&daemon, &boot).await {
+        shutdown.cancel();
         return Err(reason.into());
     }
     if clean {
         // The node has left and runs nothing, so its watchdog must not reset it.
         watchdog.disarm();
-        crate::serve::guests::leave(&backend).await;
+        crate::serve::guests::take_down_replicas(&daemon).await;
     }
-    let left_behind = retired::is_left_behind(&backend);
+    let left_behind = retired::is_left_behind(&daemon);
     if clean && left_behind {
-        retired::stay(&backend, &heartbeats).await;
+        retired::serve_status_only(&daemon, &heartbeats).await;
     }
-    end.cancel();
+    shutdown.cancel();
     // Let pending answers finish. Then remove the socket, so that no client connects to a dead daemon.
-    tokio::time::sleep(LAST_WORDS).await;
+    tokio::time::sleep(SHUTDOWN_GRACE).await;
     log.shutdown().await;
     let _ = std::fs::remove_file(&socket);
-    if clean && backend.leaves_for_good() {
-        let aside = setup::put_aside(&data_dir, clock::wall_ms())?;
-        tracing::info!(folder = %aside.display(), "this node left for good; what it knew is kept there, and may be deleted");
+    if clean && daemon.is_leaving_permanently() {
+        let archive_dir = setup::archive_data_dir(&data_dir, clock::wall_ms())?;
+        tracing::info!(folder = %archive_dir.display(), "this node left for good; what it knew is kept there, and may be deleted");
     }
     tracing::info!(clean, "ended");
     // A node that was left behind did not leave on request. Its daemon must be started again, and then reports its
@@ -213,14 +225,14 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
 
 /// The folder for data that is not kept over a boot. A daemon with another data directory has its own folder.
 fn run_dir(data_dir: &std::path::Path) -> PathBuf {
-    let usual = data_dir == std::path::Path::new("/var/lib/hafen");
-    if usual { "/run/hafen".into() } else { data_dir.join(private::RUN_DIR) }
+    let is_default = data_dir == std::path::Path::new("/var/lib/hafen");
+    if is_default { "/run/hafen".into() } else { data_dir.join(private::RUN_DIR) }
 }
 
 /// The public key for which this node's secrets are encrypted. Nodes that need no secrets have no key.
-fn recipient() -> Option<String> {
-    use hafen_agent::secrets::{KeyError, Keys, key_file};
-    match Keys::read(&key_file()) {
+fn secrets_recipient() -> Option<String> {
+    use hafen_agent::secrets::{AgeKeys, KeyError, key_file};
+    match AgeKeys::read(&key_file()) {
         Ok(keys) => keys.recipients().into_iter().next(),
         Err(KeyError::Missing { .. }) => None,
         Err(error) => {
@@ -232,24 +244,24 @@ fn recipient() -> Option<String> {
 
 /// Ends the daemon after SIGTERM or SIGINT, and leaves all services running. To leave the cluster, use `hafen agent
 /// --stop`.
-async fn end_by_signal(events: mpsc::UnboundedSender<reconcile::Event>, end: CancellationToken) {
+async fn shut_down_on_signal(events: mpsc::UnboundedSender<reconcile::Event>, shutdown: CancellationToken) {
     use tokio::signal::unix::{SignalKind, signal};
-    let (Ok(mut term), Ok(mut int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
+    let (Ok(mut sigterm), Ok(mut sigint)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
         return;
     };
     tokio::select! {
-        _ = term.recv() => {}
-        _ = int.recv() => {}
-        () = end.cancelled() => return,
+        _ = sigterm.recv() => {}
+        _ = sigint.recv() => {}
+        () = shutdown.cancelled() => return,
     }
     // The core announces the restart first, so that the cluster does not take it for a failure.
     if events.send(reconcile::Event::Restart).is_ok() {
         tokio::select! {
-            () = tokio::time::sleep(RESTART) => {}
-            _ = term.recv() => {}
-            _ = int.recv() => {}
-            () = end.cancelled() => {}
+            () = tokio::time::sleep(RESTART_TIMEOUT) => {}
+            _ = sigterm.recv() => {}
+            _ = sigint.recv() => {}
+            () = shutdown.cancelled() => {}
         }
     }
-    end.cancel();
+    shutdown.cancel();
 }

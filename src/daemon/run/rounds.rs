@@ -6,7 +6,7 @@
 
 use super::transport::PeerTransport;
 use hafen_log::RaftLog;
-use hafen_net::{Heartbeats, clock};
+use hafen_net::{HeartbeatService, clock};
 use hafen_reconcile::Event;
 use hafen_state::port::Log;
 use std::sync::Arc;
@@ -14,26 +14,29 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Much shorter than `selfStopAfter`, so that one lost round does no harm.
-const EVERY: Duration = Duration::from_millis(250);
+const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(crate) async fn confirm(
+pub(crate) async fn run_leadership_rounds(
     log: RaftLog<PeerTransport>,
-    heartbeats: Arc<Heartbeats>,
+    heartbeats: Arc<HeartbeatService>,
     events: mpsc::UnboundedSender<Event>,
 ) {
-    let mut ticks = tokio::time::interval(EVERY);
+    let mut ticks = tokio::time::interval(ROUND_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let leadership = log.leadership();
         let state = log.state();
-        let leased = || state.nodes.keys().any(|node| state.watchdog_of(node).is_some());
-        if !leadership.is_self || !leased() {
+        let uses_leases = || state.nodes.keys().any(|node| state.watchdog_of(node).is_some());
+        if !leadership.is_self || !uses_leases() {
             continue;
         }
-        let heard = heartbeats.contacts().newest();
-        let began = clock::boot_time();
-        if log.confirm_leadership().await && events.send(Event::Round { term: leadership.term, began, heard }).is_err()
+        let heard = heartbeats.contacts().newest_beats();
+        let began = clock::time_since_boot();
+        if log.confirm_leadership().await
+            && events
+                .send(Event::LeadershipConfirmed { term: leadership.term, started_at: began, heartbeats: heard })
+                .is_err()
         {
             return;
         }

@@ -3,7 +3,7 @@
 
 use super::{outputs, shims};
 use crate::deploy::push;
-use crate::membership::admit::Place;
+use crate::membership::admit::MachineAdmission;
 use crate::shared::{Daemon, lock};
 use crate::{DaemonError, secrets};
 use axum::Router;
@@ -17,14 +17,14 @@ use hafen_api::types::{
     FenceRequest, FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall,
     ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenRoleName, TokenView, VerdictView, WhyView,
 };
-use hafen_api::{Access, Alone, ApiError, Backend, Caller, Door, ErrorCode, Webhooks, router};
-use hafen_manifest::{SourceFile, Tree};
+use hafen_api::{Access, ApiError, ApiListener, Backend, Caller, ErrorCode, LocalKnowledge, Webhooks, router};
+use hafen_manifest::{SourceFile, SourceTree};
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use hafen_net::{self as net, JoinGrant, JoinRequest, JoinToken, TokenRole, token};
 use hafen_reconcile as reconcile;
 use hafen_source::receive::PushOptions;
 use hafen_state::port::{Applied, Leadership, Log, ProposeError};
-use hafen_state::{Command, Event, State, StateDocument, Token, TokenFor};
+use hafen_state::{Command, Event, State, StateDocument, StoredToken, StoredTokenRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -34,24 +34,28 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// The longest validity of a token: 30 days.
-const LONGEST_TTL_MS: u64 = 30 * 24 * 3_600_000;
+const MAX_TOKEN_TTL_MS: u64 = 30 * 24 * 3_600_000;
 
 /// How long to wait for the fencing devices. The client waits a little longer.
-const LONGEST_CHECK: Duration = Duration::from_secs(50);
+const FENCE_CHECK_TIMEOUT: Duration = Duration::from_secs(50);
 
-type Answer<T> = Result<T, ApiError>;
+type DaemonBackendResult<T> = Result<T, ApiError>;
 
 /// The routes on the cluster's port that need a token or a session.
 pub(crate) fn remote_routes(daemon: Arc<Daemon>) -> Router {
-    router(Arc::clone(&daemon), Door::Network).merge(hafen_console::router(daemon))
+    router(Arc::clone(&daemon), ApiListener::Network).merge(hafen_console::router(daemon))
 }
 
 /// Opens the local socket and serves it in the background.
-pub(crate) async fn serve_socket(daemon: Arc<Daemon>, path: &Path, end: CancellationToken) -> Result<(), DaemonError> {
+pub(crate) async fn serve_socket(
+    daemon: Arc<Daemon>,
+    path: &Path,
+    shutdown: CancellationToken,
+) -> Result<(), DaemonError> {
     let data_dir = path.parent().unwrap_or(Path::new("."));
     let listener = socket::bind(data_dir).map_err(DaemonError::file(path))?;
     tokio::spawn(async move {
-        if let Err(error) = socket::serve(listener, daemon, async move { end.cancelled().await }).await {
+        if let Err(error) = socket::serve(listener, daemon, async move { shutdown.cancelled().await }).await {
             tracing::error!(%error, "the local socket failed");
         }
     });
@@ -60,7 +64,7 @@ pub(crate) async fn serve_socket(daemon: Arc<Daemon>, path: &Path, end: Cancella
 
 impl Backend for Daemon {
     fn node(&self) -> NodeId {
-        self.facts().name.clone()
+        self.node_config().name.clone()
     }
 
     fn state(&self) -> Arc<State> {
@@ -68,35 +72,35 @@ impl Backend for Daemon {
     }
 
     fn leadership(&self) -> Leadership {
-        let mut known = self.log().leadership();
+        let mut leadership = self.log().leadership();
         // Raft alone would still name a leader that it can no longer hear, or this node itself after all others stopped
         // following it.
-        if self.is_isolated() || self.parts.insight.borrow().unled {
-            known.leader = None;
+        if self.is_isolated() || self.parts.core_status.borrow().is_leaderless {
+            leadership.leader = None;
         }
-        known
+        leadership
     }
 
     fn links(&self) -> Vec<LinkView> {
         let contacts = self.parts.heartbeats.contacts();
         let mut links = Vec::new();
-        for (node, address) in self.peers().known() {
+        for (node, address) in self.peers().addresses() {
             let Some(contact) = contacts.peers.get(&node) else { continue };
             for (number, (link, address)) in contact.links.iter().zip(&address.addresses).enumerate() {
-                let age = link.last_heard.map(|at| contacts.as_of.saturating_sub(at).as_millis() as u64);
+                let age_ms = link.last_heard.map(|heard_at| contacts.as_of.saturating_sub(heard_at).as_millis() as u64);
                 links.push(LinkView {
                     node: node.to_string(),
                     link: number as u32,
                     address: address.to_string(),
                     up: link.state == net::LinkState::Up,
-                    last_heard_ms: age,
+                    last_heard_ms: age_ms,
                 });
             }
         }
         links
     }
 
-    fn contacts(&self) -> net::Contacts {
+    fn contacts(&self) -> net::HeartbeatContacts {
         self.parts.heartbeats.contacts()
     }
 
@@ -107,172 +111,191 @@ impl Backend for Daemon {
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         let state = self.log().state();
         let Some(spec) = state.spec() else { return BTreeMap::new() };
-        words::verdicts(spec, &state, &self.parts.insight.borrow().graph)
+        words::verdict_views(spec, &state, &self.parts.core_status.borrow().graph)
     }
 
     fn conditions(&self) -> Vec<String> {
         let mut conditions: Vec<String> = lock(&self.conditions).values().cloned().collect();
         let now_ms = {
-            let insight = self.parts.insight.borrow();
-            conditions.extend(insight.troubles.iter().cloned());
-            conditions.extend(insight.laggards.iter().map(|lag| lag.words(net::clock::boot_time())));
-            conditions.extend(insight.clocks.iter().cloned());
-            let (agreed_ms, seen) = insight.agreed;
-            hafen_api::operate::later(agreed_ms, net::clock::boot_time().saturating_sub(seen))
+            let core_status = self.parts.core_status.borrow();
+            conditions.extend(core_status.problems.iter().cloned());
+            conditions
+                .extend(core_status.lagging_nodes.iter().map(|lag| lag.status_message(net::clock::time_since_boot())));
+            conditions.extend(core_status.clock_warnings.iter().cloned());
+            let (agreed_ms, seen_at) = core_status.agreed_time;
+            hafen_api::operate::advance_agreed_time(agreed_ms, net::clock::time_since_boot().saturating_sub(seen_at))
         };
-        conditions.extend(words::conditions(&self.log().state(), now_ms));
+        conditions.extend(words::degrading_conditions(&self.log().state(), now_ms));
         conditions.extend(self.parts.outputs.warnings());
         conditions
     }
 
-    fn checked(&self) -> Arc<BTreeMap<DeviceId, reconcile::Checked>> {
-        self.parts.insight.borrow().checked.clone()
+    fn device_checks(&self) -> Arc<BTreeMap<DeviceId, reconcile::DeviceCheckResult>> {
+        self.parts.core_status.borrow().device_checks.clone()
     }
 
-    fn alone(&self) -> Alone {
-        let insight = self.parts.insight.borrow();
-        let ago = insight.untold_since.map(|since| net::clock::boot_time().saturating_sub(since).as_millis() as u64);
-        Alone { since_ms: ago.map(|ago| self.wall_ms().saturating_sub(ago)), own: insight.uncommitted.clone() }
+    fn local_knowledge(&self) -> LocalKnowledge {
+        let core_status = self.parts.core_status.borrow();
+        let silent_ms = core_status
+            .log_silent_since
+            .map(|since| net::clock::time_since_boot().saturating_sub(since).as_millis() as u64);
+        LocalKnowledge {
+            log_silent_since_ms: silent_ms.map(|elapsed_ms| self.wall_ms().saturating_sub(elapsed_ms)),
+            uncommitted: core_status.uncommitted.clone(),
+        }
     }
 
     fn events(&self, after: LogIndex, limit: usize) -> Vec<Event> {
-        let history = lock(&self.history);
-        let from = history.partition_point(|event| event.index <= after);
-        let mut taken: Vec<Event> = Vec::new();
-        for event in history.iter().skip(from) {
-            let same = taken.last().is_some_and(|last: &Event| last.index == event.index);
-            if taken.len() >= limit && !same {
+        let history = lock(&self.event_buffer);
+        let start = history.partition_point(|event| event.index <= after);
+        let mut events: Vec<Event> = Vec::new();
+        for event in history.iter().skip(start) {
+            let is_same_entry = events.last().is_some_and(|last: &Event| last.index == event.index);
+            if events.len() >= limit && !is_same_entry {
                 break;
             }
-            taken.push(event.clone());
+            events.push(event.clone());
         }
-        taken
+        events
     }
 
-    async fn events_after(&self, after: LogIndex) {
-        let mut newest = self.newest.subscribe();
+    async fn wait_for_events(&self, after: LogIndex) {
+        let mut newest = self.newest_event_index.subscribe();
         let _ = newest.wait_for(|index| *index > after).await;
     }
 
     fn recent_events(&self, limit: usize) -> Vec<Event> {
-        let history = lock(&self.history);
+        let history = lock(&self.event_buffer);
         history.iter().skip(history.len().saturating_sub(limit)).cloned().collect()
     }
 
     async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
-        let commands = operate::in_agreed_time(commands, self.agreed_ms(), self.wall_ms());
+        let commands = operate::convert_to_agreed_time(commands, self.agreed_ms(), self.wall_ms());
         self.log().propose(commands).await
     }
 
-    async fn predict(&self, commands: Vec<Command>) -> Answer<PlanView> {
-        let commands = operate::in_agreed_time(commands, self.agreed_ms(), self.wall_ms());
+    async fn predict(&self, commands: Vec<Command>) -> DaemonBackendResult<PlanView> {
+        let commands = operate::convert_to_agreed_time(commands, self.agreed_ms(), self.wall_ms());
         Ok(predict(&self.log().state(), commands, self.wall_ms())?)
     }
 
-    async fn check(&self, request: CheckRequest) -> Answer<CheckView> {
+    async fn check(&self, request: CheckRequest) -> DaemonBackendResult<CheckView> {
         let files = request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() });
-        let tree = Tree { files: files.collect(), ..Tree::default() };
-        Ok(push::judge(self, tree, &PushOptions::default()).await.check)
+        let tree = SourceTree { files: files.collect(), ..SourceTree::default() };
+        Ok(push::check_tree(self, tree, &PushOptions::default()).await.check)
     }
 
-    async fn diff(&self, request: CheckRequest) -> Answer<DiffView> {
+    async fn diff(&self, request: CheckRequest) -> DaemonBackendResult<DiffView> {
         let files = request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() });
-        let compared = crate::deploy::compare::with_target(self, &files.collect::<Vec<_>>()).await;
-        compared.map_err(|why| ApiError::new(ErrorCode::Internal, format!("the target cannot be read: {why}")))
+        let diff = crate::deploy::compare::diff_with_target(self, &files.collect::<Vec<_>>()).await;
+        diff.map_err(|error| ApiError::new(ErrorCode::Internal, format!("the target cannot be read: {error}")))
     }
 
-    async fn check_push(&self, request: PushRequest) -> Answer<CheckView> {
-        push::judge_revision(self, &request).await.map(|(judged, _, _)| judged.check)
+    async fn check_push(&self, request: PushRequest) -> DaemonBackendResult<CheckView> {
+        push::check_revision(self, &request).await.map(|(checked, _, _)| checked.check)
     }
 
-    async fn push(&self, request: PushRequest, by: Caller) -> Answer<PushView> {
+    async fn push(&self, request: PushRequest, caller: Caller) -> DaemonBackendResult<PushView> {
         let revision = hafen_model::Revision::from(request.revision.as_str());
-        let view = push::push(self, request, by).await?;
+        let view = push::push_revision(self, request, caller).await?;
         if view.answer == hafen_api::types::PushAnswer::Accepted {
             // Move `main` at once, so that the pusher's git shows the new tip. `sync` would do the same a little later.
             let repo = self.repo().clone();
-            let moved = tokio::task::spawn_blocking(move || repo.set_main(&revision)).await;
-            if let Ok(Err(error)) = moved {
+            let result = tokio::task::spawn_blocking(move || repo.set_main(&revision)).await;
+            if let Ok(Err(error)) = result {
                 tracing::warn!(%error, "main could not be moved yet");
             }
         }
         Ok(view)
     }
 
-    async fn why(&self, resource: ResourceId, not: Option<NodeId>) -> Answer<WhyView> {
-        super::why::why(self, resource, not).await
+    async fn why(&self, resource: ResourceId, not_on_node: Option<NodeId>) -> DaemonBackendResult<WhyView> {
+        super::why::why(self, resource, not_on_node).await
     }
 
     fn signature(&self, revision: &Revision) -> Option<SignatureView> {
-        lock(&self.signatures).of(revision)
+        lock(&self.signatures).get(revision)
     }
 
-    async fn history(&self, limit: usize) -> Answer<HistoryView> {
-        crate::deploy::history::history(self, limit).await
+    async fn history(&self, limit: usize) -> DaemonBackendResult<HistoryView> {
+        crate::deploy::history::commit_history(self, limit).await
     }
 
-    async fn why_event(&self, index: LogIndex) -> Answer<EventWhyView> {
+    async fn why_event(&self, index: LogIndex) -> DaemonBackendResult<EventWhyView> {
         super::why::why_event(self, index).await
     }
 
-    async fn export(&self) -> Answer<Vec<u8>> {
-        let internal = |why: String| ApiError::new(ErrorCode::Internal, why);
+    async fn export(&self) -> DaemonBackendResult<Vec<u8>> {
+        let internal_error = |message: String| ApiError::new(ErrorCode::Internal, message);
         let state = self.log().state();
-        let target = crate::deploy::compare::target(self, &state).await;
-        let target = target.map_err(|why| internal(format!("the target cannot be read: {why}")))?;
+        let target = crate::deploy::compare::target_listing(self, &state).await;
+        let target = target.map_err(|error| internal_error(format!("the target cannot be read: {error}")))?;
         let documents = target.map(|(_, documents)| documents).unwrap_or_default();
-        let document = StateDocument::export(&state, &documents).map_err(|error| internal(error.to_string()))?;
-        Ok(document.text().into_bytes())
+        let document = StateDocument::export(&state, &documents).map_err(|error| internal_error(error.to_string()))?;
+        Ok(document.to_json().into_bytes())
     }
 
-    async fn fence(&self, request: FenceRequest, by: Caller) -> Answer<FenceView> {
-        let ready = fencing::prepare(&self.log().state(), &request, &by.name)?;
-        if !ready.commands.is_empty() {
-            self.commit(ready.commands).await?;
+    async fn fence(&self, request: FenceRequest, caller: Caller) -> DaemonBackendResult<FenceView> {
+        let prepared = fencing::prepare(&self.log().state(), &request, &caller.name)?;
+        if !prepared.commands.is_empty() {
+            self.commit(prepared.commands).await?;
         }
         let (api_version, kind) = Default::default();
-        Ok(FenceView { api_version, kind, attempt: ready.attempt, summary: ready.summary })
+        Ok(FenceView { api_version, kind, attempt: prepared.attempt, summary: prepared.summary })
     }
 
-    async fn fence_check(&self, request: FenceCheckRequest) -> Answer<FenceCheckView> {
-        let (me, since_ms) = (self.facts().name.clone(), self.wall_ms());
-        let find = |answers: &reconcile::DeviceAnswers| {
-            fence_check::find(&self.log().state(), &me, &request, answers, since_ms)
+    async fn fence_check(&self, request: FenceCheckRequest) -> DaemonBackendResult<FenceCheckView> {
+        let (this_node, since_ms) = (self.node_config().name.clone(), self.wall_ms());
+        let collect = |answers: &reconcile::DeviceAnswers| {
+            fence_check::collect_answers(&self.log().state(), &this_node, &request, answers, since_ms)
         };
-        find(&reconcile::DeviceAnswers::new())?;
+        collect(&reconcile::DeviceAnswers::new())?;
         let node = request.node.as_deref().map(NodeId::new);
-        let _ = self.parts.events.send(reconcile::Event::CheckNow { node });
-        let mut insight = self.parts.insight.clone();
-        let all = insight.wait_for(|insight| find(&insight.answers).is_ok_and(|found| !found.waits));
+        let _ = self.parts.events.send(reconcile::Event::CheckDevicesNow { node });
+        let mut core_status = self.parts.core_status.clone();
+        let all_answered =
+            core_status.wait_for(|status| collect(&status.device_answers).is_ok_and(|progress| !progress.is_pending));
         // What has not answered in time stays unknown.
-        let _ = tokio::time::timeout(LONGEST_CHECK, all).await;
-        let answers = self.parts.insight.borrow().answers.clone();
-        let devices = find(&answers)?.devices;
-        Ok(FenceCheckView { api_version: Default::default(), kind: Default::default(), node: me.to_string(), devices })
+        let _ = tokio::time::timeout(FENCE_CHECK_TIMEOUT, all_answered).await;
+        let answers = self.parts.core_status.borrow().device_answers.clone();
+        let devices = collect(&answers)?.devices;
+        Ok(FenceCheckView {
+            api_version: Default::default(),
+            kind: Default::default(),
+            node: this_node.to_string(),
+            devices,
+        })
     }
 
-    async fn token(&self, request: TokenRequest, by: Caller) -> Answer<TokenView> {
-        let internal = |error: net::NetError| ApiError::new(ErrorCode::Internal, error.to_string());
-        let (role, kept) = match request.role {
-            TokenRoleName::Node => (TokenRole::Node, TokenFor::Node),
-            TokenRoleName::Viewer => (TokenRole::Viewer, TokenFor::Viewer),
-            TokenRoleName::Operator => (TokenRole::Operator, TokenFor::Operator),
+    async fn create_token(&self, request: TokenRequest, caller: Caller) -> DaemonBackendResult<TokenView> {
+        let internal_error = |error: net::NetError| ApiError::new(ErrorCode::Internal, error.to_string());
+        let (role, stored_role) = match request.role {
+            TokenRoleName::Node => (TokenRole::Node, StoredTokenRole::Node),
+            TokenRoleName::Viewer => (TokenRole::Viewer, StoredTokenRole::Viewer),
+            TokenRoleName::Operator => (TokenRole::Operator, StoredTokenRole::Operator),
         };
-        let ttl_ms = request.ttl_ms.min(LONGEST_TTL_MS);
+        let ttl_ms = request.ttl_ms.min(MAX_TOKEN_TTL_MS);
         let expires_ms = self.agreed_ms().saturating_add(ttl_ms);
         let state = self.log().state();
-        let me = &self.facts().name;
-        let mut members = crate::membership::members::peers_of(&state, &NodeId::default(), &self.facts().moved);
-        let own = members.remove(me).unwrap_or_else(|| self.own_address());
-        let members = std::iter::once(own).chain(members.into_values());
-        let addresses = members
-            .flat_map(|peer| peer.all().into_iter().map(move |(_, address)| SocketAddr::new(address, peer.port)));
+        let this_node = &self.node_config().name;
+        let mut members =
+            crate::membership::members::peer_addresses(&state, &NodeId::default(), &self.node_config().renumbered);
+        let own_address = members.remove(this_node).unwrap_or_else(|| self.own_address());
+        let members = std::iter::once(own_address).chain(members.into_values());
+        let addresses = members.flat_map(|peer| {
+            peer.link_addresses().into_iter().map(move |(_, address)| SocketAddr::new(address, peer.port))
+        });
         let addresses = addresses.collect();
-        let fingerprint = self.parts.identity.ca_fingerprint().map_err(internal)?;
-        let (token, record) = token::create(addresses, fingerprint, role, expires_ms).map_err(internal)?;
-        let text = token.to_text().map_err(internal)?;
-        let token =
-            Token { secret_hash: record.secret_hash, role: kept, expires_ms, by: by.name.clone(), used_by: None };
+        let fingerprint = self.parts.identity.ca_fingerprint().map_err(internal_error)?;
+        let (token, record) = token::create(addresses, fingerprint, role, expires_ms).map_err(internal_error)?;
+        let text = token.to_text().map_err(internal_error)?;
+        let token = StoredToken {
+            secret_hash: record.secret_hash,
+            role: stored_role,
+            expires_ms,
+            by: caller.name.clone(),
+            used_by: None,
+        };
         self.commit(vec![Command::PutToken { id: record.id.0, token }]).await?;
         Ok(TokenView {
             api_version: Default::default(),
@@ -284,47 +307,52 @@ impl Backend for Daemon {
         })
     }
 
-    async fn bearer(&self, text: &str) -> Result<Caller, String> {
+    async fn authenticate_bearer(&self, text: &str) -> Result<Caller, String> {
         let token: JoinToken = text.parse().map_err(|_| "the token is not one of hafen".to_owned())?;
-        let unknown = || token::TokenError::Unknown.to_string();
+        let unknown_token = || token::TokenError::Unknown.to_string();
         let state = self.log().state();
-        let record = state.tokens.get(&token.id.0).ok_or_else(unknown)?;
+        let record = state.tokens.get(&token.id.0).ok_or_else(unknown_token)?;
         let (role, access) = match record.role {
-            TokenFor::Node => (TokenRole::Node, None),
-            TokenFor::Viewer => (TokenRole::Viewer, Some(Access::Viewer)),
-            TokenFor::Operator => (TokenRole::Operator, Some(Access::Operator)),
+            StoredTokenRole::Node => (TokenRole::Node, None),
+            StoredTokenRole::Viewer => (TokenRole::Viewer, Some(Access::Viewer)),
+            StoredTokenRole::Operator => (TokenRole::Operator, Some(Access::Operator)),
         };
-        let known = record_of(token.id, record, role);
-        token::check(Some(&known), &token.secret, role, self.agreed_ms()).map_err(|error| error.to_string())?;
+        let token_record = to_token_record(token.id, record, role);
+        token::check(Some(&token_record), &token.secret, role, self.agreed_ms()).map_err(|error| error.to_string())?;
         let access = access.ok_or("this token lets a machine join, and nothing else")?;
         Ok(Caller { name: format!("token of {}", record.by), access })
     }
 
-    async fn join(&self, request: Vec<u8>) -> Answer<Vec<u8>> {
+    async fn join(&self, request: Vec<u8>) -> DaemonBackendResult<Vec<u8>> {
         let request: JoinRequest = serde_json::from_slice(&request)
             .map_err(|error| ApiError::new(ErrorCode::Usage, format!("not a join request: {error}")))?;
         let state = self.log().state();
         let record = state.tokens.get(&request.token.0);
-        let known = record.map(|record| {
+        let token_record = record.map(|record| {
             let role = match record.role {
-                TokenFor::Node => TokenRole::Node,
-                TokenFor::Viewer => TokenRole::Viewer,
-                TokenFor::Operator => TokenRole::Operator,
+                StoredTokenRole::Node => TokenRole::Node,
+                StoredTokenRole::Viewer => TokenRole::Viewer,
+                StoredTokenRole::Operator => TokenRole::Operator,
             };
-            let again = crate::membership::members::may_ask_again(&state, record, &request.name);
-            token::TokenRecord { used: record.used_by.is_some() && !again, ..record_of(request.token, record, role) }
+            let may_reuse = crate::membership::members::may_reuse_token(&state, record, &request.name);
+            token::TokenRecord {
+                used: record.used_by.is_some() && !may_reuse,
+                ..to_token_record(request.token, record, role)
+            }
         });
-        token::check(known.as_ref(), &request.secret, TokenRole::Node, self.agreed_ms())
+        token::check(token_record.as_ref(), &request.secret, TokenRole::Node, self.agreed_ms())
             .map_err(|error| ApiError::new(ErrorCode::Forbidden, error.to_string()))?;
         let certificate = self
             .parts
             .identity
             .sign_csr(&request.csr, &request.name, self.wall_ms())
             .map_err(|error| ApiError::new(ErrorCode::Refused, error.to_string()))?;
-        let Place { machine, earlier } = crate::membership::admit::admit(self, &request).await?;
+        let MachineAdmission { machine_number: machine, predecessor_note } =
+            crate::membership::admit::admit(self, &request).await?;
         let state = self.log().state();
-        let mut peers = crate::membership::members::peers_of(&state, &request.name, &self.facts().moved);
-        peers.entry(self.facts().name.clone()).or_insert_with(|| self.own_address());
+        let mut peers =
+            crate::membership::members::peer_addresses(&state, &request.name, &self.node_config().renumbered);
+        peers.entry(self.node_config().name.clone()).or_insert_with(|| self.own_address());
         let identity = &self.parts.identity;
         let grant = JoinGrant {
             cluster_id: identity.cluster_id.clone(),
@@ -335,14 +363,14 @@ impl Backend for Daemon {
             heartbeat_key: identity.heartbeat_key,
             generation: self.log().identity().generation,
             machine,
-            earlier,
+            predecessor_note,
             peers,
         };
         serde_json::to_vec(&grant).map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))
     }
 
     fn source_changed(&self) {
-        self.hint_to_fetch();
+        self.request_fetch();
     }
 
     fn webhooks(&self) -> &Webhooks {
@@ -354,26 +382,31 @@ impl Backend for Daemon {
         let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
         let Some(secret) = source.and_then(|source| source.webhook.as_ref()) else { return Ok(None) };
         let file = secret.file.clone();
-        let read = tokio::task::spawn_blocking(move || secrets::read(&file)).await;
-        read.map_err(|error| error.to_string())?.map(|text| Some(text.into_bytes()))
+        let result = tokio::task::spawn_blocking(move || secrets::read_secret(&file)).await;
+        result.map_err(|error| error.to_string())?.map(|text| Some(text.into_bytes()))
     }
 
-    async fn shim(&self, call: ShimCall) -> Answer<ShimView> {
-        Ok(shims::answer(self, call).await)
+    async fn shim(&self, call: ShimCall) -> DaemonBackendResult<ShimView> {
+        Ok(shims::handle_shim_call(self, call).await)
     }
 
-    async fn open_console(&self, guest: ResourceId, screen: bool, by: Caller) -> Answer<OpenConsole> {
-        super::consoles::open(self, guest, screen, by).await
+    async fn open_console(
+        &self,
+        guest: ResourceId,
+        is_graphical: bool,
+        caller: Caller,
+    ) -> DaemonBackendResult<OpenConsole> {
+        super::consoles::open_console(self, guest, is_graphical, caller).await
     }
 
-    async fn send_keys(&self, console: String, keys: axum::body::Bytes) -> Answer<()> {
+    async fn send_keys(&self, console: String, keys: axum::body::Bytes) -> DaemonBackendResult<()> {
         super::consoles::send_keys(self, &console, keys).await
     }
 
-    async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> Answer<OutputView> {
-        match node.filter(|node| *node != self.facts().name) {
-            Some(node) => outputs::of_other(self, &instance, &node).await,
-            None => outputs::here(self, instance),
+    async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> DaemonBackendResult<OutputView> {
+        match node.filter(|node| *node != self.node_config().name) {
+            Some(node) => outputs::remote_output(self, &instance, &node).await,
+            None => outputs::local_output(self, instance),
         }
     }
 
@@ -381,51 +414,57 @@ impl Backend for Daemon {
         Daemon::agreed_ms(self)
     }
 
-    fn kept(&self) -> &hafen_api::transport::backend::Kept {
-        &self.kept
+    fn cache(&self) -> &hafen_api::transport::backend::ApiCache {
+        &self.api_cache
     }
 
-    fn listens_at(&self) -> Answer<(SocketAddr, Digest)> {
-        let mut members =
-            crate::membership::members::peers_of(&self.log().state(), &NodeId::default(), &self.facts().moved);
-        let own = members.remove(&self.facts().name).unwrap_or_else(|| self.own_address());
-        let address = own
+    fn address_and_fingerprint(&self) -> DaemonBackendResult<(SocketAddr, Digest)> {
+        let mut members = crate::membership::members::peer_addresses(
+            &self.log().state(),
+            &NodeId::default(),
+            &self.node_config().renumbered,
+        );
+        let own_address = members.remove(&self.node_config().name).unwrap_or_else(|| self.own_address());
+        let address = own_address
             .addresses
             .first()
             .ok_or_else(|| ApiError::new(ErrorCode::Refused, "this node listens on no address"))?;
-        Ok((SocketAddr::new(*address, own.port), self.parts.identity.fingerprint().map_err(ApiError::internal)?))
+        Ok((
+            SocketAddr::new(*address, own_address.port),
+            self.parts.identity.fingerprint().map_err(ApiError::internal)?,
+        ))
     }
 
-    async fn text(&self, revision: Revision, path: String) -> Answer<TextView> {
-        crate::deploy::edit::text(self, revision, path).await
+    async fn read_file(&self, revision: Revision, path: String) -> DaemonBackendResult<TextView> {
+        crate::deploy::edit::read_file(self, revision, path).await
     }
 
-    async fn commits(&self, places: BTreeSet<String>) -> Vec<LineCommit> {
-        super::why::commits_of(self, places).await
+    async fn blame_lines(&self, locations: BTreeSet<String>) -> Vec<LineCommit> {
+        super::why::blame_lines(self, locations).await
     }
 
-    async fn edit(&self, request: EditRequest, by: Caller) -> Answer<EditView> {
-        crate::deploy::edit::edit(self, request, by).await
+    async fn edit(&self, request: EditRequest, caller: Caller) -> DaemonBackendResult<EditView> {
+        crate::deploy::edit::apply_edit(self, request, caller).await
     }
 
-    async fn shutdown(&self, what: ShutdownKind) -> Answer<()> {
-        match what {
+    async fn shutdown(&self, kind: ShutdownKind) -> DaemonBackendResult<()> {
+        match kind {
             ShutdownKind::Stop => {}
             ShutdownKind::Leave => {
                 let state = self.log().state();
-                let listed = state.nodes.get(&self.facts().name).is_some_and(|node| node.listed);
-                if listed {
-                    let why = format!("git still has a Node document for {}", self.facts().name);
-                    return Err(ApiError::new(ErrorCode::Unsafe, why).hint("remove the document first, and push"));
+                let is_listed = state.nodes.get(&self.node_config().name).is_some_and(|node| node.listed);
+                if is_listed {
+                    let message = format!("git still has a Node document for {}", self.node_config().name);
+                    return Err(ApiError::new(ErrorCode::Unsafe, message).hint("remove the document first, and push"));
                 }
-                self.gone_for_good.store(true, Ordering::SeqCst);
+                self.leaves_permanently.store(true, Ordering::SeqCst);
             }
         }
-        let sent = self.parts.events.send(reconcile::Event::Stop);
-        sent.map_err(|_| ApiError::new(ErrorCode::Internal, "the daemon is ending already"))
+        let result = self.parts.events.send(reconcile::Event::Stop);
+        result.map_err(|_| ApiError::new(ErrorCode::Internal, "the daemon is ending already"))
     }
 }
 
-fn record_of(id: token::TokenId, record: &Token, role: TokenRole) -> token::TokenRecord {
+fn to_token_record(id: token::TokenId, record: &StoredToken, role: TokenRole) -> token::TokenRecord {
     token::TokenRecord { id, secret_hash: record.secret_hash, role, expires_ms: record.expires_ms, used: false }
 }

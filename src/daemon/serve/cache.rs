@@ -11,7 +11,7 @@ const MAX_SIGNATURES: usize = 1_000;
 /// The last change of each line, for the revision of the last question. Within one revision these facts never change,
 /// so they can be cached.
 #[derive(Default)]
-pub(crate) struct Blamed {
+pub(crate) struct BlameCache {
     pub revision: Option<Revision>,
     /// By file and line. None if the search found no commit.
     pub lines: BTreeMap<(String, u32), Option<CommitInfo>>,
@@ -19,26 +19,26 @@ pub(crate) struct Blamed {
 
 /// The signatures, checked by the rules of one spec.
 #[derive(Debug, Default)]
-pub(crate) struct Signatures {
+pub(crate) struct SignatureCache {
     spec: Option<Digest>,
-    known: BTreeMap<Revision, SignatureView>,
+    by_revision: BTreeMap<Revision, SignatureView>,
 }
 
-impl Signatures {
+impl SignatureCache {
     /// The spec whose rules the signatures were checked by.
     pub fn spec(&self) -> Option<Digest> {
         self.spec
     }
 
-    pub fn of(&self, revision: &Revision) -> Option<SignatureView> {
-        self.known.get(revision).cloned()
+    pub fn get(&self, revision: &Revision) -> Option<SignatureView> {
+        self.by_revision.get(revision).cloned()
     }
 
-    pub fn take_in(&mut self, spec: Digest, found: BTreeMap<Revision, SignatureView>) {
-        if self.spec != Some(spec) || self.known.len() + found.len() > MAX_SIGNATURES {
-            self.known.clear();
+    pub fn insert_all(&mut self, spec: Digest, verified: BTreeMap<Revision, SignatureView>) {
+        if self.spec != Some(spec) || self.by_revision.len() + verified.len() > MAX_SIGNATURES {
+            self.by_revision.clear();
         }
         self.spec = Some(spec);
-        self.known.extend(found);
+        self.by_revision.extend(verified);
     }
 }

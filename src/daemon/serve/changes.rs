@@ -8,29 +8,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Links and conditions change without a signal.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Entries that follow each other within this time are one change.
-const GATHER: Duration = Duration::from_millis(25);
+const DEBOUNCE: Duration = Duration::from_millis(25);
 
-pub(crate) async fn count(daemon: Arc<Daemon>) {
-    let (mut states, mut insight, mut last) = (daemon.log().states(), daemon.parts.insight.clone(), None);
+pub(crate) async fn count_status_changes(daemon: Arc<Daemon>) {
+    let (mut states, mut core_status, mut previous) =
+        (daemon.log().watch_state(), daemon.parts.core_status.clone(), None);
     loop {
         tokio::select! {
-            () = daemon.end().cancelled() => return,
+            () = daemon.shutdown_token().cancelled() => return,
             Ok(()) = states.changed() => {}
-            Ok(()) = insight.changed() => {}
-            () = tokio::time::sleep(LOOK) => {}
+            Ok(()) = core_status.changed() => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        tokio::time::sleep(GATHER).await;
-        let now = (daemon.kept.changes.receiver_count() > 0).then(|| {
+        tokio::time::sleep(DEBOUNCE).await;
+        let current = (daemon.api_cache.change_counter.receiver_count() > 0).then(|| {
             let links: Vec<bool> = daemon.links().iter().map(|link| link.up).collect();
-            let newest = *daemon.newest.borrow();
+            let newest = *daemon.newest_event_index.borrow();
             let applied = (daemon.log().state().index, newest, Arc::as_ptr(&daemon.graph()).addr());
-            (applied, links, daemon.leadership().leader, daemon.conditions(), daemon.alone().own)
+            (applied, links, daemon.leadership().leader, daemon.conditions(), daemon.local_knowledge().uncommitted)
         });
-        if now.is_none() || now != last {
-            daemon.kept.changes.send_modify(|count| *count += 1);
+        if current.is_none() || current != previous {
+            daemon.api_cache.change_counter.send_modify(|count| *count += 1);
         }
-        last = now;
+        previous = current;
     }
 }

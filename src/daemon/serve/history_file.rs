@@ -1,10 +1,10 @@
-//! Stores this node's [`Past`] in `DATA_DIR/past.jsonl`: the id of the cluster, and then one moment in each line.
+//! Stores this node's [`History`] in `DATA_DIR/past.jsonl`: the id of the cluster, and then one moment in each line.
 //!
 //! No decision depends on it. So it is not synced, a damaged line is skipped, and after an error it is written anew.
 
 use crate::shared::{Daemon, MAX_EVENTS, lock};
 use hafen_api::Backend;
-use hafen_api::report::history::{Moment, Past};
+use hafen_api::report::history::{History, HistoryDelta};
 use hafen_api::report::overview::map;
 use hafen_model::LogIndex;
 use std::io::{self, Write};
@@ -14,86 +14,89 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Entries that follow each other within this time are one moment.
-const GATHER: Duration = Duration::from_millis(250);
+const DEBOUNCE: Duration = Duration::from_millis(250);
 
-struct Journal {
+struct HistoryFile {
     daemon: Arc<Daemon>,
     path: PathBuf,
     /// The moments in the file. None: it must be written anew.
-    lines: Option<usize>,
+    line_count: Option<usize>,
 }
 
-pub(crate) async fn keep(daemon: Arc<Daemon>, data_dir: PathBuf) {
-    let (mut newest, path) = (daemon.newest.subscribe(), data_dir.join("past.jsonl"));
-    let journal = Journal { daemon: Arc::clone(&daemon), path, lines: None };
-    let mut work = tokio::task::spawn_blocking(|| journal.read());
-    while let Ok(journal) = work.await {
+pub(crate) async fn record_history(daemon: Arc<Daemon>, data_dir: PathBuf) {
+    let (mut newest_index, path) = (daemon.newest_event_index.subscribe(), data_dir.join("past.jsonl"));
+    let file = HistoryFile { daemon: Arc::clone(&daemon), path, line_count: None };
+    let mut task = tokio::task::spawn_blocking(|| file.load());
+    while let Ok(file) = task.await {
         tokio::select! {
-            () = daemon.end().cancelled() => return,
-            _ = newest.changed() => tokio::time::sleep(GATHER).await,
+            () = daemon.shutdown_token().cancelled() => return,
+            _ = newest_index.changed() => tokio::time::sleep(DEBOUNCE).await,
         }
-        work = tokio::task::spawn_blocking(|| journal.add());
+        task = tokio::task::spawn_blocking(|| file.append_delta());
     }
 }
 
-impl Journal {
-    fn read(self) -> Self {
-        let (bytes, mut past) = (std::fs::read(&self.path).unwrap_or_default(), Past::default());
+impl HistoryFile {
+    fn load(self) -> Self {
+        let (bytes, mut history) = (std::fs::read(&self.path).unwrap_or_default(), History::default());
         let mut lines = bytes.split(|byte| *byte == b'\n');
         if lines.next() == Some(self.daemon.parts.identity.cluster_id.as_bytes()) {
-            lines.filter_map(|line| serde_json::from_slice(line).ok()).for_each(|moment| past.add(moment));
+            lines.filter_map(|line| serde_json::from_slice(line).ok()).for_each(|delta| history.add(delta));
         }
-        let mut history = lock(&self.daemon.history);
-        let first = history.front().map_or(LogIndex(u64::MAX), |event| event.index);
-        let earlier = past.moments().iter().flat_map(|moment| &moment.events).rev().filter(|event| event.index < first);
-        earlier.take(MAX_EVENTS).for_each(|event| history.push_front(event.clone()));
-        drop(history);
-        *lock(&self.daemon.kept.past) = past;
+        let mut event_buffer = lock(&self.daemon.event_buffer);
+        let first_index = event_buffer.front().map_or(LogIndex(u64::MAX), |event| event.index);
+        let earlier_events =
+            history.deltas().iter().flat_map(|delta| &delta.events).rev().filter(|event| event.index < first_index);
+        earlier_events.take(MAX_EVENTS).for_each(|event| event_buffer.push_front(event.clone()));
+        drop(event_buffer);
+        *lock(&self.daemon.api_cache.history) = history;
         self
     }
 
-    fn add(mut self) -> Self {
+    fn append_delta(mut self) -> Self {
         let daemon = Arc::clone(&self.daemon);
-        let (index, marks) = (daemon.newest.borrow().0, map::marks(&daemon.state()));
-        let mut past = lock(&daemon.kept.past);
-        let last = past.moments().back().map_or(0, |moment| moment.index);
-        let mut events = daemon.events(LogIndex(last), usize::MAX);
+        let (index, marks) = (daemon.newest_event_index.borrow().0, map::current_marks(&daemon.state()));
+        let mut history = lock(&daemon.api_cache.history);
+        let last_index = history.deltas().back().map_or(0, |delta| delta.index);
+        let mut events = daemon.events(LogIndex(last_index), usize::MAX);
         events.retain(|event| event.index.0 <= index);
         let at_ms = events.last().map_or_else(|| daemon.agreed_ms(), |event| event.at_ms);
-        let moment = Moment { index, at_ms, events, marks: past.changes(&marks) };
-        if index <= last || moment.events.is_empty() && moment.marks.is_empty() {
+        let delta = HistoryDelta { index, at_ms, events, marks: history.changed_marks(&marks) };
+        if index <= last_index || delta.events.is_empty() && delta.marks.is_empty() {
             return self;
         }
-        past.add(moment);
-        let kept = past.moments().len();
-        let lines = self.lines.filter(|lines| *lines < 2 * kept);
-        let new = past.moments().range(if lines.is_some() { kept - 1 } else { 0 }..);
+        history.add(delta);
+        let delta_count = history.deltas().len();
+        let line_count = self.line_count.filter(|line_count| *line_count < 2 * delta_count);
+        let unwritten = history.deltas().range(if line_count.is_some() { delta_count - 1 } else { 0 }..);
         let text: String =
-            new.filter_map(|moment| serde_json::to_string(moment).ok()).map(|line| line + "\n").collect();
-        drop(past);
-        daemon.kept.changes.send_modify(|count| *count += 1);
-        let written = match lines {
-            Some(lines) => write(&self.path, &text, true).map(|()| lines + 1),
-            None => self.replace(&text).map(|()| kept),
+            unwritten.filter_map(|delta| serde_json::to_string(delta).ok()).map(|line| line + "\n").collect();
+        drop(history);
+        daemon.api_cache.change_counter.send_modify(|count| *count += 1);
+        let result = match line_count {
+            Some(count) => write_file(&self.path, &text, true).map(|()| count + 1),
+            None => self.rewrite(&text).map(|()| delta_count),
         };
-        self.lines = written.inspect_err(|error| tracing::info!(%error, "the events were not stored")).ok();
+        self.line_count = result.inspect_err(|error| tracing::info!(%error, "the events were not stored")).ok();
         self
     }
 
-    fn replace(&self, text: &str) -> io::Result<()> {
-        let new = self.path.with_extension("new");
-        let written = write(&new, &format!("{}\n{text}", self.daemon.parts.identity.cluster_id), false);
-        written.and_then(|()| std::fs::rename(&new, &self.path)).inspect_err(|_| _ = std::fs::remove_file(&new))
+    fn rewrite(&self, text: &str) -> io::Result<()> {
+        let temporary_path = self.path.with_extension("new");
+        let result = write_file(&temporary_path, &format!("{}\n{text}", self.daemon.parts.identity.cluster_id), false);
+        result
+            .and_then(|()| std::fs::rename(&temporary_path, &self.path))
+            .inspect_err(|_| _ = std::fs::remove_file(&temporary_path))
     }
 }
 
-fn write(path: &Path, text: &str, appends: bool) -> io::Result<()> {
+fn write_file(path: &Path, text: &str, append: bool) -> io::Result<()> {
     let mut options = std::fs::File::options();
     options
         .write(true)
-        .append(appends)
-        .create(!appends)
-        .truncate(!appends)
+        .append(append)
+        .create(!append)
+        .truncate(!append)
         .mode(0o600)
         .open(path)?
         .write_all(text.as_bytes())

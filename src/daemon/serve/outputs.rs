@@ -6,32 +6,32 @@ use crate::shared::Daemon;
 use hafen_api::types::OutputView;
 use hafen_api::{ApiError, ErrorCode, operate};
 use hafen_model::duration;
-use hafen_model::{ActionKind, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, Outcome, ResourceId};
+use hafen_model::{ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, ResourceId};
 use hafen_state::State;
 use hafen_state::port::Log;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub(crate) const ROUTE: &str = "/node/output/{instance}";
+pub(crate) const OUTPUT_ROUTE: &str = "/node/output/{instance}";
 /// A page waits for the answer, and the node that failed may be dead.
-const ASK_TIME: std::time::Duration = std::time::Duration::from_millis(500);
+const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 /// For how many instances the last output is kept.
 const MAX_OUTPUTS: usize = 2_000;
 
 /// The output of each instance's agent on this node that matters most, without secrets: of the last failure, until the
 /// instance runs again, else of the last action.
 #[derive(Clone, Default)]
-pub(crate) struct Outputs(Arc<Mutex<BTreeMap<InstanceId, LastRun>>>);
+pub(crate) struct AgentOutputs(Arc<Mutex<BTreeMap<InstanceId, LastAgentRun>>>);
 
 #[derive(Clone)]
-pub(crate) struct LastRun {
+pub(crate) struct LastAgentRun {
     pub request: AgentRequest,
-    pub outcome: Outcome,
+    pub outcome: AgentOutcome,
     pub at_ms: u64,
 }
 
-impl LastRun {
-    fn failed(&self) -> bool {
+impl LastAgentRun {
+    fn has_failed(&self) -> bool {
         match self.request.kind {
             // A probe may find anything.
             ActionKind::Probe => false,
@@ -40,44 +40,48 @@ impl LastRun {
     }
 
     fn warning(&self) -> Option<String> {
-        let looked = matches!(self.request.kind, ActionKind::Monitor | ActionKind::Probe);
-        let unit = matches!(self.request.definition.resource.agent, AgentRef::Systemd { .. });
+        let is_check = matches!(self.request.kind, ActionKind::Monitor | ActionKind::Probe);
+        let is_systemd_unit = matches!(self.request.definition.resource.agent, AgentRef::Systemd { .. });
         let text = self.outcome.output.trim();
-        let warns = looked && unit && self.outcome.status == ExecStatus::Exited(0) && !text.is_empty();
-        warns.then(|| format!("{}: {}", self.request.instance, text.replace("this node", self.request.node.as_str())))
+        let is_warning =
+            is_check && is_systemd_unit && self.outcome.status == ExecStatus::Exited(0) && !text.is_empty();
+        is_warning
+            .then(|| format!("{}: {}", self.request.instance, text.replace("this node", self.request.node.as_str())))
     }
 
     /// Whether this failure is still of interest after the next action. A stop and a probe follow each failure.
     fn outlasts(&self, next: &Self) -> bool {
-        self.failed() && !next.failed() && matches!(next.request.kind, ActionKind::Stop | ActionKind::Probe)
+        self.has_failed() && !next.has_failed() && matches!(next.request.kind, ActionKind::Stop | ActionKind::Probe)
     }
 }
 
-impl Outputs {
+impl AgentOutputs {
     /// What to show for a name: the output of this instance. If there is none, that of the member or copy behind the
     /// name that failed last, or else ran last, and the names of the others.
-    pub fn of(&self, name: &InstanceId, members: &[&ResourceId]) -> Option<(LastRun, Vec<InstanceId>)> {
+    pub fn find(&self, name: &InstanceId, members: &[&ResourceId]) -> Option<(LastAgentRun, Vec<InstanceId>)> {
         let runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(run) = runs.get(name) {
             return Some((run.clone(), Vec::new()));
         }
-        let is_meant = |run: &&LastRun| name.number.is_none() && members.contains(&&run.request.instance.resource);
-        let meant = || runs.values().filter(is_meant);
-        let shown = meant().max_by_key(|run| (run.failed(), run.at_ms))?;
-        let names = meant().map(|run| &run.request.instance).filter(|other| **other != shown.request.instance);
-        Some((shown.clone(), names.cloned().collect()))
+        let matches_name =
+            |run: &&LastAgentRun| name.number.is_none() && members.contains(&&run.request.instance.resource);
+        let matching_runs = || runs.values().filter(matches_name);
+        let selected = matching_runs().max_by_key(|run| (run.has_failed(), run.at_ms))?;
+        let names =
+            matching_runs().map(|run| &run.request.instance).filter(|other| **other != selected.request.instance);
+        Some((selected.clone(), names.cloned().collect()))
     }
 
     /// Warnings about running units. A look at a unit that runs says nothing else.
     pub fn warnings(&self) -> Vec<String> {
         let runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        runs.values().filter_map(LastRun::warning).collect()
+        runs.values().filter_map(LastAgentRun::warning).collect()
     }
 
-    pub fn keep(&self, request: AgentRequest, outcome: &Outcome) {
+    pub fn record(&self, request: AgentRequest, outcome: &AgentOutcome) {
         let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if runs.len() < MAX_OUTPUTS || runs.contains_key(&request.instance) {
-            let run = LastRun { request, outcome: outcome.clone(), at_ms: hafen_net::clock::wall_ms() };
+            let run = LastAgentRun { request, outcome: outcome.clone(), at_ms: hafen_net::clock::wall_ms() };
             match runs.get(&run.request.instance).is_some_and(|last| last.outlasts(&run)) {
                 true => {}
                 false => _ = runs.insert(run.request.instance.clone(), run),
@@ -86,14 +90,14 @@ impl Outputs {
     }
 }
 
-pub(crate) fn here(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
+pub(crate) fn local_output(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
     let state = daemon.log().state();
     let members = match state.spec() {
         Some(spec) => spec.primitives_of(&instance.resource),
         None => vec![&instance.resource],
     };
-    let Some((run, others)) = daemon.parts.outputs.of(&instance, &members) else {
-        return Err(nothing(&state, &instance, &members, &daemon.facts().name));
+    let Some((run, others)) = daemon.parts.outputs.find(&instance, &members) else {
+        return Err(no_output_error(&state, &instance, &members, &daemon.node_config().name));
     };
     let status = match run.outcome.status {
         ExecStatus::Exited(code) => format!("exit status {code}"),
@@ -108,7 +112,7 @@ pub(crate) fn here(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, 
         kind: Default::default(),
         instance: run.request.instance.to_string(),
         others: others.iter().map(ToString::to_string).collect(),
-        node: daemon.facts().name.to_string(),
+        node: daemon.node_config().name.to_string(),
         action: run.request.kind.to_string(),
         at_ms: run.at_ms,
         status,
@@ -116,28 +120,37 @@ pub(crate) fn here(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, 
     })
 }
 
-pub(crate) async fn of_other(daemon: &Daemon, instance: &InstanceId, node: &NodeId) -> Result<OutputView, ApiError> {
-    let path = ROUTE.replace("{instance}", &hafen_api::client::escape(&instance.to_string()));
-    let answer = daemon.peers().get(node, &path, ASK_TIME).await;
-    let answer =
-        answer.map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("{node} could not be asked: {error}")))?;
-    let found: Result<OutputView, String> = serde_json::from_slice(&answer).map_err(ApiError::internal)?;
-    found.map_err(|why| ApiError::new(ErrorCode::NoSuchObject, why))
+pub(crate) async fn remote_output(
+    daemon: &Daemon,
+    instance: &InstanceId,
+    node: &NodeId,
+) -> Result<OutputView, ApiError> {
+    let path = OUTPUT_ROUTE.replace("{instance}", &hafen_api::client::escape(&instance.to_string()));
+    let response = daemon.peers().get(node, &path, REQUEST_TIMEOUT).await;
+    let response =
+        response.map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("{node} could not be asked: {error}")))?;
+    let result: Result<OutputView, String> = serde_json::from_slice(&response).map_err(ApiError::internal)?;
+    result.map_err(|message| ApiError::new(ErrorCode::NoSuchObject, message))
 }
 
 /// The error if there is no output on the node `me`. It names the node that has some.
-pub(crate) fn nothing(state: &State, name: &InstanceId, members: &[&ResourceId], me: &NodeId) -> ApiError {
-    if let Err(unknown) = operate::known_resource(state, name.resource.as_str()) {
-        return unknown;
+pub(crate) fn no_output_error(
+    state: &State,
+    name: &InstanceId,
+    members: &[&ResourceId],
+    this_node: &NodeId,
+) -> ApiError {
+    if let Err(error) = operate::resolve_resource(state, name.resource.as_str()) {
+        return error;
     }
-    let is_meant = |instance: &InstanceId| match name.number {
+    let matches_name = |instance: &InstanceId| match name.number {
         Some(_) => instance == name,
         None => members.contains(&&instance.resource),
     };
-    let there = state.history.iter().filter(|(key, _)| &key.node != me && is_meant(&key.instance));
-    let last = there.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms));
-    let why = format!("no agent of `{name}` ran on {me} since its daemon started");
-    ApiError::new(ErrorCode::NoSuchObject, why).hint(match last {
+    let remote_records = state.history.iter().filter(|(key, _)| &key.node != this_node && matches_name(&key.instance));
+    let last = remote_records.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms));
+    let message = format!("no agent of `{name}` ran on {this_node} since its daemon started");
+    ApiError::new(ErrorCode::NoSuchObject, message).hint(match last {
         Some((key, _)) => format!("`hafen output {}` on {} may have it", key.instance, key.node),
         None => "`hafen status` shows on which node it runs".to_owned(),
     })
@@ -146,16 +159,16 @@ pub(crate) fn nothing(state: &State, name: &InstanceId, members: &[&ResourceId],
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hafen_model::{Definition, Epoch, Resource};
-    use hafen_state::testing::World;
+    use hafen_model::{Epoch, InstanceDefinition, Resource};
+    use hafen_state::testing::TestCluster;
     use std::time::Duration;
 
-    fn ran(outputs: &Outputs, instance: &str, kind: ActionKind, code: i32) {
+    fn record_run(outputs: &AgentOutputs, instance: &str, kind: ActionKind, code: i32) {
         let resource = Resource::new("ocf:pacemaker:Dummy".parse().unwrap());
         let request = AgentRequest {
             kind,
             instance: instance.parse().unwrap(),
-            definition: Arc::new(Definition { resource, clone: None }),
+            definition: Arc::new(InstanceDefinition { resource, clone: None }),
             epoch: Some(Epoch(1)),
             node: "n1".into(),
             timeout: Duration::from_secs(20),
@@ -166,28 +179,28 @@ mod tests {
             legacy_reload: false,
             files: None,
         };
-        let outcome = Outcome {
+        let outcome = AgentOutcome {
             status: ExecStatus::Exited(code),
             output: format!("{instance} says {code}"),
             duration: Duration::ZERO,
         };
-        outputs.keep(request, &outcome);
+        outputs.record(request, &outcome);
     }
 
     #[test]
     fn a_group_shows_the_member_that_failed_last_and_names_the_others() {
-        let outputs = Outputs::default();
+        let outputs = AgentOutputs::default();
         let members: Vec<ResourceId> = vec!["ip".into(), "db".into()];
         let members: Vec<&ResourceId> = members.iter().collect();
         let shown = |name: &str| {
-            let (run, others) = outputs.of(&name.parse().unwrap(), &members)?;
+            let (run, others) = outputs.find(&name.parse().unwrap(), &members)?;
             let others: Vec<String> = others.iter().map(ToString::to_string).collect();
             Some((run.outcome.output, others.join(" ")))
         };
         assert_eq!(shown("g"), None);
-        ran(&outputs, "db", ActionKind::Start, 1);
-        ran(&outputs, "ip", ActionKind::Monitor, 0);
-        ran(&outputs, "mail", ActionKind::Start, 1);
+        record_run(&outputs, "db", ActionKind::Start, 1);
+        record_run(&outputs, "ip", ActionKind::Monitor, 0);
+        record_run(&outputs, "mail", ActionKind::Start, 1);
         assert_eq!(shown("g"), Some(("db says 1".into(), "ip".into())));
         assert_eq!(shown("ip"), Some(("ip says 0".into(), String::new())), "a member is asked for by its own name");
         assert_eq!(shown("g:1"), None);
@@ -195,12 +208,16 @@ mod tests {
 
     #[test]
     fn without_an_output_the_node_that_may_have_one_is_named() {
-        let mut w = World::new(&["n1", "n2"]);
-        w.resources(&["ip", "db"]).group("g", &["ip", "db"]).runs(&["ip@n2"]).record("db@n2", 1);
+        let mut world = TestCluster::new(&["n1", "n2"]);
+        world
+            .add_resources(&["ip", "db"])
+            .add_group("g", &["ip", "db"])
+            .add_running(&["ip@n2"])
+            .add_history("db@n2", 1);
         let (ip, db) = ("ip".into(), "db".into());
-        let told = |name: &str| nothing(&w.state, &name.parse().unwrap(), &[&ip, &db], &"n1".into());
+        let error_for = |name: &str| no_output_error(&world.state, &name.parse().unwrap(), &[&ip, &db], &"n1".into());
         // The state of this world has no target, so only what runs is known.
-        assert_eq!(told("ip").hints, ["`hafen output db` on n2 may have it"]);
-        assert_eq!(told("ipp").hints, ["did you mean `ip`?"]);
+        assert_eq!(error_for("ip").hints, ["`hafen output db` on n2 may have it"]);
+        assert_eq!(error_for("ipp").hints, ["did you mean `ip`?"]);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{consoles, guests, outputs};
 use crate::deploy::try_files;
-use crate::run::transport::REPLACED;
+use crate::run::transport::REPLACED_PREFIX;
 use crate::shared::Daemon;
 use axum::Router;
 use axum::body::Bytes;
@@ -12,45 +12,45 @@ use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use hafen_log::{HandleError, RpcKind};
+use hafen_log::{RaftRequestError, RpcKind};
 use hafen_model::{NodeId, Revision};
 use hafen_net::{PeerCert, belongs_to};
-use hafen_source::{Arrived, PART_BYTES, SourceError};
+use hafen_source::{PART_BYTES, PackProgress, SourceError};
 use hafen_state::port::Log;
 use serde::Deserialize;
 use std::sync::Arc;
 
 /// The largest text about the state of `source.url`.
-const CONDITION_LIMIT: usize = 64 * 1024;
+const MAX_CONDITION_BYTES: usize = 64 * 1024;
 
 pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
     Router::new()
-        .route("/node/raft/{kind}", post(raft))
+        .route("/node/raft/{kind}", post(handle_raft_rpc))
         .route(
             "/node/git/pack",
-            get(give_pack).post(take_pack.layer(DefaultBodyLimit::max(hafen_source::MAX_PACK_BYTES as usize))),
+            get(serve_pack).post(receive_pack.layer(DefaultBodyLimit::max(hafen_source::MAX_PACK_BYTES as usize))),
         )
         .route(
-            try_files::ROUTE,
-            post(try_sets.layer(DefaultBodyLimit::max(hafen_model::git::files::MAX_TOTAL_BYTES as usize))),
+            try_files::TRY_FILES_ROUTE,
+            post(check_file_sets.layer(DefaultBodyLimit::max(hafen_model::git::files::MAX_TOTAL_BYTES as usize))),
         )
-        .route(guests::ROUTE, post(answer_about_guest))
+        .route(guests::GUEST_QUERY_ROUTE, post(answer_guest_query))
         .route(consoles::OPEN_ROUTE, post(open_console))
-        .route(consoles::KEYS_ROUTE, post(take_keys))
-        .route(outputs::ROUTE, get(give_output))
-        .route("/node/source/hint", post(take_hint))
-        .route("/node/source/condition", post(take_condition.layer(DefaultBodyLimit::max(CONDITION_LIMIT))))
+        .route(consoles::KEYS_ROUTE, post(receive_keys))
+        .route(outputs::OUTPUT_ROUTE, get(serve_output))
+        .route("/node/source/hint", post(receive_hint))
+        .route("/node/source/condition", post(receive_condition.layer(DefaultBodyLimit::max(MAX_CONDITION_BYTES))))
         // Check the certificate before any body is read, so that strangers cannot fill the memory.
-        .layer(middleware::from_fn_with_state(daemon.clone(), only_members))
+        .layer(middleware::from_fn_with_state(daemon.clone(), require_member))
         .with_state(daemon)
 }
 
-async fn only_members(State(daemon): State<Arc<Daemon>>, request: Request, next: Next) -> Response {
+async fn require_member(State(daemon): State<Arc<Daemon>>, request: Request, next: Next) -> Response {
     let refusal = match request.extensions().get::<PeerCert>() {
         Some(certificate) if is_member(&daemon, certificate) => return next.run(request).await,
         // The certificate belongs to this cluster, but its node is not a member any more.
         Some(PeerCert(Some(_))) if daemon.log().identity().generation > 0 => {
-            return left_behind(daemon.log().identity().generation);
+            return left_behind_response(daemon.log().identity().generation);
         }
         Some(PeerCert(Some(_))) => {
             "only members of the cluster may ask this, and this certificate is of none (any more)"
@@ -69,24 +69,24 @@ fn is_member(daemon: &Daemon, certificate: &PeerCert) -> bool {
 }
 
 #[derive(Deserialize)]
-struct Sender {
+struct RaftRpcQuery {
     /// The number of the machine that sends. Machines that joined with an earlier release send none.
     #[serde(default)]
     machine: u64,
 }
 
-async fn raft(
+async fn handle_raft_rpc(
     State(daemon): State<Arc<Daemon>>,
     Path(kind): Path<String>,
-    Query(sender): Query<Sender>,
+    Query(query): Query<RaftRpcQuery>,
     request: Request,
 ) -> Response {
     let generation = daemon.log().identity().generation;
     let names = request.extensions().get::<PeerCert>().and_then(|certificate| certificate.0.clone());
-    if let Some(node) = names.and_then(|names| replaced(&daemon.log().state(), &names, sender.machine)) {
-        return (StatusCode::GONE, format!("{REPLACED}{node}")).into_response();
+    if let Some(node) = names.and_then(|names| replaced_node(&daemon.log().state(), &names, query.machine)) {
+        return (StatusCode::GONE, format!("{REPLACED_PREFIX}{node}")).into_response();
     }
-    let Some(kind) = RpcKind::ALL.into_iter().find(|known| known.as_str() == kind) else {
+    let Some(kind) = RpcKind::ALL.into_iter().find(|candidate| candidate.as_str() == kind) else {
         return (StatusCode::NOT_FOUND, "no such request").into_response();
     };
     // Limit the body by the kind of request: a vote is much smaller than a snapshot.
@@ -95,24 +95,26 @@ async fn raft(
         Err(error) => return (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()).into_response(),
     };
     match daemon.log().handle(kind, body).await {
-        Ok(answer) => answer.into_response(),
+        Ok(response) => response.into_response(),
         // A member of this cluster uses another generation. The older generation is the one that was left behind.
-        Err(HandleError::Foreign) if generation > 0 => left_behind(generation),
+        Err(RaftRequestError::ForeignCluster) if generation > 0 => left_behind_response(generation),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
     }
 }
 
 /// The node whose certificate a machine shows although another machine has joined under that name since. A member that
 /// has not applied this yet knows a lower number, and answers as usual.
-fn replaced(state: &hafen_state::State, names: &[String], machine: u64) -> Option<NodeId> {
-    let (name, _) =
-        state.nodes.iter().find(|(name, node)| node.incarnation.boot.machine() > machine && belongs_to(names, name))?;
+fn replaced_node(state: &hafen_state::State, names: &[String], machine: u64) -> Option<NodeId> {
+    let (name, _) = state
+        .nodes
+        .iter()
+        .find(|(name, node)| node.incarnation.boot.machine_number() > machine && belongs_to(names, name))?;
     Some(name.clone())
 }
 
 /// The answer to a node of an earlier generation. It has a certificate of this cluster, but no other node follows its
 /// log any more.
-fn left_behind(generation: u64) -> Response {
+fn left_behind_response(generation: u64) -> Response {
     let text = format!(
         "the cluster goes on in generation {generation}, without this node: it was stated to be off, or was not there. \
          Stop its daemon, move its data directory away, and `hafen join` it with a new token"
@@ -133,78 +135,80 @@ struct PackQuery {
     from: Option<u64>,
 }
 
-async fn give_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<PackQuery>) -> Response {
+async fn serve_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<PackQuery>) -> Response {
     let repo = daemon.repo().clone();
     let have: Vec<Revision> = query.have.split(',').filter(|text| !text.is_empty()).map(Revision::from).collect();
-    let pack = move || match query.from {
-        Some(bytes) => repo.pack_part(&query.revision, &have, &Arrived { pack: query.pack, bytes }, PART_BYTES),
+    let build_pack = move || match query.from {
+        Some(bytes) => repo.pack_part(&query.revision, &have, &PackProgress { pack: query.pack, bytes }, PART_BYTES),
         None => repo.pack(&query.revision, &have),
     };
-    let packed = tokio::task::spawn_blocking(pack).await;
+    let packed = tokio::task::spawn_blocking(build_pack).await;
     match packed {
         Ok(Ok(bytes)) => bytes.into_response(),
-        Ok(Err(error)) => failed(&error),
+        Ok(Err(error)) => source_error_response(&error),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }
 
-async fn take_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<PackQuery>, body: Bytes) -> Response {
+async fn receive_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<PackQuery>, body: Bytes) -> Response {
     let repo = daemon.repo().clone();
     let installed = tokio::task::spawn_blocking(move || repo.install_pack(&body, &query.revision)).await;
     match installed {
         Ok(Ok(())) => StatusCode::NO_CONTENT.into_response(),
-        Ok(Err(error)) => failed(&error),
+        Ok(Err(error)) => source_error_response(&error),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }
 
 /// Handles a hint from another node that `source.url` has changed. Only the leader fetches, so that hints do not go in
 /// circles.
-async fn take_hint(State(daemon): State<Arc<Daemon>>) -> Response {
+async fn receive_hint(State(daemon): State<Arc<Daemon>>) -> Response {
     if daemon.log().leadership().is_self {
-        daemon.hint_to_fetch();
+        daemon.request_fetch();
     }
     StatusCode::NO_CONTENT.into_response()
 }
 
 /// Handles the leader's message about a problem with `source.url`, or about its end.
-async fn take_condition(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+async fn receive_condition(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
     let Ok(condition) = serde_json::from_slice::<Option<String>>(&body) else {
         return (StatusCode::BAD_REQUEST, "not a condition").into_response();
     };
-    daemon.set_condition(crate::deploy::follow::CONDITION, condition);
+    daemon.set_condition(crate::deploy::follow::SOURCE_CONDITION, condition);
     StatusCode::NO_CONTENT.into_response()
 }
 
-async fn try_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+async fn check_file_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
     match serde_json::from_slice(&body) {
-        Ok(request) => axum::Json(try_files::here(&daemon, request).await).into_response(),
+        Ok(request) => axum::Json(try_files::check_locally(&daemon, request).await).into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
 }
 
-async fn answer_about_guest(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
-    match serde_json::from_slice::<guests::Request>(&body) {
-        Ok(asked) => axum::Json(daemon.runner().answer_about(&asked.guest, asked.question).await).into_response(),
+async fn answer_guest_query(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+    match serde_json::from_slice::<guests::GuestQueryRequest>(&body) {
+        Ok(request) => {
+            axum::Json(daemon.runner().answer_guest_question(&request.guest, request.question).await).into_response()
+        }
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
 }
 
 async fn open_console(State(daemon): State<Arc<Daemon>>, Path((guest, screen)): Path<(String, bool)>) -> Response {
-    let opened = consoles::open_here(&daemon, &guest.into(), screen).await;
+    let opened = consoles::open_local_console(&daemon, &guest.into(), screen).await;
     opened.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
 }
 
-async fn take_keys(State(daemon): State<Arc<Daemon>>, Path(id): Path<String>, keys: Bytes) -> Response {
+async fn receive_keys(State(daemon): State<Arc<Daemon>>, Path(id): Path<String>, keys: Bytes) -> Response {
     consoles::send_keys(&daemon, &id, keys).await.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
 }
 
-async fn give_output(State(daemon): State<Arc<Daemon>>, Path(instance): Path<String>) -> Response {
+async fn serve_output(State(daemon): State<Arc<Daemon>>, Path(instance): Path<String>) -> Response {
     let Ok(instance) = instance.parse() else { return StatusCode::BAD_REQUEST.into_response() };
-    axum::Json(outputs::here(&daemon, instance).map_err(|error| error.message)).into_response()
+    axum::Json(outputs::local_output(&daemon, instance).map_err(|error| error.message)).into_response()
 }
 
-fn failed(error: &SourceError) -> Response {
+fn source_error_response(error: &SourceError) -> Response {
     let code = match error {
         SourceError::NotFound { .. } => StatusCode::NOT_FOUND,
         SourceError::DiskFull { .. } => StatusCode::INSUFFICIENT_STORAGE,

@@ -3,97 +3,105 @@
 use crate::run::transport::PeerTransport;
 use crate::shared::{Daemon, lock};
 use hafen_agent::shim::{
-    self, ClusterStatus, Dampened, Lifetime, Owner, ShimAnswer, ShimCall, ShimCopy, ShimNode, Style,
+    self, AttributeFormat, AttributeLifetime, AttributeOwner, DampenedWrite, ShimClusterStatus, ShimInstance, ShimNode,
+    ShimRequest, ShimResponse,
 };
 use hafen_api::types::{ShimCall as Request, ShimView};
 use hafen_log::RaftLog;
 use hafen_model::{NodeId, QuorumLoss, Role};
 use hafen_state::port::Log;
-use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, OverrideKind, Phase, Scope, State};
+use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, OverrideKind, OverrideScope, Phase, State};
 use std::time::Duration;
 
 /// How long a call waits until this node has applied its change. That usually takes milliseconds.
-const APPLIED: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn answer(daemon: &Daemon, request: Request) -> ShimView {
-    if let (hafen_agent::guest::HANDLER, [disk]) = (request.name.as_str(), request.arguments.as_slice()) {
+pub(crate) async fn handle_shim_call(daemon: &Daemon, request: Request) -> ShimView {
+    if let (hafen_agent::guest::FENCE_PEER_HANDLER, [disk]) = (request.name.as_str(), request.arguments.as_slice()) {
         return super::guests::fence_peer(daemon, disk.as_str().into()).await;
     }
     let instance = request.environment.get("OCF_RESOURCE_INSTANCE").map(String::as_str);
     let call = shim::parse(&request.name, &request.arguments, instance);
-    let answer = act(daemon, call.clone()).await.unwrap_or_else(ShimAnswer::Failed);
+    let answer = execute(daemon, call.clone()).await.unwrap_or_else(ShimResponse::Failed);
     let rendered = shim::render(&call, &answer);
-    ShimView { exit: u8::try_from(rendered.code).unwrap_or(1), stdout: rendered.stdout, stderr: rendered.stderr }
+    ShimView { exit: u8::try_from(rendered.exit_code).unwrap_or(1), stdout: rendered.stdout, stderr: rendered.stderr }
 }
 
-async fn act(daemon: &Daemon, call: ShimCall) -> Result<ShimAnswer, String> {
+async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, String> {
     let state = daemon.log().state();
-    let me = || daemon.facts().name.clone();
-    let known = |node: &NodeId| state.nodes.get(node).ok_or_else(|| format!("no node `{node}`"));
-    let writes = matches!(call, ShimCall::SetAttribute { .. } | ShimCall::Ban { .. });
-    if writes && known(&me())?.burnt.contains(&daemon.parts.boot) {
+    let this_node = || daemon.node_config().name.clone();
+    let node_state = |node: &NodeId| state.nodes.get(node).ok_or_else(|| format!("no node `{node}`"));
+    let is_write = matches!(call, ShimRequest::SetAttribute { .. } | ShimRequest::Ban { .. });
+    if is_write && node_state(&this_node())?.fenced_boots.contains(&daemon.parts.boot) {
         // This boot was proven off, and only stops its services. Agents such as pgsql would repeat a failed call for ever.
         tracing::warn!(?call, "not written: this boot is over");
-        return Ok(ShimAnswer::Done);
+        return Ok(ShimResponse::Done);
     }
     Ok(match call {
         // Agents set the same values at every monitor. Only changes are committed.
-        ShimCall::SetAttribute { owner: Owner::Cluster, name, value, .. } => {
+        ShimRequest::SetAttribute { owner: AttributeOwner::Cluster, name, value, .. } => {
             state.check_cluster_attributes().map_err(|refusal| refusal.to_string())?;
-            if option(&state, &name).is_some() {
+            if cluster_option(&state, &name).is_some() {
                 return Err(format!("`{name}` is set in git, in the Cluster"));
             }
             if state.cluster_attributes.get(&name) != value.as_ref() {
                 let boot = daemon.parts.boot.clone();
-                commit(daemon.log(), Command::SetClusterAttribute { node: me(), boot, name, value }).await?;
+                commit(daemon.log(), Command::SetClusterAttribute { node: this_node(), boot, name, value }).await?;
             }
-            ShimAnswer::Done
+            ShimResponse::Done
         }
-        ShimCall::SetAttribute { owner: Owner::Node { node, lifetime }, name, value, delay } => {
-            let node = node.unwrap_or_else(me);
-            set(daemon, known(&node)?, (node, name), lifetime, value, delay).await?;
-            ShimAnswer::Done
+        ShimRequest::SetAttribute { owner: AttributeOwner::Node { node, lifetime }, name, value, delay } => {
+            let node = node.unwrap_or_else(this_node);
+            set_attribute(daemon, node_state(&node)?, (node, name), lifetime, value, delay).await?;
+            ShimResponse::Done
         }
-        ShimCall::GetAttribute { owner: Owner::Cluster, name, .. } => {
-            let value = option(&state, &name).or_else(|| state.cluster_attributes.get(&name).map(String::as_str));
-            ShimAnswer::Value { node: None, value: value.map(str::to_owned) }
+        ShimRequest::GetAttribute { owner: AttributeOwner::Cluster, name, .. } => {
+            let value =
+                cluster_option(&state, &name).or_else(|| state.cluster_attributes.get(&name).map(String::as_str));
+            ShimResponse::Value { node: None, value: value.map(str::to_owned) }
         }
-        ShimCall::GetAttribute { owner: Owner::Node { node, lifetime }, name, style, .. } => {
-            let key = (node.unwrap_or_else(me), name);
-            let written = || attribute(state.nodes.get(&key.0)?, lifetime, &key.1).map(str::to_owned);
-            let waiting = lock(&daemon.dampening).newest(&key).filter(|_| style == Style::Attrd);
-            ShimAnswer::Value { value: waiting.unwrap_or_else(written), node: Some(key.0) }
+        ShimRequest::GetAttribute { owner: AttributeOwner::Node { node, lifetime }, name, style, .. } => {
+            let key = (node.unwrap_or_else(this_node), name);
+            let committed_value = || attribute(state.nodes.get(&key.0)?, lifetime, &key.1).map(str::to_owned);
+            let pending_value = lock(&daemon.dampening).pending_value(&key).filter(|_| style == AttributeFormat::Attrd);
+            ShimResponse::Value { value: pending_value.unwrap_or_else(committed_value), node: Some(key.0) }
         }
-        ShimCall::NodeName => ShimAnswer::Name(me()),
-        ShimCall::NodeNumber => ShimAnswer::Number(state.node_number(&me()).ok_or("this node has not joined yet")?),
-        ShimCall::NodeNameOf { number } => {
+        ShimRequest::NodeName => ShimResponse::Name(this_node()),
+        ShimRequest::NodeNumber => {
+            ShimResponse::Number(state.node_number(&this_node()).ok_or("this node has not joined yet")?)
+        }
+        ShimRequest::NodeNameOf { number } => {
             let name = state.nodes.keys().find(|name| state.node_number(name) == Some(number));
-            ShimAnswer::Name(name.ok_or_else(|| format!("no node {number}"))?.clone())
+            ShimResponse::Name(name.ok_or_else(|| format!("no node {number}"))?.clone())
         }
-        ShimCall::Members | ShimCall::Partition => ShimAnswer::Nodes(nodes(&state)),
-        ShimCall::Quorate => ShimAnswer::Quorate(!daemon.is_isolated()),
-        ShimCall::Status(_) => {
-            let copies = state.claims.iter().map(|(key, claim)| copy(&state, key, claim)).collect();
-            ShimAnswer::Status(ClusterStatus { quorate: !daemon.is_isolated(), nodes: nodes(&state), copies })
+        ShimRequest::Members | ShimRequest::Partition => ShimResponse::Nodes(shim_nodes(&state)),
+        ShimRequest::Quorate => ShimResponse::Quorate(!daemon.is_isolated()),
+        ShimRequest::Status(_) => {
+            let instances = state.claims.iter().map(|(key, claim)| shim_instance(&state, key, claim)).collect();
+            ShimResponse::Status(ShimClusterStatus {
+                quorate: !daemon.is_isolated(),
+                nodes: shim_nodes(&state),
+                instances,
+            })
         }
-        ShimCall::Ban { resource, node } => {
+        ShimRequest::Ban { resource, node } => {
             let command = Command::SetOverride {
                 by: format!("agent of {resource}"),
-                scope: Scope::Resource(resource),
-                kind: OverrideKind::Ban { node: node.unwrap_or_else(me) },
+                scope: OverrideScope::Resource(resource),
+                kind: OverrideKind::Ban { node: node.unwrap_or_else(this_node) },
                 reason: "asked for by the agent".into(),
                 expires_ms: None,
             };
             commit(daemon.log(), command).await?;
-            ShimAnswer::Done
+            ShimResponse::Done
         }
-        ShimCall::Nothing => ShimAnswer::Done,
-        ShimCall::Unsupported { what } => return Err(what),
+        ShimRequest::NoOp => ShimResponse::Done,
+        ShimRequest::Unsupported { reason: message } => return Err(message),
     })
 }
 
 /// The options of Pacemaker that agents ask for, by their counterparts in git.
-fn option(state: &State, name: &str) -> Option<&'static str> {
+fn cluster_option(state: &State, name: &str) -> Option<&'static str> {
     let cluster = &state.spec()?.cluster;
     match name {
         "stonith-enabled" => Some(if cluster.fencing.enabled { "true" } else { "false" }),
@@ -107,19 +115,21 @@ fn option(state: &State, name: &str) -> Option<&'static str> {
     }
 }
 
-fn nodes(state: &State) -> Vec<ShimNode> {
+fn shim_nodes(state: &State) -> Vec<ShimNode> {
     let node = |(name, node): (&NodeId, &NodeState)| ShimNode {
         number: state.node_number(name).unwrap_or_default(),
         name: name.clone(),
         online: node.membership == Membership::Online,
         unclean: node.membership == Membership::Suspect,
-        drained: state.overrides_of(&Scope::Node(name.clone())).any(|(_, set)| set.kind == OverrideKind::Drain),
+        drained: state
+            .overrides_of(&OverrideScope::Node(name.clone()))
+            .any(|(_, override_)| override_.kind == OverrideKind::Drain),
         attributes: node.attributes.clone(),
     };
     state.nodes.iter().map(node).collect()
 }
 
-fn copy(state: &State, key: &ClaimKey, claim: &Claim) -> ShimCopy {
+fn shim_instance(state: &State, key: &ClaimKey, claim: &Claim) -> ShimInstance {
     let role = match (claim.phase, claim.role) {
         (Phase::Starting, _) => "Starting",
         (Phase::Stopping, _) => "Stopping",
@@ -132,40 +142,40 @@ fn copy(state: &State, key: &ClaimKey, claim: &Claim) -> ShimCopy {
     };
     let agent = state.definitions.get(&claim.definition).map(|definition| definition.resource.agent.to_string());
     let (resource, node) = (key.instance.resource.clone(), key.node.clone());
-    ShimCopy { resource, agent: agent.unwrap_or_default(), node, role, failed: claim.failure.is_some() }
+    ShimInstance { resource, agent: agent.unwrap_or_default(), node, role, failed: claim.failure.is_some() }
 }
 
-fn attribute<'a>(node: &'a NodeState, lifetime: Lifetime, name: &str) -> Option<&'a str> {
+fn attribute<'a>(node: &'a NodeState, lifetime: AttributeLifetime, name: &str) -> Option<&'a str> {
     match lifetime {
-        Lifetime::Reboot => node.attributes.get(name).map(String::as_str),
-        Lifetime::Forever => node.permanent_attributes.get(name).map(String::as_str),
+        AttributeLifetime::Reboot => node.attributes.get(name).map(String::as_str),
+        AttributeLifetime::Forever => node.permanent_attributes.get(name).map(String::as_str),
     }
 }
 
 /// Sets an attribute of a node, now or after the delay.
-async fn set(
+async fn set_attribute(
     daemon: &Daemon,
     node: &NodeState,
     key: (NodeId, String),
-    lifetime: Lifetime,
+    lifetime: AttributeLifetime,
     value: Option<String>,
     delay: Duration,
 ) -> Result<(), String> {
-    let boot = (lifetime == Lifetime::Reboot).then(|| node.incarnation.boot.clone());
-    if boot.as_ref().is_some_and(|boot| node.burnt.contains(boot)) {
+    let boot = (lifetime == AttributeLifetime::Reboot).then(|| node.incarnation.boot.clone());
+    if boot.as_ref().is_some_and(|boot| node.fenced_boots.contains(boot)) {
         // The attribute ends with that boot, which is over.
         return Ok(());
     }
     let command = move |(node, name), value| Command::SetAttribute { node, boot, name, value };
-    let write = lock(&daemon.dampening).change(&key, attribute(node, lifetime, &key.1), value.as_deref(), delay);
-    match write {
-        Dampened::Not => {}
-        Dampened::Now => commit(daemon.log(), command(key, value)).await?,
-        Dampened::Later(number) => {
+    let dampened = lock(&daemon.dampening).on_change(&key, attribute(node, lifetime, &key.1), value.as_deref(), delay);
+    match dampened {
+        DampenedWrite::Skip => {}
+        DampenedWrite::Now => commit(daemon.log(), command(key, value)).await?,
+        DampenedWrite::Later(number) => {
             let (log, dampening) = (daemon.log().clone(), daemon.dampening.clone());
             tokio::spawn(async move {
                 tokio::time::sleep(delay).await;
-                let Some(value) = lock(&dampening).due(&key, number) else { return };
+                let Some(value) = lock(&dampening).take_due(&key, number) else { return };
                 if let Err(why) = commit(&log, command(key.clone(), value)).await {
                     tracing::warn!(attribute = key.1, why, "a delayed change of an attribute was not written");
                 }
@@ -182,6 +192,6 @@ async fn commit(log: &RaftLog<PeerTransport>, command: Command) -> Result<(), St
         return Err(refusal.to_string());
     }
     // The change is committed, even if this node lags.
-    _ = tokio::time::timeout(APPLIED, log.states().wait_for(|state| state.index >= applied.index)).await;
+    _ = tokio::time::timeout(APPLY_TIMEOUT, log.watch_state().wait_for(|state| state.index >= applied.index)).await;
     Ok(())
 }

@@ -9,9 +9,9 @@
 //!
 //! Deliberately absent: decisions. This module only explains decisions that were made from the committed state.
 
-use super::cache::Blamed;
-use crate::shared::{Daemon, blocking};
-use hafen_api::report::sentences::line_of;
+use super::cache::BlameCache;
+use crate::shared::{Daemon, run_blocking_git};
+use hafen_api::report::sentences::parse_location;
 use hafen_api::report::why::chain;
 use hafen_api::report::words;
 use hafen_api::types::{ChainLink, EventWhyView, LineCommit, WhyView};
@@ -24,154 +24,162 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// Time for all the plans behind "would run there if …". Some plans take 15 ms each. The client waits for 10 s.
-const PLAN_TIME: Duration = Duration::from_secs(4);
+const PLAN_TIME_BUDGET: Duration = Duration::from_secs(4);
 /// Time to find the authors of the lines. A blame over a thousand commits takes about 50 ms.
-const BLAME_TIME: Duration = Duration::from_secs(2);
+const BLAME_TIME_BUDGET: Duration = Duration::from_secs(2);
 /// How long to wait while another question is being answered.
-const QUEUE_TIME: Duration = Duration::from_secs(3);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(3);
 /// For how many files one answer looks up the lines.
-const MAX_FILES: usize = 16;
+const MAX_BLAMED_FILES: usize = 16;
 
-type Answer<T> = Result<T, ApiError>;
+type WhyResult<T> = Result<T, ApiError>;
 
 /// All reasons for the place of a resource.
-pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, not: Option<NodeId>) -> Answer<WhyView> {
-    let mut blamed = turn(daemon).await?;
+pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, not_on_node: Option<NodeId>) -> WhyResult<WhyView> {
+    let mut cache = lock_blame_cache(daemon).await?;
     let state = daemon.log().state();
     let graph = daemon.graph();
     let events = daemon.recent_events(usize::MAX);
-    let thinking = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         let Some(spec) = state.spec() else {
             return Err(ApiError::new(ErrorCode::NoSuchObject, "no manifests were pushed yet"));
         };
-        let until = Instant::now() + PLAN_TIME;
-        let patience = || Instant::now() < until;
-        let mut view = words::why(spec, &state, &graph, &resource, not.as_ref(), &patience)?;
+        let deadline = Instant::now() + PLAN_TIME_BUDGET;
+        let has_time = || Instant::now() < deadline;
+        let mut view = words::why_view(spec, &state, &graph, &resource, not_on_node.as_ref(), &has_time)?;
         for instance in &mut view.instances {
-            let newest = chain::newest_of(&events, &instance.instance);
-            instance.story = newest.map(|place| chain::story(&events, place, Some(spec))).unwrap_or_default();
+            let newest = chain::latest_event_position(&events, &instance.instance);
+            instance.story =
+                newest.map(|position| chain::cause_chain(&events, position, Some(spec))).unwrap_or_default();
         }
         Ok(view)
     });
-    let mut view = thinking.await.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))??;
-    view.commits = commits(daemon, &mut blamed, places(&view)).await;
+    let mut view = task.await.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))??;
+    view.commits = find_commits(daemon, &mut cache, referenced_locations(&view)).await;
     Ok(view)
 }
 
 /// The causes of the events in one log entry.
-pub(crate) async fn why_event(daemon: &Daemon, index: LogIndex) -> Answer<EventWhyView> {
-    let mut blamed = turn(daemon).await?;
+pub(crate) async fn why_event(daemon: &Daemon, index: LogIndex) -> WhyResult<EventWhyView> {
+    let mut cache = lock_blame_cache(daemon).await?;
     let events = daemon.recent_events(usize::MAX);
     let state = daemon.log().state();
     let spec = state.spec();
-    let places = events.iter().enumerate().filter(|(_, event)| event.index == index).map(|(place, _)| place);
+    let positions = events.iter().enumerate().filter(|(_, event)| event.index == index).map(|(position, _)| position);
     let stories: Vec<Vec<ChainLink>> =
-        places.map(|place| chain::story(&events, place, spec.map(AsRef::as_ref))).collect();
+        positions.map(|position| chain::cause_chain(&events, position, spec.map(AsRef::as_ref))).collect();
     if stories.is_empty() {
-        return Err(unknown(&events, index, state.index, &daemon.facts().name));
+        return Err(unknown_event_error(&events, index, state.index, &daemon.node_config().name));
     }
-    let lines = stories.iter().flatten();
-    let lines = lines.flat_map(|link| link.rule.iter().map(|rule| rule.at.clone()).chain(link.revision.clone()));
-    let followed = |event: &Event| event.kind == EventKind::Target && event.index > index;
+    let locations = stories.iter().flatten();
+    let locations =
+        locations.flat_map(|link| link.rule.iter().map(|rule| rule.at.clone()).chain(link.revision.clone()));
+    let is_later_target = |event: &Event| event.kind == EventKind::Target && event.index > index;
     Ok(EventWhyView {
         api_version: Default::default(),
         kind: Default::default(),
         index: index.0,
-        commits: commits(daemon, &mut blamed, lines.collect()).await,
+        commits: find_commits(daemon, &mut cache, locations.collect()).await,
         stories,
-        manifests_changed_since: events.iter().any(followed),
+        manifests_changed_since: events.iter().any(is_later_target),
     })
 }
 
-fn unknown(events: &[Event], index: LogIndex, newest: LogIndex, node: &NodeId) -> ApiError {
-    let missing = ApiError::new(ErrorCode::NoSuchObject, format!("{node} knows of no event with index {index}"));
+fn unknown_event_error(events: &[Event], index: LogIndex, newest: LogIndex, node: &NodeId) -> ApiError {
+    let not_found = ApiError::new(ErrorCode::NoSuchObject, format!("{node} knows of no event with index {index}"));
     match events.first().map(|event| event.index) {
         Some(first) if index < first => {
-            missing.hint(format!("the oldest that {node} remembers is {first}; ask another node"))
+            not_found.hint(format!("the oldest that {node} remembers is {first}; ask another node"))
         }
-        _ if index > newest => missing.hint(format!("the log ends at {newest}")),
-        Some(_) | None => missing.hint("not every entry of the log makes an event; `hafen events` lists those that do"),
+        _ if index > newest => not_found.hint(format!("the log ends at {newest}")),
+        Some(_) | None => {
+            not_found.hint("not every entry of the log makes an event; `hafen events` lists those that do")
+        }
     }
 }
 
-pub(crate) async fn commits_of(daemon: &Daemon, places: BTreeSet<String>) -> Vec<LineCommit> {
-    let Ok(mut blamed) = turn(daemon).await else { return Vec::new() };
-    commits(daemon, &mut blamed, places).await
+pub(crate) async fn blame_lines(daemon: &Daemon, locations: BTreeSet<String>) -> Vec<LineCommit> {
+    let Ok(mut cache) = lock_blame_cache(daemon).await else { return Vec::new() };
+    find_commits(daemon, &mut cache, locations).await
 }
 
-async fn turn(daemon: &Daemon) -> Answer<tokio::sync::MutexGuard<'_, Blamed>> {
-    let waited = tokio::time::timeout(QUEUE_TIME, daemon.blamed().lock()).await;
-    waited.map_err(|_| {
+async fn lock_blame_cache(daemon: &Daemon) -> WhyResult<tokio::sync::MutexGuard<'_, BlameCache>> {
+    let result = tokio::time::timeout(QUEUE_TIMEOUT, daemon.blame_cache().lock()).await;
+    result.map_err(|_| {
         ApiError::new(ErrorCode::TimedOut, "this node is answering other questions of this kind")
             .hint("ask again, or another node")
     })
 }
 
 /// All places in the manifests that an answer names.
-fn places(view: &WhyView) -> BTreeSet<String> {
-    let mut all = BTreeSet::new();
+fn referenced_locations(view: &WhyView) -> BTreeSet<String> {
+    let mut locations = BTreeSet::new();
     for instance in &view.instances {
-        all.extend(instance.verdict.at.clone());
-        all.extend(instance.contributions.iter().chain(&instance.promotion).filter_map(|part| part.at.clone()));
-        all.extend(instance.story.iter().filter_map(|link| link.rule.as_ref()).map(|rule| rule.at.clone()));
-        all.extend(instance.story.iter().filter_map(|link| link.revision.clone()));
+        locations.extend(instance.verdict.at.clone());
+        locations.extend(
+            instance.contributions.iter().chain(&instance.promotion).filter_map(|contribution| contribution.at.clone()),
+        );
+        locations.extend(instance.story.iter().filter_map(|link| link.rule.as_ref()).map(|rule| rule.at.clone()));
+        locations.extend(instance.story.iter().filter_map(|link| link.revision.clone()));
     }
-    all.extend(view.otherwise.iter().flat_map(|found| &found.changes).filter_map(|change| change.at.clone()));
-    all
+    locations.extend(
+        view.otherwise.iter().flat_map(|alternative| &alternative.changes).filter_map(|change| change.at.clone()),
+    );
+    locations
 }
 
 /// The commits behind `file:line:column` places of the target, and behind the first digits of revisions. Commits that
 /// are not found in time are left out, because an incomplete answer is better than none.
-async fn commits(daemon: &Daemon, blamed: &mut Blamed, places: BTreeSet<String>) -> Vec<LineCommit> {
+async fn find_commits(daemon: &Daemon, cache: &mut BlameCache, locations: BTreeSet<String>) -> Vec<LineCommit> {
     let state = daemon.log().state();
     let Some(target) = state.target.as_ref().map(|target| target.revision.clone()) else { return Vec::new() };
-    if blamed.revision.as_ref() != Some(&target) {
-        *blamed = Blamed { revision: Some(target.clone()), ..Blamed::default() };
+    if cache.revision.as_ref() != Some(&target) {
+        *cache = BlameCache { revision: Some(target.clone()), ..BlameCache::default() };
     }
-    let mut lines = std::mem::take(&mut blamed.lines);
+    let mut lines = std::mem::take(&mut cache.lines);
     let repo = daemon.repo().clone();
-    let looked = blocking(move || {
-        look_up(&repo, &target, &places, &mut lines);
-        let told = places.iter().filter_map(|at| {
-            let found = match line_of(at) {
+    let task = run_blocking_git(move || {
+        blame_uncached_lines(&repo, &target, &locations, &mut lines);
+        let commits = locations.iter().filter_map(|location| {
+            let commit = match parse_location(location) {
                 Some((file, line)) => lines.get(&(file.to_owned(), line)).cloned().flatten(),
-                None => repo.find_by_prefix(at).unwrap_or_default(),
+                None => repo.find_by_prefix(location).unwrap_or_default(),
             };
-            Some(line_commit(at, found?))
+            Some(line_commit(location, commit?))
         });
-        let told: Vec<LineCommit> = told.collect();
-        Ok((told, lines))
+        let commits: Vec<LineCommit> = commits.collect();
+        Ok((commits, lines))
     });
-    match looked.await {
-        Ok((told, lines)) => {
-            blamed.lines = lines;
-            told
+    match task.await {
+        Ok((commits, lines)) => {
+            cache.lines = lines;
+            commits
         }
         Err(_) => Vec::new(),
     }
 }
 
-fn look_up(
+fn blame_uncached_lines(
     repo: &Repo,
     target: &Revision,
-    places: &BTreeSet<String>,
-    known: &mut BTreeMap<(String, u32), Option<CommitInfo>>,
+    locations: &BTreeSet<String>,
+    cached: &mut BTreeMap<(String, u32), Option<CommitInfo>>,
 ) {
-    let until = Instant::now() + BLAME_TIME;
-    let mut wanted: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
-    for (file, line) in places.iter().filter_map(|at| line_of(at)) {
-        if !known.contains_key(&(file.to_owned(), line)) {
-            wanted.entry(file).or_default().insert(line);
+    let deadline = Instant::now() + BLAME_TIME_BUDGET;
+    let mut uncached: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
+    for (file, line) in locations.iter().filter_map(|location| parse_location(location)) {
+        if !cached.contains_key(&(file.to_owned(), line)) {
+            uncached.entry(file).or_default().insert(line);
         }
     }
-    for (file, lines) in wanted.into_iter().take(MAX_FILES) {
-        let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+    for (file, lines) in uncached.into_iter().take(MAX_BLAMED_FILES) {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             return;
         }
-        match repo.blame(target, file, &lines, left) {
-            Ok(mut found) => {
-                known.extend(lines.into_iter().map(|line| ((file.to_owned(), line), found.remove(&line))));
+        match repo.blame(target, file, &lines, remaining) {
+            Ok(mut blamed) => {
+                cached.extend(lines.into_iter().map(|line| ((file.to_owned(), line), blamed.remove(&line))));
             }
             // Do not cache this failure: the target's objects may still be on their way to this node.
             Err(error) => tracing::info!(file, %error, "who wrote these lines is not known"),
@@ -179,9 +187,9 @@ fn look_up(
     }
 }
 
-fn line_commit(at: &str, commit: CommitInfo) -> LineCommit {
+fn line_commit(location: &str, commit: CommitInfo) -> LineCommit {
     LineCommit {
-        at: at.to_owned(),
+        at: location.to_owned(),
         revision: commit.revision.to_string(),
         author: commit.author,
         subject: commit.subject,

@@ -3,7 +3,7 @@
 use super::*;
 
 const INTERVAL: Duration = Duration::from_millis(100);
-const STALL: Duration = Duration::from_millis(1000);
+const STALL_AFTER: Duration = Duration::from_millis(1000);
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -14,50 +14,50 @@ fn incarnation(boot: &str, counter: u64) -> Incarnation {
 }
 
 /// The table of the node `me` at 1 s. It listens for n2 and n3 over two links.
-fn table() -> Table {
-    let mut table = Table::new("me".into(), incarnation("mine", 1), INTERVAL, STALL, ms(1000));
+fn table() -> HeartbeatTable {
+    let mut table = HeartbeatTable::new("me".into(), incarnation("mine", 1), INTERVAL, STALL_AFTER, ms(1000));
     table.set_peers(&[("me".into(), 2), ("n2".into(), 2), ("n3".into(), 2)].into(), ms(1000));
     table
 }
 
-fn beat(from: &str, boot: &str, seq: u64, link: u8) -> Beat {
-    Beat { from: from.into(), incarnation: incarnation(boot, 1), seq, link, pace: None, heard: Vec::new() }
+fn beat(from: &str, boot: &str, seq: u64, link: u8) -> Heartbeat {
+    Heartbeat { from: from.into(), incarnation: incarnation(boot, 1), seq, link, log_progress: None, heard: Vec::new() }
 }
 
-fn heard(node: &str, boot: &str, seq: u64, age_ms: u32) -> Heard {
-    Heard { node: node.into(), incarnation: Some(incarnation(boot, 1)), seq, age_ms, acknowledged: None }
+fn heard(node: &str, boot: &str, seq: u64, age_ms: u32) -> HeardEntry {
+    HeardEntry { node: node.into(), incarnation: Some(incarnation(boot, 1)), seq, age_ms, acknowledged: None }
 }
 
-fn arrive(table: &mut Table, at: u64, beat: &Beat) -> Result<(), Refused> {
-    table.wake(ms(at));
-    let result = table.accept(beat, ms(at));
-    table.drained(ms(at));
+fn deliver(table: &mut HeartbeatTable, at_ms: u64, beat: &Heartbeat) -> Result<(), HeartbeatRefusal> {
+    table.begin_receive(ms(at_ms));
+    let result = table.accept(beat, ms(at_ms));
+    table.finish_receive(ms(at_ms));
     result
 }
 
 #[test]
 fn a_beat_counts_once_on_each_link_and_never_after_a_later_one() {
     let mut table = table();
-    assert_eq!(arrive(&mut table, 1010, &beat("n2", "b", 5, 0)), Ok(()));
-    assert_eq!(arrive(&mut table, 1020, &beat("n2", "b", 5, 1)), Ok(()));
+    assert_eq!(deliver(&mut table, 1010, &beat("n2", "b", 5, 0)), Ok(()));
+    assert_eq!(deliver(&mut table, 1020, &beat("n2", "b", 5, 1)), Ok(()));
     for seq in [1, 4, 5] {
-        assert_eq!(arrive(&mut table, 1030, &beat("n2", "b", seq, 0)), Err(Refused::Replayed));
-        assert_eq!(arrive(&mut table, 1030, &beat("n2", "b", seq, 7)), Err(Refused::Replayed));
+        assert_eq!(deliver(&mut table, 1030, &beat("n2", "b", seq, 0)), Err(HeartbeatRefusal::Replayed));
+        assert_eq!(deliver(&mut table, 1030, &beat("n2", "b", seq, 7)), Err(HeartbeatRefusal::Replayed));
     }
-    let boot = table.contacts().peers["n2"].current().unwrap().clone();
+    let boot = table.contacts().peers["n2"].current_boot().unwrap().clone();
     assert_eq!((boot.seq, boot.last_heard), (5, ms(1020)));
 }
 
 /// A peer that hears nobody reports that about this node too. With three voters, this report is one of the two that
 /// show that the peer is deaf.
 #[test]
-fn what_a_peer_says_of_this_node_is_kept_like_what_it_says_of_others() {
+fn a_report_about_this_node_is_kept_like_reports_about_others() {
     let mut table = table();
-    let said = |seq, age_ms| Beat {
+    let make_beat = |seq, age_ms| Heartbeat {
         heard: vec![heard("me", "mine", 1, age_ms), heard("n3", "c", 1, age_ms), heard("n2", "b", 1, 0)],
         ..beat("n2", "b", seq, 0)
     };
-    assert_eq!(arrive(&mut table, 1900, &said(1, 800)), Ok(()));
+    assert_eq!(deliver(&mut table, 1900, &make_beat(1, 800)), Ok(()));
     let reports = &table.contacts().peers["n2"].reports;
     let heard_at = |node: &str| reports.get(&NodeId::from(node)).map(|report| report.heard_at);
     assert_eq!(heard_at("me"), Some(ms(1100)));
@@ -70,78 +70,78 @@ fn what_a_peer_says_of_this_node_is_kept_like_what_it_says_of_others() {
 }
 
 #[test]
-fn what_is_read_later_may_have_come_earlier() {
+fn a_beat_that_is_read_later_may_have_arrived_earlier() {
     let mut table = table();
-    table.wake(ms(1300));
+    table.begin_receive(ms(1300));
     // Both links are read at 1300, one after the other. `at` is the kernel's timestamp of each beat.
-    for (at, seq, link) in [(1210, 5, 0), (1290, 6, 0), (1205, 5, 1), (1285, 6, 1)] {
-        assert_eq!(table.accept(&beat("n2", "b", seq, link), ms(at)), Ok(()));
+    for (at_ms, seq, link) in [(1210, 5, 0), (1290, 6, 0), (1205, 5, 1), (1285, 6, 1)] {
+        assert_eq!(table.accept(&beat("n2", "b", seq, link), ms(at_ms)), Ok(()));
     }
-    table.drained(ms(1300));
+    table.finish_receive(ms(1300));
     let contact = &table.contacts().peers["n2"];
-    assert_eq!(contact.current().unwrap().last_heard, ms(1290));
+    assert_eq!(contact.current_boot().unwrap().last_heard, ms(1290));
     assert_eq!(
         contact.links.iter().map(|link| link.last_heard).collect::<Vec<_>>(),
-        [1290, 1285].map(|at| Some(ms(at)))
+        [1290, 1285].map(|at_ms| Some(ms(at_ms)))
     );
 }
 
 #[test]
-fn an_older_incarnation_counts_no_more() {
+fn beats_of_an_older_incarnation_are_refused() {
     let mut table = table();
-    let newer = Beat { incarnation: incarnation("b", 2), ..beat("n2", "b", 1, 0) };
-    assert_eq!(arrive(&mut table, 1010, &newer), Ok(()));
-    assert_eq!(arrive(&mut table, 1020, &beat("n2", "b", 99, 0)), Err(Refused::Replayed));
+    let newer = Heartbeat { incarnation: incarnation("b", 2), ..beat("n2", "b", 1, 0) };
+    assert_eq!(deliver(&mut table, 1010, &newer), Ok(()));
+    assert_eq!(deliver(&mut table, 1020, &beat("n2", "b", 99, 0)), Err(HeartbeatRefusal::Replayed));
     assert_eq!(table.contacts().peers["n2"].boots.len(), 1);
 }
 
 #[test]
-fn strangers_and_namesakes_are_refused() {
+fn beats_from_unknown_nodes_or_with_the_own_name_are_refused() {
     let mut table = table();
-    assert_eq!(arrive(&mut table, 1010, &beat("n9", "b", 1, 0)), Err(Refused::Stranger));
-    assert_eq!(arrive(&mut table, 1010, &beat("me", "b", 1, 0)), Err(Refused::OwnName));
+    assert_eq!(deliver(&mut table, 1010, &beat("n9", "b", 1, 0)), Err(HeartbeatRefusal::UnknownSender));
+    assert_eq!(deliver(&mut table, 1010, &beat("me", "b", 1, 0)), Err(HeartbeatRefusal::OwnName));
 }
 
 #[test]
-fn silence_is_of_a_boot() {
+fn silence_is_measured_per_boot() {
     let mut table = table();
-    let silence = |table: &Table, boot: &str| table.contacts().silent_for(&"n2".into(), &boot.into()).unwrap();
-    arrive(&mut table, 1100, &beat("n2", "old", 1, 0)).unwrap();
-    arrive(&mut table, 1900, &beat("n2", "new", 1, 0)).unwrap();
+    let silence = |table: &HeartbeatTable, boot: &str| table.contacts().silent_for(&"n2".into(), &boot.into()).unwrap();
+    deliver(&mut table, 1100, &beat("n2", "old", 1, 0)).unwrap();
+    deliver(&mut table, 1900, &beat("n2", "new", 1, 0)).unwrap();
     assert_eq!((silence(&table, "old"), silence(&table, "new"), silence(&table, "never")), (ms(800), ms(0), ms(900)));
     assert!(table.contacts().silent_for(&"n9".into(), &"b".into()).is_none());
 }
 
 #[test]
-fn who_slept_does_not_say_that_others_were_silent() {
+fn a_stalled_node_does_not_report_others_as_silent() {
     let mut table = table();
-    arrive(&mut table, 1100, &beat("n2", "b", 1, 0)).unwrap();
-    let changes = table.changes();
-    table.wake(ms(6000));
-    table.drained(ms(6000));
+    deliver(&mut table, 1100, &beat("n2", "b", 1, 0)).unwrap();
+    let change_count = table.change_count();
+    table.begin_receive(ms(6000));
+    table.finish_receive(ms(6000));
     let contacts = table.contacts();
     assert_eq!(contacts.silent_for(&"n2".into(), &"b".into()), Some(ms(0)));
-    assert_eq!((contacts.listening_since, table.changes()), (ms(6000), changes + 1));
+    assert_eq!((contacts.listening_since, table.change_count()), (ms(6000), change_count + 1));
     assert!(contacts.peers["n2"].links.iter().all(|link| link.state == LinkState::Up));
-    assert!(table.heard().iter().all(|heard| heard.age_ms == 0), "nor does it tell the others so");
+    assert!(table.heard_entries().iter().all(|heard| heard.age_ms == 0), "nor does it tell the others so");
 }
 
 #[test]
 fn only_an_echo_of_a_number_that_was_sent_proves_a_boot_alive() {
     let mut table = table();
     let nonce = table.next_seq(ms(1000));
-    let answered = |table: &Table, seq| table.contacts().answered(&"n2".into(), &"b".into(), seq);
+    let has_echoed = |table: &HeartbeatTable, seq| table.contacts().has_echoed(&"n2".into(), &"b".into(), seq);
     let mut seq = 0;
-    let mut say = |table: &mut Table, about: Heard| {
+    let mut send_report = |table: &mut HeartbeatTable, entry: HeardEntry| {
         seq += 1;
-        arrive(table, 1000 + seq, &Beat { heard: vec![about], ..beat("n2", "b", seq, 0) }).unwrap();
+        deliver(table, 1000 + seq, &Heartbeat { heard: vec![entry], ..beat("n2", "b", seq, 0) }).unwrap();
     };
-    say(&mut table, heard("me", "mine", nonce + 1, 0));
-    assert!(!answered(&table, nonce), "it was not sent yet");
-    say(&mut table, heard("me", "another", nonce, 0));
-    assert!(!answered(&table, nonce), "it was sent by another daemon");
-    say(&mut table, heard("me", "mine", nonce, 0));
-    assert!(answered(&table, nonce) && !answered(&table, nonce + 1));
+    send_report(&mut table, heard("me", "mine", nonce + 1, 0));
+    assert!(!has_echoed(&table, nonce), "it was not sent yet");
+    send_report(&mut table, heard("me", "another", nonce, 0));
+    assert!(!has_echoed(&table, nonce), "it was sent by another daemon");
+    send_report(&mut table, heard("me", "mine", nonce, 0));
+    assert!(has_echoed(&table, nonce) && !has_echoed(&table, nonce + 1));
 }
 
 #[test]
@@ -149,96 +149,125 @@ fn a_lease_runs_from_when_the_acknowledged_beat_was_sent() {
     let mut table = table();
     let (first, second) = (table.next_seq(ms(1000)), table.next_seq(ms(1100)));
     let mut number = 0;
-    let mut say = |table: &mut Table, at: u64, acknowledged, about: Heard| {
+    let mut send_report = |table: &mut HeartbeatTable, at_ms: u64, acknowledged, entry: HeardEntry| {
         number += 1;
-        let about = Heard { acknowledged, ..about };
-        arrive(table, at, &Beat { heard: vec![about], ..beat("n2", "b", number, 0) }).unwrap();
-        table.contacts().lease
+        let entry = HeardEntry { acknowledged, ..entry };
+        deliver(table, at_ms, &Heartbeat { heard: vec![entry], ..beat("n2", "b", number, 0) }).unwrap();
+        table.contacts().lease_start
     };
-    assert_eq!(say(&mut table, 1200, None, heard("me", "mine", second, 0)), None, "an echo is no acknowledgement");
-    assert_eq!(say(&mut table, 1300, Some(second), heard("me", "another", second, 0)), None, "of another daemon");
-    assert_eq!(say(&mut table, 1400, Some(second + 1), heard("me", "mine", second, 0)), None, "never sent");
+    assert_eq!(
+        send_report(&mut table, 1200, None, heard("me", "mine", second, 0)),
+        None,
+        "an echo is no acknowledgement"
+    );
+    assert_eq!(
+        send_report(&mut table, 1300, Some(second), heard("me", "another", second, 0)),
+        None,
+        "of another daemon"
+    );
+    assert_eq!(send_report(&mut table, 1400, Some(second + 1), heard("me", "mine", second, 0)), None, "never sent");
     // The acknowledgement arrives two seconds later, but the lease still starts at 1.1 s.
-    assert_eq!(say(&mut table, 3400, Some(second), heard("me", "mine", second, 0)), Some(ms(1100)));
-    assert_eq!(say(&mut table, 3500, Some(first), heard("me", "mine", second, 0)), Some(ms(1100)), "never back");
+    assert_eq!(send_report(&mut table, 3400, Some(second), heard("me", "mine", second, 0)), Some(ms(1100)));
+    assert_eq!(
+        send_report(&mut table, 3500, Some(first), heard("me", "mine", second, 0)),
+        Some(ms(1100)),
+        "never back"
+    );
 }
 
 #[test]
 fn only_the_incarnation_that_was_heard_is_acknowledged() {
     let mut table = table();
-    arrive(&mut table, 1100, &beat("n2", "b", 7, 0)).unwrap();
-    let told = |table: &Table| table.heard().into_iter().find(|h| h.node == "n2".into()).unwrap().acknowledged;
-    assert_eq!(told(&table), None);
+    deliver(&mut table, 1100, &beat("n2", "b", 7, 0)).unwrap();
+    let acknowledged_seq = |table: &HeartbeatTable| {
+        table.heard_entries().into_iter().find(|entry| entry.node == "n2".into()).unwrap().acknowledged
+    };
+    assert_eq!(acknowledged_seq(&table), None);
     table.acknowledge([("n2".into(), (incarnation("b", 1), 6))].into());
-    assert_eq!(told(&table), Some(6));
-    arrive(&mut table, 1200, &beat("n2", "c", 1, 0)).unwrap();
-    table.drained(ms(1200));
-    assert_eq!(told(&table), None, "another boot is current now");
+    assert_eq!(acknowledged_seq(&table), Some(6));
+    deliver(&mut table, 1200, &beat("n2", "c", 1, 0)).unwrap();
+    table.finish_receive(ms(1200));
+    assert_eq!(acknowledged_seq(&table), None, "another boot is current now");
 }
 
 #[test]
-fn a_recording_of_an_old_boot_does_not_displace_the_proven_one() {
+fn a_replayed_old_boot_does_not_displace_the_proven_boot() {
     let mut table = table();
     let seq = table.next_seq(ms(1000));
-    arrive(&mut table, 1100, &Beat { heard: vec![heard("me", "mine", seq, 0)], ..beat("n2", "real", 1, 0) }).unwrap();
+    deliver(&mut table, 1100, &Heartbeat { heard: vec![heard("me", "mine", seq, 0)], ..beat("n2", "real", 1, 0) })
+        .unwrap();
     for number in 0..20 {
-        arrive(&mut table, 1101 + number, &beat("n2", &format!("recorded-{number}"), 1, 0)).unwrap();
+        deliver(&mut table, 1101 + number, &beat("n2", &format!("recorded-{number}"), 1, 0)).unwrap();
     }
     let contact = &table.contacts().peers["n2"];
-    assert_eq!(contact.current().unwrap().incarnation.boot.as_str(), "real");
-    assert!(contact.boots.len() <= MAX_BOOTS);
+    assert_eq!(contact.current_boot().unwrap().incarnation.boot.as_str(), "real");
+    assert!(contact.boots.len() <= MAX_BOOTS_PER_PEER);
 }
 
 #[test]
-fn a_link_is_down_after_three_beats_and_up_with_the_next() {
+fn a_link_is_down_after_three_missed_beats_and_up_with_the_next_beat() {
     let mut table = table();
-    let states = |table: &Table| table.contacts().peers["n2"].links.iter().map(|link| link.state).collect::<Vec<_>>();
-    for at in (1000..2000).step_by(100) {
-        arrive(&mut table, at, &beat("n2", "b", at, 0)).unwrap();
-        let second = if at <= 1300 { LinkState::Up } else { LinkState::Down };
-        assert_eq!(states(&table), [LinkState::Up, second], "at {at}");
+    let states =
+        |table: &HeartbeatTable| table.contacts().peers["n2"].links.iter().map(|link| link.state).collect::<Vec<_>>();
+    for at_ms in (1000..2000).step_by(100) {
+        deliver(&mut table, at_ms, &beat("n2", "b", at_ms, 0)).unwrap();
+        let second = if at_ms <= 1300 { LinkState::Up } else { LinkState::Down };
+        assert_eq!(states(&table), [LinkState::Up, second], "at {at_ms}");
     }
-    let changes = table.changes();
-    arrive(&mut table, 2000, &beat("n2", "b", 2000, 1)).unwrap();
-    assert_eq!((states(&table), table.changes()), (vec![LinkState::Up; 2], changes + 1));
+    let change_count = table.change_count();
+    deliver(&mut table, 2000, &beat("n2", "b", 2000, 1)).unwrap();
+    assert_eq!((states(&table), table.change_count()), (vec![LinkState::Up; 2], change_count + 1));
 }
 
 #[test]
-fn the_silent_are_told_first_and_the_others_in_turn() {
-    let mut table = Table::new("me".into(), incarnation("mine", 1), INTERVAL, STALL, ms(1000));
+fn silent_peers_are_reported_first_and_the_others_in_rotation() {
+    let mut table = HeartbeatTable::new("me".into(), incarnation("mine", 1), INTERVAL, STALL_AFTER, ms(1000));
     let names: Vec<String> = (0..5).map(|number| format!("n{number}")).collect();
     table.set_peers(&names.iter().map(|name| (NodeId::new(name.as_str()), 1)).collect(), ms(1000));
-    for at in [1100, 1200, 1300, 1400] {
+    for at_ms in [1100, 1200, 1300, 1400] {
         for name in names.iter().filter(|name| *name != "n3") {
-            arrive(&mut table, at, &beat(name, "b", at, 0)).unwrap();
+            deliver(&mut table, at_ms, &beat(name, "b", at_ms, 0)).unwrap();
         }
     }
-    let told = |table: &Table| table.heard().iter().map(|heard| heard.node.to_string()).collect::<Vec<_>>().join(" ");
-    assert_eq!(told(&table), "n3 n0 n1 n2 n4");
-    table.sent(3);
-    assert_eq!(told(&table), "n3 n4 n0 n1 n2");
-    table.sent(5);
-    assert_eq!(told(&table), "n3 n0 n1 n2 n4");
+    let reported_order = |table: &HeartbeatTable| {
+        table.heard_entries().iter().map(|heard| heard.node.to_string()).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(reported_order(&table), "n3 n0 n1 n2 n4");
+    table.advance_rotation(3);
+    assert_eq!(reported_order(&table), "n3 n4 n0 n1 n2");
+    table.advance_rotation(5);
+    assert_eq!(reported_order(&table), "n3 n0 n1 n2 n4");
 }
 
 #[test]
-fn the_newest_beat_says_how_a_peer_keeps_up() {
+fn log_progress_comes_from_the_newest_beat() {
     let mut table = table();
-    let pace = |applied| Some(Pace { applied, ..Pace::default() });
-    let said = |seq, link, applied| Beat { pace: pace(applied), ..beat("n2", "b", seq, link) };
-    for (at, beat) in [(1010, said(5, 0, 70)), (1020, said(6, 0, 71)), (1030, said(5, 1, 70))] {
-        assert_eq!(arrive(&mut table, at, &beat), Ok(()));
+    let progress = |applied| Some(ReportedLogProgress { applied, ..ReportedLogProgress::default() });
+    let make_beat = |seq, link, applied| Heartbeat { log_progress: progress(applied), ..beat("n2", "b", seq, link) };
+    for (at_ms, beat) in [(1010, make_beat(5, 0, 70)), (1020, make_beat(6, 0, 71)), (1030, make_beat(5, 1, 70))] {
+        assert_eq!(deliver(&mut table, at_ms, &beat), Ok(()));
     }
-    let known = |table: &Table| table.contacts().peers["n2"].current().unwrap().pace;
-    assert_eq!(known(&table), pace(71).map(|pace| (pace, ms(1020))), "a beat that was overtaken is old");
-    arrive(&mut table, 1040, &beat("n2", "b", 7, 0)).unwrap();
-    assert_eq!(known(&table), None, "it runs the last release again, or has just begun");
+    let reported_progress = |table: &HeartbeatTable| table.contacts().peers["n2"].current_boot().unwrap().log_progress;
+    assert_eq!(
+        reported_progress(&table),
+        progress(71).map(|progress| (progress, ms(1020))),
+        "a beat that was overtaken is old"
+    );
+    deliver(&mut table, 1040, &beat("n2", "b", 7, 0)).unwrap();
+    assert_eq!(reported_progress(&table), None, "it runs the last release again, or has just begun");
 }
 
 #[test]
-fn a_node_says_for_how_long_it_has_not_kept_up() {
+fn a_node_reports_how_long_it_has_had_no_leader() {
     let mut table = table();
-    assert_eq!(table.pace(ms(2000), 7), None);
-    table.keep_pace(Some(OwnPace { applied: 9, unled_since: Some(ms(1500)), ..OwnPace::default() }));
-    assert_eq!(table.pace(ms(2000), 7), Some(Pace { applied: 9, unled_ms: 500, wall_ms: 7, ..Pace::default() }));
+    assert_eq!(table.log_progress_at(ms(2000), 7), None);
+    table.set_log_progress(Some(LocalLogProgress {
+        applied_index: 9,
+        leaderless_since: Some(ms(1500)),
+        ..LocalLogProgress::default()
+    }));
+    assert_eq!(
+        table.log_progress_at(ms(2000), 7),
+        Some(ReportedLogProgress { applied: 9, leaderless_ms: 500, wall_ms: 7, ..ReportedLogProgress::default() })
+    );
 }

@@ -5,8 +5,8 @@
 //! answered `Unknown` may be in it, but only once.
 
 use super::super::disk::LOG_FILE;
-use super::super::types::Entry;
-use super::{Cluster, Config, Dice, Wire, command, eventually};
+use super::super::types::RaftEntry;
+use super::{FaultRng, InMemoryTransport, LogConfig, LogTestCluster, eventually, marker_command};
 use crate::RaftLog;
 use hafen_state::Command;
 use hafen_state::port::{Log as _, ProposeError};
@@ -17,67 +17,71 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const NAMES: [&str; 3] = ["n1", "n2", "n3"];
-const CLIENTS: u64 = 4;
-const FAULTS: usize = 14;
+const NODE_NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const CLIENT_COUNT: u64 = 4;
+const FAULT_COUNT: usize = 14;
 
 #[derive(Debug)]
-enum Answer {
-    Ok(u64),
-    Never,
+enum ProposalOutcome {
+    Committed(u64),
+    NotCommitted,
     Unknown,
 }
 
-async fn client(cluster: Arc<Cluster>, number: u64, stop: Arc<AtomicBool>) -> Vec<(String, Answer)> {
-    let mut answers = Vec::new();
+async fn run_client(
+    cluster: Arc<LogTestCluster>,
+    number: u64,
+    stop: Arc<AtomicBool>,
+) -> Vec<(String, ProposalOutcome)> {
+    let mut outcomes = Vec::new();
     for round in 0.. {
         if stop.load(Ordering::SeqCst) {
             break;
         }
-        let name = NAMES[(number + round) as usize % NAMES.len()];
+        let name = NODE_NAMES[(number + round) as usize % NODE_NAMES.len()];
         let node = cluster.net.nodes.lock().expect("lock").get(name).cloned();
-        let Some(node): Option<RaftLog<Wire>> = node else {
+        let Some(node): Option<RaftLog<InMemoryTransport>> = node else {
             tokio::time::sleep(Duration::from_millis(5)).await;
             continue;
         };
         let text = format!("c{number}r{round}");
-        let answer = match node.propose(command(&text)).await {
-            Ok(applied) => Answer::Ok(applied.index.0),
-            Err(ProposeError::NoLeader) => Answer::Never,
-            Err(ProposeError::Unknown(_)) => Answer::Unknown,
+        let outcome = match node.propose(marker_command(&text)).await {
+            Ok(applied) => ProposalOutcome::Committed(applied.index.0),
+            Err(ProposeError::NoLeader) => ProposalOutcome::NotCommitted,
+            Err(ProposeError::Unknown(_)) => ProposalOutcome::Unknown,
             Err(ProposeError::TooLarge { .. }) => unreachable!("it is small"),
         };
-        answers.push((text, answer));
+        outcomes.push((text, outcome));
     }
-    answers
+    outcomes
 }
 
 /// Simulates a power loss: replaces the node's log file by a copy that was taken while the file was in use.
-async fn lose_power(cluster: &Cluster, name: &str) {
-    cluster.cut(name);
+async fn lose_power(cluster: &LogTestCluster, name: &str) {
+    cluster.isolate(name);
     let path = cluster.path(name).join(LOG_FILE);
     // A power loss is instantaneous, a copy is not. So use only a copy during which the file did not change.
     let mut image = std::fs::read(&path).expect("reads");
     loop {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        let again = std::fs::read(&path).expect("reads");
-        if again == image {
+        let reread = std::fs::read(&path).expect("reads");
+        if reread == image {
             break;
         }
-        image = again;
+        image = reread;
     }
     cluster.stop(name).await;
     std::fs::write(&path, image).expect("writes");
     cluster.start(name).await;
 }
 
-async fn fault(cluster: &Cluster, dice: &mut Dice) {
-    let name = NAMES[dice.roll(NAMES.len())];
-    match dice.roll(4) {
-        0 => cluster.cut(name),
+async fn inject_fault(cluster: &LogTestCluster, rng: &mut FaultRng) {
+    let name = NODE_NAMES[rng.roll(NODE_NAMES.len())];
+    match rng.roll(4) {
+        0 => cluster.isolate(name),
         1 => {
             let leader = cluster.leader().await;
-            cluster.cut(leader.as_str());
+            cluster.isolate(leader.as_str());
         }
         2 => {
             cluster.stop(name).await;
@@ -86,64 +90,71 @@ async fn fault(cluster: &Cluster, dice: &mut Dice) {
         }
         _ => lose_power(cluster, name).await,
     }
-    tokio::time::sleep(Duration::from_millis(100 + 100 * dice.roll(8) as u64)).await;
+    tokio::time::sleep(Duration::from_millis(100 + 100 * rng.roll(8) as u64)).await;
     cluster.heal();
-    tokio::time::sleep(Duration::from_millis(50 * dice.roll(8) as u64)).await;
+    tokio::time::sleep(Duration::from_millis(50 * rng.roll(8) as u64)).await;
 }
 
 /// The indexes of the log entries that contain each text.
-async fn written(log: &RaftLog<Wire>) -> BTreeMap<String, Vec<u64>> {
-    let entries: Vec<Entry> = log.inner.store.clone().try_get_log_entries(..).await.expect("reads");
-    let mut written: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+async fn indexes_by_text(log: &RaftLog<InMemoryTransport>) -> BTreeMap<String, Vec<u64>> {
+    let entries: Vec<RaftEntry> = log.inner.store.clone().try_get_log_entries(..).await.expect("reads");
+    let mut indexes: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for entry in entries {
         let EntryPayload::Normal(proposal) = entry.payload else { continue };
         for command in codec::decode_entry(&proposal.entry.0).expect("decodes").commands {
             if let Command::PutToken { token, .. } = command {
-                written.entry(token.by).or_default().push(entry.log_id.index);
+                indexes.entry(token.by).or_default().push(entry.log_id.index);
             }
         }
     }
-    written
+    indexes
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_are_true_whatever_happens() {
-    let config = Config { snapshot_entries: 1_000_000, propose_timeout: Duration::from_secs(1), ..super::CONFIG };
-    let cluster = Arc::new(Cluster::of(&NAMES, config).await);
+async fn proposal_results_match_the_log_under_random_faults() {
+    let config =
+        LogConfig { snapshot_entries: 1_000_000, propose_timeout: Duration::from_secs(1), ..super::TEST_CONFIG };
+    let cluster = Arc::new(LogTestCluster::with_voters(&NODE_NAMES, config).await);
     let stop = Arc::new(AtomicBool::new(false));
-    let clients: Vec<_> = (0..CLIENTS).map(|n| tokio::spawn(client(cluster.clone(), n, stop.clone()))).collect();
-    let mut dice = Dice(u64::from(std::process::id()));
-    for _ in 0..FAULTS {
-        fault(&cluster, &mut dice).await;
+    let clients: Vec<_> =
+        (0..CLIENT_COUNT).map(|n| tokio::spawn(run_client(cluster.clone(), n, stop.clone()))).collect();
+    let mut rng = FaultRng(u64::from(std::process::id()));
+    for _ in 0..FAULT_COUNT {
+        inject_fault(&cluster, &mut rng).await;
     }
     stop.store(true, Ordering::SeqCst);
-    let mut answers = Vec::new();
+    let mut outcomes = Vec::new();
     for client in clients {
-        answers.extend(client.await.expect("ends"));
+        outcomes.extend(client.await.expect("ends"));
     }
     let leader = cluster.leader().await;
     eventually("the end", || {
         let log = cluster.node(leader.as_str());
-        log.leadership().applied == log.leadership().last_log
+        log.leadership().applied_index == log.leadership().last_log_index
     })
     .await;
-    cluster.node(leader.as_str()).propose(command("the end")).await.expect("commits");
-    cluster.agree(&NAMES).await;
-    let logs =
-        [written(&cluster.node("n1")).await, written(&cluster.node("n2")).await, written(&cluster.node("n3")).await];
+    cluster.node(leader.as_str()).propose(marker_command("the end")).await.expect("commits");
+    cluster.wait_for_same_state(&NODE_NAMES).await;
+    let logs = [
+        indexes_by_text(&cluster.node("n1")).await,
+        indexes_by_text(&cluster.node("n2")).await,
+        indexes_by_text(&cluster.node("n3")).await,
+    ];
     assert!(logs[0] == logs[1] && logs[1] == logs[2], "the logs differ");
     let mut count = [0; 3];
-    for (text, answer) in &answers {
-        let places = logs[0].get(text).map_or(&[][..], Vec::as_slice);
-        match answer {
-            Answer::Ok(index) => assert_eq!(places, [*index], "{text} was answered Ok"),
-            Answer::Never => assert!(places.is_empty(), "{text} was answered NoLeader and is at {places:?}"),
-            Answer::Unknown => assert!(places.len() <= 1, "{text} is there twice: {places:?}"),
+    for (text, outcome) in &outcomes {
+        let indexes = logs[0].get(text).map_or(&[][..], Vec::as_slice);
+        match outcome {
+            ProposalOutcome::Committed(index) => assert_eq!(indexes, [*index], "{text} was answered Ok"),
+            ProposalOutcome::NotCommitted => {
+                assert!(indexes.is_empty(), "{text} was answered NoLeader and is at {indexes:?}")
+            }
+            ProposalOutcome::Unknown => assert!(indexes.len() <= 1, "{text} is there twice: {indexes:?}"),
         }
-        count[match answer {
-            Answer::Ok(_) => 0,
-            Answer::Never => 1,
-            Answer::Unknown => 2,
+        count[match outcome {
+            ProposalOutcome::Committed(_) => 0,
+            ProposalOutcome::NotCommitted => 1,
+            ProposalOutcome::Unknown => 2,
         }] += 1;
     }
     println!("ok {}, never {}, unknown {}", count[0], count[1], count[2]);

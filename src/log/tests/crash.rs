@@ -4,11 +4,11 @@
 //! leave: everything up to the last fsync, plus one of these parts of the later writes: none, all, a single one, all
 //! but one, or all with the last one torn.
 
-use super::super::disk::{Disk, LOG_FILE, Loaded, Record};
+use super::super::disk::{EncodedEntry, LOG_FILE, LoadedLog, LogFile};
 use super::super::error::LogError;
-use super::super::known::{Floor, Floors};
-use super::super::raft::Identity;
-use super::super::types::{Entry, Proposal, Vote};
+use super::super::known::{LogFloor, LogFloors};
+use super::super::raft::LogIdentity;
+use super::super::types::{LogProposal, RaftEntry, Vote};
 use super::identity;
 use openraft::RaftLogId as _;
 use openraft::entry::FromAppData as _;
@@ -22,19 +22,19 @@ use std::sync::{Arc, Mutex};
 const EIO: i32 = 5;
 
 #[derive(Debug, Clone)]
-enum Op {
+enum DiskOp {
     Write(u64, Vec<u8>),
     SetLen(u64),
     Sync,
 }
 
-impl Op {
+impl DiskOp {
     fn apply(&self, image: &mut Vec<u8>) {
         match self {
-            Self::Write(at, data) => {
-                let at = usize::try_from(*at).expect("fits");
-                image.resize(image.len().max(at + data.len()), 0);
-                image[at..at + data.len()].copy_from_slice(data);
+            Self::Write(offset, data) => {
+                let offset = usize::try_from(*offset).expect("fits");
+                image.resize(image.len().max(offset + data.len()), 0);
+                image[offset..offset + data.len()].copy_from_slice(data);
             }
             Self::SetLen(len) => image.resize(usize::try_from(*len).expect("fits"), 0),
             Self::Sync => {}
@@ -44,7 +44,7 @@ impl Op {
     /// The part of a write that reaches the disk when the power fails during it.
     fn torn(&self) -> Option<Self> {
         match self {
-            Self::Write(at, data) if data.len() > 1 => Some(Self::Write(*at, data[..data.len() / 2].to_vec())),
+            Self::Write(offset, data) if data.len() > 1 => Some(Self::Write(*offset, data[..data.len() / 2].to_vec())),
             Self::Write(..) | Self::SetLen(_) | Self::Sync => None,
         }
     }
@@ -52,84 +52,91 @@ impl Op {
 
 /// A file in memory that records every write. It can fail all writes from a given one on, or a given range of reads.
 #[derive(Debug, Clone, Default)]
-struct Medium(Arc<Mutex<Content>>);
+struct MemoryBackend(Arc<Mutex<MemoryBackendState>>);
 
 #[derive(Debug, Default)]
-struct Content {
+struct MemoryBackendState {
     bytes: Vec<u8>,
-    ops: Vec<Op>,
+    ops: Vec<DiskOp>,
     fails_at: Option<(usize, i32)>,
-    reads: usize,
+    read_count: usize,
     /// The numbers of the reads that fail.
-    unreadable: Option<RangeInclusive<usize>>,
+    failing_reads: Option<RangeInclusive<usize>>,
 }
 
-impl Medium {
-    fn of(bytes: Vec<u8>) -> Self {
-        Self(Arc::new(Mutex::new(Content { bytes, ..Content::default() })))
+impl MemoryBackend {
+    fn with_bytes(bytes: Vec<u8>) -> Self {
+        Self(Arc::new(Mutex::new(MemoryBackendState { bytes, ..MemoryBackendState::default() })))
     }
 
-    fn failing(at: usize, errno: i32) -> Self {
-        Self(Arc::new(Mutex::new(Content { fails_at: Some((at, errno)), ..Content::default() })))
+    fn failing(op_index: usize, errno: i32) -> Self {
+        Self(Arc::new(Mutex::new(MemoryBackendState {
+            fails_at: Some((op_index, errno)),
+            ..MemoryBackendState::default()
+        })))
     }
 
-    fn unreadable(bytes: Vec<u8>, reads: RangeInclusive<usize>) -> Self {
-        Self(Arc::new(Mutex::new(Content { bytes, unreadable: Some(reads), ..Content::default() })))
+    fn with_failing_reads(bytes: Vec<u8>, reads: RangeInclusive<usize>) -> Self {
+        Self(Arc::new(Mutex::new(MemoryBackendState {
+            bytes,
+            failing_reads: Some(reads),
+            ..MemoryBackendState::default()
+        })))
     }
 
-    fn reads(&self) -> usize {
-        self.0.lock().expect("lock").reads
+    fn read_count(&self) -> usize {
+        self.0.lock().expect("lock").read_count
     }
 
     fn bytes(&self) -> Vec<u8> {
         self.0.lock().expect("lock").bytes.clone()
     }
 
-    fn ops(&self) -> Vec<Op> {
+    fn ops(&self) -> Vec<DiskOp> {
         self.0.lock().expect("lock").ops.clone()
     }
 
-    fn count(&self) -> usize {
+    fn op_count(&self) -> usize {
         self.0.lock().expect("lock").ops.len()
     }
 
-    fn take(&self, op: Op) -> io::Result<()> {
-        let mut content = self.0.lock().expect("lock");
-        if let Some((at, errno)) = content.fails_at
-            && content.ops.len() >= at
+    fn apply(&self, op: DiskOp) -> io::Result<()> {
+        let mut state = self.0.lock().expect("lock");
+        if let Some((op_index, errno)) = state.fails_at
+            && state.ops.len() >= op_index
         {
             return Err(io::Error::from_raw_os_error(errno));
         }
-        op.apply(&mut content.bytes);
-        content.ops.push(op);
+        op.apply(&mut state.bytes);
+        state.ops.push(op);
         Ok(())
     }
 }
 
-impl StorageBackend for Medium {
+impl StorageBackend for MemoryBackend {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.lock().expect("lock").bytes.len() as u64)
     }
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let mut content = self.0.lock().expect("lock");
-        let number = content.reads;
-        content.reads += 1;
-        if content.unreadable.as_ref().is_some_and(|reads| reads.contains(&number)) {
+        let mut state = self.0.lock().expect("lock");
+        let number = state.read_count;
+        state.read_count += 1;
+        if state.failing_reads.as_ref().is_some_and(|reads| reads.contains(&number)) {
             return Err(io::Error::from_raw_os_error(EIO));
         }
-        let at = usize::try_from(offset).expect("fits");
-        let part = content.bytes.get(at..at + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let start = usize::try_from(offset).expect("fits");
+        let part = state.bytes.get(start..start + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         out.copy_from_slice(part);
         Ok(())
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.take(Op::SetLen(len))
+        self.apply(DiskOp::SetLen(len))
     }
     fn sync_data(&self) -> io::Result<()> {
-        self.take(Op::Sync)
+        self.apply(DiskOp::Sync)
     }
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.take(Op::Write(offset, data.to_vec()))
+        self.apply(DiskOp::Write(offset, data.to_vec()))
     }
     fn close(&self) -> io::Result<()> {
         Ok(())
@@ -148,78 +155,78 @@ impl StorageBackend for Medium {
     }
 }
 
-fn open_as(dir: &Path, medium: &Medium, identity: &Identity) -> Result<(Disk, Loaded), LogError> {
+fn open_as(dir: &Path, backend: &MemoryBackend, identity: &LogIdentity) -> Result<(LogFile, LoadedLog), LogError> {
     // `Disk` looks in the directory to find out whether the log file exists.
-    let there = if medium.bytes().is_empty() { Vec::new() } else { vec![1] };
-    std::fs::write(dir.join(LOG_FILE), there).expect("writes");
-    Disk::open_with(dir, identity, |builder, _| builder.create_with_backend(medium.clone()))
+    let placeholder = if backend.bytes().is_empty() { Vec::new() } else { vec![1] };
+    std::fs::write(dir.join(LOG_FILE), placeholder).expect("writes");
+    LogFile::open_with(dir, identity, |builder, _| builder.create_with_backend(backend.clone()))
 }
 
-fn open(dir: &Path, medium: &Medium) -> Result<(Disk, Loaded), LogError> {
-    open_as(dir, medium, &identity("n1"))
+fn open(dir: &Path, backend: &MemoryBackend) -> Result<(LogFile, LoadedLog), LogError> {
+    open_as(dir, backend, &identity("n1"))
 }
 
 /// The identity of the log after `recover`.
-fn recovered() -> Identity {
-    Identity { generation: 2, ..identity("n1") }
+fn recovered_identity() -> LogIdentity {
+    LogIdentity { generation: 2, ..identity("n1") }
 }
 
 /// All acknowledged content of a log.
 #[derive(Debug, Clone, PartialEq, Default)]
-struct Held {
+struct LogContent {
     /// The log must not be used again. The other fields are then empty.
-    condemned: bool,
+    is_retired: bool,
     generation: u64,
     vote: Option<Vote>,
     purged: Option<openraft::LogId<u64>>,
     entries: Vec<Vec<u8>>,
-    floors: Floors,
+    floors: LogFloors,
 }
 
-fn held(dir: &Path, image: Vec<u8>) -> Result<Held, LogError> {
-    held_on(dir, &Medium::of(image))
+fn content_of_image(dir: &Path, image: Vec<u8>) -> Result<LogContent, LogError> {
+    content_of_backend(dir, &MemoryBackend::with_bytes(image))
 }
 
-fn held_on(dir: &Path, medium: &Medium) -> Result<Held, LogError> {
+fn content_of_backend(dir: &Path, backend: &MemoryBackend) -> Result<LogContent, LogError> {
     let mut identity = identity("n1");
-    let opened = match open_as(dir, medium, &identity) {
+    let opened = match open_as(dir, backend, &identity) {
         Err(LogError::OtherIdentity { .. }) => {
-            identity = recovered();
-            open_as(dir, medium, &identity)
+            identity = recovered_identity();
+            open_as(dir, backend, &identity)
         }
         other => other,
     };
     let (disk, loaded) = opened?;
-    if loaded.retired.is_some() {
-        return Ok(Held { condemned: true, ..Held::default() });
+    if loaded.retirement_reason.is_some() {
+        return Ok(LogContent { is_retired: true, ..LogContent::default() });
     }
     let entries = disk.read(0..=u64::MAX)?;
-    let bytes = |entry: &Entry| postcard::to_stdvec(entry).expect("encodes");
-    Ok(Held {
-        condemned: false,
+    let bytes = |entry: &RaftEntry| postcard::to_stdvec(entry).expect("encodes");
+    Ok(LogContent {
+        is_retired: false,
         generation: identity.generation,
         vote: loaded.vote,
         purged: loaded.purged,
         entries: entries.iter().map(bytes).collect(),
-        floors: disk.known().all(),
+        floors: disk.floors().all(),
     })
 }
 
-fn record(term: u64, index: u64, text: &str) -> Record {
-    let mut entry = Entry::from_app_data(Proposal::new(None, text.as_bytes().to_vec()).0);
+fn record(term: u64, index: u64, text: &str) -> EncodedEntry {
+    let mut entry = RaftEntry::from_app_data(LogProposal::new(None, text.as_bytes().to_vec()).0);
     entry.set_log_id(&log_id(term, 0, index));
-    Record::of(&entry).expect("encodes")
+    EncodedEntry::encode(&entry).expect("encodes")
 }
 
-type Step = fn(&mut Disk) -> Result<(), LogError>;
+type WriteStep = fn(&mut LogFile) -> Result<(), LogError>;
 
 /// A short series of steps that contains every kind of write.
-const LIFE: [Step; 12] = [
+const WRITE_STEPS: [WriteStep; 12] = [
     |disk| disk.save_vote(&Vote::new(1, 7)),
     |disk| disk.append(&[record(1, 0, "zero"), record(1, 1, "one"), record(1, 2, &"two".repeat(500))]),
     |disk| {
-        disk.note_committed(Some(log_id(1, 0, 1)));
-        disk.known().raise(9, &Floor::voted(&Vote::new(1, 9)));
+        disk.set_committed(Some(log_id(1, 0, 1)));
+        disk.floors().raise(9, &LogFloor::of_voter(&Vote::new(1, 9)));
         disk.append(&[record(1, 3, "three")])
     },
     |disk| disk.save_vote(&Vote::new_committed(2, 8)),
@@ -228,75 +235,88 @@ const LIFE: [Step; 12] = [
     |disk| disk.purge(log_id(1, 0, 1)),
     |disk| disk.append(&[record(2, 5, "five")]),
     |disk| disk.save_vote(&Vote::new(3, 7)),
-    |disk| disk.replace(&recovered(), &Vote::new(4, 7), &record(4, 6, "alone"), None),
-    |disk| disk.replace(&recovered(), &Vote::new(5, 7), &record(5, 9, "alone again"), Some(log_id(2, 0, 8))),
+    |disk| disk.write_recovery(&recovered_identity(), &Vote::new(4, 7), &record(4, 6, "alone"), None),
+    |disk| {
+        disk.write_recovery(
+            &recovered_identity(),
+            &Vote::new(5, 7),
+            &record(5, 9, "alone again"),
+            Some(log_id(2, 0, 8)),
+        )
+    },
     |disk| disk.append(&[record(5, 10, "ten")]),
 ];
 
-fn lost() -> LogError {
+fn reverted_error() -> LogError {
     LogError::Reverted { path: "log".into(), what: "it lost its tail".into() }
 }
 
 /// The same steps, followed by the record that the log went back in time.
-fn ends_condemned() -> Vec<Step> {
-    LIFE.into_iter().chain([(|disk| disk.condemn(&lost())) as Step]).collect()
+fn steps_then_retire() -> Vec<WriteStep> {
+    WRITE_STEPS.into_iter().chain([(|disk| disk.retire(&reverted_error())) as WriteStep]).collect()
 }
 
 /// Runs these steps. Returns all writes, and after each step the number of writes so far and the content of the log.
-fn lived(dir: &Path) -> (Vec<Op>, Vec<(usize, Held)>) {
-    let medium = Medium::default();
-    let (mut disk, _) = open(dir, &medium).expect("opens");
-    let mut acknowledged = vec![(medium.count(), held_beside(&medium))];
-    for step in ends_condemned() {
+fn record_writes(dir: &Path) -> (Vec<DiskOp>, Vec<(usize, LogContent)>) {
+    let backend = MemoryBackend::default();
+    let (mut disk, _) = open(dir, &backend).expect("opens");
+    let mut acknowledged = vec![(backend.op_count(), content_of_copy(&backend))];
+    for step in steps_then_retire() {
         step(&mut disk).expect("writes");
-        acknowledged.push((medium.count(), held_beside(&medium)));
+        acknowledged.push((backend.op_count(), content_of_copy(&backend)));
     }
     assert!(acknowledged.windows(2).all(|pair| pair[0].1 != pair[1].1), "each step changes something");
-    (medium.ops(), acknowledged)
+    (backend.ops(), acknowledged)
 }
 
-fn held_beside(medium: &Medium) -> Held {
+fn content_of_copy(backend: &MemoryBackend) -> LogContent {
     let dir = tempfile::tempdir().expect("temp dir");
-    held(dir.path(), medium.bytes()).expect("opens")
+    content_of_image(dir.path(), backend.bytes()).expect("opens")
 }
 
-fn image<'a>(ops: impl IntoIterator<Item = &'a Op>) -> Vec<u8> {
+fn image_after<'a>(ops: impl IntoIterator<Item = &'a DiskOp>) -> Vec<u8> {
     let mut bytes = Vec::new();
     ops.into_iter().for_each(|op| op.apply(&mut bytes));
     bytes
 }
 
 /// The files that a crash after these operations can leave.
-fn images(ops: &[Op]) -> Vec<Vec<u8>> {
-    let synced = ops.iter().rposition(|op| matches!(op, Op::Sync)).map_or(0, |at| at + 1);
-    let (durable, since) = ops.split_at(synced);
-    let with = |kept: Vec<&Op>| image(durable.iter().chain(kept));
-    let mut images = vec![with(Vec::new()), with(since.iter().collect())];
-    for left_out in 0..since.len() {
-        images.push(with(vec![&since[left_out]]));
-        images.push(with(since.iter().enumerate().filter(|(at, _)| *at != left_out).map(|(_, op)| op).collect()));
+fn crash_images(ops: &[DiskOp]) -> Vec<Vec<u8>> {
+    let synced = ops.iter().rposition(|op| matches!(op, DiskOp::Sync)).map_or(0, |index| index + 1);
+    let (durable, unsynced) = ops.split_at(synced);
+    let image_with = |surviving_ops: Vec<&DiskOp>| image_after(durable.iter().chain(surviving_ops));
+    let mut images = vec![image_with(Vec::new()), image_with(unsynced.iter().collect())];
+    for left_out in 0..unsynced.len() {
+        images.push(image_with(vec![&unsynced[left_out]]));
+        images.push(image_with(
+            unsynced.iter().enumerate().filter(|(index, _)| *index != left_out).map(|(_, op)| op).collect(),
+        ));
     }
-    if let Some((last, before)) = since.split_last()
+    if let Some((last, before)) = unsynced.split_last()
         && let Some(torn) = last.torn()
     {
-        images.push(with(before.iter().chain([&torn]).collect()));
+        images.push(image_with(before.iter().chain([&torn]).collect()));
     }
     images
 }
 
 #[test]
-fn whenever_the_power_goes_everything_acknowledged_is_there_and_nothing_torn_is_believed() {
+fn a_power_loss_keeps_all_acknowledged_writes_and_no_torn_one() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let (ops, acknowledged) = lived(dir.path());
-    let begin = acknowledged[0].0;
+    let (ops, acknowledged) = record_writes(dir.path());
+    let first_op = acknowledged[0].0;
     let mut tried = 0;
-    for crash in begin..=ops.len() {
-        let done = acknowledged.iter().rposition(|(writes, _)| *writes <= crash).expect("the first");
+    for crash in first_op..=ops.len() {
+        let done_steps = acknowledged.iter().rposition(|(writes, _)| *writes <= crash).expect("the first");
         // The step that the crash interrupted may be complete in the file.
-        let allowed = &acknowledged[done..(done + 2).min(acknowledged.len())];
-        for image in images(&ops[..crash]) {
-            let found = held(dir.path(), image).unwrap_or_else(|error| panic!("after {crash} writes: {error}"));
-            assert!(allowed.iter().any(|(_, held)| *held == found), "after {crash} writes, step {done}: {found:?}");
+        let allowed = &acknowledged[done_steps..(done_steps + 2).min(acknowledged.len())];
+        for image in crash_images(&ops[..crash]) {
+            let actual =
+                content_of_image(dir.path(), image).unwrap_or_else(|error| panic!("after {crash} writes: {error}"));
+            assert!(
+                allowed.iter().any(|(_, content)| *content == actual),
+                "after {crash} writes, step {done_steps}: {actual:?}"
+            );
             tried += 1;
         }
     }
@@ -305,20 +325,23 @@ fn whenever_the_power_goes_everything_acknowledged_is_there_and_nothing_torn_is_
 }
 
 #[test]
-fn whenever_the_disk_fails_nothing_more_is_acknowledged_and_all_that_was_is_there() {
+fn a_disk_failure_stops_acknowledgements_and_keeps_earlier_writes() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let (ops, acknowledged) = lived(dir.path());
+    let (ops, acknowledged) = record_writes(dir.path());
     for errno in [EIO, 28, 30] {
         for fails_at in acknowledged[0].0..ops.len() {
-            let medium = Medium::failing(fails_at, errno);
-            let (mut disk, _) = open(dir.path(), &medium).expect("opens");
-            let done = ends_condemned().iter().take_while(|step| step(&mut disk).is_ok()).count();
-            let known = acknowledged.iter().rposition(|(writes, _)| *writes <= fails_at).expect("the first");
-            assert!(done <= known, "write {fails_at} failed, and step {done} was acknowledged");
+            let backend = MemoryBackend::failing(fails_at, errno);
+            let (mut disk, _) = open(dir.path(), &backend).expect("opens");
+            let done_steps = steps_then_retire().iter().take_while(|step| step(&mut disk).is_ok()).count();
+            let max_done_steps = acknowledged.iter().rposition(|(writes, _)| *writes <= fails_at).expect("the first");
+            assert!(done_steps <= max_done_steps, "write {fails_at} failed, and step {done_steps} was acknowledged");
             drop(disk);
-            let found = held(dir.path(), medium.bytes()).expect("opens");
-            let allowed = &acknowledged[done..(done + 2).min(acknowledged.len())];
-            assert!(allowed.iter().any(|(_, held)| *held == found), "write {fails_at}, step {done}: {found:?}");
+            let actual = content_of_image(dir.path(), backend.bytes()).expect("opens");
+            let allowed = &acknowledged[done_steps..(done_steps + 2).min(acknowledged.len())];
+            assert!(
+                allowed.iter().any(|(_, content)| *content == actual),
+                "write {fails_at}, step {done_steps}: {actual:?}"
+            );
         }
     }
 }
@@ -326,19 +349,19 @@ fn whenever_the_disk_fails_nothing_more_is_acknowledged_and_all_that_was_is_ther
 #[test]
 fn a_read_that_fails_is_an_error_and_never_a_shorter_log() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let running = Medium::default();
+    let running = MemoryBackend::default();
     let (mut disk, _) = open(dir.path(), &running).expect("opens");
-    LIFE.iter().for_each(|step| step(&mut disk).expect("writes"));
+    WRITE_STEPS.iter().for_each(|step| step(&mut disk).expect("writes"));
     let unclosed = running.bytes();
     drop(disk);
     let mut refused = 0;
     for image in [unclosed, running.bytes()] {
-        let medium = Medium::of(image.clone());
-        let whole = held_on(dir.path(), &medium).expect("opens");
-        for read in 0..medium.reads() {
+        let backend = MemoryBackend::with_bytes(image.clone());
+        let expected = content_of_backend(dir.path(), &backend).expect("opens");
+        for read in 0..backend.read_count() {
             for last in [read, usize::MAX] {
-                match held_on(dir.path(), &Medium::unreadable(image.clone(), read..=last)) {
-                    Ok(same) => assert_eq!(same, whole, "read {read}"),
+                match content_of_backend(dir.path(), &MemoryBackend::with_failing_reads(image.clone(), read..=last)) {
+                    Ok(actual) => assert_eq!(actual, expected, "read {read}"),
                     Err(_) => refused += 1,
                 }
             }
@@ -349,65 +372,65 @@ fn a_read_that_fails_is_an_error_and_never_a_shorter_log() {
 
 /// The positions to test in a file: the whole header, and a part of the rest. The step is odd, so it divides no page
 /// size.
-fn places(len: usize) -> impl Iterator<Item = usize> {
+fn test_offsets(len: usize) -> impl Iterator<Item = usize> {
     (0..len.min(512)).chain((512..len).step_by((len / 350).max(1) | 1))
 }
 
 #[test]
 fn a_flipped_byte_is_found_or_changes_nothing() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let medium = Medium::default();
-    let (mut disk, _) = open(dir.path(), &medium).expect("opens");
-    LIFE.iter().for_each(|step| step(&mut disk).expect("writes"));
-    let running = medium.bytes();
+    let backend = MemoryBackend::default();
+    let (mut disk, _) = open(dir.path(), &backend).expect("opens");
+    WRITE_STEPS.iter().for_each(|step| step(&mut disk).expect("writes"));
+    let running = backend.bytes();
     drop(disk);
-    let closed = medium.bytes();
-    let whole = held(dir.path(), closed.clone()).expect("opens");
-    let before = Medium::default();
+    let closed = backend.bytes();
+    let expected = content_of_image(dir.path(), closed.clone()).expect("opens");
+    let before = MemoryBackend::default();
     let (mut disk, _) = open(dir.path(), &before).expect("opens");
-    LIFE.iter().take(LIFE.len() - 1).for_each(|step| step(&mut disk).expect("writes"));
+    WRITE_STEPS.iter().take(WRITE_STEPS.len() - 1).for_each(|step| step(&mut disk).expect("writes"));
     let before = before.bytes();
     drop(disk);
-    let without_the_last = held(dir.path(), before).expect("opens");
-    let (mut found, mut went_back) = (0, 0);
-    for place in places(closed.len()) {
-        let bit = 1 << (place % 8);
-        let mut bad = closed.clone();
-        bad[place] ^= bit;
-        match held(dir.path(), bad) {
-            Ok(same) => assert_eq!(same, whole, "byte {place}"),
-            Err(_) => found += 1,
+    let without_the_last = content_of_image(dir.path(), before).expect("opens");
+    let (mut detected, mut went_back) = (0, 0);
+    for offset in test_offsets(closed.len()) {
+        let bit = 1 << (offset % 8);
+        let mut corrupted = closed.clone();
+        corrupted[offset] ^= bit;
+        match content_of_image(dir.path(), corrupted) {
+            Ok(actual) => assert_eq!(actual, expected, "byte {offset}"),
+            Err(_) => detected += 1,
         }
         // In a file that was not closed, a damaged last transaction can look like one that the crash tore.
-        let mut bad = running.clone();
-        bad[place] ^= bit;
-        match held(dir.path(), bad) {
-            Ok(same) if same == whole => {}
-            Ok(back) => {
-                assert_eq!(back, without_the_last, "byte {place}");
+        let mut corrupted = running.clone();
+        corrupted[offset] ^= bit;
+        match content_of_image(dir.path(), corrupted) {
+            Ok(actual) if actual == expected => {}
+            Ok(older) => {
+                assert_eq!(older, without_the_last, "byte {offset}");
                 went_back += 1;
             }
             Err(_) => {}
         }
     }
-    eprintln!("{} bytes: {found} flips refused; of an unclosed file {went_back} cost the last write", closed.len());
-    assert!(found > 0);
+    eprintln!("{} bytes: {detected} flips refused; of an unclosed file {went_back} cost the last write", closed.len());
+    assert!(detected > 0);
 }
 
 #[test]
 fn a_file_cut_at_any_length_is_refused_or_whole() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let medium = Medium::default();
-    let (mut disk, _) = open(dir.path(), &medium).expect("opens");
-    LIFE.iter().for_each(|step| step(&mut disk).expect("writes"));
+    let backend = MemoryBackend::default();
+    let (mut disk, _) = open(dir.path(), &backend).expect("opens");
+    WRITE_STEPS.iter().for_each(|step| step(&mut disk).expect("writes"));
     drop(disk);
-    let bytes = medium.bytes();
-    let whole = held(dir.path(), bytes.clone()).expect("opens");
+    let bytes = backend.bytes();
+    let expected = content_of_image(dir.path(), bytes.clone()).expect("opens");
     let mut refused = 0;
     // Skip length 0: an empty file counts as a new log, and only the other voters can detect the loss.
-    for kept in places(bytes.len()).skip(1) {
-        match held(dir.path(), bytes[..kept].to_vec()) {
-            Ok(same) => assert_eq!(same, whole, "{kept} bytes"),
+    for length in test_offsets(bytes.len()).skip(1) {
+        match content_of_image(dir.path(), bytes[..length].to_vec()) {
+            Ok(actual) => assert_eq!(actual, expected, "{length} bytes"),
             Err(_) => refused += 1,
         }
     }

@@ -1,12 +1,12 @@
 //! Tests of the store alone: openraft's own test suite, damage, other identities, full disks, crashes.
 
-use super::super::disk::{COPY_FILE, Disk, LOG_FILE};
+use super::super::disk::{COPY_FILE, LOG_FILE, LogFile};
 use super::super::error::LogError;
-use super::super::machine::{Machine, Published};
+use super::super::machine::{LogStateMachine, StatePublisher};
 use super::super::snapshot::SNAPSHOT_FILE;
-use super::super::store::{Halt, Store};
-use super::super::types::{Body, Entry, Proposal, SnapshotMeta, StorageError, TypeConfig};
-use super::{CONFIG, Cluster, command, eventually, identity};
+use super::super::store::{HaltSignal, RaftLogStore};
+use super::super::types::{LogProposal, RaftEntry, SerdeBytes, SnapshotMeta, StorageError, TypeConfig};
+use super::{LogTestCluster, TEST_CONFIG, eventually, identity, marker_command};
 use hafen_model::LogIndex;
 use hafen_state::Refusal;
 use hafen_state::port::Log as _;
@@ -26,34 +26,34 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
-struct Fresh;
+struct FreshStoreBuilder;
 
-impl StoreBuilder<TypeConfig, Store, Machine, tempfile::TempDir> for Fresh {
-    async fn build(&self) -> Result<(tempfile::TempDir, Store, Machine), StorageError> {
+impl StoreBuilder<TypeConfig, RaftLogStore, LogStateMachine, tempfile::TempDir> for FreshStoreBuilder {
+    async fn build(&self) -> Result<(tempfile::TempDir, RaftLogStore, LogStateMachine), StorageError> {
         let dir = tempfile::tempdir().expect("temp dir");
-        let halt = Halt::new();
-        let store = Store::open(dir.path(), &identity("n1"), &halt).expect("opens");
-        let machine = Machine::open(dir.path(), Published::new(), halt).expect("opens");
+        let halt = HaltSignal::new();
+        let store = RaftLogStore::open(dir.path(), &identity("n1"), &halt).expect("opens");
+        let machine = LogStateMachine::decrypt_secrets(dir.path(), StatePublisher::new(), halt).expect("opens");
         // The suite purges entries without writing a snapshot, so pretend that a snapshot contains everything.
         let everything = watch::channel(Some(log_id(u64::MAX, 0, u64::MAX))).1;
-        Ok((dir, store.covered_by(everything), machine))
+        Ok((dir, store.with_snapshot_end(everything), machine))
     }
 }
 
 #[test]
 fn openrafts_own_storage_suite_passes() {
-    Suite::test_all(Fresh).expect("passes");
+    Suite::test_all(FreshStoreBuilder).expect("passes");
 }
 
-fn entry(index: u64, text: &str) -> Entry {
-    let bytes = codec::encode_entry(&hafen_state::Entry { at_ms: 0, commands: command(text) });
-    let mut entry = Entry::from_app_data(Proposal::new(None, bytes).0);
+fn entry(index: u64, text: &str) -> RaftEntry {
+    let bytes = codec::encode_entry(&hafen_state::Entry { at_ms: 0, commands: marker_command(text) });
+    let mut entry = RaftEntry::from_app_data(LogProposal::new(None, bytes).0);
     entry.set_log_id(&log_id(1, 0, index));
     entry
 }
 
-pub(super) async fn filled(dir: &Path, last: u64) {
-    let mut store = Store::open(dir, &identity("n1"), &Halt::new()).expect("opens");
+pub(super) async fn fill_log(dir: &Path, last: u64) {
+    let mut store = RaftLogStore::open(dir, &identity("n1"), &HaltSignal::new()).expect("opens");
     store.blocking_append((0..=last).map(|index| entry(index, &format!("marker-{index}!")))).await.expect("appends");
     store.close().await;
 }
@@ -61,31 +61,31 @@ pub(super) async fn filled(dir: &Path, last: u64) {
 /// After a failed fsync the kernel still shows the unwritten data, and reports no further error. So each start must
 /// write the file again.
 #[tokio::test]
-async fn what_a_start_reads_was_written_and_synced_by_that_start() {
+async fn every_start_rewrites_and_syncs_the_log_file() {
     let dir = tempfile::tempdir().expect("temp dir");
-    filled(dir.path(), 3).await;
+    fill_log(dir.path(), 3).await;
     let path = dir.path().join(LOG_FILE);
     let inode = || path.metadata().expect("is there").ino();
     let (before, bytes) = (inode(), std::fs::read(&path).expect("reads"));
-    let older = std::fs::File::open(&path).expect("opens");
+    let old_file = std::fs::File::open(&path).expect("opens");
     // An unfinished copy, as a power loss during a start leaves it.
     std::fs::write(dir.path().join(COPY_FILE), "half of a lo").expect("writes");
-    filled(dir.path(), 4).await;
+    fill_log(dir.path(), 4).await;
     assert_ne!(inode(), before);
     assert!(!dir.path().join(COPY_FILE).exists());
-    let mut kept = Vec::new();
-    (&older).read_to_end(&mut kept).expect("reads");
-    assert!(kept == bytes, "the old file was written to");
-    // `identity_of` runs before a start and also writes to the file, so it must copy the file too.
+    let mut old_bytes = Vec::new();
+    (&old_file).read_to_end(&mut old_bytes).expect("reads");
+    assert!(old_bytes == bytes, "the old file was written to");
+    // `read_identity` runs before a start and also writes to the file, so it must copy the file too.
     let before = inode();
-    assert_eq!(Disk::identity_of(dir.path()), Ok(Some(identity("n1"))));
+    assert_eq!(LogFile::read_identity(dir.path()), Ok(Some(identity("n1"))));
     assert_ne!(inode(), before);
 }
 
 #[tokio::test]
-async fn a_log_that_cannot_be_written_anew_is_not_opened_and_stays_as_it_is() {
+async fn a_log_that_cannot_be_rewritten_is_not_opened_and_stays_unchanged() {
     let dir = tempfile::tempdir().expect("temp dir");
-    filled(dir.path(), 3).await;
+    fill_log(dir.path(), 3).await;
     let bytes = std::fs::read(dir.path().join(LOG_FILE)).expect("reads");
     std::fs::create_dir(dir.path().join(COPY_FILE)).expect("creates");
     let error = open_error(dir.path(), "n1").expect("refused").to_string();
@@ -94,50 +94,50 @@ async fn a_log_that_cannot_be_written_anew_is_not_opened_and_stays_as_it_is() {
 }
 
 fn open_error(dir: &Path, name: &str) -> Option<LogError> {
-    Store::open(dir, &identity(name), &Halt::new()).err()
+    RaftLogStore::open(dir, &identity(name), &HaltSignal::new()).err()
 }
 
 #[tokio::test]
 async fn a_flipped_byte_in_an_entry_makes_opening_fail() {
     let dir = tempfile::tempdir().expect("temp dir");
-    filled(dir.path(), 40).await;
+    fill_log(dir.path(), 40).await;
     let path = dir.path().join(LOG_FILE);
-    let good = std::fs::read(&path).expect("reads");
+    let original = std::fs::read(&path).expect("reads");
     for marker in [b"marker-0!".as_slice(), b"marker-17!", b"marker-40!"] {
-        let mut bad = good.clone();
-        let mut found = 0;
-        for place in 0..bad.len() - marker.len() {
-            if &good[place..place + marker.len()] == marker {
-                bad[place] ^= 0x20;
-                found += 1;
+        let mut corrupted = original.clone();
+        let mut flips = 0;
+        for offset in 0..corrupted.len() - marker.len() {
+            if &original[offset..offset + marker.len()] == marker {
+                corrupted[offset] ^= 0x20;
+                flips += 1;
             }
         }
-        assert!(found > 0, "the entry is in the file");
-        std::fs::write(&path, &bad).expect("writes");
+        assert!(flips > 0, "the entry is in the file");
+        std::fs::write(&path, &corrupted).expect("writes");
         let error = open_error(dir.path(), "n1").expect("is refused");
         assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
         assert!(error.to_string().contains("join this node under a new name"), "{error}");
     }
-    std::fs::write(&path, &good).expect("writes");
+    std::fs::write(&path, &original).expect("writes");
     assert_eq!(open_error(dir.path(), "n1"), None);
 }
 
 #[tokio::test]
 async fn a_file_cut_short_is_refused() {
     let dir = tempfile::tempdir().expect("temp dir");
-    filled(dir.path(), 40).await;
+    fill_log(dir.path(), 40).await;
     let path = dir.path().join(LOG_FILE);
-    let good = std::fs::read(&path).expect("reads");
-    for kept in [1, 100, 4096, good.len() / 2] {
-        std::fs::write(&path, &good[..kept]).expect("writes");
-        assert!(open_error(dir.path(), "n1").is_some(), "{kept} bytes");
+    let original = std::fs::read(&path).expect("reads");
+    for length in [1, 100, 4096, original.len() / 2] {
+        std::fs::write(&path, &original[..length]).expect("writes");
+        assert!(open_error(dir.path(), "n1").is_some(), "{length} bytes");
     }
 }
 
 #[tokio::test]
 async fn another_identity_and_a_second_daemon_are_refused() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let store = Store::open(dir.path(), &identity("n1"), &Halt::new()).expect("opens");
+    let store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens");
     assert!(matches!(open_error(dir.path(), "n1"), Some(LogError::Locked { .. })));
     store.close().await;
     assert!(matches!(open_error(dir.path(), "n2"), Some(LogError::OtherIdentity { .. })));
@@ -146,18 +146,18 @@ async fn another_identity_and_a_second_daemon_are_refused() {
 
 /// A disk that reports "full" once the test sets the flag.
 #[derive(Debug)]
-struct Filling {
+struct FillableDisk {
     file: FileBackend,
     full: Arc<AtomicBool>,
 }
 
-impl Filling {
-    fn room(&self) -> io::Result<()> {
+impl FillableDisk {
+    fn check_space(&self) -> io::Result<()> {
         if self.full.load(Ordering::SeqCst) { Err(io::Error::from_raw_os_error(28)) } else { Ok(()) }
     }
 }
 
-impl StorageBackend for Filling {
+impl StorageBackend for FillableDisk {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
@@ -165,15 +165,15 @@ impl StorageBackend for Filling {
         self.file.read(offset, out)
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.room()?;
+        self.check_space()?;
         self.file.set_len(len)
     }
     fn sync_data(&self) -> io::Result<()> {
-        self.room()?;
+        self.check_space()?;
         self.file.sync_data()
     }
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.room()?;
+        self.check_space()?;
         self.file.write(offset, data)
     }
     fn close(&self) -> io::Result<()> {
@@ -196,14 +196,14 @@ impl StorageBackend for Filling {
 #[tokio::test]
 async fn a_full_disk_stops_acknowledging_for_good_and_loses_nothing() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let (halt, full) = (Halt::new(), Arc::new(AtomicBool::new(false)));
-    let switch = full.clone();
-    let (disk, loaded) = Disk::open_with(dir.path(), &identity("n1"), move |builder, path| {
+    let (halt, full) = (HaltSignal::new(), Arc::new(AtomicBool::new(false)));
+    let disk_full = full.clone();
+    let (disk, loaded) = LogFile::open_with(dir.path(), &identity("n1"), move |builder, path| {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        builder.create_with_backend(Filling { file: FileBackend::new(file)?, full: switch })
+        builder.create_with_backend(FillableDisk { file: FileBackend::new(file)?, full: disk_full })
     })
     .expect("opens");
-    let mut store = Store::over(disk, loaded, &halt).expect("starts");
+    let mut store = RaftLogStore::from_file(disk, loaded, &halt).expect("starts");
     store.blocking_append([entry(0, "a"), entry(1, "b")]).await.expect("appends");
     full.store(true, Ordering::SeqCst);
     store.blocking_append([entry(2, "c")]).await.expect_err("is full");
@@ -212,27 +212,28 @@ async fn a_full_disk_stops_acknowledging_for_good_and_loses_nothing() {
     store.blocking_append([entry(2, "c")]).await.expect_err("stays stopped");
     store.save_vote(&openraft::Vote::new(3, 1)).await.expect_err("stays stopped");
     store.close().await;
-    let mut store = Store::open(dir.path(), &identity("n1"), &Halt::new()).expect("opens again");
+    let mut store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens again");
     assert_eq!(store.get_log_state().await.expect("reads").last_log_id, Some(log_id(1, 0, 1)));
     assert_eq!(store.try_get_log_entries(..).await.expect("reads").len(), 2);
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_is_in_the_file_when_the_power_goes() {
+async fn acknowledged_writes_survive_a_power_loss() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let mut store = Store::open(dir.path(), &identity("n1"), &Halt::new()).expect("opens");
+    let mut store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens");
     for index in 0..20 {
         store.blocking_append([entry(index, "x")]).await.expect("appends");
         store.save_vote(&openraft::Vote::new(index + 1, 7)).await.expect("votes");
-        let image = image(dir.path());
-        let mut crashed = Store::open(image.path(), &identity("n1"), &Halt::new()).expect("opens the image");
+        let image = copy_of_files(dir.path());
+        let mut crashed =
+            RaftLogStore::open(image.path(), &identity("n1"), &HaltSignal::new()).expect("opens the image");
         assert_eq!(crashed.get_log_state().await.expect("reads").last_log_id, Some(log_id(1, 0, index)));
         assert_eq!(crashed.read_vote().await.expect("reads"), Some(openraft::Vote::new(index + 1, 7)));
     }
 }
 
 /// A copy of the files as they are on disk at this moment, without closing them.
-fn image(dir: &Path) -> tempfile::TempDir {
+fn copy_of_files(dir: &Path) -> tempfile::TempDir {
     let image = tempfile::tempdir().expect("temp dir");
     for name in [LOG_FILE, SNAPSHOT_FILE] {
         match std::fs::copy(dir.join(name), image.path().join(name)) {
@@ -246,24 +247,26 @@ fn image(dir: &Path) -> tempfile::TempDir {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_purged_before_the_snapshot_that_holds_it_is_durable_and_nothing_is_written_after_it() {
     let dir = tempfile::tempdir().expect("temp dir");
-    filled(dir.path(), 5).await;
-    let halt = Halt::new();
-    let store = Store::open(dir.path(), &identity("n1"), &halt).expect("opens");
-    let mut machine = Machine::open(dir.path(), Published::new(), halt.clone()).expect("opens");
-    let mut store = store.covered_by(machine.covered());
+    fill_log(dir.path(), 5).await;
+    let halt = HaltSignal::new();
+    let store = RaftLogStore::open(dir.path(), &identity("n1"), &halt).expect("opens");
+    let mut machine = LogStateMachine::decrypt_secrets(dir.path(), StatePublisher::new(), halt.clone()).expect("opens");
+    let mut store = store.with_snapshot_end(machine.watch_snapshot_end());
     // Raft does the same when it receives a snapshot that reaches beyond the log: it requests the purge and later
     // writes without waiting for the snapshot to be written.
     store.purge(log_id(1, 0, 9)).await.expect("is queued");
     let mut later = store.clone();
     let appended = tokio::spawn(async move { later.blocking_append([entry(10, "after")]).await });
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    let crashed = Store::open(image(dir.path()).path(), &identity("n1"), &Halt::new()).expect("is whole");
+    let crashed =
+        RaftLogStore::open(copy_of_files(dir.path()).path(), &identity("n1"), &HaltSignal::new()).expect("is whole");
     assert_eq!((crashed.purged(), crashed.position().last), (None, Some(log_id(1, 0, 5))));
     let meta = SnapshotMeta { last_log_id: Some(log_id(1, 0, 9)), ..SnapshotMeta::default() };
-    let body = Body(codec::encode(&hafen_state::State::default()).into());
+    let body = SerdeBytes(codec::encode(&hafen_state::State::default()).into());
     machine.install_snapshot(&meta, Box::new(body)).await.expect("installs");
     appended.await.expect("ends").expect("is written");
-    let after = Store::open(image(dir.path()).path(), &identity("n1"), &Halt::new()).expect("is whole");
+    let after =
+        RaftLogStore::open(copy_of_files(dir.path()).path(), &identity("n1"), &HaltSignal::new()).expect("is whole");
     assert_eq!((after.purged(), after.position().last), (Some(log_id(1, 0, 9)), Some(log_id(1, 0, 10))));
     assert_eq!(halt.get(), None);
     store.close().await;
@@ -273,11 +276,11 @@ async fn nothing_is_purged_before_the_snapshot_that_holds_it_is_durable_and_noth
 async fn a_purge_whose_snapshot_never_comes_stops_the_node_and_purges_nothing() {
     for fails in [true, false] {
         let dir = tempfile::tempdir().expect("temp dir");
-        filled(dir.path(), 5).await;
-        let halt = Halt::new();
-        let store = Store::open(dir.path(), &identity("n1"), &halt).expect("opens");
-        let machine = Machine::open(dir.path(), Published::new(), halt.clone()).expect("opens");
-        let mut store = store.covered_by(machine.covered());
+        fill_log(dir.path(), 5).await;
+        let halt = HaltSignal::new();
+        let store = RaftLogStore::open(dir.path(), &identity("n1"), &halt).expect("opens");
+        let machine = LogStateMachine::decrypt_secrets(dir.path(), StatePublisher::new(), halt.clone()).expect("opens");
+        let mut store = store.with_snapshot_end(machine.watch_snapshot_end());
         store.purge(log_id(1, 0, 9)).await.expect("is queued");
         // First case: the snapshot cannot be written. Second case: its writer is gone.
         if fails {
@@ -288,7 +291,7 @@ async fn a_purge_whose_snapshot_never_comes_stops_the_node_and_purges_nothing() 
         store.save_vote(&openraft::Vote::new(3, 1)).await.expect_err("nothing is written any more");
         assert!(halt.get().is_some());
         store.close().await;
-        let again = Store::open(dir.path(), &identity("n1"), &Halt::new()).expect("opens again");
+        let again = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens again");
         assert_eq!((again.purged(), again.position().last), (None, Some(log_id(1, 0, 5))));
     }
 }
@@ -296,30 +299,31 @@ async fn a_purge_whose_snapshot_never_comes_stops_the_node_and_purges_nothing() 
 #[tokio::test]
 async fn commands_of_another_term_are_refused_one_by_one() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let mut machine = Machine::open(dir.path(), Published::new(), Halt::new()).expect("opens");
-    let bytes = codec::encode_entry(&hafen_state::Entry { at_ms: 0, commands: command("x") });
-    let of_term = |index, term| {
-        let mut entry = Entry::from_app_data(Proposal::new(Some(term), bytes.clone()).0);
+    let mut machine =
+        LogStateMachine::decrypt_secrets(dir.path(), StatePublisher::new(), HaltSignal::new()).expect("opens");
+    let bytes = codec::encode_entry(&hafen_state::Entry { at_ms: 0, commands: marker_command("x") });
+    let entry_for_term = |index, term| {
+        let mut entry = RaftEntry::from_app_data(LogProposal::new(Some(term), bytes.clone()).0);
         entry.set_log_id(&log_id(4, 0, index));
         entry
     };
-    let answers = machine.apply([of_term(1, 3), of_term(2, 4)]).await.expect("applies");
+    let answers = machine.apply([entry_for_term(1, 3), entry_for_term(2, 4)]).await.expect("applies");
     assert_eq!(answers[0], vec![Err(Refusal::NotLeader)]);
     assert_ne!(answers[1], vec![Err(Refusal::NotLeader)]);
 }
 
 #[tokio::test]
 async fn an_entry_that_cannot_be_decoded_stops_the_node_and_is_kept() {
-    let cluster = Cluster::of(&["n1"], CONFIG).await;
+    let cluster = LogTestCluster::with_voters(&["n1"], TEST_CONFIG).await;
     let n1 = cluster.node("n1");
-    let before = n1.propose(command("before")).await.expect("commits");
-    let proposal = Proposal::new(None, vec![250, 1, 2, 3]).0;
+    let before = n1.propose(marker_command("before")).await.expect("commits");
+    let proposal = LogProposal::new(None, vec![250, 1, 2, 3]).0;
     n1.inner.raft.client_write(proposal).await.expect_err("cannot be applied");
-    let halted = n1.halted();
+    let halted = n1.watch_halt();
     eventually("the halt", || halted.borrow().is_some()).await;
     let reason = halted.borrow().clone();
     assert!(matches!(reason, Some(LogError::Undecodable { .. })), "{reason:?}");
-    n1.propose(command("after")).await.expect_err("has stopped");
+    n1.propose(marker_command("after")).await.expect_err("has stopped");
     assert_eq!(n1.state().index, before.index);
     cluster.stop("n1").await;
     drop(n1);
@@ -331,7 +335,7 @@ async fn an_entry_that_cannot_be_decoded_stops_the_node_and_is_kept() {
 #[tokio::test]
 async fn an_append_to_a_peer_is_split_by_size_and_old_entries_come_from_disk() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let mut store = Store::open(dir.path(), &identity("n1"), &Halt::new()).expect("opens");
+    let mut store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens");
     let large = "x".repeat(100_000);
     for index in 0..30 {
         store.blocking_append([entry(index, &large)]).await.expect("appends");
@@ -339,12 +343,12 @@ async fn an_append_to_a_peer_is_split_by_size_and_old_entries_come_from_disk() {
     for _ in 0..2 {
         for start in [0, 7, 29] {
             let part = store.limited_get_log_entries(start, 30).await.expect("reads");
-            let wanted: Vec<u64> = (start..30).take(5).collect();
-            assert_eq!(part.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), wanted);
+            let expected: Vec<u64> = (start..30).take(5).collect();
+            assert_eq!(part.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), expected);
         }
         let huge = store.try_get_log_entries(3..=26).await.expect("reads");
         assert_eq!(huge.len(), 24);
         store.close().await;
-        store = Store::open(dir.path(), &identity("n1"), &Halt::new()).expect("opens again");
+        store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens again");
     }
 }

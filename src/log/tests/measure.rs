@@ -1,33 +1,37 @@
 //! Measurements, run by hand: `cargo test -p hafen-log tests::measure -- --ignored --nocapture`.
 
-use super::{Cluster, Config, command};
+use super::{LogConfig, LogTestCluster, marker_command};
 use hafen_state::port::Log as _;
 use std::time::{Duration, Instant};
 
-fn percentile(sorted: &[Duration], part: usize) -> Duration {
-    sorted[(sorted.len() - 1) * part / 100]
+fn percentile(sorted: &[Duration], percent: usize) -> Duration {
+    sorted[(sorted.len() - 1) * percent / 100]
 }
 
-async fn one_profile(label: &str, config: Config) {
-    let cluster = Cluster::of(&["n1", "n2", "n3"], config).await;
+async fn measure_profile(label: &str, config: LogConfig) {
+    let cluster = LogTestCluster::with_voters(&["n1", "n2", "n3"], config).await;
     let leader_name = cluster.leader().await;
     let leader = cluster.node(leader_name.as_str());
-    let mut taken = Vec::new();
+    let mut latencies = Vec::new();
     for round in 0..300 {
         let start = Instant::now();
-        leader.propose(command(&format!("r{}", round % 10))).await.expect("commits");
-        taken.push(start.elapsed());
+        leader.propose(marker_command(&format!("r{}", round % 10))).await.expect("commits");
+        latencies.push(start.elapsed());
     }
-    taken.sort();
-    let rate = 300.0 / taken.iter().sum::<Duration>().as_secs_f64();
-    println!("{label}: one client: {rate:.0}/s, p50 {:?}, p99 {:?}", percentile(&taken, 50), percentile(&taken, 99));
+    latencies.sort();
+    let rate = 300.0 / latencies.iter().sum::<Duration>().as_secs_f64();
+    println!(
+        "{label}: one client: {rate:.0}/s, p50 {:?}, p99 {:?}",
+        percentile(&latencies, 50),
+        percentile(&latencies, 99)
+    );
     let start = Instant::now();
     let clients: Vec<_> = (0..32)
         .map(|_| {
             let leader = leader.clone();
             tokio::spawn(async move {
                 for _ in 0..20 {
-                    leader.propose(command("many")).await.expect("commits");
+                    leader.propose(marker_command("many")).await.expect("commits");
                 }
             })
         })
@@ -37,9 +41,9 @@ async fn one_profile(label: &str, config: Config) {
     }
     println!("{label}: 32 clients: {:.0}/s", 640.0 / start.elapsed().as_secs_f64());
     let other = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader_name.as_str()).expect("three");
-    cluster.cut(leader_name.as_str());
+    cluster.isolate(leader_name.as_str());
     let start = Instant::now();
-    cluster.node(other).propose(command("next")).await.expect("commits");
+    cluster.node(other).propose(marker_command("next")).await.expect("commits");
     println!("{label}: leader cut to next commit {:?}", start.elapsed());
     cluster.heal();
     cluster.stop_all().await;
@@ -47,15 +51,15 @@ async fn one_profile(label: &str, config: Config) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
-async fn rates_and_take_over() {
+async fn measure_commit_rate_and_leader_failover() {
     for _ in 0..3 {
-        one_profile("default", Config::DEFAULT).await;
-        one_profile("fast", Config::FAST).await;
+        measure_profile("default", LogConfig::DEFAULT).await;
+        measure_profile("fast", LogConfig::FAST).await;
     }
 }
 
 /// Processor time of this process so far: fields 14 and 15 of `/proc/self/stat` (see proc(5)), in ticks of 10 ms.
-fn cpu() -> Duration {
+fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("reads");
     let after_name = stat.rsplit_once(')').expect("has a name").1;
     let ticks: u64 =
@@ -65,12 +69,12 @@ fn cpu() -> Duration {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
-async fn cost_at_rest() {
-    for (label, config) in [("default", Config::DEFAULT), ("fast", Config::FAST)] {
-        let cluster = Cluster::of(&["n1", "n2", "n3"], config).await;
-        let (start, before) = (Instant::now(), cpu());
+async fn measure_idle_cpu_and_restart_time() {
+    for (label, config) in [("default", LogConfig::DEFAULT), ("fast", LogConfig::FAST)] {
+        let cluster = LogTestCluster::with_voters(&["n1", "n2", "n3"], config).await;
+        let (start, before) = (Instant::now(), cpu_time());
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let share = (cpu() - before).as_secs_f64() / start.elapsed().as_secs_f64() / 3.0;
+        let share = (cpu_time() - before).as_secs_f64() / start.elapsed().as_secs_f64() / 3.0;
         println!("{label}: {:.2} % of a core per node at rest", share * 100.0);
         let start = Instant::now();
         cluster.stop_all().await;
@@ -80,7 +84,7 @@ async fn cost_at_rest() {
             cluster.start(name).await;
         }
         let leader = cluster.leader().await;
-        cluster.node(leader.as_str()).propose(command("x")).await.expect("commits");
+        cluster.node(leader.as_str()).propose(marker_command("x")).await.expect("commits");
         println!("{label}: cold start of three nodes to the first commit {:?}", start.elapsed());
         cluster.stop_all().await;
     }

@@ -10,9 +10,9 @@ mod recover;
 mod replacements;
 mod reverted;
 
-use super::error::HandleError;
+use super::error::RaftRequestError;
 use super::network::{RpcKind, Transport, TransportError};
-use super::{Config, Identity, LogView, RaftLog, RaftNode};
+use super::{LogConfig, LogIdentity, LogView, RaftLog, RaftNode};
 use hafen_model::{LogIndex, NodeId};
 use hafen_state::port::Log as _;
 use hafen_state::{Command, State};
@@ -22,20 +22,20 @@ use std::time::{Duration, Instant};
 use tokio_util::bytes::Bytes;
 
 /// Timeout for everything that a test waits for. Long, because the machines that run tests are busy.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-const CONFIG: Config = Config {
-    heartbeat: Duration::from_millis(90),
-    patience: Duration::from_millis(60),
+const TEST_CONFIG: LogConfig = LogConfig {
+    heartbeat_interval: Duration::from_millis(90),
+    append_timeout: Duration::from_millis(60),
     election_min: Duration::from_millis(200),
     election_max: Duration::from_millis(400),
     propose_timeout: Duration::from_secs(5),
-    returning: Duration::from_secs(1),
-    ..Config::DEFAULT
+    silent_member_timeout: Duration::from_secs(1),
+    ..LogConfig::DEFAULT
 };
 
-fn identity(name: &str) -> Identity {
-    Identity { cluster: "c1".to_owned(), generation: 1, node: NodeId::from(name) }
+fn identity(name: &str) -> LogIdentity {
+    LogIdentity { cluster: "c1".to_owned(), generation: 1, node: NodeId::from(name) }
 }
 
 fn node(name: &str) -> RaftNode {
@@ -47,12 +47,12 @@ fn names(names: &[&str]) -> BTreeSet<NodeId> {
 }
 
 /// A command that leaves a visible trace in the state: a token with this text.
-fn command(text: &str) -> Vec<Command> {
+fn marker_command(text: &str) -> Vec<Command> {
     let digest = hafen_model::Digest::of(text.as_bytes());
     let [a, b, c, d, e, f, g, h, ..] = digest.0;
-    let token = hafen_state::Token {
+    let token = hafen_state::StoredToken {
         secret_hash: digest,
-        role: hafen_state::TokenFor::Viewer,
+        role: hafen_state::StoredTokenRole::Viewer,
         expires_ms: u64::MAX,
         by: text.to_owned(),
         used_by: None,
@@ -60,19 +60,19 @@ fn command(text: &str) -> Vec<Command> {
     vec![Command::PutToken { id: u64::from_be_bytes([a, b, c, d, e, f, g, h]), token }]
 }
 
-async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "{what} did not happen");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "{description} did not happen");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Chooses the next fault. The seed only varies the test: the scheduling of threads is random, so no run can be
 /// repeated exactly.
-struct Dice(u64);
+struct FaultRng(u64);
 
-impl Dice {
+impl FaultRng {
     fn roll(&mut self, sides: usize) -> usize {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) as usize % sides
@@ -81,34 +81,34 @@ impl Dice {
 
 /// Connects the nodes of one test.
 #[derive(Default)]
-struct Net {
-    nodes: Mutex<BTreeMap<NodeId, RaftLog<Wire>>>,
+struct InMemoryNetwork {
+    nodes: Mutex<BTreeMap<NodeId, RaftLog<InMemoryTransport>>>,
     /// Nodes that are cut off from all others.
-    cut: Mutex<BTreeSet<NodeId>>,
+    isolated: Mutex<BTreeSet<NodeId>>,
     /// The delay of a vote request.
-    vote_takes: Mutex<Duration>,
+    vote_delay: Mutex<Duration>,
     /// Append requests arrive, but their answers are lost.
-    appends_unanswered: Mutex<bool>,
+    drops_append_responses: Mutex<bool>,
     /// Nodes that receive no further entries once their log reaches this index.
-    stalled: Mutex<BTreeMap<NodeId, u64>>,
+    stalled_at: Mutex<BTreeMap<NodeId, u64>>,
     /// The sender and the kind of every attempted request.
-    sent: Mutex<BTreeSet<(NodeId, RpcKind)>>,
+    sent_requests: Mutex<BTreeSet<(NodeId, RpcKind)>>,
 }
 
 #[derive(Clone)]
-struct Wire {
+struct InMemoryTransport {
     from: NodeId,
-    net: Arc<Net>,
+    net: Arc<InMemoryNetwork>,
 }
 
-impl Wire {
-    fn reaches(&self, peer: &NodeId) -> bool {
-        let cut = self.net.cut.lock().expect("lock");
-        !cut.contains(&self.from) && !cut.contains(peer)
+impl InMemoryTransport {
+    fn can_reach(&self, peer: &NodeId) -> bool {
+        let isolated = self.net.isolated.lock().expect("lock");
+        !isolated.contains(&self.from) && !isolated.contains(peer)
     }
 }
 
-impl Transport for Wire {
+impl Transport for InMemoryTransport {
     async fn send(
         &self,
         peer: &NodeId,
@@ -116,39 +116,39 @@ impl Transport for Wire {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
-        self.net.sent.lock().expect("lock").insert((self.from.clone(), kind));
+        self.net.sent_requests.lock().expect("lock").insert((self.from.clone(), kind));
         let node = self.net.nodes.lock().expect("lock").get(peer).cloned();
-        let Some(node) = node.filter(|_| self.reaches(peer)) else {
+        let Some(node) = node.filter(|_| self.can_reach(peer)) else {
             return Err(TransportError::NotSent("cut".to_owned()));
         };
-        let stalls_at = self.net.stalled.lock().expect("lock").get(peer).copied();
+        let stalls_at = self.net.stalled_at.lock().expect("lock").get(peer).copied();
         let last = node.inner.store.position().last.map_or(0, |id| id.index);
         if kind == RpcKind::Append && stalls_at.is_some_and(|index| last >= index) {
             return Err(TransportError::NotSent("stalled".to_owned()));
         }
-        let takes = match kind {
-            RpcKind::Vote => *self.net.vote_takes.lock().expect("lock"),
-            RpcKind::Append | RpcKind::Snapshot | RpcKind::Forward | RpcKind::Known | RpcKind::Reverted => {
+        let delay = match kind {
+            RpcKind::Vote => *self.net.vote_delay.lock().expect("lock"),
+            RpcKind::Append | RpcKind::Snapshot | RpcKind::Forward | RpcKind::FloorQuery | RpcKind::Reverted => {
                 Duration::ZERO
             }
         };
         let answer = tokio::time::timeout(timeout, async {
-            tokio::time::sleep(takes).await;
+            tokio::time::sleep(delay).await;
             node.handle(kind, body).await
         })
         .await;
-        if kind == RpcKind::Append && *self.net.appends_unanswered.lock().expect("lock") {
+        if kind == RpcKind::Append && *self.net.drops_append_responses.lock().expect("lock") {
             return Err(TransportError::Unknown("its answer is lost".to_owned()));
         }
         match answer {
-            Ok(Ok(answer)) if self.reaches(peer) => Ok(answer),
+            Ok(Ok(answer)) if self.can_reach(peer) => Ok(answer),
             Ok(Ok(_)) => Err(TransportError::Unknown("cut meanwhile".to_owned())),
             // Behave like the routes of the daemon: a node of a later generation than the first reports its generation
             // to a foreign sender.
-            Ok(Err(HandleError::Foreign)) if node.identity().generation > 1 => {
+            Ok(Err(RaftRequestError::ForeignCluster)) if node.identity().generation > 1 => {
                 Err(TransportError::LeftBehind { generation: node.identity().generation })
             }
-            Ok(Err(HandleError::LeftBehind { generation })) => Err(TransportError::LeftBehind { generation }),
+            Ok(Err(RaftRequestError::LeftBehind { generation })) => Err(TransportError::LeftBehind { generation }),
             Ok(Err(error)) => Err(TransportError::Unknown(error.to_string())),
             Err(_) => Err(TransportError::Unknown("timed out".to_owned())),
         }
@@ -156,19 +156,23 @@ impl Transport for Wire {
 }
 
 /// The nodes of one test, each with its own data directory.
-struct Cluster {
+struct LogTestCluster {
     dir: tempfile::TempDir,
-    net: Arc<Net>,
-    config: Config,
+    net: Arc<InMemoryNetwork>,
+    config: LogConfig,
     /// The index of the join of each machine that has replaced another one.
-    joins: Mutex<BTreeMap<NodeId, LogIndex>>,
+    join_indexes: Mutex<BTreeMap<NodeId, LogIndex>>,
 }
 
-impl Cluster {
+impl LogTestCluster {
     /// Initialises the first member, adds the others as learners, and then makes all of them voters.
-    async fn of(members: &[&str], config: Config) -> Self {
-        let cluster =
-            Self { dir: tempfile::tempdir().expect("temp dir"), net: Arc::default(), config, joins: Mutex::default() };
+    async fn with_voters(members: &[&str], config: LogConfig) -> Self {
+        let cluster = Self {
+            dir: tempfile::tempdir().expect("temp dir"),
+            net: Arc::default(),
+            config,
+            join_indexes: Mutex::default(),
+        };
         let Some((first, others)) = members.split_first() else { return cluster };
         cluster.start(first).await;
         cluster.node(first).initialize_single(node(first)).await.expect("initialises");
@@ -185,10 +189,10 @@ impl Cluster {
         self.net.nodes.lock().expect("lock").insert(NodeId::from(name), log);
     }
 
-    async fn try_start(&self, name: &str) -> Result<RaftLog<Wire>, super::LogError> {
-        let wire = Wire { from: NodeId::from(name), net: self.net.clone() };
-        let joined_at = self.joins.lock().expect("lock").get(name).copied().unwrap_or(LogIndex(0));
-        RaftLog::start(Config { joined_at, ..self.config }, &self.path(name), identity(name), wire).await
+    async fn try_start(&self, name: &str) -> Result<RaftLog<InMemoryTransport>, super::LogError> {
+        let transport = InMemoryTransport { from: NodeId::from(name), net: self.net.clone() };
+        let joined_at = self.join_indexes.lock().expect("lock").get(name).copied().unwrap_or(LogIndex(0));
+        RaftLog::start(LogConfig { joined_at, ..self.config }, &self.path(name), identity(name), transport).await
     }
 
     async fn stop(&self, name: &str) {
@@ -209,47 +213,47 @@ impl Cluster {
         self.dir.path().join(name)
     }
 
-    fn node(&self, name: &str) -> RaftLog<Wire> {
+    fn node(&self, name: &str) -> RaftLog<InMemoryTransport> {
         self.net.nodes.lock().expect("lock").get(&NodeId::from(name)).cloned().expect("is started")
     }
 
-    fn cut(&self, name: &str) {
-        self.net.cut.lock().expect("lock").insert(NodeId::from(name));
+    fn isolate(&self, name: &str) {
+        self.net.isolated.lock().expect("lock").insert(NodeId::from(name));
     }
 
     fn heal(&self) {
-        self.net.cut.lock().expect("lock").clear();
+        self.net.isolated.lock().expect("lock").clear();
     }
 
     fn state(&self, name: &str) -> Arc<State> {
         self.node(name).state()
     }
 
-    fn standing(&self, name: &str) -> LogView {
-        self.node(name).standing().borrow().clone()
+    fn view(&self, name: &str) -> LogView {
+        self.node(name).watch_view().borrow().clone()
     }
 
     /// Waits for a leader among the nodes that are not cut off. If several nodes believe that they lead, returns the
     /// one with the highest term.
     async fn leader(&self) -> NodeId {
-        let mut found = None;
+        let mut leader = None;
         eventually("a leader", || {
             let nodes = self.net.nodes.lock().expect("lock").clone();
-            let cut = self.net.cut.lock().expect("lock").clone();
-            found = nodes
+            let isolated = self.net.isolated.lock().expect("lock").clone();
+            leader = nodes
                 .iter()
-                .filter(|(name, _)| !cut.contains(*name))
+                .filter(|(name, _)| !isolated.contains(*name))
                 .map(|(name, log)| (log.leadership(), name.clone()))
                 .filter(|(leadership, _)| leadership.is_self)
                 .max_by_key(|(leadership, _)| leadership.term);
-            found.is_some()
+            leader.is_some()
         })
         .await;
-        found.expect("was found").1
+        leader.expect("was found").1
     }
 
     /// Waits until all these members have the same state.
-    async fn agree(&self, members: &[&str]) {
+    async fn wait_for_same_state(&self, members: &[&str]) {
         eventually("agreement", || {
             let states: Vec<_> = members.iter().map(|name| self.state(name)).collect();
             states.windows(2).all(|pair| pair[0] == pair[1])

@@ -10,111 +10,124 @@
 //!
 //! Invariants: the result reads as the same documents, has the same lines except for space, and does not change if it
 //! is formatted again. All three are checked before the result is returned. If a check fails, the file stays as it is
-//! ([`Unformatted::Unsure`]).
+//! ([`FormatFileError::WouldChangeContent`]).
 
-use super::findings::Report;
-use super::yaml::tree::{self, Entry, Node, Span, Value, YamlDocument};
+use super::findings::FindingReport;
+use super::yaml::tree::{self, SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlValue};
 use super::{Purpose, SourceFile};
 use hafen_model::{Diagnostic, Severity};
 
 /// Spaces for each level.
-const STEP: usize = 2;
+const INDENT_WIDTH: usize = 2;
 
 /// Why a file cannot be formatted.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Unformatted {
+pub enum FormatFileError {
     /// The file has errors.
-    Errors(Vec<Diagnostic>),
+    InvalidFile(Vec<Diagnostic>),
     /// The file is valid, but formatting it would change more than space.
-    Unsure,
+    WouldChangeContent,
 }
 
 /// Formats a file.
-pub fn canonical(file: &SourceFile) -> Result<String, Unformatted> {
-    if super::sops::is_sops(file) {
+pub fn format_file(file: &SourceFile) -> Result<String, FormatFileError> {
+    if super::sops::is_sops_file(file) {
         // `sops` writes these files in a format of its own, so leave them unchanged.
-        return String::from_utf8(file.bytes.clone()).map_err(|_| Unformatted::Unsure);
+        return String::from_utf8(file.bytes.clone()).map_err(|_| FormatFileError::WouldChangeContent);
     }
-    let documents = read(file).map_err(Unformatted::Errors)?;
-    let text = file.text().ok_or(Unformatted::Unsure)?;
-    let formatted = layout(&text, &documents);
-    let again = SourceFile { path: file.path.clone(), bytes: formatted.clone().into_bytes() };
-    let proof = read(&again).map_err(|_| Unformatted::Unsure)?;
-    let same = documents.len() == proof.len() && documents.iter().zip(&proof).all(|(a, b)| same(&a.root, &b.root));
-    let kept = lines_without_space(&text).eq(lines_without_space(&formatted));
-    let settled = layout(&formatted, &proof) == formatted;
-    if same && kept && settled { Ok(formatted) } else { Err(Unformatted::Unsure) }
+    let documents = parse_documents(file).map_err(FormatFileError::InvalidFile)?;
+    let text = file.text().ok_or(FormatFileError::WouldChangeContent)?;
+    let formatted = format_text(&text, &documents);
+    let formatted_file = SourceFile { path: file.path.clone(), bytes: formatted.clone().into_bytes() };
+    let reparsed = parse_documents(&formatted_file).map_err(|_| FormatFileError::WouldChangeContent)?;
+    let has_same_documents = documents.len() == reparsed.len()
+        && documents.iter().zip(&reparsed).all(|(a, b)| has_same_content(&a.root, &b.root));
+    let has_same_lines = lines_without_space(&text).eq(lines_without_space(&formatted));
+    let is_idempotent = format_text(&formatted, &reparsed) == formatted;
+    if has_same_documents && has_same_lines && is_idempotent {
+        Ok(formatted)
+    } else {
+        Err(FormatFileError::WouldChangeContent)
+    }
 }
 
-fn read(file: &SourceFile) -> Result<Vec<YamlDocument>, Vec<Diagnostic>> {
+fn parse_documents(file: &SourceFile) -> Result<Vec<YamlDocument>, Vec<Diagnostic>> {
     let files = [file];
-    let mut report = Report::new(Purpose::Run, &files);
+    let mut report = FindingReport::new(Purpose::Run, &files);
     let documents = tree::parse(0, &file.bytes, &mut report);
-    let found = report.finish().0;
-    if found.iter().any(|found| found.severity == Severity::Error) { Err(found) } else { Ok(documents) }
+    let diagnostics = report.finish().0;
+    if diagnostics.iter().any(|diagnostic| diagnostic.severity == Severity::Error) {
+        Err(diagnostics)
+    } else {
+        Ok(documents)
+    }
 }
 
 /// Whether two trees have the same contents, wherever they are written.
-fn same(a: &Node, b: &Node) -> bool {
+fn has_same_content(a: &YamlNode, b: &YamlNode) -> bool {
     match (&a.value, &b.value) {
-        (Value::Scalar(a), Value::Scalar(b)) => a.text == b.text && a.plain == b.plain,
-        (Value::List(a), Value::List(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
-        (Value::Map(a), Value::Map(b)) => {
-            let field = |(a, b): (&Entry, &Entry)| a.key.text == b.key.text && same(&a.value, &b.value);
-            a.len() == b.len() && a.iter().zip(b).all(field)
+        (YamlValue::Scalar(a), YamlValue::Scalar(b)) => a.text == b.text && a.is_plain == b.is_plain,
+        (YamlValue::List(a), YamlValue::List(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| has_same_content(a, b))
         }
-        (Value::Scalar(_) | Value::List(_) | Value::Map(_), _) => false,
+        (YamlValue::Map(a), YamlValue::Map(b)) => {
+            let is_same_entry =
+                |(a, b): (&YamlEntry, &YamlEntry)| a.key.text == b.key.text && has_same_content(&a.value, &b.value);
+            a.len() == b.len() && a.iter().zip(b).all(is_same_entry)
+        }
+        (YamlValue::Scalar(_) | YamlValue::List(_) | YamlValue::Map(_), _) => false,
     }
 }
 
 /// The lines without any space, comments included. Lines with only `---` are left out, because their number is checked
 /// with the documents.
 fn lines_without_space(text: &str) -> impl Iterator<Item = String> {
-    let bare = |line: &str| line.chars().filter(|c| !c.is_whitespace()).collect::<String>();
-    text.lines().map(bare).filter(|line| !line.is_empty() && line != "---")
+    let strip_whitespace = |line: &str| line.chars().filter(|c| !c.is_whitespace()).collect::<String>();
+    text.lines().map(strip_whitespace).filter(|line| !line.is_empty() && line != "---")
 }
 
 /// How a line changes.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Plan {
+enum LinePlan {
     /// The line contains no part of a value: it is empty, a comment or a `---`.
-    Free,
+    NoValue,
     /// A key, an item or a value begins on this line. `indent`: the new indentation; `dashes`: the number of dashes;
     /// `content`: the current column of the text after the dashes.
-    Start { indent: usize, dashes: usize, content: usize },
+    ValueStart { indent: usize, dashes: usize, content_column: usize },
     /// A later line of a list or map in brackets. It moves by this number of columns.
-    Brackets { by: isize },
+    FlowContinuation { shift: isize },
     /// A later line of a plain or quoted text. It moves by this number of columns.
-    Text { by: isize },
+    TextContinuation { shift: isize },
     /// A line of a block text (`|` or `>`). It moves by `by` columns. `old`: the current indentation of the text;
     /// `held`: the new indentation of the key or dash that the text belongs to.
-    Block { by: isize, old: usize, held: usize },
+    BlockScalar { shift: isize, old_indent: usize, parent_indent: usize },
 }
 
-struct Layout {
+struct YamlFormatter {
     lines: Vec<Vec<char>>,
-    plans: Vec<Plan>,
+    plans: Vec<LinePlan>,
     /// For each line, the ranges of columns that are replaced by `: `.
-    colons: Vec<Vec<(usize, usize)>>,
+    colon_ranges: Vec<Vec<(usize, usize)>>,
 }
 
-fn layout(text: &str, documents: &[YamlDocument]) -> String {
+fn format_text(text: &str, documents: &[YamlDocument]) -> String {
     let lines: Vec<Vec<char>> = text.lines().map(|line| line.chars().collect()).collect();
     let count = lines.len();
-    let mut layout = Layout { lines, plans: vec![Plan::Free; count], colons: vec![Vec::new(); count] };
+    let mut formatter =
+        YamlFormatter { lines, plans: vec![LinePlan::NoValue; count], colon_ranges: vec![Vec::new(); count] };
     for document in documents {
         let root = &document.root;
         match &root.value {
-            Value::Map(entries) if !layout.is_flow(root) => layout.map(entries, 0),
-            Value::List(items) if !layout.is_flow(root) => layout.list(items, 0),
-            Value::Map(_) | Value::List(_) | Value::Scalar(_) => {}
+            YamlValue::Map(entries) if !formatter.is_flow(root) => formatter.plan_map(entries, 0),
+            YamlValue::List(items) if !formatter.is_flow(root) => formatter.plan_list(items, 0),
+            YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => {}
         }
     }
-    layout.write()
+    formatter.render()
 }
 
 /// The line and the column where a span begins, both from 0.
-fn start(span: Span) -> (usize, usize) {
+fn start_position(span: SourceSpan) -> (usize, usize) {
     ((span.line as usize).saturating_sub(1), (span.column as usize).saturating_sub(1))
 }
 
@@ -122,257 +135,275 @@ fn is_blank(line: &[char]) -> bool {
     line.iter().all(|c| c.is_whitespace())
 }
 
-fn leading(line: &[char]) -> usize {
+fn leading_whitespace(line: &[char]) -> usize {
     line.iter().take_while(|c| matches!(c, ' ' | '\t')).count()
 }
 
-impl Layout {
+impl YamlFormatter {
     fn line(&self, line: usize) -> &[char] {
         self.lines.get(line).map_or(&[], Vec::as_slice)
     }
 
     /// The first column from `from` on that is not a space.
-    fn next(&self, line: usize, from: usize) -> usize {
+    fn skip_spaces(&self, line: usize, from: usize) -> usize {
         let rest = self.line(line).iter().skip(from);
         from + rest.take_while(|c| matches!(c, ' ' | '\t')).count()
     }
 
     /// The first column after anchors and tags.
-    fn past_properties(&self, line: usize, from: usize) -> usize {
-        let mut column = self.next(line, from);
+    fn skip_properties(&self, line: usize, from: usize) -> usize {
+        let mut column = self.skip_spaces(line, from);
         while matches!(self.line(line).get(column), Some('&' | '!')) {
-            let word = self.line(line).iter().skip(column).take_while(|c| !matches!(c, ' ' | '\t')).count();
-            column = self.next(line, column + word);
+            let property_len = self.line(line).iter().skip(column).take_while(|c| !matches!(c, ' ' | '\t')).count();
+            column = self.skip_spaces(line, column + property_len);
         }
         column
     }
 
-    fn is_alias(&self, node: &Node) -> bool {
-        let (line, column) = start(node.span);
+    fn is_alias(&self, node: &YamlNode) -> bool {
+        let (line, column) = start_position(node.span);
         self.line(line).get(column) == Some(&'*')
     }
 
     /// Whether a list or map is written in brackets. For the parser, a list without brackets begins where its first
     /// item begins.
-    fn is_flow(&self, node: &Node) -> bool {
-        let (line, column) = start(node.span);
+    fn is_flow(&self, node: &YamlNode) -> bool {
+        let (line, column) = start_position(node.span);
         let first = match &node.value {
-            Value::Scalar(_) => return true,
-            Value::List(items) => items.first().map(|item| start(item.span)),
-            Value::Map(entries) => entries.first().map(|entry| start(entry.key_span)),
+            YamlValue::Scalar(_) => return true,
+            YamlValue::List(items) => items.first().map(|item| start_position(item.span)),
+            YamlValue::Map(entries) => entries.first().map(|entry| start_position(entry.key_span)),
         };
-        let column = self.past_properties(line, column);
-        let bracket = matches!(self.line(line).get(column), Some('{' | '['));
-        (bracket && first != Some((line, column))) || self.is_alias(node)
+        let column = self.skip_properties(line, column);
+        let has_bracket = matches!(self.line(line).get(column), Some('{' | '['));
+        (has_bracket && first != Some((line, column))) || self.is_alias(node)
     }
 
-    fn begin(&mut self, line: usize, indent: usize) {
-        let content = self.next(line, 0);
-        if let Some(plan @ Plan::Free) = self.plans.get_mut(line) {
-            *plan = Plan::Start { indent, dashes: 0, content };
+    fn plan_line_start(&mut self, line: usize, indent: usize) {
+        let content_column = self.skip_spaces(line, 0);
+        if let Some(plan @ LinePlan::NoValue) = self.plans.get_mut(line) {
+            *plan = LinePlan::ValueStart { indent, dashes: 0, content_column };
         }
     }
 
-    fn map(&mut self, entries: &[Entry], indent: usize) {
+    fn plan_map(&mut self, entries: &[YamlEntry], indent: usize) {
         for entry in entries {
-            let (line, column) = start(entry.key_span);
-            self.begin(line, indent);
+            let (line, column) = start_position(entry.key_span);
+            self.plan_line_start(line, indent);
             let key_end = (entry.key_span.end_column as usize).saturating_sub(1);
-            let colon = self.next(line, key_end);
+            let colon = self.skip_spaces(line, key_end);
             if self.line(line).get(colon) != Some(&':') {
                 // The key is written with `?`, so no colon follows it here.
                 continue;
             }
-            let value = self.next(line, colon + 1);
-            let has_value = value < self.line(line).len() && self.line(line).get(value) != Some(&'#');
-            if has_value && value > colon + 1 {
-                self.colons[line].push((key_end, value));
+            let value_column = self.skip_spaces(line, colon + 1);
+            let has_value = value_column < self.line(line).len() && self.line(line).get(value_column) != Some(&'#');
+            if has_value && value_column > colon + 1 {
+                self.colon_ranges[line].push((key_end, value_column));
             }
-            self.value(&entry.value, line, colon + 1, column, indent);
+            self.plan_value(&entry.value, line, colon + 1, column, indent);
         }
     }
 
-    fn list(&mut self, items: &[Node], indent: usize) {
+    fn plan_list(&mut self, items: &[YamlNode], indent: usize) {
         for item in items {
-            let Some((line, dash)) = self.dash(item) else { continue };
-            let content = self.next(line, dash + 1);
+            let Some((line, dash_column)) = self.find_dash(item) else { continue };
+            let content_column = self.skip_spaces(line, dash_column + 1);
             match self.plans.get_mut(line) {
-                Some(Plan::Start { dashes, content: at, .. }) => {
+                Some(LinePlan::ValueStart { dashes, content_column: dash_content_column, .. }) => {
                     *dashes += 1;
-                    *at = content;
+                    *dash_content_column = content_column;
                 }
-                Some(plan @ Plan::Free) => *plan = Plan::Start { indent, dashes: 1, content },
-                Some(Plan::Brackets { .. } | Plan::Text { .. } | Plan::Block { .. }) | None => continue,
+                Some(plan @ LinePlan::NoValue) => *plan = LinePlan::ValueStart { indent, dashes: 1, content_column },
+                Some(
+                    LinePlan::FlowContinuation { .. }
+                    | LinePlan::TextContinuation { .. }
+                    | LinePlan::BlockScalar { .. },
+                )
+                | None => continue,
             }
-            self.value(item, line, dash + 1, dash, indent);
+            self.plan_value(item, line, dash_column + 1, dash_column, indent);
         }
     }
 
     /// The place of an item's dash: before the item on the same line, or on a line above.
-    fn dash(&self, item: &Node) -> Option<(usize, usize)> {
-        let (mut line, column) = start(item.span);
-        let mut until = column.min(self.line(line).len());
+    fn find_dash(&self, item: &YamlNode) -> Option<(usize, usize)> {
+        let (mut line, column) = start_position(item.span);
+        let mut end_column = column.min(self.line(line).len());
         loop {
-            let before = &self.line(line)[..until];
-            let comment = |place: &usize| before[*place] == '#' && (*place == 0 || before[*place - 1].is_whitespace());
-            let before = &before[..(0..before.len()).find(comment).unwrap_or(before.len())];
+            let before = &self.line(line)[..end_column];
+            let is_comment_start =
+                |index: &usize| before[*index] == '#' && (*index == 0 || before[*index - 1].is_whitespace());
+            let before = &before[..(0..before.len()).find(is_comment_start).unwrap_or(before.len())];
             if before.iter().any(|c| !c.is_whitespace()) {
                 // Between the dash and the item there may be anchors, tags, and the `|` or `>` of a block text.
-                let properties = |rest: &[char]| {
+                let is_only_properties = |rest: &[char]| {
                     let rest: String = rest.iter().collect();
                     rest.split_whitespace().all(|word| word.starts_with(['&', '!', '|', '>']))
                 };
-                let apart = |place: usize| place == 0 || before[place - 1].is_whitespace();
-                let dash = |place: &usize| before[*place] == '-' && apart(*place) && properties(&before[*place + 1..]);
-                return (0..before.len()).rev().find(dash).map(|place| (line, place));
+                let follows_space = |index: usize| index == 0 || before[index - 1].is_whitespace();
+                let is_dash = |index: &usize| {
+                    before[*index] == '-' && follows_space(*index) && is_only_properties(&before[*index + 1..])
+                };
+                return (0..before.len()).rev().find(is_dash).map(|index| (line, index));
             }
             line = line.checked_sub(1)?;
-            until = self.line(line).len();
+            end_column = self.line(line).len();
         }
     }
 
     /// Plans the lines of the value after a key or a dash. `held`: the current column of that key or dash; `indent`:
     /// its new column.
-    fn value(&mut self, node: &Node, line: usize, from: usize, held: usize, indent: usize) {
-        let at = self.past_properties(line, from);
-        if matches!(self.line(line).get(at), Some('|' | '>')) {
-            return self.block(line, at, held, indent);
+    fn plan_value(&mut self, node: &YamlNode, line: usize, from: usize, parent_column: usize, indent: usize) {
+        let column = self.skip_properties(line, from);
+        if matches!(self.line(line).get(column), Some('|' | '>')) {
+            return self.plan_block_scalar(line, column, parent_column, indent);
         }
-        if matches!(&node.value, Value::Scalar(scalar) if scalar.plain && scalar.text.is_empty()) {
+        if matches!(&node.value, YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.is_empty()) {
             // The value is empty.
             return;
         }
         if self.is_flow(node) {
-            let (first, _) = start(node.span);
-            if first != line {
-                self.begin(first, indent + STEP);
+            let (first_line, _) = start_position(node.span);
+            if first_line != line {
+                self.plan_line_start(first_line, indent + INDENT_WIDTH);
             }
-            return self.go_on(node, first);
+            return self.plan_continuation(node, first_line);
         }
         match &node.value {
-            Value::Map(entries) => self.map(entries, indent + STEP),
-            Value::List(items) => self.list(items, indent + STEP),
-            Value::Scalar(_) => {}
+            YamlValue::Map(entries) => self.plan_map(entries, indent + INDENT_WIDTH),
+            YamlValue::List(items) => self.plan_list(items, indent + INDENT_WIDTH),
+            YamlValue::Scalar(_) => {}
         }
     }
 
     /// Plans the later lines of a text, or of a list or map in brackets.
-    fn go_on(&mut self, node: &Node, first: usize) {
+    fn plan_continuation(&mut self, node: &YamlNode, first_line: usize) {
         let span = node.span;
-        let last = if span.end_column <= 1 { span.end_line.saturating_sub(1) } else { span.end_line } as usize;
-        let Some(Plan::Start { indent, dashes, content }) = self.plans.get(first).copied() else { return };
-        let by = (indent + dashes * STEP) as isize - content as isize;
+        let last_line = if span.end_column <= 1 { span.end_line.saturating_sub(1) } else { span.end_line } as usize;
+        let Some(LinePlan::ValueStart { indent, dashes, content_column }) = self.plans.get(first_line).copied() else {
+            return;
+        };
+        let shift = (indent + dashes * INDENT_WIDTH) as isize - content_column as isize;
         let plan = match &node.value {
             _ if self.is_alias(node) => return,
-            Value::Scalar(_) => Plan::Text { by },
-            Value::List(_) | Value::Map(_) => Plan::Brackets { by },
+            YamlValue::Scalar(_) => LinePlan::TextContinuation { shift },
+            YamlValue::List(_) | YamlValue::Map(_) => LinePlan::FlowContinuation { shift },
         };
-        for line in first + 1..last.min(self.plans.len()) {
+        for line in first_line + 1..last_line.min(self.plans.len()) {
             self.plans[line] = plan;
         }
     }
 
     /// Plans the lines of a block text, which begins with `|` or `>` (YAML 1.2.2, section 8.1).
-    fn block(&mut self, header: usize, at: usize, held: usize, indent: usize) {
-        let marks: Vec<char> = self.line(header)[at + 1..].iter().take_while(|c| !c.is_whitespace()).copied().collect();
-        let digit = marks.iter().find_map(|c| c.to_digit(10)).map(|digit| digit as usize);
-        let spaces = |line: &[char]| line.iter().take_while(|c| **c == ' ').count();
-        let text = (header + 1..self.lines.len()).find(|line| !is_blank(self.line(*line)));
-        let old = match (digit, text) {
-            (Some(digit), _) => held + digit,
-            (None, Some(text)) => spaces(self.line(text)),
+    fn plan_block_scalar(&mut self, header_line: usize, column: usize, parent_column: usize, indent: usize) {
+        let indicators: Vec<char> =
+            self.line(header_line)[column + 1..].iter().take_while(|c| !c.is_whitespace()).copied().collect();
+        let explicit_indent =
+            indicators.iter().find_map(|c| c.to_digit(10)).map(|explicit_indent| explicit_indent as usize);
+        let leading_spaces = |line: &[char]| line.iter().take_while(|c| **c == ' ').count();
+        let first_text_line = (header_line + 1..self.lines.len()).find(|line| !is_blank(self.line(*line)));
+        let old_indent = match (explicit_indent, first_text_line) {
+            (Some(explicit_indent), _) => parent_column + explicit_indent,
+            (None, Some(text_line)) => leading_spaces(self.line(text_line)),
             (None, None) => return,
         };
-        let by = match digit {
-            Some(_) => indent as isize - held as isize,
-            None => (indent + STEP) as isize - old as isize,
+        let shift = match explicit_indent {
+            Some(_) => indent as isize - parent_column as isize,
+            None => (indent + INDENT_WIDTH) as isize - old_indent as isize,
         };
-        let inside = |line: &usize| is_blank(self.line(*line)) || (spaces(self.line(*line)) >= old);
-        if digit.is_none() && old <= held {
+        let is_in_block = |line: &usize| is_blank(self.line(*line)) || (leading_spaces(self.line(*line)) >= old_indent);
+        if explicit_indent.is_none() && old_indent <= parent_column {
             // The next line is not indented deeper, so the block text is empty.
             return;
         }
-        let mut lines: Vec<usize> = (header + 1..self.lines.len()).take_while(inside).collect();
-        if !marks.contains(&'+') {
+        let mut lines: Vec<usize> = (header_line + 1..self.lines.len()).take_while(is_in_block).collect();
+        if !indicators.contains(&'+') {
             // Blank lines at the end are not part of the text, unless they are longer than its indentation: then the
             // extra spaces are text.
-            while lines.last().is_some_and(|line| is_blank(self.line(*line)) && self.line(*line).len() <= old) {
+            while lines.last().is_some_and(|line| is_blank(self.line(*line)) && self.line(*line).len() <= old_indent) {
                 lines.pop();
             }
         }
         for line in lines {
-            self.plans[line] = Plan::Block { by, old, held: indent };
+            self.plans[line] = LinePlan::BlockScalar { shift, old_indent, parent_indent: indent };
         }
     }
 
-    fn write(&self) -> String {
-        let mut out: Vec<String> = Vec::new();
+    fn render(&self) -> String {
+        let mut output: Vec<String> = Vec::new();
         // The length of the output at the end of the last text. Empty lines before this point can be a part of a text,
         // so they must stay.
-        let mut solid = 0;
-        let drop_blank = |out: &mut Vec<String>, solid: usize| {
-            while out.len() > solid && out.last().is_some_and(String::is_empty) {
-                out.pop();
+        let mut protected_len = 0;
+        let drop_trailing_blanks = |output: &mut Vec<String>, protected_len: usize| {
+            while output.len() > protected_len && output.last().is_some_and(String::is_empty) {
+                output.pop();
             }
         };
-        let (above, below) = self.neighbours();
-        for (place, line) in self.lines.iter().enumerate() {
-            match self.plans[place] {
-                Plan::Block { by, old, .. } => {
-                    out.push(if is_blank(line) && line.len() <= old { String::new() } else { shifted(line, by) });
-                    solid = out.len();
+        let (above, below) = self.nearest_value_lines();
+        for (line_index, line) in self.lines.iter().enumerate() {
+            match self.plans[line_index] {
+                LinePlan::BlockScalar { shift, old_indent, .. } => {
+                    output.push(if is_blank(line) && line.len() <= old_indent {
+                        String::new()
+                    } else {
+                        shift_line(line, shift)
+                    });
+                    protected_len = output.len();
                 }
-                Plan::Text { by } => {
-                    out.push(if is_blank(line) { String::new() } else { shifted(line, by) });
-                    solid = out.len();
+                LinePlan::TextContinuation { shift } => {
+                    output.push(if is_blank(line) { String::new() } else { shift_line(line, shift) });
+                    protected_len = output.len();
                 }
                 _ if is_blank(line) => {
-                    let behind_text = solid > 0 && out.len() == solid;
-                    if behind_text || out.last().is_some_and(|last| !last.is_empty() && !is_mark(last)) {
-                        out.push(String::new());
+                    let follows_text = protected_len > 0 && output.len() == protected_len;
+                    if follows_text
+                        || output.last().is_some_and(|last| !last.is_empty() && !is_document_separator(last))
+                    {
+                        output.push(String::new());
                     }
                 }
-                Plan::Brackets { by } => out.push(shifted(line, by).trim_end().to_owned()),
-                Plan::Start { indent, dashes, content } => {
-                    let rest = self.tidied(place, content);
+                LinePlan::FlowContinuation { shift } => output.push(shift_line(line, shift).trim_end().to_owned()),
+                LinePlan::ValueStart { indent, dashes, content_column } => {
+                    let rest = self.normalize_colons(line_index, content_column);
                     let text = format!("{}{}{rest}", " ".repeat(indent), "- ".repeat(dashes));
-                    out.push(text.trim_end().to_owned());
+                    output.push(text.trim_end().to_owned());
                 }
-                Plan::Free => {
+                LinePlan::NoValue => {
                     let text: String = line.iter().collect();
                     let text = text.trim_end();
                     if text.trim_start().starts_with('#') {
-                        out.push(format!(
+                        output.push(format!(
                             "{}{}",
-                            " ".repeat(self.comment(place, above[place], below[place])),
+                            " ".repeat(self.comment_indent(line_index, above[line_index], below[line_index])),
                             text.trim_start()
                         ));
-                    } else if is_mark(text) {
-                        drop_blank(&mut out, solid);
-                        let repeated = text == "---" && out.last().is_none_or(|last| last == "---");
-                        if !repeated {
-                            out.push(text.to_owned());
+                    } else if is_document_separator(text) {
+                        drop_trailing_blanks(&mut output, protected_len);
+                        let is_redundant = text == "---" && output.last().is_none_or(|last| last == "---");
+                        if !is_redundant {
+                            output.push(text.to_owned());
                         }
                     } else {
-                        out.push(text.to_owned());
+                        output.push(text.to_owned());
                     }
                 }
             }
         }
-        drop_blank(&mut out, solid);
-        while out.len() > solid && out.last().is_some_and(|last| last == "---") {
-            out.pop();
-            drop_blank(&mut out, solid);
+        drop_trailing_blanks(&mut output, protected_len);
+        while output.len() > protected_len && output.last().is_some_and(|last| last == "---") {
+            output.pop();
+            drop_trailing_blanks(&mut output, protected_len);
         }
-        out.iter().map(|line| format!("{line}\n")).collect()
+        output.iter().map(|line| format!("{line}\n")).collect()
     }
 
     /// The rest of a line from a column on, with exactly `: ` after its keys.
-    fn tidied(&self, place: usize, content: usize) -> String {
-        let line = &self.lines[place];
+    fn normalize_colons(&self, line_index: usize, content_column: usize) -> String {
+        let line = &self.lines[line_index];
         let mut text = String::new();
-        let mut from = content;
-        for (start, end) in &self.colons[place] {
+        let mut from = content_column;
+        for (start, end) in &self.colon_ranges[line_index] {
             text.extend(line.get(from..*start).unwrap_or_default());
             text.push_str(": ");
             from = *end;
@@ -383,53 +414,73 @@ impl Layout {
 
     /// For each line, the nearest line above it and the nearest line below it that contain a part of a value. Both are
     /// in the same document.
-    fn neighbours(&self) -> (Vec<Option<usize>>, Vec<Option<usize>>) {
-        let counts = |line: usize| match self.plans[line] {
-            Plan::Free => {
+    fn nearest_value_lines(&self) -> (Vec<Option<usize>>, Vec<Option<usize>>) {
+        let value_line_at = |line: usize| match self.plans[line] {
+            LinePlan::NoValue => {
                 let text: String = self.lines[line].iter().collect();
                 // Do not look beyond a `---`.
-                if is_mark(&text) { Some(None) } else { None }
+                if is_document_separator(&text) { Some(None) } else { None }
             }
-            Plan::Start { .. } | Plan::Brackets { .. } | Plan::Text { .. } | Plan::Block { .. } => Some(Some(line)),
+            LinePlan::ValueStart { .. }
+            | LinePlan::FlowContinuation { .. }
+            | LinePlan::TextContinuation { .. }
+            | LinePlan::BlockScalar { .. } => Some(Some(line)),
         };
-        let walk = |lines: &mut dyn Iterator<Item = usize>| {
-            let mut near = vec![None; self.lines.len()];
+        let scan = |lines: &mut dyn Iterator<Item = usize>| {
+            let mut nearest = vec![None; self.lines.len()];
             let mut last = None;
             for line in lines {
-                near[line] = last;
-                last = counts(line).unwrap_or(last);
+                nearest[line] = last;
+                last = value_line_at(line).unwrap_or(last);
             }
-            near
+            nearest
         };
-        (walk(&mut (0..self.lines.len())), walk(&mut (0..self.lines.len()).rev()))
+        (scan(&mut (0..self.lines.len())), scan(&mut (0..self.lines.len()).rev()))
     }
 
     /// The new indentation of a comment that is alone on its line. `above` and `below` are the nearest lines that
     /// contain a part of a value.
-    fn comment(&self, place: usize, above: Option<usize>, below: Option<usize>) -> usize {
+    fn comment_indent(&self, line_index: usize, above: Option<usize>, below: Option<usize>) -> usize {
         /// How many lines to search upwards for a line with which the comment is aligned. The limit also bounds the
         /// time for hostile files.
-        const FARTHEST: usize = 10_000;
-        let column = leading(&self.lines[place]);
-        let planned = |line: usize| match self.plans[line] {
-            Plan::Start { indent, .. } => Some((leading(&self.lines[line]), indent)),
-            Plan::Free | Plan::Brackets { .. } | Plan::Text { .. } | Plan::Block { .. } => None,
+        const MAX_LOOKBACK_LINES: usize = 10_000;
+        let column = leading_whitespace(&self.lines[line_index]);
+        let old_and_new_indent = |line: usize| match self.plans[line] {
+            LinePlan::ValueStart { indent, .. } => Some((leading_whitespace(&self.lines[line]), indent)),
+            LinePlan::NoValue
+            | LinePlan::FlowContinuation { .. }
+            | LinePlan::TextContinuation { .. }
+            | LinePlan::BlockScalar { .. } => None,
         };
-        let next = below.and_then(planned);
-        if let Some((_, indent)) = next.filter(|(old, _)| *old == column) {
+        let line_below = below.and_then(old_and_new_indent);
+        if let Some((_, indent)) = line_below.filter(|(old_indent, _)| *old_indent == column) {
             return indent;
         }
-        let most = match above.map(|line| self.plans[line]) {
+        let max_indent = match above.map(|line| self.plans[line]) {
             // With a deeper indentation the comment would become a line of the text.
-            Some(Plan::Block { held, .. }) => held,
-            Some(Plan::Free | Plan::Start { .. } | Plan::Brackets { .. } | Plan::Text { .. }) | None => usize::MAX,
+            Some(LinePlan::BlockScalar { parent_indent, .. }) => parent_indent,
+            Some(
+                LinePlan::NoValue
+                | LinePlan::ValueStart { .. }
+                | LinePlan::FlowContinuation { .. }
+                | LinePlan::TextContinuation { .. },
+            )
+            | None => usize::MAX,
         };
-        let is_edge =
-            |line: &usize| self.plans[*line] == Plan::Free && is_mark(&self.lines[*line].iter().collect::<String>());
-        let lines = above.map_or(0..0, |line| line.saturating_sub(FARTHEST)..line + 1);
-        let holder = lines.rev().take_while(|line| !is_edge(line)).filter_map(planned).find(|(old, _)| *old <= column);
-        match (holder, next) {
-            (Some((old, indent)), _) => most.min(indent + if column > old { STEP } else { 0 }),
+        let is_document_boundary = |line: &usize| {
+            self.plans[*line] == LinePlan::NoValue
+                && is_document_separator(&self.lines[*line].iter().collect::<String>())
+        };
+        let lines = above.map_or(0..0, |line| line.saturating_sub(MAX_LOOKBACK_LINES)..line + 1);
+        let enclosing_line = lines
+            .rev()
+            .take_while(|line| !is_document_boundary(line))
+            .filter_map(old_and_new_indent)
+            .find(|(old_indent, _)| *old_indent <= column);
+        match (enclosing_line, line_below) {
+            (Some((old_indent, indent)), _) => {
+                max_indent.min(indent + if column > old_indent { INDENT_WIDTH } else { 0 })
+            }
             (None, Some((_, indent))) => indent,
             (None, None) => 0,
         }
@@ -437,14 +488,14 @@ impl Layout {
 }
 
 /// Whether the line is a `---` between documents, possibly with more text after it.
-fn is_mark(line: &str) -> bool {
+fn is_document_separator(line: &str) -> bool {
     line.strip_prefix("---").is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t']))
 }
 
-fn shifted(line: &[char], by: isize) -> String {
-    let old = line.iter().take_while(|c| **c == ' ').count();
-    let new = old.saturating_add_signed(by);
-    " ".repeat(new).chars().chain(line[old..].iter().copied()).collect()
+fn shift_line(line: &[char], shift: isize) -> String {
+    let old_indent = line.iter().take_while(|c| **c == ' ').count();
+    let new_indent = old_indent.saturating_add_signed(shift);
+    " ".repeat(new_indent).chars().chain(line[old_indent..].iter().copied()).collect()
 }
 
 #[cfg(test)]

@@ -1,68 +1,74 @@
 //! Checks that the agents exist, and that time-outs are long enough for them.
 //!
-//! Input → output: a [`Tree`] and what is known about agents on the machine that checks → findings. An agent is not
+//! Input → output: a [`DocumentTree`] and what is known about agents on the machine that checks → findings. An agent is not
 //! judged if neither this machine nor the snapshot (`bundled`) has agents of its provider: unknown is not wrong.
 //! Parameters are checked in `params`.
 
 use super::fencing;
-use super::params::{depth_among_params, device_params, resource_params};
-use crate::document::{Doc, Tree};
+use super::params::{check_depth_param, check_device_params, check_resource_params};
+use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
-use crate::findings::Report;
-use crate::resolve::Chain;
-use crate::resolve::topology::Topology;
+use crate::findings::FindingReport;
+use crate::resolve::SettingsChain;
+use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::RawResource;
 use hafen_model::agent::known_agents;
 use hafen_model::text::suggest;
-use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, Operation, duration};
+use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, OperationSettings, duration};
 use std::collections::BTreeMap;
 
-pub fn check(tree: &Tree, topology: &Topology, catalogue: &AgentCatalogue, report: &mut Report) {
-    let mut known = Known { catalogue, families: families(catalogue), suggestions: BTreeMap::new() };
+pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &AgentCatalogue, report: &mut FindingReport) {
+    let mut lookup = AgentLookup { catalogue, families: agents_by_family(catalogue), suggestions: BTreeMap::new() };
     for (doc, resource) in tree.resources() {
-        if resource.agent.parse::<AgentRef>().is_ok_and(|agent| !agent.runs()) {
-            foreign(doc, &resource.agent, report);
+        if resource.agent.parse::<AgentRef>().is_ok_and(|agent| !agent.is_runnable()) {
+            report_foreign_agent(doc, &resource.agent, report);
         }
-        if let Some((why, instead)) = known_agents::needs_pacemaker(&resource.agent) {
-            let message = format!("`{}` works only with Pacemaker: it {why}", resource.agent);
-            report.add(Code::NeedsPacemaker, doc.file, doc.span(&["agent"]), message, Some(instead.into()));
+        if let Some((reason, alternative)) = known_agents::pacemaker_dependency(&resource.agent) {
+            let message = format!("`{}` works only with Pacemaker: it {reason}", resource.agent);
+            report.add(Code::NeedsPacemaker, doc.file, doc.span(&["agent"]), message, Some(alternative.into()));
         }
-        known.installed(doc, &resource.agent, report);
+        lookup.check_installed(doc, &resource.agent, report);
         if let Some(metadata) = catalogue.metadata.get(&resource.agent) {
-            resource_params(doc, resource, metadata, catalogue, report);
-            let chain = Chain::of(tree, topology, &doc.name, resource);
-            let migratable = chain.first(|level| level.migratable).unwrap_or(false);
-            timeouts(doc, &chain, (resource, topology.is_promotable(&doc.name), migratable), metadata, report);
-            if migratable {
-                migration(doc, &resource.agent, metadata, report);
+            check_resource_params(doc, resource, metadata, catalogue, report);
+            let settings = SettingsChain::for_resource(tree, topology, &doc.name, resource);
+            let is_migratable = settings.first_set(|level| level.migratable).unwrap_or(false);
+            check_timeouts(
+                doc,
+                &settings,
+                (resource, topology.is_promotable(&doc.name), is_migratable),
+                metadata,
+                report,
+            );
+            if is_migratable {
+                check_migration(doc, &resource.agent, metadata, report);
             }
         } else if resource.agent.starts_with("ocf:") {
-            depth_among_params(doc, resource, report);
+            check_depth_param(doc, resource, report);
         }
     }
-    unique_params(tree, catalogue, report);
+    check_unique_params(tree, catalogue, report);
     for (doc, device) in tree.devices() {
-        if device.agent.starts_with(hafen_model::FencingDevice::FOREIGN) {
-            foreign(doc, &device.agent, report);
+        if device.agent.starts_with(hafen_model::FencingDevice::STONITH_PREFIX) {
+            report_foreign_agent(doc, &device.agent, report);
         }
-        known.installed(doc, &device.agent, report);
+        lookup.check_installed(doc, &device.agent, report);
         if let Some(metadata) = catalogue.metadata.get(&device.agent) {
-            device_params(doc, device, metadata, catalogue, report);
+            check_device_params(doc, device, metadata, catalogue, report);
             if !catalogue.bundled.contains_key(&device.agent) {
-                fencing::readable(doc, device, metadata, report);
+                fencing::check_status_action(doc, device, metadata, report);
             }
         }
     }
 }
 
-fn foreign(doc: &Doc, agent: &str, report: &mut Report) {
+fn report_foreign_agent(doc: &Doc, agent: &str, report: &mut FindingReport) {
     let message = format!("`{agent}` is planned for, but not run");
     let help = "write an `ocf:` or `systemd:` agent, or a fence agent".to_owned();
     report.add(Code::ForeignAgent, doc.file, doc.span(&["agent"]), message, Some(help));
 }
 
 /// The common prefix of related agents: `ocf:heartbeat:` or `fence_`.
-pub fn family(agent: &str) -> Option<&str> {
+pub fn agent_family(agent: &str) -> Option<&str> {
     if agent.starts_with("fence_") {
         return Some("fence_");
     }
@@ -71,27 +77,27 @@ pub fn family(agent: &str) -> Option<&str> {
 }
 
 /// The known agents of each family, without the common prefix.
-fn families(catalogue: &AgentCatalogue) -> BTreeMap<&str, Vec<&str>> {
+fn agents_by_family(catalogue: &AgentCatalogue) -> BTreeMap<&str, Vec<&str>> {
     let mut families: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for agent in catalogue.installed.iter().chain(catalogue.bundled.keys()) {
-        if let Some(family) = family(agent) {
+        if let Some(family) = agent_family(agent) {
             families.entry(family).or_default().push(&agent[family.len()..]);
         }
     }
     families
 }
 
-struct Known<'a> {
+struct AgentLookup<'a> {
     catalogue: &'a AgentCatalogue,
     families: BTreeMap<&'a str, Vec<&'a str>>,
     /// Suggestions by unknown name. Each is computed only once, because that compares the name with all known agents.
     suggestions: BTreeMap<String, Option<String>>,
 }
 
-impl Known<'_> {
-    fn installed(&mut self, doc: &Doc, agent: &str, report: &mut Report) {
-        let Some(family) = family(agent) else { return };
-        let Some(installed) = self.families.get(family) else { return };
+impl AgentLookup<'_> {
+    fn check_installed(&mut self, doc: &Doc, agent: &str, report: &mut FindingReport) {
+        let Some(family) = agent_family(agent) else { return };
+        let Some(family_agents) = self.families.get(family) else { return };
         let catalogue = self.catalogue;
         if catalogue.installed.contains(agent)
             || catalogue.metadata.contains_key(agent)
@@ -99,106 +105,108 @@ impl Known<'_> {
         {
             return;
         }
-        let here = catalogue.installed.iter().any(|other| other.starts_with(family));
+        let is_family_installed = catalogue.installed.iter().any(|other| other.starts_with(family));
         let name = &agent[family.len()..];
-        let near = self.suggestions.entry(agent.to_owned()).or_insert_with(|| {
-            suggest::nearest(name, installed.iter().copied()).map(|near| format!("did you mean `{family}{near}`?"))
+        let suggestion = self.suggestions.entry(agent.to_owned()).or_insert_with(|| {
+            suggest::closest_match(name, family_agents.iter().copied())
+                .map(|nearest| format!("did you mean `{family}{nearest}`?"))
         });
         let package = catalogue.bundled.iter().find(|(other, _)| other.starts_with(family)).map(|(_, package)| package);
-        let (code, message) = match package.filter(|_| !here) {
+        let (code, message) = match package.filter(|_| !is_family_installed) {
             // The snapshot has one version of the package, and other versions can have more agents. So this is a
             // warning, unless the name looks like a typing mistake.
-            Some(package) if near.is_none() => {
+            Some(package) if suggestion.is_none() => {
                 (Code::UnpackagedAgent, format!("`{agent}` is not among the agents of {package}"))
             }
             Some(package) => (Code::UnknownAgent, format!("there is no agent `{agent}` in {package}")),
             // Fence agents come in many packages, so a missing one proves little, unless the name looks like a typing
             // mistake.
-            None if family == "fence_" && near.is_none() => {
+            None if family == "fence_" && suggestion.is_none() => {
                 (Code::UnknownFenceAgent, format!("there is no agent `{agent}` here"))
             }
             None => (Code::UnknownAgent, format!("there is no agent `{agent}` here")),
         };
-        report.add(code, doc.file, doc.span(&["agent"]), message, near.clone());
+        report.add(code, doc.file, doc.span(&["agent"]), message, suggestion.clone());
     }
 }
 
 /// Reports time-outs, written or default, that are shorter than the agent's metadata suggests.
-fn timeouts(
+fn check_timeouts(
     doc: &Doc,
-    chain: &Chain<'_>,
-    (resource, promotable, migratable): (&RawResource, bool, bool),
+    settings: &SettingsChain<'_>,
+    (resource, is_promotable, is_migratable): (&RawResource, bool, bool),
     metadata: &AgentMetadata,
-    report: &mut Report,
+    report: &mut FindingReport,
 ) {
     // Each operation with its name in the agent's metadata.
     let mut operations = vec![(OpName::Start, "start"), (OpName::Stop, "stop"), (OpName::Monitor, "monitor")];
-    if promotable {
+    if is_promotable {
         operations.extend([(OpName::Promote, "promote"), (OpName::Demote, "demote")]);
     }
-    if migratable {
+    if is_migratable {
         operations.extend([(OpName::MigrateTo, "migrate_to"), (OpName::MigrateFrom, "migrate_from")]);
     }
-    let mut longer = Vec::new();
+    let mut suggested_timeouts = Vec::new();
     for (name, action) in operations {
         let name_text = name.to_string();
         let Some(suggested) = metadata.actions.get(action).and_then(|action| action.timeout) else { continue };
-        let written = chain.operation(name).and_then(|operation| operation.timeout).map(|time| time.0);
-        match written {
-            None if suggested > Operation::TIMEOUT => {
-                longer.push(format!("{name}: {{ timeout: {} }}", duration::format(suggested)));
+        let configured = settings.operation(name).and_then(|operation| operation.timeout).map(|time| time.0);
+        match configured {
+            None if suggested > OperationSettings::DEFAULT_TIMEOUT => {
+                suggested_timeouts.push(format!("{name}: {{ timeout: {} }}", duration::format(suggested)));
             }
-            Some(written) if written < suggested => {
+            Some(configured) if configured < suggested => {
                 let suggested = duration::format(suggested);
                 let message = format!(
                     "`{}` suggests {suggested} for `{name}`, not {}",
                     resource.agent,
-                    duration::format(written)
+                    duration::format(configured)
                 );
                 let help = match name {
                     OpName::Stop => format!("write `timeout: {suggested}`; a stop that takes too long fences its node"),
                     _ => format!("write `timeout: {suggested}`, or waive this if you have measured it"),
                 };
                 let span = doc.span(&["operations", &name_text, "timeout"]);
-                report.add(Code::TightTimeout, doc.file, span, message, Some(help));
+                report.add(Code::ShortExplicitTimeout, doc.file, span, message, Some(help));
             }
             None | Some(_) => {}
         }
     }
-    if !longer.is_empty() {
+    if !suggested_timeouts.is_empty() {
         let message = format!("`{}` suggests longer time-outs than the default of 20s", resource.agent);
-        let help = format!("write `operations: {{ {} }}`", longer.join(", "));
-        report.add(Code::ShortTimeout, doc.file, doc.span(&["agent"]), message, Some(help));
+        let help = format!("write `operations: {{ {} }}`", suggested_timeouts.join(", "));
+        report.add(Code::ShortDefaultTimeout, doc.file, doc.span(&["agent"]), message, Some(help));
     }
 }
 
 /// Warns if the resource is `migratable` but its agent cannot migrate.
-fn migration(doc: &Doc, agent: &str, metadata: &AgentMetadata, report: &mut Report) {
-    let lacks: Vec<&str> =
+fn check_migration(doc: &Doc, agent: &str, metadata: &AgentMetadata, report: &mut FindingReport) {
+    let missing_actions: Vec<&str> =
         ["migrate_to", "migrate_from"].into_iter().filter(|action| !metadata.actions.contains_key(*action)).collect();
-    if !lacks.is_empty() {
-        let message = format!("`{agent}` has no `{}`, so each migration would fail", lacks.join("` and no `"));
+    if !missing_actions.is_empty() {
+        let message =
+            format!("`{agent}` has no `{}`, so each migration would fail", missing_actions.join("` and no `"));
         let help = "leave `migratable` out: it is stopped and started then".to_owned();
         report.add(Code::NotMigratable, doc.file, doc.span(&["migratable"]), message, Some(help));
     }
 }
 
 /// Warns if two resources have the same value for a parameter that the agent declares unique.
-fn unique_params(tree: &Tree, catalogue: &AgentCatalogue, report: &mut Report) {
-    let mut first: BTreeMap<(&str, &str, &str), &Doc> = BTreeMap::new();
+fn check_unique_params(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut FindingReport) {
+    let mut first_use: BTreeMap<(&str, &str, &str), &Doc> = BTreeMap::new();
     for (doc, resource) in tree.resources() {
         let Some(metadata) = catalogue.metadata.get(&resource.agent) else { continue };
         for (key, value) in resource.params.iter().flatten() {
             if !metadata.parameters.get(key).is_some_and(|meta| meta.unique) {
                 continue;
             }
-            match first.get(&(resource.agent.as_str(), key.as_str(), value.0.as_str())) {
+            match first_use.get(&(resource.agent.as_str(), key.as_str(), value.0.as_str())) {
                 Some(other) => {
                     let message = format!("`{}` already has `{key}: {}`, which must be unique", other.name, value.0);
-                    report.add(Code::SharedUnique, doc.file, doc.span(&["params", key]), message, None);
+                    report.add(Code::DuplicateUniqueParam, doc.file, doc.span(&["params", key]), message, None);
                 }
                 None => {
-                    first.insert((&resource.agent, key, &value.0), doc);
+                    first_use.insert((&resource.agent, key, &value.0), doc);
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Checks that all orders can be kept at the same time.
 //!
-//! Input → output: a [`Tree`] and its [`Topology`] → one finding for each cycle, printed as a path.
+//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → one finding for each cycle, printed as a path.
 //!
 //! A vertex is the beginning or the end of an action of a resource, group or clone. A group begins before its first
 //! member and ends after its last. A clone does the same around the resource that it copies. An Order adds an edge from
@@ -8,129 +8,159 @@
 //! opposite of the second to the opposite of the first. petgraph's Kosaraju algorithm is used because it is iterative:
 //! the manifests decide how deep the graph is, and recursion could overflow the stack.
 
-use crate::document::{Doc, Tree};
+use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
-use crate::findings::Report;
+use crate::findings::FindingReport;
 use crate::resolve::pairs;
-use crate::resolve::topology::Topology;
+use crate::resolve::topology::ResourceTopology;
 use hafen_model::{Order, OrderAction, OrderStrength};
 use petgraph::algo::kosaraju_scc;
 use petgraph::graph::{DiGraph, NodeIndex};
 use petgraph::visit::EdgeRef;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-pub fn check(tree: &Tree, topology: &Topology, report: &mut Report) {
+pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     if tree.orders().next().is_none() {
         return;
     }
-    let found = cycles(tree, topology, &[OrderStrength::Required], Code::OrderCycle, report);
-    if !found {
-        cycles(tree, topology, &[OrderStrength::Required, OrderStrength::Advisory], Code::AdvisoryCycle, report);
+    let has_cycles = report_cycles(tree, topology, &[OrderStrength::Required], Code::OrderCycle, report);
+    if !has_cycles {
+        report_cycles(tree, topology, &[OrderStrength::Required, OrderStrength::Advisory], Code::AdvisoryCycle, report);
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Edge {
+enum ActionBoundary {
     Begin,
     End,
 }
-type Vertex<'a> = (&'a str, OrderAction, Edge);
+type OrderVertex<'a> = (&'a str, OrderAction, ActionBoundary);
 
 /// The source of an edge.
 #[derive(Clone, Copy)]
-enum Origin<'a> {
+enum OrderEdgeSource<'a> {
     /// A group or a clone, or the rule that an action begins before it ends.
     Structure,
     /// An Order, in the written direction.
-    Written(&'a Doc),
+    Declared(&'a Doc),
     /// The opposite of a symmetric Order.
     Mirrored(&'a Doc),
 }
 
-impl<'a> Origin<'a> {
+impl<'a> OrderEdgeSource<'a> {
     fn doc(self) -> Option<&'a Doc> {
         match self {
             Self::Structure => None,
-            Self::Written(doc) | Self::Mirrored(doc) => Some(doc),
+            Self::Declared(doc) | Self::Mirrored(doc) => Some(doc),
         }
     }
 }
 
 #[derive(Default)]
-struct Builder<'a> {
-    graph: DiGraph<Vertex<'a>, Origin<'a>>,
-    vertices: BTreeMap<Vertex<'a>, NodeIndex>,
+struct OrderGraphBuilder<'a> {
+    graph: DiGraph<OrderVertex<'a>, OrderEdgeSource<'a>>,
+    vertices: BTreeMap<OrderVertex<'a>, NodeIndex>,
 }
 
 const ACTIONS: [OrderAction; 4] = [OrderAction::Start, OrderAction::Promote, OrderAction::Demote, OrderAction::Stop];
 
-impl<'a> Builder<'a> {
-    fn vertex(&mut self, vertex: Vertex<'a>) -> NodeIndex {
-        if let Some(found) = self.vertices.get(&vertex) {
-            return *found;
+impl<'a> OrderGraphBuilder<'a> {
+    fn vertex_index(&mut self, vertex: OrderVertex<'a>) -> NodeIndex {
+        if let Some(existing) = self.vertices.get(&vertex) {
+            return *existing;
         }
         let index = self.graph.add_node(vertex);
         self.vertices.insert(vertex, index);
-        if vertex.2 == Edge::End {
+        if vertex.2 == ActionBoundary::End {
             // An action begins before it ends.
-            let begin = self.vertex((vertex.0, vertex.1, Edge::Begin));
-            self.graph.add_edge(begin, index, Origin::Structure);
+            let begin = self.vertex_index((vertex.0, vertex.1, ActionBoundary::Begin));
+            self.graph.add_edge(begin, index, OrderEdgeSource::Structure);
         }
         index
     }
 
-    fn edge(&mut self, from: Vertex<'a>, to: Vertex<'a>, origin: Origin<'a>) {
-        let (from, to) = (self.vertex(from), self.vertex(to));
+    fn add_edge(&mut self, from: OrderVertex<'a>, to: OrderVertex<'a>, origin: OrderEdgeSource<'a>) {
+        let (from, to) = (self.vertex_index(from), self.vertex_index(to));
         self.graph.add_edge(from, to, origin);
     }
 
-    fn inside(&mut self, outer: &'a str, inner: &'a str, action: OrderAction) {
-        self.edge((outer, action, Edge::Begin), (inner, action, Edge::Begin), Origin::Structure);
-        self.edge((inner, action, Edge::End), (outer, action, Edge::End), Origin::Structure);
+    fn add_containment(&mut self, outer: &'a str, inner: &'a str, action: OrderAction) {
+        self.add_edge(
+            (outer, action, ActionBoundary::Begin),
+            (inner, action, ActionBoundary::Begin),
+            OrderEdgeSource::Structure,
+        );
+        self.add_edge(
+            (inner, action, ActionBoundary::End),
+            (outer, action, ActionBoundary::End),
+            OrderEdgeSource::Structure,
+        );
     }
 
-    fn structure(&mut self, topology: &Topology<'a>) {
+    fn add_groups_and_clones(&mut self, topology: &ResourceTopology<'a>) {
         for (group, members) in topology.groups() {
             for action in ACTIONS {
-                members.iter().for_each(|member| self.inside(group, member, action));
+                members.iter().for_each(|member| self.add_containment(group, member, action));
                 for pair in members.windows(2) {
                     let (before, after) = match action {
                         OrderAction::Start | OrderAction::Promote => (pair[0], pair[1]),
                         OrderAction::Stop | OrderAction::Demote => (pair[1], pair[0]),
                     };
-                    self.edge((before, action, Edge::End), (after, action, Edge::Begin), Origin::Structure);
+                    self.add_edge(
+                        (before, action, ActionBoundary::End),
+                        (after, action, ActionBoundary::Begin),
+                        OrderEdgeSource::Structure,
+                    );
                 }
             }
         }
         for (name, clone) in topology.clones() {
-            ACTIONS.into_iter().for_each(|action| self.inside(name, &clone.resource.0, action));
+            ACTIONS.into_iter().for_each(|action| self.add_containment(name, &clone.resource.0, action));
             for (before, after) in
                 [(OrderAction::Start, OrderAction::Promote), (OrderAction::Demote, OrderAction::Stop)]
             {
-                self.edge((name, before, Edge::End), (name, after, Edge::Begin), Origin::Structure);
+                self.add_edge(
+                    (name, before, ActionBoundary::End),
+                    (name, after, ActionBoundary::Begin),
+                    OrderEdgeSource::Structure,
+                );
             }
         }
     }
 }
 
 /// Reports the cycles of orders with these strengths. Returns whether there are any.
-fn cycles(tree: &Tree, topology: &Topology, strengths: &[OrderStrength], code: Code, report: &mut Report) -> bool {
-    let pairs = |(doc, raw)| pairs::orders(raw).into_iter().map(move |pair| (doc, pair));
-    let orders: Vec<(&Doc, Order)> = tree.orders().flat_map(pairs).collect();
-    let mut builder = Builder::default();
-    builder.structure(topology);
+fn report_cycles(
+    tree: &DocumentTree,
+    topology: &ResourceTopology,
+    strengths: &[OrderStrength],
+    code: Code,
+    report: &mut FindingReport,
+) -> bool {
+    let order_pairs = |(doc, raw)| pairs::order_pairs(raw).into_iter().map(move |pair| (doc, pair));
+    let orders: Vec<(&Doc, Order)> = tree.orders().flat_map(order_pairs).collect();
+    let mut builder = OrderGraphBuilder::default();
+    builder.add_groups_and_clones(topology);
     for (doc, order) in &orders {
         let (first, then) = (order.first.resource.as_str(), order.then.resource.as_str());
-        let of_itself = first == then || topology.contains(first, then) || topology.contains(then, first);
+        let is_self_reference = first == then || topology.contains(first, then) || topology.contains(then, first);
         // With alternatives, no single one of them must be waited for, so the order causes no cycle.
-        if of_itself || !order.or.is_empty() || !strengths.contains(&order.strength) {
+        if is_self_reference || !order.alternatives.is_empty() || !strengths.contains(&order.strength) {
             continue;
         }
         let (before, after) = (order.first.action, order.then.action);
-        builder.edge((first, before, Edge::End), (then, after, Edge::Begin), Origin::Written(doc));
+        builder.add_edge(
+            (first, before, ActionBoundary::End),
+            (then, after, ActionBoundary::Begin),
+            OrderEdgeSource::Declared(doc),
+        );
         if order.symmetric {
             let (before, after) = (after.opposite(), before.opposite());
-            builder.edge((then, before, Edge::End), (first, after, Edge::Begin), Origin::Mirrored(doc));
+            builder.add_edge(
+                (then, before, ActionBoundary::End),
+                (first, after, ActionBoundary::Begin),
+                OrderEdgeSource::Mirrored(doc),
+            );
         }
     }
     let graph = &builder.graph;
@@ -150,52 +180,59 @@ fn cycles(tree: &Tree, topology: &Topology, strengths: &[OrderStrength], code: C
     }
     // Orders in the written direction first, because people think of starting, not of stopping.
     let mut starting_edges: Vec<_> = starting_edges.into_values().collect();
-    starting_edges.sort_by_key(|edge| matches!(edge.weight(), Origin::Mirrored(_)));
+    starting_edges.sort_by_key(|edge| matches!(edge.weight(), OrderEdgeSource::Mirrored(_)));
     for edge in starting_edges {
         let Some(doc) = edge.weight().doc() else { continue };
-        let (path, mut docs) = path_back(graph, edge.target(), edge.source(), &component_of);
+        let (path, mut docs) = shortest_path(graph, edge.target(), edge.source(), &component_of);
         docs.insert((doc.file, doc.name.as_str()));
         if reported.insert(docs.clone()) {
-            describe(doc, tree, &path, &docs, code, report);
+            report_cycle(doc, tree, &path, &docs, code, report);
         }
     }
     !reported.is_empty()
 }
 
-type Docs<'a> = BTreeSet<(usize, &'a str)>;
+type OrderDocuments<'a> = BTreeSet<(usize, &'a str)>;
 
 /// The shortest path between two vertices of the same component, and the Orders along it.
-fn path_back<'a>(
-    graph: &DiGraph<Vertex<'a>, Origin<'a>>,
+fn shortest_path<'a>(
+    graph: &DiGraph<OrderVertex<'a>, OrderEdgeSource<'a>>,
     from: NodeIndex,
     to: NodeIndex,
     component_of: &[usize],
-) -> (Vec<Vertex<'a>>, Docs<'a>) {
-    let mut came_by: BTreeMap<NodeIndex, (NodeIndex, Origin)> = BTreeMap::new();
+) -> (Vec<OrderVertex<'a>>, OrderDocuments<'a>) {
+    let mut predecessors: BTreeMap<NodeIndex, (NodeIndex, OrderEdgeSource)> = BTreeMap::new();
     let mut queue = VecDeque::from([from]);
     while let Some(vertex) = queue.pop_front().filter(|vertex| *vertex != to) {
         for edge in graph.edges(vertex) {
             let next = edge.target();
-            let inside = component_of[next.index()] == component_of[vertex.index()];
-            if inside && next != from && !came_by.contains_key(&next) {
-                came_by.insert(next, (vertex, *edge.weight()));
+            let is_same_component = component_of[next.index()] == component_of[vertex.index()];
+            if is_same_component && next != from && !predecessors.contains_key(&next) {
+                predecessors.insert(next, (vertex, *edge.weight()));
                 queue.push_back(next);
             }
         }
     }
     let mut path = vec![graph[to]];
     let mut docs = BTreeSet::new();
-    let mut at = to;
-    while let Some((before, origin)) = came_by.get(&at).filter(|_| at != from) {
+    let mut current = to;
+    while let Some((previous, origin)) = predecessors.get(&current).filter(|_| current != from) {
         docs.extend(origin.doc().map(|doc| (doc.file, doc.name.as_str())));
-        path.push(graph[*before]);
-        at = *before;
+        path.push(graph[*previous]);
+        current = *previous;
     }
     path.reverse();
     (path, docs)
 }
 
-fn describe(doc: &Doc, tree: &Tree, path: &[Vertex], docs: &Docs, code: Code, report: &mut Report) {
+fn report_cycle(
+    doc: &Doc,
+    tree: &DocumentTree,
+    path: &[OrderVertex],
+    docs: &OrderDocuments,
+    code: Code,
+    report: &mut FindingReport,
+) {
     /// The most steps of a path in a message. Longer paths are cut in the middle.
     const MAX_STEPS: usize = 12;
     let mut steps: Vec<String> = path.iter().map(|(name, action, _)| format!("{action:?} `{name}`")).collect();
@@ -206,19 +243,20 @@ fn describe(doc: &Doc, tree: &Tree, path: &[Vertex], docs: &Docs, code: Code, re
         steps.extend(steps.first().cloned());
     }
     if steps.len() > MAX_STEPS {
-        let left_out = steps.len() - MAX_STEPS;
-        steps.splice(MAX_STEPS / 2..MAX_STEPS / 2 + left_out, [format!("({left_out} more)")]);
+        let omitted_count = steps.len() - MAX_STEPS;
+        steps.splice(MAX_STEPS / 2..MAX_STEPS / 2 + omitted_count, [format!("({omitted_count} more)")]);
     }
-    let mut places: Vec<String> = Vec::new();
+    let mut order_names: Vec<String> = Vec::new();
     for (file, name) in docs.iter().take(MAX_STEPS) {
-        let found = tree.find(hafen_model::Kind::Order, name).filter(|other| other.file == *file);
-        let at = found.map_or_else(String::new, |other| format!(" ({})", report.place(*file, other.name_span())));
-        places.push(format!("`{name}`{at}"));
+        let order_doc = tree.find(hafen_model::Kind::Order, name).filter(|other| other.file == *file);
+        let location = order_doc
+            .map_or_else(String::new, |other| format!(" ({})", report.format_location(*file, other.name_span())));
+        order_names.push(format!("`{name}`{location}"));
     }
     let message = format!("these wait for each other: {}", steps.join(" → "));
     let help = match code {
-        Code::OrderCycle => format!("remove one of {}, or make it `strength: Advisory`", places.join(", ")),
-        _ => format!("remove one of {}", places.join(", ")),
+        Code::OrderCycle => format!("remove one of {}, or make it `strength: Advisory`", order_names.join(", ")),
+        _ => format!("remove one of {}", order_names.join(", ")),
     };
     report.add(code, doc.file, doc.name_span(), message, Some(help));
 }

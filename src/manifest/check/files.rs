@@ -1,23 +1,23 @@
 //! Checks the fields about files, roles and addresses of each document. `templates` checks whole sets.
 
-use crate::document::{Doc, Tree};
-use crate::findings::{Code, Report};
-use crate::listing::entries;
-use crate::resolve::file_sets::mode;
-use crate::resolve::topology::Topology;
+use crate::document::{Doc, DocumentTree};
+use crate::findings::{Code, FindingReport};
+use crate::listing::map_entries;
+use crate::resolve::file_sets::parse_mode;
+use crate::resolve::topology::ResourceTopology;
 use crate::schema::files::Reaction;
 use crate::schema::raw::{RawFiles, RawOnChange, RawResource, RawSelector};
-use crate::templates::{is_template, position, template_of};
-use crate::yaml::tree::{Entry, Node, Span, Value};
+use crate::templates::{file_index_of, is_template, template_source};
+use crate::yaml::tree::{SourceSpan, YamlEntry, YamlNode, YamlValue};
 use crate::{SourceFile, address};
-use hafen_files::{MAX_TEMPLATE_BYTES, MAX_TEMPLATES_BYTES};
+use hafen_files::{MAX_TEMPLATE_BYTES, MAX_TOTAL_TEMPLATE_BYTES};
 use hafen_model::git::files::is_manifest;
 
 /// Folders of the kernel, of the boot loader and of hafen itself.
-const REFUSED: [&str; 8] =
+const FORBIDDEN_DIRS: [&str; 8] =
     ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/run/hafen", "/var/lib/hafen"];
 /// hafen's program and units, wherever a package or an administrator puts them.
-const OWN_FILES: [&str; 6] = [
+const HAFEN_FILES: [&str; 6] = [
     "system/hafen-.service.d",
     "system/hafen-shutdown.service.d",
     "bin/hafen",
@@ -26,54 +26,54 @@ const OWN_FILES: [&str; 6] = [
     "system/hafen-shutdown.service",
 ];
 /// The longest name in a path: the usual 255 bytes, less what the name of a staged file adds.
-const MAX_NAME: usize = 240;
+const MAX_FILE_NAME_BYTES: usize = 240;
 
-pub fn check(tree: &Tree, topology: &Topology, sources: &[&SourceFile], report: &mut Report) {
-    for (doc, raw) in tree.resources().filter(|(_, raw)| raw.has_set() || raw.address.is_some()) {
-        Checker { doc, sources, report }.resource(raw, topology);
+pub fn check(tree: &DocumentTree, topology: &ResourceTopology, sources: &[&SourceFile], report: &mut FindingReport) {
+    for (doc, raw) in tree.resources().filter(|(_, raw)| raw.has_file_set() || raw.address.is_some()) {
+        FileFieldChecker { doc, sources, report }.check_resource(raw, topology);
     }
     for (doc, raw) in tree.files() {
-        Checker { doc, sources, report }.of_nodes(raw);
+        FileFieldChecker { doc, sources, report }.check_files_document(raw);
     }
-    let mut bytes = 0;
-    for (place, file) in sources.iter().enumerate().filter(|(_, file)| is_template(file, sources.len())) {
-        bytes += file.bytes.len();
+    let mut total_bytes = 0;
+    for (file_index, file) in sources.iter().enumerate().filter(|(_, file)| is_template(file, sources.len())) {
+        total_bytes += file.bytes.len();
         let message = match () {
             () if file.bytes.len() > MAX_TEMPLATE_BYTES => {
                 format!("a template may have {} KiB", MAX_TEMPLATE_BYTES >> 10)
             }
-            () if bytes > MAX_TEMPLATES_BYTES => {
-                format!("all templates together may have {} MiB", MAX_TEMPLATES_BYTES >> 20)
+            () if total_bytes > MAX_TOTAL_TEMPLATE_BYTES => {
+                format!("all templates together may have {} MiB", MAX_TOTAL_TEMPLATE_BYTES >> 20)
             }
             () if file.text().is_none() => "this template is no text in UTF-8".to_owned(),
             () => continue,
         };
         report.add(
             Code::NoTemplate,
-            place,
-            Span::default(),
+            file_index,
+            SourceSpan::default(),
             message,
             Some("install such a file with a package".into()),
         );
     }
 }
 
-struct Checker<'a, 'r> {
+struct FileFieldChecker<'a, 'r> {
     doc: &'a Doc,
     sources: &'a [&'a SourceFile],
-    report: &'a mut Report<'r>,
+    report: &'a mut FindingReport<'r>,
 }
 
-impl Checker<'_, '_> {
-    fn add(&mut self, code: Code, span: Span, message: impl Into<String>, help: &str) {
+impl FileFieldChecker<'_, '_> {
+    fn add(&mut self, code: Code, span: SourceSpan, message: impl Into<String>, help: &str) {
         self.report.add(code, self.doc.file, span, message, Some(help.to_owned()));
     }
 
-    fn resource(&mut self, raw: &RawResource, topology: &Topology) {
-        self.files_and_commands();
+    fn check_resource(&mut self, raw: &RawResource, topology: &ResourceTopology) {
+        self.check_files_and_commands();
         let (doc, name) = (self.doc, &self.doc.name);
         if let Some(text) = &raw.address {
-            if address::parse(text).is_none() {
+            if address::parse_cidr(text).is_none() {
                 self.add(
                     Code::WrongType,
                     doc.span(&["address"]),
@@ -113,8 +113,8 @@ impl Checker<'_, '_> {
         }
     }
 
-    fn of_nodes(&mut self, raw: &RawFiles) {
-        self.files_and_commands();
+    fn check_files_document(&mut self, raw: &RawFiles) {
+        self.check_files_and_commands();
         let doc = self.doc;
         if raw.nodes.is_some() && raw.resource.is_some() {
             self.add(
@@ -133,42 +133,49 @@ impl Checker<'_, '_> {
                 "write names or `matchLabels`",
             );
         }
-        if let Some(RawOnChange::Word(word @ (Reaction::Restart | Reaction::Reload))) = raw.on_change {
+        if let Some(RawOnChange::Word(reaction @ (Reaction::Restart | Reaction::Reload))) = raw.on_change {
             let help = "write a command, or set `onChange` in the Resource that these files belong to";
             self.add(
                 Code::ContradictingFields,
                 doc.span(&["onChange"]),
-                format!("only a Resource can have `{word:?}`"),
+                format!("only a Resource can have `{reaction:?}`"),
                 help,
             );
         }
     }
 
-    fn files_and_commands(&mut self) {
+    fn check_files_and_commands(&mut self) {
         let doc = self.doc;
-        entries(doc.root.at(&["spec", "files"])).iter().for_each(|entry| self.file(entry));
+        map_entries(doc.root.get_path(&["spec", "files"])).iter().for_each(|entry| self.check_file(entry));
         for field in ["check", "onChange", "promoteIf", "rejoin"] {
-            let Some(Node { value: Value::List(words), .. }) = doc.root.at(&["spec", field]) else { continue };
-            if words.first().and_then(Node::as_str).is_none_or(|program| program.is_empty() || program.contains(' ')) {
+            let Some(YamlNode { value: YamlValue::List(arguments), .. }) = doc.root.get_path(&["spec", field]) else {
+                continue;
+            };
+            if arguments
+                .first()
+                .and_then(YamlNode::as_str)
+                .is_none_or(|program| program.is_empty() || program.contains(' '))
+            {
                 let help = "write the program and each argument as an item: `[nginx, -t]`";
                 self.add(Code::WrongType, doc.span(&[field]), format!("`{field}` does not begin with a program"), help);
             }
         }
     }
 
-    fn file(&mut self, Entry { key, key_span, value }: &Entry) {
-        if let Some(why) = refused(&key.text) {
-            self.add(Code::RefusedPath, *key_span, why, "write an absolute path such as `/etc/app/app.conf`");
+    fn check_file(&mut self, YamlEntry { key, key_span, value }: &YamlEntry) {
+        if let Some(reason) = path_refusal_reason(&key.text) {
+            self.add(Code::RefusedPath, *key_span, reason, "write an absolute path such as `/etc/app/app.conf`");
         }
-        if let Some(written) = value.get("mode").filter(|written| written.as_str().and_then(mode).is_none()) {
+        if let Some(mode_node) = value.get("mode").filter(|mode_node| mode_node.as_str().and_then(parse_mode).is_none())
+        {
             self.add(
                 Code::WrongType,
-                written.span,
+                mode_node.span,
                 "this is no mode",
                 "write three or four octal digits in quotes: \"0640\"",
             );
         }
-        let named = match (value.get("template"), value.get("text")) {
+        let template_node = match (value.get("template"), value.get("text")) {
             (None, None) => {
                 return self.add(Code::MissingField, *key_span, "this file has no content", "add `template` or `text`");
             }
@@ -181,23 +188,23 @@ impl Checker<'_, '_> {
                 );
             }
             (None, Some(_)) => return,
-            (Some(named), None) => named,
+            (Some(template_node), None) => template_node,
         };
-        match template_of(self.sources, self.doc.file, value) {
+        match template_source(self.sources, self.doc.file, value) {
             Some((path, _)) if is_manifest(path.as_bytes()) => {
                 self.add(
                     Code::NoTemplate,
-                    named.span,
+                    template_node.span,
                     format!("`{path}` is read as a manifest"),
                     "add `.j2` to its name",
                 );
             }
-            Some((path, _)) if position(self.sources, &path).is_some() => {}
+            Some((path, _)) if file_index_of(self.sources, &path).is_some() => {}
             _ => {
-                let message = format!("there is no template `{}`", named.as_str().unwrap_or_default());
+                let message = format!("there is no template `{}`", template_node.as_str().unwrap_or_default());
                 self.add(
                     Code::NoTemplate,
-                    named.span,
+                    template_node.span,
                     message,
                     "commit it as a plain file, and name it relative to this manifest",
                 );
@@ -207,15 +214,19 @@ impl Checker<'_, '_> {
 }
 
 /// Why no file is written at this path.
-fn refused(path: &str) -> Option<String> {
-    let is_name =
-        |name: &str| !matches!(name, "" | "." | "..") && name.len() <= MAX_NAME && !name.contains(char::is_control);
+fn path_refusal_reason(path: &str) -> Option<String> {
+    let is_name = |name: &str| {
+        !matches!(name, "" | "." | "..") && name.len() <= MAX_FILE_NAME_BYTES && !name.contains(char::is_control)
+    };
     if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name)) {
         return Some(format!("{path:?} is no plain absolute path of a file"));
     }
-    if std::path::Path::new(path).ancestors().any(|above| OWN_FILES.iter().any(|own| above.ends_with(own))) {
+    if std::path::Path::new(path)
+        .ancestors()
+        .any(|ancestor| HAFEN_FILES.iter().any(|hafen_file| ancestor.ends_with(hafen_file)))
+    {
         return Some(format!("{path} belongs to hafen itself"));
     }
-    let folder = REFUSED.iter().find(|folder| std::path::Path::new(path).starts_with(folder))?;
-    Some(format!("no file is written below {folder}"))
+    let dir = FORBIDDEN_DIRS.iter().find(|dir| std::path::Path::new(path).starts_with(dir))?;
+    Some(format!("no file is written below {dir}"))
 }

@@ -2,8 +2,8 @@
 //!
 //! hafen stops a service wherever it finds it outside its assigned node, and on every node that is drained.
 
-use crate::document::Tree;
-use crate::findings::{Code, Report};
+use crate::document::DocumentTree;
+use crate::findings::{Code, FindingReport};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AgentRef, DEFAULT_PORT, NodeRole, Resource, Spec, parse_host_address};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::path::Path;
 const ADDRESS_AGENTS: [(&str, &str); 3] = [("IPaddr2", "ip"), ("IPaddr", "ip"), ("IPv6addr", "ipv6addr")];
 
 /// Units without which a node has no daemon or no network.
-const UNITS: [&str; 17] = [
+const ESSENTIAL_UNITS: [&str; 17] = [
     "hafen.service",
     "hafen-shutdown.service",
     "dbus.service",
@@ -35,34 +35,34 @@ const UNITS: [&str; 17] = [
 ];
 
 /// hafen's own directories. No service may mount a file system at, above or below them.
-const OWN_PATHS: [&str; 4] = ["/var/lib/hafen", "/run/hafen", "/var/run/hafen", "/etc/hafen"];
+const HAFEN_DIRS: [&str; 4] = ["/var/lib/hafen", "/run/hafen", "/var/run/hafen", "/etc/hafen"];
 
 /// What else hafen reads on every node. No service may mount a file system at or above these paths.
-const PATHS: [&str; 9] =
+const ESSENTIAL_PATHS: [&str; 9] =
     ["/usr/bin", "/usr/sbin", "/usr/lib/ocf/resource.d", "/bin", "/sbin", "/lib", "/proc", "/sys/fs/cgroup", "/dev"];
 
 /// What a service would take, and where its document says so.
-struct Taken {
-    field: Vec<&'static str>,
+struct NodeNeedConflict {
+    field_path: Vec<&'static str>,
     message: String,
     help: &'static str,
 }
 
-pub fn check(tree: &Tree, spec: &Spec, report: &mut Report) {
+pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
     let owners = address_owners(spec);
     for (doc, _) in tree.resources() {
         let Some(resource) = spec.resources.get(doc.name.as_str()).filter(|resource| resource.managed) else {
             continue;
         };
-        let taken = match &resource.agent {
-            AgentRef::Systemd { unit } => taken_unit(unit),
-            AgentRef::Ocf { name, .. } if name == "Filesystem" => taken_directory(resource),
-            AgentRef::Ocf { name, .. } if name == "portblock" => taken_port(resource, &owners),
-            AgentRef::Ocf { name, .. } => taken_address(name, resource, &owners),
+        let conflict = match &resource.agent {
+            AgentRef::Systemd { unit } => unit_conflict(unit),
+            AgentRef::Ocf { name, .. } if name == "Filesystem" => directory_conflict(resource),
+            AgentRef::Ocf { name, .. } if name == "portblock" => port_conflict(resource, &owners),
+            AgentRef::Ocf { name, .. } => address_conflict(name, resource, &owners),
             AgentRef::Foreign { .. } => None,
         };
-        if let Some(Taken { field, message, help }) = taken {
-            report.add(Code::NeededByNode, doc.file, doc.span(&field), message, Some(help.to_owned()));
+        if let Some(NodeNeedConflict { field_path, message, help }) = conflict {
+            report.add(Code::NeededByNode, doc.file, doc.span(&field_path), message, Some(help.to_owned()));
         }
     }
 }
@@ -83,53 +83,55 @@ fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
     owners
 }
 
-fn taken_address(agent: &str, resource: &Resource, owners: &BTreeMap<IpAddr, String>) -> Option<Taken> {
+fn address_conflict(agent: &str, resource: &Resource, owners: &BTreeMap<IpAddr, String>) -> Option<NodeNeedConflict> {
     let (_, param) = ADDRESS_AGENTS.into_iter().find(|(name, _)| *name == agent)?;
     let address = parse_host_address(resource.params.get(param)?)?;
     let owner = owners.get(&address).filter(|_| !planted(Planted::NodeAddressAccepted))?;
-    Some(Taken {
-        field: vec!["params", param],
+    Some(NodeNeedConflict {
+        field_path: vec!["params", param],
         message: format!("{address} belongs to {owner}, which would lose it"),
         help: "give the service an address that no machine has",
     })
 }
 
-fn taken_unit(unit: &str) -> Option<Taken> {
-    let is_listed = UNITS.into_iter().any(|needed| needed == unit || needed.strip_suffix(".service") == Some(unit));
+fn unit_conflict(unit: &str) -> Option<NodeNeedConflict> {
+    let is_essential = ESSENTIAL_UNITS
+        .into_iter()
+        .any(|essential| essential == unit || essential.strip_suffix(".service") == Some(unit));
     let mount_point = unit.strip_suffix(".mount").map(|escaped| format!("/{}", escaped.replace('-', "/")));
-    if !is_listed && mount_point.and_then(|directory| needed_at(&directory)).is_none() {
+    if !is_essential && mount_point.and_then(|directory| path_hidden_by_mount(&directory)).is_none() {
         return None;
     }
-    Some(Taken {
-        field: vec!["agent"],
+    Some(NodeNeedConflict {
+        field_path: vec!["agent"],
         message: format!("every node needs {unit}, and hafen would stop it"),
         help: "leave this unit to systemd; to only watch it, write `managed: false`",
     })
 }
 
 /// A path that hafen needs, and that a file system at this directory would hide or change.
-fn needed_at(directory: &str) -> Option<&'static str> {
+fn path_hidden_by_mount(directory: &str) -> Option<&'static str> {
     let directory = Some(Path::new(directory)).filter(|directory| directory.is_absolute())?;
-    let hidden = OWN_PATHS.into_iter().chain(PATHS).find(|path| Path::new(path).starts_with(directory));
-    hidden.or_else(|| OWN_PATHS.into_iter().find(|path| directory.starts_with(path)))
+    let hidden = HAFEN_DIRS.into_iter().chain(ESSENTIAL_PATHS).find(|path| Path::new(path).starts_with(directory));
+    hidden.or_else(|| HAFEN_DIRS.into_iter().find(|path| directory.starts_with(path)))
 }
 
-fn taken_directory(resource: &Resource) -> Option<Taken> {
+fn directory_conflict(resource: &Resource) -> Option<NodeNeedConflict> {
     let directory = resource.params.get("directory")?.trim();
-    let needed = needed_at(directory)?;
-    Some(Taken {
-        field: vec!["params", "directory"],
-        message: format!("a file system at {directory} would hide or take away {needed}, which hafen needs"),
+    let hidden_path = path_hidden_by_mount(directory)?;
+    Some(NodeNeedConflict {
+        field_path: vec!["params", "directory"],
+        message: format!("a file system at {directory} would hide or take away {hidden_path}, which hafen needs"),
         help: "mount it at a directory of the service alone, such as `/srv/NAME`",
     })
 }
 
-fn taken_port(resource: &Resource, owners: &BTreeMap<IpAddr, String>) -> Option<Taken> {
+fn port_conflict(resource: &Resource, owners: &BTreeMap<IpAddr, String>) -> Option<NodeNeedConflict> {
     let address = resource.params.get("ip").and_then(|ip| parse_host_address(ip));
-    let is_of_node = address.is_none_or(|address| address.is_unspecified() || owners.contains_key(&address));
+    let is_node_address = address.is_none_or(|address| address.is_unspecified() || owners.contains_key(&address));
     let blocks_hafen = resource.params.get("portno")?.split(',').any(|ports| contains_port(ports, DEFAULT_PORT));
-    (is_of_node && blocks_hafen).then(|| Taken {
-        field: vec!["params", "portno"],
+    (is_node_address && blocks_hafen).then(|| NodeNeedConflict {
+        field_path: vec!["params", "portno"],
         message: format!("the nodes reach each other on port {DEFAULT_PORT}, which this would block"),
         help: "leave this port out, or block it only for the service's own address",
     })

@@ -1,40 +1,45 @@
 //! Checks the nodes, the cluster's settings and the number of voters.
 //!
-//! Input → output: a [`Tree`] → findings about addresses, voters, detection and the cluster's times.
+//! Input → output: a [`DocumentTree`] → findings about addresses, voters, detection and the cluster's times.
 
-use crate::document::{Doc, Tree};
+use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
-use crate::findings::Report;
-use crate::schema::raw::{RawCluster, Time};
-use crate::yaml::tree::Span;
-use hafen_model::{Detection, Kind, NodeRole, duration};
+use crate::findings::FindingReport;
+use crate::schema::raw::{RawCluster, RawDuration};
+use crate::yaml::tree::SourceSpan;
+use hafen_model::{FailureDetection, Kind, NodeRole, duration};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-pub fn check(tree: &Tree, report: &mut Report) {
-    addresses(tree, report);
-    remotes(tree, report);
-    voters(tree, report);
+pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
+    check_addresses(tree, report);
+    check_remote_nodes(tree, report);
+    check_voters(tree, report);
     for (doc, cluster) in tree.clusters() {
-        detection(doc, cluster, report);
+        check_detection(doc, cluster, report);
         let fencing = cluster.fencing.as_ref();
-        not_zero(doc, &["fencing", "timeout"], fencing.and_then(|fencing| fencing.timeout), report);
-        not_zero(doc, &["fencing", "assumeOff"], fencing.and_then(|fencing| fencing.assume_off), report);
-        if let Some(dog) = &cluster.watchdog {
+        check_not_zero(doc, &["fencing", "timeout"], fencing.and_then(|fencing| fencing.timeout), report);
+        check_not_zero(doc, &["fencing", "assumeOff"], fencing.and_then(|fencing| fencing.assume_off), report);
+        if let Some(watchdog) = &cluster.watchdog {
             let times = [
-                ("leaseTtl", dog.lease_ttl),
-                ("selfStopAfter", dog.self_stop_after),
-                ("stopBudget", dog.stop_budget),
-                ("timeout", dog.timeout),
+                ("leaseTtl", watchdog.lease_ttl),
+                ("selfStopAfter", watchdog.self_stop_after),
+                ("stopBudget", watchdog.stop_budget),
+                ("timeout", watchdog.timeout),
             ];
-            times.into_iter().for_each(|(field, time)| not_zero(doc, &["watchdog", field], time, report));
+            times.into_iter().for_each(|(field, time)| check_not_zero(doc, &["watchdog", field], time, report));
         }
-        not_zero(doc, &["source", "interval"], cluster.source.as_ref().and_then(|source| source.interval), report);
+        check_not_zero(
+            doc,
+            &["source", "interval"],
+            cluster.source.as_ref().and_then(|source| source.interval),
+            report,
+        );
     }
 }
 
 /// Reports a time of zero in a field where zero would make the feature useless.
-pub fn not_zero(doc: &Doc, path: &[&str], time: Option<Time>, report: &mut Report) {
+pub fn check_not_zero(doc: &Doc, path: &[&str], time: Option<RawDuration>, report: &mut FindingReport) {
     if time.is_some_and(|time| time.0.is_zero()) {
         let field = path.last().copied().unwrap_or_default();
         let help = Some("remove the line to get the default".into());
@@ -42,28 +47,29 @@ pub fn not_zero(doc: &Doc, path: &[&str], time: Option<Time>, report: &mut Repor
     }
 }
 
-fn addresses(tree: &Tree, report: &mut Report) {
-    let mut first: BTreeMap<IpAddr, (&Doc, Span)> = BTreeMap::new();
+fn check_addresses(tree: &DocumentTree, report: &mut FindingReport) {
+    let mut first_use: BTreeMap<IpAddr, (&Doc, SourceSpan)> = BTreeMap::new();
     for (doc, node) in tree.nodes() {
         if node.addresses.as_ref().is_none_or(Vec::is_empty) && node.role != Some(NodeRole::Remote) {
             let message = format!("the node `{}` has no address", doc.name);
             let help = "fill them in, one per network: `addresses: [192.0.2.1]`".to_owned();
             report.add(Code::NoAddress, doc.file, doc.span(&["addresses"]), message, Some(help));
         }
-        for (place, address) in node.addresses.iter().flatten().enumerate() {
-            let span = doc.span(&["addresses", &place.to_string()]);
-            if let Some((other, at)) = first.get(&address.0) {
-                let at = report.place(other.file, *at);
-                let message = format!("the address {} already belongs to the node `{}` ({at})", address.0, other.name);
+        for (index, address) in node.addresses.iter().flatten().enumerate() {
+            let span = doc.span(&["addresses", &index.to_string()]);
+            if let Some((other, other_span)) = first_use.get(&address.0) {
+                let location = report.format_location(other.file, *other_span);
+                let message =
+                    format!("the address {} already belongs to the node `{}` ({location})", address.0, other.name);
                 report.add(Code::DuplicateAddress, doc.file, span, message, None);
             } else {
-                first.insert(address.0, (doc, span));
+                first_use.insert(address.0, (doc, span));
             }
         }
     }
 }
 
-fn remotes(tree: &Tree, report: &mut Report) {
+fn check_remote_nodes(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, node) in tree.nodes() {
         let is_remote = node.role == Some(NodeRole::Remote);
         if is_remote {
@@ -87,15 +93,15 @@ fn remotes(tree: &Tree, report: &mut Report) {
     }
 }
 
-fn voters(tree: &Tree, report: &mut Report) {
-    if tree.incomplete || tree.broken_kinds.contains(&Kind::Node) {
+fn check_voters(tree: &DocumentTree, report: &mut FindingReport) {
+    if tree.is_incomplete || tree.broken_kinds.contains(&Kind::Node) {
         return;
     }
-    let role = |role: Option<NodeRole>| role.unwrap_or(NodeRole::Voter);
+    let role_or_default = |role_or_default: Option<NodeRole>| role_or_default.unwrap_or(NodeRole::Voter);
     let voters: Vec<(&Doc, NodeRole)> =
-        tree.nodes().map(|(doc, node)| (doc, role(node.role))).filter(|(_, role)| role.votes()).collect();
-    let witness = voters.iter().any(|(_, role)| *role == NodeRole::Witness);
-    let Some((last, _)) = voters.last() else {
+        tree.nodes().map(|(doc, node)| (doc, role_or_default(node.role))).filter(|(_, role)| role.votes()).collect();
+    let has_witness = voters.iter().any(|(_, role)| *role == NodeRole::Witness);
+    let Some((last_voter, _)) = voters.last() else {
         if let Some((cluster, _)) = tree.clusters().next() {
             let help = "add a Node with `role: Voter`".to_owned();
             report.add(Code::NoVoters, cluster.file, cluster.name_span(), "no node votes", Some(help));
@@ -103,30 +109,30 @@ fn voters(tree: &Tree, report: &mut Report) {
         return;
     };
     let names = voters.iter().map(|(doc, _)| format!("`{}`", doc.name)).collect::<Vec<_>>().join(", ");
-    let span = last.name_span();
+    let span = last_voter.name_span();
     match voters.len() {
-        2 if !witness => {
+        2 if !has_witness => {
             let message = format!("two voters ({names}) without a witness: neither can go on alone");
             let help = "add a third voter, or a small machine with `role: Witness`".to_owned();
-            report.add(Code::TwoVoters, last.file, span, message, Some(help));
+            report.add(Code::TwoVoters, last_voter.file, span, message, Some(help));
         }
         count if count % 2 == 0 => {
             let message = format!("{count} voters: an even number survives no more than {} would", count - 1);
             let help = "make one of them `role: Agent`, or add a voter or witness".to_owned();
-            report.add(Code::EvenVoters, last.file, span, message, Some(help));
+            report.add(Code::EvenVoters, last_voter.file, span, message, Some(help));
         }
         count if count > 7 => {
             let help = "make the others `role: Agent`".to_owned();
-            report.add(Code::TooManyVoters, last.file, span, format!("{count} voters"), Some(help));
+            report.add(Code::TooManyVoters, last_voter.file, span, format!("{count} voters"), Some(help));
         }
         _ => {}
     }
 }
 
-fn detection(doc: &Doc, cluster: &RawCluster, report: &mut Report) {
+fn check_detection(doc: &Doc, cluster: &RawCluster, report: &mut FindingReport) {
     let Some(detection) = &cluster.detection else { return };
-    not_zero(doc, &["detection", "heartbeat"], detection.heartbeat, report);
-    not_zero(doc, &["detection", "suspectAfter"], detection.suspect_after, report);
+    check_not_zero(doc, &["detection", "heartbeat"], detection.heartbeat, report);
+    check_not_zero(doc, &["detection", "suspectAfter"], detection.suspect_after, report);
     if detection.profile.is_some() && (detection.heartbeat.is_some() || detection.suspect_after.is_some()) {
         let message = "`profile` already sets `heartbeat` and `suspectAfter`";
         let help = "keep the profile or the times".to_owned();
@@ -134,16 +140,23 @@ fn detection(doc: &Doc, cluster: &RawCluster, report: &mut Report) {
         report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
         return;
     }
-    let or = |time: Option<Time>, default| time.map_or(default, |time| time.0);
-    let heartbeat = or(detection.heartbeat, Detection::DEFAULT.heartbeat);
-    let suspect_after = or(detection.suspect_after, Detection::DEFAULT.suspect_after);
+    let duration_or = |time: Option<RawDuration>, default| time.map_or(default, |time| time.0);
+    let heartbeat = duration_or(detection.heartbeat, FailureDetection::DEFAULT.heartbeat);
+    let suspect_after = duration_or(detection.suspect_after, FailureDetection::DEFAULT.suspect_after);
     let field = if detection.suspect_after.is_some() { "suspectAfter" } else { "heartbeat" };
     let span = doc.span(&["detection", field]);
-    let times = format!("{} with a heartbeat every {}", duration::format(suspect_after), duration::format(heartbeat));
+    let description =
+        format!("{} with a heartbeat every {}", duration::format(suspect_after), duration::format(heartbeat));
     if suspect_after <= heartbeat {
-        report.add(Code::BadDetection, doc.file, span, format!("nodes would be suspect after {times}"), None);
+        report.add(Code::BadDetection, doc.file, span, format!("nodes would be suspect after {description}"), None);
     } else if suspect_after < heartbeat * 3 {
         let help = format!("write `suspectAfter: {}` or more", duration::format(heartbeat * 3));
-        report.add(Code::HastyDetection, doc.file, span, format!("nodes are suspect after {times}"), Some(help));
+        report.add(
+            Code::DetectionTooTight,
+            doc.file,
+            span,
+            format!("nodes are suspect after {description}"),
+            Some(help),
+        );
     }
 }

@@ -1,72 +1,72 @@
 //! Checks the operations, roles and numbers of copies of resources, groups and clones.
 
-use super::nodes::not_zero;
-use crate::document::{Doc, Tree};
+use super::nodes::check_not_zero;
+use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
-use crate::findings::Report;
-use crate::resolve::topology::Topology;
+use crate::findings::FindingReport;
+use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{Inherited, RawBundle, RawClone, RawOperations, RawResource};
 use hafen_model::{BundlePart, KNOWN_DEPTHS, Kind, OpName, Requires, ResourceId, TargetRole};
 
-pub fn check(tree: &Tree, topology: &Topology, report: &mut Report) {
+pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, resource) in tree.resources() {
-        fields(doc, &[], &resource.inherited(), report);
-        roles(doc, &resource.inherited(), topology, report);
+        check_inheritable_fields(doc, &[], &resource.inherited(), report);
+        check_roles(doc, &resource.inherited(), topology, report);
         if let Some(container) = &resource.inside {
             let message = format!("`inside: {}` is planned for, but not run", container.0);
             report.add(Code::PlannedOnly, doc.file, doc.span(&["inside"]), message, None);
         }
-        let given = [
+        let sections = [
             ("params", resource.params.as_ref().is_some_and(|params| !params.is_empty())),
             ("secrets", resource.secrets.as_ref().is_some_and(|secrets| !secrets.is_empty())),
         ];
-        for (section, _) in given
+        for (section, _) in sections
             .into_iter()
-            .filter(|(_, given)| *given && resource.agent.starts_with("systemd:") && !resource.has_set())
+            .filter(|(_, is_set)| *is_set && resource.agent.starts_with("systemd:") && !resource.has_file_set())
         {
             let help = format!("remove `{section}`; configure the unit with a drop-in");
             let span = doc.key_span(&[section]);
             report.add(Code::NoEffect, doc.file, span, "systemd units take no parameters", Some(help));
         }
-        unit_depth(doc, resource, report);
+        check_systemd_depth(doc, resource, report);
     }
     for (doc, group) in tree.groups() {
-        fields(doc, &[], &group.inherited(), report);
-        roles(doc, &group.inherited(), topology, report);
+        check_inheritable_fields(doc, &[], &group.inherited(), report);
+        check_roles(doc, &group.inherited(), topology, report);
         if group.members.is_empty() {
             let message = format!("the group `{}` has no members", doc.name);
             report.add(Code::EmptyList, doc.file, doc.span(&["members"]), message, None);
         }
     }
     for (doc, clone) in tree.clones() {
-        fields(doc, &[], &clone.inherited(), report);
-        roles(doc, &clone.inherited(), topology, report);
-        counts(doc, clone, report);
+        check_inheritable_fields(doc, &[], &clone.inherited(), report);
+        check_roles(doc, &clone.inherited(), topology, report);
+        check_clone_counts(doc, clone, report);
     }
     for (doc, bundle) in tree.bundles() {
-        fields(doc, &[], &bundle.inherited(), report);
-        self::bundle(doc, bundle, tree, report);
+        check_inheritable_fields(doc, &[], &bundle.inherited(), report);
+        self::check_bundle(doc, bundle, tree, report);
     }
     for (doc, cluster) in tree.clusters() {
         if let Some(defaults) = &cluster.defaults {
-            fields(doc, &["defaults"], &defaults.inherited(), report);
+            check_inheritable_fields(doc, &["defaults"], &defaults.inherited(), report);
         }
     }
 }
 
-fn fields(doc: &Doc, prefix: &[&str], inherited: &Inherited, report: &mut Report) {
-    for (name, operation) in inherited.operations.into_iter().flat_map(RawOperations::each) {
+fn check_inheritable_fields(doc: &Doc, prefix: &[&str], inherited: &Inherited, report: &mut FindingReport) {
+    for (name, operation) in inherited.operations.into_iter().flat_map(RawOperations::configured) {
         let name_text = name.to_string();
         let path = |field| [prefix, &["operations", name_text.as_str(), field]].concat();
-        not_zero(doc, &path("timeout"), operation.timeout, report);
-        let repeats = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
-        if operation.interval.is_some_and(|interval| !interval.0.is_zero()) && !repeats {
+        check_not_zero(doc, &path("timeout"), operation.timeout, report);
+        let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
+        if operation.interval.is_some_and(|interval| !interval.0.is_zero()) && !is_recurring {
             let message = format!("`{name}` is not repeated, so `interval` has no effect");
             let span = doc.key_span(&path("interval"));
             report.add(Code::NoEffect, doc.file, span, message, Some("remove the line".into()));
         }
-        if repeats {
-            depth(doc, &path("depth"), operation.depth, report);
+        if is_recurring {
+            check_depth(doc, &path("depth"), operation.depth, report);
         } else if operation.depth.is_some() {
             let message = format!("only monitors have a depth, so `depth` of `{name}` has no effect");
             let span = doc.key_span(&path("depth"));
@@ -75,8 +75,8 @@ fn fields(doc: &Doc, prefix: &[&str], inherited: &Inherited, report: &mut Report
     }
     if let Some(deep) = inherited.operations.and_then(|operations| operations.monitor_deep.as_ref()) {
         let path = |field| [prefix, &["operations", "monitorDeep", field]].concat();
-        not_zero(doc, &path("timeout"), deep.timeout, report);
-        depth(doc, &path("depth"), deep.depth, report);
+        check_not_zero(doc, &path("timeout"), deep.timeout, report);
+        check_depth(doc, &path("depth"), deep.depth, report);
         if deep.on_fail.is_some() {
             let message = "a failure of `monitorDeep` counts as one of `monitor`, so its `onFail` has no effect";
             let help = "write `onFail` for `monitor`".to_owned();
@@ -92,30 +92,31 @@ fn fields(doc: &Doc, prefix: &[&str], inherited: &Inherited, report: &mut Report
 }
 
 /// Reports the depths that the document of a systemd unit sets. Inherited ones may be meant for other resources.
-fn unit_depth(doc: &Doc, resource: &RawResource, report: &mut Report) {
+fn check_systemd_depth(doc: &Doc, resource: &RawResource, report: &mut FindingReport) {
     let Some(operations) = resource.operations.as_ref().filter(|_| resource.agent.starts_with("systemd:")) else {
         return;
     };
-    let monitor = operations.monitor.as_ref().is_some_and(|monitor| monitor.depth.is_some());
-    let given: [(bool, &[&str]); 2] = [
-        (monitor, &["operations", "monitor", "depth"]),
+    let has_monitor_depth =
+        operations.monitor.as_ref().is_some_and(|has_monitor_depth| has_monitor_depth.depth.is_some());
+    let depth_fields: [(bool, &[&str]); 2] = [
+        (has_monitor_depth, &["operations", "monitor", "depth"]),
         (operations.monitor_deep.is_some(), &["operations", "monitorDeep"]),
     ];
-    for (_, path) in given.into_iter().filter(|(given, _)| *given) {
+    for (_, path) in depth_fields.into_iter().filter(|(is_set, _)| *is_set) {
         let message = "a systemd unit is running or not: there is nothing deeper to look at";
         report.add(Code::NoEffect, doc.file, doc.key_span(path), message, Some("remove it".into()));
     }
 }
 
-fn depth(doc: &Doc, path: &[&str], depth: Option<u32>, report: &mut Report) {
+fn check_depth(doc: &Doc, path: &[&str], depth: Option<u32>, report: &mut FindingReport) {
     if let Some(depth) = depth.filter(|depth| !KNOWN_DEPTHS.contains(depth)) {
         let message = format!("OCF has no depth {depth}");
         let help = "write 0, 10, 20 or 30, or waive this if the agent's manual names the number".to_owned();
-        report.add(Code::OddDepth, doc.file, doc.span(path), message, Some(help));
+        report.add(Code::NonStandardDepth, doc.file, doc.span(path), message, Some(help));
     }
 }
 
-fn roles(doc: &Doc, inherited: &Inherited, topology: &Topology, report: &mut Report) {
+fn check_roles(doc: &Doc, inherited: &Inherited, topology: &ResourceTopology, report: &mut FindingReport) {
     if topology.is_promotable(&doc.name) {
         return;
     }
@@ -125,7 +126,7 @@ fn roles(doc: &Doc, inherited: &Inherited, topology: &Topology, report: &mut Rep
         report.add(Code::NotPromotable, doc.file, doc.span(&["targetRole"]), message, Some(help));
     }
     // Check only the operations in this document. Inherited ones are checked in the group or clone that sets them.
-    for (name, _) in inherited.operations.into_iter().flat_map(RawOperations::each) {
+    for (name, _) in inherited.operations.into_iter().flat_map(RawOperations::configured) {
         if matches!(name, OpName::MonitorPromoted | OpName::Promote | OpName::Demote) {
             let message = format!("`{}` is not promotable, so `{name}` has no effect", doc.name);
             let span = doc.key_span(&["operations", &name.to_string()]);
@@ -134,12 +135,12 @@ fn roles(doc: &Doc, inherited: &Inherited, topology: &Topology, report: &mut Rep
     }
 }
 
-fn bundle(doc: &Doc, bundle: &RawBundle, tree: &Tree, report: &mut Report) {
+fn check_bundle(doc: &Doc, bundle: &RawBundle, tree: &DocumentTree, report: &mut FindingReport) {
     let message = format!("the bundle `{}` is planned for, but not run", doc.name);
     report.add(Code::PlannedOnly, doc.file, doc.name_span(), message, None);
     let network = bundle.network.as_ref();
-    let reachable = network.is_some_and(|network| network.address.is_some() || network.port.is_some());
-    if bundle.resource.is_some() && !reachable {
+    let is_reachable = network.is_some_and(|network| network.address.is_some() || network.port.is_some());
+    if bundle.resource.is_some() && !is_reachable {
         let message = "nothing reaches the inside of its containers: no `address`, no `port`";
         let help = "add `network: { port: 3121 }`, or an `address`".to_owned();
         report.add(Code::ContradictingFields, doc.file, doc.span(&["resource"]), message, Some(help));
@@ -151,19 +152,19 @@ fn bundle(doc: &Doc, bundle: &RawBundle, tree: &Tree, report: &mut Report) {
         report.add(Code::NoEffect, doc.file, doc.span(&["container", "promoted"]), message, None);
     }
     let id = ResourceId::new(doc.name.as_str());
-    for (part, name) in crate::resolve::bundle(bundle, 0).parts(&id) {
+    for (part, name) in crate::resolve::resolve_bundle(bundle, 0).parts(&id) {
         let other = tree.find(Kind::Resource, name.as_str()).filter(|_| part != BundlePart::Inner);
         if let Some(other) = other {
-            let at = report.place(other.file, other.name_span());
+            let location = report.format_location(other.file, other.name_span());
             let message =
-                format!("a part of the bundle `{}` is called `{name}`, a name that is taken at {at}", doc.name);
+                format!("a part of the bundle `{}` is called `{name}`, a name that is taken at {location}", doc.name);
             let help = "rename one of them".to_owned();
             report.add(Code::DuplicateName, doc.file, doc.name_span(), message, Some(help));
         }
     }
 }
 
-fn counts(doc: &Doc, clone: &RawClone, report: &mut Report) {
+fn check_clone_counts(doc: &Doc, clone: &RawClone, report: &mut FindingReport) {
     let per_node = clone.per_node.unwrap_or(1);
     if per_node > 1 && clone.globally_unique != Some(true) {
         let message = "copies that are all alike run once per node at most";

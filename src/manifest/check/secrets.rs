@@ -1,17 +1,17 @@
 //! Finds secrets in clear text.
 //!
-//! Input → output: a [`Tree`] → findings: parameters whose names suggest a secret, and values that look like a secret
+//! Input → output: a [`DocumentTree`] → findings: parameters whose names suggest a secret, and values that look like a secret
 //! under any name. Messages never contain the values.
 //!
 //! Deliberately absent: the contents of `secrets`. These are paths or encrypted values (`sealed`).
 
-use crate::document::{Doc, Tree};
+use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
-use crate::findings::Report;
-use crate::schema::raw::Param;
+use crate::findings::FindingReport;
+use crate::schema::raw::RawString;
 
 /// A name with one of these words suggests a secret.
-const SECRET: [&str; 11] = [
+const SECRET_WORDS: [&str; 11] = [
     "password",
     "passwd",
     "passphrase",
@@ -25,43 +25,43 @@ const SECRET: [&str; 11] = [
     "pwd",
 ];
 /// A name with both words of a pair suggests a secret.
-const SECRET_PAIRS: [[&str; 2]; 5] =
+const SECRET_WORD_PAIRS: [[&str; 2]; 5] =
     [["api", "key"], ["secret", "key"], ["private", "key"], ["access", "key"], ["auth", "key"]];
 /// With one of these words the name means something else, such as the place of the secret or how the secret is
 /// requested.
-const NOT_ITSELF: [&str; 12] =
+const NON_SECRET_WORDS: [&str; 12] =
     ["file", "path", "script", "dir", "command", "cmd", "method", "type", "timeout", "prompt", "user", "ttl"];
 
-pub fn check(tree: &Tree, report: &mut Report) {
+pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, device) in tree.devices() {
         let secrets = device.secrets.as_ref();
-        let in_both = |key: &String| secrets.is_some_and(|secrets| secrets.contains_key(key));
-        for (key, value) in device.params.iter().flatten().filter(|(key, _)| !in_both(key)) {
+        let is_also_secret = |key: &String| secrets.is_some_and(|secrets| secrets.contains_key(key));
+        for (key, value) in device.params.iter().flatten().filter(|(key, _)| !is_also_secret(key)) {
             let help = format!("write `secrets: {{ {key}: {{ file: /etc/hafen/secrets/{} }} }}`", doc.name);
-            param(doc, key, value, help, report);
+            check_param(doc, key, value, help, report);
         }
     }
     for (doc, resource) in tree.resources() {
         let params = resource.params.iter().flatten();
-        let in_both = |key: &String| resource.secrets.as_ref().is_some_and(|secrets| secrets.contains_key(key));
-        for (key, value) in params.filter(|(key, _)| !in_both(key)) {
+        let is_also_secret = |key: &String| resource.secrets.as_ref().is_some_and(|secrets| secrets.contains_key(key));
+        for (key, value) in params.filter(|(key, _)| !is_also_secret(key)) {
             let help = format!(
                 "write `secrets: {{ {key}: {{ file: /etc/hafen/secrets/{} }} }}`, or seal it: `{{ age: … }}`",
                 doc.name
             );
-            param(doc, key, value, help, report);
+            check_param(doc, key, value, help, report);
         }
     }
     for (doc, cluster) in tree.clusters() {
         let Some(source) = &cluster.source else { continue };
         let report_to = source.report.as_ref();
-        let deploy_key = "use a deploy key (`ssh://`), or git's credential store on the nodes";
+        let deploy_key_help = "use a deploy key (`ssh://`), or git's credential store on the nodes";
         for (path, url, help) in [
-            (&["source", "url"][..], &source.url, deploy_key),
+            (&["source", "url"][..], &source.url, deploy_key_help),
             (&["source", "report", "url"], &report_to.and_then(|raw| raw.url.clone()), "`token` names its file"),
             (&["source", "report", "targetUrl"], &report_to.and_then(|raw| raw.target_url.clone()), "remove it"),
         ] {
-            if url.as_deref().is_some_and(has_password) {
+            if url.as_deref().is_some_and(has_url_password) {
                 let field = path.last().copied().unwrap_or_default();
                 let message = format!("`{field}` carries a password, and manifests are not a place for one");
                 report.add(Code::SecretInParams, doc.file, doc.span(path), message, Some(help.to_owned()));
@@ -70,47 +70,48 @@ pub fn check(tree: &Tree, report: &mut Report) {
     }
 }
 
-fn param(doc: &Doc, key: &str, Param(value): &Param, help: String, report: &mut Report) {
-    let message = if names_secret(key) && may_be_secret(value) {
+fn check_param(doc: &Doc, key: &str, RawString(value): &RawString, help: String, report: &mut FindingReport) {
+    let message = if is_secret_name(key) && may_be_secret(value) {
         format!("`{key}` looks like a secret, and manifests are not a place for one")
-    } else if let Some(what) = recognised(value) {
-        format!("the value of `{key}` looks like {what}, and manifests are not a place for one")
+    } else if let Some(secret_kind) = detect_secret_kind(value) {
+        format!("the value of `{key}` looks like {secret_kind}, and manifests are not a place for one")
     } else {
         return;
     };
     report.add(Code::SecretInParams, doc.file, doc.key_span(&["params", key]), message, Some(help));
 }
 
-fn names_secret(key: &str) -> bool {
+fn is_secret_name(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     let words: Vec<&str> = key.split(['_', '-', '.']).collect();
-    let pair = |pair: &[&str]| SECRET_PAIRS.iter().any(|known| known == pair);
-    !words.iter().any(|word| NOT_ITSELF.contains(word))
-        && (words.iter().any(|word| SECRET.contains(word)) || words.windows(2).any(pair))
+    let is_secret_pair =
+        |is_secret_pair: &[&str]| SECRET_WORD_PAIRS.iter().any(|secret_pair| secret_pair == is_secret_pair);
+    !words.iter().any(|word| NON_SECRET_WORDS.contains(word))
+        && (words.iter().any(|word| SECRET_WORDS.contains(word)) || words.windows(2).any(is_secret_pair))
 }
 
 /// False for paths, which say where a secret is, and for switches, which say whether there is one.
 fn may_be_secret(value: &str) -> bool {
-    let switch = ["", "yes", "no", "true", "false", "1", "0", "on", "off"];
-    !value.starts_with('/') && !switch.iter().any(|word| word.eq_ignore_ascii_case(value))
+    let switch_values = ["", "yes", "no", "true", "false", "1", "0", "on", "off"];
+    !value.starts_with('/') && !switch_values.iter().any(|word| word.eq_ignore_ascii_case(value))
 }
 
-fn recognised(value: &str) -> Option<&'static str> {
+fn detect_secret_kind(value: &str) -> Option<&'static str> {
     if value.contains("-----BEGIN") && value.contains("PRIVATE KEY-----") {
         return Some("a private key");
     }
-    if has_password(value) {
+    if has_url_password(value) {
         return Some("an address with a password");
     }
-    let tokens = ["ghp_", "github_pat_", "glpat-", "xoxb-", "AKIA"];
-    let token = |word: &str| tokens.iter().any(|start| word.starts_with(start)) && word.len() >= 20;
-    value.split_whitespace().any(token).then_some("an access token")
+    let token_prefixes = ["ghp_", "github_pat_", "glpat-", "xoxb-", "AKIA"];
+    let is_token = |word: &str| token_prefixes.iter().any(|prefix| word.starts_with(prefix)) && word.len() >= 20;
+    value.split_whitespace().any(is_token).then_some("an access token")
 }
 
 /// Whether the text contains an address with a password: `SCHEME://USER:PASSWORD@HOST`.
-fn has_password(text: &str) -> bool {
-    text.match_indices("://").any(|(place, mark)| {
-        let host = text[place + mark.len()..].split(['/', '?', '#', ' ', '"', '\'']).next().unwrap_or_default();
+fn has_url_password(text: &str) -> bool {
+    text.match_indices("://").any(|(offset, separator)| {
+        let host = text[offset + separator.len()..].split(['/', '?', '#', ' ', '"', '\'']).next().unwrap_or_default();
         let user = host.rsplit_once('@').map(|(user, _)| user);
         user.and_then(|user| user.split_once(':')).is_some_and(|(_, password)| !password.is_empty())
     })
@@ -121,12 +122,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_secrets_are_told_from_names_of_files() {
+    fn names_of_secrets_are_distinguished_from_names_of_files() {
         for key in ["password", "passwd", "snmp_auth_passwd", "secret_key", "API-KEY", "replication_passwd", "token"] {
-            assert!(names_secret(key), "{key}");
+            assert!(is_secret_name(key), "{key}");
         }
         for key in ["password_script", "key_file", "monkey", "passive", "key", "secret_file", "login", "bypass_check"] {
-            assert!(!names_secret(key), "{key}");
+            assert!(!is_secret_name(key), "{key}");
         }
     }
 
@@ -138,10 +139,10 @@ mod tests {
             "x glpat-12345678901234567890",
             "https://u:p@h",
         ] {
-            assert!(recognised(value).is_some(), "{value}");
+            assert!(detect_secret_kind(value).is_some(), "{value}");
         }
         for value in ["https://db:8080/x@y", "ssh://git@host/x", "AKIA", "a:b@c", "-----BEGIN CERTIFICATE-----"] {
-            assert!(recognised(value).is_none(), "{value}");
+            assert!(detect_secret_kind(value).is_none(), "{value}");
         }
     }
 }

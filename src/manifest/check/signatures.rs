@@ -1,24 +1,24 @@
 //! Checks the rules about signatures: can they be satisfied, and can nobody bypass them?
 //!
-//! Input → output: a [`Tree`] → findings about patterns, signers, and rules that do not protect the file in which they
+//! Input → output: a [`DocumentTree`] → findings about patterns, signers, and rules that do not protect the file in which they
 //! are written.
 //!
 //! Deliberately absent: whether a signature is valid, which the cluster checks when it receives a push, and whether the
-//! files with signers exist. Whoever read the manifests can look: [`files`] names them.
+//! files with signers exist. Whoever read the manifests can look: [`signers_files`] names them.
 
-use crate::document::{Doc, Tree};
+use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
-use crate::findings::Report;
-use crate::resolve::{rule_node, rule_span};
+use crate::findings::FindingReport;
+use crate::resolve::{signature_rule_node, signature_rule_span};
 use crate::schema::raw::{RawCluster, RawSignatureRule};
-use crate::yaml::tree::Span;
+use crate::yaml::tree::SourceSpan;
 use crate::{Purpose, SourceFile};
-use hafen_model::git::signing::{Covered, MAX_RULES, MAX_SIGNERS, pattern_fault, ssh_signer_fault};
+use hafen_model::git::signing::{MAX_RULES, MAX_SIGNERS, SignedPathMatcher, pattern_error, ssh_signer_error};
 use hafen_model::{Diagnostic, SignatureKind};
 
-const GPG_BEGINS: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
+const GPG_PUBLIC_KEY_HEADER: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
 
-pub fn check(tree: &Tree, files: &[&SourceFile], report: &mut Report) {
+pub fn check(tree: &DocumentTree, files: &[&SourceFile], report: &mut FindingReport) {
     for (doc, cluster) in tree.clusters() {
         let rules = cluster.signatures.as_deref().unwrap_or_default();
         if rules.len() > MAX_RULES {
@@ -27,11 +27,11 @@ pub fn check(tree: &Tree, files: &[&SourceFile], report: &mut Report) {
             report.add(Code::BadSignatureRule, doc.file, doc.key_span(&["signatures"]), message, Some(help));
             continue;
         }
-        for (place, rule) in rules.iter().enumerate() {
-            patterns(doc, place, rule, report);
-            signers(doc, place, rule, report);
+        for (rule_index, rule) in rules.iter().enumerate() {
+            check_patterns(doc, rule_index, rule, report);
+            check_signers(doc, rule_index, rule, report);
         }
-        covers_itself(doc, cluster, files, report);
+        check_rules_cover_own_file(doc, cluster, files, report);
     }
 }
 
@@ -45,102 +45,131 @@ pub struct SignersFile {
 }
 
 /// All files of signers that the rules name.
-pub fn files(tree: &Tree, files: &[&SourceFile]) -> Vec<SignersFile> {
-    let mut named = Vec::new();
+pub fn signers_files(tree: &DocumentTree, files: &[&SourceFile]) -> Vec<SignersFile> {
+    let mut signer_files = Vec::new();
     for (doc, cluster) in tree.clusters() {
-        for (place, rule) in cluster.signatures.iter().flatten().enumerate().take(MAX_RULES) {
-            for (number, path) in rule.signers.files.iter().flatten().enumerate().take(MAX_SIGNERS) {
-                let span = word_span(doc, place, &["signers", "files"], number);
+        for (rule_index, rule) in cluster.signatures.iter().flatten().enumerate().take(MAX_RULES) {
+            for (index, path) in rule.signers.files.iter().flatten().enumerate().take(MAX_SIGNERS) {
+                let span = rule_item_span(doc, rule_index, &["signers", "files"], index);
                 let message = format!("the file of signers `{path}` does not exist, so a push would be refused");
                 let help = format!(
                     "write the signers into `{path}`, from the root of the repository, one in each line \
                      (`ada@example.org ssh-ed25519 AAAA…`); then `git add {path}`"
                 );
-                let mut report = Report::new(Purpose::Run, files);
+                let mut report = FindingReport::new(Purpose::Run, files);
                 report.add(Code::BadSignatureRule, doc.file, span, message, Some(help));
-                let found = report.finish().0.into_iter();
-                named.extend(found.map(|if_missing| SignersFile { path: path.clone(), if_missing }));
+                let diagnostics = report.finish().0.into_iter();
+                signer_files.extend(diagnostics.map(|if_missing| SignersFile { path: path.clone(), if_missing }));
             }
         }
     }
-    named
+    signer_files
 }
 
 /// The place of one item of a list in a rule, or of the rule if the list does not exist.
-fn word_span(doc: &Doc, rule: usize, path: &[&str], place: usize) -> Span {
-    let node = rule_node(doc, rule).and_then(|node| node.at(path)).and_then(|list| list.at(&[&place.to_string()]));
-    node.map_or_else(|| rule_span(doc, rule), |node| node.span)
+fn rule_item_span(doc: &Doc, rule_index: usize, path: &[&str], item_index: usize) -> SourceSpan {
+    let node = signature_rule_node(doc, rule_index)
+        .and_then(|node| node.get_path(path))
+        .and_then(|list| list.get_path(&[&item_index.to_string()]));
+    node.map_or_else(|| signature_rule_span(doc, rule_index), |node| node.span)
 }
 
-fn patterns(doc: &Doc, place: usize, rule: &RawSignatureRule, report: &mut Report) {
+fn check_patterns(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report: &mut FindingReport) {
     if rule.paths.is_empty() {
         let help = "write `paths: [\"**\"]` for all files".to_owned();
-        report.add(Code::BadSignatureRule, doc.file, rule_span(doc, place), "the rule is about no path", Some(help));
+        report.add(
+            Code::BadSignatureRule,
+            doc.file,
+            signature_rule_span(doc, rule_index),
+            "the rule is about no path",
+            Some(help),
+        );
     }
-    for (number, pattern) in rule.paths.iter().enumerate() {
-        if let Some((fault, help)) = pattern_fault(pattern) {
-            let span = word_span(doc, place, &["paths"], number);
-            report.add(Code::BadSignatureRule, doc.file, span, fault, Some(help.to_owned()));
+    for (index, pattern) in rule.paths.iter().enumerate() {
+        if let Some((error, help)) = pattern_error(pattern) {
+            let span = rule_item_span(doc, rule_index, &["paths"], index);
+            report.add(Code::BadSignatureRule, doc.file, span, error, Some(help.to_owned()));
         }
     }
 }
 
-fn signers(doc: &Doc, place: usize, rule: &RawSignatureRule, report: &mut Report) {
-    let list = |list: &Option<Vec<String>>| list.clone().unwrap_or_default();
-    let (ssh, gpg, files) = (list(&rule.signers.ssh), list(&rule.signers.gpg), list(&rule.signers.files));
-    let mut wrong = |span: Span, message: String, help: &str| {
+fn check_signers(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report: &mut FindingReport) {
+    let list_or_empty = |list_or_empty: &Option<Vec<String>>| list_or_empty.clone().unwrap_or_default();
+    let (ssh, gpg, files) =
+        (list_or_empty(&rule.signers.ssh), list_or_empty(&rule.signers.gpg), list_or_empty(&rule.signers.files));
+    let mut report_bad_rule = |span: SourceSpan, message: String, help: &str| {
         report.add(Code::BadSignatureRule, doc.file, span, message, Some(help.to_owned()));
     };
-    let counted = match rule.require.unwrap_or_default() {
+    let accepted_count = match rule.require.unwrap_or_default() {
         SignatureKind::Any => ssh.len() + gpg.len(),
         SignatureKind::Ssh => ssh.len(),
         SignatureKind::Gpg => gpg.len(),
     };
-    if counted + files.len() == 0 {
+    if accepted_count + files.len() == 0 {
         let help = "name them in `signers: { ssh: […], gpg: […], files: […] }`";
-        wrong(rule_span(doc, place), "the rule has no signer whose signature would count".into(), help);
+        report_bad_rule(
+            signature_rule_span(doc, rule_index),
+            "the rule has no signer whose signature would count".into(),
+            help,
+        );
     }
     if ssh.len() + gpg.len() + files.len() > MAX_SIGNERS {
         let help = "list them in a file, and name it in `signers.files`";
-        wrong(rule_span(doc, place), format!("more than {MAX_SIGNERS} signers in one rule"), help);
+        report_bad_rule(
+            signature_rule_span(doc, rule_index),
+            format!("more than {MAX_SIGNERS} signers in one rule"),
+            help,
+        );
     }
-    for (number, line) in ssh.iter().enumerate() {
-        if let Some(fault) = ssh_signer_fault(line) {
+    for (index, line) in ssh.iter().enumerate() {
+        if let Some(error) = ssh_signer_error(line) {
             let help =
                 "a signer is like `ada@example.org ssh-ed25519 AAAA…`; `cat ~/.ssh/id_ed25519.pub` prints the key";
-            wrong(word_span(doc, place, &["signers", "ssh"], number), format!("this is no SSH signer: {fault}"), help);
+            report_bad_rule(
+                rule_item_span(doc, rule_index, &["signers", "ssh"], index),
+                format!("this is no SSH signer: {error}"),
+                help,
+            );
         }
     }
-    for (number, key) in gpg.iter().enumerate() {
-        let span = word_span(doc, place, &["signers", "gpg"], number);
+    for (index, key) in gpg.iter().enumerate() {
+        let span = rule_item_span(doc, rule_index, &["signers", "gpg"], index);
         if key.contains("PRIVATE KEY BLOCK") {
-            wrong(
+            report_bad_rule(
                 span,
                 "this is a private key: whoever reads the repository can sign with it now".into(),
                 "revoke it, and write the public one",
             );
-        } else if !key.trim_start().starts_with(GPG_BEGINS) {
-            wrong(span, "this is no armored public key".into(), "`gpg --armor --export ada@example.org` prints one");
+        } else if !key.trim_start().starts_with(GPG_PUBLIC_KEY_HEADER) {
+            report_bad_rule(
+                span,
+                "this is no armored public key".into(),
+                "`gpg --armor --export ada@example.org` prints one",
+            );
         }
     }
-    for (number, file) in files.iter().enumerate() {
-        if let Some((fault, _)) =
-            pattern_fault(file).or_else(|| file.contains(['*', '?']).then(|| (format!("`{file}` is no file"), "")))
+    for (index, file) in files.iter().enumerate() {
+        if let Some((error, _)) =
+            pattern_error(file).or_else(|| file.contains(['*', '?']).then(|| (format!("`{file}` is no file"), "")))
         {
-            let span = word_span(doc, place, &["signers", "files"], number);
-            wrong(span, fault, "write the file's path from the root of the repository, like `keys/allowed_signers`");
+            let span = rule_item_span(doc, rule_index, &["signers", "files"], index);
+            report_bad_rule(
+                span,
+                error,
+                "write the file's path from the root of the repository, like `keys/allowed_signers`",
+            );
         }
     }
 }
 
 /// Reports rules that do not cover their own file. Without that, everybody who may push could change the rules.
-fn covers_itself(doc: &Doc, cluster: &RawCluster, files: &[&SourceFile], report: &mut Report) {
+fn check_rules_cover_own_file(doc: &Doc, cluster: &RawCluster, files: &[&SourceFile], report: &mut FindingReport) {
     let rules = cluster.signatures.as_deref().unwrap_or_default();
-    let own = files.get(doc.file).map(|file| file.path.as_str());
-    let listed = rules.iter().flat_map(|rule| rule.signers.files.iter().flatten().map(String::as_str));
-    let covered = Covered::new(rules.iter().flat_map(|rule| &rule.paths));
-    let open = |file: &&str| !covered.has(file.as_bytes());
-    if let Some(file) = own.into_iter().chain(listed).filter(|_| !rules.is_empty()).find(open) {
+    let own_path = files.get(doc.file).map(|file| file.path.as_str());
+    let signer_paths = rules.iter().flat_map(|rule| rule.signers.files.iter().flatten().map(String::as_str));
+    let covered = SignedPathMatcher::new(rules.iter().flat_map(|rule| &rule.paths));
+    let is_uncovered = |file: &&str| !covered.matches(file.as_bytes());
+    if let Some(file) = own_path.into_iter().chain(signer_paths).filter(|_| !rules.is_empty()).find(is_uncovered) {
         let message = format!("no rule covers `{file}`: whoever may push could change who must sign");
         let help = format!("add `{file}` to the `paths` of one of them");
         report.add(Code::UnprotectedRules, doc.file, doc.key_span(&["signatures"]), message, Some(help));

@@ -1,31 +1,31 @@
 //! Checks the `source` of the Cluster: can the cluster fetch from it, protect its webhook, and report to its forge?
 //!
-//! Input → output: a [`Tree`] → findings about addresses, projects, tokens that would be sent unencrypted, and settings
+//! Input → output: a [`DocumentTree`] → findings about addresses, projects, tokens that would be sent unencrypted, and settings
 //! without effect.
 //!
 //! Deliberately absent: whether the forge exists and accepts the token. This module does not use the network.
 
-use crate::document::{Doc, Tree};
+use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
-use crate::findings::Report;
+use crate::findings::FindingReport;
 use crate::schema::source::{RawReport, RawSource};
 use hafen_model::Provider;
 
 /// The longest name of a status that GitHub and Gitea can store. GitLab refuses longer names.
-const LONGEST_CONTEXT: usize = 200;
+const MAX_CONTEXT_LEN: usize = 200;
 
-pub fn check(tree: &Tree, report: &mut Report) {
+pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, cluster) in tree.clusters() {
         if let Some(source) = &cluster.source {
-            followed(doc, source, report);
+            check_webhook(doc, source, report);
             if let Some(raw) = &source.report {
-                reported(doc, raw, report);
+                check_status_report(doc, raw, report);
             }
         }
     }
 }
 
-fn followed(doc: &Doc, source: &RawSource, report: &mut Report) {
+fn check_webhook(doc: &Doc, source: &RawSource, report: &mut FindingReport) {
     if source.webhook.is_some() && source.url.is_none() {
         let message = "a webhook is a hint to look at `url`, and there is none";
         let help = "write the `url` to follow, or remove `webhook`".to_owned();
@@ -33,17 +33,17 @@ fn followed(doc: &Doc, source: &RawSource, report: &mut Report) {
     }
 }
 
-fn reported(doc: &Doc, raw: &RawReport, report: &mut Report) {
+fn check_status_report(doc: &Doc, raw: &RawReport, report: &mut FindingReport) {
     match &raw.url {
         Some(url) => {
-            address(doc, "url", url, report);
+            check_url(doc, "url", url, report);
             if url.starts_with("http://") {
                 let message = "the token would travel unencrypted";
                 let help = "write `https://`; with a CA of your own, name its file in `ca`".to_owned();
                 report.add(Code::PlainHttp, doc.file, doc.span(&["source", "report", "url"]), message, Some(help));
             }
         }
-        None if raw.provider.usual_url().is_none() => {
+        None if raw.provider.default_url().is_none() => {
             let message = format!("`url` is missing in `report`: everybody has a {} of their own", raw.provider);
             let help = "write its address, as in a browser: `url: https://git.example.com`".to_owned();
             report.add(Code::MissingField, doc.file, doc.key_span(&["source", "report"]), message, Some(help));
@@ -51,30 +51,32 @@ fn reported(doc: &Doc, raw: &RawReport, report: &mut Report) {
         None => {}
     }
     if let Some(url) = &raw.target_url {
-        address(doc, "targetUrl", url, report);
+        check_url(doc, "targetUrl", url, report);
     }
-    if !raw.provider.is_project(&raw.project) {
+    if !raw.provider.is_valid_project(&raw.project) {
         let message = format!("`{}` is no project on {}", raw.project, raw.provider);
-        let form = match raw.provider {
+        let expected_form = match raw.provider {
             Provider::GitHub | Provider::Gitea => "`OWNER/REPOSITORY`",
             Provider::GitLab => "`GROUP/PROJECT`, or the project's number in quotes",
         };
-        let help = Some(format!("write {form}"));
+        let help = Some(format!("write {expected_form}"));
         report.add(Code::BadProject, doc.file, doc.span(&["source", "report", "project"]), message, help);
     }
-    let plain = |text: &str| !text.is_empty() && !text.contains(char::is_control) && text.len() <= LONGEST_CONTEXT;
-    if raw.context.as_deref().is_some_and(|context| !plain(context)) {
-        let message = format!("the name of a status is one line of 1 to {LONGEST_CONTEXT} characters");
+    let is_valid_context =
+        |text: &str| !text.is_empty() && !text.contains(char::is_control) && text.len() <= MAX_CONTEXT_LEN;
+    if raw.context.as_deref().is_some_and(|context| !is_valid_context(context)) {
+        let message = format!("the name of a status is one line of 1 to {MAX_CONTEXT_LEN} characters");
         report.add(Code::OutOfRange, doc.file, doc.span(&["source", "report", "context"]), message, None);
     }
 }
 
-fn address(doc: &Doc, field: &str, url: &str, report: &mut Report) {
+fn check_url(doc: &Doc, field: &str, url: &str, report: &mut FindingReport) {
     let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
     let host = host.and_then(|rest| rest.split('/').next()).unwrap_or_default();
     // Names and passwords in an address are reported by `secrets`, so `@` is allowed here.
-    let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | ':' | '[' | ']' | '@' | '_');
-    if host.is_empty() || !host.chars().all(allowed) || url.contains(|c: char| c.is_whitespace() || c.is_control()) {
+    let is_host_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | ':' | '[' | ']' | '@' | '_');
+    if host.is_empty() || !host.chars().all(is_host_char) || url.contains(|c: char| c.is_whitespace() || c.is_control())
+    {
         let message = format!("`{field}` is no web address");
         let help = "begin it with `https://` and the name of the host".to_owned();
         report.add(Code::BadUrl, doc.file, doc.span(&["source", "report", field]), message, Some(help));

@@ -2,98 +2,107 @@
 
 use crate::SourceFile;
 use crate::document::Doc;
-use crate::findings::{Code, Report};
-use crate::resolve::file_sets::Gathered;
-use crate::templates::position;
-use crate::yaml::tree::Span;
-use hafen_files::{self as files, Fault, MAX_SET_FILES, Surveyed};
-use hafen_model::{FileSet, FileSets, OnChange, ResourceId, Role, SetId, Spec};
+use crate::findings::{Code, FindingReport};
+use crate::resolve::file_sets::CollectedFileSets;
+use crate::templates::file_index_of;
+use crate::yaml::tree::SourceSpan;
+use hafen_files::{self as files, FileSetAnalysis, MAX_FILES_PER_SET, TemplateError};
+use hafen_model::{FileSet, FileSetId, FileSets, OnChange, ResourceId, Role, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Returns the finished sets.
 pub fn check(
-    Gathered { mut all, docs }: Gathered<'_>,
+    CollectedFileSets { mut file_sets, docs }: CollectedFileSets<'_>,
     spec: &Spec,
     sources: &[&SourceFile],
-    report: &mut Report,
+    report: &mut FindingReport,
 ) -> FileSets {
-    if all.is_empty() {
-        return all;
+    if file_sets.is_empty() {
+        return file_sets;
     }
-    let mut checker = Checker { docs, spec, sources, report };
-    checker.mounts(&mut all);
-    checker.owners(&all);
-    for (id, surveyed) in files::survey(&mut all) {
-        match surveyed {
-            Ok(found) => {
-                checker.texts(&id, &all.sets[&id], &found);
-                checker.roles(&id, &all.sets[&id]);
-                checker.signers(&id, &found);
+    let mut checker = FileSetChecker { docs, spec, sources, report };
+    checker.check_mounts(&mut file_sets);
+    checker.check_path_conflicts(&file_sets);
+    for (id, result) in files::analyze_file_sets(&mut file_sets) {
+        match result {
+            Ok(survey) => {
+                checker.check_rendered_files(&id, &file_sets.sets[&id], &survey);
+                checker.check_roles(&id, &file_sets.sets[&id]);
+                checker.check_signature_coverage(&id, &survey);
             }
-            Err(fault) => checker.fault(&id, fault),
+            Err(error) => checker.report_render_error(&id, error),
         }
     }
-    all
+    file_sets
 }
 
-struct Checker<'a, 'r> {
-    docs: BTreeMap<SetId, Vec<&'a Doc>>,
+struct FileSetChecker<'a, 'r> {
+    docs: BTreeMap<FileSetId, Vec<&'a Doc>>,
     spec: &'a Spec,
     sources: &'a [&'a SourceFile],
-    report: &'a mut Report<'r>,
+    report: &'a mut FindingReport<'r>,
 }
 
-impl<'a> Checker<'a, '_> {
+impl<'a> FileSetChecker<'a, '_> {
     /// The document that has this path, or the first of the set.
-    fn doc(&self, id: &SetId, path: &str) -> &'a Doc {
+    fn doc_for_path(&self, id: &FileSetId, path: &str) -> &'a Doc {
         let docs = &self.docs[id];
-        docs.iter().rfind(|doc| doc.root.at(&["spec", "files", path]).is_some()).unwrap_or(&docs[0])
+        docs.iter().rfind(|doc| doc.root.get_path(&["spec", "files", path]).is_some()).unwrap_or(&docs[0])
     }
 
     /// Adds a finding at a path of a set. With an empty path it stands at the name of the owner.
-    fn add(&mut self, code: Code, (id, path): (&SetId, &str), message: String, help: &str) {
-        let doc = self.doc(id, path);
+    fn add(&mut self, code: Code, (id, path): (&FileSetId, &str), message: String, help: &str) {
+        let doc = self.doc_for_path(id, path);
         self.report.add(code, doc.file, doc.key_span(&["files", path]), message, Some(help.to_owned()));
     }
 
-    fn fault(&mut self, id: &SetId, Fault { path, template, line, column, width, words, help }: Fault) {
-        let message = format!("{words} (in {path} of {id})");
-        let at = |line, column: u32| Span {
+    fn report_render_error(
+        &mut self,
+        id: &FileSetId,
+        TemplateError { path, template, line, column, width, message: error_text, help }: TemplateError,
+    ) {
+        let message = format!("{error_text} (in {path} of {id})");
+        let span_at = |line, column: u32| SourceSpan {
             line,
             column,
             end_line: line,
             end_column: column + width.max(1),
-            ..Span::default()
+            ..SourceSpan::default()
         };
-        if let Some(file) = position(self.sources, &template) {
-            return self.report.add(Code::BadTemplate, file, at(line, column), message, help);
+        if let Some(file) = file_index_of(self.sources, &template) {
+            return self.report.add(Code::BadTemplate, file, span_at(line, column), message, help);
         }
-        let doc = self.doc(id, &path);
+        let doc = self.doc_for_path(id, &path);
         let key = doc.key_span(&["files", &path, "text"]);
         // In a block of YAML, the lines of the template follow its key one by one.
-        let in_block = || {
-            let wanted = doc.root.at(&["spec", "files", &path, "text"])?.as_str()?.lines().nth(line as usize - 1)?;
+        let span_in_block = || {
+            let template_line =
+                doc.root.get_path(&["spec", "files", &path, "text"])?.as_str()?.lines().nth(line as usize - 1)?;
             let manifest = self.sources.get(key.file_or(doc.file))?.text()?;
-            let indent = manifest.lines().nth((key.line + line) as usize - 1)?.strip_suffix(wanted)?.len() as u32;
-            Some(Span { file: key.file, ..at(key.line + line, column + indent) })
+            let indent =
+                manifest.lines().nth((key.line + line) as usize - 1)?.strip_suffix(template_line)?.len() as u32;
+            Some(SourceSpan { file: key.file, ..span_at(key.line + line, column + indent) })
         };
-        self.report.add(Code::BadTemplate, doc.file, in_block().unwrap_or(key), message, help);
+        self.report.add(Code::BadTemplate, doc.file, span_in_block().unwrap_or(key), message, help);
     }
 
-    fn owners(&mut self, all: &FileSets) {
-        let mut owners: BTreeMap<&Path, Vec<(&SetId, &FileSet)>> = BTreeMap::new();
+    fn check_path_conflicts(&mut self, file_sets: &FileSets) {
+        let mut owners: BTreeMap<&Path, Vec<(&FileSetId, &FileSet)>> = BTreeMap::new();
         let mut paths: Vec<_> =
-            all.sets.iter().flat_map(|(id, set)| set.files().map(move |(path, _)| (path, id, set))).collect();
+            file_sets.sets.iter().flat_map(|(id, set)| set.files().map(move |(path, _)| (path, id, set))).collect();
         paths.sort_by_key(|(path, ..)| *path);
         for (path, id, set) in paths {
-            let meets = |(_, other): &&(&SetId, &FileSet)| other.homes.keys().any(|node| set.homes.contains_key(node));
-            let taken =
-                Path::new(path).ancestors().find_map(|above| Some((above, owners.get(above)?.iter().find(meets)?.0)));
-            if let Some((above, other)) = taken {
-                let message = format!("{} is a file of {other} already", above.display());
+            let shares_node = |(_, other): &&(&FileSetId, &FileSet)| {
+                other.eligible_nodes.keys().any(|node| set.eligible_nodes.contains_key(node))
+            };
+            let conflict = Path::new(path)
+                .ancestors()
+                .find_map(|ancestor| Some((ancestor, owners.get(ancestor)?.iter().find(shares_node)?.0)));
+            if let Some((ancestor, other)) = conflict {
+                let message = format!("{} is a file of {other} already", ancestor.display());
                 self.add(
-                    Code::TwoOwners,
+                    Code::FilePathConflict,
                     (id, path),
                     message,
                     "choose another path, or keep the two on different nodes with Locations",
@@ -102,10 +111,10 @@ impl<'a> Checker<'a, '_> {
             owners.entry(Path::new(path)).or_default().push((id, set));
         }
         for (name, clone) in self.spec.clones_by_resource() {
-            if clone.per_node > 1 && clone.globally_unique && all.of(name).is_some() {
+            if clone.per_node > 1 && clone.globally_unique && file_sets.of_resource(name).is_some() {
                 let message = format!("several copies of `{name}` on one node would share its files");
                 self.add(
-                    Code::TwoOwners,
+                    Code::FilePathConflict,
                     (&name.into(), ""),
                     message,
                     "remove `perNode`, or use a Files document with `nodes`",
@@ -115,38 +124,45 @@ impl<'a> Checker<'a, '_> {
     }
 
     /// Marks the files that lie on a file system of the cluster. They can be written only while it is mounted.
-    fn mounts(&mut self, all: &mut FileSets) {
+    fn check_mounts(&mut self, file_sets: &mut FileSets) {
         let mounts =
             self.spec.resources.iter().filter(|(_, resource)| resource.agent.to_string() == "ocf:heartbeat:Filesystem");
         let mounts: BTreeMap<&Path, &ResourceId> =
             mounts.filter_map(|(name, resource)| Some((Path::new(resource.params.get("directory")?), name))).collect();
-        for (id, set) in &mut all.sets {
+        for (id, set) in &mut file_sets.sets {
             for (path, source) in set.parts.iter_mut().flat_map(|part| &mut part.files) {
-                let Some(mount) = Path::new(path).ancestors().find_map(|above| mounts.get(above)) else { continue };
+                let Some(mount) = Path::new(path).ancestors().find_map(|ancestor| mounts.get(ancestor)) else {
+                    continue;
+                };
                 source.below_mount = true;
                 let help = match id.resource() {
-                    Some(own) if !starts_after(self.spec, own, mount) => {
-                        format!("add an Order with `{mount}` first, then `{own}`")
+                    Some(owner) if !starts_after(self.spec, owner, mount) => {
+                        format!("add an Order with `{mount}` first, then `{owner}`")
                     }
                     Some(_) if source.adopt => continue,
                     Some(_) => "add `adopt: true`: each node finds there what the one before wrote".to_owned(),
                     None => format!("give the file to a resource that starts after `{mount}`"),
                 };
-                self.add(Code::BelowMount, (id, path), format!("{path} lies on the file system of `{mount}`"), &help);
+                self.add(
+                    Code::FileBelowMount,
+                    (id, path),
+                    format!("{path} lies on the file system of `{mount}`"),
+                    &help,
+                );
             }
         }
     }
 
-    fn texts(&mut self, id: &SetId, set: &FileSet, found: &Surveyed) {
-        if set.files().count() > MAX_SET_FILES {
+    fn check_rendered_files(&mut self, id: &FileSetId, set: &FileSet, survey: &FileSetAnalysis) {
+        if set.files().count() > MAX_FILES_PER_SET {
             self.add(
                 Code::BadTemplate,
                 (id, ""),
-                format!("{id} has more than {MAX_SET_FILES} files"),
+                format!("{id} has more than {MAX_FILES_PER_SET} files"),
                 "let one template write several entries",
             );
         }
-        for path in &found.exposed {
+        for path in &survey.world_readable_secrets {
             self.add(
                 Code::ExposedSecret,
                 (id, path),
@@ -154,7 +170,7 @@ impl<'a> Checker<'a, '_> {
                 "remove `mode`, or write \"0640\" and a `group`",
             );
         }
-        for path in found.started_at_boot.iter().filter(|_| id.resource().is_some()) {
+        for path in survey.started_at_boot.iter().filter(|_| id.resource().is_some()) {
             self.add(
                 Code::StartsAtBoot,
                 (id, path),
@@ -162,10 +178,10 @@ impl<'a> Checker<'a, '_> {
                 "remove its section `[Install]`",
             );
         }
-        if let Some(other) = found.follows.first().filter(|_| set.on_change == OnChange::Restart) {
+        if let Some(other) = survey.placement_dependencies.first().filter(|_| set.on_change == OnChange::Restart) {
             let message = format!("each time `{other}` moves, `{}` is restarted", id.name());
             self.add(
-                Code::RestartsByMoves,
+                Code::RestartsOnMove,
                 (id, ""),
                 message,
                 "use `.address` or `.homes` in the template, or set `onChange`",
@@ -173,10 +189,10 @@ impl<'a> Checker<'a, '_> {
         }
     }
 
-    fn roles(&mut self, id: &SetId, set: &FileSet) {
+    fn check_roles(&mut self, id: &FileSetId, set: &FileSet) {
         let Some(name) = id.resource().filter(|_| set.promotable) else { return };
-        let same = set.homes.values().all(|samples| samples.first() == samples.last());
-        if same && set.unit.is_some() && !set.homes.is_empty() {
+        let is_same_in_both_roles = set.eligible_nodes.values().all(|samples| samples.first() == samples.last());
+        if is_same_in_both_roles && set.unit.is_some() && !set.eligible_nodes.is_empty() {
             let message = format!("the files of `{name}` are the same in both roles, so a promotion changes nothing");
             self.add(
                 Code::RolesWithoutEffect,
@@ -196,19 +212,21 @@ impl<'a> Checker<'a, '_> {
     }
 
     /// Whoever may change a template may change what its document does.
-    fn signers(&mut self, id: &SetId, found: &Surveyed) {
+    fn check_signature_coverage(&mut self, id: &FileSetId, survey: &FileSetAnalysis) {
         for rule in &self.spec.cluster.signatures {
-            let covered = rule.covered();
-            for (doc, templates) in self.docs[id].iter().zip(&found.templates) {
-                let is_open = |template: &&String| {
-                    position(self.sources, template).is_some() && !covered.has(template.as_bytes())
+            let covered = rule.path_matcher();
+            for (doc, templates) in self.docs[id].iter().zip(&survey.templates) {
+                let is_uncovered = |template: &&String| {
+                    file_index_of(self.sources, template).is_some() && !covered.matches(template.as_bytes())
                 };
-                if let Some(open) =
-                    templates.iter().find(is_open).filter(|_| covered.has(self.sources[doc.file].path.as_bytes()))
+                if let Some(uncovered) = templates
+                    .iter()
+                    .find(is_uncovered)
+                    .filter(|_| covered.matches(self.sources[doc.file].path.as_bytes()))
                 {
                     let message =
-                        format!("the rule at {} covers this document, but not its template `{open}`", rule.origin);
-                    let help = format!("add `{open}` to the `paths` of that rule");
+                        format!("the rule at {} covers this document, but not its template `{uncovered}`", rule.origin);
+                    let help = format!("add `{uncovered}` to the `paths` of that rule");
                     self.report.add(Code::UnsignedTemplate, doc.file, doc.key_span(&["files"]), message, Some(help));
                 }
             }
@@ -218,18 +236,18 @@ impl<'a> Checker<'a, '_> {
 
 /// Whether groups and Orders start `then` after `first`.
 fn starts_after(spec: &Spec, then: &ResourceId, first: &ResourceId) -> bool {
-    let (mut open, mut seen) = (vec![then], BTreeSet::new());
-    while let Some(later) = open.pop().filter(|_| !seen.contains(first)) {
+    let (mut pending, mut visited) = (vec![then], BTreeSet::new());
+    while let Some(later) = pending.pop().filter(|_| !visited.contains(first)) {
         let group = spec.group_of(later).map(|group| spec.primitives_of(group)).unwrap_or_default();
         let orders = spec.orders.values().filter(|order| spec.primitives_of(&order.then.resource).contains(&later));
-        let ordered = orders.flat_map(|order| spec.primitives_of(&order.first.resource));
-        open.extend(
+        let predecessors = orders.flat_map(|order| spec.primitives_of(&order.first.resource));
+        pending.extend(
             group
                 .into_iter()
                 .take_while(|member| *member != later)
-                .chain(ordered)
-                .filter(|earlier| seen.insert(*earlier)),
+                .chain(predecessors)
+                .filter(|earlier| visited.insert(*earlier)),
         );
     }
-    seen.contains(first)
+    visited.contains(first)
 }

@@ -1,32 +1,32 @@
 //! Checks that times fit together: resources are monitored, repeated failures can add up, and fencing devices have
 //! enough time.
 //!
-//! Input → output: a [`Tree`] and its [`Topology`] → findings. The times of watchdogs and of detection are checked in
+//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings. The times of watchdogs and of detection are checked in
 //! `fencing` and `nodes`, and the time-outs that agents suggest in `agents`.
 
-use crate::document::{Doc, Tree};
+use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
-use crate::findings::Report;
-use crate::resolve::Chain;
-use crate::resolve::topology::Topology;
+use crate::findings::FindingReport;
+use crate::resolve::SettingsChain;
+use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::RawResource;
-use hafen_model::{FailurePolicy, FencingPolicy, OpName, Operation, duration};
+use hafen_model::{FailurePolicy, FencingPolicy, OpName, OperationSettings, duration};
 use std::time::Duration;
 
-pub fn check(tree: &Tree, topology: &Topology, report: &mut Report) {
+pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, resource) in tree.resources() {
-        let chain = Chain::of(tree, topology, &doc.name, resource);
-        if !chain.is_in_maintenance() {
-            monitor(doc, resource, &chain, report);
+        let settings = SettingsChain::for_resource(tree, topology, &doc.name, resource);
+        if !settings.is_in_maintenance() {
+            check_monitor_interval(doc, resource, &settings, report);
         }
     }
-    devices(tree, report);
+    check_device_timeouts(tree, report);
 }
 
-fn monitor(doc: &Doc, resource: &RawResource, chain: &Chain, report: &mut Report) {
-    let interval = chain.operation(OpName::Monitor).and_then(|operation| operation.interval);
-    let interval = interval.map_or(Operation::INTERVAL, |time| time.0);
-    if interval.is_zero() && chain.depths().deep.is_some() {
+fn check_monitor_interval(doc: &Doc, resource: &RawResource, settings: &SettingsChain, report: &mut FindingReport) {
+    let interval = settings.operation(OpName::Monitor).and_then(|operation| operation.interval);
+    let interval = interval.map_or(OperationSettings::DEFAULT_INTERVAL, |time| time.0);
+    if interval.is_zero() && settings.depths().deep.is_some() {
         return;
     }
     if interval.is_zero() {
@@ -35,39 +35,40 @@ fn monitor(doc: &Doc, resource: &RawResource, chain: &Chain, report: &mut Report
         report.add(Code::NoMonitor, doc.file, doc.span(&["operations", "monitor", "interval"]), message, Some(help));
         return;
     }
-    let threshold = chain.threshold().unwrap_or(FailurePolicy::DEFAULT.threshold);
-    let forgotten = chain.failure_timeout().unwrap_or(FailurePolicy::DEFAULT.timeout);
+    let threshold = settings.failure_threshold().unwrap_or(FailurePolicy::DEFAULT.threshold);
+    let failure_timeout = settings.failure_timeout().unwrap_or(FailurePolicy::DEFAULT.timeout);
     // The time between the first and the last failure if every monitor fails.
-    let needed = interval.checked_mul(threshold.saturating_sub(1)).unwrap_or(Duration::MAX);
-    if threshold > 1 && !forgotten.is_zero() && needed >= forgotten {
-        let (each, within) = (duration::format(interval), duration::format(forgotten));
+    let time_to_threshold = interval.checked_mul(threshold.saturating_sub(1)).unwrap_or(Duration::MAX);
+    if threshold > 1 && !failure_timeout.is_zero() && time_to_threshold >= failure_timeout {
+        let (interval_text, timeout_text) = (duration::format(interval), duration::format(failure_timeout));
         let message = format!(
-            "`{}` never reaches {threshold} failures: it is looked at every {each}, and failures are forgotten after {within}",
+            "`{}` never reaches {threshold} failures: it is looked at every {interval_text}, and failures are forgotten after {timeout_text}",
             doc.name
         );
         let help = format!(
             "make `failure.timeout` longer than {}, or `monitor.interval` or `failure.threshold` smaller",
-            duration::format(needed)
+            duration::format(time_to_threshold)
         );
         let path: &[&str] = match (&resource.failure, &resource.operations) {
             (Some(_), _) => &["failure"],
             (None, Some(_)) => &["operations", "monitor", "interval"],
             (None, None) => &["agent"],
         };
-        report.add(Code::ForgottenFailures, doc.file, doc.span(path), message, Some(help));
+        report.add(Code::UnreachableThreshold, doc.file, doc.span(path), message, Some(help));
     }
 }
 
 /// A device cannot run longer than the fencing attempt that uses it.
-fn devices(tree: &Tree, report: &mut Report) {
+fn check_device_timeouts(tree: &DocumentTree, report: &mut FindingReport) {
     let fencing = tree.clusters().next().and_then(|(_, cluster)| cluster.fencing.as_ref());
-    let attempt = fencing.and_then(|fencing| fencing.timeout).map_or(FencingPolicy::DEFAULT.timeout, |time| time.0);
+    let attempt_timeout =
+        fencing.and_then(|fencing| fencing.timeout).map_or(FencingPolicy::DEFAULT.timeout, |time| time.0);
     for (doc, raw) in tree.devices() {
-        if let Some(timeout) = raw.timeout.map(|time| time.0).filter(|timeout| *timeout > attempt) {
-            let (timeout, attempt) = (duration::format(timeout), duration::format(attempt));
-            let message = format!("the device may take {timeout}, but the whole attempt ends after {attempt}");
+        if let Some(timeout) = raw.timeout.map(|time| time.0).filter(|timeout| *timeout > attempt_timeout) {
+            let (timeout, attempt_timeout) = (duration::format(timeout), duration::format(attempt_timeout));
+            let message = format!("the device may take {timeout}, but the whole attempt ends after {attempt_timeout}");
             let help = format!("give the Cluster `fencing: {{ timeout: {timeout} }}` or more, or the device less");
-            report.add(Code::DeviceOutlivesAttempt, doc.file, doc.span(&["timeout"]), message, Some(help));
+            report.add(Code::DeviceTimeoutTooLong, doc.file, doc.span(&["timeout"]), message, Some(help));
         }
     }
 }

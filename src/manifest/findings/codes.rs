@@ -4,7 +4,7 @@
 //! files are read), 02 structure, 03 values, 04 references and names, 05 meaning, 06 agents, 07 promises, 08 files of
 //! services, 09 the list of findings itself, 10 virtual machines. A new finding takes the number after the last of its group.
 
-use super::examples::{self, Which};
+use super::examples::{self, ExampleKind};
 use hafen_model::Severity;
 use std::fmt;
 
@@ -56,23 +56,23 @@ codes! {
         "Manifests are text without control characters, in UTF-8 or in UTF-16 with a byte order mark. Convert the file with iconv, or remove the character."
     Syntax = 102 Error "the file is not YAML"
         "The finding names the slip if it is a usual one: a `:` or the space behind it is missing, a quote or a bracket is not closed, a text needs quotes, or a line is indented differently from its neighbours. Otherwise it has the parser's words, and the cause may be in a line above. The documents after the next `---` were read all the same."
-    Tab = 103 Error "a tab where YAML wants spaces"
+    TabCharacter = 103 Error "a tab where YAML wants spaces"
         "YAML indents with spaces only, and separates a key from its value with a space. Set your editor to spaces, or replace the tab."
     DuplicateKey = 104 Error "a key is written twice"
         "YAML demands unique keys; most readers take the last one silently, so one of the two settings would be lost."
-    Unsupported = 105 Error "a feature of YAML that manifests do not have"
+    UnsupportedYaml = 105 Error "a feature of YAML that manifests do not have"
         "Tags, merge keys, lists or maps as keys, and aliases within themselves are refused, since readers differ in what they make of them. Anchors and aliases of plain values work."
-    TooMuch = 106 Error "the file is too large or too deep, or stands for too much"
+    LimitExceeded = 106 Error "the file is too large or too deep, or stands for too much"
         "Limits on size, nesting, aliases, the pairs that sets stand for and the number of syntax errors keep a damaged or hostile file from stopping the cluster. A file may have 16 MiB, and its anchors and aliases may copy as much again."
-    Yaml11 = 107 Error "a word that YAML 1.1 and 1.2 read differently"
+    Yaml11Ambiguity = 107 Error "a word that YAML 1.1 and 1.2 read differently"
         "`no`, `on`, `0777`, `1_000` and `12:30` are a string or a decimal number in YAML 1.2, and a boolean, an octal number or seconds in YAML 1.1. Tools on your way here may rewrite it. Put it in quotes if you mean the text; write `true` or `false` if you mean a boolean."
     SwallowedLine = 108 Warning "a text that goes on in the next line"
         "A line that is indented deeper than the field above it belongs to that field's text, if there is no space behind its `:`. So `user:root` is no field, but the end of another one's value. Write the space and mend the indentation. If it is one text, put it in quotes."
-    Unusable = 190 Error "a file or folder that cannot be used"
+    UnusableFile = 190 Error "a file or folder that cannot be used"
         "Manifests are files of the repository itself. Symbolic links, submodules and pointers of Git LFS stand for something that is elsewhere, so what runs could change without a commit. Commit the manifests in their place."
-    NotRead = 191 Warning "something that looks like a manifest and is not read"
+    FileNotRead = 191 Warning "something that looks like a manifest and is not read"
         "The names of manifests end in `.yaml` or `.yml`, in capitals too. A file with another name is not read, so the cluster does not run what it describes. Rename it. If it is to stay unread, let its name begin with a dot."
-    SealedManifest = 192 Error "a manifest of which SOPS encrypted more than parameters"
+    EncryptedManifest = 192 Error "a manifest of which SOPS encrypted more than parameters"
         "A manifest is checked and planned without any key, so only values in `params` may be encrypted. Each counts as a secret of that name. Decrypt the file, and encrypt only these values: `sops encrypt --encrypted-regex '^password$' --in-place FILE`."
 
     NotADocument = 201 Error "a document that is not a map"
@@ -108,9 +108,9 @@ codes! {
         "A time-out of zero would fail every action before it began. Remove the field to get the default."
     BadPath = 309 Error "not an absolute path"
         "Secrets are read by the daemon, whose working directory is nobody's business: write the path from the root."
-    WrongVariable = 310 Error "a value that its variable does not take"
+    WrongVariableValue = 310 Error "a value that its variable does not take"
         "A variable of an Overlay has a type: String, Integer, Duration, Boolean, Enum (one of its `choices`) or List (of texts). Values and defaults are held against it, also where nothing refers to the variable. A value is taken as it is: it does not refer to other variables."
-    BadVariable = 311 Error "a reference to a variable that cannot be read"
+    BadVariableReference = 311 Error "a reference to a variable that cannot be read"
         "In a tree with an Overlay `${name}` stands for the value of a variable, in single values only: alone, or within a text. Names begin with a letter or `_`; nothing else may stand between the brackets, and keys have no variables. Write `$${` for the text `${`."
 
     BadUrl = 313 Error "not a web address"
@@ -119,7 +119,7 @@ codes! {
         "GitHub and Gitea know a repository as `OWNER/REPOSITORY`; GitLab as `GROUP/PROJECT`, with more groups in between if there are, or by its number, which must be quoted. No address, and no `.git`."
     OddCharacter = 315 Warning "a character that is not what it looks like"
         "Text copied from a web page or a word processor has no-break spaces, invisible characters, curly quotes and dashes. Agents take them as they are, so an option or a path is another one than you see. Type the text anew, or waive the finding if you mean it."
-    OddDepth = 316 Warning "a depth of a monitor that OCF does not have"
+    NonStandardDepth = 316 Warning "a depth of a monitor that OCF does not have"
         "OCF has the depths 0, 10, 20 and 30, each of which looks deeper than the one before. Some agents, such as `ocf:heartbeat:Filesystem`, fail at any other number, and their service is restarted again and again. The agent's manual says what it knows (`OCF_CHECK_LEVEL`)."
 
     DuplicateName = 401 Error "a name that is taken"
@@ -138,9 +138,9 @@ codes! {
         "Members of groups are resources. A clone copies a resource or a group; a clone of a clone is refused, as are two clones of one thing and a clone of a group's member (clone the group)."
     UndefinedVariable = 411 Error "a variable that is not declared, or has no value"
         "Variables are declared below `variables` of an Overlay, of the cluster's folder or of one of its bases, with their type. Without a `default` every cluster says below `values` what they stand for."
-    UnknownPatch = 412 Error "a patch of something that does not exist"
+    UnknownPatchTarget = 412 Error "a patch of something that does not exist"
         "A patch names a document of the overlay's bases by kind and name, as it is with the values of the variables put in; it changes neither. Paths under `remove` are those that `hafen diff` prints. A patch that no longer meets anything would silently do nothing, so it is refused."
-    DoublePatch = 413 Error "two patches of one field"
+    DuplicatePatch = 413 Error "two patches of one field"
         "Which of the two counted would depend on their order. Keep one; an overlay that builds on this one may say something else."
     BadBase = 414 Error "a base that cannot be used"
         "A base is a folder of the same repository, written relative to the folder of the Overlay's file. It holds manifests, is named once, and does not lead back to where it is named."
@@ -179,13 +179,13 @@ codes! {
         "One of the two must go."
     BadDetection = 516 Error "a detection that cannot work"
         "`suspectAfter` must be longer than `heartbeat`, or every node would always be suspect."
-    HastyDetection = 517 Warning "a detection without slack"
+    DetectionTooTight = 517 Warning "a detection without slack"
         "One or two lost packets make a node suspect, and a suspect node is fenced. Leave room for three heartbeats at least."
     SecretInParams = 518 Warning "a secret in the open"
         "Manifests are in git and in every backup of it. Write the secret to a file on the nodes, mode 0600, and name it: `secrets: { password: { file: /etc/hafen/secrets/NAME } }`. Or encrypt it for the nodes with age or SOPS: `secrets: { password: { age: … } }`."
     RunsNowhere = 519 Warning "a resource that may run nowhere"
         "The Locations in the message leave none of the nodes that run resources. `Forbidden` takes the nodes it names away, `Required` all others, so two `Required` with different nodes leave nothing."
-    MatchesNothing = 520 Warning "labels that no node has"
+    LabelsMatchNoNode = 520 Warning "labels that no node has"
         "The constraint applies to no node. Labels are compared exactly."
     UnusedDevice = 521 Note "a fencing device that no node uses"
         "No level of any node names it."
@@ -210,20 +210,20 @@ codes! {
         "Others start what a silent node ran once its lease of `leaseTtl` is over. Until then the node must have noticed (`selfStopAfter`), stopped what it runs (`stopBudget`), or been reset by its watchdog: twice the driver's time-out and `resetLatency`, on clocks that drift apart, and a `margin`. The message prints the sum. Make `leaseTtl` longer, or one of the others shorter."
     PlannedUnfencing = 533 Warning "unfencing, which only plans know"
         "`requires: Unfencing` waits until a device has given a node its storage back. Such devices are not run (HA0512), so a cluster that follows these manifests takes it for `Fencing`."
-    BlindTrust = 534 Warning "a BMC that is believed unproven"
+    UnverifiedBmc = 534 Warning "a BMC that is believed unproven"
         "What a BMC says about the power of a node decides whether its services are started elsewhere. Without TLS, or with `insecure: \"true\"`, whoever can get between can read the password and say `Off` of a node that runs. Copy the BMC's certificate (or that of its CA) to the nodes and name it in `ca`."
-    LongDelay = 535 Error "a delay as long as the attempt"
+    FencingDelayTooLong = 535 Error "a delay as long as the attempt"
         "`delay` of a FencingDevice is waited out within the attempt, and `fencing.timeout` of the Cluster is what one attempt may take with all its devices. With this delay every attempt would end before anything is switched off."
 
     NoMonitor = 536 Warning "a resource that is never looked at"
         "`interval: 0s` switches the monitor off. Then only the end of its processes is noticed, not that it hangs or answers nonsense. Give it an interval that is short beside the outage you can bear; hafen looks every 10s where nothing is written."
-    ForgottenFailures = 537 Warning "failures that are forgotten before they count"
+    UnreachableThreshold = 537 Warning "failures that are forgotten before they count"
         "A resource leaves a node after `failure.threshold` failures there, and failures older than `failure.timeout` are forgotten. If it is looked at so rarely that the first is forgotten before the last can come, it is restarted on the broken node for ever."
-    DeviceOutlivesAttempt = 538 Warning "a device with more time than the attempt"
+    DeviceTimeoutTooLong = 538 Warning "a device with more time than the attempt"
         "`fencing.timeout` of the Cluster is what one attempt may take, with all its devices and retries; then it counts as failed. A device's own `timeout` beyond that is never used."
-    NeverTogether = 539 Warning "a colocation that no node can keep"
+    ImpossibleColocation = 539 Warning "a colocation that no node can keep"
         "Where each of the two may run is decided by the constraints in the message, and no node is left for what this one asks. What depends on it would never run."
-    NoRoom = 540 Warning "something that fits on no node"
+    InsufficientCapacity = 540 Warning "something that fits on no node"
         "`utilization` is more than the `capacity` of each node that may run it, so it would never run. A node without a `capacity` of that name has none of it."
 
     SharedMachine = 541 Error "a fencing device that switches another node's machine"
@@ -237,9 +237,9 @@ codes! {
         "The value must be an age file in ASCII armor, whole, encrypted for the keys of the nodes that run the agent (`hafen keygen` on a node prints its recipient, `age1…`). Nodes have no passphrases, and no SSH keys."
     BadSops = 562 Error "a SOPS file or value that cannot be used"
         "`file` is a SOPS file (YAML, or JSON named `NAME.enc.json` or `NAME.sops.json`) beside the manifests, its path seen from the file that it is written in; `key` are the keys on the way to the value, joined by dots. It must have age recipients: nodes have no other keys."
-    SopsInClear = 563 Error "a secret in a SOPS file that is not encrypted"
+    SopsNotEncrypted = 563 Error "a secret in a SOPS file that is not encrypted"
         "Manifests are in git and in every backup of it, and what was committed once is known. Encrypt it (`sops encrypt --in-place FILE`), and change the secret itself. Files named `NAME.enc.yaml` or `NAME.sops.yaml` are taken for SOPS files."
-    UnsaidStrength = 564 Warning "a Location that binds to one node without saying so"
+    ImplicitStrength = 564 Warning "a Location that binds to one node without saying so"
         "Without `strength` a Location is `Required`: what it names runs on its nodes and nowhere else, so it is down while that one node is lost or drained. Write `strength: Required` if that is meant. With `strength: Preferred` it runs there while the node can run it, and elsewhere otherwise."
     NeededByNode = 565 Error "a service that takes something that a node needs"
         "hafen stops a service on every node where it is not assigned. If the service is the address of a node, a unit that the node or hafen needs, or a file system that holds hafen's own files, that stop cuts the node off or ends its daemon. The same holds for the address of a fencing device, and for blocking hafen's port. Give the service an address, unit or directory of its own. To only watch it, write `managed: false`."
@@ -252,9 +252,9 @@ codes! {
         "Agents ignore parameters they do not know, so a misspelt one silently does nothing."
     MissingParameter = 604 Error "a required parameter is missing"
         "The agent's metadata says that it cannot work without it."
-    ShortTimeout = 605 Note "the agent suggests longer time-outs"
+    ShortDefaultTimeout = 605 Note "the agent suggests longer time-outs"
         "No time-out is written, so the default of 20s holds, which is less than what the agent's authors suggest. Write the time-out you want."
-    SharedUnique = 606 Warning "two resources with one unique parameter"
+    DuplicateUniqueParam = 606 Warning "two resources with one unique parameter"
         "The agent says that no two resources may have the same value for this parameter."
 
     ForeignAgent = 607 Warning "an agent that is planned but not run"
@@ -264,7 +264,7 @@ codes! {
         "No agent of this provider is installed where the manifests were checked, and the snapshot of Debian's packages that comes with hafen does not have it. It must be installed on the nodes; its parameters were not checked."
     WrongParameter = 609 Error "a value that the agent does not understand"
         "The agent's metadata says that the parameter is a number, yes or no, or one of a few words. Shell agents take what they do not understand for `no` or 0."
-    TightTimeout = 610 Note "a time-out shorter than the agent suggests"
+    ShortExplicitTimeout = 610 Note "a time-out shorter than the agent suggests"
         "The agent's authors suggest more time for this operation. An operation that takes longer is killed and counts as failed, and a `stop` that failed means that the node is fenced. If you have measured it, waive this."
 
     NotMigratable = 611 Warning "an agent that cannot move what runs"
@@ -286,7 +286,7 @@ codes! {
         "A template is a text file of the same repository, named relative to the manifest. Links are not followed. A name that ends in `.yaml` is read as a manifest: use `.yaml.j2`."
     BadTemplate = 802 Error "a template that cannot be rendered"
         "Each template is rendered for each node and role. A name that is not defined is an error, also in `if`; `is defined` and `default()` work. So is a value with a line break, unless it went through `safe` or an escaping filter. docs/services.md lists the names and the limits."
-    TwoOwners = 803 Error "one path with two owners"
+    FilePathConflict = 803 Error "one path with two owners"
         "The files of a service lie on every node that may run it. Two sets that can meet on a node would overwrite each other."
     RefusedPath = 804 Error "a path at which no file is written"
         "Paths are absolute, without `.` and `..`. Nothing is written below /proc, /sys, /dev, /boot or hafen's own folders."
@@ -298,9 +298,9 @@ codes! {
         "The files of a service lie on every node that may run it. With a section `[Install]`, podman starts the container on each of them at the next boot."
     UnsignedTemplate = 808 Error "a template that needs fewer signatures than its document"
         "Whoever may change a template decides what is written as root. Every rule about signatures that covers a document must cover its templates."
-    RestartsByMoves = 810 Warning "a restart whenever something moves"
+    RestartsOnMove = 810 Warning "a restart whenever something moves"
         "The template names the node of a service, and `onChange` is Restart. So each failover of that service interrupts this one too."
-    BelowMount = 811 Error "a file on a file system that may not be mounted"
+    FileBelowMount = 811 Error "a file on a file system that may not be mounted"
         "Such a file is written just before its service starts, so an Order or a group must mount the file system first. It needs `adopt: true`, and stays when its document goes."
 
     MoreErrors = 901 Error "more findings than shown"
@@ -313,17 +313,17 @@ codes! {
         "Whoever reads it next cannot tell whether it still holds, so it has no effect. Write the reason behind the bracket."
     BadWaiver = 905 Warning "a waiver that cannot be read, or not be granted"
         "The form is `# hafen: ignore[CODE] reason`, with several codes as `ignore[HA0518, HA0605]`. Warnings and notes can be waived, HA0701 for single services, and errors about what agents say of themselves (HA06…). Other errors cannot: what they are about cannot be read, or is not safe."
-    NoImage = 1001 Error "an image that the Cluster does not name"
+    UnknownImage = 1001 Error "an image that the Cluster does not name"
         "Disks are filled only from the `images` of the Cluster, so that its signers decide which there are and `sha256` says what they hold."
-    NoPlace = 1002 Error "a disk without one place"
+    BadDiskStorage = 1002 Error "a disk without one place"
         "A disk lies in a `folder`, in a `volume` on one or two `nodes`, in an `rbd` pool or on a `device`. A guest runs only on nodes that have all its volumes."
     BadSize = 1003 Error "not a size"
         "Sizes are whole numbers with their unit: `512MiB`, `20GiB`, `2TiB`."
     UncountedMemory = 1004 Warning "guests on nodes without `capacity.memory`"
         "The memory of guests counts against `capacity.memory` of the nodes, in MiB. Without it, hafen can give a host more guests than fit, and `survive` cannot tell whether the loss of a host leaves room for all."
-    TpmWithoutFolder = 1005 Error "a TPM without a shared folder"
+    TpmWithoutSharedDir = 1005 Error "a TPM without a shared folder"
         "The state of a TPM is a set of files. It lies beside the guest's first disk in a `folder`, because no other place holds files for all nodes."
-    UsedTwice = 1006 Error "a MAC, UUID or disk that is used twice"
+    DuplicateGuestId = 1006 Error "a MAC, UUID or disk that is used twice"
         "Two guests with one MAC disturb each other's network, two with one UUID are taken for each other, and two with one disk destroy it."
     PairWithoutFencing = 1007 Error "a disk on two nodes without fencing"
         "A copy is promoted without its peer only after the peer's node was proven off, and a live move has two primaries for a moment. Both need fencing."
@@ -336,17 +336,17 @@ impl fmt::Display for Code {
 }
 
 /// Finds a code by its text, such as `HA0302`. Upper and lower case are equal.
-pub fn find(text: &str) -> Option<Code> {
+pub fn parse_code(text: &str) -> Option<Code> {
     Code::ALL.iter().copied().find(|code| code.to_string().eq_ignore_ascii_case(text))
 }
 
 /// The output of `hafen explain CODE`. None: there is no such code.
 pub fn explain(text: &str) -> Option<String> {
-    let code = find(text)?;
+    let code = parse_code(text)?;
     let mut text = format!("{code} ({}): {}\n\n{}\n", code.severity(), code.title(), code.explanation());
-    for (word, which) in [("Wrong", Which::Wrong), ("Right", Which::Right)] {
-        if let Some(example) = examples::find(code, which) {
-            text += &format!("\n{word}:\n\n{}", example.shown());
+    for (label, kind) in [("Wrong", ExampleKind::Wrong), ("Right", ExampleKind::Right)] {
+        if let Some(example) = examples::find(code, kind) {
+            text += &format!("\n{label}:\n\n{}", example.format_indented());
         }
     }
     Some(text)

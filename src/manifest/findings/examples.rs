@@ -5,11 +5,11 @@
 
 use super::codes::Code;
 
-const TEXT: &str = include_str!("../examples.txt");
+const EXAMPLES: &str = include_str!("../examples.txt");
 
 /// The wrong or the right example of a code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Which {
+pub enum ExampleKind {
     Wrong,
     Right,
 }
@@ -22,15 +22,15 @@ pub struct Example<'a> {
 }
 
 /// The example of a code.
-pub fn find(code: Code, which: Which) -> Option<Example<'static>> {
-    let word = match which {
-        Which::Wrong => "wrong",
-        Which::Right => "right",
+pub fn find(code: Code, kind: ExampleKind) -> Option<Example<'static>> {
+    let label = match kind {
+        ExampleKind::Wrong => "wrong",
+        ExampleKind::Right => "right",
     };
-    let start = format!("{code} {word}");
-    TEXT.split("\n== ").find_map(|section| {
-        let (head, text) = section.split_once('\n')?;
-        let options = head.strip_prefix(&start)?;
+    let heading_prefix = format!("{code} {label}");
+    EXAMPLES.split("\n== ").find_map(|section| {
+        let (heading, text) = section.split_once('\n')?;
+        let options = heading.strip_prefix(&heading_prefix)?;
         Some(Example { text: text.trim_end_matches('\n'), options })
     })
 }
@@ -38,7 +38,7 @@ pub fn find(code: Code, which: Which) -> Option<Example<'static>> {
 impl Example<'_> {
     /// The example as `explain` prints it: indented. If the finding needs many copies of the document, a comment says
     /// how many.
-    pub fn shown(&self) -> String {
+    pub fn format_indented(&self) -> String {
         let mut text = String::new();
         for line in self.text.lines() {
             text += format!("    {line}").trim_end();
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_example_is_left_over() {
-        assert_eq!(TEXT.matches("\n== ").count(), Code::ALL.len() * 2);
+    fn each_code_has_exactly_two_examples() {
+        assert_eq!(EXAMPLES.matches("\n== ").count(), Code::ALL.len() * 2);
     }
 }

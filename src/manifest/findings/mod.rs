@@ -6,4 +6,4 @@ pub mod report;
 pub mod waivers;
 
 pub use codes::Code;
-pub use report::Report;
+pub use report::FindingReport;

@@ -6,10 +6,10 @@
 
 use super::codes::Code;
 use super::waivers::Waivers;
-use crate::overlay::Via;
-use crate::yaml::tree::Span;
+use crate::overlay::Provenance;
+use crate::yaml::tree::SourceSpan;
 use crate::{Purpose, SourceFile, Waived};
-use hafen_model::git::files::{PassedOver, Why};
+use hafen_model::git::files::{FileSkipReason, SkippedFile};
 use hafen_model::{Diagnostic, Severity};
 use std::collections::BTreeSet;
 
@@ -18,71 +18,71 @@ use std::collections::BTreeSet;
 pub const MAX_DIAGNOSTICS: usize = 1_000;
 /// The most findings to keep in memory while collecting. This is far more than the result can hold, so that the result
 /// has the first thousand by place.
-const MAX_GATHERED: usize = 100_000;
+const MAX_COLLECTED: usize = 100_000;
 
-pub struct Report<'a> {
+pub struct FindingReport<'a> {
     purpose: Purpose,
     files: &'a [&'a SourceFile],
     diagnostics: Vec<Diagnostic>,
-    left_out: usize,
+    omitted_count: usize,
     has_errors: bool,
     waivers: Waivers,
     waived: Vec<Waived>,
-    /// How overlays moved values away from the place where they are written. [`Span::via`] refers to these entries.
-    via: Vec<Via>,
+    /// How overlays moved values away from the place where they are written. [`SourceSpan::provenance_id`] refers to these entries.
+    provenances: Vec<Provenance>,
     /// The files that belong to a base of an overlay. Other clusters may use them too.
-    shared: BTreeSet<usize>,
+    base_files: BTreeSet<usize>,
 }
 
-impl<'a> Report<'a> {
+impl<'a> FindingReport<'a> {
     pub fn new(purpose: Purpose, files: &'a [&'a SourceFile]) -> Self {
         Self {
             purpose,
             files,
             diagnostics: Vec::new(),
-            left_out: 0,
+            omitted_count: 0,
             has_errors: false,
             waivers: Waivers::default(),
             waived: Vec::new(),
-            via: Vec::new(),
-            shared: BTreeSet::new(),
+            provenances: Vec::new(),
+            base_files: BTreeSet::new(),
         }
     }
 
     /// Stores how overlays moved values, so that findings can name the origin of a value.
-    pub fn rendered(&mut self, via: Vec<Via>, shared: BTreeSet<usize>) {
-        (self.via, self.shared) = (via, shared);
+    pub fn set_overlay_origins(&mut self, provenances: Vec<Provenance>, base_files: BTreeSet<usize>) {
+        (self.provenances, self.base_files) = (provenances, base_files);
     }
 
     /// How an overlay moved this value here. None: the value is written here.
-    pub fn via(&self, span: Span) -> Option<&Via> {
-        self.via.get((span.via as usize).checked_sub(1)?)
+    pub fn provenance(&self, span: SourceSpan) -> Option<&Provenance> {
+        self.provenances.get((span.provenance_id as usize).checked_sub(1)?)
     }
 
     /// From now on, findings that a waiver covers are collected separately.
-    pub fn waive(&mut self, waivers: Waivers) {
+    pub fn set_waivers(&mut self, waivers: Waivers) {
         self.waivers = waivers;
     }
 
     /// The reason of the waiver that would cover a finding at this place. The waiver then counts as used.
-    pub fn waiver(&mut self, code: Code, file: usize, span: Span) -> Option<String> {
-        self.waivers.reason(code, span.file_or(file), span.line)
+    pub fn use_waiver(&mut self, code: Code, file: usize, span: SourceSpan) -> Option<String> {
+        self.waivers.use_waiver(code, span.file_or(file), span.line)
     }
 
     /// Whether a file belongs to a base of an overlay.
-    pub fn is_shared(&self, file: usize) -> bool {
-        self.shared.contains(&file)
+    pub fn is_base_file(&self, file: usize) -> bool {
+        self.base_files.contains(&file)
     }
 
     /// Reports waivers that matched no finding. Waivers for findings about agents are reported only if agents were
     /// checked. If the tree has errors, nothing is reported, because some checks did not run.
-    pub fn unused_waivers(&mut self, agents_judged: bool) {
+    pub fn report_unused_waivers(&mut self, agents_checked: bool) {
         if self.has_errors {
             return;
         }
         for (file, span, code) in self.waivers.unused() {
             // Another cluster that uses the same base may need the waiver.
-            if (agents_judged || !code.is_about_agents()) && !self.is_shared(file) {
+            if (agents_checked || !code.is_about_agents()) && !self.is_base_file(file) {
                 let message = format!("nothing here has the finding {code}");
                 self.add(Code::UnusedWaiver, file, span, message, Some("remove the waiver".to_owned()));
             }
@@ -95,16 +95,16 @@ impl<'a> Report<'a> {
 
     /// Adds a finding about a part of a file. The code decides the severity, but if manifests are only planned, some
     /// errors become warnings.
-    pub fn add(&mut self, code: Code, file: usize, span: Span, message: impl Into<String>, help: Option<String>) {
+    pub fn add(&mut self, code: Code, file: usize, span: SourceSpan, message: impl Into<String>, help: Option<String>) {
         let file = span.file_or(file);
-        let mut reason = self.waiver(code, file, span);
+        let mut reason = self.use_waiver(code, file, span);
         let mut help = help;
-        if let Some(via) = self.via(span).cloned() {
-            let note = via.note(|file, span| self.place(file, span));
+        if let Some(provenance) = self.provenance(span).cloned() {
+            let note = provenance.describe(|file, span| self.format_location(file, span));
             help =
                 note.map(|note| help.as_ref().map_or_else(|| note.clone(), |help| format!("{help} ({note})"))).or(help);
             // A waiver may also be at the place where the value is used.
-            reason = reason.or_else(|| self.waivers.reason(code, via.used.0, via.used.1.line));
+            reason = reason.or_else(|| self.waivers.use_waiver(code, provenance.used_at.0, provenance.used_at.1.line));
         }
         let file = self.files.get(file).map_or(String::new(), |file| file.path.clone());
         let diagnostic = Diagnostic {
@@ -130,22 +130,22 @@ impl<'a> Report<'a> {
     }
 
     /// A place as text, for messages that mention a second place.
-    pub fn place(&self, file: usize, span: Span) -> String {
+    pub fn format_location(&self, file: usize, span: SourceSpan) -> String {
         let path = self.files.get(span.file_or(file)).map_or("?", |file| file.path.as_str());
         format!("{path}:{}:{}", span.line, span.column)
     }
 
     /// Adds a finding about the tree as a whole.
     pub fn add_global(&mut self, code: Code, message: impl Into<String>, help: Option<String>) {
-        self.add(code, usize::MAX, Span::default(), message, help);
+        self.add(code, usize::MAX, SourceSpan::default(), message, help);
     }
 
     /// Adds a finding for each thing that was not read.
-    pub fn passed_over(&mut self, all: &[PassedOver]) {
-        for PassedOver { path, why } in all {
-            let code = match why {
-                Why::Name | Why::NoFile => Code::NotRead,
-                Why::Link => Code::Unusable,
+    pub fn add_skipped_files(&mut self, skipped: &[SkippedFile]) {
+        for SkippedFile { path, reason } in skipped {
+            let code = match reason {
+                FileSkipReason::WrongName | FileSkipReason::NotRegularFile => Code::FileNotRead,
+                FileSkipReason::Symlink => Code::UnusableFile,
             };
             self.push(Diagnostic {
                 code: code.to_string(),
@@ -155,39 +155,48 @@ impl<'a> Report<'a> {
                 column: 0,
                 end_line: 0,
                 end_column: 0,
-                message: why.to_string(),
-                help: Some(why.help().to_owned()),
+                message: reason.to_string(),
+                help: Some(reason.help().to_owned()),
             });
         }
     }
 
     fn push(&mut self, diagnostic: Diagnostic) {
         self.has_errors |= diagnostic.severity == Severity::Error;
-        if self.diagnostics.len() < MAX_GATHERED {
+        if self.diagnostics.len() < MAX_COLLECTED {
             self.diagnostics.push(diagnostic);
         } else {
-            self.left_out += 1;
+            self.omitted_count += 1;
         }
     }
 
     /// The findings, and the waived findings.
     pub fn finish(mut self) -> (Vec<Diagnostic>, Vec<Waived>) {
-        let place = |d: &Diagnostic| (d.file.clone(), d.line, d.column, d.severity, d.code.clone(), d.message.clone());
-        self.diagnostics.sort_by_cached_key(place);
+        let sort_key = |diagnostic: &Diagnostic| {
+            (
+                diagnostic.file.clone(),
+                diagnostic.line,
+                diagnostic.column,
+                diagnostic.severity,
+                diagnostic.code.clone(),
+                diagnostic.message.clone(),
+            )
+        };
+        self.diagnostics.sort_by_cached_key(sort_key);
         self.diagnostics.dedup();
-        self.waived.sort_by_cached_key(|waived| place(&waived.diagnostic));
+        self.waived.sort_by_cached_key(|waived| sort_key(&waived.diagnostic));
         self.waived.dedup();
         if self.diagnostics.len() > MAX_DIAGNOSTICS {
             // Errors first. The sort is stable, so findings of the same severity stay ordered by place.
-            self.diagnostics.sort_by_key(|d| d.severity);
-            self.left_out += self.diagnostics.len() - MAX_DIAGNOSTICS;
+            self.diagnostics.sort_by_key(|diagnostic| diagnostic.severity);
+            self.omitted_count += self.diagnostics.len() - MAX_DIAGNOSTICS;
             self.diagnostics.truncate(MAX_DIAGNOSTICS);
-            self.diagnostics.sort_by_cached_key(place);
+            self.diagnostics.sort_by_cached_key(sort_key);
         }
-        if self.left_out > 0 {
-            let message = format!("{} more findings are not shown", self.left_out);
+        if self.omitted_count > 0 {
+            let message = format!("{} more findings are not shown", self.omitted_count);
             let code = if self.has_errors { Code::MoreErrors } else { Code::MoreFindings };
-            self.left_out = 0;
+            self.omitted_count = 0;
             let file = String::new();
             let (severity, code) = (code.severity(), code.to_string());
             let help = Some("correct these first".to_owned());

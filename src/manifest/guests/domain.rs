@@ -1,28 +1,28 @@
 //! The domain XML of a guest, from the fields of its document.
 
-use super::Written;
+use super::GuestDocument;
 use crate::schema::guest::{Driver, Firmware, Hardware};
-use hafen_model::spec::guest::{Place, seed_path};
+use hafen_model::spec::guest::{DiskLocation, cloud_init_seed_path};
 use quick_xml::escape::escape;
 
 /// The most disks of a guest: their drives have the letters that CD-ROMs leave.
-pub(super) const MOST_DISKS: usize = 20;
+pub(super) const MAX_DISKS: usize = 20;
 
-pub(super) fn xml(guest: &Written<'_>) -> String {
+pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
     let raw = guest.raw;
     let driver = if raw.driver == Some(Driver::Emulated) { "qemu" } else { "kvm" };
-    let uefi = raw.firmware == Some(Firmware::Uefi);
+    let is_uefi = raw.firmware == Some(Firmware::Uefi);
     let mut lines = vec![
         format!("<domain type='{driver}'>"),
         format!("  <name>{}</name>", escape(guest.name)),
         format!("  <uuid>{}</uuid>", escape(guest.uuid())),
         format!("  <memory unit='MiB'>{}</memory>", raw.memory.0.0),
         format!("  <vcpu>{}</vcpu>", raw.cpus.unwrap_or(1)),
-        format!("  <os{}>", if uefi { " firmware='efi'" } else { "" }),
+        format!("  <os{}>", if is_uefi { " firmware='efi'" } else { "" }),
         "    <type arch='x86_64' machine='q35'>hvm</type>".into(),
     ];
-    if let Some(folder) = guest.folder().filter(|_| uefi) {
-        lines.push(format!("    <nvram>{}</nvram>", escape(format!("{folder}/{}.nvram", guest.name))));
+    if let Some(dir) = guest.first_disk_dir().filter(|_| is_uefi) {
+        lines.push(format!("    <nvram>{}</nvram>", escape(format!("{dir}/{}.nvram", guest.name))));
     }
     let cpu = raw.cpu.as_ref().map_or("Westmere", |cpu| &cpu.0);
     lines.extend([
@@ -33,19 +33,22 @@ pub(super) fn xml(guest: &Written<'_>) -> String {
         "  <pm><suspend-to-mem enabled='no'/><suspend-to-disk enabled='no'/></pm>".into(),
         "  <devices>".into(),
     ]);
-    lines.extend(drives(guest).into_iter().chain(other_devices(guest)).map(|device| format!("    {device}")));
+    lines.extend(
+        drive_elements(guest).into_iter().chain(other_device_elements(guest)).map(|device| format!("    {device}")),
+    );
     lines.extend(["  </devices>".into(), "</domain>\n".into()]);
     lines.join("\n")
 }
 
-fn drives(guest: &Written<'_>) -> Vec<String> {
+fn drive_elements(guest: &GuestDocument<'_>) -> Vec<String> {
     let (prefix, bus) = if guest.raw.hardware == Some(Hardware::Standard) { ("sd", "sata") } else { ("vd", "virtio") };
-    let boot = |boots: bool, order: u8| if boots { format!("<boot order='{order}'/>") } else { String::new() };
+    let boot_element =
+        |is_bootable: bool, order: u8| if is_bootable { format!("<boot order='{order}'/>") } else { String::new() };
     let mut drives = Vec::new();
     for ((name, id, disk), letter) in guest.disks().into_iter().zip('a'..) {
-        let path = escape(disk.place.source(&id)).into_owned();
-        let (kind, source) = match disk.place {
-            Place::Rbd(_) => (
+        let path = escape(disk.location.source_path(&id)).into_owned();
+        let (kind, source) = match disk.location {
+            DiskLocation::Rbd(_) => (
                 "network",
                 format!("<source protocol='rbd' name='{path}'><config file='/etc/ceph/ceph.conf'/></source>"),
             ),
@@ -57,23 +60,23 @@ fn drives(guest: &Written<'_>) -> Vec<String> {
             "<disk type='{kind}' device='disk'><driver name='qemu' type='raw' cache='none' error_policy='report'/>\
              {source}<target dev='{prefix}{letter}' bus='{bus}'/><serial>{}</serial>{}</disk>",
             escape(name),
-            boot(name == "root", 1),
+            boot_element(name == "root", 1),
         ));
     }
-    let seed = guest.raw.cloud_init.as_ref().map(|_| seed_path(guest.name));
+    let seed = guest.raw.cloud_init.as_ref().map(|_| cloud_init_seed_path(guest.name));
     let media = guest.cdroms().into_iter().map(|image| image.path()).chain(seed);
     for (path, letter) in media.zip('u'..) {
         drives.push(format!(
             "<disk type='file' device='cdrom'><driver name='qemu' type='raw'/><source file='{}'/>\
              <target dev='sd{letter}' bus='sata'/><readonly/>{}</disk>",
             escape(path),
-            boot(letter == 'u', 2),
+            boot_element(letter == 'u', 2),
         ));
     }
     drives
 }
 
-fn other_devices(guest: &Written<'_>) -> Vec<String> {
+fn other_device_elements(guest: &GuestDocument<'_>) -> Vec<String> {
     let model = if guest.raw.hardware == Some(Hardware::Standard) { "e1000e" } else { "virtio" };
     let cards = guest.networks().map(|(card, mac)| {
         let vlan = card.vlan.map(|id| format!("<vlan><tag id='{id}'/></vlan>")).unwrap_or_default();
@@ -84,7 +87,7 @@ fn other_devices(guest: &Written<'_>) -> Vec<String> {
         )
     });
     let tpm = "<tpm model='tpm-crb'><backend type='emulator' version='2.0' persistent_state='yes'/></tpm>";
-    let always = [
+    let standard_devices = [
         "<serial type='pty'/>",
         // A port would ask for no password.
         "<graphics type='vnc'><listen type='socket'/></graphics>",
@@ -95,5 +98,7 @@ fn other_devices(guest: &Written<'_>) -> Vec<String> {
         "<panic model='isa'/>",
         "<memballoon model='none'/>",
     ];
-    cards.chain(always.into_iter().chain((guest.raw.tpm == Some(true)).then_some(tpm)).map(str::to_owned)).collect()
+    cards
+        .chain(standard_devices.into_iter().chain((guest.raw.tpm == Some(true)).then_some(tpm)).map(str::to_owned))
+        .collect()
 }

@@ -1,79 +1,89 @@
 //! What VirtualMachine documents expand to, and that libvirt takes their domains.
 
-use crate::{Loaded, SourceFile, load, rendered};
+use crate::{Loaded, SourceFile, load, render_manifests};
 use hafen_model::spec::guest::domain_path;
 use hafen_model::{AgentCatalogue, OpName, QuorumLoss, Spec};
 use std::time::Duration;
 
-fn files(guests: &[(&str, &str)]) -> Vec<SourceFile> {
+fn manifest_files(guests: &[(&str, &str)]) -> Vec<SourceFile> {
     let guest = |(name, spec): &(&str, &str)| {
         format!(
             "---\napiVersion: hafen/v1alpha1\nkind: VirtualMachine\nmetadata: {{ name: {name} }}\nspec: {{ {spec} }}\n"
         )
     };
-    let all = [
+    let texts = [
         ("cluster.yaml", include_str!("../../../manifests/machines/cluster.yaml").to_owned()),
         ("guests.yaml", guests.iter().map(guest).collect()),
         ("init.j2", "#cloud-config\n".to_owned()),
     ];
-    all.map(|(path, text)| SourceFile { path: path.into(), bytes: text.into_bytes() }).into()
+    texts.map(|(path, text)| SourceFile { path: path.into(), bytes: text.into_bytes() }).into()
 }
 
 #[track_caller]
-fn spec(files: &[SourceFile]) -> Spec {
+fn load_spec(files: &[SourceFile]) -> Spec {
     let Loaded { spec, diagnostics, .. } = load(files, &AgentCatalogue::default());
     spec.unwrap_or_else(|| panic!("{diagnostics:#?}"))
 }
 
-const PAIR: &str = "memory: 2GiB, disks: { root: { image: debian-12, volume: vg0, nodes: [n2, n1] } }";
+const DRBD_GUEST_SPEC: &str = "memory: 2GiB, disks: { root: { image: debian-12, volume: vg0, nodes: [n2, n1] } }";
 
 #[test]
 fn one_document_is_a_resource_with_its_memory_and_its_nodes() {
-    let own =
-        format!("{PAIR}, shutdownTimeout: 5m, operations: {{ stop: {{ onFail: Block }} }}, utilization: {{ gpu: 0 }}");
+    let shop_spec = format!(
+        "{DRBD_GUEST_SPEC}, shutdownTimeout: 5m, operations: {{ stop: {{ onFail: Block }} }}, utilization: {{ gpu: 0 }}"
+    );
     let local = "memory: 1GiB, quorumLoss: Stop, disks: { root: { size: 1GiB, volume: vg0, nodes: [n1] } }";
-    let spec = spec(&files(&[("shop", &own), ("build", local)]));
+    let spec = load_spec(&manifest_files(&[("shop", &shop_spec), ("build", local)]));
     let (shop, build) = (&spec.resources["shop"], &spec.resources["build"]);
     assert_eq!((shop.utilization["memory"], shop.utilization["gpu"]), (2048 + 128, 0));
     assert_eq!(shop.operations[&OpName::Stop].timeout, Duration::from_secs(330));
     assert_eq!((shop.migratable, shop.quorum_loss), (true, QuorumLoss::Freeze));
     assert_eq!((build.migratable, build.quorum_loss), (false, QuorumLoss::Stop));
-    assert_eq!(spec.files.of(&"build".into()).unwrap().homes.keys().map(|it| it.as_str()).collect::<Vec<_>>(), ["n1"]);
+    assert_eq!(
+        spec.files
+            .of_resource(&"build".into())
+            .unwrap()
+            .eligible_nodes
+            .keys()
+            .map(|node| node.as_str())
+            .collect::<Vec<_>>(),
+        ["n1"]
+    );
 }
 
 /// Running guests have these, so no release may derive others.
 #[test]
 fn uuid_and_mac_follow_from_the_names() {
-    let spec = spec(&files(&[("shop", &format!("{PAIR}, networks: [{{ bridge: br0 }}]"))]));
+    let spec = load_spec(&manifest_files(&[("shop", &format!("{DRBD_GUEST_SPEC}, networks: [{{ bridge: br0 }}]"))]));
     assert_eq!(spec.guests.all["shop"].uuid, "7c6d3f18-5444-864c-896e-dab1034a5f71");
     assert!(spec.files.templates.values().any(|text| text.contains("<mac address='52:54:63:c1:f3:49'/>")));
 }
 
 #[test]
 fn no_change_of_a_field_restarts_the_guest() {
-    let before = spec(&files(&[("shop", PAIR)]));
+    let before = load_spec(&manifest_files(&[("shop", DRBD_GUEST_SPEC)]));
     for change in
         ["cpus: 2", "networks: [{ bridge: br0 }]", "cloudInit: init.j2", "secrets: { key: { file: /etc/key } }"]
     {
-        let after = spec(&files(&[("shop", &format!("{PAIR}, {change}"))]));
-        assert!(after.resources["shop"].is_told_the_same(&before.resources["shop"]), "{change}");
-        let waits = after.guests.all["shop"].awaits(&before.guests.all["shop"]);
-        assert_eq!(waits.is_some(), !change.starts_with("secrets"), "{change}");
+        let after = load_spec(&manifest_files(&[("shop", &format!("{DRBD_GUEST_SPEC}, {change}"))]));
+        assert!(after.resources["shop"].has_same_agent_and_params(&before.resources["shop"]), "{change}");
+        let pending_change = after.guests.all["shop"].pending_changes(&before.guests.all["shop"]);
+        assert_eq!(pending_change.is_some(), !change.starts_with("secrets"), "{change}");
     }
 }
 
 #[test]
-fn what_render_prints_means_the_same() {
-    let written = files(&[("shop", PAIR)]);
-    let lines = rendered(&written)
+fn rendered_output_loads_as_the_same_spec() {
+    let original = manifest_files(&[("shop", DRBD_GUEST_SPEC)]);
+    let lines = render_manifests(&original)
         .documents
         .into_iter()
         .flat_map(|document| ["---".to_owned()].into_iter().chain(document.lines.into_iter().map(|line| line.text)));
     let printed = SourceFile { path: "all.yaml".into(), bytes: lines.collect::<Vec<_>>().join("\n").into_bytes() };
-    let (written, printed) = (spec(&written), spec(&[printed]));
+    let (original, printed) = (load_spec(&original), load_spec(&[printed]));
     assert_eq!(
         (printed.guests, printed.resources, printed.locations),
-        (written.guests, written.resources, written.locations)
+        (original.guests, original.resources, original.locations)
     );
 }
 
@@ -91,24 +101,25 @@ fn each_mistake_has_one_finding_in_the_document() {
         ("memory: 2GiB, disks: { root: { size: 1GiB, volume: vg0, nodes: [n1, n9] } }", "HA0402"),
         ("memory: 2GiB, cdrom: [debian12]", "HA1001"),
     ] {
-        let found = load(&files(&[("shop", fields)]), &AgentCatalogue::default()).diagnostics;
-        let errors = found.iter().filter(|it| it.severity == hafen_model::Severity::Error);
-        let errors: Vec<_> = errors.map(|it| (it.code.as_str(), it.file.as_str(), it.line)).collect();
+        let diagnostics = load(&manifest_files(&[("shop", fields)]), &AgentCatalogue::default()).diagnostics;
+        let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == hafen_model::Severity::Error);
+        let errors: Vec<_> =
+            errors.map(|diagnostic| (diagnostic.code.as_str(), diagnostic.file.as_str(), diagnostic.line)).collect();
         assert_eq!(errors, [(code, "guests.yaml", 5)], "{fields}");
     }
 }
 
 #[test]
-fn libvirts_schema_takes_every_kind_of_guest() {
-    let folder = tempfile::tempdir().unwrap();
+fn the_libvirt_schema_accepts_every_kind_of_guest() {
+    let dir = tempfile::tempdir().unwrap();
     for fields in [
-        PAIR,
+        DRBD_GUEST_SPEC,
         "memory: 4GiB, disks: { root: { image: debian-12, rbd: vms } }, networks: [{ bridge: br0, vlan: 7 }]",
         "memory: 8GiB, firmware: Uefi, tpm: true, hardware: Standard, cdrom: [debian-12], cloudInit: init.j2, \
          disks: { root: { size: 100GiB, folder: \"/srv/it's <here> & {{ there }}\" } }, networks: [{ bridge: br0 }]",
         "memory: 1GiB, driver: Emulated, disks: { root: { device: /dev/sdb }, data: { device: /srv/data.raw } }",
     ] {
-        let spec = spec(&files(&[("shop", fields)]));
+        let spec = load_spec(&manifest_files(&[("shop", fields)]));
         let (_, source) = spec
             .files
             .sets
@@ -116,13 +127,13 @@ fn libvirts_schema_takes_every_kind_of_guest() {
             .flat_map(|set| set.files())
             .find(|(path, _)| **path == domain_path("shop"))
             .unwrap();
-        let path = folder.path().join("domain.xml");
+        let path = dir.path().join("domain.xml");
         std::fs::write(&path, &spec.files.templates[&source.template]).unwrap();
-        let said = std::process::Command::new("virt-xml-validate")
+        let output = std::process::Command::new("virt-xml-validate")
             .arg(&path)
             .arg("domain")
             .output()
             .expect("`make deps` installs it");
-        assert!(said.status.success(), "{fields}: {}", String::from_utf8_lossy(&said.stderr));
+        assert!(output.status.success(), "{fields}: {}", String::from_utf8_lossy(&output.stderr));
     }
 }

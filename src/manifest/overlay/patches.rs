@@ -10,314 +10,376 @@
 //!
 //! Deliberately absent: checks of the result. It is checked later, like every document.
 
-use super::variables::mark;
-use super::{How, MAX_CHANGES, Overlay, Via};
+use super::variables::set_provenance;
+use super::{MAX_CHANGES, OverlayDocument, Provenance, ProvenanceKind};
 use crate::findings::Code;
-use crate::findings::Report;
-use crate::listing::{entries, step};
-use crate::yaml::scalar::Resolved;
-use crate::yaml::tree::{Entry, Node, Scalar, Span, Value, YamlDocument};
+use crate::findings::FindingReport;
+use crate::listing::{join_field_path, map_entries};
+use crate::yaml::scalar::ResolvedScalar;
+use crate::yaml::tree::{SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScalar, YamlValue};
 use hafen_model::text::suggest;
 use std::collections::BTreeMap;
 
-type Documents = [(usize, YamlDocument)];
-type Target<'a> = (&'a str, &'a str);
+type FileDocuments = [(usize, YamlDocument)];
+type PatchTarget<'a> = (&'a str, &'a str);
 
 /// The fields that this overlay has set or removed so far, with their places.
 #[derive(Default)]
-struct Said {
-    set: BTreeMap<(usize, String), Span>,
-    removed: BTreeMap<(usize, String), Span>,
+struct PatchedFields {
+    set: BTreeMap<(usize, String), SourceSpan>,
+    removed: BTreeMap<(usize, String), SourceSpan>,
 }
 
 struct Patcher<'a, 'r> {
     file: usize,
-    said: Said,
-    via: &'a mut Vec<Via>,
-    report: &'a mut Report<'r>,
+    patched_fields: PatchedFields,
+    provenances: &'a mut Vec<Provenance>,
+    report: &'a mut FindingReport<'r>,
 }
 
 /// Changes the documents of the bases. `own` are the documents in the overlay's own folder, which it cannot patch.
-/// `all_read` is false if a file could not be read: a patch may mean a document in it.
+/// `check_fully_read` is false if a file could not be read: a patch may mean a document in it.
 pub(super) fn apply(
     documents: &mut Vec<(usize, YamlDocument)>,
-    overlay: &Overlay,
-    own: &Documents,
-    all_read: bool,
-    via: &mut Vec<Via>,
-    report: &mut Report,
+    overlay: &OverlayDocument,
+    own_documents: &FileDocuments,
+    all_files_read: bool,
+    provenances: &mut Vec<Provenance>,
+    report: &mut FindingReport,
 ) {
-    let places: BTreeMap<(String, String), usize> = named(documents).collect();
-    let mut patcher = Patcher { file: overlay.file, said: Said::default(), via, report };
-    for patch in overlay.list("patches") {
-        let Some((target, span)) = target(patch) else { continue };
-        match places.get(&(target.0.to_owned(), target.1.to_owned())) {
-            Some(place) => patcher.patch(*place, &mut documents[*place], target, patch),
-            None if all_read => unknown(target, (overlay.file, span), documents, own, patcher.report),
+    let index_by_name: BTreeMap<(String, String), usize> = indexes_by_name(documents).collect();
+    let mut patcher = Patcher { file: overlay.file, patched_fields: PatchedFields::default(), provenances, report };
+    for patch in overlay.spec_list("patches") {
+        let Some((target, span)) = patch_target(patch) else { continue };
+        match index_by_name.get(&(target.0.to_owned(), target.1.to_owned())) {
+            Some(document_index) => {
+                patcher.apply_patch(*document_index, &mut documents[*document_index], target, patch)
+            }
+            None if all_files_read => {
+                report_unknown_target(target, (overlay.file, span), documents, own_documents, patcher.report)
+            }
             None => {}
         }
     }
-    let mut gone = Vec::new();
-    for item in overlay.list("remove") {
-        let Some((target, span)) = target(item) else { continue };
-        let Some(place) = places.get(&(target.0.to_owned(), target.1.to_owned())) else {
-            if all_read {
-                unknown(target, (overlay.file, span), documents, own, patcher.report);
+    let mut removed_indexes = Vec::new();
+    for item in overlay.spec_list("remove") {
+        let Some((target, span)) = patch_target(item) else { continue };
+        let Some(document_index) = index_by_name.get(&(target.0.to_owned(), target.1.to_owned())) else {
+            if all_files_read {
+                report_unknown_target(target, (overlay.file, span), documents, own_documents, patcher.report);
             }
             continue;
         };
-        let patched = patcher.said.set.iter().chain(&patcher.said.removed).find(|((of, _), _)| of == place);
-        if let Some((_, at)) = patched {
-            let at = patcher.report.place(overlay.file, *at);
-            let message = format!("{} `{}` is left out, and patched at {at}", target.0, target.1);
-            patcher.report.add(Code::DoublePatch, overlay.file, span, message, Some("keep one of the two".to_owned()));
-        } else if gone.contains(place) {
+        let earlier_patch = patcher
+            .patched_fields
+            .set
+            .iter()
+            .chain(&patcher.patched_fields.removed)
+            .find(|((patched_index, _), _)| patched_index == document_index);
+        if let Some((_, earlier_span)) = earlier_patch {
+            let location = patcher.report.format_location(overlay.file, *earlier_span);
+            let message = format!("{} `{}` is left out, and patched at {location}", target.0, target.1);
+            patcher.report.add(
+                Code::DuplicatePatch,
+                overlay.file,
+                span,
+                message,
+                Some("keep one of the two".to_owned()),
+            );
+        } else if removed_indexes.contains(document_index) {
             let message = format!("{} `{}` is left out twice", target.0, target.1);
-            patcher.report.add(Code::DoublePatch, overlay.file, span, message, Some("keep one of the two".to_owned()));
+            patcher.report.add(
+                Code::DuplicatePatch,
+                overlay.file,
+                span,
+                message,
+                Some("keep one of the two".to_owned()),
+            );
         }
-        gone.push(*place);
+        removed_indexes.push(*document_index);
     }
-    let mut place = 0;
+    let mut document_index = 0;
     documents.retain(|_| {
-        place += 1;
-        !gone.contains(&(place - 1))
+        document_index += 1;
+        !removed_indexes.contains(&(document_index - 1))
     });
 }
 
 /// The position of each document, by kind and name. If two documents have the same kind and name, the first is used;
 /// the second is reported elsewhere.
-fn named(documents: &Documents) -> impl Iterator<Item = ((String, String), usize)> {
-    let of = |(place, (_, document)): (usize, &(usize, YamlDocument))| {
-        let (kind, name) = identity(&document.root)?;
-        Some(((kind.to_owned(), name.to_owned()), place))
+fn indexes_by_name(documents: &FileDocuments) -> impl Iterator<Item = ((String, String), usize)> {
+    let index_entry = |(document_index, (_, document)): (usize, &(usize, YamlDocument))| {
+        let (kind, name) = kind_and_name(&document.root)?;
+        Some(((kind.to_owned(), name.to_owned()), document_index))
     };
-    documents.iter().enumerate().rev().filter_map(of)
+    documents.iter().enumerate().rev().filter_map(index_entry)
 }
 
-fn identity(root: &Node) -> Option<Target<'_>> {
-    Some((root.get("kind").and_then(Node::as_str)?, root.at(&["metadata", "name"]).and_then(Node::as_str)?))
+fn kind_and_name(root: &YamlNode) -> Option<PatchTarget<'_>> {
+    Some((
+        root.get("kind").and_then(YamlNode::as_str)?,
+        root.get_path(&["metadata", "name"]).and_then(YamlNode::as_str)?,
+    ))
 }
 
 /// The kind and name of the document that a patch changes, and the place of that name.
-fn target(patch: &Node) -> Option<(Target<'_>, Span)> {
+fn patch_target(patch: &YamlNode) -> Option<(PatchTarget<'_>, SourceSpan)> {
     let name = patch.get("name")?;
     Some(((patch.get("kind")?.as_str()?, name.as_str()?), name.span))
 }
 
-fn unknown(target: Target, at: (usize, Span), documents: &Documents, own: &Documents, report: &mut Report) {
+fn report_unknown_target(
+    target: PatchTarget,
+    patch_location: (usize, SourceSpan),
+    documents: &FileDocuments,
+    own_documents: &FileDocuments,
+    report: &mut FindingReport,
+) {
     // The patch may mean a document that could not be read.
-    if documents.iter().any(|(_, document)| document.cut) {
+    if documents.iter().any(|(_, document)| document.is_truncated) {
         return;
     }
     let (kind, name) = target;
-    let all = || documents.iter().filter_map(|(_, document)| identity(&document.root));
-    let written_here = own.iter().find(|(_, document)| identity(&document.root) == Some(target));
-    let near = suggest::nearest(name, all().filter(|(of, _)| *of == kind).map(|(_, name)| name));
-    let (message, help) = if let Some((file, document)) = written_here {
-        let place = report.place(*file, document.root.head());
-        (format!("{kind} `{name}` is of this overlay itself"), format!("change it where it is written, {place}"))
-    } else if let Some((other, _)) = all().find(|(_, other)| *other == name) {
+    let base_targets = || documents.iter().filter_map(|(_, document)| kind_and_name(&document.root));
+    let own_document = own_documents.iter().find(|(_, document)| kind_and_name(&document.root) == Some(target));
+    let nearest = suggest::closest_match(
+        name,
+        base_targets().filter(|(other_kind, _)| *other_kind == kind).map(|(_, name)| name),
+    );
+    let (message, help) = if let Some((file, document)) = own_document {
+        let location = report.format_location(*file, document.root.head_span());
+        (format!("{kind} `{name}` is of this overlay itself"), format!("change it where it is written, {location}"))
+    } else if let Some((other, _)) = base_targets().find(|(_, other)| *other == name) {
         (
             format!("`{name}` is a {other}, not a {kind}"),
             format!("write `kind: {other}`; a patch does not change the kind"),
         )
     } else {
-        let help = near.map_or_else(
+        let help = nearest.map_or_else(
             || "a patch changes documents of the bases; write new ones as files beside the Overlay".to_owned(),
-            |near| format!("did you mean `{near}`?"),
+            |nearest| format!("did you mean `{nearest}`?"),
         );
         (format!("there is no {kind} `{name}` in the bases"), help)
     };
-    report.add(Code::UnknownPatch, at.0, at.1, message, Some(help));
+    report.add(Code::UnknownPatchTarget, patch_location.0, patch_location.1, message, Some(help));
 }
 
 impl Patcher<'_, '_> {
-    fn patch(&mut self, place: usize, of: &mut (usize, YamlDocument), target: Target, patch: &Node) {
-        let (file, document) = of;
-        let name = document.root.at(&["metadata", "name"]).map_or(document.root.span, Node::head);
-        let how = How::Patch { target: format!("{} `{}`", target.0, target.1) };
-        self.via.push(Via { used: (name.file_or(*file), Span { via: 0, ..name }), how });
-        let via = self.via.len() as u32;
-        let mut changes = 0;
+    fn apply_patch(
+        &mut self,
+        document_index: usize,
+        file_document: &mut (usize, YamlDocument),
+        target: PatchTarget,
+        patch: &YamlNode,
+    ) {
+        let (file, document) = file_document;
+        let name_span = document.root.get_path(&["metadata", "name"]).map_or(document.root.span, YamlNode::head_span);
+        let kind = ProvenanceKind::Patch { target: format!("{} `{}`", target.0, target.1) };
+        self.provenances.push(Provenance {
+            used_at: (name_span.file_or(*file), SourceSpan { provenance_id: 0, ..name_span }),
+            kind,
+        });
+        let provenance_id = self.provenances.len() as u32;
+        let mut change_count = 0;
         if let Some(labels) = patch.get("labels") {
-            changes += 1;
-            let metadata = super::child(&mut document.root, "metadata");
-            if let Some(holder) = metadata.and_then(|metadata| labels_of(metadata, labels.span)) {
-                self.merge(place, holder, labels, "metadata.labels", via);
+            change_count += 1;
+            let metadata = super::child_mut(&mut document.root, "metadata");
+            if let Some(labels_node) = metadata.and_then(|metadata| ensure_labels(metadata, labels.span)) {
+                self.merge(document_index, labels_node, labels, "metadata.labels", provenance_id);
             }
         }
         if let Some(fields) = patch.get("spec") {
-            changes += 1;
-            if let Some(spec) = super::child(&mut document.root, "spec") {
-                self.merge(place, spec, fields, "", via);
+            change_count += 1;
+            if let Some(spec) = super::child_mut(&mut document.root, "spec") {
+                self.merge(document_index, spec, fields, "", provenance_id);
             }
         }
-        for path in items(patch.get("remove")) {
-            changes += 1;
-            self.remove(place, &mut document.root, target, path);
+        for path in list_items(patch.get("remove")) {
+            change_count += 1;
+            self.remove_field(document_index, &mut document.root, target, path);
         }
-        if changes == 0 {
+        if change_count == 0 {
             let message = format!("a patch of {} `{}` that changes nothing", target.0, target.1);
             let help = "write `spec`, `labels` or `remove`".to_owned();
-            self.report.add(Code::NoEffect, self.file, patch.head(), message, Some(help));
+            self.report.add(Code::NoEffect, self.file, patch.head_span(), message, Some(help));
         }
     }
 
     /// Merges a patch into a node. The recursion is limited by the largest depth of a tree.
-    fn merge(&mut self, place: usize, target: &mut Node, patch: &Node, path: &str, via: u32) {
-        for entry in entries(Some(patch)) {
-            let path = step(path, &entry.key.text);
-            if let Value::Scalar(scalar) = &entry.value.value
-                && scalar.resolve() == Resolved::Null
+    fn merge(
+        &mut self,
+        document_index: usize,
+        target: &mut YamlNode,
+        patch: &YamlNode,
+        path: &str,
+        provenance_id: u32,
+    ) {
+        for entry in map_entries(Some(patch)) {
+            let path = join_field_path(path, &entry.key.text);
+            if let YamlValue::Scalar(scalar) = &entry.value.value
+                && scalar.resolve() == ResolvedScalar::Null
             {
                 let help = "give it a value; to take the field away name it under `remove` of this patch".to_owned();
                 let message = format!("`{}` has no value", entry.key.text);
                 self.report.add(Code::NoValue, self.file, entry.key_span, message, Some(help));
                 continue;
             }
-            let is_map = |node: &Node| matches!(node.value, Value::Map(_));
-            let Value::Map(fields) = &mut target.value else { return };
+            let is_map = |node: &YamlNode| matches!(node.value, YamlValue::Map(_));
+            let YamlValue::Map(fields) = &mut target.value else { return };
             match fields.iter_mut().find(|field| field.key.text == entry.key.text) {
                 Some(field) if is_map(&field.value) && is_map(&entry.value) => {
-                    self.merge(place, &mut field.value, &entry.value, &path, via);
+                    self.merge(document_index, &mut field.value, &entry.value, &path, provenance_id);
                 }
                 Some(field) => {
-                    self.say(place, &entry.value, &path);
+                    self.record_set_field(document_index, &entry.value, &path);
                     field.value = entry.value.clone();
-                    mark(&mut field.value, via);
-                    (field.key_span, field.key_span.via) = (entry.key_span, via);
+                    set_provenance(&mut field.value, provenance_id);
+                    (field.key_span, field.key_span.provenance_id) = (entry.key_span, provenance_id);
                 }
                 None => {
-                    self.say(place, &entry.value, &path);
-                    let mut new = entry.clone();
-                    mark(&mut new.value, via);
-                    new.key_span.via = via;
-                    fields.push(new);
+                    self.record_set_field(document_index, &entry.value, &path);
+                    let mut new_entry = entry.clone();
+                    set_provenance(&mut new_entry.value, provenance_id);
+                    new_entry.key_span.provenance_id = provenance_id;
+                    fields.push(new_entry);
                 }
             }
         }
     }
 
     /// Records that a patch sets this field, with all fields below it.
-    fn say(&mut self, place: usize, node: &Node, path: &str) {
-        if let Value::Map(fields) = &node.value
+    fn record_set_field(&mut self, document_index: usize, node: &YamlNode, path: &str) {
+        if let YamlValue::Map(fields) = &node.value
             && !fields.is_empty()
         {
             for field in fields {
-                self.say(place, &field.value, &step(path, &field.key.text));
+                self.record_set_field(document_index, &field.value, &join_field_path(path, &field.key.text));
             }
             return;
         }
-        if self.said.set.len() >= MAX_CHANGES {
-            self.report.add(Code::TooMuch, self.file, node.head(), "too many patched fields", None);
+        if self.patched_fields.set.len() >= MAX_CHANGES {
+            self.report.add(Code::LimitExceeded, self.file, node.head_span(), "too many patched fields", None);
             return;
         }
-        let above = self.said.removed.iter().find(|((of, removed), _)| *of == place && is_below(path, removed));
-        let before = self.said.set.get(&(place, path.to_owned())).or(above.map(|(_, at)| at)).copied();
-        self.twice(before, node.head(), path);
-        self.said.set.insert((place, path.to_owned()), node.head());
+        let removed_ancestor =
+            self.patched_fields.removed.iter().find(|((patched_index, removed), _)| {
+                *patched_index == document_index && is_at_or_below(path, removed)
+            });
+        let earlier_span = self
+            .patched_fields
+            .set
+            .get(&(document_index, path.to_owned()))
+            .or(removed_ancestor.map(|(_, span)| span))
+            .copied();
+        self.report_if_duplicate(earlier_span, node.head_span(), path);
+        self.patched_fields.set.insert((document_index, path.to_owned()), node.head_span());
     }
 
-    fn twice(&mut self, before: Option<Span>, at: Span, path: &str) {
-        let Some(before) = before else { return };
-        let first = self.report.place(self.file, before);
-        let message = format!("`{path}` is patched already at {first}");
-        self.report.add(Code::DoublePatch, self.file, at, message, Some("keep one of the two".to_owned()));
+    fn report_if_duplicate(&mut self, earlier_span: Option<SourceSpan>, span: SourceSpan, path: &str) {
+        let Some(earlier_span) = earlier_span else { return };
+        let first_location = self.report.format_location(self.file, earlier_span);
+        let message = format!("`{path}` is patched already at {first_location}");
+        self.report.add(Code::DuplicatePatch, self.file, span, message, Some("keep one of the two".to_owned()));
     }
 
-    fn remove(&mut self, place: usize, root: &mut Node, target: Target, path: &Node) {
+    fn remove_field(&mut self, document_index: usize, root: &mut YamlNode, target: PatchTarget, path: &YamlNode) {
         let Some(text) = path.as_str() else {
             let message = "a path of a field is a word".to_owned();
-            return self.report.add(Code::WrongType, self.file, path.head(), message, None);
+            return self.report.add(Code::WrongType, self.file, path.head_span(), message, None);
         };
-        let Some(steps) = steps(text) else {
+        let Some(segments) = split_field_path(text) else {
             let help = "write the keys below `spec` with dots between, such as `operations.monitor.timeout`; \
                         a key with a dot in it as `params[\"a.b\"]`";
             let message = format!("`{text}` is not the path of a field");
-            return self.report.add(Code::UnknownPatch, self.file, path.span, message, Some(help.to_owned()));
+            return self.report.add(Code::UnknownPatchTarget, self.file, path.span, message, Some(help.to_owned()));
         };
-        let below_spec = steps.first().is_none_or(|first| first != "metadata");
-        let full: Vec<&str> =
-            below_spec.then_some("spec").into_iter().chain(steps.iter().map(String::as_str)).collect();
-        let label = below_spec || matches!(full.as_slice(), ["metadata", "labels", ..]);
-        let set = self.said.set.iter().find(|((of, said), _)| *of == place && is_below(said, text));
-        let before = set.or_else(|| self.said.removed.get_key_value(&(place, text.to_owned()))).map(|(_, at)| *at);
-        self.twice(before, path.span, text);
-        if before.is_some() {
+        let is_below_spec = segments.first().is_none_or(|first| first != "metadata");
+        let full_path: Vec<&str> =
+            is_below_spec.then_some("spec").into_iter().chain(segments.iter().map(String::as_str)).collect();
+        let is_removable = is_below_spec || matches!(full_path.as_slice(), ["metadata", "labels", ..]);
+        let earlier_set =
+            self.patched_fields.set.iter().find(|((patched_index, set_path), _)| {
+                *patched_index == document_index && is_at_or_below(set_path, text)
+            });
+        let earlier_span = earlier_set
+            .or_else(|| self.patched_fields.removed.get_key_value(&(document_index, text.to_owned())))
+            .map(|(_, span)| *span);
+        self.report_if_duplicate(earlier_span, path.span, text);
+        if earlier_span.is_some() {
             return;
         }
-        if let Err(help) = take_away(root, if label { &full } else { &[] }) {
+        if let Err(help) = remove_path(root, if is_removable { &full_path } else { &[] }) {
             let message = format!("{} `{}` has no field `{text}`", target.0, target.1);
-            return self.report.add(Code::UnknownPatch, self.file, path.span, message, help);
+            return self.report.add(Code::UnknownPatchTarget, self.file, path.span, message, help);
         }
-        self.said.removed.insert((place, text.to_owned()), path.span);
+        self.patched_fields.removed.insert((document_index, text.to_owned()), path.span);
     }
 }
 
 /// Removes a field. The error is a suggestion, if there is one.
-fn take_away(node: &mut Node, path: &[&str]) -> Result<(), Option<String>> {
+fn remove_path(node: &mut YamlNode, path: &[&str]) -> Result<(), Option<String>> {
     let Some((first, rest)) = path.split_first() else {
         return Err(Some("labels and what is below `spec` can be taken away, nothing else".to_owned()));
     };
-    let Value::Map(fields) = &mut node.value else {
+    let YamlValue::Map(fields) = &mut node.value else {
         return Err(Some("lists are replaced as a whole, by a patch of the list".to_owned()));
     };
     match fields.iter().position(|field| field.key.text == *first) {
         None => {
-            let near = suggest::nearest(first, fields.iter().map(|field| field.key.text.as_str()));
-            Err(near.map(|near| format!("did you mean `{near}`?")))
+            let nearest = suggest::closest_match(first, fields.iter().map(|field| field.key.text.as_str()));
+            Err(nearest.map(|nearest| format!("did you mean `{nearest}`?")))
         }
-        Some(place) if rest.is_empty() => {
-            fields.remove(place);
+        Some(field_index) if rest.is_empty() => {
+            fields.remove(field_index);
             Ok(())
         }
-        Some(place) => take_away(&mut fields[place].value, rest),
+        Some(field_index) => remove_path(&mut fields[field_index].value, rest),
     }
 }
 
-fn items(node: Option<&Node>) -> &[Node] {
+fn list_items(node: Option<&YamlNode>) -> &[YamlNode] {
     match node.map(|node| &node.value) {
-        Some(Value::List(items)) => items,
-        Some(Value::Map(_) | Value::Scalar(_)) | None => &[],
+        Some(YamlValue::List(items)) => items,
+        Some(YamlValue::Map(_) | YamlValue::Scalar(_)) | None => &[],
     }
 }
 
 /// The labels of a document. Adds an empty map if it has none.
-fn labels_of(metadata: &mut Node, span: Span) -> Option<&mut Node> {
+fn ensure_labels(metadata: &mut YamlNode, span: SourceSpan) -> Option<&mut YamlNode> {
     if metadata.get("labels").is_none()
-        && let Value::Map(fields) = &mut metadata.value
+        && let YamlValue::Map(fields) = &mut metadata.value
     {
-        let key = Scalar { text: "labels".to_owned(), plain: true };
-        fields.push(Entry { key, key_span: span, value: Node { span, value: Value::Map(Vec::new()) } });
+        let key = YamlScalar { text: "labels".to_owned(), is_plain: true };
+        fields.push(YamlEntry { key, key_span: span, value: YamlNode { span, value: YamlValue::Map(Vec::new()) } });
     }
-    super::child(metadata, "labels")
+    super::child_mut(metadata, "labels")
 }
 
 /// Whether `path` is equal to `other` or below it.
-fn is_below(path: &str, other: &str) -> bool {
-    path.strip_prefix(other).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+fn is_at_or_below(path: &str, ancestor: &str) -> bool {
+    path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
-/// Splits a path into its keys. The path has the same form as in `hafen diff`; this is the reverse of [`step`].
-fn steps(path: &str) -> Option<Vec<String>> {
-    let mut steps = Vec::new();
+/// Splits a path into its keys. The path has the same form as in `hafen diff`; this is the reverse of [`join_field_path`].
+fn split_field_path(path: &str) -> Option<Vec<String>> {
+    let mut segments = Vec::new();
     let mut rest = path;
     while !rest.is_empty() {
         if let Some(quoted) = rest.strip_prefix('[') {
             let mut parts = serde_json::Deserializer::from_str(quoted).into_iter::<String>();
-            steps.push(parts.next()?.ok()?);
+            segments.push(parts.next()?.ok()?);
             rest = quoted[parts.byte_offset()..].strip_prefix(']')?;
         } else {
             let end = rest.find(['.', '[']).unwrap_or(rest.len());
-            steps.push(rest[..end].to_owned());
+            segments.push(rest[..end].to_owned());
             rest = &rest[end..];
         }
         if let Some(after) = rest.strip_prefix('.') {
             rest = if after.is_empty() { return None } else { after };
         }
     }
-    let whole = !steps.is_empty() && steps.iter().all(|step| !step.is_empty());
-    whole.then_some(steps)
+    let is_valid = !segments.is_empty() && segments.iter().all(|segment| !segment.is_empty());
+    is_valid.then_some(segments)
 }
 
 #[cfg(test)]
@@ -325,13 +387,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_read_as_diff_writes_it() {
-        let written =
-            ["operations", "monitor", "a.b/c", "x y", "d"].iter().fold(String::new(), |path, key| step(&path, key));
+    fn field_paths_are_parsed_as_diff_prints_them() {
+        let written = ["operations", "monitor", "a.b/c", "x y", "d"]
+            .iter()
+            .fold(String::new(), |path, key| join_field_path(&path, key));
         assert_eq!(written, "operations.monitor[\"a.b/c\"][\"x y\"].d");
-        assert_eq!(steps(&written).unwrap(), ["operations", "monitor", "a.b/c", "x y", "d"]);
+        assert_eq!(split_field_path(&written).unwrap(), ["operations", "monitor", "a.b/c", "x y", "d"]);
         for wrong in ["", ".", "a.", "a..b", "a[b]", "a[\"b\"", ".a"] {
-            assert_eq!(steps(wrong), None, "{wrong}");
+            assert_eq!(split_field_path(wrong), None, "{wrong}");
         }
     }
 }

@@ -34,7 +34,7 @@ pub(crate) struct RawOverlay {
 pub(crate) struct RawVariable {
     /// The type of the variable's values.
     #[serde(rename = "type")]
-    pub of: VariableType,
+    pub value_type: VariableType,
     /// The value if no overlay sets one. Without a default every cluster must set a value.
     pub default: Option<RawValue>,
     /// Only for an Enum: the allowed words.
@@ -62,13 +62,13 @@ pub(crate) enum VariableType {
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct RawPatch {
-    pub kind: KindWord,
+    pub kind: RawKindName,
     /// The name of the document, after variables are replaced by their values.
     pub name: String,
     /// Labels to add or change.
     pub labels: Option<BTreeMap<String, RawValue>>,
     /// Fields to add or change. Maps are merged; lists and single values are replaced.
-    pub spec: Option<Fields>,
+    pub spec: Option<RawPatchFields>,
     /// Fields to remove, as paths below `spec`, such as `operations.monitor.timeout`. For labels:
     /// `metadata.labels.NAME`.
     pub remove: Option<Vec<String>>,
@@ -78,7 +78,7 @@ pub(crate) struct RawPatch {
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct RawTarget {
-    pub kind: KindWord,
+    pub kind: RawKindName,
     pub name: String,
 }
 
@@ -107,17 +107,17 @@ by_hand! {
     /// A single value, or a list of single values.
     RawValue(serde_json::Value) = json_schema!({ "type": ["string", "integer", "boolean", "array"], "items": { "type": "string" } });
     /// Some of the fields of a kind.
-    Fields(serde_json::Value) = json_schema!({ "type": "object", "additionalProperties": {} });
+    RawPatchFields(serde_json::Value) = json_schema!({ "type": "object", "additionalProperties": {} });
     /// A kind of document that a base can contain.
-    KindWord(String) = {
+    RawKindName(String) = {
         let kinds: Vec<&str> = Kind::ALL.iter().filter(|kind| **kind != Kind::Overlay).map(|kind| kind.as_str()).collect();
         json_schema!({ "type": "string", "enum": kinds })
     };
 }
 
 /// Whether a text is a valid name for a variable: the same form as names of documents, but without dots.
-pub(super) fn is_variable(text: &str) -> bool {
-    let first = |c: char| c.is_ascii_alphabetic() || c == '_';
-    let rest = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-    text.len() <= 64 && text.starts_with(first) && text.chars().all(rest)
+pub(super) fn is_variable_name(text: &str) -> bool {
+    let is_first_char = |c: char| c.is_ascii_alphabetic() || c == '_';
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    text.len() <= 64 && text.starts_with(is_first_char) && text.chars().all(is_name_char)
 }

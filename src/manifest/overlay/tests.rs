@@ -1,7 +1,7 @@
 //! Tests the example of two clusters, the origins of values, waivers and limits. Tests for mistakes are in
 //! `manifest/cases/overlay*.txt`.
 
-use crate::{From, Purpose, SourceFile, agents_named, bundled, listing, load, load_for, rendered};
+use crate::{From, Purpose, SourceFile, agents_named, bundled, listing, load, load_for, render_manifests};
 use hafen_model::{AgentCatalogue, Kind, Spec};
 use proptest::prelude::*;
 use std::path::PathBuf;
@@ -12,16 +12,16 @@ fn file(path: &str, text: impl Into<Vec<u8>>) -> SourceFile {
 }
 
 /// The example with two clusters, as the given cluster reads it.
-fn example(cluster: &str) -> Vec<SourceFile> {
+fn example_files(cluster: &str) -> Vec<SourceFile> {
     let root = hafen_model::testing::repository_path("manifests/clusters");
     let mut files = Vec::new();
-    for folder in ["base", cluster] {
+    for dir in ["base", cluster] {
         let mut paths: Vec<PathBuf> =
-            std::fs::read_dir(root.join(folder)).unwrap().map(|entry| entry.unwrap().path()).collect();
+            std::fs::read_dir(root.join(dir)).unwrap().map(|entry| entry.unwrap().path()).collect();
         paths.sort();
         files.extend(paths.iter().map(|path| {
             let name = path.file_name().unwrap().to_str().unwrap();
-            file(&format!("{folder}/{name}"), std::fs::read(path).unwrap())
+            file(&format!("{dir}/{name}"), std::fs::read(path).unwrap())
         }));
     }
     files
@@ -35,9 +35,9 @@ fn without_origins(mut spec: Spec) -> Spec {
 #[test]
 fn one_base_makes_two_clusters_without_findings() {
     let load = |cluster: &str| {
-        let files = example(cluster);
+        let files = example_files(cluster);
         let loaded = load(&files, &bundled::complete(AgentCatalogue::default(), &agents_named(&files)));
-        let unwanted: Vec<_> = loaded.diagnostics.iter().filter(|found| found.code != "HA0605").collect();
+        let unwanted: Vec<_> = loaded.diagnostics.iter().filter(|diagnostic| diagnostic.code != "HA0605").collect();
         assert!(unwanted.is_empty(), "{unwanted:#?}");
         loaded.spec.unwrap()
     };
@@ -54,19 +54,24 @@ fn one_base_makes_two_clusters_without_findings() {
 }
 
 #[test]
-fn what_is_rendered_reads_as_the_same_cluster_and_has_an_origin_for_every_field() {
+fn rendered_output_loads_as_the_same_cluster_and_every_field_has_an_origin() {
     for cluster in ["prod", "test"] {
-        let files = example(cluster);
-        let output = rendered(&files);
+        let files = example_files(cluster);
+        let output = render_manifests(&files);
         assert_eq!(output.diagnostics, []);
         let text: Vec<String> = output
             .documents
             .iter()
             .map(|document| document.lines.iter().map(|line| format!("{}\n", line.text)).collect())
             .collect();
-        let again = load(&[file("all.yaml", text.join("---\n"))], &AgentCatalogue::default());
-        let first = load(&files, &AgentCatalogue::default());
-        assert_eq!(again.spec.map(without_origins), first.spec.map(without_origins), "{}", text.join("---\n"));
+        let from_rendered = load(&[file("all.yaml", text.join("---\n"))], &AgentCatalogue::default());
+        let from_source = load(&files, &AgentCatalogue::default());
+        assert_eq!(
+            from_rendered.spec.map(without_origins),
+            from_source.spec.map(without_origins),
+            "{}",
+            text.join("---\n")
+        );
         for field in output.documents.iter().flat_map(|document| &document.lines).filter_map(|line| line.field.as_ref())
         {
             // The text at the reported place must contain the field's value, or the variables that it is made of.
@@ -79,37 +84,39 @@ fn what_is_rendered_reads_as_the_same_cluster_and_has_an_origin_for_every_field(
                 .chars()
                 .skip(field.origin.column as usize - 1)
                 .collect();
-            let shown = match &field.value {
+            let value_text = match &field.value {
                 serde_json::Value::String(text) => text.clone(),
                 serde_json::Value::Array(items) => {
                     items.first().map_or("[".into(), |item| item.to_string().trim_matches(['"', '[', ']']).to_owned())
                 }
                 other => other.to_string(),
             };
-            let there = line.trim_start_matches(['"', '[', ' ']);
-            let fits = match field.origin.from {
-                From::Text => there.starts_with("${"),
-                From::Own | From::Base | From::Patch | From::Variable | From::Default => there.starts_with(&shown),
+            let text_at_origin = line.trim_start_matches(['"', '[', ' ']);
+            let is_match = match field.origin.from {
+                From::Text => text_at_origin.starts_with("${"),
+                From::Own | From::Base | From::Patch | From::Variable | From::Default => {
+                    text_at_origin.starts_with(&value_text)
+                }
             };
-            assert!(fits, "{} = {shown} at {}: {line}", field.path, field.origin);
+            assert!(is_match, "{} = {value_text} at {}: {line}", field.path, field.origin);
         }
     }
 }
 
 #[test]
 fn a_rendered_document_names_its_template_from_the_root() {
-    let mut files = example("prod");
+    let mut files = example_files("prod");
     let motd = "apiVersion: hafen/v1alpha1\nkind: Files\nmetadata: { name: motd }\n\
                 spec: { files: { /etc/motd: { template: motd.j2 } } }";
     files.extend([file("base/motd.yaml", motd), file("base/motd.j2", "hello")]);
-    let documents = rendered(&files).documents;
+    let documents = render_manifests(&files).documents;
     let motd = documents.iter().find(|document| document.value["kind"] == "Files").unwrap();
     assert_eq!(motd.value["spec"]["files"]["/etc/motd"]["template"], "base/motd.j2");
 }
 
 #[test]
-fn origins_say_who_says_a_field() {
-    let output = rendered(&example("prod"));
+fn origins_name_the_source_of_each_field() {
+    let output = render_manifests(&example_files("prod"));
     let field = |name: &str, path: &str| {
         let document = output.documents.iter().find(|document| document.value["metadata"]["name"] == name).unwrap();
         let field = document.lines.iter().filter_map(|line| line.field.as_ref()).find(|field| field.path == path);
@@ -130,34 +137,34 @@ fn origins_say_who_says_a_field() {
 }
 
 #[test]
-fn a_listing_has_the_fields_as_they_came_out_with_their_true_places() {
-    let listing = listing(&example("prod"));
+fn a_listing_has_the_final_values_with_their_source_locations() {
+    let listing = listing(&example_files("prod"));
     let field = |kind, name: &str, path: &str| {
         let field = &listing.get(kind, name).unwrap().fields[path];
         format!("{} {}", field.value, field.at)
     };
     assert_eq!(field(Kind::Resource, "web-server", "operations.start.timeout"), "2m prod/overlay.yaml:16:41");
     assert_eq!(field(Kind::Node, "n2", "addresses"), "[192.0.2.12] base/cluster.yaml:26:20");
-    assert_eq!(listing.all().filter(|(kind, _, _)| *kind == Kind::Overlay).count(), 0);
+    assert_eq!(listing.documents().filter(|(kind, _, _)| *kind == Kind::Overlay).count(), 0);
 }
 
 #[test]
-fn where_the_paths_begin_changes_nothing_but_the_paths() {
+fn the_root_of_the_paths_does_not_change_the_spec() {
     let spec = |change: &dyn Fn(&str) -> String| {
-        let mut files = example("prod");
+        let mut files = example_files("prod");
         files.iter_mut().for_each(|file| file.path = change(&file.path));
         let loaded = load(&files, &AgentCatalogue::default());
         (without_origins(loaded.spec.unwrap()), loaded.diagnostics.len())
     };
     // The same files, with paths relative to the repository and relative to the cluster's folder.
-    let here = spec(&|path: &str| path.to_owned());
+    let from_root = spec(&|path: &str| path.to_owned());
     let from_prod = |path: &str| path.strip_prefix("prod/").map_or_else(|| format!("../{path}"), str::to_owned);
-    assert_eq!(here, spec(&from_prod));
-    assert_eq!(here, spec(&|path: &str| format!("/srv/{path}")));
+    assert_eq!(from_root, spec(&from_prod));
+    assert_eq!(from_root, spec(&|path: &str| format!("/srv/{path}")));
 }
 
 #[test]
-fn without_an_overlay_a_dollar_is_a_dollar() {
+fn without_an_overlay_variable_syntax_is_plain_text() {
     let text = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: a }\nspec: {}\n---\napiVersion: hafen/v1alpha1\n\
                 kind: Resource\nmetadata: { name: a }\nspec: { agent: 'ocf:heartbeat:anything', params: { cmdline: '${HOME} $${x' } }\n";
     let loaded = load(&[file("a.yaml", text)], &AgentCatalogue::default());
@@ -165,7 +172,7 @@ fn without_an_overlay_a_dollar_is_a_dollar() {
 }
 
 #[test]
-fn a_waiver_counts_where_the_value_stands_and_where_it_is_used_and_one_of_a_base_may_be_unused() {
+fn a_waiver_applies_where_a_value_is_set_or_used_and_may_be_unused_in_a_base() {
     let base = "apiVersion: hafen/v1alpha1\nkind: Overlay\nmetadata: { name: base }\nspec: { variables: { name: { type: String, default: a } } }\n\
                 ---\napiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata:\n  name: ${name} # hafen: ignore[HA0510] nobody votes yet\n\
                 spec: {} # hafen: ignore[HA0506] another cluster needs it\n";
@@ -174,16 +181,16 @@ fn a_waiver_counts_where_the_value_stands_and_where_it_is_used_and_one_of_a_base
             "apiVersion: hafen/v1alpha1\nkind: Overlay\nmetadata: {{ name: o }}\nspec:\n  bases: [../base]\n{overlay}"
         );
         let loaded = load(&[file("base/a.yaml", base), file("c/o.yaml", overlay)], &AgentCatalogue::default());
-        loaded.diagnostics.into_iter().map(|found| found.code).collect()
+        loaded.diagnostics.into_iter().map(|diagnostic| diagnostic.code).collect()
     };
     let none: [&str; 0] = [];
     assert_eq!(codes(base, ""), none, "waived where it is used");
-    let bare = base.replace(" # hafen: ignore[HA0510] nobody votes yet", "");
-    assert_eq!(codes(&bare, ""), ["HA0510"]);
+    let without_waiver = base.replace(" # hafen: ignore[HA0510] nobody votes yet", "");
+    assert_eq!(codes(&without_waiver, ""), ["HA0510"]);
     let value = "  values:\n    name: b";
-    assert_eq!(codes(&bare, &format!("{value}\n")), ["HA0510"]);
-    assert_eq!(codes(&bare, &format!("{value} # hafen: ignore[HA0510] a test\n")), none, "where it stands");
-    assert_eq!(codes(&bare, &format!("{value} # hafen: ignore[HA0506] a test\n")), ["HA0510", "HA0903"]);
+    assert_eq!(codes(&without_waiver, &format!("{value}\n")), ["HA0510"]);
+    assert_eq!(codes(&without_waiver, &format!("{value} # hafen: ignore[HA0510] a test\n")), none, "where it stands");
+    assert_eq!(codes(&without_waiver, &format!("{value} # hafen: ignore[HA0506] a test\n")), ["HA0510", "HA0903"]);
 }
 
 #[test]
@@ -198,7 +205,7 @@ fn values_cannot_make_a_small_tree_large() {
     let loaded = load(&[file("a.yaml", text)], &AgentCatalogue::default());
     assert!(loaded.spec.is_none());
     assert_eq!(
-        loaded.diagnostics.iter().filter(|found| found.code == "HA0106").count(),
+        loaded.diagnostics.iter().filter(|diagnostic| diagnostic.code == "HA0106").count(),
         1,
         "{:#?}",
         loaded.diagnostics.len()
@@ -210,15 +217,15 @@ proptest! {
     /// result.
     #[test]
     fn every_edit_of_an_overlay_is_loaded_or_refused(place in any::<proptest::sample::Index>(), with in "[ -~\\n]{0,3}|\\$\\{[a-z]{0,3}\\}?", cut in 0..6_usize, which in 0..5_usize) {
-        let mut files = example("prod");
+        let mut files = example_files("prod");
         let file = &mut files[which];
         let start = place.index(file.bytes.len());
         file.bytes.splice(start..(start + cut).min(file.bytes.len()), with.bytes());
         let forwards = load_for(Purpose::Plan, &files, &AgentCatalogue::default());
-        let errors = forwards.diagnostics.iter().any(|found| found.severity == hafen_model::Severity::Error);
+        let errors = forwards.diagnostics.iter().any(|diagnostic| diagnostic.severity == hafen_model::Severity::Error);
         prop_assert_eq!(forwards.spec.is_none(), errors);
         files.reverse();
         prop_assert_eq!(load_for(Purpose::Plan, &files, &AgentCatalogue::default()), forwards);
-        let _ = (rendered(&files), listing(&files));
+        let _ = (render_manifests(&files), listing(&files));
     }
 }

@@ -1,6 +1,6 @@
 //! Replaces `${name}` by the value of a variable.
 //!
-//! Input → output: the overlays of a cluster → the values of all variables ([`Variables`]); then each document, with
+//! Input → output: the overlays of a cluster → the values of all variables ([`OverlayVariables`]); then each document, with
 //! its variables replaced. Findings: a variable that is declared twice, not declared, without a value, with a value of
 //! the wrong type, or not used.
 //!
@@ -8,13 +8,13 @@
 //! the value is inserted into the text. `$${` gives the text `${`. Keys cannot contain variables. A value in an overlay
 //! takes precedence over values in its bases, and these over the default.
 
-use super::folders::Layer;
-use super::raw::{VariableType, is_variable};
-use super::{How, MAX_CHANGES, Overlay, Via};
+use super::folders::OverlayLayer;
+use super::raw::{VariableType, is_variable_name};
+use super::{MAX_CHANGES, OverlayDocument, Provenance, ProvenanceKind};
 use crate::findings::Code;
-use crate::findings::Report;
-use crate::yaml::scalar::{Resolved, surprise};
-use crate::yaml::tree::{Entry, Node, Scalar, Span, Value};
+use crate::findings::FindingReport;
+use crate::yaml::scalar::{ResolvedScalar, yaml11_meaning};
+use crate::yaml::tree::{SourceSpan, YamlEntry, YamlNode, YamlScalar, YamlValue};
 use hafen_model::duration;
 use hafen_model::text::suggest;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,176 +22,211 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The longest text that a variable may have as its value. Parameters of agents are shorter.
 const MAX_VALUE_BYTES: usize = 4096;
 /// The most items in a list that a variable may have as its value.
-const MAX_LIST: usize = 1000;
+const MAX_LIST_ITEMS: usize = 1000;
 /// The most bytes that variables may add to one cluster. Without a limit, a few lines could become gigabytes.
 const MAX_ADDED_BYTES: usize = 16 << 20;
 
-pub(super) struct Variables {
-    known: BTreeMap<String, Variable>,
-    used: BTreeSet<String>,
-    via: Vec<Via>,
-    added: usize,
+pub(super) struct OverlayVariables {
+    declarations: BTreeMap<String, OverlayVariable>,
+    used_names: BTreeSet<String>,
+    provenances: Vec<Provenance>,
+    added_bytes: usize,
     /// A limit was exceeded, and a finding reports it.
-    full: bool,
+    is_over_limit: bool,
 }
 
-struct Variable {
-    of: VariableType,
+struct OverlayVariable {
+    value_type: VariableType,
     /// Only for an Enum: the allowed words.
     choices: Vec<String>,
-    declared: (usize, Span),
-    value: Option<Given>,
+    declared_at: (usize, SourceSpan),
+    value: Option<VariableValue>,
 }
 
 #[derive(Clone)]
-struct Given {
+struct VariableValue {
     file: usize,
-    node: Node,
-    default: bool,
+    node: YamlNode,
+    is_default: bool,
 }
 
 /// A part of a text: plain text or a variable.
 #[derive(Debug, PartialEq)]
-enum Piece<'a> {
+enum TextPiece<'a> {
     Text(&'a str),
     Variable(&'a str),
 }
 
 /// Reads the declarations and values of variables from the overlays of all layers.
-pub(super) fn gather(layers: &[Layer], overlays: &[Overlay], report: &mut Report) -> Variables {
-    let used: Vec<&Overlay> = layers.iter().filter_map(|layer| layer.overlay).map(|place| &overlays[place]).collect();
-    let mut known: BTreeMap<String, Variable> = BTreeMap::new();
-    for overlay in &used {
-        declare(overlay, &mut known, report);
+pub(super) fn collect_variables(
+    layers: &[OverlayLayer],
+    overlays: &[OverlayDocument],
+    report: &mut FindingReport,
+) -> OverlayVariables {
+    let used_overlays: Vec<&OverlayDocument> =
+        layers.iter().filter_map(|layer| layer.overlay).map(|index| &overlays[index]).collect();
+    let mut declarations: BTreeMap<String, OverlayVariable> = BTreeMap::new();
+    for overlay in &used_overlays {
+        declare_variables(overlay, &mut declarations, report);
     }
     // Variables whose name is probably mistyped under `values`. The unknown name is reported, so do not also report
     // that these have no value.
-    let mut unsettled = BTreeSet::new();
-    for overlay in &used {
-        set(overlay, &mut known, &mut unsettled, report);
+    let mut misspelt_names = BTreeSet::new();
+    for overlay in &used_overlays {
+        assign_values(overlay, &mut declarations, &mut misspelt_names, report);
     }
-    if let Some(top) = used.last() {
+    if let Some(top_overlay) = used_overlays.last() {
         for (name, variable) in
-            known.iter().filter(|(name, variable)| variable.value.is_none() && !unsettled.contains(*name))
+            declarations.iter().filter(|(name, variable)| variable.value.is_none() && !misspelt_names.contains(*name))
         {
-            let at = report.place(variable.declared.0, variable.declared.1);
-            let message = format!("`{name}` has no value: it is declared at {at}, without a default");
+            let location = report.format_location(variable.declared_at.0, variable.declared_at.1);
+            let message = format!("`{name}` has no value: it is declared at {location}, without a default");
             let help = format!("write `{name}` below `values` of this Overlay");
-            report.add(Code::UndefinedVariable, top.file, top.name(), message, Some(help));
+            report.add(Code::UndefinedVariable, top_overlay.file, top_overlay.name_span(), message, Some(help));
         }
     }
-    Variables { known, used: BTreeSet::new(), via: Vec::new(), added: 0, full: false }
-}
-
-fn entries<'a>(overlay: &'a Overlay, field: &str) -> &'a [Entry] {
-    match overlay.root.at(&["spec", field]).map(|node| &node.value) {
-        Some(Value::Map(entries)) => entries,
-        Some(Value::List(_) | Value::Scalar(_)) | None => &[],
+    OverlayVariables {
+        declarations,
+        used_names: BTreeSet::new(),
+        provenances: Vec::new(),
+        added_bytes: 0,
+        is_over_limit: false,
     }
 }
 
-fn declare(overlay: &Overlay, known: &mut BTreeMap<String, Variable>, report: &mut Report) {
+fn spec_entries<'a>(overlay: &'a OverlayDocument, field: &str) -> &'a [YamlEntry] {
+    match overlay.root.get_path(&["spec", field]).map(|node| &node.value) {
+        Some(YamlValue::Map(entries)) => entries,
+        Some(YamlValue::List(_) | YamlValue::Scalar(_)) | None => &[],
+    }
+}
+
+fn declare_variables(
+    overlay: &OverlayDocument,
+    declarations: &mut BTreeMap<String, OverlayVariable>,
+    report: &mut FindingReport,
+) {
     let file = overlay.file;
-    for entry in entries(overlay, "variables") {
+    for entry in spec_entries(overlay, "variables") {
         let name = &entry.key.text;
         let Some(raw) = overlay.spec.variables.as_ref().and_then(|variables| variables.get(name)) else { continue };
-        if !is_variable(name) {
+        if !is_variable_name(name) {
             let help = "it begins with a letter or `_` and goes on with those, digits and `-`, 64 in all at most";
             let message = format!("`{name}` cannot be the name of a variable");
             report.add(Code::BadName, file, entry.key_span, message, Some(help.to_owned()));
             continue;
         }
-        if let Some(first) = known.get(name) {
-            let at = report.place(first.declared.0, first.declared.1);
-            let message = format!("the variable `{name}` is declared already at {at}");
+        if let Some(first) = declarations.get(name) {
+            let location = report.format_location(first.declared_at.0, first.declared_at.1);
+            let message = format!("the variable `{name}` is declared already at {location}");
             let help = "to give it another value write it below `values`".to_owned();
             report.add(Code::DuplicateName, file, entry.key_span, message, Some(help));
             continue;
         }
         let choices = raw.choices.as_deref().unwrap_or_default();
-        match (raw.of, raw.choices.is_some()) {
+        match (raw.value_type, raw.choices.is_some()) {
             (VariableType::Enum, _) if choices.is_empty() => {
                 let help = "write the words that it may be: `choices: [a, b]`".to_owned();
                 let message = format!("the Enum `{name}` has no `choices`");
                 report.add(Code::MissingField, file, entry.key_span, message, Some(help));
             }
             (VariableType::Enum, _) | (_, false) => {}
-            (of, true) => {
-                let message = format!("`choices` are of an Enum, and `{name}` is of type {of:?}");
-                report.add(Code::WrongVariable, file, entry.key_span, message, Some("write `type: Enum`".to_owned()));
+            (value_type, true) => {
+                let message = format!("`choices` are of an Enum, and `{name}` is of type {value_type:?}");
+                report.add(
+                    Code::WrongVariableValue,
+                    file,
+                    entry.key_span,
+                    message,
+                    Some("write `type: Enum`".to_owned()),
+                );
             }
         }
         let mut value = None;
         if let Some(node) = entry.value.get("default") {
-            check(name, raw.of, choices, file, node, report);
-            value = Some(Given { file, node: node.clone(), default: true });
+            check_value(name, raw.value_type, choices, file, node, report);
+            value = Some(VariableValue { file, node: node.clone(), is_default: true });
         }
-        let declared = (file, entry.key_span);
-        known.insert(name.clone(), Variable { of: raw.of, choices: choices.to_vec(), declared, value });
+        let declared_at = (file, entry.key_span);
+        declarations.insert(
+            name.clone(),
+            OverlayVariable { value_type: raw.value_type, choices: choices.to_vec(), declared_at, value },
+        );
     }
 }
 
-fn set(
-    overlay: &Overlay,
-    known: &mut BTreeMap<String, Variable>,
-    unsettled: &mut BTreeSet<String>,
-    report: &mut Report,
+fn assign_values(
+    overlay: &OverlayDocument,
+    declarations: &mut BTreeMap<String, OverlayVariable>,
+    misspelt_names: &mut BTreeSet<String>,
+    report: &mut FindingReport,
 ) {
     let file = overlay.file;
-    let names: Vec<String> = known.keys().cloned().collect();
-    for entry in entries(overlay, "values") {
+    let names: Vec<String> = declarations.keys().cloned().collect();
+    for entry in spec_entries(overlay, "values") {
         let name = &entry.key.text;
-        let Some(variable) = known.get_mut(name) else {
-            let help = suggest::nearest(name, names.iter().map(String::as_str)).map_or_else(
+        let Some(variable) = declarations.get_mut(name) else {
+            let help = suggest::closest_match(name, names.iter().map(String::as_str)).map_or_else(
                 || format!("declare it: `variables: {{ {name}: {{ type: String }} }}`"),
-                |near| format!("did you mean `{near}`?"),
+                |nearest| format!("did you mean `{nearest}`?"),
             );
             let message = format!("`{name}` is not a variable of this overlay or its bases");
             report.add(Code::UndefinedVariable, file, entry.key_span, message, Some(help));
-            unsettled.extend(suggest::nearest(name, names.iter().map(String::as_str)).map(str::to_owned));
+            misspelt_names.extend(suggest::closest_match(name, names.iter().map(String::as_str)).map(str::to_owned));
             continue;
         };
         let choices = variable.choices.clone();
-        check(name, variable.of, &choices, file, &entry.value, report);
-        variable.value = Some(Given { file, node: entry.value.clone(), default: false });
+        check_value(name, variable.value_type, &choices, file, &entry.value, report);
+        variable.value = Some(VariableValue { file, node: entry.value.clone(), is_default: false });
     }
 }
 
 /// Checks a value against the type of its variable.
-fn check(name: &str, of: VariableType, choices: &[String], file: usize, node: &Node, report: &mut Report) {
-    let mut wrong = |node: &Node, what: String, help: Option<String>| {
-        report.add(Code::WrongVariable, file, node.head(), what, help);
+fn check_value(
+    name: &str,
+    value_type: VariableType,
+    choices: &[String],
+    file: usize,
+    node: &YamlNode,
+    report: &mut FindingReport,
+) {
+    let mut report_wrong_value = |node: &YamlNode, error: String, help: Option<String>| {
+        report.add(Code::WrongVariableValue, file, node.head_span(), error, help);
     };
-    let items = match (&node.value, of) {
-        (Value::List(items), VariableType::List) => items.iter().collect(),
-        (Value::List(_) | Value::Map(_), _) => {
-            let message = format!("`{name}` is of type {of:?}: a single word");
-            return wrong(node, message, None);
+    let items = match (&node.value, value_type) {
+        (YamlValue::List(items), VariableType::List) => items.iter().collect(),
+        (YamlValue::List(_) | YamlValue::Map(_), _) => {
+            let message = format!("`{name}` is of type {value_type:?}: a single word");
+            return report_wrong_value(node, message, None);
         }
-        (Value::Scalar(scalar), VariableType::List) => {
-            return wrong(node, format!("`{name}` is a List"), Some(format!("write `[{}]`", scalar.text)));
+        (YamlValue::Scalar(scalar), VariableType::List) => {
+            return report_wrong_value(node, format!("`{name}` is a List"), Some(format!("write `[{}]`", scalar.text)));
         }
-        (Value::Scalar(_), _) => vec![node],
+        (YamlValue::Scalar(_), _) => vec![node],
     };
-    if items.len() > MAX_LIST {
-        return wrong(node, format!("`{name}` has {} items; the limit is {MAX_LIST}", items.len()), None);
+    if items.len() > MAX_LIST_ITEMS {
+        return report_wrong_value(
+            node,
+            format!("`{name}` has {} items; the limit is {MAX_LIST_ITEMS}", items.len()),
+            None,
+        );
     }
     for item in items {
-        let Value::Scalar(scalar) = &item.value else {
-            wrong(item, format!("`{name}` is a list of words"), None);
+        let YamlValue::Scalar(scalar) = &item.value else {
+            report_wrong_value(item, format!("`{name}` is a list of words"), None);
             continue;
         };
-        if let Err((message, help)) = check_word(name, of, choices, scalar) {
-            wrong(item, message, help);
+        if let Err((message, help)) = check_scalar(name, value_type, choices, scalar) {
+            report_wrong_value(item, message, help);
         }
     }
 }
 
-fn check_word(
+fn check_scalar(
     name: &str,
-    of: VariableType,
+    value_type: VariableType,
     choices: &[String],
-    scalar: &Scalar,
+    scalar: &YamlScalar,
 ) -> Result<(), (String, Option<String>)> {
     let (text, resolved) = (scalar.text.as_str(), scalar.resolve());
     if text.len() > MAX_VALUE_BYTES {
@@ -201,224 +236,245 @@ fn check_word(
         let help = "values are taken as they are; put the variables together where they are used".to_owned();
         return Err((format!("the value of `{name}` refers to a variable"), Some(help)));
     }
-    let odd = scalar.plain && surprise(text).is_some();
-    match of {
-        VariableType::String | VariableType::List if resolved != Resolved::Str || odd => Err((
+    let is_ambiguous = scalar.is_plain && yaml11_meaning(text).is_some();
+    match value_type {
+        VariableType::String | VariableType::List if resolved != ResolvedScalar::Str || is_ambiguous => Err((
             format!("`{name}` is a text, and `{text}` is none without quotes"),
             Some(format!("write `\"{text}\"`")),
         )),
         VariableType::String | VariableType::List => Ok(()),
         VariableType::Integer => match text.parse::<i64>() {
-            Ok(_) if !odd && scalar.plain => Ok(()),
-            Ok(_) if !odd => {
+            Ok(_) if !is_ambiguous && scalar.is_plain => Ok(()),
+            Ok(_) if !is_ambiguous => {
                 Err((format!("`{name}` is an Integer, not a text"), Some(format!("write `{text}` without quotes"))))
             }
             Ok(_) | Err(_) => Err((format!("`{name}` is an Integer, and `{text}` is no whole number"), None)),
         },
         VariableType::Duration => match duration::parse(text) {
-            _ if resolved != Resolved::Str => Err((
+            _ if resolved != ResolvedScalar::Str => Err((
                 format!("`{name}` is a Duration, and `{text}` has no unit"),
                 Some(format!("write `{text}s` or `{text}ms`")),
             )),
             Ok(_) => Ok(()),
-            Err(why) => {
-                let (message, help) = why.split_once("; ").unwrap_or((&why, ""));
+            Err(error) => {
+                let (message, help) = error.split_once("; ").unwrap_or((&error, ""));
                 Err((format!("`{name}` is a Duration: {message}"), (!help.is_empty()).then(|| help.to_owned())))
             }
         },
-        VariableType::Boolean if matches!(resolved, Resolved::Bool(_)) => Ok(()),
+        VariableType::Boolean if matches!(resolved, ResolvedScalar::Bool(_)) => Ok(()),
         VariableType::Boolean => {
             Err((format!("`{name}` is a Boolean"), Some("write `true` or `false`, without quotes".to_owned())))
         }
-        VariableType::Enum if choices.iter().any(|choice| choice == text) && resolved == Resolved::Str => Ok(()),
+        VariableType::Enum if choices.iter().any(|choice| choice == text) && resolved == ResolvedScalar::Str => Ok(()),
         VariableType::Enum => {
-            let all: Vec<String> = choices.iter().map(|choice| format!("`{choice}`")).collect();
-            let help = suggest::nearest(text, choices.iter().map(String::as_str))
-                .map_or_else(|| format!("one of {}", all.join(", ")), |near| format!("did you mean `{near}`?"));
+            let quoted_choices: Vec<String> = choices.iter().map(|choice| format!("`{choice}`")).collect();
+            let help = suggest::closest_match(text, choices.iter().map(String::as_str)).map_or_else(
+                || format!("one of {}", quoted_choices.join(", ")),
+                |nearest| format!("did you mean `{nearest}`?"),
+            );
             Err((format!("`{text}` is not among the choices of `{name}`"), Some(help)))
         }
     }
 }
 
-impl Variables {
+impl OverlayVariables {
     /// Replaces all variables in a node by their values. False: some could not be replaced, and findings give the
     /// reasons.
-    pub fn put_in(&mut self, file: usize, node: &mut Node, report: &mut Report) -> bool {
+    pub fn substitute(&mut self, file: usize, node: &mut YamlNode, report: &mut FindingReport) -> bool {
         match &mut node.value {
-            Value::Scalar(scalar) if !scalar.text.contains("${") => true,
-            Value::Scalar(_) => self.put_in_word(file, node, report),
-            Value::List(items) => {
-                let mut whole = true;
+            YamlValue::Scalar(scalar) if !scalar.text.contains("${") => true,
+            YamlValue::Scalar(_) => self.substitute_scalar(file, node, report),
+            YamlValue::List(items) => {
+                let mut all_replaced = true;
                 for item in items {
-                    whole &= self.put_in(file, item, report);
+                    all_replaced &= self.substitute(file, item, report);
                 }
-                whole
+                all_replaced
             }
-            Value::Map(entries) => {
-                let mut whole = true;
+            YamlValue::Map(entries) => {
+                let mut all_replaced = true;
                 for entry in entries {
                     if entry.key.text.contains("${") {
                         let help = "keys have no variables; write one out, or leave it to a patch of each overlay";
                         let message = format!("a variable in the key `{}`", entry.key.text);
-                        report.add(Code::BadVariable, file, entry.key_span, message, Some(help.to_owned()));
-                        whole = false;
+                        report.add(Code::BadVariableReference, file, entry.key_span, message, Some(help.to_owned()));
+                        all_replaced = false;
                     }
-                    whole &= self.put_in(file, &mut entry.value, report);
+                    all_replaced &= self.substitute(file, &mut entry.value, report);
                 }
-                whole
+                all_replaced
             }
         }
     }
 
-    fn put_in_word(&mut self, file: usize, node: &mut Node, report: &mut Report) -> bool {
-        let Value::Scalar(scalar) = &node.value else { return true };
-        let (text, at) = (scalar.text.clone(), node.span);
-        let pieces = match pieces(&text) {
+    fn substitute_scalar(&mut self, file: usize, node: &mut YamlNode, report: &mut FindingReport) -> bool {
+        let YamlValue::Scalar(scalar) = &node.value else { return true };
+        let (text, span) = (scalar.text.clone(), node.span);
+        let pieces = match split_references(&text) {
             Ok(pieces) => pieces,
             Err(message) => {
                 let help = "write `${name}` for a variable, `$${` for the text `${`".to_owned();
-                report.add(Code::BadVariable, file, at, message, Some(help));
+                report.add(Code::BadVariableReference, file, span, message, Some(help));
                 return false;
             }
         };
-        let mut given: Vec<(&str, VariableType, Given)> = Vec::new();
-        let mut whole = true;
+        let mut referenced: Vec<(&str, VariableType, VariableValue)> = Vec::new();
+        let mut all_replaced = true;
         for piece in &pieces {
-            let Piece::Variable(name) = piece else { continue };
-            self.used.insert((*name).to_owned());
-            match self.known.get(*name) {
-                Some(Variable { of, value: Some(value), .. }) => given.push((name, *of, value.clone())),
+            let TextPiece::Variable(name) = piece else { continue };
+            self.used_names.insert((*name).to_owned());
+            match self.declarations.get(*name) {
+                Some(OverlayVariable { value_type, value: Some(value), .. }) => {
+                    referenced.push((name, *value_type, value.clone()))
+                }
                 // The missing value is already reported in the overlay.
-                Some(_) => whole = false,
+                Some(_) => all_replaced = false,
                 None => {
-                    whole = false;
-                    let known = self.known.keys().map(String::as_str);
-                    let help = suggest::nearest(name, known).map_or_else(
+                    all_replaced = false;
+                    let declared_names = self.declarations.keys().map(String::as_str);
+                    let help = suggest::closest_match(name, declared_names).map_or_else(
                         || format!("declare it in an Overlay: `variables: {{ {name}: {{ type: String }} }}`; `$${{` is the text `${{`"),
-                        |near| format!("did you mean `${{{near}}}`?"),
+                        |nearest| format!("did you mean `${{{nearest}}}`?"),
                     );
-                    report.add(Code::UndefinedVariable, file, at, format!("`${{{name}}}` is not declared"), Some(help));
+                    report.add(
+                        Code::UndefinedVariable,
+                        file,
+                        span,
+                        format!("`${{{name}}}` is not declared"),
+                        Some(help),
+                    );
                 }
             }
         }
-        if !whole || !self.has_room(file, at, &given, report) {
+        if !all_replaced || !self.reserve_bytes(file, span, &referenced, report) {
             return false;
         }
-        if let ([Piece::Variable(_)], [(name, of, given)]) = (pieces.as_slice(), given.as_slice()) {
-            let how = How::Variable { name: (*name).to_owned(), default: given.default };
-            self.via.push(Via { used: (file, at), how });
-            let mut value = given.node.clone();
-            mark(&mut value, self.via.len() as u32);
-            if let (Value::Scalar(scalar), VariableType::String | VariableType::Duration | VariableType::Enum) =
-                (&mut value.value, of)
+        if let ([TextPiece::Variable(_)], [(name, value_type, value_source)]) =
+            (pieces.as_slice(), referenced.as_slice())
+        {
+            let kind = ProvenanceKind::Variable { name: (*name).to_owned(), is_default: value_source.is_default };
+            self.provenances.push(Provenance { used_at: (file, span), kind });
+            let mut value = value_source.node.clone();
+            set_provenance(&mut value, self.provenances.len() as u32);
+            if let (YamlValue::Scalar(scalar), VariableType::String | VariableType::Duration | VariableType::Enum) =
+                (&mut value.value, value_type)
             {
-                scalar.plain = false;
+                scalar.is_plain = false;
             }
             *node = value;
             return true;
         }
-        if let Some((name, _, _)) = given.iter().find(|(_, of, _)| *of == VariableType::List) {
+        if let Some((name, _, _)) = referenced.iter().find(|(_, value_type, _)| *value_type == VariableType::List) {
             let message = format!("`{name}` is a List, which cannot be put into a text");
             let help = format!("write `${{{name}}}` alone, in the place of a whole list");
-            report.add(Code::BadVariable, file, at, message, Some(help));
+            report.add(Code::BadVariableReference, file, span, message, Some(help));
             return false;
         }
-        let mut values = given.iter().map(|(_, _, given)| match &given.node.value {
-            Value::Scalar(scalar) => scalar.text.as_str(),
-            Value::List(_) | Value::Map(_) => "",
+        let mut values = referenced.iter().map(|(_, _, variable_value)| match &variable_value.node.value {
+            YamlValue::Scalar(scalar) => scalar.text.as_str(),
+            YamlValue::List(_) | YamlValue::Map(_) => "",
         });
-        let put = |piece: &Piece| match piece {
-            Piece::Text(text) => (*text).to_owned(),
-            Piece::Variable(_) => values.next().unwrap_or_default().to_owned(),
+        let piece_text = |piece: &TextPiece| match piece {
+            TextPiece::Text(text) => (*text).to_owned(),
+            TextPiece::Variable(_) => values.next().unwrap_or_default().to_owned(),
         };
-        let rendered: String = pieces.iter().map(put).collect();
-        if !given.is_empty() {
-            let places = given.iter().map(|(name, _, given)| ((*name).to_owned(), (given.file, given.node.head())));
-            let how = How::Text { written: text.clone(), variables: places.collect() };
-            self.via.push(Via { used: (file, at), how });
-            node.span.via = self.via.len() as u32;
+        let rendered: String = pieces.iter().map(piece_text).collect();
+        if !referenced.is_empty() {
+            let definitions = referenced.iter().map(|(name, _, variable_value)| {
+                ((*name).to_owned(), (variable_value.file, variable_value.node.head_span()))
+            });
+            let kind = ProvenanceKind::Text { original_text: text.clone(), variables: definitions.collect() };
+            self.provenances.push(Provenance { used_at: (file, span), kind });
+            node.span.provenance_id = self.provenances.len() as u32;
         }
-        node.value = Value::Scalar(Scalar { text: rendered, plain: false });
+        node.value = YamlValue::Scalar(YamlScalar { text: rendered, is_plain: false });
         true
     }
 
-    fn has_room(&mut self, file: usize, at: Span, given: &[(&str, VariableType, Given)], report: &mut Report) -> bool {
+    fn reserve_bytes(
+        &mut self,
+        file: usize,
+        span: SourceSpan,
+        referenced: &[(&str, VariableType, VariableValue)],
+        report: &mut FindingReport,
+    ) -> bool {
         // The memory that a single value needs in addition to its text.
-        const WORD: usize = 64;
-        let size = |node: &Node| match &node.value {
-            Value::Scalar(scalar) => WORD + scalar.text.len(),
-            Value::List(items) => items.len() * (WORD + MAX_VALUE_BYTES / 64),
-            Value::Map(_) => WORD,
+        const VALUE_OVERHEAD_BYTES: usize = 64;
+        let estimated_bytes = |node: &YamlNode| match &node.value {
+            YamlValue::Scalar(scalar) => VALUE_OVERHEAD_BYTES + scalar.text.len(),
+            YamlValue::List(items) => items.len() * (VALUE_OVERHEAD_BYTES + MAX_VALUE_BYTES / 64),
+            YamlValue::Map(_) => VALUE_OVERHEAD_BYTES,
         };
-        self.added += given.iter().map(|(_, _, given)| size(&given.node)).sum::<usize>();
-        let fits = self.added <= MAX_ADDED_BYTES && self.via.len() < MAX_CHANGES;
-        if !fits && !self.full {
-            self.full = true;
-            report.add(Code::TooMuch, file, at, "the values of variables make these documents too large", None);
+        self.added_bytes +=
+            referenced.iter().map(|(_, _, variable_value)| estimated_bytes(&variable_value.node)).sum::<usize>();
+        let is_within_limit = self.added_bytes <= MAX_ADDED_BYTES && self.provenances.len() < MAX_CHANGES;
+        if !is_within_limit && !self.is_over_limit {
+            self.is_over_limit = true;
+            report.add(Code::LimitExceeded, file, span, "the values of variables make these documents too large", None);
         }
-        fits
+        is_within_limit
     }
 
     /// Reports variables that are never used. If the tree has errors, nothing is reported, because some references may
     /// not have been read.
-    pub fn unused(&self, report: &mut Report) {
+    pub fn report_unused(&self, report: &mut FindingReport) {
         if report.has_errors() {
             return;
         }
-        for (name, variable) in self.known.iter().filter(|(name, _)| !self.used.contains(*name)) {
+        for (name, variable) in self.declarations.iter().filter(|(name, _)| !self.used_names.contains(*name)) {
             let message = format!("nothing refers to the variable `{name}`");
             let help = format!("write `${{{name}}}` where it is wanted, or remove it");
-            report.add(Code::NoEffect, variable.declared.0, variable.declared.1, message, Some(help));
+            report.add(Code::NoEffect, variable.declared_at.0, variable.declared_at.1, message, Some(help));
         }
     }
 
     /// How the inserted values came to their places.
-    pub fn finish(self) -> Vec<Via> {
-        self.via
+    pub fn into_provenances(self) -> Vec<Provenance> {
+        self.provenances
     }
 }
 
 /// Records for a value, and for everything inside it, how it came to its place.
-pub(super) fn mark(node: &mut Node, via: u32) {
-    let set = |span: &mut Span| {
-        if span.via == 0 {
-            span.via = via;
+pub(super) fn set_provenance(node: &mut YamlNode, provenance_id: u32) {
+    let set_if_unset = |span: &mut SourceSpan| {
+        if span.provenance_id == 0 {
+            span.provenance_id = provenance_id;
         }
     };
-    set(&mut node.span);
+    set_if_unset(&mut node.span);
     match &mut node.value {
-        Value::Scalar(_) => {}
-        Value::List(items) => items.iter_mut().for_each(|item| mark(item, via)),
-        Value::Map(entries) => entries.iter_mut().for_each(|entry| {
-            set(&mut entry.key_span);
-            mark(&mut entry.value, via);
+        YamlValue::Scalar(_) => {}
+        YamlValue::List(items) => items.iter_mut().for_each(|item| set_provenance(item, provenance_id)),
+        YamlValue::Map(entries) => entries.iter_mut().for_each(|entry| {
+            set_if_unset(&mut entry.key_span);
+            set_provenance(&mut entry.value, provenance_id);
         }),
     }
 }
 
 /// Splits a text into plain text and variables. The error says what is wrong with it.
-fn pieces(text: &str) -> Result<Vec<Piece<'_>>, String> {
+fn split_references(text: &str) -> Result<Vec<TextPiece<'_>>, String> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some(start) = rest.find("${") {
         if let Some(before) = rest[..start].strip_suffix('$') {
-            pieces.extend([Piece::Text(before), Piece::Text("${")]);
+            pieces.extend([TextPiece::Text(before), TextPiece::Text("${")]);
             rest = &rest[start + 2..];
             continue;
         }
-        pieces.push(Piece::Text(&rest[..start]));
+        pieces.push(TextPiece::Text(&rest[..start]));
         let Some(end) = rest[start..].find('}') else {
             return Err(format!("`{}` is not closed", &rest[start..]));
         };
         let name = &rest[start + 2..start + end];
-        if !is_variable(name) {
+        if !is_variable_name(name) {
             return Err(format!("`${{{name}}}` is not a reference to a variable"));
         }
-        pieces.push(Piece::Variable(name));
+        pieces.push(TextPiece::Variable(name));
         rest = &rest[start + end + 1..];
     }
-    pieces.push(Piece::Text(rest));
-    pieces.retain(|piece| *piece != Piece::Text(""));
+    pieces.push(TextPiece::Text(rest));
+    pieces.retain(|piece| *piece != TextPiece::Text(""));
     Ok(pieces)
 }
 
@@ -427,14 +483,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_taken_apart_at_its_references_and_two_dollars_are_none() {
-        use Piece::{Text, Variable};
-        assert_eq!(pieces("${a}").unwrap(), [Variable("a")]);
-        assert_eq!(pieces("x${a}${b-1}.y").unwrap(), [Text("x"), Variable("a"), Variable("b-1"), Text(".y")]);
-        assert_eq!(pieces("$${a} $x $").unwrap(), [Text("${"), Text("a} $x $")]);
-        assert_eq!(pieces("$$${a}").unwrap(), [Text("$"), Text("${"), Text("a}")]);
-        for wrong in ["${a", "${}", "${a:-b}", "${ a }", "${a.b}", "${1a}"] {
-            assert!(pieces(wrong).is_err(), "{wrong}");
+    fn a_text_is_split_at_references_and_two_dollars_escape_one() {
+        use TextPiece::{Text, Variable};
+        assert_eq!(split_references("${a}").unwrap(), [Variable("a")]);
+        assert_eq!(split_references("x${a}${b-1}.y").unwrap(), [Text("x"), Variable("a"), Variable("b-1"), Text(".y")]);
+        assert_eq!(split_references("$${a} $x $").unwrap(), [Text("${"), Text("a} $x $")]);
+        assert_eq!(split_references("$$${a}").unwrap(), [Text("$"), Text("${"), Text("a}")]);
+        for invalid_text in ["${a", "${}", "${a:-b}", "${ a }", "${a.b}", "${1a}"] {
+            assert!(split_references(invalid_text).is_err(), "{invalid_text}");
         }
     }
 }

@@ -1,96 +1,106 @@
 //! Gathers the files of Resource and Files documents into sets.
 
-use super::strings;
-use crate::check::eligibility::selects;
-use crate::document::{Doc, Tree};
+use super::string_map;
+use crate::check::eligibility::selects_node;
+use crate::document::{Doc, DocumentTree};
 use crate::schema::files::command_line;
 use crate::schema::raw::RawFile;
 use crate::{SourceFile, address, templates};
 use hafen_files as files;
 use hafen_model::{
-    AgentRef, FilePart, FileSet, FileSets, FileSource, NodeId, NodeRole, OnChange, ResourceId, SecretRefs, SetId, Spec,
+    AgentRef, FileSet, FileSetId, FileSetPart, FileSets, FileSource, NodeId, NodeRole, OnChange, ResourceId,
+    SecretRefs, Spec,
 };
 use std::collections::BTreeMap;
 
 /// The sets without their stamps, and the document of each of their parts.
 #[derive(Default)]
-pub struct Gathered<'a> {
-    pub all: FileSets,
-    pub docs: BTreeMap<SetId, Vec<&'a Doc>>,
+pub struct CollectedFileSets<'a> {
+    pub file_sets: FileSets,
+    pub docs: BTreeMap<FileSetId, Vec<&'a Doc>>,
 }
 
 /// A mode as `chmod` takes it.
-pub fn mode(text: &str) -> Option<u32> {
+pub fn parse_mode(text: &str) -> Option<u32> {
     u32::from_str_radix(text, 8).ok().filter(|_| matches!(text.len(), 3 | 4) && !text.starts_with('+'))
 }
 
 /// `secrets`: those of the Files documents. The parameters and secrets of a unit move from the spec into its set, so that
 /// a change of them disturbs the unit only if a file changes. So do the secrets of a guest.
-pub fn gather<'a>(
-    tree: &'a Tree,
+pub fn collect_file_sets<'a>(
+    tree: &'a DocumentTree,
     sources: &[&SourceFile],
     spec: &mut Spec,
     mut secrets: BTreeMap<String, SecretRefs>,
-) -> Gathered<'a> {
-    if tree.files().next().is_none() && !tree.resources().any(|(_, raw)| raw.has_set()) {
-        return Gathered::default();
+) -> CollectedFileSets<'a> {
+    if tree.files().next().is_none() && !tree.resources().any(|(_, raw)| raw.has_file_set()) {
+        return CollectedFileSets::default();
     }
     let addresses = tree.resources().filter_map(|(doc, raw)| {
-        Some((doc.name.as_str().into(), address::parse(raw.address.as_ref()?)?.0.to_string()))
+        Some((doc.name.as_str().into(), address::parse_cidr(raw.address.as_ref()?)?.0.to_string()))
     });
-    let mut found = Gathered { all: files::facts(spec, &addresses.collect()), docs: BTreeMap::new() };
-    for (doc, raw) in tree.resources().filter(|(_, raw)| raw.has_set()) {
+    let mut collected =
+        CollectedFileSets { file_sets: files::template_facts(spec, &addresses.collect()), docs: BTreeMap::new() };
+    for (doc, raw) in tree.resources().filter(|(_, raw)| raw.has_file_set()) {
         let name = ResourceId::new(doc.name.as_str());
-        let set = FileSet {
+        let file_set = FileSet {
             on_change: raw.on_change.as_ref().map(Into::into).unwrap_or_default(),
             promote_if: raw.promote_if.as_deref().map(command_line),
             rejoin: raw.rejoin.as_deref().map(command_line),
-            ..found.of_resource(spec, &name)
+            ..collected.empty_set_for(spec, &name)
         };
         let Some(resource) = spec.resources.get_mut(&name) else { continue };
         let (params, secrets) = (resource.params.clone(), resource.secrets.clone());
-        if set.unit.is_some() {
+        if file_set.unit.is_some() {
             (resource.params, resource.secrets) = Default::default();
         } else if resource.agent.is_guest() {
             resource.secrets.clear();
         }
-        let files = found.sources(sources, doc, raw.files.iter().flatten());
-        found.add(
-            SetId::Resource(name),
-            set,
+        let files = collected.file_sources(sources, doc, raw.files.iter().flatten());
+        collected.add_part(
+            FileSetId::Resource(name),
+            file_set,
             doc,
-            FilePart { params, secrets, files, check: raw.check.as_deref().map(command_line) },
+            FileSetPart { params, secrets, files, check: raw.check.as_deref().map(command_line) },
         );
     }
     for (doc, raw) in tree.files() {
         let service = raw.resource.as_ref().map(|name| ResourceId::new(name.0.as_str()));
         let on_change = raw.on_change.as_ref().map_or(OnChange::Ignore, Into::into);
-        let selected = tree.nodes().filter(|(node, of_node)| {
-            of_node.role != Some(NodeRole::Remote)
-                && raw.nodes.as_ref().is_none_or(|nodes| selects(nodes, node) == Some(true))
+        let selected_nodes = tree.nodes().filter(|(node, raw_node)| {
+            raw_node.role != Some(NodeRole::Remote)
+                && raw.nodes.as_ref().is_none_or(|nodes| selects_node(nodes, node) == Some(true))
         });
-        let (id, set) = match service {
-            Some(name) if raw.on_change.is_none() => (SetId::from(&name), found.of_resource(spec, &name)),
+        let (id, file_set) = match service {
+            Some(name) if raw.on_change.is_none() => (FileSetId::from(&name), collected.empty_set_for(spec, &name)),
             service => {
-                let homes = match &service {
-                    Some(name) => found.of_resource(spec, name).homes,
-                    None => selected.map(|(node, _)| (NodeId::new(node.name.as_str()), Vec::new())).collect(),
+                let eligible_nodes = match &service {
+                    Some(name) => collected.empty_set_for(spec, name).eligible_nodes,
+                    None => selected_nodes.map(|(node, _)| (NodeId::new(node.name.as_str()), Vec::new())).collect(),
                 };
-                (SetId::Files(doc.name.clone()), FileSet { service, on_change, homes, ..FileSet::default() })
+                (
+                    FileSetId::Files(doc.name.clone()),
+                    FileSet { service, on_change, eligible_nodes, ..FileSet::default() },
+                )
             }
         };
-        let (params, secrets) = (strings(&raw.params), secrets.remove(&doc.name).unwrap_or_default());
-        let files = found.sources(sources, doc, raw.files.iter());
-        found.add(id, set, doc, FilePart { params, secrets, files, check: raw.check.as_deref().map(command_line) });
+        let (params, secrets) = (string_map(&raw.params), secrets.remove(&doc.name).unwrap_or_default());
+        let files = collected.file_sources(sources, doc, raw.files.iter());
+        collected.add_part(
+            id,
+            file_set,
+            doc,
+            FileSetPart { params, secrets, files, check: raw.check.as_deref().map(command_line) },
+        );
     }
     let templates = sources.iter().filter(|file| templates::is_template(file, sources.len()));
-    found.all.templates.extend(templates.filter_map(|file| Some((file.path.clone(), file.text()?))));
-    found
+    collected.file_sets.templates.extend(templates.filter_map(|file| Some((file.path.clone(), file.text()?))));
+    collected
 }
 
-impl<'a> Gathered<'a> {
-    fn of_resource(&self, spec: &Spec, name: &ResourceId) -> FileSet {
-        let homes = self.all.services.get(name).into_iter().flat_map(|service| &service.homes);
+impl<'a> CollectedFileSets<'a> {
+    fn empty_set_for(&self, spec: &Spec, name: &ResourceId) -> FileSet {
+        let eligible_nodes = self.file_sets.services.get(name).into_iter().flat_map(|service| &service.eligible_nodes);
         FileSet {
             service: Some(name.clone()),
             unit: match spec.resources.get(name).map(|resource| &resource.agent) {
@@ -98,38 +108,39 @@ impl<'a> Gathered<'a> {
                 _ => None,
             },
             promotable: spec.clone_of(name).is_some_and(|(_, clone)| clone.promotable.is_some()),
-            homes: homes.map(|home| (home.clone(), Vec::new())).collect(),
+            eligible_nodes: eligible_nodes.map(|node| (node.clone(), Vec::new())).collect(),
             ..FileSet::default()
         }
     }
 
     /// `set` counts only for the first part.
-    fn add(&mut self, id: SetId, set: FileSet, doc: &'a Doc, part: FilePart) {
+    fn add_part(&mut self, id: FileSetId, file_set: FileSet, doc: &'a Doc, part: FileSetPart) {
         self.docs.entry(id.clone()).or_default().push(doc);
-        self.all.sets.entry(id).or_insert(set).parts.push(part);
+        self.file_sets.sets.entry(id).or_insert(file_set).parts.push(part);
     }
 
-    fn sources<'r>(
+    fn file_sources<'r>(
         &mut self,
         sources: &[&SourceFile],
         doc: &Doc,
         files: impl Iterator<Item = (&'r String, &'r RawFile)>,
     ) -> BTreeMap<String, FileSource> {
-        let source = |(path, raw): (&String, &RawFile)| {
-            let (template, text) = templates::template_of(sources, doc.file, doc.root.at(&["spec", "files", path])?)?;
-            self.all.templates.extend(text.map(|text| (template.clone(), text.to_owned())));
+        let to_source = |(path, raw): (&String, &RawFile)| {
+            let (template, text) =
+                templates::template_source(sources, doc.file, doc.root.get_path(&["spec", "files", path])?)?;
+            self.file_sets.templates.extend(text.map(|text| (template.clone(), text.to_owned())));
             let source = FileSource {
                 template,
                 delimiters: raw.delimiters.unwrap_or_default(),
                 owner: raw.owner.clone().map(|owner| owner.0),
                 group: raw.group.clone().map(|group| group.0),
-                mode: raw.mode.as_ref().and_then(|text| mode(&text.0)),
+                mode: raw.mode.as_ref().and_then(|text| parse_mode(&text.0)),
                 adopt: raw.adopt.unwrap_or(false),
                 // `check::templates` finds out.
                 below_mount: false,
             };
             Some((path.clone(), source))
         };
-        files.filter_map(source).collect()
+        files.filter_map(to_source).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Fills in the defaults.
 //!
-//! Input → output: a [`Tree`] without errors → the complete [`Spec`]. A setting of a resource comes from the first of
+//! Input → output: a [`DocumentTree`] without errors → the complete [`Spec`]. A setting of a resource comes from the first of
 //! these that has it: the resource, its group, its clone, the Cluster's defaults, the constructors in `model`.
 //! Operations are combined field by field.
 //!
@@ -12,112 +12,122 @@ pub mod rules;
 pub mod topology;
 
 use super::SourceFile;
-use super::document::{Doc, RawSpec, Tree};
+use super::document::{Doc, DocumentTree, RawSpec};
 use super::schema::raw::{
-    Inherited, Name, Param, Profile, Quantity, RawBundle, RawChangeWindow, RawCluster, RawFencingDevice, RawNode,
-    RawOperation, RawOperations, RawResource, RawSelector, RawSignatureRule, Time,
+    Inherited, Profile, RawBundle, RawChangeWindow, RawCluster, RawDuration, RawFencingDevice, RawName, RawNode,
+    RawOperation, RawOperations, RawQuantity, RawResource, RawSelector, RawSignatureRule, RawString,
 };
 use super::schema::source::{RawReport, RawSecretFile};
-use super::yaml::tree::{Node as YamlNode, Span as YamlSpan};
+use super::yaml::tree::{SourceSpan as YamlSpan, YamlNode};
 use hafen_model::spec::sets;
 use hafen_model::{
-    AgentCatalogue, AgentRef, AgentTraits, Bundle, BundleNetwork, ChangeWindow, Clone as CloneSpec, Cluster,
-    Colocation, Confirmation, DeepMonitor, Depths, Detection, DeviceId, FailurePolicy, FencingDevice, FencingPolicy,
-    Group, Kind, LeaseTiming, Location, Mount, Node, NodeId, NodeRole, NodeSelector, ObjectRef, OnLoss, OpName,
-    Operation, Order, Origin, Promotable, QuorumLoss, ReportTo, Requires, Resource, ResourceId, SecretFile,
-    SignatureRule, Signers, Source, Spec, Ticket,
+    AgentCatalogue, AgentRef, AgentTraits, Bundle, BundleMount, BundleNetwork, ChangeWindow, CloneSpec, Cluster,
+    Colocation, CommitConfirmation, DeepMonitor, DeviceId, FailureDetection, FailurePolicy, FencingDevice,
+    FencingPolicy, ForgeReportTarget, GitSource, Group, Kind, LeaseTiming, Location, MonitorDepths, NodeDefinition,
+    NodeId, NodeRole, NodeSelector, ObjectRef, OnLoss, OpName, OperationSettings, Order, Origin, Promotable,
+    QuorumLoss, Requires, Resource, ResourceId, SecretFile, SignatureRule, Signers, Spec, Ticket,
 };
 use pairs::resource_id;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use topology::Topology;
+use topology::ResourceTopology;
 
 /// A signature rule as it is written.
-pub fn rule_node(doc: &Doc, place: usize) -> Option<&YamlNode> {
-    doc.root.at(&["spec", "signatures", &place.to_string()])
+pub fn signature_rule_node(doc: &Doc, index: usize) -> Option<&YamlNode> {
+    doc.root.get_path(&["spec", "signatures", &index.to_string()])
 }
 
 /// The place of a signature rule in its document.
-pub fn rule_span(doc: &Doc, place: usize) -> YamlSpan {
-    rule_node(doc, place).map_or_else(|| doc.name_span(), YamlNode::head)
+pub fn signature_rule_span(doc: &Doc, index: usize) -> YamlSpan {
+    signature_rule_node(doc, index).map_or_else(|| doc.name_span(), YamlNode::head_span)
 }
 
 /// The spec of a tree without errors. It is None only if there is no Cluster document, and that is already an error.
-pub fn resolve(tree: &Tree, topology: &Topology, files: &[&SourceFile], catalogue: &AgentCatalogue) -> Option<Spec> {
+pub fn resolve(
+    tree: &DocumentTree,
+    topology: &ResourceTopology,
+    files: &[&SourceFile],
+    catalogue: &AgentCatalogue,
+) -> Option<Spec> {
     let (cluster_doc, raw_cluster) = tree.clusters().next()?;
-    let mut cluster = cluster(&cluster_doc.name, raw_cluster);
-    cluster.signatures = signatures(cluster_doc, raw_cluster, files);
-    let id = |doc: &Doc| ResourceId::new(doc.name.as_str());
-    let ranks = tree.ranks();
-    let rank = |doc: &Doc| ranks.get(doc.name.as_str()).copied().unwrap_or(0);
+    let mut cluster = resolve_cluster(&cluster_doc.name, raw_cluster);
+    cluster.signatures = resolve_signature_rules(cluster_doc, raw_cluster, files);
+    let id_of = |doc: &Doc| ResourceId::new(doc.name.as_str());
+    let ranks = tree.resource_ranks();
+    let rank_of = |doc: &Doc| ranks.get(doc.name.as_str()).copied().unwrap_or(0);
     let resources = tree.resources().filter_map(|(doc, raw)| {
-        let chain = Chain::of(tree, topology, &doc.name, raw);
-        resource(raw, &chain, &cluster, rank(doc)).map(|resource| (id(doc), resource))
+        let settings = SettingsChain::for_resource(tree, topology, &doc.name, raw);
+        resolve_resource(raw, &settings, &cluster, rank_of(doc)).map(|resource| (id_of(doc), resource))
     });
-    let groups = tree
-        .groups()
-        .map(|(doc, raw)| (id(doc), Group { members: raw.members.iter().map(resource_id).collect(), rank: rank(doc) }));
+    let groups = tree.groups().map(|(doc, raw)| {
+        (id_of(doc), Group { members: raw.members.iter().map(resource_id).collect(), rank: rank_of(doc) })
+    });
     let mut spec = Spec {
         resources: resources.collect(),
         groups: groups.collect(),
-        nodes: tree.nodes().map(|(doc, raw)| (NodeId::new(doc.name.as_str()), node(doc, raw))).collect(),
-        devices: tree.devices().map(|(doc, raw)| (DeviceId::new(doc.name.as_str()), device(raw))).collect(),
-        clones: tree.clones().map(|(doc, raw)| (id(doc), clone(raw, rank(doc)))).collect(),
+        nodes: tree.nodes().map(|(doc, raw)| (NodeId::new(doc.name.as_str()), resolve_node(doc, raw))).collect(),
+        devices: tree.devices().map(|(doc, raw)| (DeviceId::new(doc.name.as_str()), resolve_device(raw))).collect(),
+        clones: tree.clones().map(|(doc, raw)| (id_of(doc), resolve_clone(raw, rank_of(doc)))).collect(),
         bundles: BTreeMap::new(),
-        orders: orders(tree),
+        orders: resolve_orders(tree),
         colocations: BTreeMap::new(),
-        locations: locations(tree),
-        tickets: tickets(tree),
+        locations: resolve_locations(tree),
+        tickets: resolve_tickets(tree),
         // A cluster does not read scenarios.
-        origins: tree.docs.iter().filter(|doc| doc.kind != Kind::Scenario).map(|doc| origin(doc, files)).collect(),
+        origins: tree
+            .docs
+            .iter()
+            .filter(|doc| doc.kind != Kind::Scenario)
+            .map(|doc| document_origin(doc, files))
+            .collect(),
         cluster,
-        agents: agents(tree, catalogue),
-        depths: depths(tree, topology),
+        agents: agent_traits(tree, catalogue),
+        depths: resolve_depths(tree, topology),
         // `file_sets` fills them in, because they need the secrets.
         files: Default::default(),
         guests: Default::default(),
     };
     for (doc, raw) in tree.bundles() {
-        let chain = Chain::of_bundle(tree, raw);
-        let (id, bundle) = (id(doc), bundle(raw, rank(doc)));
-        let none = AgentRef::Foreign { class: "other".into(), provider: None, name: String::new() };
-        let expanded = bundle.expand(&id, &settings(none, &chain, &spec.cluster));
+        let settings = SettingsChain::for_bundle(tree, raw);
+        let (id, bundle) = (id_of(doc), resolve_bundle(raw, rank_of(doc)));
+        let placeholder_agent = AgentRef::Foreign { class: "other".into(), provider: None, name: String::new() };
+        let expanded = bundle.expand(&id, &inherited_resource(placeholder_agent, &settings, &spec.cluster));
         spec.resources.extend(expanded.parts);
         spec.groups.extend([expanded.group]);
         spec.clones.insert(id.clone(), expanded.clone);
         spec.bundles.insert(id, bundle);
     }
-    spec.colocations = colocations(tree, &spec);
+    spec.colocations = resolve_colocations(tree, &spec);
     Some(spec)
 }
 
-fn depths(tree: &Tree, topology: &Topology) -> BTreeMap<ResourceId, Depths> {
-    let of = |(doc, raw): (&Doc, &RawResource)| {
-        (ResourceId::new(doc.name.as_str()), Chain::of(tree, topology, &doc.name, raw).depths())
+fn resolve_depths(tree: &DocumentTree, topology: &ResourceTopology) -> BTreeMap<ResourceId, MonitorDepths> {
+    let depths_of = |(doc, raw): (&Doc, &RawResource)| {
+        (ResourceId::new(doc.name.as_str()), SettingsChain::for_resource(tree, topology, &doc.name, raw).depths())
     };
-    tree.resources().map(of).filter(|(_, depths)| *depths != Depths::default()).collect()
+    tree.resources().map(depths_of).filter(|(_, depths)| *depths != MonitorDepths::default()).collect()
 }
 
 /// The known properties of the agents that resources use.
-fn agents(tree: &Tree, catalogue: &AgentCatalogue) -> BTreeMap<AgentRef, AgentTraits> {
-    let named = tree.resources().filter_map(|(_, raw)| {
+fn agent_traits(tree: &DocumentTree, catalogue: &AgentCatalogue) -> BTreeMap<AgentRef, AgentTraits> {
+    let agents = tree.resources().filter_map(|(_, raw)| {
         let agent: AgentRef = raw.agent.parse().ok()?;
         Some((agent, catalogue.metadata.get(&raw.agent)?.traits(&raw.agent)))
     });
-    named.filter(|(_, traits)| *traits != AgentTraits::default()).collect()
+    agents.filter(|(_, traits)| *traits != AgentTraits::default()).collect()
 }
 
 /// The settings that apply to a resource, the nearest document first.
-pub struct Chain<'a>([Inherited<'a>; 4]);
+pub struct SettingsChain<'a>([Inherited<'a>; 4]);
 
-impl<'a> Chain<'a> {
-    pub fn of(tree: &'a Tree, topology: &Topology, name: &str, raw: &'a RawResource) -> Self {
-        let spec = |kind, name: &str| tree.find(kind, name).and_then(|doc| doc.spec.as_ref());
-        let group = match topology.group_of(name).and_then(|group| spec(Kind::Group, group)) {
+impl<'a> SettingsChain<'a> {
+    pub fn for_resource(tree: &'a DocumentTree, topology: &ResourceTopology, name: &str, raw: &'a RawResource) -> Self {
+        let spec_of = |kind, name: &str| tree.find(kind, name).and_then(|doc| doc.spec.as_ref());
+        let group = match topology.group_of(name).and_then(|group| spec_of(Kind::Group, group)) {
             Some(RawSpec::Group(group)) => group.inherited(),
             _ => Inherited::default(),
         };
-        let clone = match topology.clone_around(name).and_then(|(clone, _)| spec(Kind::Clone, clone)) {
+        let clone = match topology.enclosing_clone(name).and_then(|(clone, _)| spec_of(Kind::Clone, clone)) {
             Some(RawSpec::Clone(clone)) => clone.inherited(),
             _ => Inherited::default(),
         };
@@ -126,93 +136,95 @@ impl<'a> Chain<'a> {
         Self([raw.inherited(), group, clone, defaults])
     }
 
-    pub fn of_bundle(tree: &'a Tree, raw: &'a RawBundle) -> Self {
+    pub fn for_bundle(tree: &'a DocumentTree, raw: &'a RawBundle) -> Self {
         let cluster = tree.clusters().next().and_then(|(_, cluster)| cluster.defaults.as_ref());
         let defaults = cluster.map(|defaults| defaults.inherited()).unwrap_or_default();
         Self([raw.inherited(), Inherited::default(), Inherited::default(), defaults])
     }
 
-    pub fn first<T>(&self, field: impl Fn(&Inherited<'a>) -> Option<T>) -> Option<T> {
+    pub fn first_set<T>(&self, field: impl Fn(&Inherited<'a>) -> Option<T>) -> Option<T> {
         self.0.iter().find_map(field)
     }
 
     /// The `quorumLoss` of the resource, its group, its clone or the Cluster's defaults. The Cluster's own field
     /// `quorumLoss` is not included.
     pub fn quorum_loss(&self) -> Option<QuorumLoss> {
-        self.first(|level| level.quorum_loss)
+        self.first_set(|level| level.quorum_loss)
     }
 
-    pub fn threshold(&self) -> Option<u32> {
-        self.first(|level| level.failure.and_then(|failure| failure.threshold))
+    pub fn failure_threshold(&self) -> Option<u32> {
+        self.first_set(|level| level.failure.and_then(|failure| failure.threshold))
     }
 
     pub fn failure_timeout(&self) -> Option<Duration> {
-        self.first(|level| level.failure.and_then(|failure| failure.timeout)).map(|time| time.0)
+        self.first_set(|level| level.failure.and_then(|failure| failure.timeout)).map(|time| time.0)
     }
 
     pub fn is_in_maintenance(&self) -> bool {
-        self.first(|level| level.maintenance).unwrap_or(false)
+        self.first_set(|level| level.maintenance).unwrap_or(false)
     }
 
     /// The settings of an operation, combined field by field. None: no document configures it.
     pub fn operation(&self, name: OpName) -> Option<RawOperation> {
-        self.merged(|operations| operations.each().find(|(other, _)| *other == name).map(|(_, operation)| operation))
+        self.merge_operation(|operations| {
+            operations.configured().find(|(other, _)| *other == name).map(|(_, operation)| operation)
+        })
     }
 
-    fn merged(&self, find: impl Fn(&'a RawOperations) -> Option<&'a RawOperation>) -> Option<RawOperation> {
+    fn merge_operation(&self, select: impl Fn(&'a RawOperations) -> Option<&'a RawOperation>) -> Option<RawOperation> {
         let mut merged: Option<RawOperation> = None;
-        for operation in self.0.iter().filter_map(|inherited| find(inherited.operations?)) {
-            let none = RawOperation { interval: None, timeout: None, on_fail: None, depth: None };
-            let so_far = merged.get_or_insert(none);
-            so_far.interval = so_far.interval.or(operation.interval);
-            so_far.timeout = so_far.timeout.or(operation.timeout);
-            so_far.on_fail = so_far.on_fail.or(operation.on_fail);
-            so_far.depth = so_far.depth.or(operation.depth);
+        for operation in self.0.iter().filter_map(|inherited| select(inherited.operations?)) {
+            let unset = RawOperation { interval: None, timeout: None, on_fail: None, depth: None };
+            let combined = merged.get_or_insert(unset);
+            combined.interval = combined.interval.or(operation.interval);
+            combined.timeout = combined.timeout.or(operation.timeout);
+            combined.on_fail = combined.on_fail.or(operation.on_fail);
+            combined.depth = combined.depth.or(operation.depth);
         }
         merged
     }
 
     /// How deeply the monitors look, and the deep one.
-    pub fn depths(&self) -> Depths {
-        let of = |name| self.operation(name).and_then(|operation| operation.depth);
-        let deep = self.merged(|operations| operations.monitor_deep.as_ref()).map(|raw| DeepMonitor {
-            interval: time_or(raw.interval, DeepMonitor::INTERVAL),
-            timeout: time_or(raw.timeout, Operation::TIMEOUT),
-            depth: raw.depth.unwrap_or(DeepMonitor::DEPTH),
+    pub fn depths(&self) -> MonitorDepths {
+        let depth_of = |name| self.operation(name).and_then(|operation| operation.depth);
+        let deep = self.merge_operation(|operations| operations.monitor_deep.as_ref()).map(|raw| DeepMonitor {
+            interval: duration_or(raw.interval, DeepMonitor::DEFAULT_INTERVAL),
+            timeout: duration_or(raw.timeout, OperationSettings::DEFAULT_TIMEOUT),
+            depth: raw.depth.unwrap_or(DeepMonitor::DEFAULT_DEPTH),
         });
-        Depths {
-            monitor: of(OpName::Monitor),
-            monitor_promoted: of(OpName::MonitorPromoted),
+        MonitorDepths {
+            monitor: depth_of(OpName::Monitor),
+            monitor_promoted: depth_of(OpName::MonitorPromoted),
             deep: deep.filter(|deep| !deep.interval.is_zero()),
         }
     }
 }
 
-fn time_or(time: Option<Time>, default: Duration) -> Duration {
+fn duration_or(time: Option<RawDuration>, default: Duration) -> Duration {
     time.map_or(default, |time| time.0)
 }
-fn strings(map: &Option<BTreeMap<String, Param>>) -> BTreeMap<String, String> {
+fn string_map(map: &Option<BTreeMap<String, RawString>>) -> BTreeMap<String, String> {
     map.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone())).collect()
 }
-fn numbers(map: &Option<BTreeMap<String, Quantity>>) -> BTreeMap<String, i64> {
+fn number_map(map: &Option<BTreeMap<String, RawQuantity>>) -> BTreeMap<String, i64> {
     map.iter().flatten().map(|(key, value)| (key.clone(), value.0)).collect()
 }
 
-fn origin(doc: &Doc, files: &[&SourceFile]) -> (ObjectRef, Origin) {
+fn document_origin(doc: &Doc, files: &[&SourceFile]) -> (ObjectRef, Origin) {
     let span = doc.name_span();
     let file = files.get(span.file_or(doc.file)).map_or(String::new(), |file| file.path.clone());
     (ObjectRef { kind: doc.kind, name: doc.name.clone() }, Origin { file, line: span.line, column: span.column })
 }
 
-fn cluster(name: &str, raw: &RawCluster) -> Cluster {
-    let usual = Cluster::new(name);
+fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
+    let defaults = Cluster::new(name);
     let detection = match &raw.detection {
-        None => Detection::DEFAULT,
+        None => FailureDetection::DEFAULT,
         Some(raw) => match raw.profile {
-            Some(Profile::Fast) => Detection::FAST,
-            Some(Profile::Default) | None => Detection {
-                heartbeat: time_or(raw.heartbeat, Detection::DEFAULT.heartbeat),
-                suspect_after: time_or(raw.suspect_after, Detection::DEFAULT.suspect_after),
+            Some(Profile::Fast) => FailureDetection::FAST,
+            Some(Profile::Default) | None => FailureDetection {
+                heartbeat: duration_or(raw.heartbeat, FailureDetection::DEFAULT.heartbeat),
+                suspect_after: duration_or(raw.suspect_after, FailureDetection::DEFAULT.suspect_after),
             },
         },
     };
@@ -220,43 +232,43 @@ fn cluster(name: &str, raw: &RawCluster) -> Cluster {
     Cluster {
         detection,
         fencing: FencingPolicy {
-            enabled: fencing.and_then(|raw| raw.enabled).unwrap_or(usual.fencing.enabled),
-            timeout: time_or(fencing.and_then(|raw| raw.timeout), usual.fencing.timeout),
-            action: fencing.and_then(|raw| raw.action).unwrap_or(usual.fencing.action),
-            require_tested: fencing.and_then(|raw| raw.require_tested).unwrap_or(usual.fencing.require_tested),
-            max_fences: fencing.and_then(|raw| raw.max_fences).unwrap_or(usual.fencing.max_fences),
+            enabled: fencing.and_then(|raw| raw.enabled).unwrap_or(defaults.fencing.enabled),
+            timeout: duration_or(fencing.and_then(|raw| raw.timeout), defaults.fencing.timeout),
+            action: fencing.and_then(|raw| raw.action).unwrap_or(defaults.fencing.action),
+            require_tested: fencing.and_then(|raw| raw.require_tested).unwrap_or(defaults.fencing.require_tested),
+            max_fences: fencing.and_then(|raw| raw.max_fences).unwrap_or(defaults.fencing.max_fences),
             assume_off: fencing.and_then(|raw| raw.assume_off).map(|time| time.0),
-            when: fencing.and_then(|raw| raw.when).unwrap_or(usual.fencing.when),
+            when: fencing.and_then(|raw| raw.when).unwrap_or(defaults.fencing.when),
         },
-        quorum_loss: raw.quorum_loss.unwrap_or(usual.quorum_loss),
-        join_grace: time_or(raw.join_grace, usual.join_grace),
-        max_removals: raw.max_removals.unwrap_or(usual.max_removals),
-        symmetric: raw.symmetric.unwrap_or(usual.symmetric),
-        source: raw.source.as_ref().map(|raw| Source {
+        quorum_loss: raw.quorum_loss.unwrap_or(defaults.quorum_loss),
+        join_grace: duration_or(raw.join_grace, defaults.join_grace),
+        max_removals: raw.max_removals.unwrap_or(defaults.max_removals),
+        symmetric: raw.symmetric.unwrap_or(defaults.symmetric),
+        source: raw.source.as_ref().map(|raw| GitSource {
             url: raw.url.clone(),
             branch: raw.branch.clone().unwrap_or_else(|| "main".into()),
             path: raw.path.clone().unwrap_or_default(),
-            interval: time_or(raw.interval, Duration::from_secs(60)),
+            interval: duration_or(raw.interval, Duration::from_secs(60)),
             webhook: raw.webhook.as_ref().map(|webhook| secret_file(&webhook.secret)),
-            report: raw.report.as_ref().map(|raw| report_to(name, raw)),
+            report: raw.report.as_ref().map(|raw| resolve_report_target(name, raw)),
         }),
-        placement: raw.placement.unwrap_or(usual.placement),
-        scoring: raw.scoring.unwrap_or(usual.scoring),
+        placement: raw.placement.unwrap_or(defaults.placement),
+        scoring: raw.scoring.unwrap_or(defaults.scoring),
         watchdog: lease_timing(raw),
-        survive: raw.survive.unwrap_or(usual.survive),
-        drift_policy: raw.drift_policy.unwrap_or(usual.drift_policy),
-        change_windows: raw.change_windows.iter().flatten().map(change_window).collect(),
-        confirmation: raw.confirmation.as_ref().map(|raw| Confirmation {
-            deadline: time_or(raw.deadline, Confirmation::DEADLINE),
-            stable: time_or(raw.stable, Confirmation::STABLE),
+        survive: raw.survive.unwrap_or(defaults.survive),
+        drift_policy: raw.drift_policy.unwrap_or(defaults.drift_policy),
+        change_windows: raw.change_windows.iter().flatten().map(resolve_change_window).collect(),
+        confirmation: raw.confirmation.as_ref().map(|raw| CommitConfirmation {
+            deadline: duration_or(raw.deadline, CommitConfirmation::DEFAULT_DEADLINE),
+            stable: duration_or(raw.stable, CommitConfirmation::DEFAULT_STABLE_TIME),
             by: raw.by.unwrap_or_default(),
         }),
         // `resolve` fills in the signatures, because they need their place in the file.
-        ..usual
+        ..defaults
     }
 }
 
-fn change_window(raw: &RawChangeWindow) -> ChangeWindow {
+fn resolve_change_window(raw: &RawChangeWindow) -> ChangeWindow {
     ChangeWindow {
         days: raw.days.iter().flatten().copied().collect(),
         from: raw.from.0,
@@ -265,10 +277,10 @@ fn change_window(raw: &RawChangeWindow) -> ChangeWindow {
     }
 }
 
-fn signatures(doc: &Doc, raw: &RawCluster, files: &[&SourceFile]) -> Vec<SignatureRule> {
+fn resolve_signature_rules(doc: &Doc, raw: &RawCluster, files: &[&SourceFile]) -> Vec<SignatureRule> {
     let file = files.get(doc.file).map_or(String::new(), |file| file.path.clone());
-    let rule = |(place, raw): (usize, &RawSignatureRule)| {
-        let span = rule_span(doc, place);
+    let to_rule = |(index, raw): (usize, &RawSignatureRule)| {
+        let span = signature_rule_span(doc, index);
         SignatureRule {
             paths: raw.paths.clone(),
             require: raw.require.unwrap_or_default(),
@@ -280,20 +292,20 @@ fn signatures(doc: &Doc, raw: &RawCluster, files: &[&SourceFile]) -> Vec<Signatu
             origin: Origin { file: file.clone(), line: span.line, column: span.column },
         }
     };
-    raw.signatures.iter().flatten().enumerate().map(rule).collect()
+    raw.signatures.iter().flatten().enumerate().map(to_rule).collect()
 }
 
 fn secret_file(raw: &RawSecretFile) -> SecretFile {
     SecretFile { file: raw.file.clone() }
 }
 
-fn report_to(cluster: &str, raw: &RawReport) -> ReportTo {
-    ReportTo {
+fn resolve_report_target(cluster_name: &str, raw: &RawReport) -> ForgeReportTarget {
+    ForgeReportTarget {
         provider: raw.provider,
-        url: raw.url.clone().or_else(|| raw.provider.usual_url().map(str::to_owned)).unwrap_or_default(),
+        url: raw.url.clone().or_else(|| raw.provider.default_url().map(str::to_owned)).unwrap_or_default(),
         project: raw.project.clone(),
         token: secret_file(&raw.token),
-        context: raw.context.clone().unwrap_or_else(|| format!("hafen/{cluster}")),
+        context: raw.context.clone().unwrap_or_else(|| format!("hafen/{cluster_name}")),
         target_url: raw.target_url.clone(),
         ca: raw.ca.clone(),
     }
@@ -301,49 +313,49 @@ fn report_to(cluster: &str, raw: &RawReport) -> ReportTo {
 
 /// The lease times of the Cluster, with defaults filled in.
 pub fn lease_timing(cluster: &RawCluster) -> LeaseTiming {
-    let usual = LeaseTiming::DEFAULT;
-    let Some(raw) = &cluster.watchdog else { return usual };
+    let defaults = LeaseTiming::DEFAULT;
+    let Some(raw) = &cluster.watchdog else { return defaults };
     LeaseTiming {
-        lease_ttl: time_or(raw.lease_ttl, usual.lease_ttl),
-        self_stop_after: time_or(raw.self_stop_after, usual.self_stop_after),
-        stop_budget: time_or(raw.stop_budget, usual.stop_budget),
-        timeout: time_or(raw.timeout, usual.timeout),
-        reset_latency: time_or(raw.reset_latency, usual.reset_latency),
-        margin: time_or(raw.margin, usual.margin),
-        drift_ppm: raw.drift_ppm.unwrap_or(usual.drift_ppm),
+        lease_ttl: duration_or(raw.lease_ttl, defaults.lease_ttl),
+        self_stop_after: duration_or(raw.self_stop_after, defaults.self_stop_after),
+        stop_budget: duration_or(raw.stop_budget, defaults.stop_budget),
+        timeout: duration_or(raw.timeout, defaults.timeout),
+        reset_latency: duration_or(raw.reset_latency, defaults.reset_latency),
+        margin: duration_or(raw.margin, defaults.margin),
+        drift_ppm: raw.drift_ppm.unwrap_or(defaults.drift_ppm),
     }
 }
 
-fn node(doc: &Doc, raw: &RawNode) -> Node {
-    let level = |level: &Vec<Name>| level.iter().map(|name| DeviceId::new(name.0.as_str())).collect();
-    Node {
+fn resolve_node(doc: &Doc, raw: &RawNode) -> NodeDefinition {
+    let device_ids = |device_ids: &Vec<RawName>| device_ids.iter().map(|name| DeviceId::new(name.0.as_str())).collect();
+    NodeDefinition {
         role: raw.role.unwrap_or(NodeRole::Voter),
         connection: raw.connection.as_ref().map(resource_id),
         addresses: raw.addresses.iter().flatten().map(|address| address.0).collect(),
         labels: doc.labels.clone(),
-        capacity: numbers(&raw.capacity),
-        fencing: raw.fencing.iter().flatten().map(level).collect(),
+        capacity: number_map(&raw.capacity),
+        fencing: raw.fencing.iter().flatten().map(device_ids).collect(),
     }
 }
 
-fn device(raw: &RawFencingDevice) -> FencingDevice {
-    let usual = FencingDevice::new(raw.agent.as_str());
+fn resolve_device(raw: &RawFencingDevice) -> FencingDevice {
+    let defaults = FencingDevice::new(raw.agent.as_str());
     FencingDevice {
-        params: strings(&raw.params),
-        targets: strings(&raw.targets).into_iter().map(|(node, plug)| (NodeId::new(node), plug)).collect(),
-        timeout: time_or(raw.timeout, usual.timeout),
-        delay: time_or(raw.delay, usual.delay),
-        retries: raw.retries.unwrap_or(usual.retries),
-        check: time_or(raw.check, usual.check),
+        params: string_map(&raw.params),
+        targets: string_map(&raw.targets).into_iter().map(|(node, plug)| (NodeId::new(node), plug)).collect(),
+        timeout: duration_or(raw.timeout, defaults.timeout),
+        delay: duration_or(raw.delay, defaults.delay),
+        retries: raw.retries.unwrap_or(defaults.retries),
+        check: duration_or(raw.check, defaults.check),
         // `check::sealed` fills in the secrets.
-        ..usual
+        ..defaults
     }
 }
 
 /// The bundle's settings, with defaults filled in. It is not yet expanded into resources.
-pub fn bundle(raw: &RawBundle, rank: u32) -> Bundle {
+pub fn resolve_bundle(raw: &RawBundle, rank: u32) -> Bundle {
     let container = &raw.container;
-    let mount = |raw: &super::schema::raw::RawMount| Mount {
+    let to_mount = |raw: &super::schema::raw::RawMount| BundleMount {
         from: raw.from.clone(),
         to: raw.to.clone(),
         per_replica: raw.per_replica.unwrap_or(false),
@@ -366,7 +378,7 @@ pub fn bundle(raw: &RawBundle, rank: u32) -> Bundle {
         run_options: container.run_options.clone().unwrap_or_default(),
         command: container.command.clone(),
         network: network.unwrap_or_default(),
-        storage: raw.storage.iter().flatten().map(mount).collect(),
+        storage: raw.storage.iter().flatten().map(to_mount).collect(),
         resource: raw.resource.as_ref().map(resource_id),
         interleave: raw.interleave.unwrap_or(false),
         scores: raw.scores_of.unwrap_or_default(),
@@ -375,45 +387,49 @@ pub fn bundle(raw: &RawBundle, rank: u32) -> Bundle {
 }
 
 /// None only if the agent's name is invalid, which the schema check refuses.
-fn resource(raw: &RawResource, chain: &Chain, cluster: &Cluster, rank: u32) -> Option<Resource> {
+fn resolve_resource(raw: &RawResource, settings: &SettingsChain, cluster: &Cluster, rank: u32) -> Option<Resource> {
     Some(Resource {
-        params: strings(&raw.params),
-        utilization: numbers(&raw.utilization),
+        params: string_map(&raw.params),
+        utilization: number_map(&raw.utilization),
         rank,
         inside: raw.inside.as_ref().map(resource_id),
         max_outage: raw.max_outage.map(|time| time.0),
-        ..settings(raw.agent.parse().ok()?, chain, cluster)
+        ..inherited_resource(raw.agent.parse().ok()?, settings, cluster)
     })
 }
 
 /// The settings that a resource can inherit.
-fn settings(agent: AgentRef, chain: &Chain, cluster: &Cluster) -> Resource {
-    let fencing = cluster.fencing.enabled;
-    let usual = Resource::new(agent);
-    let requires = if fencing { usual.requires } else { Requires::Quorum };
+fn inherited_resource(agent: AgentRef, settings: &SettingsChain, cluster: &Cluster) -> Resource {
+    let fencing_enabled = cluster.fencing.enabled;
+    let defaults = Resource::new(agent);
+    let requires = if fencing_enabled { defaults.requires } else { Requires::Quorum };
     Resource {
-        operations: resource_operations(chain, &usual.agent, fencing),
+        operations: resource_operations(settings, &defaults.agent, fencing_enabled),
         failure: FailurePolicy {
-            threshold: chain.threshold().unwrap_or(usual.failure.threshold),
-            timeout: chain.failure_timeout().unwrap_or(usual.failure.timeout),
+            threshold: settings.failure_threshold().unwrap_or(defaults.failure.threshold),
+            timeout: settings.failure_timeout().unwrap_or(defaults.failure.timeout),
         },
-        stickiness: chain.first(|level| level.stickiness).unwrap_or(usual.stickiness),
-        priority: chain.first(|level| level.priority).unwrap_or(usual.priority),
-        target_role: chain.first(|level| level.target_role).unwrap_or(usual.target_role),
-        managed: chain.first(|level| level.managed).unwrap_or(usual.managed),
-        maintenance: chain.first(|level| level.maintenance).unwrap_or(usual.maintenance),
-        requires: chain.first(|level| level.requires).unwrap_or(requires),
-        quorum_loss: chain.quorum_loss().unwrap_or(cluster.quorum_loss),
-        migratable: chain.first(|level| level.migratable).unwrap_or(usual.migratable),
-        multiple_active: chain.first(|level| level.multiple_active).unwrap_or(usual.multiple_active),
-        influence: chain.first(|level| level.influence).unwrap_or(usual.influence),
-        ..usual
+        stickiness: settings.first_set(|level| level.stickiness).unwrap_or(defaults.stickiness),
+        priority: settings.first_set(|level| level.priority).unwrap_or(defaults.priority),
+        target_role: settings.first_set(|level| level.target_role).unwrap_or(defaults.target_role),
+        managed: settings.first_set(|level| level.managed).unwrap_or(defaults.managed),
+        maintenance: settings.first_set(|level| level.maintenance).unwrap_or(defaults.maintenance),
+        requires: settings.first_set(|level| level.requires).unwrap_or(requires),
+        quorum_loss: settings.quorum_loss().unwrap_or(cluster.quorum_loss),
+        migratable: settings.first_set(|level| level.migratable).unwrap_or(defaults.migratable),
+        multiple_active: settings.first_set(|level| level.multiple_active).unwrap_or(defaults.multiple_active),
+        influence: settings.first_set(|level| level.influence).unwrap_or(defaults.influence),
+        ..defaults
     }
 }
 
 /// All configured operations, and always start, stop and monitor.
-fn resource_operations(chain: &Chain, agent: &AgentRef, fencing: bool) -> BTreeMap<OpName, Operation> {
-    const ALL: [OpName; 10] = [
+fn resource_operations(
+    settings: &SettingsChain,
+    agent: &AgentRef,
+    fencing_enabled: bool,
+) -> BTreeMap<OpName, OperationSettings> {
+    const ALL_OPERATIONS: [OpName; 10] = [
         OpName::Start,
         OpName::Stop,
         OpName::Monitor,
@@ -426,72 +442,83 @@ fn resource_operations(chain: &Chain, agent: &AgentRef, fencing: bool) -> BTreeM
         OpName::Reload,
     ];
     let mut operations = BTreeMap::new();
-    for name in ALL {
-        let written = chain.operation(name);
-        if written.is_none() && !matches!(name, OpName::Start | OpName::Stop | OpName::Monitor) {
+    for name in ALL_OPERATIONS {
+        let configured = settings.operation(name);
+        if configured.is_none() && !matches!(name, OpName::Start | OpName::Stop | OpName::Monitor) {
             continue;
         }
-        let usual = Operation { timeout: Operation::usual_timeout(agent, name), ..Operation::new(name, fencing) };
-        let interval = written.as_ref().and_then(|operation| operation.interval);
-        let operation = Operation {
+        let defaults = OperationSettings {
+            timeout: OperationSettings::default_timeout(agent, name),
+            ..OperationSettings::new(name, fencing_enabled)
+        };
+        let interval = configured.as_ref().and_then(|operation| operation.interval);
+        let operation = OperationSettings {
             // Only monitors are repeated. An interval for another operation has no effect (HA0514).
-            interval: if usual.interval.is_zero() { usual.interval } else { time_or(interval, usual.interval) },
-            timeout: time_or(written.as_ref().and_then(|operation| operation.timeout), usual.timeout),
-            on_fail: written.and_then(|operation| operation.on_fail).unwrap_or(usual.on_fail),
+            interval: if defaults.interval.is_zero() {
+                defaults.interval
+            } else {
+                duration_or(interval, defaults.interval)
+            },
+            timeout: duration_or(configured.as_ref().and_then(|operation| operation.timeout), defaults.timeout),
+            on_fail: configured.and_then(|operation| operation.on_fail).unwrap_or(defaults.on_fail),
         };
         operations.insert(name, operation);
     }
     operations
 }
 
-fn clone(raw: &super::schema::raw::RawClone, rank: u32) -> CloneSpec {
-    let promotable = |raw: super::schema::raw::RawPromotable| Promotable {
+fn resolve_clone(raw: &super::schema::raw::RawClone, rank: u32) -> CloneSpec {
+    let to_promotable = |raw: super::schema::raw::RawPromotable| Promotable {
         max: raw.max.unwrap_or(1),
         per_node: raw.per_node.unwrap_or(1),
     };
-    let usual = CloneSpec::of(resource_id(&raw.resource));
+    let defaults = CloneSpec::new(resource_id(&raw.resource));
     CloneSpec {
         max: raw.max,
-        per_node: raw.per_node.unwrap_or(usual.per_node),
-        promotable: raw.promotable.map(promotable),
-        notify: raw.notify.unwrap_or(usual.notify),
-        interleave: raw.interleave.unwrap_or(usual.interleave),
-        ordered: raw.ordered.unwrap_or(usual.ordered),
-        globally_unique: raw.globally_unique.unwrap_or(usual.globally_unique),
+        per_node: raw.per_node.unwrap_or(defaults.per_node),
+        promotable: raw.promotable.map(to_promotable),
+        notify: raw.notify.unwrap_or(defaults.notify),
+        interleave: raw.interleave.unwrap_or(defaults.interleave),
+        ordered: raw.ordered.unwrap_or(defaults.ordered),
+        globally_unique: raw.globally_unique.unwrap_or(defaults.globally_unique),
         rank,
-        enough: raw.enough,
-        ..usual
+        min_running: raw.enough,
+        ..defaults
     }
 }
 
-fn orders(tree: &Tree) -> BTreeMap<String, Order> {
-    let mut all = BTreeMap::new();
+fn resolve_orders(tree: &DocumentTree) -> BTreeMap<String, Order> {
+    let mut orders = BTreeMap::new();
     for (doc, raw) in tree.orders() {
-        sets::insert_all(&mut all, &doc.name, pairs::orders(raw));
+        sets::insert_numbered(&mut orders, &doc.name, pairs::order_pairs(raw));
     }
-    all
+    orders
 }
 
-fn colocations(tree: &Tree, spec: &Spec) -> BTreeMap<String, Colocation> {
-    let mut all = BTreeMap::new();
+fn resolve_colocations(tree: &DocumentTree, spec: &Spec) -> BTreeMap<String, Colocation> {
+    let mut colocations = BTreeMap::new();
     for (doc, raw) in tree.colocations() {
-        sets::insert_all(&mut all, &doc.name, pairs::colocations(raw, |own| spec.influence_of(own)));
+        sets::insert_numbered(
+            &mut colocations,
+            &doc.name,
+            pairs::colocation_pairs(raw, |dependent| spec.influence_of(dependent)),
+        );
     }
-    all
+    colocations
 }
 
-fn locations(tree: &Tree) -> BTreeMap<String, Location> {
-    let location = |raw: &super::schema::raw::RawLocation| {
-        let (strength, weight) = pairs::strength(raw.strength, raw.weight);
+fn resolve_locations(tree: &DocumentTree) -> BTreeMap<String, Location> {
+    let to_location = |raw: &super::schema::raw::RawLocation| {
+        let (strength, weight) = pairs::strength_and_weight(raw.strength, raw.weight);
         Location {
             resource: resource_id(&raw.resource),
             nodes: match &raw.nodes {
                 RawSelector::Names(names) => {
                     NodeSelector::Names(names.iter().map(|name| NodeId::new(name.0.as_str())).collect())
                 }
-                RawSelector::Nodes(nodes) => match nodes.rule.as_ref().and_then(rules::rule) {
+                RawSelector::Nodes(nodes) => match nodes.rule.as_ref().and_then(rules::resolve_rule) {
                     Some(rule) => NodeSelector::Rule(rule),
-                    None => NodeSelector::Labels(strings(&nodes.match_labels)),
+                    None => NodeSelector::Labels(string_map(&nodes.match_labels)),
                 },
             },
             strength,
@@ -501,15 +528,15 @@ fn locations(tree: &Tree) -> BTreeMap<String, Location> {
             discovery: raw.discovery.unwrap_or_default(),
         }
     };
-    tree.locations().map(|(doc, raw)| (doc.name.clone(), location(raw))).collect()
+    tree.locations().map(|(doc, raw)| (doc.name.clone(), to_location(raw))).collect()
 }
 
-fn tickets(tree: &Tree) -> BTreeMap<String, Ticket> {
-    let ticket = |raw: &super::schema::raw::RawTicket| Ticket {
+fn resolve_tickets(tree: &DocumentTree) -> BTreeMap<String, Ticket> {
+    let to_ticket = |raw: &super::schema::raw::RawTicket| Ticket {
         ticket: raw.ticket.clone(),
         resources: raw.resources.iter().map(resource_id).collect(),
         role: raw.role,
-        on_loss: raw.on_loss.unwrap_or(OnLoss::usual(raw.role)),
+        on_loss: raw.on_loss.unwrap_or(OnLoss::default_for(raw.role)),
     };
-    tree.tickets().map(|(doc, raw)| (doc.name.clone(), ticket(raw))).collect()
+    tree.tickets().map(|(doc, raw)| (doc.name.clone(), to_ticket(raw))).collect()
 }

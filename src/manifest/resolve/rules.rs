@@ -5,27 +5,27 @@
 
 use crate::document::Doc;
 use crate::findings::Code;
-use crate::findings::Report;
+use crate::findings::FindingReport;
 use crate::schema::raw::{RawCalendar, RawRule};
-use hafen_model::{Comparison, Field, Instant, Operator, Rule, Span};
+use hafen_model::{CalendarRange, Field, LabelComparison, Operator, Rule, UnixTime};
 
 /// None only for rules that [`check`] refuses.
-pub fn rule(raw: &RawRule) -> Option<Rule> {
-    let several = |rules: &Vec<RawRule>| rules.iter().map(rule).collect::<Option<Vec<Rule>>>();
+pub fn resolve_rule(raw: &RawRule) -> Option<Rule> {
+    let resolve_all = |rules: &Vec<RawRule>| rules.iter().map(resolve_rule).collect::<Option<Vec<Rule>>>();
     Some(if let Some(rules) = &raw.all {
-        Rule::All(several(rules)?)
+        Rule::All(resolve_all(rules)?)
     } else if let Some(rules) = &raw.any {
-        Rule::Any(several(rules)?)
+        Rule::Any(resolve_all(rules)?)
     } else if let Some(between) = &raw.between {
         Rule::Between(between.from.as_ref().map(|from| from.0), between.until.as_ref().map(|until| until.0))
-    } else if let Some(moment) = &raw.after {
-        Rule::After(moment.0)
-    } else if let Some(moment) = &raw.before {
-        Rule::Before(moment.0)
+    } else if let Some(time) = &raw.after {
+        Rule::After(time.0)
+    } else if let Some(time) = &raw.before {
+        Rule::Before(time.0)
     } else if let Some(calendar) = &raw.calendar {
-        Rule::Calendar(spans(calendar).collect())
+        Rule::Calendar(calendar_ranges(calendar).collect())
     } else {
-        Rule::Label(Comparison {
+        Rule::Label(LabelComparison {
             key: raw.key.clone()?,
             operator: raw.operator?,
             value: raw.value.as_ref().map(|value| value.0.clone()),
@@ -34,7 +34,7 @@ pub fn rule(raw: &RawRule) -> Option<Rule> {
     })
 }
 
-fn spans(raw: &RawCalendar) -> impl Iterator<Item = (Field, Span)> {
+fn calendar_ranges(raw: &RawCalendar) -> impl Iterator<Item = (Field, CalendarRange)> {
     let fields = [
         (Field::Seconds, &raw.seconds),
         (Field::Minutes, &raw.minutes),
@@ -47,11 +47,11 @@ fn spans(raw: &RawCalendar) -> impl Iterator<Item = (Field, Span)> {
         (Field::Years, &raw.years),
         (Field::Weekyears, &raw.weekyears),
     ];
-    fields.into_iter().filter_map(|(field, span)| Some((field, span.as_ref()?.0)))
+    fields.into_iter().filter_map(|(field, range)| Some((field, range.as_ref()?.0)))
 }
 
 /// Checks the rule at this path below `spec`.
-pub fn check(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut Report) {
+pub fn check(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut FindingReport) {
     let forms = [
         ("all", raw.all.is_some()),
         ("any", raw.any.is_some()),
@@ -61,9 +61,9 @@ pub fn check(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut Report) {
         ("before", raw.before.is_some()),
         ("calendar", raw.calendar.is_some()),
     ];
-    let written: Vec<&str> = forms.iter().filter(|(_, there)| *there).map(|(name, _)| *name).collect();
-    let at = |field: &str| doc.span(&[path, &[field]].concat());
-    match written.as_slice() {
+    let present_forms: Vec<&str> = forms.iter().filter(|(_, is_present)| *is_present).map(|(name, _)| *name).collect();
+    let field_span = |field: &str| doc.span(&[path, &[field]].concat());
+    match present_forms.as_slice() {
         [] => {
             let help = "write `key` and `operator`, or one of `all`, `any`, `between`, `after`, `before`, `calendar`";
             report.add(Code::MissingField, doc.file, doc.span(path), "a rule that says nothing", Some(help.into()));
@@ -72,7 +72,7 @@ pub fn check(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut Report) {
         [first, second, ..] => {
             let message = format!("`{first}` and `{second}` in one rule");
             let help = "write two rules, in `all` or `any`".to_owned();
-            report.add(Code::ContradictingFields, doc.file, at(second), message, Some(help));
+            report.add(Code::ContradictingFields, doc.file, field_span(second), message, Some(help));
         }
     }
     if raw.key.is_some() {
@@ -84,31 +84,37 @@ pub fn check(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut Report) {
         match (needs_value, raw.value.is_some()) {
             (None, _) => {
                 let message = "`operator` is missing in a rule";
-                report.add(Code::MissingField, doc.file, at("key"), message, Some("such as `operator: Equal`".into()));
+                report.add(
+                    Code::MissingField,
+                    doc.file,
+                    field_span("key"),
+                    message,
+                    Some("such as `operator: Equal`".into()),
+                );
             }
             (Some(true), false) => {
-                report.add(Code::MissingField, doc.file, at("operator"), "`value` is missing in a rule", None);
+                report.add(Code::MissingField, doc.file, field_span("operator"), "`value` is missing in a rule", None);
             }
             (Some(false), true) => {
                 let message = "`value` has no effect on an operator that only asks whether there is one";
-                report.add(Code::NoEffect, doc.file, at("value"), message, Some("remove the line".into()));
+                report.add(Code::NoEffect, doc.file, field_span("value"), message, Some("remove the line".into()));
             }
             (Some(true), true) | (Some(false), false) => {}
         }
     }
-    let empty = raw.between.as_ref().is_some_and(|between| between.from.is_none() && between.until.is_none());
-    if empty {
+    let is_empty_range = raw.between.as_ref().is_some_and(|between| between.from.is_none() && between.until.is_none());
+    if is_empty_range {
         let help = "write `from`, `until` or both".to_owned();
-        report.add(Code::MissingField, doc.file, at("between"), "`between` without an end", Some(help));
+        report.add(Code::MissingField, doc.file, field_span("between"), "`between` without an end", Some(help));
     }
     for (field, rules) in [("all", &raw.all), ("any", &raw.any)] {
-        for (place, inner) in rules.iter().flatten().enumerate() {
-            check(doc, &[path, &[field, &place.to_string()]].concat(), inner, report);
+        for (index, nested_rule) in rules.iter().flatten().enumerate() {
+            check(doc, &[path, &[field, &index.to_string()]].concat(), nested_rule, report);
         }
     }
 }
 
 /// Reads a time, for the raw types.
-pub fn moment(text: &str) -> Result<Instant, String> {
+pub fn parse_timestamp(text: &str) -> Result<UnixTime, String> {
     text.parse()
 }

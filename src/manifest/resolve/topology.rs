@@ -1,16 +1,16 @@
 //! Finds the group, clone and bundle of each resource.
 //!
-//! Input → output: a [`Tree`] → maps between names. Each lookup takes logarithmic time.
+//! Input → output: a [`DocumentTree`] → maps between names. Each lookup takes logarithmic time.
 //!
 //! Deliberately absent: checks. Names without a document stay in the maps; `references` reports them.
 
-use crate::document::Tree;
+use crate::document::DocumentTree;
 use crate::schema::raw::{RawBundle, RawClone};
 use hafen_model::Kind;
 use std::collections::BTreeMap;
 
 /// The names of resources, groups and clones, and which of them contains which.
-pub struct Topology<'a> {
+pub struct ResourceTopology<'a> {
     members: BTreeMap<&'a str, Vec<&'a str>>,
     group_of: BTreeMap<&'a str, &'a str>,
     clones: BTreeMap<&'a str, &'a RawClone>,
@@ -21,8 +21,8 @@ pub struct Topology<'a> {
     bundle_of: BTreeMap<&'a str, &'a str>,
 }
 
-impl<'a> Topology<'a> {
-    pub fn of(tree: &'a Tree) -> Self {
+impl<'a> ResourceTopology<'a> {
+    pub fn from_tree(tree: &'a DocumentTree) -> Self {
         let mut topology = Self {
             members: BTreeMap::new(),
             group_of: BTreeMap::new(),
@@ -46,7 +46,7 @@ impl<'a> Topology<'a> {
         for (doc, clone) in tree.clones() {
             topology.clones.entry(&doc.name).or_insert(clone);
             // Ignore clones of clones, which are refused anyway. So no chain here is longer than two steps.
-            if tree.find(Kind::Clone, &clone.resource.0).is_none_or(|content| content.kind != Kind::Clone) {
+            if tree.find(Kind::Clone, &clone.resource.0).is_none_or(|cloned| cloned.kind != Kind::Clone) {
                 topology.clone_of.entry(&clone.resource.0).or_insert(&doc.name);
             }
         }
@@ -66,12 +66,12 @@ impl<'a> Topology<'a> {
     }
 
     /// The clone with this name, or the clone of this resource or of its group.
-    pub fn clone_around(&self, name: &str) -> Option<(&'a str, &'a RawClone)> {
+    pub fn enclosing_clone(&self, name: &str) -> Option<(&'a str, &'a RawClone)> {
         let clone = self.clones.get_key_value(name).map(|(name, _)| *name);
-        let around = || self.clone_of.get(name).copied();
-        let around_group = || self.group_of(name).and_then(|group| self.clone_of.get(group).copied());
-        let clone = clone.or_else(around).or_else(around_group)?;
-        self.clones.get(clone).map(|found| (clone, *found))
+        let of_resource = || self.clone_of.get(name).copied();
+        let of_group = || self.group_of(name).and_then(|group| self.clone_of.get(group).copied());
+        let clone = clone.or_else(of_resource).or_else(of_group)?;
+        self.clones.get(clone).map(|raw| (clone, *raw))
     }
 
     /// The outermost container of a name: its clone, otherwise its group, otherwise itself.
@@ -79,7 +79,7 @@ impl<'a> Topology<'a> {
     where
         'a: 'n,
     {
-        match self.clone_around(name) {
+        match self.enclosing_clone(name) {
             Some((clone, _)) => clone,
             None => self.bundle_of(name).or_else(|| self.group_of(name)).unwrap_or(name),
         }
@@ -96,14 +96,14 @@ impl<'a> Topology<'a> {
         if let Some(bundle) = bundle {
             return bundle.container.promoted.is_some();
         }
-        self.clone_around(name).is_some_and(|(_, clone)| clone.promotable.is_some())
+        self.enclosing_clone(name).is_some_and(|(_, clone)| clone.promotable.is_some())
     }
 
     /// Whether `outer` is a group or clone that contains `inner`.
     pub fn contains(&self, outer: &str, inner: &str) -> bool {
-        let content = self.clones.get(outer).map(|clone| clone.resource.0.as_str());
-        content == Some(inner)
+        let cloned = self.clones.get(outer).map(|clone| clone.resource.0.as_str());
+        cloned == Some(inner)
             || self.bundle_of(inner) == Some(outer)
-            || self.group_of(inner).is_some_and(|group| group == outer || content == Some(group))
+            || self.group_of(inner).is_some_and(|group| group == outer || cloned == Some(group))
     }
 }

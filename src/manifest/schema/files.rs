@@ -1,6 +1,6 @@
 //! The fields about rendered files, as written.
 
-use super::raw::{Name, Param, RawSecret, RawSelector, documents};
+use super::raw::{RawName, RawSecret, RawSelector, RawString, documents};
 use hafen_model::{CommandLine, Delimiters, OnChange};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -12,15 +12,15 @@ documents! {
         /// The nodes that get the files: names or `matchLabels`; default all, witnesses too.
         nodes: Option<RawSelector>,
         /// Replaces `nodes`: the files join those of this resource, with its check and its `onChange`.
-        resource: Option<Name>,
+        resource: Option<RawName>,
         /// Texts for the templates.
-        params: Option<BTreeMap<String, Param>>,
+        params: Option<BTreeMap<String, RawString>>,
         /// Secrets for the templates.
         secrets: Option<BTreeMap<String, RawSecret>>,
         /// The files, by absolute path.
         files: BTreeMap<String, RawFile>,
         /// A command that must succeed within 10s, with the new files in place for it alone.
-        check: Option<Vec<Param>>,
+        check: Option<Vec<RawString>>,
         /// A command that runs after the files have changed, or Ignore. With `resource`, it replaces that one's
         /// `onChange` for these files.
         on_change: Option<RawOnChange>,
@@ -33,11 +33,11 @@ documents! {
         /// Replaces `template`: the template itself.
         text: Option<String>,
         /// A name or a number; default root.
-        owner: Option<Param>,
+        owner: Option<RawString>,
         /// A name or a number; default root.
-        group: Option<Param>,
+        group: Option<RawString>,
         /// Octal, in quotes; default "0644", or "0600" if the template reads a secret.
-        mode: Option<Param>,
+        mode: Option<RawString>,
         /// How the template marks its expressions; default Braces.
         delimiters: Option<Delimiters>,
         /// True: a file that lies there may be replaced. It comes back when this entry goes. Default false.
@@ -49,7 +49,7 @@ documents! {
 #[serde(untagged)]
 pub enum RawOnChange {
     Word(Reaction),
-    Command(Vec<Param>),
+    Command(Vec<RawString>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -65,11 +65,11 @@ impl From<&RawOnChange> for OnChange {
             RawOnChange::Word(Reaction::Restart) => Self::Restart,
             RawOnChange::Word(Reaction::Reload) => Self::Reload,
             RawOnChange::Word(Reaction::Ignore) => Self::Ignore,
-            RawOnChange::Command(words) => Self::Command(command_line(words)),
+            RawOnChange::Command(arguments) => Self::Command(command_line(arguments)),
         }
     }
 }
 
-pub fn command_line(words: &[Param]) -> CommandLine {
-    words.iter().map(|word| word.0.clone()).collect()
+pub fn command_line(arguments: &[RawString]) -> CommandLine {
+    arguments.iter().map(|argument| argument.0.clone()).collect()
 }

@@ -1,7 +1,8 @@
 //! The fields about virtual machines, as written.
 
 use super::raw::{
-    Amount, Inherited, Name, Param, Quantity, RawFailure, RawOperations, RawSecret, Time, documents, inheritable,
+    Inherited, RawDuration, RawFailure, RawName, RawOperations, RawQuantity, RawSecret, RawSize, RawString, documents,
+    inheritable,
 };
 use hafen_model::spec::guest::Connect;
 use hafen_model::{Influence, MultipleActive, QuorumLoss, Requires, TargetRole};
@@ -14,7 +15,7 @@ inheritable! {
     /// changed field waits for the guest's next start; only `size` takes effect at once.
     struct RawVirtualMachine {
         /// Such as `2GiB`. With 128 MiB more, it counts against `capacity.memory` of the nodes, in MiB.
-        memory: Amount,
+        memory: RawSize,
         /// The number of processors; default 1.
         #[schemars(range(min = 1, max = 255))]
         cpus: Option<u32>,
@@ -25,7 +26,7 @@ inheritable! {
         networks: Option<Vec<RawNetwork>>,
         /// Names among `images` of the Cluster. Each lies in a drive of its own.
         #[schemars(length(max = 4))]
-        cdrom: Option<Vec<Name>>,
+        cdrom: Option<Vec<RawName>>,
         /// A template of cloud-init's user data, by its path relative to this manifest.
         cloud_init: Option<String>,
         /// Secrets for the templates.
@@ -37,7 +38,7 @@ inheritable! {
         /// Virtio (default), or Standard (SATA, e1000e) for guests without those drivers.
         hardware: Option<Hardware>,
         /// A CPU model of libvirt that all its nodes have; default Westmere.
-        cpu: Option<Name>,
+        cpu: Option<RawName>,
         /// Kvm (default), or Emulated for hosts without it.
         driver: Option<Driver>,
         /// A template of the whole domain XML, for what no field says. It must have `{{ params.uuid }}` as its UUID.
@@ -45,9 +46,9 @@ inheritable! {
         /// The UUID of a domain that existed before; default: it follows from the names of cluster and guest.
         uuid: Option<String>,
         /// How long the guest may take to shut down before it is switched off; default 90s.
-        shutdown_timeout: Option<Time>,
+        shutdown_timeout: Option<RawDuration>,
         /// What else it needs of a node's capacity.
-        utilization: Option<BTreeMap<String, Quantity>>,
+        utilization: Option<BTreeMap<String, RawQuantity>>,
     }
 }
 
@@ -55,31 +56,31 @@ documents! {
     /// One disk. It has one of `folder`, `volume`, `rbd` and `device`.
     struct RawDisk {
         /// The least size, such as `20GiB`; default: that of the image. A disk grows, and never shrinks.
-        size: Option<Amount>,
+        size: Option<RawSize>,
         /// What the disk is filled with, once: a name among `images` of the Cluster.
-        image: Option<Name>,
+        image: Option<RawName>,
         /// A raw file in this folder, which the nodes share.
         #[schemars(extend("format" = "hafen-path"))]
         folder: Option<String>,
         /// A logical volume of this volume group, on each of `nodes`.
-        volume: Option<Name>,
+        volume: Option<RawName>,
         /// With `volume`: one node, or two that DRBD keeps equal.
-        nodes: Option<Vec<Name>>,
+        nodes: Option<Vec<RawName>>,
         /// An image in this pool of Ceph, by the host's `ceph.conf`.
-        rbd: Option<Name>,
+        rbd: Option<RawName>,
         /// A raw file or block device that exists and is the same on all nodes. hafen never makes, grows or destroys it.
         #[schemars(extend("format" = "hafen-path"))]
         device: Option<String>,
         /// The name of a kept disk to use, as `hafen vm disk list` shows it; default `GUEST-NAME`.
-        from: Option<Name>,
+        from: Option<RawName>,
     }
 
     /// One network card.
     struct RawNetwork {
         /// A bridge that the hosts have.
-        bridge: Name,
+        bridge: RawName,
         /// In quotes; default: it follows from the names of cluster, guest and bridge.
-        mac: Option<Param>,
+        mac: Option<RawString>,
         /// The VLAN of its port. Needs Open vSwitch, or libvirt 11.
         #[schemars(range(min = 1, max = 4094))]
         vlan: Option<u16>,
@@ -93,7 +94,7 @@ documents! {
         #[schemars(extend("format" = "hafen-path"))]
         file: Option<String>,
         /// As `sha256sum` prints it.
-        sha256: Param,
+        sha256: RawString,
     }
 
     /// How hosts reach each other for DRBD and live moves.

@@ -19,13 +19,13 @@ use std::collections::BTreeMap;
 pub const API_VERSION: &str = "hafen/v1alpha1";
 
 /// The schemas, and the definitions that they refer to.
-pub struct Schemas {
+pub struct ManifestSchemas {
     /// Schemas of whole documents, by kind.
     kinds: BTreeMap<Kind, Value>,
     definitions: Map<String, Value>,
 }
 
-impl Schemas {
+impl ManifestSchemas {
     pub fn generate() -> Self {
         let mut generator = SchemaSettings::draft2020_12().for_deserialize().into_generator();
         let metadata = generator.subschema_for::<raw::RawMetadata>();
@@ -66,7 +66,7 @@ impl Schemas {
         Self { kinds, definitions }
     }
 
-    pub fn kind(&self, kind: Kind) -> &Value {
+    pub fn for_kind(&self, kind: Kind) -> &Value {
         // `generate` adds every kind. If one were missing, `Null` as a schema would allow nothing.
         self.kinds.get(&kind).unwrap_or(&Value::Null)
     }
@@ -78,7 +78,7 @@ impl Schemas {
     }
 
     /// Follows `$ref`s and single-element `anyOf`s.
-    pub fn deref<'a>(&'a self, mut schema: &'a Value) -> &'a Value {
+    pub fn resolve_ref<'a>(&'a self, mut schema: &'a Value) -> &'a Value {
         // Eight steps are enough: the types never nest references deeper.
         for _ in 0..8 {
             let target = schema.get("$ref").and_then(Value::as_str).and_then(|path| path.strip_prefix("#/$defs/"));
@@ -93,15 +93,15 @@ impl Schemas {
 }
 
 /// JSON Schemas by file name: one per kind, and `manifest.json` for all of them.
-pub fn schema() -> BTreeMap<String, Value> {
-    let mut schemas = Schemas::generate();
+pub fn json_schemas() -> BTreeMap<String, Value> {
+    let mut schemas = ManifestSchemas::generate();
     for (name, definition) in &mut schemas.definitions {
-        if !OF_OVERLAYS.contains(&name.as_str()) {
-            admit_references(definition);
+        if !OVERLAY_DEFINITIONS.contains(&name.as_str()) {
+            allow_variable_references(definition);
         }
     }
     schemas.definitions.insert(
-        REFERENCE.into(),
+        VARIABLE_REFERENCE.into(),
         json!({ "description": "A variable of an Overlay.", "type": "string", "pattern": "\\$\\{" }),
     );
     let dialect = "https://json-schema.org/draft/2020-12/schema";
@@ -113,7 +113,7 @@ pub fn schema() -> BTreeMap<String, Value> {
         if let Value::Object(fields) = &mut file {
             fields.insert("$schema".into(), dialect.into());
             fields.insert("title".into(), format!("hafen {kind}").into());
-            fields.insert("$defs".into(), Value::Object(reachable(document, &schemas.definitions)));
+            fields.insert("$defs".into(), Value::Object(reachable_definitions(document, &schemas.definitions)));
         }
         files.insert(format!("{}.json", kind.as_str().to_lowercase()), file);
         all_definitions.insert(kind.as_str().into(), document.clone());
@@ -125,15 +125,15 @@ pub fn schema() -> BTreeMap<String, Value> {
 }
 
 /// The definitions that a schema refers to, directly or through other definitions.
-fn reachable(schema: &Value, definitions: &Map<String, Value>) -> Map<String, Value> {
-    let mut found = Map::new();
+fn reachable_definitions(schema: &Value, definitions: &Map<String, Value>) -> Map<String, Value> {
+    let mut reached = Map::new();
     let mut queue = vec![schema];
     while let Some(value) = queue.pop() {
         match value {
             Value::Object(fields) => {
                 let name = fields.get("$ref").and_then(Value::as_str).and_then(|path| path.strip_prefix("#/$defs/"));
                 if let Some((name, definition)) = name.and_then(|name| definitions.get_key_value(name))
-                    && found.insert(name.clone(), definition.clone()).is_none()
+                    && reached.insert(name.clone(), definition.clone()).is_none()
                 {
                     queue.push(definition);
                 }
@@ -143,38 +143,42 @@ fn reachable(schema: &Value, definitions: &Map<String, Value>) -> Map<String, Va
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
         }
     }
-    found
+    reached
 }
 
 /// The name of the definition for a reference to a variable (`${name}`).
-const REFERENCE: &str = "Reference";
+const VARIABLE_REFERENCE: &str = "Reference";
 /// Definitions that only Overlay documents use. Their own fields cannot contain variables.
-const OF_OVERLAYS: [&str; 5] = ["RawOverlay", "RawVariable", "VariableType", "RawPatch", "RawTarget"];
+const OVERLAY_DEFINITIONS: [&str; 5] = ["RawOverlay", "RawVariable", "VariableType", "RawPatch", "RawTarget"];
 
 /// Also allows `${name}` in place of a single value or a list of single values. Fields that accept any text need no
 /// change.
-fn admit_references(schema: &mut Value) {
+fn allow_variable_references(schema: &mut Value) {
     let Value::Object(fields) = schema else { return };
-    let of_type = |name: &str| fields.get("type").and_then(Value::as_str) == Some(name);
-    let narrow = ["pattern", "enum", "format"].iter().any(|key| fields.contains_key(*key));
-    let words = fields.contains_key("oneOf") || (fields.contains_key("enum") && !of_type("object"));
-    let single = words || of_type("integer") || of_type("boolean") || of_type("array") || (of_type("string") && narrow);
-    let any_text = fields.get("pattern").and_then(Value::as_str) == Some("^");
+    let has_type = |name: &str| fields.get("type").and_then(Value::as_str) == Some(name);
+    let is_restricted = ["pattern", "enum", "format"].iter().any(|key| fields.contains_key(*key));
+    let is_enum = fields.contains_key("oneOf") || (fields.contains_key("enum") && !has_type("object"));
+    let is_simple_value = is_enum
+        || has_type("integer")
+        || has_type("boolean")
+        || has_type("array")
+        || (has_type("string") && is_restricted);
+    let accepts_any_text = fields.get("pattern").and_then(Value::as_str) == Some("^");
     // First the inner schemas. After a schema is wrapped, its inside is not visited again.
     for key in ["items", "additionalProperties"] {
         if let Some(inner) = fields.get_mut(key) {
-            admit_references(inner);
+            allow_variable_references(inner);
         }
     }
     if let Some(Value::Array(choices)) = fields.get_mut("anyOf") {
-        choices.iter_mut().for_each(admit_references);
+        choices.iter_mut().for_each(allow_variable_references);
     }
     if let Some(Value::Object(properties)) = fields.get_mut("properties") {
-        properties.values_mut().for_each(admit_references);
+        properties.values_mut().for_each(allow_variable_references);
     }
-    if single && !any_text {
+    if is_simple_value && !accepts_any_text {
         let description = fields.remove("description");
-        let reference = json!({ "$ref": format!("#/$defs/{REFERENCE}") });
+        let reference = json!({ "$ref": format!("#/$defs/{VARIABLE_REFERENCE}") });
         let mut wrapped = json!({ "anyOf": [schema.take(), reference] });
         if let (Some(description), Value::Object(fields)) = (description, &mut wrapped) {
             fields.insert("description".into(), description);
@@ -211,21 +215,21 @@ mod tests {
 
     #[test]
     fn schemas_in_the_repository_are_current() {
-        let folder = hafen_model::testing::repository_path("schemas");
-        for (name, schema) in schema() {
+        let dir = hafen_model::testing::repository_path("schemas");
+        for (name, schema) in json_schemas() {
             let text = serde_json::to_string_pretty(&schema).unwrap() + "\n";
-            expect_file![folder.join(&name)].assert_eq(&text);
+            expect_file![dir.join(&name)].assert_eq(&text);
         }
     }
 
     #[test]
     fn the_field_tables_of_the_manual_are_current() {
-        const MARK: &str = "<!-- The rest of this page is generated from the types: make fix -->\n";
+        const GENERATED_MARKER: &str = "<!-- The rest of this page is generated from the types: make fix -->\n";
         let path = hafen_model::testing::repository_path("docs/manifests.md");
         let stored = std::fs::read_to_string(&path).unwrap();
-        let (guide, _) = stored.split_once(MARK).unwrap();
-        let current = super::super::reference::reference();
+        let (guide, _) = stored.split_once(GENERATED_MARKER).unwrap();
+        let current = super::super::reference::field_reference();
         assert!(current.len() > 10_000, "the tables are nearly empty");
-        expect_file![path].assert_eq(&format!("{guide}{MARK}{current}"));
+        expect_file![path].assert_eq(&format!("{guide}{GENERATED_MARKER}{current}"));
     }
 }

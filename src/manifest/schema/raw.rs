@@ -22,7 +22,8 @@ pub use super::rule::{RawCalendar, RawRule};
 pub use super::scenario::{FailingOperation, RawExpectation, RawScenario, RawScenarioStep};
 pub use super::source::RawSource;
 pub use super::values::{
-    Address, Amount, NAME_PATTERN, Name, Param, Quantity, Range, Time, Time1970, TimeOfDay, TimeZoneName, Weight,
+    NAME_PATTERN, RawAddress, RawDuration, RawName, RawQuantity, RawRange, RawSize, RawString, RawTimestamp, RawWeight,
+    TimeOfDay, TimeZoneName,
 };
 
 macro_rules! documents {
@@ -122,7 +123,7 @@ inheritable! {
         #[schemars(extend("format" = "hafen-agent"))]
         agent: String,
         /// Parameters of the agent. All values are strings.
-        params: Option<BTreeMap<String, Param>>,
+        params: Option<BTreeMap<String, RawString>>,
         /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
         secrets: Option<BTreeMap<String, RawSecret>>,
         /// An address that follows the service, such as `192.0.2.10/24`: up before it starts, or with its promoted copy.
@@ -132,22 +133,22 @@ inheritable! {
         /// and `secrets`.
         files: Option<BTreeMap<String, RawFile>>,
         /// A command that must succeed within 10s, with the new files in place for it alone.
-        check: Option<Vec<Param>>,
+        check: Option<Vec<RawString>>,
         /// What makes the running service read changed files, and how a systemd unit changes its role: Restart
         /// (default), Reload, Ignore, or a command.
         on_change: Option<RawOnChange>,
         /// A command that succeeds if this copy has all that the promoted one has. Only such a copy is promoted.
-        promote_if: Option<Vec<Param>>,
+        promote_if: Option<Vec<RawString>>,
         /// A command that runs before a copy starts, if another one was promoted since it last ran.
-        rejoin: Option<Vec<Param>>,
+        rejoin: Option<Vec<RawString>>,
         /// How much of a node's capacity the resource needs.
-        utilization: Option<BTreeMap<String, Quantity>>,
+        utilization: Option<BTreeMap<String, RawQuantity>>,
         /// The resource (a virtual machine or a container) inside which this one runs. This one runs on the same node
         /// and starts later. If it fails, the outer resource is restarted. Planned, but not run.
-        inside: Option<Name>,
+        inside: Option<RawName>,
         /// The longest time that the resource may be down when it fails or its node is lost. A longer possible time is
         /// reported as a finding. With `monitorDeep`, a failure may last until that monitor has run.
-        max_outage: Option<Time>,
+        max_outage: Option<RawDuration>,
     }
 
     /// Replicated containers. Each replica has its own address, its own connection and one copy of the resource inside.
@@ -160,7 +161,7 @@ inheritable! {
         /// Folders and files of the host that are mounted in each container.
         storage: Option<Vec<RawMount>>,
         /// The name of the resource that runs inside the container; default: only the image's own command runs.
-        resource: Option<Name>,
+        resource: Option<RawName>,
         /// Resources that depend on the bundle wait only for the replica on their own node; default false.
         interleave: Option<bool>,
         /// Whose attributes hold the promotion scores of the resource inside; default Inside.
@@ -170,13 +171,13 @@ inheritable! {
     /// Resources that run together on one node. They start in order and stop in reverse order.
     struct RawGroup {
         /// Names of resources.
-        members: Vec<Name>,
+        members: Vec<RawName>,
     }
 
     /// Several copies of one resource or group.
     struct RawClone {
         /// The name of a resource or a group.
-        resource: Name,
+        resource: RawName,
         /// The largest number of copies; default one per node.
         #[schemars(range(max = 10_000))]
         max: Option<u32>,
@@ -204,11 +205,11 @@ documents! {
     /// The name and labels of a document.
     struct RawMetadata {
         /// The name that other documents use to refer to this one.
-        name: Name,
+        name: RawName,
         /// Labels. Location constraints can select nodes by their labels.
-        labels: Option<BTreeMap<String, Param>>,
+        labels: Option<BTreeMap<String, RawString>>,
         /// Notes for people and other tools. hafen ignores them.
-        annotations: Option<BTreeMap<String, Param>>,
+        annotations: Option<BTreeMap<String, RawString>>,
     }
 
     /// Settings of the whole cluster. May be `{}`.
@@ -220,7 +221,7 @@ documents! {
         /// What a node without quorum does with its resources; default Stop.
         quorum_loss: Option<QuorumLoss>,
         /// How long a known node may stay silent after the cluster starts, before it is fenced; default 2m.
-        join_grace: Option<Time>,
+        join_grace: Option<RawDuration>,
         /// A push that stops more resources than this needs the push option `-o allow-removals`; default 5. Those that it
         /// stops with `targetRole: Stopped` do not count.
         max_removals: Option<u32>,
@@ -273,9 +274,9 @@ documents! {
     /// When a new commit counts as good.
     struct RawConfirmation {
         /// How long after it was accepted a commit must be confirmed at the latest; default 10m.
-        deadline: Option<Time>,
+        deadline: Option<RawDuration>,
         /// How long everything must be healthy without a break; default 10s.
-        stable: Option<Time>,
+        stable: Option<RawDuration>,
         /// Who confirms a commit; default Health.
         by: Option<ConfirmedBy>,
     }
@@ -285,9 +286,9 @@ documents! {
         /// Default: a heartbeat of 100ms, suspect after 1500ms. Fast: 50ms and 400ms.
         profile: Option<Profile>,
         /// How often each node sends a heartbeat.
-        heartbeat: Option<Time>,
+        heartbeat: Option<RawDuration>,
         /// How long a node must be silent to become suspect.
-        suspect_after: Option<Time>,
+        suspect_after: Option<RawDuration>,
     }
 
     /// How lost nodes are switched off.
@@ -296,7 +297,7 @@ documents! {
         /// operator confirms that it is off.
         enabled: Option<bool>,
         /// How long one attempt may take: one level with all its devices. Default 60s.
-        timeout: Option<Time>,
+        timeout: Option<RawDuration>,
         /// What a fencing device does with a node; default Reboot.
         action: Option<FencingAction>,
         /// Ignore the result of a device that never passed a test; default false.
@@ -306,7 +307,7 @@ documents! {
         max_fences: Option<u32>,
         /// UNSAFE, only with `enabled: false`: a node that is silent for this long is taken to be off. Only plans use this;
         /// a running cluster waits for evidence.
-        assume_off: Option<Time>,
+        assume_off: Option<RawDuration>,
         /// Which lost nodes are fenced; default Needed.
         when: Option<FenceWhen>,
     }
@@ -314,17 +315,17 @@ documents! {
     /// How long each step may take until a silent node has certainly stopped everything.
     struct RawWatchdog {
         /// How long after its last acknowledged heartbeat a node counts as off; default 12s.
-        lease_ttl: Option<Time>,
+        lease_ttl: Option<RawDuration>,
         /// A node whose heartbeats were not acknowledged for this long stops its resources; default 1500ms.
-        self_stop_after: Option<Time>,
+        self_stop_after: Option<RawDuration>,
         /// How long the node may take to stop them before it lets the watchdog reset it; default 2s.
-        stop_budget: Option<Time>,
+        stop_budget: Option<RawDuration>,
         /// The time-out of the watchdog, in whole seconds; default 3s.
-        timeout: Option<Time>,
+        timeout: Option<RawDuration>,
         /// The time from the watchdog's decision to reset until the machine does nothing any more; default 1s.
-        reset_latency: Option<Time>,
+        reset_latency: Option<RawDuration>,
         /// Extra time for safety; default 1s.
-        margin: Option<Time>,
+        margin: Option<RawDuration>,
         /// The largest drift of a clock, in parts per million; default 1000.
         #[schemars(range(max = 100000))]
         drift_ppm: Option<u32>,
@@ -353,16 +354,16 @@ documents! {
     /// A machine and its role in the cluster.
     struct RawNode {
         /// One address for each network. The first belongs to link 0. A running cluster needs at least one.
-        addresses: Option<Vec<Address>>,
+        addresses: Option<Vec<RawAddress>>,
         /// The role of the node; default Voter.
         role: Option<NodeRole>,
         /// Only with `role: Remote`: the resource that connects to the node. The node is available while that resource
         /// runs.
-        connection: Option<Name>,
+        connection: Option<RawName>,
         /// The capacity of the node, under names of your choice.
-        capacity: Option<BTreeMap<String, Quantity>>,
+        capacity: Option<BTreeMap<String, RawQuantity>>,
         /// Fencing levels, in the order in which they are tried. In a level every device must succeed.
-        fencing: Option<Vec<Vec<Name>>>,
+        fencing: Option<Vec<Vec<RawName>>>,
     }
 
     /// A device that switches nodes off.
@@ -371,20 +372,20 @@ documents! {
         #[schemars(extend("format" = "hafen-fence-agent"))]
         agent: String,
         /// Parameters of the agent. All values are strings.
-        params: Option<BTreeMap<String, Param>>,
+        params: Option<BTreeMap<String, RawString>>,
         /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
         secrets: Option<BTreeMap<String, RawSecret>>,
         /// The device's name for each node; default the node's name.
-        targets: Option<BTreeMap<String, Param>>,
+        targets: Option<BTreeMap<String, RawString>>,
         /// How long one run of the agent may take; default 60s.
-        timeout: Option<Time>,
+        timeout: Option<RawDuration>,
         /// How long to wait before the device is used; default 0s.
-        delay: Option<Time>,
+        delay: Option<RawDuration>,
         /// How often a failed try is repeated; default 2.
         #[schemars(range(max = 100))]
         retries: Option<u32>,
         /// How often each node that may need the device reads the power of the nodes behind it; default 10m.
-        check: Option<Time>,
+        check: Option<RawDuration>,
     }
 
     /// A secret, in one of three forms.
@@ -428,7 +429,7 @@ documents! {
 
     struct RawBundleNetwork {
         /// The address of the first replica. The other replicas get the addresses after it.
-        address: Option<Address>,
+        address: Option<RawAddress>,
         /// Prefix length of the addresses.
         #[schemars(range(min = 1, max = 128))]
         prefix: Option<u32>,
@@ -440,7 +441,7 @@ documents! {
         /// The network mode of the container runtime, such as `host`.
         mode: Option<String>,
         /// Ports of each address that lead into the container: `"80"`, or `"8080:80"` if the port inside is different.
-        publish: Option<Vec<Param>>,
+        publish: Option<Vec<RawString>>,
     }
 
     struct RawMount {
@@ -473,10 +474,10 @@ documents! {
 
     struct RawOperation {
         /// How often a monitor runs; default 10s, of `monitorDeep` 5m. `0s`: never. Other operations ignore it.
-        interval: Option<Time>,
+        interval: Option<RawDuration>,
         /// How long the operation may take; default 20s. The stop of a systemd unit gets 100s, or 10s more than the
         /// unit's `TimeoutStopSec` if that is longer.
-        timeout: Option<Time>,
+        timeout: Option<RawDuration>,
         /// What happens after the operation fails; default Restart. Default for `stop`: Fence if fencing is enabled,
         /// otherwise Block.
         on_fail: Option<OnFail>,
@@ -491,7 +492,7 @@ documents! {
         #[schemars(range(max = 1_000_000))]
         threshold: Option<u32>,
         /// Failures older than this are forgotten; default 10m. `0s`: they are never forgotten.
-        timeout: Option<Time>,
+        timeout: Option<RawDuration>,
     }
 
     #[derive(Copy)]
@@ -516,9 +517,9 @@ documents! {
 
     struct RawOrderFirst {
         /// A resource, group or clone.
-        resource: Option<Name>,
+        resource: Option<RawName>,
         /// Replaces `resource`: one of these is enough.
-        any_of: Option<Vec<Name>>,
+        any_of: Option<Vec<RawName>>,
         /// If `first` is a clone, one of its copies is enough, and `then` does not wait for the others; default false.
         any_copy: Option<bool>,
         /// The action that is ordered; default Start, for `first` and `then`.
@@ -527,14 +528,14 @@ documents! {
 
     struct RawOrderEnd {
         /// A resource, group or clone.
-        resource: Name,
+        resource: RawName,
         /// The action that is ordered; default Start, for `first` and `then`.
         action: Option<OrderAction>,
     }
 
     struct RawOrderSet {
         /// Resources, groups or clones.
-        members: Vec<Name>,
+        members: Vec<RawName>,
         /// True: the members of the set act one after the other. Default true.
         sequential: Option<bool>,
         /// False: one member of the set is enough for the next set to begin. Default true.
@@ -547,7 +548,7 @@ documents! {
     /// placed with the set after it.
     struct RawColocation {
         /// A resource, group or clone.
-        resource: Option<Name>,
+        resource: Option<RawName>,
         /// The constraint applies only in this role.
         role: Option<Role>,
         with: Option<RawColocationEnd>,
@@ -556,7 +557,7 @@ documents! {
         /// How strongly the constraint is meant; default Required.
         strength: Option<Strength>,
         /// Only for Preferred and Avoid: 0 to 999999, or Infinite. Default 100.
-        weight: Option<Weight>,
+        weight: Option<RawWeight>,
         /// Default: both resources run on the same node. With a label: they run on nodes that have the same value of
         /// this label.
         node_label: Option<String>,
@@ -566,14 +567,14 @@ documents! {
 
     struct RawColocationEnd {
         /// A resource, group or clone.
-        resource: Name,
+        resource: RawName,
         /// The constraint applies only in this role.
         role: Option<Role>,
     }
 
     struct RawColocationSet {
         /// Resources, groups or clones.
-        members: Vec<Name>,
+        members: Vec<RawName>,
         /// True: each member is placed with the member before it; Forbidden and Avoid keep all members apart. Only
         /// its first member is then bound to the last one of the next set. Default true.
         sequential: Option<bool>,
@@ -582,13 +583,13 @@ documents! {
         /// The strength between the members of this set; default: the strength of the constraint.
         strength: Option<Strength>,
         /// Only for Preferred and Avoid between the members of this set.
-        weight: Option<Weight>,
+        weight: Option<RawWeight>,
     }
 
     /// The nodes on which a resource runs or does not run.
     struct RawLocation {
         /// A resource, group or clone.
-        resource: Name,
+        resource: RawName,
         /// The selected nodes: names, `matchLabels` or a `rule`.
         nodes: RawSelector,
         /// The constraint applies only in this role.
@@ -597,7 +598,7 @@ documents! {
         strength: Option<Strength>,
         /// Only for Preferred and Avoid: 0 to 999999, or Infinite. Default 100. With `0` the constraint only allows the node, which matters if
         /// the Cluster has `symmetric: false`.
-        weight: Option<Weight>,
+        weight: Option<RawWeight>,
         /// Replaces `weight`: each node has its own weight, from this label or attribute. A node without it may not run
         /// the resource.
         weight_from: Option<String>,
@@ -610,7 +611,7 @@ documents! {
         /// The ticket's name, as the ticket manager knows it.
         ticket: String,
         /// Resources, groups or clones.
-        resources: Vec<Name>,
+        resources: Vec<RawName>,
         /// Promoted: only promotion needs the ticket. Default: running needs it.
         role: Option<Role>,
         /// What happens to the resources when the site loses the ticket; default Stop, or Demote if `role` is Promoted.
@@ -620,7 +621,7 @@ documents! {
     /// Selects nodes by their labels or by a rule.
     struct RawNodes {
         /// A node must have all these labels with these values.
-        match_labels: Option<BTreeMap<String, Param>>,
+        match_labels: Option<BTreeMap<String, RawString>>,
         /// A condition on labels, on attributes that agents set, and on the time.
         rule: Option<RawRule>,
     }
@@ -629,7 +630,7 @@ documents! {
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum RawSelector {
-    Names(Vec<Name>),
+    Names(Vec<RawName>),
     Nodes(Box<RawNodes>),
 }
 
@@ -641,7 +642,7 @@ pub enum Profile {
 
 impl RawResource {
     /// Whether the document describes a set of files, even an empty one.
-    pub fn has_set(&self) -> bool {
+    pub fn has_file_set(&self) -> bool {
         self.files.is_some()
             || self.on_change.is_some()
             || [&self.check, &self.promote_if, &self.rejoin].iter().any(|command| command.is_some())
@@ -650,7 +651,7 @@ impl RawResource {
 
 impl RawOperations {
     /// The configured operations, each with its name. `monitor_deep` is none of them, because it is stored elsewhere.
-    pub fn each(&self) -> impl Iterator<Item = (OpName, &RawOperation)> {
+    pub fn configured(&self) -> impl Iterator<Item = (OpName, &RawOperation)> {
         [
             (OpName::Start, &self.start),
             (OpName::Stop, &self.stop),

@@ -3,7 +3,7 @@
 //! As in `raw`, unknown fields are refused, the doc comments become descriptions in the schema, and defaults are not
 //! filled in.
 
-use super::raw::{Param, Range, Time1970, documents};
+use super::raw::{RawRange, RawString, RawTimestamp, documents};
 use hafen_model::{CompareAs, Operator};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -21,7 +21,7 @@ documents! {
         key: Option<String>,
         operator: Option<Operator>,
         /// The value to compare with. Not for Exists and DoesNotExist.
-        value: Option<Param>,
+        value: Option<RawString>,
         /// The type as which both values are compared. By default Equal and NotEqual compare text and ignore case; the
         /// other operators compare numbers if both values are numbers, otherwise text.
         #[serde(rename = "as")]
@@ -29,34 +29,34 @@ documents! {
         /// True from the first to the last second, both included.
         between: Option<RawBetween>,
         /// True later than this second, such as 2026-11-22T12:00:00Z.
-        after: Option<Time1970>,
+        after: Option<RawTimestamp>,
         /// True earlier than this second.
-        before: Option<Time1970>,
+        before: Option<RawTimestamp>,
         /// True if every given field matches the current time in UTC.
         calendar: Option<RawCalendar>,
     }
 
     struct RawBetween {
-        from: Option<Time1970>,
-        until: Option<Time1970>,
+        from: Option<RawTimestamp>,
+        until: Option<RawTimestamp>,
     }
 
     /// Ranges such as `5`, `5-7`, `5-` or `-7`.
     struct RawCalendar {
-        seconds: Option<Range>,
-        minutes: Option<Range>,
-        hours: Option<Range>,
+        seconds: Option<RawRange>,
+        minutes: Option<RawRange>,
+        hours: Option<RawRange>,
         /// The day of the month, 1 to 31.
-        monthdays: Option<Range>,
+        monthdays: Option<RawRange>,
         /// The day of the week, 1 (Monday) to 7.
-        weekdays: Option<Range>,
+        weekdays: Option<RawRange>,
         /// The day of the year, 1 to 366.
-        yeardays: Option<Range>,
-        months: Option<Range>,
+        yeardays: Option<RawRange>,
+        months: Option<RawRange>,
         /// The week of the year (ISO 8601).
-        weeks: Option<Range>,
-        years: Option<Range>,
+        weeks: Option<RawRange>,
+        years: Option<RawRange>,
         /// The year to which the ISO week belongs.
-        weekyears: Option<Range>,
+        weekyears: Option<RawRange>,
     }
 }

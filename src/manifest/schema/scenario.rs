@@ -3,7 +3,7 @@
 //! As in `raw`, unknown fields are refused, the doc comments become descriptions in the schema, and defaults are not
 //! filled in.
 
-use super::raw::{Name, Param, documents};
+use super::raw::{RawName, RawString, documents};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -20,40 +20,40 @@ documents! {
     /// Faults that happen at the same time.
     struct RawScenarioStep {
         /// These nodes lose their power.
-        node_down: Option<Vec<Name>>,
+        node_down: Option<Vec<RawName>>,
         /// These nodes boot.
-        node_up: Option<Vec<Name>>,
+        node_up: Option<Vec<RawName>>,
         /// These fencing devices stop answering.
-        device_down: Option<Vec<Name>>,
+        device_down: Option<Vec<RawName>>,
         /// These fencing devices answer again.
-        device_up: Option<Vec<Name>>,
+        device_up: Option<Vec<RawName>>,
         /// The networks with these numbers fail. The number is the position in the nodes' `addresses`, from 0.
         link_down: Option<Vec<u32>>,
         /// The networks with these numbers work again.
         link_up: Option<Vec<u32>>,
         /// By node: attributes that agents set there from now on, such as `pingd`.
-        attributes: Option<BTreeMap<String, BTreeMap<String, Param>>>,
+        attributes: Option<BTreeMap<String, BTreeMap<String, RawString>>>,
         /// Operations that fail.
         fail: Option<Vec<RawFailing>>,
     }
 
     /// An operation that fails. A monitor fails at once; any other operation fails each time it is tried in this step.
     struct RawFailing {
-        resource: Name,
+        resource: RawName,
         operation: FailingOperation,
-        node: Name,
+        node: RawName,
     }
 
     /// The expected result. Fields that are not set are not checked.
     struct RawExpectation {
         /// By resource, group or clone: the exact list of nodes on which it runs. `[]`: it runs nowhere.
-        placed: Option<BTreeMap<String, Vec<Name>>>,
+        placed: Option<BTreeMap<String, Vec<RawName>>>,
         /// By promotable clone: the exact list of nodes on which it is promoted.
-        promoted: Option<BTreeMap<String, Vec<Name>>>,
+        promoted: Option<BTreeMap<String, Vec<RawName>>>,
         /// The exact list of resources that should run at the end and can run nowhere.
-        homeless: Option<Vec<Name>>,
+        homeless: Option<Vec<RawName>>,
         /// The exact list of nodes that were proven off.
-        fenced: Option<Vec<Name>>,
+        fenced: Option<Vec<RawName>>,
         /// Whether a majority of the voters remains.
         quorum: Option<bool>,
     }

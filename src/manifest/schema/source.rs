@@ -4,7 +4,7 @@
 //! As in `raw`, unknown fields are refused, the doc comments become descriptions in the schema, and defaults are not
 //! filled in.
 
-use super::raw::{Time, documents};
+use super::raw::{RawDuration, documents};
 use hafen_model::Provider;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -19,7 +19,7 @@ documents! {
         /// The folder of the manifests in the repository; default the root.
         path: Option<String>,
         /// How often the cluster fetches from the repository; default 1m.
-        interval: Option<Time>,
+        interval: Option<RawDuration>,
         /// The secret that a webhook must know to make the cluster fetch; default: every request makes it fetch.
         webhook: Option<RawWebhook>,
         /// The forge that shows the status of each commit.

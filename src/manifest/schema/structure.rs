@@ -9,112 +9,118 @@
 //!
 //! Deliberately absent: rules that involve several fields or documents.
 
-use super::json_schema::Schemas;
+use super::json_schema::ManifestSchemas;
 use super::raw::NAME_PATTERN;
 use crate::findings::Code;
-use crate::findings::Report;
-use crate::yaml::scalar::{Resolved, surprise};
-use crate::yaml::tree::{Entry, Node, Scalar, Span, Value};
-use hafen_model::spec::guest::Size;
+use crate::findings::FindingReport;
+use crate::yaml::scalar::{ResolvedScalar, yaml11_meaning};
+use crate::yaml::tree::{SourceSpan, YamlEntry, YamlNode, YamlScalar, YamlValue};
+use hafen_model::spec::guest::SizeMib;
 use hafen_model::spec::window;
 use hafen_model::text::suggest;
-use hafen_model::text::{self, Odd};
-use hafen_model::{AgentRef, Instant, Kind, Span as Span_, duration};
+use hafen_model::text::{self, ConfusableChar};
+use hafen_model::{AgentRef, CalendarRange as Span_, Kind, UnixTime, duration};
 use serde_json::Value as Json;
 use std::net::IpAddr;
 
 /// Checks one document against the schema of its kind. Returns true if there are no findings.
-pub fn check(schemas: &Schemas, schema: &Json, file: usize, root: &Node, report: &mut Report) -> bool {
-    let for_people = root.get("kind").and_then(Node::as_str) == Some(Kind::Overlay.as_str());
-    let mut checker = Checker { schemas, file, report, clean: true, for_people, odd: None };
-    checker.node(schema, root, "");
-    checker.clean
+pub fn check(
+    schemas: &ManifestSchemas,
+    schema: &Json,
+    file: usize,
+    root: &YamlNode,
+    report: &mut FindingReport,
+) -> bool {
+    let is_free_text = root.get("kind").and_then(YamlNode::as_str) == Some(Kind::Overlay.as_str());
+    let mut checker = SchemaChecker { schemas, file, report, is_valid: true, is_free_text, odd_character: None };
+    checker.check_node(schema, root, "");
+    checker.is_valid
 }
 
 /// The value of a tree that passed [`check`].
-pub fn to_json(node: &Node) -> Json {
+pub fn to_json(node: &YamlNode) -> Json {
     match &node.value {
-        Value::List(items) => items.iter().map(to_json).collect(),
-        Value::Map(entries) => {
+        YamlValue::List(items) => items.iter().map(to_json).collect(),
+        YamlValue::Map(entries) => {
             Json::Object(entries.iter().map(|entry| (entry.key.text.clone(), to_json(&entry.value))).collect())
         }
-        Value::Scalar(scalar) => match scalar.resolve() {
-            Resolved::Null => Json::Null,
-            Resolved::Bool(value) => value.into(),
-            Resolved::Int(value) => i64::try_from(value).map_or(Json::Null, Json::from),
-            Resolved::Float(value) => value.into(),
-            Resolved::Str => scalar.text.clone().into(),
+        YamlValue::Scalar(scalar) => match scalar.resolve() {
+            ResolvedScalar::Null => Json::Null,
+            ResolvedScalar::Bool(value) => value.into(),
+            ResolvedScalar::Int(value) => i64::try_from(value).map_or(Json::Null, Json::from),
+            ResolvedScalar::Float(value) => value.into(),
+            ResolvedScalar::Str => scalar.text.clone().into(),
         },
     }
 }
 
 /// Whether a text is a valid name.
-pub fn is_name(text: &str) -> bool {
-    let first = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let rest = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    text.len() <= 128 && text.starts_with(first) && text.chars().all(rest)
+pub fn is_valid_name(text: &str) -> bool {
+    let is_first_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
+    text.len() <= 128 && text.starts_with(is_first_char) && text.chars().all(is_name_char)
 }
 
-struct Checker<'a, 'r> {
-    schemas: &'a Schemas,
+struct SchemaChecker<'a, 'r> {
+    schemas: &'a ManifestSchemas,
     file: usize,
-    report: &'a mut Report<'r>,
-    clean: bool,
+    report: &'a mut FindingReport<'r>,
+    is_valid: bool,
     /// No agent reads these texts. This is also true for an overlay: its texts are checked where they are used.
-    for_people: bool,
+    is_free_text: bool,
     /// An odd character of the current key or value, until a finding names it.
-    odd: Option<Odd>,
+    odd_character: Option<ConfusableChar>,
 }
 
-impl Checker<'_, '_> {
-    fn find(&mut self, code: Code, span: Span, message: String, help: Option<String>) {
-        self.clean = false;
+impl SchemaChecker<'_, '_> {
+    fn add_finding(&mut self, code: Code, span: SourceSpan, message: String, help: Option<String>) {
+        self.is_valid = false;
         // The odd character is the likely cause, and the text alone would look right.
-        let help = self.odd.take().map(|odd| odd.to_string()).or(help);
+        let help = self.odd_character.take().map(|odd_character| odd_character.to_string()).or(help);
         self.report.add(code, self.file, span, message, help);
     }
 
-    fn look_at(&mut self, text: &str) {
-        self.odd = if self.for_people { None } else { text::odd(text) };
+    fn scan_for_odd_character(&mut self, text: &str) {
+        self.odd_character = if self.is_free_text { None } else { text::first_confusable(text) };
     }
 
     /// Warns of an odd character that no other finding has named.
-    fn tell_odd(&mut self, field: &str, span: Span) {
-        if let Some(odd) = self.odd.take() {
+    fn report_odd_character(&mut self, field: &str, span: SourceSpan) {
+        if let Some(odd_character) = self.odd_character.take() {
             let help = "type it anew".to_owned();
-            self.report.add(Code::OddCharacter, self.file, span, format!("in `{field}` {odd}"), Some(help));
+            self.report.add(Code::OddCharacter, self.file, span, format!("in `{field}` {odd_character}"), Some(help));
         }
     }
 
     /// `field` is the last key on the path to this node. Messages name it.
-    fn node(&mut self, schema: &Json, node: &Node, field: &str) {
-        if let Value::Scalar(scalar) = &node.value {
-            self.look_at(&scalar.text);
+    fn check_node(&mut self, schema: &Json, node: &YamlNode, field: &str) {
+        if let YamlValue::Scalar(scalar) = &node.value {
+            self.scan_for_odd_character(&scalar.text);
         }
-        self.value(schema, node, field);
-        self.tell_odd(field, node.span);
-        if let Value::Scalar(scalar) = &node.value {
-            self.tell_swallowed(scalar, node.span, field);
+        self.check_value(schema, node, field);
+        self.report_odd_character(field, node.span);
+        if let YamlValue::Scalar(scalar) = &node.value {
+            self.report_swallowed_line(scalar, node.span, field);
         }
     }
 
     /// Warns of a text without quotes that goes on in the next line and seems to have a field there.
-    fn tell_swallowed(&mut self, scalar: &Scalar, span: Span, field: &str) {
-        if self.for_people || !scalar.plain || span.line == span.end_line {
+    fn report_swallowed_line(&mut self, scalar: &YamlScalar, span: SourceSpan, field: &str) {
+        if self.is_free_text || !scalar.is_plain || span.line == span.end_line {
             return;
         }
-        if let Some((key, value)) = scalar.text.split_whitespace().skip(1).find_map(like_a_field) {
+        if let Some((key, value)) = scalar.text.split_whitespace().skip(1).find_map(split_unspaced_field) {
             let message = format!("`{field}` goes on in the next line, and `{key}:{value}` is a part of it");
             let help = format!("write `{key}: {value}` with the indentation of `{field}`, or put the text in quotes");
             self.report.add(Code::SwallowedLine, self.file, span, message, Some(help));
         }
     }
 
-    fn value(&mut self, schema: &Json, node: &Node, field: &str) {
+    fn check_value(&mut self, schema: &Json, node: &YamlNode, field: &str) {
         let schemas = self.schemas;
-        let schema = schemas.deref(schema);
-        if let Value::Scalar(scalar) = &node.value
-            && scalar.resolve() == Resolved::Null
+        let schema = schemas.resolve_ref(schema);
+        if let YamlValue::Scalar(scalar) = &node.value
+            && scalar.resolve() == ResolvedScalar::Null
         {
             // An empty value takes no room. What does is taken for an anchor.
             let is_anchor = scalar.text.is_empty() && node.span.column < node.span.end_column;
@@ -124,221 +130,229 @@ impl Checker<'_, '_> {
                 Some("array") => "write `[]` for an empty list, or remove the line",
                 _ => "give it a value, or remove the line",
             };
-            self.find(Code::NoValue, node.span, format!("`{field}` has no value"), Some(help.into()));
+            self.add_finding(Code::NoValue, node.span, format!("`{field}` has no value"), Some(help.into()));
             return;
         }
-        if let Some(words) = choices(schema) {
-            self.choice(&words, node, field);
+        if let Some(allowed_values) = enum_values(schema) {
+            self.check_enum(&allowed_values, node, field);
         } else if let Some(alternatives) = schema.get("anyOf").and_then(Json::as_array) {
-            self.alternatives(alternatives, node, field);
+            self.check_any_of(alternatives, node, field);
         } else {
             match (schema.get("type").and_then(Json::as_str), &node.value) {
-                (Some("object"), Value::Map(entries)) => self.object(schema, node, entries, field),
-                (Some("array"), Value::List(items)) => {
+                (Some("object"), YamlValue::Map(entries)) => self.check_object(schema, node, entries, field),
+                (Some("array"), YamlValue::List(items)) => {
                     let items_schema = schema.get("items").unwrap_or(&Json::Null);
-                    let of_lists = schemas.deref(items_schema).get("type").and_then(Json::as_str) == Some("array");
-                    if of_lists && let Some(words) = words_of(items) {
+                    let expects_lists =
+                        schemas.resolve_ref(items_schema).get("type").and_then(Json::as_str) == Some("array");
+                    if expects_lists && let Some(texts) = scalar_texts(items) {
                         let message = format!("`{field}` must be a list of lists, not a list of words");
-                        let help = format!("write `[[{}]]`", words.join(", "));
-                        return self.find(Code::WrongType, node.head(), message, Some(help));
+                        let help = format!("write `[[{}]]`", texts.join(", "));
+                        return self.add_finding(Code::WrongType, node.head_span(), message, Some(help));
                     }
-                    items.iter().for_each(|item| self.node(items_schema, item, field));
+                    items.iter().for_each(|item| self.check_node(items_schema, item, field));
                 }
-                (Some("string"), Value::Scalar(scalar)) => self.string(schema, scalar, node.span, field),
-                (Some("integer"), Value::Scalar(scalar)) => self.integer(schema, scalar, node.span, field),
-                (Some("boolean"), Value::Scalar(scalar)) => self.boolean(scalar, node.span, field),
+                (Some("string"), YamlValue::Scalar(scalar)) => self.check_string(schema, scalar, node.span, field),
+                (Some("integer"), YamlValue::Scalar(scalar)) => self.check_integer(schema, scalar, node.span, field),
+                (Some("boolean"), YamlValue::Scalar(scalar)) => self.check_boolean(scalar, node.span, field),
                 (Some("string"), _) if format_of(schema) == "hafen-param" => {
-                    let message = format!("`{field}` must be a string, not {}", describe(node));
+                    let message = format!("`{field}` must be a string, not {}", describe_type(node));
                     let help = "write it as one string, in the form that the agent expects".to_owned();
-                    self.find(Code::NotAString, node.head(), message, Some(help));
+                    self.add_finding(Code::NotAString, node.head_span(), message, Some(help));
                 }
-                (Some("object"), Value::Scalar(scalar)) if schema.pointer("/properties/resource").is_some() => {
-                    let message = format!("`{field}` must be a map, not {}", describe(node));
+                (Some("object"), YamlValue::Scalar(scalar)) if schema.pointer("/properties/resource").is_some() => {
+                    let message = format!("`{field}` must be a map, not {}", describe_type(node));
                     let help = format!("write `{{ resource: {} }}`", scalar.text);
-                    self.find(Code::WrongType, node.head(), message, Some(help));
+                    self.add_finding(Code::WrongType, node.head_span(), message, Some(help));
                 }
                 // The manifest has a secret where the path of the secret's file belongs. The secret is in git now, so
                 // the message must say that it is no longer secret.
-                (Some("object"), Value::Scalar(_)) if schema.pointer("/properties/file").is_some() => {
-                    let message = format!("`{field}` must be a map, not {}", describe(node));
+                (Some("object"), YamlValue::Scalar(_)) if schema.pointer("/properties/file").is_some() => {
+                    let message = format!("`{field}` must be a map, not {}", describe_type(node));
                     let help = format!(
                         "write the secret to a file on the nodes and name it: `{field}: {{ file: /etc/hafen/secrets/NAME }}`; \
                          a committed secret is no longer secret: create a new one"
                     );
-                    self.find(Code::WrongType, node.head(), message, Some(help));
+                    self.add_finding(Code::WrongType, node.head_span(), message, Some(help));
                 }
                 // The schema allows several types here, so `overlay` checks the value later.
                 (None, _) if schema.is_object() => {}
-                (wanted, _) => self.wrong_type(wanted.unwrap_or("nothing"), node, field),
+                (expected, _) => self.report_wrong_type(expected.unwrap_or("nothing"), node, field),
             }
         }
     }
 
-    fn wrong_type(&mut self, wanted: &str, node: &Node, field: &str) {
-        let (wanted, help) = match wanted {
-            "object" => ("a map", field_help(node)),
-            "array" => ("a list", element_help(node)),
+    fn report_wrong_type(&mut self, expected: &str, node: &YamlNode, field: &str) {
+        let (expected, help) = match expected {
+            "object" => ("a map", help_for_map(node)),
+            "array" => ("a list", help_for_list(node)),
             "integer" => ("a whole number", None),
             "boolean" => ("`true` or `false`", None),
             "string" => ("a string", None),
             other => (other, None),
         };
         let field = if field.is_empty() { "the document".to_owned() } else { format!("`{field}`") };
-        let message = format!("{field} must be {wanted}, not {}", describe(node));
-        self.find(Code::WrongType, node.head(), message, help);
+        let message = format!("{field} must be {expected}, not {}", describe_type(node));
+        self.add_finding(Code::WrongType, node.head_span(), message, help);
     }
 
     /// The alternatives in our schemas always have different types, so the type of the value selects one.
-    fn alternatives(&mut self, alternatives: &[Json], node: &Node, field: &str) {
+    fn check_any_of(&mut self, branches: &[Json], node: &YamlNode, field: &str) {
         let schemas = self.schemas;
-        let type_of = |schema: &Json| schemas.deref(schema).get("type").and_then(Json::as_str).unwrap_or("").to_owned();
-        let fits = |name: &str| match (&node.value, name) {
-            (Value::Map(_), "object") | (Value::List(_), "array") => true,
-            (Value::Scalar(scalar), "integer") => matches!(scalar.resolve(), Resolved::Int(_)),
-            (Value::Scalar(scalar), "string") => !matches!(scalar.resolve(), Resolved::Int(_)),
+        let type_of =
+            |schema: &Json| schemas.resolve_ref(schema).get("type").and_then(Json::as_str).unwrap_or("").to_owned();
+        let matches_type = |type_name: &str| match (&node.value, type_name) {
+            (YamlValue::Map(_), "object") | (YamlValue::List(_), "array") => true,
+            (YamlValue::Scalar(scalar), "integer") => matches!(scalar.resolve(), ResolvedScalar::Int(_)),
+            (YamlValue::Scalar(scalar), "string") => !matches!(scalar.resolve(), ResolvedScalar::Int(_)),
             _ => false,
         };
-        match alternatives.iter().find(|schema| fits(&type_of(schema))) {
-            Some(schema) => self.node(schema, node, field),
-            None => self.wrong_type(&type_of(&alternatives[0]), node, field),
+        match branches.iter().find(|schema| matches_type(&type_of(schema))) {
+            Some(schema) => self.check_node(schema, node, field),
+            None => self.report_wrong_type(&type_of(&branches[0]), node, field),
         }
     }
 
-    fn object(&mut self, schema: &Json, node: &Node, entries: &[Entry], field: &str) {
-        let none = serde_json::Map::new();
-        let properties = schema.get("properties").and_then(Json::as_object).unwrap_or(&none);
+    fn check_object(&mut self, schema: &Json, node: &YamlNode, entries: &[YamlEntry], field: &str) {
+        let no_properties = serde_json::Map::new();
+        let properties = schema.get("properties").and_then(Json::as_object).unwrap_or(&no_properties);
         // schemars writes a schema in `additionalProperties` for maps with free keys, and `false` for structs.
-        let free = schema.get("additionalProperties").filter(|schema| schema.is_object());
+        let additional_schema = schema.get("additionalProperties").filter(|schema| schema.is_object());
         for entry in entries {
             let key = entry.key.text.as_str();
-            self.look_at(key);
+            self.scan_for_odd_character(key);
             if let Some(schema) = properties.get(key) {
-                let for_people = self.for_people;
-                self.for_people |= key == "annotations";
-                self.node(schema, &entry.value, key);
-                self.for_people = for_people;
-            } else if let Some(schema) = free {
-                self.free_key(entry);
-                self.tell_odd(key, entry.key_span);
-                self.node(schema, &entry.value, key);
+                let is_free_text = self.is_free_text;
+                self.is_free_text |= key == "annotations";
+                self.check_node(schema, &entry.value, key);
+                self.is_free_text = is_free_text;
+            } else if let Some(schema) = additional_schema {
+                self.check_free_key(entry);
+                self.report_odd_character(key, entry.key_span);
+                self.check_node(schema, &entry.value, key);
             } else {
-                let known: Vec<&str> = properties.keys().map(String::as_str).collect();
-                let help = match (like_a_field(key), suggest::nearest(key, known.iter().copied())) {
+                let known_fields: Vec<&str> = properties.keys().map(String::as_str).collect();
+                let help = match (split_unspaced_field(key), suggest::closest_match(key, known_fields.iter().copied()))
+                {
                     (Some((key, value)), _) => format!("write `{key}: {value}`"),
-                    (None, Some(word)) => format!("did you mean `{word}`?"),
-                    (None, None) => format!("the fields here are {}", list(&known)),
+                    (None, Some(nearest)) => format!("did you mean `{nearest}`?"),
+                    (None, None) => format!("the fields here are {}", backticked_list(&known_fields)),
                 };
-                let place = if field.is_empty() { String::new() } else { format!(" in `{field}`") };
-                self.find(Code::UnknownField, entry.key_span, format!("unknown field `{key}`{place}"), Some(help));
+                let context = if field.is_empty() { String::new() } else { format!(" in `{field}`") };
+                self.add_finding(
+                    Code::UnknownField,
+                    entry.key_span,
+                    format!("unknown field `{key}`{context}"),
+                    Some(help),
+                );
             }
         }
         let required = schema.get("required").and_then(Json::as_array).map_or(&[][..], Vec::as_slice);
         for key in required.iter().filter_map(Json::as_str).filter(|key| node.get(key).is_none()) {
-            let place = if field.is_empty() { "this document".to_owned() } else { format!("`{field}`") };
-            self.find(Code::MissingField, node.head(), format!("`{key}` is missing in {place}"), None);
+            let context = if field.is_empty() { "this document".to_owned() } else { format!("`{field}`") };
+            self.add_finding(Code::MissingField, node.head_span(), format!("`{key}` is missing in {context}"), None);
         }
     }
 
-    fn free_key(&mut self, entry: &Entry) {
+    fn check_free_key(&mut self, entry: &YamlEntry) {
         // Accept `y` and `n` as keys, because parameters often have these names.
-        if entry.key.plain
+        if entry.key.is_plain
             && entry.key.text.len() > 1
-            && let Some(other) = surprise(&entry.key.text)
+            && let Some(meaning) = yaml11_meaning(&entry.key.text)
         {
-            self.yaml11(&entry.key, entry.key_span, other);
+            self.report_yaml11(&entry.key, entry.key_span, meaning);
         } else if entry.key.text.is_empty() {
-            self.find(Code::BadName, entry.key_span, "a key is empty".into(), None);
+            self.add_finding(Code::BadName, entry.key_span, "a key is empty".into(), None);
         }
     }
 
-    fn yaml11(&mut self, scalar: &Scalar, span: Span, other: &str) {
-        let message = format!("`{}` is {other} in YAML 1.1 and something else in 1.2", scalar.text);
-        let help = if other == "a boolean" {
+    fn report_yaml11(&mut self, scalar: &YamlScalar, span: SourceSpan, meaning: &str) {
+        let message = format!("`{}` is {meaning} in YAML 1.1 and something else in 1.2", scalar.text);
+        let help = if meaning == "a boolean" {
             format!("write `\"{}\"` for the text, or `true` or `false`", scalar.text)
         } else {
             format!("write `\"{}\"` for the text, or a decimal number", scalar.text)
         };
-        self.find(Code::Yaml11, span, message, Some(help));
+        self.add_finding(Code::Yaml11Ambiguity, span, message, Some(help));
     }
 
-    fn choice(&mut self, words: &[&str], node: &Node, field: &str) {
+    fn check_enum(&mut self, allowed_values: &[&str], node: &YamlNode, field: &str) {
         let text = match &node.value {
-            Value::Scalar(scalar) => scalar.text.as_str(),
-            Value::List(_) | Value::Map(_) => return self.wrong_type("string", node, field),
+            YamlValue::Scalar(scalar) => scalar.text.as_str(),
+            YamlValue::List(_) | YamlValue::Map(_) => return self.report_wrong_type("string", node, field),
         };
-        if words.contains(&text) {
+        if allowed_values.contains(&text) {
             return;
         }
-        let all = list(words);
-        let help = match suggest::nearest(text, words.iter().copied()) {
-            Some(word) => format!("did you mean `{word}`?"),
-            None if words.len() == 1 => format!("write `{}`", words[0]),
-            None => format!("one of {all}"),
+        let choice_list = backticked_list(allowed_values);
+        let help = match suggest::closest_match(text, allowed_values.iter().copied()) {
+            Some(nearest) => format!("did you mean `{nearest}`?"),
+            None if allowed_values.len() == 1 => format!("write `{}`", allowed_values[0]),
+            None => format!("one of {choice_list}"),
         };
-        self.find(Code::UnknownValue, node.span, format!("`{text}` is not a value of `{field}`"), Some(help));
+        self.add_finding(Code::UnknownValue, node.span, format!("`{text}` is not a value of `{field}`"), Some(help));
     }
 
-    fn string(&mut self, schema: &Json, scalar: &Scalar, span: Span, field: &str) {
+    fn check_string(&mut self, schema: &Json, scalar: &YamlScalar, span: SourceSpan, field: &str) {
         let format = format_of(schema);
-        if let Some(other) = scalar.plain.then(|| surprise(&scalar.text)).flatten() {
-            return self.yaml11(scalar, span, other);
+        if let Some(meaning) = scalar.is_plain.then(|| yaml11_meaning(&scalar.text)).flatten() {
+            return self.report_yaml11(scalar, span, meaning);
         }
         let resolved = scalar.resolve();
-        if resolved != Resolved::Str {
+        if resolved != ResolvedScalar::Str {
             let text = &scalar.text;
             let kind = describe_scalar(resolved);
             return match format {
                 "hafen-duration" => {
                     let help = format!("write the unit: `{text}s` or `{text}ms`");
-                    self.find(Code::BadDuration, span, format!("`{text}` is {kind}, not a duration"), Some(help))
+                    self.add_finding(Code::BadDuration, span, format!("`{text}` is {kind}, not a duration"), Some(help))
                 }
                 "hafen-param" => {
                     let message = format!("`{field}` must be a string, not {kind}");
-                    self.find(Code::NotAString, span, message, Some(format!("write `\"{text}\"`")))
+                    self.add_finding(Code::NotAString, span, message, Some(format!("write `\"{text}\"`")))
                 }
                 _ => {
                     let message = format!("`{field}` must be a string, not {kind}");
-                    self.find(Code::WrongType, span, message, Some(format!("write `\"{text}\"`")))
+                    self.add_finding(Code::WrongType, span, message, Some(format!("write `\"{text}\"`")))
                 }
             };
         }
-        if let Err((code, message, help)) = formatted(format, &scalar.text) {
-            self.find(code, span, message, help);
+        if let Err((code, message, help)) = check_format(format, &scalar.text) {
+            self.add_finding(code, span, message, help);
         }
     }
 
-    fn integer(&mut self, schema: &Json, scalar: &Scalar, span: Span, field: &str) {
-        if let Some(other) = scalar.plain.then(|| surprise(&scalar.text)).flatten() {
-            return self.yaml11(scalar, span, other);
+    fn check_integer(&mut self, schema: &Json, scalar: &YamlScalar, span: SourceSpan, field: &str) {
+        if let Some(meaning) = scalar.is_plain.then(|| yaml11_meaning(&scalar.text)).flatten() {
+            return self.report_yaml11(scalar, span, meaning);
         }
         let limit = |name: &str| schema.get(name).and_then(Json::as_i64);
-        let unsigned = schema.get("format").and_then(Json::as_str) == Some("uint32");
-        let low = limit("minimum").unwrap_or(if unsigned { 0 } else { i32::MIN.into() });
-        let high = limit("maximum").unwrap_or(if unsigned { u32::MAX.into() } else { i32::MAX.into() });
+        let is_unsigned = schema.get("format").and_then(Json::as_str) == Some("uint32");
+        let min = limit("minimum").unwrap_or(if is_unsigned { 0 } else { i32::MIN.into() });
+        let max = limit("maximum").unwrap_or(if is_unsigned { u32::MAX.into() } else { i32::MAX.into() });
         match scalar.resolve() {
-            Resolved::Int(number) if (i128::from(low)..=i128::from(high)).contains(&number) => {}
-            Resolved::Int(number) => {
-                let message = format!("`{field}` must be between {low} and {high}, not {number}");
-                self.find(Code::OutOfRange, span, message, None);
+            ResolvedScalar::Int(number) if (i128::from(min)..=i128::from(max)).contains(&number) => {}
+            ResolvedScalar::Int(number) => {
+                let message = format!("`{field}` must be between {min} and {max}, not {number}");
+                self.add_finding(Code::OutOfRange, span, message, None);
             }
             resolved => {
-                let number = scalar.text.parse::<i64>().is_ok();
-                let help = number.then(|| format!("write `{}` without quotes", scalar.text));
-                let what = match resolved {
-                    Resolved::Float(_) => format!("`{}`", scalar.text),
-                    Resolved::Null | Resolved::Bool(_) | Resolved::Int(_) | Resolved::Str => {
+                let is_quoted_number = scalar.text.parse::<i64>().is_ok();
+                let help = is_quoted_number.then(|| format!("write `{}` without quotes", scalar.text));
+                let actual = match resolved {
+                    ResolvedScalar::Float(_) => format!("`{}`", scalar.text),
+                    ResolvedScalar::Null | ResolvedScalar::Bool(_) | ResolvedScalar::Int(_) | ResolvedScalar::Str => {
                         describe_scalar(resolved).to_owned()
                     }
                 };
-                let message = format!("`{field}` must be a whole number, not {what}");
-                self.find(Code::WrongType, span, message, help);
+                let message = format!("`{field}` must be a whole number, not {actual}");
+                self.add_finding(Code::WrongType, span, message, help);
             }
         }
     }
 
-    fn boolean(&mut self, scalar: &Scalar, span: Span, field: &str) {
+    fn check_boolean(&mut self, scalar: &YamlScalar, span: SourceSpan, field: &str) {
         let resolved = scalar.resolve();
-        if matches!(resolved, Resolved::Bool(_)) {
+        if matches!(resolved, ResolvedScalar::Bool(_)) {
             return;
         }
         let help = match scalar.text.to_lowercase().as_str() {
@@ -346,37 +360,41 @@ impl Checker<'_, '_> {
             "no" | "off" | "n" | "false" => "write `false`",
             _ => "write `true` or `false`",
         };
-        let code = if scalar.plain && surprise(&scalar.text).is_some() { Code::Yaml11 } else { Code::WrongType };
-        let message = if code == Code::Yaml11 {
+        let code = if scalar.is_plain && yaml11_meaning(&scalar.text).is_some() {
+            Code::Yaml11Ambiguity
+        } else {
+            Code::WrongType
+        };
+        let message = if code == Code::Yaml11Ambiguity {
             format!("`{field}` must be `true` or `false`; `{}` means that only in YAML 1.1", scalar.text)
         } else {
             format!("`{field}` must be `true` or `false`, not {}", describe_scalar(resolved))
         };
-        self.find(code, span, message, Some(help.into()));
+        self.add_finding(code, span, message, Some(help.into()));
     }
 }
 
 /// The key and value of a field that lacks the space behind its `:`. An address such as `https://…` is none.
-fn like_a_field(word: &str) -> Option<(&str, &str)> {
-    let (key, value) = word.split_once(':')?;
-    let is_key = key.starts_with(char::is_alphabetic) && is_name(key);
+fn split_unspaced_field(text: &str) -> Option<(&str, &str)> {
+    let (key, value) = text.split_once(':')?;
+    let is_key = key.starts_with(char::is_alphabetic) && is_valid_name(key);
     (is_key && !value.is_empty() && !value.starts_with('/')).then_some((key, value))
 }
 
-type Fault = (Code, String, Option<String>);
+type FormatError = (Code, String, Option<String>);
 
 /// Checks a string against one of our formats.
-fn formatted(format: &str, text: &str) -> Result<(), Fault> {
+fn check_format(format: &str, text: &str) -> Result<(), FormatError> {
     match format {
         "hafen-duration" => duration::parse(text).map(drop).map_err(|error| {
             // The text after the first semicolon is the suggestion.
             let (message, help) = error.split_once("; ").unwrap_or((&error, ""));
             (Code::BadDuration, message.to_owned(), (!help.is_empty()).then(|| help.to_owned()))
         }),
-        "hafen-name" if !is_name(text) => {
+        "hafen-name" if !is_valid_name(text) => {
             Err((Code::BadName, format!("`{text}` is not a name"), Some(format!("names match `{NAME_PATTERN}`"))))
         }
-        "hafen-address" => address(text),
+        "hafen-address" => check_address(text),
         "hafen-agent" => match text.parse::<AgentRef>() {
             Ok(_) => Ok(()),
             Err(error) => {
@@ -385,27 +403,28 @@ fn formatted(format: &str, text: &str) -> Result<(), Fault> {
             }
         },
         "hafen-fence-agent" => {
-            let clean = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'));
-            let foreign = text.starts_with(hafen_model::FencingDevice::FOREIGN) && text.parse::<AgentRef>().is_ok();
-            if foreign
+            let has_valid_chars = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'));
+            let is_foreign =
+                text.starts_with(hafen_model::FencingDevice::STONITH_PREFIX) && text.parse::<AgentRef>().is_ok();
+            if is_foreign
                 || matches!(text, "redfish" | "watchdog")
-                || (clean && text.len() > 6 && text.starts_with("fence_"))
+                || (has_valid_chars && text.len() > 6 && text.starts_with("fence_"))
             {
                 return Ok(());
             }
-            let help = match suggest::nearest(text, ["redfish", "watchdog"]) {
-                Some(word) => format!("did you mean `{word}`?"),
+            let help = match suggest::closest_match(text, ["redfish", "watchdog"]) {
+                Some(nearest) => format!("did you mean `{nearest}`?"),
                 None => "write the name of a fence agent (`fence_…`), `redfish` or `watchdog`".to_owned(),
             };
             Err((Code::BadAgent, format!("`{text}` is not a fencing agent"), Some(help)))
         }
-        "hafen-time-of-day" => form(window::minutes(text).map(drop)),
-        "hafen-time-zone" => form(window::zone(text).map(drop)),
-        "hafen-moment" => text.parse::<Instant>().map(drop).map_err(|error| {
+        "hafen-time-of-day" => split_format_error(window::parse_time_of_day(text).map(drop)),
+        "hafen-time-zone" => split_format_error(window::parse_time_zone(text).map(drop)),
+        "hafen-moment" => text.parse::<UnixTime>().map(drop).map_err(|error| {
             let (message, help) = error.split_once(": ").unwrap_or((&error, ""));
             (Code::BadDuration, message.to_owned(), Some(help.to_owned()))
         }),
-        "hafen-size" => text.parse::<Size>().map(drop).map_err(|error| {
+        "hafen-size" => text.parse::<SizeMib>().map(drop).map_err(|error| {
             let (message, help) = error.rsplit_once(": ").unwrap_or((&error, ""));
             (Code::BadSize, message.to_owned(), Some(help.to_owned()))
         }),
@@ -425,26 +444,26 @@ fn formatted(format: &str, text: &str) -> Result<(), Fault> {
 }
 
 /// Splits the error of a format check into the message and, after the colon, the suggestion.
-fn form(read: Result<(), String>) -> Result<(), Fault> {
-    read.map_err(|error| {
+fn split_format_error(result: Result<(), String>) -> Result<(), FormatError> {
+    result.map_err(|error| {
         let (message, help) = error.split_once(": ").unwrap_or((&error, ""));
         (Code::BadDuration, message.to_owned(), Some(help.to_owned()))
     })
 }
 
-fn address(text: &str) -> Result<(), Fault> {
-    let fault = |message: String, help: &str| Err((Code::BadAddress, message, Some(help.to_owned())));
-    let plain = "write an IPv4 or IPv6 address, such as `192.0.2.1` or `2001:db8::1`";
+fn check_address(text: &str) -> Result<(), FormatError> {
+    let bad_address = |message: String, help: &str| Err((Code::BadAddress, message, Some(help.to_owned())));
+    let default_help = "write an IPv4 or IPv6 address, such as `192.0.2.1` or `2001:db8::1`";
     match text.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {
-            fault(format!("`{text}` is not the address of a node"), plain)
+            bad_address(format!("`{text}` is not the address of a node"), default_help)
         }
         Ok(_) => Ok(()),
         Err(_) => match text.split_once(['/', '%']) {
             Some((host, _)) if host.parse::<IpAddr>().is_ok() => {
-                fault(format!("`{text}` is not an address"), &format!("write `{host}`, without what follows"))
+                bad_address(format!("`{text}` is not an address"), &format!("write `{host}`, without what follows"))
             }
-            _ => fault(format!("`{text}` is not an address"), plain),
+            _ => bad_address(format!("`{text}` is not an address"), default_help),
         },
     }
 }
@@ -455,67 +474,67 @@ fn format_of(schema: &Json) -> &str {
 
 /// The allowed words of an enum. The schema lists them as `enum`, as `const`, or (with descriptions) as `oneOf` of
 /// these.
-fn choices(schema: &Json) -> Option<Vec<&str>> {
-    if let Some(word) = schema.get("const").and_then(Json::as_str) {
-        return Some(vec![word]);
+fn enum_values(schema: &Json) -> Option<Vec<&str>> {
+    if let Some(value) = schema.get("const").and_then(Json::as_str) {
+        return Some(vec![value]);
     }
-    if let Some(words) = schema.get("enum").and_then(Json::as_array) {
-        return Some(words.iter().filter_map(Json::as_str).collect());
+    if let Some(allowed_values) = schema.get("enum").and_then(Json::as_array) {
+        return Some(allowed_values.iter().filter_map(Json::as_str).collect());
     }
     let alternatives = schema.get("oneOf")?.as_array()?;
-    let words: Option<Vec<Vec<&str>>> = alternatives.iter().map(choices).collect();
-    words.map(|words| words.concat())
+    let allowed_values: Option<Vec<Vec<&str>>> = alternatives.iter().map(enum_values).collect();
+    allowed_values.map(|allowed_values| allowed_values.concat())
 }
 
-fn describe(node: &Node) -> &'static str {
+fn describe_type(node: &YamlNode) -> &'static str {
     match &node.value {
-        Value::List(_) => "a list",
-        Value::Map(_) => "a map",
-        Value::Scalar(scalar) => describe_scalar(scalar.resolve()),
+        YamlValue::List(_) => "a list",
+        YamlValue::Map(_) => "a map",
+        YamlValue::Scalar(scalar) => describe_scalar(scalar.resolve()),
     }
 }
 
-fn describe_scalar(resolved: Resolved) -> &'static str {
+fn describe_scalar(resolved: ResolvedScalar) -> &'static str {
     match resolved {
-        Resolved::Null => "nothing",
-        Resolved::Bool(_) => "a boolean",
-        Resolved::Int(_) | Resolved::Float(_) => "a number",
-        Resolved::Str => "a string",
+        ResolvedScalar::Null => "nothing",
+        ResolvedScalar::Bool(_) => "a boolean",
+        ResolvedScalar::Int(_) | ResolvedScalar::Float(_) => "a number",
+        ResolvedScalar::Str => "a string",
     }
 }
 
 /// A suggestion for fields that YAML takes for one text, such as `a = b` or `a:b`.
-fn field_help(node: &Node) -> Option<String> {
+fn help_for_map(node: &YamlNode) -> Option<String> {
     match &node.value {
-        Value::Scalar(scalar) if scalar.plain && scalar.text.contains([':', '=']) => {
+        YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.contains([':', '=']) => {
             Some("write `KEY: VALUE`, with a space behind the `:`".to_owned())
         }
-        Value::Scalar(_) | Value::List(_) | Value::Map(_) => None,
+        YamlValue::Scalar(_) | YamlValue::List(_) | YamlValue::Map(_) => None,
     }
 }
 
 /// A suggestion for a single value in place of a list, the most common mistake of this kind.
-fn element_help(node: &Node) -> Option<String> {
+fn help_for_list(node: &YamlNode) -> Option<String> {
     match &node.value {
-        Value::Scalar(scalar) if scalar.plain && scalar.text.starts_with('-') => {
+        YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.starts_with('-') => {
             Some("write a space behind every `-`".to_owned())
         }
-        Value::Scalar(scalar) => Some(format!("write `[{}]`", scalar.text)),
-        Value::List(_) | Value::Map(_) => None,
+        YamlValue::Scalar(scalar) => Some(format!("write `[{}]`", scalar.text)),
+        YamlValue::List(_) | YamlValue::Map(_) => None,
     }
 }
 
 /// The items of a list, if all of them are single values.
-fn words_of(items: &[Node]) -> Option<Vec<&str>> {
-    fn word(item: &Node) -> Option<&str> {
+fn scalar_texts(items: &[YamlNode]) -> Option<Vec<&str>> {
+    fn scalar_text(item: &YamlNode) -> Option<&str> {
         match &item.value {
-            Value::Scalar(scalar) => Some(scalar.text.as_str()),
-            Value::List(_) | Value::Map(_) => None,
+            YamlValue::Scalar(scalar) => Some(scalar.text.as_str()),
+            YamlValue::List(_) | YamlValue::Map(_) => None,
         }
     }
-    if items.is_empty() { None } else { items.iter().map(word).collect() }
+    if items.is_empty() { None } else { items.iter().map(scalar_text).collect() }
 }
 
-fn list(words: &[&str]) -> String {
-    words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ")
+fn backticked_list(items: &[&str]) -> String {
+    items.iter().map(|item| format!("`{item}`")).collect::<Vec<_>>().join(", ")
 }

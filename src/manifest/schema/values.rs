@@ -5,9 +5,9 @@
 //!
 //! Deliberately absent: the documents that contain these values (`raw`).
 
-use hafen_model::spec::guest::Size;
+use hafen_model::spec::guest::SizeMib;
 use hafen_model::spec::window;
-use hafen_model::{Instant, Score, Span, duration};
+use hafen_model::{CalendarRange, Score, UnixTime, duration};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 use std::borrow::Cow;
@@ -47,55 +47,55 @@ macro_rules! formatted {
 
 formatted!(
     #[derive(Copy)]
-    Time(Duration),
+    RawDuration(Duration),
     "hafen-duration",
     "^([0-9]+(ms|s|m|h|d))+$",
     duration::parse
 );
 formatted!(
     #[derive(Copy)]
-    Amount(Size),
+    RawSize(SizeMib),
     "hafen-size",
     "^[0-9]+(MiB|GiB|TiB)$",
     str::parse
 );
-formatted!(Name(String), "hafen-name", NAME_PATTERN, |text| Ok(text.to_owned()));
-formatted!(Address(IpAddr), "hafen-address", "^[0-9A-Fa-f:.]+$", |text| {
+formatted!(RawName(String), "hafen-name", NAME_PATTERN, |text| Ok(text.to_owned()));
+formatted!(RawAddress(IpAddr), "hafen-address", "^[0-9A-Fa-f:.]+$", |text| {
     text.parse().map_err(|error| format!("{error}"))
 });
-formatted!(Param(String), "hafen-param", "^", |text| Ok(text.to_owned()));
+formatted!(RawString(String), "hafen-param", "^", |text| Ok(text.to_owned()));
 
 formatted!(
     #[derive(Copy)]
-    Time1970(Instant),
+    RawTimestamp(UnixTime),
     "hafen-moment",
     "^[0-9]{4}-[0-9]{2}-[0-9]{2}T",
-    crate::resolve::rules::moment
+    crate::resolve::rules::parse_timestamp
 );
 formatted!(
     #[derive(Copy)]
     TimeOfDay(u16),
     "hafen-time-of-day",
     "^[0-9]{2}:[0-9]{2}$",
-    window::minutes
+    window::parse_time_of_day
 );
-formatted!(TimeZoneName(String), "hafen-time-zone", "^(UTC|[A-Za-z_]+/[A-Za-z0-9_+/-]+)$", window::zone);
+formatted!(TimeZoneName(String), "hafen-time-zone", "^(UTC|[A-Za-z_]+/[A-Za-z0-9_+/-]+)$", window::parse_time_zone);
 
 /// A whole number, or a string that contains one: the capacity that a node has or a resource needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Quantity(pub i64);
+pub struct RawQuantity(pub i64);
 
-impl<'de> Deserialize<'de> for Quantity {
+impl<'de> Deserialize<'de> for RawQuantity {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = serde_json::Value::deserialize(deserializer)?;
         let number = match &value {
             serde_json::Value::String(text) => text.parse().ok(),
             other => other.as_i64(),
         };
-        number.map(Quantity).ok_or_else(|| serde::de::Error::custom("not a whole number"))
+        number.map(RawQuantity).ok_or_else(|| serde::de::Error::custom("not a whole number"))
     }
 }
-impl JsonSchema for Quantity {
+impl JsonSchema for RawQuantity {
     fn schema_name() -> Cow<'static, str> {
         "Quantity".into()
     }
@@ -112,19 +112,19 @@ impl JsonSchema for Quantity {
 
 /// A range of whole numbers: `5-7`, `5-`, `-7`. A single number needs no quotes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Range(pub Span);
+pub struct RawRange(pub CalendarRange);
 
-impl<'de> Deserialize<'de> for Range {
+impl<'de> Deserialize<'de> for RawRange {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = match serde_json::Value::deserialize(deserializer)? {
             serde_json::Value::String(text) => text,
             // YAML reads `-7` without quotes as a number.
             other => other.to_string(),
         };
-        text.parse().map(Range).map_err(serde::de::Error::custom)
+        text.parse().map(RawRange).map_err(serde::de::Error::custom)
     }
 }
-impl JsonSchema for Range {
+impl JsonSchema for RawRange {
     fn schema_name() -> Cow<'static, str> {
         "Range".into()
     }
@@ -141,22 +141,22 @@ impl JsonSchema for Range {
 
 /// The weight of a constraint: a number, or the word `Infinite`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Weight(pub u32);
+pub struct RawWeight(pub u32);
 
 /// A weight that is stronger than everything except a ban.
 const INFINITE: &str = "Infinite";
 
-impl<'de> Deserialize<'de> for Weight {
+impl<'de> Deserialize<'de> for RawWeight {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = serde_json::Value::deserialize(deserializer)?;
         let number = match &value {
             serde_json::Value::String(text) => (text == INFINITE).then_some(Score::INFINITY.value() as u32),
             other => other.as_u64().and_then(|number| u32::try_from(number).ok()),
         };
-        number.map(Weight).ok_or_else(|| serde::de::Error::custom("not a weight"))
+        number.map(RawWeight).ok_or_else(|| serde::de::Error::custom("not a weight"))
     }
 }
-impl JsonSchema for Weight {
+impl JsonSchema for RawWeight {
     fn schema_name() -> Cow<'static, str> {
         "Weight".into()
     }

@@ -1,75 +1,76 @@
 //! Reads JSON as a tree that keeps the order of the keys.
 //!
-//! Input → output: JSON → a [`Node`]. `serde_json` limits the depth to 128.
+//! Input → output: JSON → a [`YamlNode`]. `serde_json` limits the depth to 128.
 //!
 //! Deliberately absent: places in the text. Every node has the place of the file's beginning, because people do not
 //! write such files by hand.
 
-use super::tree::{Entry, Node, Scalar, Span, Value};
+use super::tree::{SourceSpan, YamlEntry, YamlNode, YamlScalar, YamlValue};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::fmt;
 
-const START: Span = Span { line: 1, column: 1, end_line: 1, end_column: 2, file: 0, via: 0 };
+const FILE_START_SPAN: SourceSpan =
+    SourceSpan { line: 1, column: 1, end_line: 1, end_column: 2, file: 0, provenance_id: 0 };
 
 /// Reads one JSON value.
-pub fn parse(bytes: &[u8]) -> Result<Node, serde_json::Error> {
-    serde_json::from_slice::<Ordered>(bytes).map(|ordered| ordered.0)
+pub fn parse(bytes: &[u8]) -> Result<YamlNode, serde_json::Error> {
+    serde_json::from_slice::<OrderedJson>(bytes).map(|ordered| ordered.0)
 }
 
-struct Ordered(Node);
+struct OrderedJson(YamlNode);
 
-fn node(value: Value) -> Ordered {
-    Ordered(Node { span: START, value })
+fn json_node(value: YamlValue) -> OrderedJson {
+    OrderedJson(YamlNode { span: FILE_START_SPAN, value })
 }
 
-fn word(text: String, plain: bool) -> Ordered {
-    node(Value::Scalar(Scalar { text, plain }))
+fn json_scalar(text: String, is_plain: bool) -> OrderedJson {
+    json_node(YamlValue::Scalar(YamlScalar { text, is_plain }))
 }
 
-impl<'de> Deserialize<'de> for Ordered {
+impl<'de> Deserialize<'de> for OrderedJson {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(InOrder)
+        deserializer.deserialize_any(OrderedJsonVisitor)
     }
 }
 
-struct InOrder;
+struct OrderedJsonVisitor;
 
-impl<'de> Visitor<'de> for InOrder {
-    type Value = Ordered;
+impl<'de> Visitor<'de> for OrderedJsonVisitor {
+    type Value = OrderedJson;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JSON")
     }
-    fn visit_unit<E>(self) -> Result<Ordered, E> {
-        Ok(word("null".to_owned(), true))
+    fn visit_unit<E>(self) -> Result<OrderedJson, E> {
+        Ok(json_scalar("null".to_owned(), true))
     }
-    fn visit_bool<E>(self, value: bool) -> Result<Ordered, E> {
-        Ok(word(value.to_string(), true))
+    fn visit_bool<E>(self, value: bool) -> Result<OrderedJson, E> {
+        Ok(json_scalar(value.to_string(), true))
     }
-    fn visit_i64<E>(self, value: i64) -> Result<Ordered, E> {
-        Ok(word(value.to_string(), true))
+    fn visit_i64<E>(self, value: i64) -> Result<OrderedJson, E> {
+        Ok(json_scalar(value.to_string(), true))
     }
-    fn visit_u64<E>(self, value: u64) -> Result<Ordered, E> {
-        Ok(word(value.to_string(), true))
+    fn visit_u64<E>(self, value: u64) -> Result<OrderedJson, E> {
+        Ok(json_scalar(value.to_string(), true))
     }
-    fn visit_f64<E>(self, value: f64) -> Result<Ordered, E> {
-        Ok(word(value.to_string(), true))
+    fn visit_f64<E>(self, value: f64) -> Result<OrderedJson, E> {
+        Ok(json_scalar(value.to_string(), true))
     }
-    fn visit_str<E>(self, text: &str) -> Result<Ordered, E> {
-        Ok(word(text.to_owned(), false))
+    fn visit_str<E>(self, text: &str) -> Result<OrderedJson, E> {
+        Ok(json_scalar(text.to_owned(), false))
     }
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Ordered, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<OrderedJson, A::Error> {
         let mut list = Vec::new();
-        while let Some(Ordered(item)) = items.next_element()? {
+        while let Some(OrderedJson(item)) = items.next_element()? {
             list.push(item);
         }
-        Ok(node(Value::List(list)))
+        Ok(json_node(YamlValue::List(list)))
     }
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Ordered, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<OrderedJson, A::Error> {
         let mut entries = Vec::new();
-        while let Some((text, Ordered(value))) = fields.next_entry::<String, Ordered>()? {
-            entries.push(Entry { key: Scalar { text, plain: false }, key_span: START, value });
+        while let Some((text, OrderedJson(value))) = fields.next_entry::<String, OrderedJson>()? {
+            entries.push(YamlEntry { key: YamlScalar { text, is_plain: false }, key_span: FILE_START_SPAN, value });
         }
-        Ok(node(Value::Map(entries)))
+        Ok(json_node(YamlValue::Map(entries)))
     }
 }

@@ -3,13 +3,13 @@
 //! Answers: is this text a string, a number, a boolean or null, by the core schema of YAML 1.2.2 (section 10.3.2)? And
 //! would YAML 1.1 read it differently?
 //!
-//! Input → output: the text of one unquoted scalar → [`Resolved`]; or its meaning in YAML 1.1 if that differs.
+//! Input → output: the text of one unquoted scalar → [`ResolvedScalar`]; or its meaning in YAML 1.1 if that differs.
 //!
 //! Deliberately absent: quoted scalars, which are always strings, and the type that a field needs (`structure`).
 
 /// The type and value of a scalar by the core schema.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Resolved {
+pub enum ResolvedScalar {
     Null,
     Bool(bool),
     Int(i128),
@@ -18,34 +18,34 @@ pub enum Resolved {
 }
 
 /// Resolves an unquoted scalar.
-pub fn resolve(text: &str) -> Resolved {
+pub fn resolve(text: &str) -> ResolvedScalar {
     match text {
-        "" | "~" | "null" | "Null" | "NULL" => return Resolved::Null,
-        "true" | "True" | "TRUE" => return Resolved::Bool(true),
-        "false" | "False" | "FALSE" => return Resolved::Bool(false),
-        ".nan" | ".NaN" | ".NAN" => return Resolved::Float(f64::NAN),
+        "" | "~" | "null" | "Null" | "NULL" => return ResolvedScalar::Null,
+        "true" | "True" | "TRUE" => return ResolvedScalar::Bool(true),
+        "false" | "False" | "FALSE" => return ResolvedScalar::Bool(false),
+        ".nan" | ".NaN" | ".NAN" => return ResolvedScalar::Float(f64::NAN),
         _ => {}
     }
     // A fast path: most texts are not numbers and do not begin like one.
     if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {
-        return Resolved::Str;
+        return ResolvedScalar::Str;
     }
-    if let Some(number) = integer(text) {
+    if let Some(number) = parse_integer(text) {
         return number;
     }
     if is_decimal_float(text) {
-        return text.parse().map_or(Resolved::Str, Resolved::Float);
+        return text.parse().map_or(ResolvedScalar::Str, ResolvedScalar::Float);
     }
     match text.strip_prefix(['+', '-']).unwrap_or(text) {
-        ".inf" | ".Inf" | ".INF" if text.starts_with('-') => Resolved::Float(f64::NEG_INFINITY),
-        ".inf" | ".Inf" | ".INF" => Resolved::Float(f64::INFINITY),
-        _ => Resolved::Str,
+        ".inf" | ".Inf" | ".INF" if text.starts_with('-') => ResolvedScalar::Float(f64::NEG_INFINITY),
+        ".inf" | ".Inf" | ".INF" => ResolvedScalar::Float(f64::INFINITY),
+        _ => ResolvedScalar::Str,
     }
 }
 
 /// `[-+]?[0-9]+`, `0o[0-7]+`, `0x[0-9a-fA-F]+`. A number that is too large becomes a float, so that it is still a
 /// number.
-fn integer(text: &str) -> Option<Resolved> {
+fn parse_integer(text: &str) -> Option<ResolvedScalar> {
     let (digits, radix) = match text.as_bytes() {
         [b'0', b'o', ..] => (&text[2..], 8),
         [b'0', b'x', ..] => (&text[2..], 16),
@@ -56,9 +56,9 @@ fn integer(text: &str) -> Option<Resolved> {
         return None;
     }
     Some(match i128::from_str_radix(digits, radix) {
-        Ok(number) if text.starts_with('-') => Resolved::Int(-number),
-        Ok(number) => Resolved::Int(number),
-        Err(_) => Resolved::Float(f64::INFINITY),
+        Ok(number) if text.starts_with('-') => ResolvedScalar::Int(-number),
+        Ok(number) => ResolvedScalar::Int(number),
+        Err(_) => ResolvedScalar::Float(f64::INFINITY),
     })
 }
 
@@ -69,19 +69,20 @@ fn is_decimal_float(text: &str) -> bool {
         Some((mantissa, exponent)) => (mantissa, Some(exponent)),
         None => (text, None),
     };
-    let digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-    let mantissa_fits = match mantissa.split_once('.') {
-        None => digits(mantissa),
-        Some(("", fraction)) => digits(fraction),
-        Some((whole, fraction)) => digits(whole) && (fraction.is_empty() || digits(fraction)),
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
+    let is_valid_mantissa = match mantissa.split_once('.') {
+        None => is_digits(mantissa),
+        Some(("", fraction)) => is_digits(fraction),
+        Some((integer_part, fraction)) => is_digits(integer_part) && (fraction.is_empty() || is_digits(fraction)),
     };
-    mantissa_fits && exponent.is_none_or(|exponent| digits(exponent.strip_prefix(['+', '-']).unwrap_or(exponent)))
+    is_valid_mantissa
+        && exponent.is_none_or(|exponent| is_digits(exponent.strip_prefix(['+', '-']).unwrap_or(exponent)))
 }
 
 /// How YAML 1.1 reads this unquoted scalar. None: YAML 1.2 reads it in the same way.
-pub fn surprise(text: &str) -> Option<&'static str> {
-    const BOOLEANS: [&str; 6] = ["yes", "no", "on", "off", "y", "n"];
-    if text.len() <= 3 && BOOLEANS.iter().any(|word| word.eq_ignore_ascii_case(text)) {
+pub fn yaml11_meaning(text: &str) -> Option<&'static str> {
+    const YAML11_BOOLEANS: [&str; 6] = ["yes", "no", "on", "off", "y", "n"];
+    if text.len() <= 3 && YAML11_BOOLEANS.iter().any(|word| word.eq_ignore_ascii_case(text)) {
         return Some("a boolean");
     }
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -100,9 +101,10 @@ pub fn surprise(text: &str) -> Option<&'static str> {
     }
     let mut parts = digits.split(':');
     let first = parts.next().unwrap_or_default();
-    let sixties = |part: &str| matches!(part.len(), 1 | 2) && part.parse::<u8>().is_ok_and(|number| number < 60);
-    let number = !first.is_empty() && first.bytes().all(|b| b.is_ascii_digit());
-    if number && digits.contains(':') && parts.all(sixties) {
+    let is_base60_digit =
+        |part: &str| matches!(part.len(), 1 | 2) && part.parse::<u8>().is_ok_and(|number| number < 60);
+    let starts_with_number = !first.is_empty() && first.bytes().all(|b| b.is_ascii_digit());
+    if starts_with_number && digits.contains(':') && parts.all(is_base60_digit) {
         return Some("a number to the base of 60");
     }
     None
@@ -113,8 +115,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_resolve_as_the_core_schema_says() {
-        use Resolved::{Bool, Float, Int, Null, Str};
+    fn scalars_resolve_by_the_core_schema() {
+        use ResolvedScalar::{Bool, Float, Int, Null, Str};
         let table = [
             ("", Null),
             ("~", Null),
@@ -162,21 +164,21 @@ mod tests {
             ("10.0.0.1", Str),
             ("99999999999999999999999999999999999999999999", Float(f64::INFINITY)),
         ];
-        for (text, wanted) in table {
-            assert_eq!(resolve(text), wanted, "`{text}`");
+        for (text, expected) in table {
+            assert_eq!(resolve(text), expected, "`{text}`");
         }
         assert!(matches!(resolve(".NaN"), Float(number) if number.is_nan()));
     }
 
     #[test]
-    fn what_yaml_1_1_reads_differently_is_found() {
+    fn scalars_that_yaml_1_1_reads_differently_are_detected() {
         for text in ["yes", "No", "ON", "off", "y", "N", "0777", "-017", "00", "0b101", "1_000", "12:30", "190:20:30"] {
-            assert!(surprise(text).is_some(), "{text}");
+            assert!(yaml11_meaning(text).is_some(), "{text}");
         }
         for text in
             ["0", "7", "0o777", "08", "true", "note", "10.0.0.1", "fe80::1", "1:2:77", "a:b", "10s", "", "-", "_1"]
         {
-            assert!(surprise(text).is_none(), "{text}");
+            assert!(yaml11_meaning(text).is_none(), "{text}");
         }
     }
 }

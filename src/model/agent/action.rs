@@ -1,6 +1,6 @@
 //! A request to run an agent, and its outcome.
 
-use crate::{Epoch, InstanceId, NodeId, NoticeView, Resource, WithFiles};
+use crate::{ActionFiles, Epoch, InstanceId, NodeId, NotifyData, Resource};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The definition with which an instance runs. The claim keeps it from start to stop, even if git changes meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Definition {
+pub struct InstanceDefinition {
     pub resource: Resource,
     pub clone: Option<CloneMeta>,
 }
@@ -48,7 +48,7 @@ pub enum ActionKind {
 
 impl ActionKind {
     /// The first format of stored bytes that has this action.
-    pub fn format(self) -> u8 {
+    pub fn min_storage_format(self) -> u8 {
         match self {
             Self::Notify | Self::Reload => 2,
             Self::Probe
@@ -85,7 +85,7 @@ impl fmt::Display for ActionKind {
 pub struct AgentRequest {
     pub kind: ActionKind,
     pub instance: InstanceId,
-    pub definition: Arc<Definition>,
+    pub definition: Arc<InstanceDefinition>,
     /// None only for probes.
     pub epoch: Option<Epoch>,
     pub node: NodeId,
@@ -97,11 +97,11 @@ pub struct AgentRequest {
     /// The other node of a migration.
     pub peer: Option<NodeId>,
     /// Only for clones with `notify`: set for `Notify` itself and for the operations that it announces.
-    pub notice: Option<Arc<NoticeView>>,
+    pub notice: Option<Arc<NotifyData>>,
     /// `Reload` calls the OCF 1.0 action `reload` instead of `reload-agent`.
     pub legacy_reload: bool,
     /// None: the resource has no files, or this action does not touch them.
-    pub files: Option<WithFiles>,
+    pub files: Option<ActionFiles>,
 }
 
 /// How the run of an agent ended.
@@ -124,7 +124,7 @@ pub enum ExecStatus {
 
 impl ExecStatus {
     /// The first format of stored bytes that has this status.
-    pub fn format(self) -> u8 {
+    pub fn min_storage_format(self) -> u8 {
         match self {
             Self::NotRun | Self::Lingering => 3,
             Self::Exited(_) | Self::TimedOut | Self::NotInstalled | Self::Failed => 1,
@@ -142,7 +142,7 @@ impl ExecStatus {
 
 /// The outcome of an [`AgentRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct AgentOutcome {
     pub status: ExecStatus,
     /// The last lines of the agent's standard error and output, limited in length and without secrets. They stay on the
     /// node.
@@ -150,7 +150,7 @@ pub struct Outcome {
     pub duration: Duration,
 }
 
-impl Outcome {
+impl AgentOutcome {
     /// Whether the agent reports success: exit status 0, or 190 and 191 (running, but degraded).
     pub fn succeeded(&self, kind: ActionKind) -> bool {
         match self.status {
@@ -166,19 +166,19 @@ impl Outcome {
     }
 
     /// The state of the instance that a probe or monitor found (OCF 1.1, "exit status codes").
-    pub fn reading(&self) -> Reading {
+    pub fn monitor_result(&self) -> MonitorResult {
         match self.status {
-            ExecStatus::Exited(0 | 190) => Reading::Running,
-            ExecStatus::Exited(8 | 191) => Reading::RunningPromoted,
-            ExecStatus::Exited(7) => Reading::Stopped,
-            ExecStatus::Exited(5) | ExecStatus::NotInstalled => Reading::NotInstalled,
-            ExecStatus::Exited(1) => Reading::Failed,
-            ExecStatus::Exited(9) => Reading::FailedPromoted,
+            ExecStatus::Exited(0 | 190) => MonitorResult::Running,
+            ExecStatus::Exited(8 | 191) => MonitorResult::RunningPromoted,
+            ExecStatus::Exited(7) => MonitorResult::Stopped,
+            ExecStatus::Exited(5) | ExecStatus::NotInstalled => MonitorResult::NotInstalled,
+            ExecStatus::Exited(1) => MonitorResult::Failed,
+            ExecStatus::Exited(9) => MonitorResult::FailedPromoted,
             ExecStatus::Exited(_)
             | ExecStatus::TimedOut
             | ExecStatus::Failed
             | ExecStatus::NotRun
-            | ExecStatus::Lingering => Reading::Unknown,
+            | ExecStatus::Lingering => MonitorResult::Unknown,
         }
     }
 }
@@ -186,7 +186,7 @@ impl Outcome {
 /// The result of a probe or monitor. Never reduce it to "running" or "not running": the other results need different
 /// reactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Reading {
+pub enum MonitorResult {
     Running,
     RunningPromoted,
     /// The instance is cleanly stopped.
@@ -198,7 +198,7 @@ pub enum Reading {
     Unknown,
 }
 
-impl Reading {
+impl MonitorResult {
     /// Whether this result proves that no part of the instance runs on the node.
     pub fn proves_stopped(self) -> bool {
         matches!(self, Self::Stopped | Self::NotInstalled)

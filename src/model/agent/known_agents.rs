@@ -1,7 +1,7 @@
 //! What is known about single agents of `resource-agents`, `drbd-utils` and Pacemaker, and is not in their metadata.
 
 /// Why an agent cannot work without Pacemaker, and what to use instead.
-pub fn needs_pacemaker(agent: &str) -> Option<(&'static str, &'static str)> {
+pub fn pacemaker_dependency(agent: &str) -> Option<(&'static str, &'static str)> {
     Some(match agent.strip_prefix("ocf:")? {
         "heartbeat:ClusterMon" | "pacemaker:ClusterMon" => {
             ("runs `crm_mon` as a daemon", "read `hafen status -o json` or `hafen events -f -o json`")
@@ -26,6 +26,6 @@ pub fn needs_pacemaker(agent: &str) -> Option<(&'static str, &'static str)> {
 
 /// Whether the action `reload` of this OCF 1.0 agent takes new parameters over. In most agents it does not: nginx only
 /// gets a signal, and Route keeps the old route.
-pub fn reload_takes_parameters(agent: &str) -> bool {
+pub fn reload_applies_parameters(agent: &str) -> bool {
     matches!(agent, "ocf:linbit:drbd" | "ocf:heartbeat:Dummy" | "ocf:pacemaker:Dummy" | "ocf:pacemaker:attribute")
 }

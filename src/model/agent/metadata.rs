@@ -19,7 +19,7 @@ pub struct AgentMetadata {
 
 impl AgentMetadata {
     /// Whether a fence agent declares that it can read the power state (action `status`).
-    pub fn reads_power(&self) -> bool {
+    pub fn can_read_power_state(&self) -> bool {
         self.actions.contains_key("status")
     }
 }
@@ -32,12 +32,12 @@ pub struct AgentTraits {
     /// a group.
     pub unique: BTreeMap<String, BTreeSet<String>>,
     /// None: a change of parameters needs a stop and a start.
-    pub reload: Option<Reload>,
+    pub reload: Option<ReloadSupport>,
 }
 
 /// How an agent applies changed parameters to a running instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reload {
+pub struct ReloadSupport {
     /// True: the OCF 1.0 action `reload`. False: `reload-agent`.
     pub legacy: bool,
     pub params: BTreeSet<String>,
@@ -53,15 +53,15 @@ impl AgentMetadata {
             let group = parameter.unique_group.as_ref().unwrap_or(name);
             unique.entry(group.clone()).or_default().insert(name.clone());
         }
-        let those = |wanted: &dyn Fn(&ParameterMeta) -> bool| {
-            self.parameters.iter().filter(|(_, meta)| wanted(meta)).map(|(name, _)| name.clone()).collect()
+        let params_matching = |predicate: &dyn Fn(&ParameterMeta) -> bool| {
+            self.parameters.iter().filter(|(_, meta)| predicate(meta)).map(|(name, _)| name.clone()).collect()
         };
         let reload = match self.ocf_1_1 {
             true if self.actions.contains_key("reload-agent") => {
-                Some(Reload { legacy: false, params: those(&|parameter| parameter.reloadable) })
+                Some(ReloadSupport { legacy: false, params: params_matching(&|parameter| parameter.reloadable) })
             }
-            false if self.actions.contains_key("reload") && super::known_agents::reload_takes_parameters(agent) => {
-                Some(Reload { legacy: true, params: those(&|parameter| !parameter.unique) })
+            false if self.actions.contains_key("reload") && super::known_agents::reload_applies_parameters(agent) => {
+                Some(ReloadSupport { legacy: true, params: params_matching(&|parameter| !parameter.unique) })
             }
             true | false => None,
         };
@@ -71,22 +71,27 @@ impl AgentMetadata {
 
 impl AgentTraits {
     /// How a running instance changes from the old to the new parameters. None: it must be stopped and started.
-    pub fn reload(&self, old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Option<&Reload> {
-        let changed = |name: &&String| old.get(*name) != new.get(*name);
+    pub fn reload_for_change(
+        &self,
+        old: &BTreeMap<String, String>,
+        new: &BTreeMap<String, String>,
+    ) -> Option<&ReloadSupport> {
+        let is_changed = |name: &&String| old.get(*name) != new.get(*name);
         let reload = self.reload.as_ref()?;
-        old.keys().chain(new.keys()).filter(changed).all(|name| reload.params.contains(name)).then_some(reload)
+        old.keys().chain(new.keys()).filter(is_changed).all(|name| reload.params.contains(name)).then_some(reload)
     }
 
     /// Whether two resources of this agent use the same files, address or device under two names. They do if they have
     /// equal values in a unique group. If no unique group has a value in both, all parameters must be equal.
-    pub fn is_same(&self, one: &BTreeMap<String, String>, other: &BTreeMap<String, String>) -> bool {
-        let set = |params: &BTreeMap<String, String>, group: &BTreeSet<String>| {
+    pub fn is_same_service(&self, a: &BTreeMap<String, String>, b: &BTreeMap<String, String>) -> bool {
+        let has_value_in = |params: &BTreeMap<String, String>, group: &BTreeSet<String>| {
             group.iter().any(|name| params.contains_key(name))
         };
-        let mut groups = self.unique.values().filter(|group| set(one, group) && set(other, group)).peekable();
+        let mut groups =
+            self.unique.values().filter(|group| has_value_in(a, group) && has_value_in(b, group)).peekable();
         match groups.peek() {
-            None => one == other,
-            Some(_) => groups.any(|group| group.iter().all(|name| one.get(name) == other.get(name))),
+            None => a == b,
+            Some(_) => groups.any(|group| group.iter().all(|name| a.get(name) == b.get(name))),
         }
     }
 }
@@ -122,18 +127,18 @@ pub enum ParameterKind {
 
 impl ParameterKind {
     /// Whether the agent would understand this value.
-    pub fn takes(&self, value: &str) -> bool {
-        let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        let signed = |text: &str| digits(text.strip_prefix(['-', '+']).unwrap_or(text));
+    pub fn accepts(&self, value: &str) -> bool {
+        let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+        let is_integer = |text: &str| is_digits(text.strip_prefix(['-', '+']).unwrap_or(text));
         match self {
             Self::Text => true,
-            Self::Integer => signed(value),
+            Self::Integer => is_integer(value),
             // `ocf_is_true` of resource-agents accepts yes, true, 1, ja and on. It takes every other value as false.
             Self::Boolean => ["yes", "no", "true", "false", "1", "0", "on", "off", "ja", "nein"]
                 .iter()
-                .any(|word| word.eq_ignore_ascii_case(value)),
-            Self::Seconds => signed(value.strip_suffix('s').unwrap_or(value)),
-            Self::Choice(words) => words.iter().any(|word| word.eq_ignore_ascii_case(value)),
+                .any(|keyword| keyword.eq_ignore_ascii_case(value)),
+            Self::Seconds => is_integer(value.strip_suffix('s').unwrap_or(value)),
+            Self::Choice(choices) => choices.iter().any(|choice| choice.eq_ignore_ascii_case(value)),
         }
     }
 }
@@ -141,7 +146,7 @@ impl ParameterKind {
 impl ParameterMeta {
     /// Whether a manifest must set this parameter. An empty default counts as none, because most agents write
     /// `default=""` for a parameter without a default.
-    pub fn must_be_given(&self) -> bool {
+    pub fn must_be_set(&self) -> bool {
         self.required && self.default.as_ref().is_none_or(String::is_empty)
     }
 }
@@ -188,37 +193,42 @@ mod tests {
     }
 
     #[test]
-    fn values_fit_the_kinds_that_agents_give_them() {
+    fn values_are_checked_against_the_parameter_kind() {
         let choice = ParameterKind::Choice(vec!["Digest".into()]);
-        let good = [
+        let valid = [
             (ParameterKind::Text, ""),
             (ParameterKind::Integer, "-7"),
             (ParameterKind::Boolean, "Yes"),
             (ParameterKind::Seconds, "10s"),
             (choice.clone(), "digest"),
         ];
-        let bad = [
+        let invalid = [
             (ParameterKind::Integer, "24bit"),
             (ParameterKind::Integer, ""),
             (ParameterKind::Boolean, "treu"),
             (ParameterKind::Seconds, "1m"),
             (choice, "md5"),
         ];
-        assert!(good.iter().all(|(kind, value)| kind.takes(value)));
-        assert!(bad.iter().all(|(kind, value)| !kind.takes(value)));
+        assert!(valid.iter().all(|(kind, value)| kind.accepts(value)));
+        assert!(invalid.iter().all(|(kind, value)| !kind.accepts(value)));
     }
 
     #[test]
-    fn what_can_be_reloaded_follows_the_version_of_ocf() {
-        let newer = metadata(&["reload-agent", "reload"], true).traits("ocf:linbit:drbd");
+    fn reloadable_parameters_depend_on_the_ocf_version() {
+        let ocf_1_1_traits = metadata(&["reload-agent", "reload"], true).traits("ocf:linbit:drbd");
         assert_eq!(
-            newer.reload(&params("ip=1 size=1"), &params("ip=1 size=2")).map(|reload| reload.legacy),
+            ocf_1_1_traits
+                .reload_for_change(&params("ip=1 size=1"), &params("ip=1 size=2"))
+                .map(|reload| reload.legacy),
             Some(false)
         );
-        assert_eq!(newer.reload(&params("ip=1"), &params("ip=1 log=2")), None);
-        let older = metadata(&["reload"], false).traits("ocf:linbit:drbd");
-        assert_eq!(older.reload(&params("ip=1"), &params("ip=1 log=2")).map(|reload| reload.legacy), Some(true));
-        assert_eq!(older.reload(&params("ip=1"), &params("ip=2")), None);
+        assert_eq!(ocf_1_1_traits.reload_for_change(&params("ip=1"), &params("ip=1 log=2")), None);
+        let ocf_1_0_traits = metadata(&["reload"], false).traits("ocf:linbit:drbd");
+        assert_eq!(
+            ocf_1_0_traits.reload_for_change(&params("ip=1"), &params("ip=1 log=2")).map(|reload| reload.legacy),
+            Some(true)
+        );
+        assert_eq!(ocf_1_0_traits.reload_for_change(&params("ip=1"), &params("ip=2")), None);
         assert_eq!(metadata(&["reload"], false).traits("ocf:heartbeat:nginx").reload, None);
         // In OCF 1.1 the action `reload` reloads the service itself and does not apply parameters.
         assert_eq!(metadata(&["reload"], true).traits("ocf:linbit:drbd").reload, None);
@@ -226,26 +236,29 @@ mod tests {
     }
 
     #[test]
-    fn the_same_service_shares_what_is_unique_or_all_if_nothing_is() {
+    fn services_are_compared_by_unique_parameters_or_else_by_all() {
         let traits = metadata(&[], false).traits("ocf:linbit:drbd");
-        assert!(traits.is_same(&params("ip=1 size=1"), &params("ip=1 size=2")));
-        assert!(!traits.is_same(&params("ip=1 size=1"), &params("ip=2 size=1")));
+        assert!(traits.is_same_service(&params("ip=1 size=1"), &params("ip=1 size=2")));
+        assert!(!traits.is_same_service(&params("ip=1 size=1"), &params("ip=2 size=1")));
         // Neither resource sets the unique parameter, so all parameters are compared.
-        assert!(traits.is_same(&params("size=1"), &params("size=1")));
-        assert!(!traits.is_same(&params("size=1"), &params("size=2")));
-        let none = AgentTraits::default();
-        assert!(none.is_same(&params("a=1"), &params("a=1")) && !none.is_same(&params("a=1"), &params("a=2")));
+        assert!(traits.is_same_service(&params("size=1"), &params("size=1")));
+        assert!(!traits.is_same_service(&params("size=1"), &params("size=2")));
+        let default_traits = AgentTraits::default();
+        assert!(
+            default_traits.is_same_service(&params("a=1"), &params("a=1"))
+                && !default_traits.is_same_service(&params("a=1"), &params("a=2"))
+        );
     }
 
     #[test]
-    fn a_group_of_unique_parameters_is_shared_as_a_whole() {
+    fn all_parameters_of_a_unique_group_must_be_equal() {
         let mut agent = metadata(&[], true);
         for name in ["ip", "log"] {
             let meta = agent.parameters.get_mut(name).unwrap();
             (meta.unique, meta.unique_group) = (true, Some("address".to_owned()));
         }
         let traits = agent.traits("ocf:linbit:drbd");
-        assert!(traits.is_same(&params("ip=1 log=a"), &params("ip=1 log=a size=3")));
-        assert!(!traits.is_same(&params("ip=1 log=a"), &params("ip=2 log=a")));
+        assert!(traits.is_same_service(&params("ip=1 log=a"), &params("ip=1 log=a size=3")));
+        assert!(!traits.is_same_service(&params("ip=1 log=a"), &params("ip=2 log=a")));
     }
 }

@@ -9,25 +9,25 @@ use serde::{Deserialize, Serialize};
 
 /// Before or after the operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Moment {
+pub enum NotifyPhase {
     Before,
     After,
 }
 
 /// A copy, and the node where it runs or will run.
-pub type CopyAt = (InstanceId, NodeId);
+pub type InstanceOnNode = (InstanceId, NodeId);
 
 /// The copies of one clone at the time when the operation was announced, and the operations on them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Copies {
-    pub start: Vec<CopyAt>,
-    pub stop: Vec<CopyAt>,
-    pub promote: Vec<CopyAt>,
-    pub demote: Vec<CopyAt>,
+pub struct NotifyInstances {
+    pub start: Vec<InstanceOnNode>,
+    pub stop: Vec<InstanceOnNode>,
+    pub promote: Vec<InstanceOnNode>,
+    pub demote: Vec<InstanceOnNode>,
     /// Copies that run, in any role.
-    pub active: Vec<CopyAt>,
-    pub promoted: Vec<CopyAt>,
-    pub unpromoted: Vec<CopyAt>,
+    pub active: Vec<InstanceOnNode>,
+    pub promoted: Vec<InstanceOnNode>,
+    pub unpromoted: Vec<InstanceOnNode>,
     /// Copies that run nowhere.
     pub inactive: Vec<InstanceId>,
     /// Nodes that can run resources at that time.
@@ -36,9 +36,9 @@ pub struct Copies {
 
 /// The notification data for one run of an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoticeView {
+pub struct NotifyData {
     /// Only for the action `notify`: the announced operation, and whether this is the call before or after it. None for
     /// the operation itself, whose agent gets the lists too.
-    pub about: Option<(Moment, ActionKind)>,
-    pub copies: Copies,
+    pub announced_action: Option<(NotifyPhase, ActionKind)>,
+    pub instances: NotifyInstances,
 }

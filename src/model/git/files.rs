@@ -20,19 +20,19 @@ pub const MAX_ENTRIES: usize = 1_000_000;
 pub const MAX_DEPTH: usize = 64;
 
 /// How many bytes of a file tell whether it is a manifest with another name.
-pub const LOOKED_AT: usize = 4096;
+pub const SNIFF_BYTES: usize = 4096;
 /// The largest number of files with other names that are looked into, so that a repository of pictures or programs is
 /// read fast.
-pub const MAX_LOOKED_INTO: usize = 10_000;
+pub const MAX_SNIFFED_FILES: usize = 10_000;
 /// The largest file that is looked into if nothing in its name speaks of manifests.
-const MAX_OTHER_BYTES: u64 = 64 << 10;
+const MAX_SNIFFED_FILE_BYTES: u64 = 64 << 10;
 
 /// How the names of YAML files end, and those of SOPS files in JSON.
-const ENDINGS: [&str; 4] = [".yaml", ".yml", ".enc.json", ".sops.json"];
+const MANIFEST_SUFFIXES: [&str; 4] = [".yaml", ".yml", ".enc.json", ".sops.json"];
 /// How editors end the names of their own copies.
-const COPIES: [&str; 4] = ["~", "#", ".swp", ".swo"];
+const EDITOR_BACKUP_SUFFIXES: [&str; 4] = ["~", "#", ".swp", ".swo"];
 /// The fields of a manifest. One of them begins the file.
-const FIELDS: [&str; 4] = ["apiVersion:", "kind:", "metadata:", "spec:"];
+const TOP_LEVEL_FIELDS: [&str; 4] = ["apiVersion:", "kind:", "metadata:", "spec:"];
 
 /// What a file is to the readers of manifests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub enum FileKind {
     /// It is read.
     Manifest,
     /// It is not read because of its name, but its content is that of a manifest.
-    LooksLikeOne,
+    MisnamedManifest,
     /// It belongs to somebody else.
     Other,
 }
@@ -48,39 +48,47 @@ pub enum FileKind {
 /// Whether a file with this name is read. Capitals do not matter.
 pub fn is_manifest(name: &[u8]) -> bool {
     let name = name.to_ascii_lowercase();
-    ENDINGS.iter().any(|ending| name.ends_with(ending.as_bytes()))
+    MANIFEST_SUFFIXES.iter().any(|suffix| name.ends_with(suffix.as_bytes()))
 }
 
-/// The kind of a file. `first_bytes` returns its first [`LOOKED_AT`] bytes, or none if the file is larger than the given
+/// The kind of a file. `first_bytes` returns its first [`SNIFF_BYTES`] bytes, or none if the file is larger than the given
 /// number of bytes. It is called only if the name does not decide.
-pub fn kind_of<E>(name: &[u8], first_bytes: impl FnOnce(u64) -> Result<Vec<u8>, E>) -> Result<FileKind, E> {
+pub fn classify_file<E>(name: &[u8], read_first_bytes: impl FnOnce(u64) -> Result<Vec<u8>, E>) -> Result<FileKind, E> {
     if is_manifest(name) {
         return Ok(FileKind::Manifest);
     }
     let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-    if COPIES.iter().any(|ending| name.ends_with(ending)) {
+    if EDITOR_BACKUP_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
         return Ok(FileKind::Other);
     }
-    let most = if ENDINGS.iter().any(|ending| name.contains(ending)) { MAX_FILE_BYTES } else { MAX_OTHER_BYTES };
-    Ok(if begins_like_one(&first_bytes(most)?) { FileKind::LooksLikeOne } else { FileKind::Other })
+    let max_file_bytes = if MANIFEST_SUFFIXES.iter().any(|suffix| name.contains(suffix)) {
+        MAX_FILE_BYTES
+    } else {
+        MAX_SNIFFED_FILE_BYTES
+    };
+    Ok(if begins_like_manifest(&read_first_bytes(max_file_bytes)?) {
+        FileKind::MisnamedManifest
+    } else {
+        FileKind::Other
+    })
 }
 
 /// Whether a text begins with a manifest. A manual that quotes one does not, and neither does a document that hafen
 /// prints, such as an exported state.
-pub fn begins_like_one(start: &[u8]) -> bool {
+pub fn begins_like_manifest(first_bytes: &[u8]) -> bool {
     // Without quotes, brackets and spaces JSON reads like YAML, and without NUL UTF-16 reads like UTF-8.
-    let plain = |byte: &u8| match byte {
+    let normalize_byte = |byte: &u8| match byte {
         b',' | b'}' | b'#' | b'\r' => Some('\n'),
         b' ' | b'\t' | b'\0' | b'"' | b'\'' | b'{' => None,
         byte => byte.is_ascii().then(|| char::from(*byte)),
     };
-    let lines = start.split(|byte| *byte == b'\n').filter(|line| !is_comment(line));
-    let text: String = lines.flat_map(|line| line.iter().filter_map(plain).chain(['\n'])).collect();
-    let first = text.lines().find(|line| !line.is_empty() && *line != "---" && !line.starts_with('%'));
+    let lines = first_bytes.split(|byte| *byte == b'\n').filter(|line| !is_comment(line));
+    let text: String = lines.flat_map(|line| line.iter().filter_map(normalize_byte).chain(['\n'])).collect();
+    let first_line = text.lines().find(|line| !line.is_empty() && *line != "---" && !line.starts_with('%'));
     let kind = text.lines().find_map(|line| line.strip_prefix("kind:"));
-    first.is_some_and(|line| FIELDS.iter().any(|field| line.starts_with(field)))
+    first_line.is_some_and(|line| TOP_LEVEL_FIELDS.iter().any(|field| line.starts_with(field)))
         && text.lines().any(|line| line.starts_with("apiVersion:hafen/"))
-        && kind.is_some_and(|word| Kind::ALL.iter().any(|kind| kind.as_str() == word))
+        && kind.is_some_and(|kind_name| Kind::ALL.iter().any(|kind| kind.as_str() == kind_name))
 }
 
 fn is_comment(line: &[u8]) -> bool {
@@ -89,41 +97,41 @@ fn is_comment(line: &[u8]) -> bool {
 
 /// Something that is not read, although manifests may be meant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PassedOver {
+pub struct SkippedFile {
     pub path: String,
-    pub why: Why,
+    pub reason: FileSkipReason,
 }
 
 /// Why something is not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Why {
-    /// [`FileKind::LooksLikeOne`].
-    Name,
+pub enum FileSkipReason {
+    /// [`FileKind::MisnamedManifest`].
+    WrongName,
     /// A pipe, a socket or a device with the name of a manifest.
-    NoFile,
+    NotRegularFile,
     /// A symbolic link with the name of a manifest, to a folder, or out of the repository.
-    Link,
+    Symlink,
 }
 
-impl Why {
+impl FileSkipReason {
     /// What the user can do about it.
     pub fn help(self) -> &'static str {
         match self {
-            Self::Name => {
+            Self::WrongName => {
                 "let its name end in `.yaml` to have it read; if it is to stay unread, let its name begin with a dot"
             }
-            Self::NoFile => "write the manifests into a file",
-            Self::Link => "commit a copy of the file or directory in place of the link",
+            Self::NotRegularFile => "write the manifests into a file",
+            Self::Symlink => "commit a copy of the file or directory in place of the link",
         }
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for FileSkipReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Name => "this looks like a manifest, and is not read because of its name",
-            Self::NoFile => "this has the name of a manifest, and is not read because it is no file",
-            Self::Link => "symbolic links are not followed",
+            Self::WrongName => "this looks like a manifest, and is not read because of its name",
+            Self::NotRegularFile => "this has the name of a manifest, and is not read because it is no file",
+            Self::Symlink => "symbolic links are not followed",
         })
     }
 }
@@ -132,43 +140,43 @@ impl fmt::Display for Why {
 mod tests {
     use super::*;
 
-    const WEB: &str = "apiVersion: hafen/v1alpha1\nkind: Resource # one\nmetadata: { name: web }\n";
+    const WEB_MANIFEST: &str = "apiVersion: hafen/v1alpha1\nkind: Resource # one\nmetadata: { name: web }\n";
 
     fn kind(name: &str, text: impl AsRef<[u8]>) -> FileKind {
-        kind_of(name.as_bytes(), |_| Ok::<_, ()>(text.as_ref().to_vec())).unwrap()
+        classify_file(name.as_bytes(), |_| Ok::<_, ()>(text.as_ref().to_vec())).unwrap()
     }
 
     #[test]
-    fn names_are_read_in_capitals_too() {
+    fn manifest_names_are_case_insensitive() {
         for name in ["web.yaml", "Web.YAML", "WEB.YML", "x.enc.JSON", "x.Sops.json"] {
             assert_eq!(kind(name, ""), FileKind::Manifest, "{name}");
         }
     }
 
     #[test]
-    fn what_holds_a_manifest_looks_like_one() {
-        let utf16: Vec<u8> = format!("\u{FEFF}{WEB}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fn a_misnamed_manifest_is_recognised_by_its_content() {
+        let utf16: Vec<u8> = format!("\u{FEFF}{WEB_MANIFEST}").encode_utf16().flat_map(u16::to_le_bytes).collect();
         for name in ["web", "web.yaml.txt", "web.yaml.BAK", "web.yaml ", "web.yam", "web.txt"] {
-            assert_eq!(kind(name, WEB), FileKind::LooksLikeOne, "{name}");
-            assert_eq!(kind(name, &utf16), FileKind::LooksLikeOne, "{name} in UTF-16");
+            assert_eq!(kind(name, WEB_MANIFEST), FileKind::MisnamedManifest, "{name}");
+            assert_eq!(kind(name, &utf16), FileKind::MisnamedManifest, "{name} in UTF-16");
         }
         for text in [
             "# ours\n---\nkind: Group\napiVersion: 'hafen/v1alpha1'\n",
             "{\"kind\":\"Group\",\"apiVersion\":\"hafen/v1alpha1\"}",
             "{\n  \"apiVersion\": \"hafen/v1alpha1\",\n  \"kind\": \"Group\"\n}\n",
         ] {
-            assert_eq!(kind("web.json", text), FileKind::LooksLikeOne, "{text}");
+            assert_eq!(kind("web.json", text), FileKind::MisnamedManifest, "{text}");
         }
     }
 
     #[test]
-    fn files_of_others_are_left_in_peace() {
+    fn unrelated_files_are_ignored() {
         for name in ["web.yaml~", ".web.yaml.swp", "#web.yaml#"] {
-            assert_eq!(kind(name, WEB), FileKind::Other, "{name}");
+            assert_eq!(kind(name, WEB_MANIFEST), FileKind::Other, "{name}");
         }
         for (name, text) in [
-            ("README.md", format!("# Web\n\nWrite this:\n\n```yaml\n{WEB}```\n")),
-            ("make.sh", format!("#!/bin/sh\ncat <<END\n{WEB}END\n")),
+            ("README.md", format!("# Web\n\nWrite this:\n\n```yaml\n{WEB_MANIFEST}```\n")),
+            ("make.sh", format!("#!/bin/sh\ncat <<END\n{WEB_MANIFEST}END\n")),
             ("docker-compose.yaml.txt", "services: { web: { image: nginx } }\n".to_owned()),
             ("pod.yaml.txt", "apiVersion: v1\nkind: Pod\n".to_owned()),
             ("state.json", "{ \"apiVersion\": \"hafen/v1alpha1\", \"kind\": \"State\" }\n".to_owned()),
@@ -179,16 +187,19 @@ mod tests {
     }
 
     #[test]
-    fn large_files_are_looked_into_only_if_their_name_speaks_of_manifests() {
-        let most = |name: &str| {
-            let mut asked = 0;
-            let look = |most| {
-                asked = most;
+    fn large_files_are_sniffed_only_if_their_name_suggests_a_manifest() {
+        let size_limit_for = |name: &str| {
+            let mut requested_limit = 0;
+            let record_limit = |limit| {
+                requested_limit = limit;
                 Ok::<_, ()>(Vec::new())
             };
-            kind_of(name.as_bytes(), look).unwrap();
-            asked
+            classify_file(name.as_bytes(), record_limit).unwrap();
+            requested_limit
         };
-        assert_eq!((most("film.mp4"), most("web.YAML.txt")), (MAX_OTHER_BYTES, MAX_FILE_BYTES));
+        assert_eq!(
+            (size_limit_for("film.mp4"), size_limit_for("web.YAML.txt")),
+            (MAX_SNIFFED_FILE_BYTES, MAX_FILE_BYTES)
+        );
     }
 }

@@ -24,7 +24,7 @@ impl Provider {
         }
     }
     /// The address of the public service. Gitea has none.
-    pub fn usual_url(self) -> Option<&'static str> {
+    pub fn default_url(self) -> Option<&'static str> {
         match self {
             Self::GitHub => Some("https://github.com"),
             Self::GitLab => Some("https://gitlab.com"),
@@ -33,16 +33,18 @@ impl Provider {
     }
     /// Whether `project` is a valid project name for this forge: `OWNER/REPOSITORY`. GitLab also allows deeper paths
     /// and numbers.
-    pub fn is_project(self, project: &str) -> bool {
+    pub fn is_valid_project(self, project: &str) -> bool {
         // Other characters could change the path of the request's URL.
-        let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        let part = |part: &str| !matches!(part, "" | "." | "..") && part.chars().all(allowed);
-        let parts: Vec<&str> = project.split('/').collect();
-        let number = parts.len() == 1 && project.bytes().all(|b| b.is_ascii_digit());
-        parts.iter().all(|text| part(text))
+        let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        let is_valid_segment = |is_valid_segment: &str| {
+            !matches!(is_valid_segment, "" | "." | "..") && is_valid_segment.chars().all(is_allowed_char)
+        };
+        let segments: Vec<&str> = project.split('/').collect();
+        let is_numeric_id = segments.len() == 1 && project.bytes().all(|b| b.is_ascii_digit());
+        segments.iter().all(|text| is_valid_segment(text))
             && match self {
-                Self::GitHub | Self::Gitea => parts.len() == 2,
-                Self::GitLab => parts.len() >= 2 || number,
+                Self::GitHub | Self::Gitea => segments.len() == 2,
+                Self::GitLab => segments.len() >= 2 || is_numeric_id,
             }
     }
 }
@@ -55,7 +57,7 @@ impl fmt::Display for Provider {
 
 /// A project on a forge, and how hafen reports the status of commits there (`source.report` of the Cluster).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReportTo {
+pub struct ForgeReportTarget {
     pub provider: Provider,
     /// The address as in a browser, without the path of the API.
     pub url: String,
@@ -99,12 +101,12 @@ pub struct CommitStatus {
     pub revision: Revision,
     pub state: CommitState,
     /// One line for people. It never contains a secret.
-    pub text: String,
+    pub description: String,
 }
 
 /// The result of sending a status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Delivery {
+pub enum StatusDelivery {
     /// The forge accepted the status.
     Acknowledged,
     /// The forge does not know the commit, so the status is not sent again. The text gives the reason in one line.
@@ -118,8 +120,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn projects_stay_within_their_part_of_an_address() {
-        for (provider, project, fits) in [
+    fn a_project_name_cannot_change_the_url_path() {
+        for (provider, project, is_valid) in [
             (Provider::GitHub, "ops/cluster", true),
             (Provider::GitHub, "cluster", false),
             (Provider::GitHub, "a/b/c", false),
@@ -133,7 +135,7 @@ mod tests {
             (Provider::Gitea, "ops/.cluster", true),
             (Provider::Gitea, "ops/..", false),
         ] {
-            assert_eq!(provider.is_project(project), fits, "{provider} {project}");
+            assert_eq!(provider.is_valid_project(project), is_valid, "{provider} {project}");
         }
     }
 }

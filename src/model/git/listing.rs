@@ -1,6 +1,6 @@
 //! The text of manifests: every field of every document, with its place.
 
-use crate::text::redact::Secrets;
+use crate::text::redact::SecretRedactor;
 use crate::{Kind, Origin};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// The documents of a tree of manifests, as written: without defaults, and with references left as names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Listing {
+pub struct ManifestListing {
     /// By kind, then by name.
     pub objects: BTreeMap<Kind, BTreeMap<String, ListedObject>>,
 }
@@ -34,27 +34,29 @@ pub struct ListedField {
     pub at: Origin,
 }
 
-impl Listing {
+impl ManifestListing {
     /// The same listing without secret values.
     pub fn redacted(&self) -> Self {
-        let secrets = Secrets::among(self.fields());
-        let mut shown = self.clone();
-        let objects = shown.objects.values_mut().flat_map(|named| named.values_mut());
+        let secrets = SecretRedactor::from_fields(self.fields());
+        let mut redacted_listing = self.clone();
+        let objects = redacted_listing.objects.values_mut().flat_map(|objects_by_name| objects_by_name.values_mut());
         for field in objects.flat_map(|object| object.fields.values_mut()) {
-            field.value = secrets.shown(&field.name, &field.value);
+            field.value = secrets.redact_field(&field.name, &field.value);
         }
-        shown
+        redacted_listing
     }
 
     /// The name and the value of every field.
     pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
-        let fields = self.all().flat_map(|(_, _, object)| object.fields.values());
+        let fields = self.documents().flat_map(|(_, _, object)| object.fields.values());
         fields.map(|field| (field.name.as_str(), field.value.as_str()))
     }
 
     /// All documents with their kinds and names, in order.
-    pub fn all(&self) -> impl Iterator<Item = (Kind, &String, &ListedObject)> {
-        self.objects.iter().flat_map(|(kind, named)| named.iter().map(move |(name, object)| (*kind, name, object)))
+    pub fn documents(&self) -> impl Iterator<Item = (Kind, &String, &ListedObject)> {
+        self.objects
+            .iter()
+            .flat_map(|(kind, objects_by_name)| objects_by_name.iter().map(move |(name, object)| (*kind, name, object)))
     }
 
     pub fn get(&self, kind: Kind, name: &str) -> Option<&ListedObject> {

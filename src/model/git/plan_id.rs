@@ -9,25 +9,25 @@ use std::fmt;
 use std::str::FromStr;
 
 /// Four bytes: two different inputs have the same part with a chance of one in four billion.
-type Part = [u8; 4];
+type ShortDigest = [u8; 4];
 
 /// A plan's id: one digest for each input of the plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PlanId {
-    target: Part,
-    manifests: Part,
-    standing: Part,
+    target: ShortDigest,
+    manifests: ShortDigest,
+    cluster_state: ShortDigest,
 }
 
 /// The input that changed after a plan was made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moved {
+pub enum ChangedPlanInput {
     Target,
     Manifests,
     Cluster,
 }
 
-impl fmt::Display for Moved {
+impl fmt::Display for ChangedPlanInput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Target => "another commit was pushed since",
@@ -39,11 +39,11 @@ impl fmt::Display for Moved {
 
 impl PlanId {
     /// `standing`: the bytes of everything in the state that can influence a plan.
-    pub fn of(target: Option<&Revision>, spec: &Spec, standing: &[u8]) -> Self {
+    pub fn compute(target: Option<&Revision>, spec: &Spec, cluster_state: &[u8]) -> Self {
         // Line numbers do not change a plan. Metadata of agents is left out too, because it depends on the machine that
         // reads the manifests.
-        let plain = Spec { origins: Default::default(), agents: Default::default(), ..spec.clone() };
-        let mut manifests = postcard::to_stdvec(&plain).expect("plain data always serialises");
+        let stripped_spec = Spec { origins: Default::default(), agents: Default::default(), ..spec.clone() };
+        let mut manifests = postcard::to_stdvec(&stripped_spec).expect("plain data always serialises");
         if !spec.depths.is_empty() {
             manifests = postcard::to_extend(&spec.depths, manifests).expect("plain data always serialises");
         }
@@ -51,31 +51,31 @@ impl PlanId {
         if !spec.guests.all.is_empty() {
             manifests = postcard::to_extend(&spec.guests, manifests).expect("plain data always serialises");
         }
-        let part = |bytes: &[u8]| {
+        let short_digest = |bytes: &[u8]| {
             let digest = Digest::of(bytes);
-            let mut part = Part::default();
-            part.copy_from_slice(&digest.0[..4]);
-            part
+            let mut prefix = ShortDigest::default();
+            prefix.copy_from_slice(&digest.0[..4]);
+            prefix
         };
-        let target = part(target.map_or("", Revision::as_str).as_bytes());
-        Self { target, manifests: part(&manifests), standing: part(standing) }
+        let target = short_digest(target.map_or("", Revision::as_str).as_bytes());
+        Self { target, manifests: short_digest(&manifests), cluster_state: short_digest(cluster_state) }
     }
 
     /// The first input that differs between this plan and the plan made now. None: they are equal.
-    pub fn moved(&self, now: &Self) -> Option<Moved> {
-        if self.target != now.target {
-            return Some(Moved::Target);
+    pub fn first_changed_input(&self, current: &Self) -> Option<ChangedPlanInput> {
+        if self.target != current.target {
+            return Some(ChangedPlanInput::Target);
         }
-        if self.manifests != now.manifests {
-            return Some(Moved::Manifests);
+        if self.manifests != current.manifests {
+            return Some(ChangedPlanInput::Manifests);
         }
-        (self.standing != now.standing).then_some(Moved::Cluster)
+        (self.cluster_state != current.cluster_state).then_some(ChangedPlanInput::Cluster)
     }
 }
 
 impl fmt::Display for PlanId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a, b, c] = [self.target, self.manifests, self.standing].map(u32::from_be_bytes);
+        let [a, b, c] = [self.target, self.manifests, self.cluster_state].map(u32::from_be_bytes);
         write!(f, "{a:08x}-{b:08x}-{c:08x}")
     }
 }
@@ -83,14 +83,16 @@ impl fmt::Display for PlanId {
 impl FromStr for PlanId {
     type Err = ();
     fn from_str(text: &str) -> Result<Self, ()> {
-        let part = |text: &str| {
-            let digits = text.len() == 8 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-            digits.then(|| u32::from_str_radix(text, 16).ok().map(u32::to_be_bytes)).flatten().ok_or(())
+        let parse_part = |text: &str| {
+            let is_hex = text.len() == 8 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+            is_hex.then(|| u32::from_str_radix(text, 16).ok().map(u32::to_be_bytes)).flatten().ok_or(())
         };
         match text.split('-').collect::<Vec<_>>().as_slice() {
-            [target, manifests, standing] => {
-                Ok(Self { target: part(target)?, manifests: part(manifests)?, standing: part(standing)? })
-            }
+            [target, manifests, cluster_state] => Ok(Self {
+                target: parse_part(target)?,
+                manifests: parse_part(manifests)?,
+                cluster_state: parse_part(cluster_state)?,
+            }),
             _ => Err(()),
         }
     }
@@ -114,16 +116,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_read_as_it_is_written_and_says_what_moved() {
-        let id = PlanId { target: [0, 1, 2, 3], manifests: [255, 0, 0, 1], standing: [9; 4] };
+    fn an_id_round_trips_and_names_the_changed_input() {
+        let id = PlanId { target: [0, 1, 2, 3], manifests: [255, 0, 0, 1], cluster_state: [9; 4] };
         assert_eq!(id.to_string(), "00010203-ff000001-09090909");
         assert_eq!(id.to_string().parse(), Ok(id));
-        for bad in ["", "00010203-ff000001", "00010203-ff000001-0909090", "00010203-ff000001-+9090909", "0-0-0-0"] {
-            assert_eq!(PlanId::from_str(bad), Err(()), "{bad}");
+        for invalid in ["", "00010203-ff000001", "00010203-ff000001-0909090", "00010203-ff000001-+9090909", "0-0-0-0"] {
+            assert_eq!(PlanId::from_str(invalid), Err(()), "{invalid}");
         }
-        assert_eq!(id.moved(&id), None);
-        assert_eq!(id.moved(&PlanId { standing: [8; 4], ..id }), Some(Moved::Cluster));
-        assert_eq!(id.moved(&PlanId { standing: [8; 4], manifests: [1; 4], ..id }), Some(Moved::Manifests));
-        assert_eq!(id.moved(&PlanId { target: [1; 4], manifests: [1; 4], ..id }), Some(Moved::Target));
+        assert_eq!(id.first_changed_input(&id), None);
+        assert_eq!(id.first_changed_input(&PlanId { cluster_state: [8; 4], ..id }), Some(ChangedPlanInput::Cluster));
+        assert_eq!(
+            id.first_changed_input(&PlanId { cluster_state: [8; 4], manifests: [1; 4], ..id }),
+            Some(ChangedPlanInput::Manifests)
+        );
+        assert_eq!(
+            id.first_changed_input(&PlanId { target: [1; 4], manifests: [1; 4], ..id }),
+            Some(ChangedPlanInput::Target)
+        );
     }
 }

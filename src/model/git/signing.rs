@@ -55,40 +55,40 @@ pub struct Signers {
 
 impl SignatureRule {
     /// The paths that the rule applies to.
-    pub fn covered(&self) -> Covered {
-        Covered::new(&self.paths)
+    pub fn path_matcher(&self) -> SignedPathMatcher {
+        SignedPathMatcher::new(&self.paths)
     }
 }
 
 /// The paths that some patterns match. Make it once for many paths.
 #[derive(Debug, Clone)]
-pub struct Covered(Option<GlobSet>);
+pub struct SignedPathMatcher(Option<GlobSet>);
 
-impl Covered {
+impl SignedPathMatcher {
     pub fn new<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Self {
-        let mut all = GlobSetBuilder::new();
+        let mut glob_set = GlobSetBuilder::new();
         for pattern in patterns {
             let pattern = pattern.strip_prefix('/').unwrap_or(pattern);
-            let all_below = pattern.strip_suffix('/').map(|folder| format!("{folder}/**"));
-            let mut glob = GlobBuilder::new(all_below.as_deref().unwrap_or(pattern));
+            let recursive_pattern = pattern.strip_suffix('/').map(|dir| format!("{dir}/**"));
+            let mut glob = GlobBuilder::new(recursive_pattern.as_deref().unwrap_or(pattern));
             match glob.literal_separator(true).backslash_escape(false).build() {
-                Ok(glob) => _ = all.add(glob),
+                Ok(glob) => _ = glob_set.add(glob),
                 Err(_) => return Self(None),
             }
         }
-        Self(all.build().ok())
+        Self(glob_set.build().ok())
     }
 
     /// Whether a pattern matches this path. The path is relative to the root of the repository, in the bytes that git
     /// stores. A pattern that cannot be read matches every path, so that the rule protects more and not less.
-    /// `pattern_fault` refuses such patterns.
-    pub fn has(&self, path: &[u8]) -> bool {
+    /// `pattern_error` refuses such patterns.
+    pub fn matches(&self, path: &[u8]) -> bool {
         self.0.as_ref().is_none_or(|patterns| patterns.is_match(OsStr::from_bytes(path)))
     }
 }
 
 /// The fault in a pattern, and a suggestion. None: the pattern is valid.
-pub fn pattern_fault(pattern: &str) -> Option<(String, &'static str)> {
+pub fn pattern_error(pattern: &str) -> Option<(String, &'static str)> {
     let parts: Vec<&str> = pattern.strip_suffix('/').unwrap_or(pattern).split('/').collect();
     if pattern.is_empty() || pattern.len() > MAX_PATTERN_BYTES {
         return Some((format!("a pattern has 1 to {MAX_PATTERN_BYTES} characters"), "`**` is every file"));
@@ -109,50 +109,53 @@ pub fn pattern_fault(pattern: &str) -> Option<(String, &'static str)> {
 }
 
 /// The fault in a line of an `allowed_signers` file. None: the line looks valid.
-pub fn ssh_signer_fault(line: &str) -> Option<String> {
+pub fn ssh_signer_error(line: &str) -> Option<String> {
     if line.lines().count() > 1 {
         return Some("it is more than one line".into());
     }
-    let words = signer_words(line);
-    let key = words.iter().position(|word| is_key_type(word));
-    match (key, words.get(key.unwrap_or(0) + 1)) {
+    let fields = split_signer_fields(line);
+    let key_type_index = fields.iter().position(|field| is_key_type(field));
+    match (key_type_index, fields.get(key_type_index.unwrap_or(0) + 1)) {
         (None, _) => Some("it has no type of key, such as `ssh-ed25519`".into()),
         (Some(0), _) => Some("nothing says whose key it is".into()),
-        (Some(place), _) if place > 2 => Some("there is more before the key than a name and options".into()),
-        (Some(place), Some(blob)) if is_key(&words[place], blob) => words[1..place].iter().find_map(|options| {
-            let namespaces = options.split("namespaces=\"").nth(1)?.split('"').next()?;
-            let git = namespaces.split(',').any(|name| matches!(name, "git" | "*"));
-            (!git).then(|| format!("it is not for git, but for {namespaces}"))
-        }),
+        (Some(index), _) if index > 2 => Some("there is more before the key than a name and options".into()),
+        (Some(index), Some(blob)) if is_key_of_type(&fields[index], blob) => {
+            fields[1..index].iter().find_map(|options| {
+                let namespaces = options.split("namespaces=\"").nth(1)?.split('"').next()?;
+                let allows_git = namespaces.split(',').any(|name| matches!(name, "git" | "*"));
+                (!allows_git).then(|| format!("it is not for git, but for {namespaces}"))
+            })
+        }
         (Some(_), Some(_) | None) => Some("the key is not whole".into()),
     }
 }
 
 /// Splits a line at spaces, but not inside quotes.
-fn signer_words(line: &str) -> Vec<String> {
-    let (mut words, mut quoted) = (vec![String::new()], false);
+fn split_signer_fields(line: &str) -> Vec<String> {
+    let (mut fields, mut in_quotes) = (vec![String::new()], false);
     for c in line.trim().chars() {
-        quoted ^= c == '"';
-        match (c.is_whitespace() && !quoted, words.last_mut()) {
-            (true, Some(last)) if !last.is_empty() => words.push(String::new()),
-            (false, Some(last)) => last.push(c),
+        in_quotes ^= c == '"';
+        match (c.is_whitespace() && !in_quotes, fields.last_mut()) {
+            (true, Some(last_field)) if !last_field.is_empty() => fields.push(String::new()),
+            (false, Some(last_field)) => last_field.push(c),
             (true, _) | (false, None) => {}
         }
     }
-    words
+    fields
 }
 
-fn is_key_type(word: &str) -> bool {
-    word.strip_prefix("sk-").unwrap_or(word).starts_with("ssh-")
-        || word.trim_start_matches("sk-").starts_with("ecdsa-sha2-")
+fn is_key_type(field: &str) -> bool {
+    field.strip_prefix("sk-").unwrap_or(field).starts_with("ssh-")
+        || field.trim_start_matches("sk-").starts_with("ecdsa-sha2-")
 }
 
 /// Whether the data is a key of this type: it must begin with the length and the name of the type (RFC 4253, 6.6).
-fn is_key(kind: &str, blob: &str) -> bool {
+fn is_key_of_type(key_type: &str, blob: &str) -> bool {
     use base64::Engine;
     let Ok(bytes) = base64::engine::general_purpose::STANDARD.decode(blob) else { return false };
     let length = bytes.first_chunk::<4>().map_or(0, |length| u32::from_be_bytes(*length) as usize);
-    bytes.get(4..4usize.saturating_add(length)).is_some_and(|name| name == kind.as_bytes()) && bytes.len() > length + 4
+    bytes.get(4..4usize.saturating_add(length)).is_some_and(|name| name == key_type.as_bytes())
+        && bytes.len() > length + 4
 }
 
 #[cfg(test)]
@@ -160,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_match_from_the_root_within_names_and_across_folders() {
+    fn patterns_match_from_the_root_within_names_and_across_directories() {
         for (pattern, path, expected) in [
             ("**", "a/b/c.yaml", true),
             ("*", "a.yaml", true),
@@ -182,40 +185,44 @@ mod tests {
             ("*.yaml", "a.yaml.bak", false),
             ("*a*a*b", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaac", false),
         ] {
-            assert_eq!(Covered::new(&[pattern.to_owned()]).has(path.as_bytes()), expected, "{pattern} {path}");
+            assert_eq!(
+                SignedPathMatcher::new(&[pattern.to_owned()]).matches(path.as_bytes()),
+                expected,
+                "{pattern} {path}"
+            );
         }
-        assert!(Covered::new(&["prod/*.yaml".to_owned()]).has(b"prod/\xff.yaml"));
+        assert!(SignedPathMatcher::new(&["prod/*.yaml".to_owned()]).matches(b"prod/\xff.yaml"));
     }
 
     #[test]
-    fn mistakes_in_patterns_and_signers_are_told() {
-        for good in ["**", "prod/**", "prod/", "**/a*.yaml", "a?c"] {
-            assert_eq!(pattern_fault(good), None, "{good}");
+    fn invalid_patterns_and_signers_are_reported() {
+        for valid in ["**", "prod/**", "prod/", "**/a*.yaml", "a?c"] {
+            assert_eq!(pattern_error(valid), None, "{valid}");
         }
-        for bad in ["", "/prod", "../x", "a//b", "prod**", "a/**b/c", "a[bc]", "!a", "{a,b}"] {
-            assert!(pattern_fault(bad).is_some(), "{bad}");
+        for invalid in ["", "/prod", "../x", "a//b", "prod**", "a/**b/c", "a[bc]", "!a", "{a,b}"] {
+            assert!(pattern_error(invalid).is_some(), "{invalid}");
         }
         let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHJ7Ya5kZ0lZcWpYc0d6R2tVdkV4bWJvM2pPd1J6a3hC";
-        let with = |before: &str| format!("{before}{key}");
-        for good in [
-            with("ada@x "),
-            with("ada@x,bob@x namespaces=\"git, file\" "),
-            with("* valid-before=\"20300101\" ") + " ada",
+        let key_line = |prefix: &str| format!("{prefix}{key}");
+        for valid in [
+            key_line("ada@x "),
+            key_line("ada@x,bob@x namespaces=\"git, file\" "),
+            key_line("* valid-before=\"20300101\" ") + " ada",
         ] {
-            assert_eq!(ssh_signer_fault(&good.replace("git, file", "git,file")), None, "{good}");
+            assert_eq!(ssh_signer_error(&valid.replace("git, file", "git,file")), None, "{valid}");
         }
-        for (bad, why) in [
-            (with(""), "whose key"),
-            (with("ada@x namespaces=\"file\" "), "not for git"),
-            (with("ada@x of the team "), "more before the key"),
+        for (invalid, expected_error) in [
+            (key_line(""), "whose key"),
+            (key_line("ada@x namespaces=\"file\" "), "not for git"),
+            (key_line("ada@x of the team "), "more before the key"),
             ("ada@x ssh-ed25519".to_owned(), "not whole"),
             ("ada@x ssh-ed25519 AAAA".to_owned(), "not whole"),
-            (with("ada@x ").replace("ssh-ed25519 ", "ssh-rsa "), "not whole"),
+            (key_line("ada@x ").replace("ssh-ed25519 ", "ssh-rsa "), "not whole"),
             ("ada@x".to_owned(), "no type of key"),
-            (with("ada@x ") + "\n" + &with("bob@x "), "more than one line"),
+            (key_line("ada@x ") + "\n" + &key_line("bob@x "), "more than one line"),
         ] {
-            let found = ssh_signer_fault(&bad).unwrap_or_default();
-            assert!(found.contains(why), "{bad}: {found}");
+            let error = ssh_signer_error(&invalid).unwrap_or_default();
+            assert!(error.contains(expected_error), "{invalid}: {error}");
         }
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! [`Spec`]: crate::Spec
 
-use crate::{AgentRef, Clone as CloneSpec, Group, Promotable, Resource, ResourceId};
+use crate::{AgentRef, CloneSpec, Group, Promotable, Resource, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use std::net::IpAddr;
 
 /// The largest number of replicas in one bundle. Each replica adds up to four instances to every plan, so a larger
 /// number is surely a mistake. Manifests with more replicas are refused.
-pub const MOST_REPLICAS: u32 = 1_000;
+pub const MAX_BUNDLE_REPLICAS: u32 = 1_000;
 
 /// A bundle, as its document describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub struct Bundle {
     /// The command to run in the container instead of the image's own command.
     pub command: Option<String>,
     pub network: BundleNetwork,
-    pub storage: Vec<Mount>,
+    pub storage: Vec<BundleMount>,
     /// The resource inside each container. None: the container runs only the command of its image.
     pub resource: Option<ResourceId>,
     /// Resources that depend on the bundle wait only for the replica on their own node.
@@ -80,7 +80,7 @@ pub struct BundleNetwork {
 
 /// A folder or file of the host that is mounted in each container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mount {
+pub struct BundleMount {
     pub from: String,
     pub to: String,
     /// Each replica mounts its own folder below `from`. The folder is named after the replica.
@@ -110,7 +110,7 @@ pub enum BundlePart {
 
 /// The group, clone and resources that the planner uses for a bundle.
 #[derive(Debug, Clone)]
-pub struct Expanded {
+pub struct ExpandedBundle {
     /// All parts except the resource inside, which has its own document.
     pub parts: Vec<(ResourceId, Resource)>,
     pub group: (ResourceId, Group),
@@ -125,35 +125,35 @@ impl Bundle {
 
     /// The resources of which each replica has a copy, in the order in which they start.
     pub fn parts(&self, name: &ResourceId) -> Vec<(BundlePart, ResourceId)> {
-        let part = |part, suffix: &str| (part, ResourceId::new(format!("{name}-{suffix}")));
+        let named_part = |named_part, suffix: &str| (named_part, ResourceId::new(format!("{name}-{suffix}")));
         let mut parts = Vec::new();
         if self.network.address.is_some() {
-            parts.push(part(BundlePart::Address, "ip"));
+            parts.push(named_part(BundlePart::Address, "ip"));
         }
-        parts.push(part(BundlePart::Container, &self.runtime.to_string()));
-        if let Some(inner) = self.resource.as_ref().filter(|_| self.is_reachable()) {
-            parts.push(part(BundlePart::Connection, "remote"));
-            parts.push((BundlePart::Inner, inner.clone()));
+        parts.push(named_part(BundlePart::Container, &self.runtime.to_string()));
+        if let Some(inner_resource) = self.resource.as_ref().filter(|_| self.is_reachable()) {
+            parts.push(named_part(BundlePart::Connection, "remote"));
+            parts.push((BundlePart::Inner, inner_resource.clone()));
         }
         parts
     }
 
     /// The names of everything that has no document of its own: the generated resources, the group and the clone. The
     /// clone has the bundle's name.
-    pub fn made(&self, name: &ResourceId) -> Vec<ResourceId> {
+    pub fn generated_ids(&self, name: &ResourceId) -> Vec<ResourceId> {
         let parts = self.parts(name).into_iter().filter(|(part, _)| *part != BundlePart::Inner).map(|(_, id)| id);
-        parts.chain([self.group(name), name.clone()]).collect()
+        parts.chain([self.group_id(name), name.clone()]).collect()
     }
 
-    fn group(&self, name: &ResourceId) -> ResourceId {
+    fn group_id(&self, name: &ResourceId) -> ResourceId {
         ResourceId::new(format!("{name}-replica"))
     }
 
     /// The name that Pacemaker gives to this part of one replica. Messages for people use it too.
-    pub fn call(&self, name: &ResourceId, part: BundlePart, number: u32) -> String {
+    pub fn pacemaker_name(&self, name: &ResourceId, part: BundlePart, number: u32) -> String {
         match part {
             BundlePart::Address => match self.network.address {
-                Some(first) => format!("{name}-ip-{}", plus(first, number)),
+                Some(first_address) => format!("{name}-ip-{}", offset_address(first_address, number)),
                 None => format!("{name}-ip-{number}"),
             },
             BundlePart::Container => format!("{name}-{}-{number}", self.runtime),
@@ -165,18 +165,18 @@ impl Bundle {
     }
 
     /// Makes the group and the clone for the planner. `settings` holds the settings that all generated parts share.
-    pub fn expand(&self, name: &ResourceId, settings: &Resource) -> Expanded {
-        let group = self.group(name);
+    pub fn expand(&self, name: &ResourceId, settings: &Resource) -> ExpandedBundle {
+        let group = self.group_id(name);
         let parts = self.parts(name);
         let container = parts.iter().find(|(part, _)| *part == BundlePart::Container).map(|(_, id)| id.clone());
-        let resource = |part| {
-            let (provider, kind) = match part {
+        let resource_for = |part| {
+            let (provider, agent_type) = match part {
                 BundlePart::Address => ("heartbeat", "IPaddr2".to_owned()),
                 BundlePart::Container => ("heartbeat", self.runtime.to_string()),
                 BundlePart::Connection | BundlePart::Inner => ("pacemaker", "remote".to_owned()),
             };
             Resource {
-                agent: AgentRef::Ocf { provider: provider.into(), name: kind },
+                agent: AgentRef::Ocf { provider: provider.into(), name: agent_type },
                 params: self.params(part),
                 secrets: BTreeMap::new(),
                 utilization: BTreeMap::new(),
@@ -186,7 +186,7 @@ impl Bundle {
                 ..settings.clone()
             }
         };
-        let own = parts.iter().filter(|(part, _)| *part != BundlePart::Inner);
+        let generated_parts = parts.iter().filter(|(part, _)| *part != BundlePart::Inner);
         let clone = CloneSpec {
             max: Some(self.replicas),
             per_node: self.per_host,
@@ -194,10 +194,10 @@ impl Bundle {
             interleave: self.interleave,
             globally_unique: true,
             rank: self.rank,
-            ..CloneSpec::of(group.clone())
+            ..CloneSpec::new(group.clone())
         };
-        Expanded {
-            parts: own.map(|(part, id)| (id.clone(), resource(*part))).collect(),
+        ExpandedBundle {
+            parts: generated_parts.map(|(part, id)| (id.clone(), resource_for(*part))).collect(),
             group: (group, Group { members: parts.into_iter().map(|(_, id)| id).collect(), rank: self.rank }),
             clone,
         }
@@ -206,30 +206,30 @@ impl Bundle {
     /// The parameters of a generated part's agent. Addresses are those of the first replica.
     fn params(&self, part: BundlePart) -> BTreeMap<String, String> {
         let mut params = BTreeMap::new();
-        let mut say = |name: &str, value: Option<String>| {
+        let mut set_param = |name: &str, value: Option<String>| {
             if let Some(value) = value.filter(|value| !value.is_empty()) {
                 params.insert(name.to_owned(), value);
             }
         };
         match part {
             BundlePart::Address => {
-                say("ip", self.network.address.map(|ip| ip.to_string()));
-                say("cidr_netmask", self.network.prefix.map(|prefix| prefix.to_string()));
-                say("nic", self.network.interface.clone());
+                set_param("ip", self.network.address.map(|ip| ip.to_string()));
+                set_param("cidr_netmask", self.network.prefix.map(|prefix| prefix.to_string()));
+                set_param("nic", self.network.interface.clone());
             }
             BundlePart::Container => {
-                say("image", Some(self.image.clone()));
-                say("run_opts", Some(self.run_options.clone()));
-                say("run_cmd", self.command.clone());
+                set_param("image", Some(self.image.clone()));
+                set_param("run_opts", Some(self.run_options.clone()));
+                set_param("run_cmd", self.command.clone());
             }
-            BundlePart::Connection => say("port", self.network.port.map(|port| port.to_string())),
+            BundlePart::Connection => set_param("port", self.network.port.map(|port| port.to_string())),
             BundlePart::Inner => {}
         }
         params
     }
 }
 
-fn plus(address: IpAddr, number: u32) -> IpAddr {
+fn offset_address(address: IpAddr, number: u32) -> IpAddr {
     match address {
         IpAddr::V4(v4) => IpAddr::V4(u32::from(v4).wrapping_add(number).into()),
         IpAddr::V6(v6) => IpAddr::V6(u128::from(v6).wrapping_add(number.into()).into()),

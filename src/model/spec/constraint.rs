@@ -13,7 +13,8 @@ pub struct Order {
     /// The opposite actions happen in the opposite order.
     pub symmetric: bool,
     /// Alternatives to `first`: one of them, or `first` itself, is enough. Usually empty.
-    pub or: Vec<OrderEnd>,
+    #[serde(rename = "or")]
+    pub alternatives: Vec<OrderEnd>,
     /// If `first` is a clone, one of its copies is enough; `then` does not wait for the others.
     pub any_copy: bool,
 }
@@ -21,7 +22,14 @@ pub struct Order {
 impl Order {
     /// An order whose document sets only the two ends.
     pub fn new(first: OrderEnd, then: OrderEnd) -> Self {
-        Self { first, then, strength: OrderStrength::Required, symmetric: true, or: Vec::new(), any_copy: false }
+        Self {
+            first,
+            then,
+            strength: OrderStrength::Required,
+            symmetric: true,
+            alternatives: Vec::new(),
+            any_copy: false,
+        }
     }
 }
 
@@ -129,9 +137,9 @@ impl Location {
 
     /// The score that this constraint adds to a node that it selects. `label` looks up the node's labels and
     /// attributes.
-    pub fn score<'l>(&self, label: impl Fn(&str) -> Option<&'l str>) -> Score {
+    pub fn score<'l>(&self, lookup_label: impl Fn(&str) -> Option<&'l str>) -> Score {
         match &self.weight_from {
-            Some(name) => label(name).and_then(Score::parse).unwrap_or(Score::NEVER),
+            Some(name) => lookup_label(name).and_then(Score::parse).unwrap_or(Score::NEVER),
             // A limit is no preference.
             None if self.strength == Strength::Required => Score::ZERO,
             None => self.strength.score(self.weight),
@@ -165,13 +173,13 @@ impl NodeSelector {
         &self,
         name: &NodeId,
         labels: &BTreeMap<String, String>,
-        label: &dyn Fn(&str) -> Option<&'l str>,
+        lookup_label: &dyn Fn(&str) -> Option<&'l str>,
         now: i64,
     ) -> bool {
         match self {
             Self::Names(names) => names.contains(name),
-            Self::Labels(wanted) => wanted.iter().all(|(key, value)| labels.get(key) == Some(value)),
-            Self::Rule(rule) => rule.holds(label, now),
+            Self::Labels(required_labels) => required_labels.iter().all(|(key, value)| labels.get(key) == Some(value)),
+            Self::Rule(rule) => rule.is_satisfied(lookup_label, now),
         }
     }
 }
@@ -190,7 +198,7 @@ pub enum Strength {
 }
 
 /// The largest weight of `Avoid`. One more would be minus infinity, which excludes a node.
-const MOST_AVOIDED: u32 = 999_999;
+const MAX_AVOID_WEIGHT: u32 = 999_999;
 
 impl Strength {
     /// The score that this word stands for.
@@ -199,7 +207,7 @@ impl Strength {
             Self::Required => Score::INFINITY,
             Self::Preferred => Score::new(i64::from(weight)),
             // A wish never excludes a node.
-            Self::Avoid => -Score::new(i64::from(weight.min(MOST_AVOIDED))),
+            Self::Avoid => -Score::new(i64::from(weight.min(MAX_AVOID_WEIGHT))),
             Self::Forbidden => Score::NEVER,
         }
     }

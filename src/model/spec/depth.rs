@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The variable in which an OCF agent gets the depth.
-pub const CHECK_LEVEL: &str = "OCF_CHECK_LEVEL";
+pub const CHECK_LEVEL_VARIABLE: &str = "OCF_CHECK_LEVEL";
 
 /// The depths that OCF defines. Some agents fail at any other.
 pub const KNOWN_DEPTHS: [u32; 4] = [0, 10, 20, 30];
@@ -12,7 +12,7 @@ pub const KNOWN_DEPTHS: [u32; 4] = [0, 10, 20, 30];
 /// How deeply the monitors of one resource look. None: the agent decides.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Depths {
+pub struct MonitorDepths {
     pub monitor: Option<u32>,
     pub monitor_promoted: Option<u32>,
     pub deep: Option<DeepMonitor>,
@@ -28,6 +28,6 @@ pub struct DeepMonitor {
 }
 
 impl DeepMonitor {
-    pub const INTERVAL: Duration = Duration::from_secs(300);
-    pub const DEPTH: u32 = 10;
+    pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(300);
+    pub const DEFAULT_DEPTH: u32 = 10;
 }

@@ -14,13 +14,13 @@ pub type CommandLine = Vec<String>;
 /// The owner of a set: `Files/hosts` or `Resource/ldap`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub enum SetId {
+pub enum FileSetId {
     /// These sort first, because a node writes them first.
     Files(String),
     Resource(ResourceId),
 }
 
-impl SetId {
+impl FileSetId {
     pub fn resource(&self) -> Option<&ResourceId> {
         match self {
             Self::Files(_) => None,
@@ -36,25 +36,25 @@ impl SetId {
     }
 }
 
-impl fmt::Display for SetId {
+impl fmt::Display for FileSetId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", if self.resource().is_some() { "Resource" } else { "Files" }, self.name())
     }
 }
 
-impl From<&ResourceId> for SetId {
+impl From<&ResourceId> for FileSetId {
     fn from(resource: &ResourceId) -> Self {
         Self::Resource(resource.clone())
     }
 }
 
-impl From<SetId> for String {
-    fn from(id: SetId) -> Self {
+impl From<FileSetId> for String {
+    fn from(id: FileSetId) -> Self {
         id.to_string()
     }
 }
 
-impl TryFrom<String> for SetId {
+impl TryFrom<String> for FileSetId {
     type Error = String;
     fn try_from(text: String) -> Result<Self, String> {
         match text.split_once('/') {
@@ -69,53 +69,53 @@ impl TryFrom<String> for SetId {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileSets {
-    pub sets: BTreeMap<SetId, FileSet>,
+    pub sets: BTreeMap<FileSetId, FileSet>,
     /// By path in the repository. A `text` of a manifest has the manifest's path, `#` and a digest.
     pub templates: BTreeMap<String, String>,
-    pub nodes: BTreeMap<NodeId, NodeFacts>,
-    pub services: BTreeMap<ResourceId, ServiceFacts>,
+    pub nodes: BTreeMap<NodeId, TemplateNode>,
+    pub services: BTreeMap<ResourceId, TemplateService>,
 }
 
 impl FileSets {
     /// The sets that a resource reads: those of Files documents that name it, and its own.
-    pub fn read_by<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = &'a SetId> {
-        let of_documents = self.sets.iter().take_while(|(id, _)| id.resource().is_none());
-        let named = of_documents.filter(move |(_, set)| set.service.as_ref() == Some(resource));
-        named.chain(self.sets.get_key_value(&resource.into())).map(|(id, _)| id)
+    pub fn read_by<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = &'a FileSetId> {
+        let document_sets = self.sets.iter().take_while(|(id, _)| id.resource().is_none());
+        let naming_resource = document_sets.filter(move |(_, set)| set.service.as_ref() == Some(resource));
+        naming_resource.chain(self.sets.get_key_value(&resource.into())).map(|(id, _)| id)
     }
 
     pub fn is_empty(&self) -> bool {
         self.sets.is_empty()
     }
 
-    pub fn of(&self, resource: &ResourceId) -> Option<&FileSet> {
+    pub fn of_resource(&self, resource: &ResourceId) -> Option<&FileSet> {
         if self.is_empty() { None } else { self.sets.get(&resource.into()) }
     }
 
     /// Whether the cluster asks the replicas of a resource whether they are in sync.
     pub fn has_promote_if(&self, resource: &ResourceId) -> bool {
-        self.of(resource).is_some_and(|set| set.promote_if.is_some())
+        self.of_resource(resource).is_some_and(|set| set.promote_if.is_some())
     }
 
     /// Whether hafen gives the promotion scores of a resource, and not its agent. A move of it then moves the role.
     pub fn decides_roles(&self, resource: &ResourceId) -> bool {
-        self.of(resource).is_some_and(|set| set.promotable && (set.unit.is_some() || set.promote_if.is_some()))
+        self.of_resource(resource).is_some_and(|set| set.promotable && (set.unit.is_some() || set.promote_if.is_some()))
     }
 
     /// What the planner needs: no templates, parameters, secrets or arguments of commands.
-    pub fn outline(&self) -> Self {
-        let program = |command: &CommandLine| command.iter().take(1).cloned().collect();
-        let bare = |set: &FileSet| FileSet {
+    pub fn for_planner(&self) -> Self {
+        let program_only = |command: &CommandLine| command.iter().take(1).cloned().collect();
+        let strip_set = |set: &FileSet| FileSet {
             parts: Vec::new(),
             on_change: match &set.on_change {
-                OnChange::Command(command) => OnChange::Command(program(command)),
+                OnChange::Command(command) => OnChange::Command(program_only(command)),
                 other => other.clone(),
             },
-            promote_if: set.promote_if.as_ref().map(program),
-            rejoin: set.rejoin.as_ref().map(program),
+            promote_if: set.promote_if.as_ref().map(program_only),
+            rejoin: set.rejoin.as_ref().map(program_only),
             ..set.clone()
         };
-        Self { sets: self.sets.iter().map(|(id, set)| (id.clone(), bare(set))).collect(), ..Self::default() }
+        Self { sets: self.sets.iter().map(|(id, set)| (id.clone(), strip_set(set))).collect(), ..Self::default() }
     }
 }
 
@@ -123,7 +123,7 @@ impl FileSets {
 #[serde(default)]
 pub struct FileSet {
     /// One for each document that adds files.
-    pub parts: Vec<FilePart>,
+    pub parts: Vec<FileSetPart>,
     /// What `service()` without a name means.
     pub service: Option<ResourceId>,
     /// The systemd unit that reads the files.
@@ -134,7 +134,8 @@ pub struct FileSet {
     pub rejoin: Option<CommandLine>,
     /// The nodes that get the set. Each has the digest of a sample rendering for each role, from which a plan tells what
     /// a commit changes.
-    pub homes: BTreeMap<NodeId, Vec<Digest>>,
+    #[serde(rename = "homes")]
+    pub eligible_nodes: BTreeMap<NodeId, Vec<Digest>>,
     /// Changes with everything in the commit that the set depends on.
     pub stamp: Digest,
 }
@@ -145,8 +146,8 @@ impl FileSet {
         if self.promotable { &[Role::Unpromoted, Role::Promoted] } else { &[Role::Started] }
     }
 
-    pub fn sample(&self, node: &NodeId, role: Role) -> Option<Digest> {
-        self.homes.get(node)?.get(usize::from(role == Role::Promoted)).copied()
+    pub fn sample_digest(&self, node: &NodeId, role: Role) -> Option<Digest> {
+        self.eligible_nodes.get(node)?.get(usize::from(role == Role::Promoted)).copied()
     }
 
     pub fn files(&self) -> impl Iterator<Item = (&String, &FileSource)> {
@@ -157,7 +158,7 @@ impl FileSet {
 /// The files of one document. Their templates see its parameters and secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct FilePart {
+pub struct FileSetPart {
     pub params: BTreeMap<String, String>,
     pub secrets: SecretRefs,
     /// By absolute path.
@@ -213,7 +214,7 @@ impl OnChange {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NodeFacts {
+pub struct TemplateNode {
     pub addresses: Vec<String>,
     pub labels: BTreeMap<String, String>,
 }
@@ -221,30 +222,32 @@ pub struct NodeFacts {
 /// A resource, group or clone, as templates see it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ServiceFacts {
+pub struct TemplateService {
     /// The resource whose place counts. Of a group it is the last member.
     pub resource: ResourceId,
     pub address: Option<String>,
     pub params: BTreeMap<String, String>,
-    pub homes: Vec<NodeId>,
+    #[serde(rename = "homes")]
+    pub eligible_nodes: Vec<NodeId>,
     /// A clone without roles: no copy is "the one".
-    pub many: bool,
+    #[serde(rename = "many")]
+    pub is_plain_clone: bool,
 }
 
 /// Where a resource is placed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Placed {
+pub struct ServicePlacement {
     /// Where its copies are assigned, by name.
     pub nodes: Vec<NodeId>,
     /// Where the only copy runs, or the promoted one. None until it has arrived.
     pub node: Option<NodeId>,
 }
 
-pub type Places = BTreeMap<ResourceId, Placed>;
+pub type ServicePlacements = BTreeMap<ResourceId, ServicePlacement>;
 
 /// How a set stands on a node. Commands of the log contain it: new variants go to the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fitness {
+pub enum FileStatus {
     /// The files are in place, and a running service has taken them over.
     Ready,
     /// Nothing is wrong, but the files cannot be changed before the service starts or stops here.
@@ -267,13 +270,13 @@ pub enum Fitness {
 
 /// What an action does about the files of its resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WithFiles {
+pub struct ActionFiles {
     /// The role after the action.
     pub role: Role,
     /// Runs in place of the agent's action.
-    pub reaction: Option<OnChange>,
+    pub on_change: Option<OnChange>,
     /// The last run of the service on this node ended in a failure, a moment ago.
-    pub died: bool,
+    pub just_failed: bool,
     /// Runs before a start.
     pub rejoin: Option<CommandLine>,
 }

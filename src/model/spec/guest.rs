@@ -13,9 +13,9 @@ use std::time::Duration;
 /// The agent of every guest. It is a part of the daemon.
 pub const GUEST_AGENT: &str = "ocf:hafen:VirtualMachine";
 /// The folder of the rendered files of guests.
-pub const GUEST_FILES: &str = "/run/hafen-vm";
+pub const GUEST_FILES_DIR: &str = "/run/hafen-vm";
 /// Downloaded images and generated CD-ROMs. libvirt's security profiles let guests read from here.
-pub const GUEST_MEDIA: &str = "/var/lib/libvirt/images/hafen";
+pub const GUEST_MEDIA_DIR: &str = "/var/lib/libvirt/images/hafen";
 
 impl AgentRef {
     pub fn is_guest(&self) -> bool {
@@ -26,7 +26,7 @@ impl AgentRef {
 /// All guests of a commit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Guests {
+pub struct GuestSpecs {
     pub all: BTreeMap<ResourceId, Arc<Guest>>,
     /// The names of the images.
     pub images: Vec<String>,
@@ -65,16 +65,17 @@ pub enum Connect {
 #[serde(default)]
 pub struct Guest {
     pub uuid: String,
-    pub memory: Size,
+    pub memory: SizeMib,
     pub cpus: u32,
-    pub disks: BTreeMap<DiskId, Disk>,
+    pub disks: BTreeMap<DiskId, GuestDisk>,
     pub bridges: Vec<String>,
-    pub cdroms: Vec<Image>,
+    pub cdroms: Vec<DiskImage>,
     pub cloud_init: bool,
     /// The folder with the state of its TPM.
     pub tpm: Option<String>,
     /// The domain comes from a template of the admin, so it may have disks that `disks` does not list.
-    pub own_domain: bool,
+    #[serde(rename = "own_domain")]
+    pub has_custom_domain: bool,
     pub shutdown_timeout: Duration,
     /// The digest of the domain's text. A running guest keeps the domain that it was started with.
     pub domain: Digest,
@@ -83,11 +84,11 @@ pub struct Guest {
 impl Guest {
     /// Whether one of its disks lies at this path, under whatever name.
     pub fn has_disk_at(&self, path: &str) -> bool {
-        self.disks.iter().any(|(id, disk)| disk.place.source(id) == path)
+        self.disks.iter().any(|(id, disk)| disk.location.source_path(id) == path)
     }
 
     /// What a guest that was started as `running` gets at its next start. None: it has everything.
-    pub fn awaits(&self, running: &Self) -> Option<String> {
+    pub fn pending_changes(&self, running: &Self) -> Option<String> {
         let mut changes = Vec::new();
         if self.memory != running.memory {
             changes.push(format!("{} of memory", self.memory));
@@ -104,46 +105,49 @@ impl Guest {
         (!changes.is_empty()).then(|| changes.join(", "))
     }
 
-    pub fn pairs(&self) -> impl Iterator<Item = &DiskId> {
-        self.disks.iter().filter(|(_, disk)| disk.place.is_pair()).map(|(id, _)| id)
+    pub fn replicated_disks(&self) -> impl Iterator<Item = &DiskId> {
+        self.disks.iter().filter(|(_, disk)| disk.location.is_drbd_pair()).map(|(id, _)| id)
     }
 
     /// Whether both write to one disk.
     pub fn shares_a_disk(&self, other: &Self) -> bool {
-        let is_used = |(id, disk): (&DiskId, &Disk)| match disk.place {
-            Place::Device(_) => other.disks.values().any(|its| its.place == disk.place),
-            Place::Folder(_) | Place::Volume { .. } | Place::Rbd(_) => other.disks.contains_key(id),
+        let is_shared = |(id, disk): (&DiskId, &GuestDisk)| match disk.location {
+            DiskLocation::Device(_) => other.disks.values().any(|other_disk| other_disk.location == disk.location),
+            DiskLocation::Folder(_) | DiskLocation::Volume { .. } | DiskLocation::Rbd(_) => {
+                other.disks.contains_key(id)
+            }
         };
-        self.disks.iter().any(is_used)
+        self.disks.iter().any(is_shared)
     }
 }
 
 /// The rendered domain of a guest.
 pub fn domain_path(guest: &str) -> String {
-    format!("{GUEST_FILES}/{guest}.xml")
+    format!("{GUEST_FILES_DIR}/{guest}.xml")
 }
 
 /// The rendered `cloudInit` of a guest.
 pub fn user_data_path(guest: &str) -> String {
-    format!("{GUEST_FILES}/{guest}.user-data")
+    format!("{GUEST_FILES_DIR}/{guest}.user-data")
 }
 
 /// The CD-ROM from which cloud-init reads.
-pub fn seed_path(guest: &str) -> String {
-    format!("{GUEST_MEDIA}/{guest}.seed.iso")
+pub fn cloud_init_seed_path(guest: &str) -> String {
+    format!("{GUEST_MEDIA_DIR}/{guest}.seed.iso")
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Disk {
-    pub place: Place,
+pub struct GuestDisk {
+    #[serde(rename = "place")]
+    pub location: DiskLocation,
     /// The least size. None: that of the image.
-    pub size: Option<Size>,
-    pub image: Option<Image>,
+    pub size: Option<SizeMib>,
+    pub image: Option<DiskImage>,
 }
 
 /// Where a disk lies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum DiskLocation {
     /// A raw file in this folder.
     Folder(String),
     /// A logical volume on one node, or on two that DRBD keeps equal: a *pair*.
@@ -154,7 +158,7 @@ pub enum Place {
     Device(String),
 }
 
-impl Place {
+impl DiskLocation {
     /// The nodes with a copy. Empty: all nodes reach the disk.
     pub fn nodes(&self) -> &[NodeId] {
         match self {
@@ -163,11 +167,11 @@ impl Place {
         }
     }
 
-    pub fn is_reached_by(&self, node: &NodeId) -> bool {
+    pub fn is_accessible_from(&self, node: &NodeId) -> bool {
         self.nodes().is_empty() || self.nodes().contains(node)
     }
 
-    pub fn is_pair(&self) -> bool {
+    pub fn is_drbd_pair(&self) -> bool {
         self.nodes().len() == 2
     }
 
@@ -177,11 +181,11 @@ impl Place {
     }
 
     /// What a guest opens: a path, or `POOL/IMAGE` of Ceph.
-    pub fn source(&self, disk: &DiskId) -> String {
+    pub fn source_path(&self, disk: &DiskId) -> String {
         match self {
-            Self::Folder(folder) => format!("{folder}/{disk}.raw"),
+            Self::Folder(dir) => format!("{dir}/{disk}.raw"),
             // A link to DRBD's device, whose number the manifests do not know.
-            Self::Volume { .. } if self.is_pair() => format!("/dev/hafen/{disk}"),
+            Self::Volume { .. } if self.is_drbd_pair() => format!("/dev/hafen/{disk}"),
             Self::Volume { group, .. } => format!("/dev/{group}/hafen-{disk}"),
             Self::Rbd(pool) => format!("{pool}/hafen-{disk}"),
             Self::Device(path) => path.clone(),
@@ -189,10 +193,10 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for DiskLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Folder(folder) => write!(f, "in {folder}"),
+            Self::Folder(dir) => write!(f, "in {dir}"),
             Self::Volume { group, nodes } => {
                 write!(f, "in {group} on {}", nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(" and "))
             }
@@ -203,30 +207,30 @@ impl fmt::Display for Place {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Image {
+pub struct DiskImage {
     /// A URL, or an absolute path on the hosts.
     pub from: String,
     pub sha256: String,
 }
 
-impl Image {
+impl DiskImage {
     /// The checked copy on a host.
     pub fn path(&self) -> String {
-        format!("{GUEST_MEDIA}/{}", self.sha256)
+        format!("{GUEST_MEDIA_DIR}/{}", self.sha256)
     }
 }
 
 /// A size in MiB.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Size(pub u64);
+pub struct SizeMib(pub u64);
 
-impl Size {
+impl SizeMib {
     const UNITS: [(&str, u64); 3] = [("TiB", 1 << 20), ("GiB", 1 << 10), ("MiB", 1)];
     /// 1 PiB, the most that DRBD takes.
-    const MOST: u64 = 1 << 30;
+    const MAX_MIB: u64 = 1 << 30;
 
     /// The smallest size that holds so many bytes.
-    pub fn holding(bytes: u64) -> Self {
+    pub fn from_bytes_ceil(bytes: u64) -> Self {
         Self(bytes.div_ceil(1 << 20))
     }
 
@@ -235,24 +239,29 @@ impl Size {
     }
 }
 
-impl fmt::Display for Size {
+impl fmt::Display for SizeMib {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let whole = |(_, factor): &(&str, u64)| self.0 >= *factor && self.0.is_multiple_of(*factor);
-        let (unit, factor) = Self::UNITS.into_iter().find(whole).unwrap_or(("MiB", 1));
+        let divides_evenly = |(_, factor): &(&str, u64)| self.0 >= *factor && self.0.is_multiple_of(*factor);
+        let (unit, factor) = Self::UNITS.into_iter().find(divides_evenly).unwrap_or(("MiB", 1));
         f.pad(&format!("{}{unit}", self.0 / factor))
     }
 }
 
-impl FromStr for Size {
+impl FromStr for SizeMib {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let read = |(unit, factor): (&str, u64)| {
+        let parse_with_unit = |(unit, factor): (&str, u64)| {
             let digits = text.strip_suffix(unit).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
             digits.parse::<u64>().ok()?.checked_mul(factor)
         };
-        Self::UNITS.into_iter().find_map(read).filter(|mib| (1..=Self::MOST).contains(mib)).map(Self).ok_or_else(|| {
-            format!("`{text}` is not a size: write a whole number with MiB, GiB or TiB, from `1MiB` to `1024TiB`")
-        })
+        Self::UNITS
+            .into_iter()
+            .find_map(parse_with_unit)
+            .filter(|mib| (1..=Self::MAX_MIB).contains(mib))
+            .map(Self)
+            .ok_or_else(|| {
+                format!("`{text}` is not a size: write a whole number with MiB, GiB or TiB, from `1MiB` to `1024TiB`")
+            })
     }
 }
 
@@ -261,12 +270,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_size_is_printed_as_it_can_be_written() {
+    fn a_size_round_trips_through_its_text() {
         for text in ["1MiB", "1536MiB", "2GiB", "1024TiB"] {
-            assert_eq!(text.parse::<Size>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<SizeMib>().unwrap().to_string(), text);
         }
         for text in ["", "2", "2G", "2GB", "2 GiB", "1.5GiB", "+2GiB", "0MiB", "1025TiB", "99999999999999999999TiB"] {
-            assert!(text.parse::<Size>().is_err(), "{text}");
+            assert!(text.parse::<SizeMib>().is_err(), "{text}");
         }
     }
 }

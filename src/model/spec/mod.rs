@@ -15,10 +15,10 @@ pub(crate) mod ticket;
 pub mod window;
 
 use super::{
-    AgentRef, AgentTraits, Bundle, Clone as CloneSpec, Cluster, Colocation, Depths, DeviceId, FencingDevice, FileSets,
-    Group, Influence, Location, Node, NodeId, Order, Reload, Resource, ResourceId, Ticket,
+    AgentRef, AgentTraits, Bundle, CloneSpec, Cluster, Colocation, DeviceId, FencingDevice, FileSets, Group, Influence,
+    Location, MonitorDepths, NodeDefinition, NodeId, Order, ReloadSupport, Resource, ResourceId, Ticket,
 };
-use guest::Guests;
+use guest::GuestSpecs;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,7 +33,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     pub cluster: Cluster,
-    pub nodes: BTreeMap<NodeId, Node>,
+    pub nodes: BTreeMap<NodeId, NodeDefinition>,
     pub devices: BTreeMap<DeviceId, FencingDevice>,
     pub resources: BTreeMap<ResourceId, Resource>,
     pub groups: BTreeMap<ResourceId, Group>,
@@ -54,13 +54,13 @@ pub struct Spec {
     /// How deeply monitors look. A resource without an entry sets nothing. Nodes read this from the target and not from
     /// the definition of a claim, so that a change needs no restart. Stored in a section (`state::sections`).
     #[serde(skip)]
-    pub depths: BTreeMap<ResourceId, Depths>,
+    pub depths: BTreeMap<ResourceId, MonitorDepths>,
     /// Stored in a section. No claim pins them: each node remembers what its services have taken over.
     #[serde(skip)]
     pub files: Arc<FileSets>,
     /// Stored in a section. The state remembers what each guest was started with.
     #[serde(skip)]
-    pub guests: Guests,
+    pub guests: GuestSpecs,
 }
 
 /// Serialises a map as a list of pairs, because JSON allows only strings as keys. In postcard both forms have the same
@@ -105,7 +105,7 @@ impl Spec {
             agents: BTreeMap::new(),
             depths: BTreeMap::new(),
             files: Arc::default(),
-            guests: Guests::default(),
+            guests: GuestSpecs::default(),
         }
     }
 
@@ -156,32 +156,32 @@ impl Spec {
     }
 
     /// How an instance changes from `old` to `new` without a restart. None: it must be stopped and started.
-    pub fn reload(&self, old: &Resource, new: &Resource) -> Option<&Reload> {
+    pub fn reload(&self, old: &Resource, new: &Resource) -> Option<&ReloadSupport> {
         let traits = self.agents.get(&new.agent).filter(|_| old.agent == new.agent)?;
         if old.secrets.is_empty() && new.secrets.is_empty() {
-            return traits.reload(&old.params, &new.params);
+            return traits.reload_for_change(&old.params, &new.params);
         }
-        traits.reload(&old.comparable(), &new.comparable())
+        traits.reload_for_change(&old.comparable_params(), &new.comparable_params())
     }
 
-    /// Whether two resources are the same service under two names ([`AgentTraits::is_same`]). If the agent has no known
+    /// Whether two resources are the same service under two names ([`AgentTraits::is_same_service`]). If the agent has no known
     /// metadata, one equal parameter is enough.
     pub fn is_same_service(&self, old: &Resource, new: &Resource) -> bool {
         old.agent == new.agent
             && match self.agents.get(&new.agent) {
-                Some(traits) => traits.is_same(&old.params, &new.params),
+                Some(traits) => traits.is_same_service(&old.params, &new.params),
                 None => {
-                    let shared = |(name, value): (&String, &String)| new.params.get(name) == Some(value);
-                    old.params == new.params || old.params.iter().any(shared)
+                    let has_equal_value = |(name, value): (&String, &String)| new.params.get(name) == Some(value);
+                    old.params == new.params || old.params.iter().any(has_equal_value)
                 }
             }
     }
 
     /// Whether two specs agree on what a resource has outside of its definition: depths of monitors, files, a guest.
     pub fn has_same_extras(&self, other: &Self, resource: &ResourceId) -> bool {
-        let stamp = |spec: &Self| spec.files.of(resource).map(|set| set.stamp);
+        let file_set_stamp = |spec: &Self| spec.files.of_resource(resource).map(|set| set.stamp);
         self.depths.get(resource) == other.depths.get(resource)
-            && stamp(self) == stamp(other)
+            && file_set_stamp(self) == file_set_stamp(other)
             && self.guests.all.get(resource) == other.guests.all.get(resource)
     }
 
@@ -195,7 +195,7 @@ impl Spec {
         if let Some((bundle, _)) = self.bundle_of(name) {
             return Some(format!("what belongs to a Bundle ({bundle})"));
         }
-        resource.unrun()
+        resource.unsupported_feature()
     }
 
     pub fn origin(&self, kind: Kind, name: &str) -> Option<&Origin> {

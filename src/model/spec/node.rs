@@ -1,7 +1,7 @@
 //! Nodes, the cluster around them and the devices that fence them.
 
 use super::window::ChangeWindow;
-use crate::{DeviceId, LeaseTiming, NodeId, QuorumLoss, ReportTo, ResourceId, SecretFile, SecretRefs};
+use crate::{DeviceId, ForgeReportTarget, LeaseTiming, NodeId, QuorumLoss, ResourceId, SecretFile, SecretRefs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     pub name: String,
-    pub detection: Detection,
+    pub detection: FailureDetection,
     pub fencing: FencingPolicy,
     pub quorum_loss: QuorumLoss,
     /// After the cluster starts, how long an earlier member may stay silent before it is fenced.
@@ -21,7 +21,7 @@ pub struct Cluster {
     /// True: every resource may run on every node unless a constraint forbids it. False: a resource runs only on nodes
     /// that a constraint allows.
     pub symmetric: bool,
-    pub source: Option<Source>,
+    pub source: Option<GitSource>,
     pub placement: Placement,
     /// Times for nodes whose own watchdog fences them.
     pub watchdog: LeaseTiming,
@@ -31,7 +31,7 @@ pub struct Cluster {
     /// Whose signatures a commit needs, by the paths that it changes. Empty: no signatures are needed.
     pub signatures: Vec<crate::SignatureRule>,
     /// How a new commit is confirmed. None: every commit counts as good at once.
-    pub confirmation: Option<Confirmation>,
+    pub confirmation: Option<CommitConfirmation>,
     /// When a commit may restart, move or stop services. Empty: at any time. Recovery from failures ignores the
     /// windows.
     pub change_windows: Vec<ChangeWindow>,
@@ -46,7 +46,7 @@ impl Cluster {
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
-            detection: Detection::DEFAULT,
+            detection: FailureDetection::DEFAULT,
             fencing: FencingPolicy::DEFAULT,
             quorum_loss: QuorumLoss::Stop,
             join_grace: Duration::from_secs(120),
@@ -79,7 +79,7 @@ pub enum DriftPolicy {
 /// `Cluster.spec.confirmation`: a new commit is on trial, and the cluster returns to the last good commit if the trial
 /// fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Confirmation {
+pub struct CommitConfirmation {
     /// How long the trial may take, counted from when the commit was accepted.
     pub deadline: Duration,
     /// How long everything must be healthy without a break before the commit counts as good.
@@ -87,11 +87,11 @@ pub struct Confirmation {
     pub by: ConfirmedBy,
 }
 
-impl Confirmation {
+impl CommitConfirmation {
     /// Long enough to notice that a database fails to start.
-    pub const DEADLINE: Duration = Duration::from_secs(600);
+    pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(600);
     /// The usual interval of a monitor.
-    pub const STABLE: Duration = Duration::from_secs(10);
+    pub const DEFAULT_STABLE_TIME: Duration = Duration::from_secs(10);
 }
 
 /// Who may confirm that a commit is good.
@@ -135,12 +135,12 @@ pub enum Scoring {
 
 /// When a silent node becomes suspect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Detection {
+pub struct FailureDetection {
     pub heartbeat: Duration,
     pub suspect_after: Duration,
 }
 
-impl Detection {
+impl FailureDetection {
     /// For LANs. A time-out of 1.5 s tolerates short stalls of a busy machine.
     pub const DEFAULT: Self =
         Self { heartbeat: Duration::from_millis(100), suspect_after: Duration::from_millis(1500) };
@@ -192,7 +192,7 @@ pub enum FencingAction {
 
 /// A git repository that the cluster fetches from. Pushes to the nodes are still possible.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
+pub struct GitSource {
     pub url: Option<String>,
     pub branch: String,
     /// Folder of the manifests within the repository.
@@ -202,12 +202,12 @@ pub struct Source {
     /// triggers a fetch.
     pub webhook: Option<SecretFile>,
     /// Where the status of commits is reported.
-    pub report: Option<ReportTo>,
+    pub report: Option<ForgeReportTarget>,
 }
 
 /// A machine, as its Node document describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct NodeDefinition {
     pub role: NodeRole,
     /// One address for each network. The first belongs to link 0.
     pub addresses: Vec<IpAddr>,
@@ -221,7 +221,7 @@ pub struct Node {
     pub connection: Option<ResourceId>,
 }
 
-impl Node {
+impl NodeDefinition {
     /// A node whose document sets only the role.
     pub fn new(role: NodeRole) -> Self {
         Self {
@@ -276,7 +276,7 @@ pub struct FencingDevice {
 
 impl FencingDevice {
     /// The prefix of Pacemaker's older fence agents. hafen plans for them, but does not run them.
-    pub const FOREIGN: &str = "stonith:";
+    pub const STONITH_PREFIX: &str = "stonith:";
 
     /// A device whose document sets only the agent.
     pub fn new(agent: impl Into<String>) -> Self {
@@ -294,8 +294,9 @@ impl FencingDevice {
 
     /// Whether a cluster ever runs this device's agent.
     pub fn is_runnable(&self) -> bool {
-        let names = self.params.keys().chain(self.secrets.keys());
-        !self.agent.starts_with(Self::FOREIGN) && super::power_control::no_power_cut(&self.agent, names).is_none()
+        let param_names = self.params.keys().chain(self.secrets.keys());
+        !self.agent.starts_with(Self::STONITH_PREFIX)
+            && super::power_control::non_power_fencing_method(&self.agent, param_names).is_none()
     }
 
     /// Whether this is the node's own watchdog. Other nodes cannot ask a watchdog to act.

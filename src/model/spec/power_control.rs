@@ -6,7 +6,7 @@
 //! Debian's `fence-agents`.
 //!
 //! Input → output: a [`FencingDevice`] → these answers; the devices of all nodes → the devices that switch another
-//! node's machine. Deliberately absent: what a device reported while it ran (`State::distrusted`).
+//! node's machine. Deliberately absent: what a device reported while it ran (`State::distrusted_devices`).
 
 use crate::{DeviceId, FencingDevice, NodeId, SecretRef, Spec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,38 +14,38 @@ use std::net::IpAddr;
 
 /// Says what an agent does instead of cutting power. `params`: the names of its parameters and secrets. None: the agent
 /// cuts power, or hafen does not know it.
-pub fn no_power_cut<'a>(agent: &str, mut params: impl Iterator<Item = &'a String>) -> Option<&'static str> {
-    const STORAGE: &str = "takes the storage away";
-    const SWITCH: &str = "closes ports of a switch";
-    const CLOUD: &str = "moves what the hypervisor ran";
-    const AGENTS: [(&str, &str); 13] = [
+pub fn non_power_fencing_method<'a>(agent: &str, mut params: impl Iterator<Item = &'a String>) -> Option<&'static str> {
+    const REVOKES_STORAGE: &str = "takes the storage away";
+    const CLOSES_SWITCH_PORTS: &str = "closes ports of a switch";
+    const EVACUATES_HYPERVISOR: &str = "moves what the hypervisor ran";
+    const NON_POWER_AGENTS: [(&str, &str); 13] = [
         ("fence_ack_manual", "asks a person (`hafen fence confirm` does that)"),
-        ("fence_brocade", SWITCH),
-        ("fence_cisco_mds", SWITCH),
-        ("fence_compute", CLOUD),
+        ("fence_brocade", CLOSES_SWITCH_PORTS),
+        ("fence_cisco_mds", CLOSES_SWITCH_PORTS),
+        ("fence_compute", EVACUATES_HYPERVISOR),
         // This agent decides by one ping, so a live node behind a cut cable reads "off".
         ("fence_crosslink", "pings over a cable"),
-        ("fence_evacuate", CLOUD),
+        ("fence_evacuate", EVACUATES_HYPERVISOR),
         ("fence_heuristics_ping", "pings"),
-        ("fence_ifmib", SWITCH),
+        ("fence_ifmib", CLOSES_SWITCH_PORTS),
         ("fence_kdump", "waits for a crash message"),
-        ("fence_mpath", STORAGE),
-        ("fence_sanbox2", SWITCH),
+        ("fence_mpath", REVOKES_STORAGE),
+        ("fence_sanbox2", CLOSES_SWITCH_PORTS),
         // This agent only reads back its own message. It does not know whether an sbd daemon on the node obeys, and
         // hafen neither runs nor checks such a daemon.
         ("fence_sbd", "writes a message to a shared disk"),
-        ("fence_scsi", STORAGE),
+        ("fence_scsi", REVOKES_STORAGE),
     ];
     // With this parameter a virtual machine reads "off" as soon as its network is blocked. The agent looks only at
     // whether the parameter exists, not at its value. Agents accept `-` and `_` in names.
     if agent == "fence_azure_arm" && params.any(|name| name.replace('_', "-") == "network-fencing") {
         return Some("blocks the network (`network-fencing`)");
     }
-    AGENTS.iter().find(|(name, _)| *name == agent).map(|(_, instead)| *instead)
+    NON_POWER_AGENTS.iter().find(|(name, _)| *name == agent).map(|(_, method)| *method)
 }
 
 /// Agents that talk to the controller of one machine (a BMC). They have no plugs, whatever their protocol.
-const ONE_MACHINE: [&str; 21] = [
+const BMC_AGENTS: [&str; 21] = [
     "fence_alom",
     "fence_amt",
     "fence_drac",
@@ -66,10 +66,10 @@ const ONE_MACHINE: [&str; 21] = [
     "fence_redfish",
     "fence_rsa",
     "fence_rsb",
-    REDFISH,
+    REDFISH_AGENT,
 ];
 /// Agents whose device cuts the supply of electricity, so that the machine also loses its memory.
-const OUTLETS: [&str; 22] = [
+const POWER_OUTLET_AGENTS: [&str; 22] = [
     "fence_apc",
     "fence_apc_snmp",
     "fence_bladecenter",
@@ -93,10 +93,10 @@ const OUTLETS: [&str; 22] = [
     "fence_tripplite_snmp",
     "fence_wti",
 ];
-const REDFISH: &str = "redfish";
+const REDFISH_AGENT: &str = "redfish";
 /// Parameters that say how to talk to a device, not which machine it switches. A difference in any other parameter
 /// means two different devices.
-const HOW: [&str; 46] = [
+const CONNECTION_PARAMS: [&str; 46] = [
     "action",
     "auth",
     "ca",
@@ -146,15 +146,15 @@ const HOW: [&str; 46] = [
 ];
 /// Default ports of the protocols that these devices speak. An address with such a port equals the same address without
 /// a port.
-const USUAL_PORTS: [&str; 6] = ["22", "23", "80", "161", "443", "623"];
+const DEFAULT_PORTS: [&str; 6] = ["22", "23", "80", "161", "443", "623"];
 
 /// The thing that a device switches for one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Unit {
+enum SwitchedUnit {
     /// The machine that contains the controller.
-    Only,
+    BmcMachine,
     /// The only system of a Redfish service.
-    Sole,
+    SoleRedfishSystem,
     /// An outlet, a virtual machine or a system, by its name.
     Named(String),
 }
@@ -162,86 +162,105 @@ enum Unit {
 impl FencingDevice {
     /// Whether the agent reports "off" for a node that its hypervisor does not know. Agents accept `1`, `yes`, `on` and
     /// `true` as yes. Any value that is not a clear "no" counts as yes here, to be safe.
-    pub fn takes_missing_for_off(&self) -> bool {
-        let no = ["", "0", "no", "off", "false"];
-        let is_yes = |value: &String| !no.contains(&value.trim().trim_matches('"').to_ascii_lowercase().as_str());
-        self.params.iter().any(|(name, value)| plain(name) == "missing_as_off" && is_yes(value))
-            || self.secrets.keys().any(|name| plain(name) == "missing_as_off")
+    pub fn reports_missing_as_off(&self) -> bool {
+        let false_values = ["", "0", "no", "off", "false"];
+        let is_truthy =
+            |value: &String| !false_values.contains(&value.trim().trim_matches('"').to_ascii_lowercase().as_str());
+        self.params.iter().any(|(name, value)| normalize_param_name(name) == "missing_as_off" && is_truthy(value))
+            || self.secrets.keys().any(|name| normalize_param_name(name) == "missing_as_off")
     }
 
     /// Whether a machine that reads "off" may still have its memory: a hypervisor can save a virtual machine to disk
     /// and continue it at the next power-on. For unknown agents the answer is yes.
     pub fn may_keep_memory(&self) -> bool {
-        !ONE_MACHINE.contains(&self.agent.as_str()) && !OUTLETS.contains(&self.agent.as_str())
+        !BMC_AGENTS.contains(&self.agent.as_str()) && !POWER_OUTLET_AGENTS.contains(&self.agent.as_str())
     }
 
     /// Whether the agent controls only one machine, judged by the agent's name.
-    pub fn knows_one_machine(&self) -> bool {
-        ONE_MACHINE.contains(&self.agent.as_str())
+    pub fn controls_one_machine(&self) -> bool {
+        BMC_AGENTS.contains(&self.agent.as_str())
     }
 
-    fn param(&self, names: &[&str]) -> Option<&str> {
-        let named = |wanted: &&str| self.params.iter().find(|(name, _)| plain(name) == **wanted);
-        names.iter().find_map(named).map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
+    fn first_param_of(&self, names: &[&str]) -> Option<&str> {
+        let find_param =
+            |param_name: &&str| self.params.iter().find(|(name, _)| normalize_param_name(name) == **param_name);
+        names.iter().find_map(find_param).map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
     }
 
     /// The address of the device, if its parameters give one that is no host name.
     pub fn ip_address(&self) -> Option<IpAddr> {
-        parse_host_address(self.param(&["ip", "ipaddr", "url"])?)
+        parse_host_address(self.first_param_of(&["ip", "ipaddr", "url"])?)
     }
 
     /// The outlet or virtual machine of a node.
     fn plug<'a>(&'a self, node: &'a NodeId) -> &'a str {
         let target = self.targets.get(node).map(String::as_str);
-        self.param(&["plug", "port", "nodename"]).or(target).unwrap_or(node.as_str())
+        self.first_param_of(&["plug", "port", "nodename"]).or(target).unwrap_or(node.as_str())
     }
 
     /// Where the agent connects to for this node, as it is written.
-    fn address<'a>(&'a self, node: &'a NodeId, one_machine: bool) -> Option<&'a str> {
-        match self.param(&["port_as_ip"]).filter(|_| one_machine) {
+    fn address<'a>(&'a self, node: &'a NodeId, is_single_machine: bool) -> Option<&'a str> {
+        match self.first_param_of(&["port_as_ip"]).filter(|_| is_single_machine) {
             Some(_) => Some(self.plug(node)),
-            None => self.param(&["ip", "ipaddr", "url"]),
+            None => self.first_param_of(&["ip", "ipaddr", "url"]),
         }
     }
 
     /// Returns a key for the device, and what the device switches for `node`. Different spellings of the same device
     /// give the same key.
-    fn switches(&self, node: &NodeId, name: &DeviceId, one_machine: bool, aliases: &Aliases) -> (String, Vec<Unit>) {
+    fn key_and_switched_units(
+        &self,
+        node: &NodeId,
+        name: &DeviceId,
+        is_single_machine: bool,
+        aliases: &HostAliases,
+    ) -> (String, Vec<SwitchedUnit>) {
         let (target, plug) = (self.targets.get(node).map(String::as_str), self.plug(node));
-        let is_redfish = matches!(self.agent.as_str(), REDFISH | "fence_redfish");
+        let is_redfish = matches!(self.agent.as_str(), REDFISH_AGENT | "fence_redfish");
         let (host, port) =
-            self.address(node, one_machine).map_or_else(|| (self.hidden_address(name), None), host_and_port);
+            self.address(node, is_single_machine).map_or_else(|| (self.secret_address_key(name), None), host_and_port);
         let host = aliases.get(&host).unwrap_or(&host);
-        let port = self.param(&["ipport"]).map(str::to_owned).or(port).filter(|port| !USUAL_PORTS.contains(&&**port));
-        let units = match (one_machine, is_redfish) {
+        let port = self
+            .first_param_of(&["ipport"])
+            .map(str::to_owned)
+            .or(port)
+            .filter(|port| !DEFAULT_PORTS.contains(&&**port));
+        let units = match (is_single_machine, is_redfish) {
             (true, true) => {
-                let system = target.filter(|_| self.agent == REDFISH).or(self.param(&["system", "systems_uri"]));
-                let id = |path: &str| Unit::Named(path.trim_end_matches('/').rsplit('/').next().unwrap_or(path).into());
-                vec![system.map_or(Unit::Sole, id)]
+                let system =
+                    target.filter(|_| self.agent == REDFISH_AGENT).or(self.first_param_of(&["system", "systems_uri"]));
+                let system_unit = |path: &str| {
+                    SwitchedUnit::Named(path.trim_end_matches('/').rsplit('/').next().unwrap_or(path).into())
+                };
+                vec![system.map_or(SwitchedUnit::SoleRedfishSystem, system_unit)]
             }
-            (true, false) => vec![Unit::Only],
+            (true, false) => vec![SwitchedUnit::BmcMachine],
             // One node may have several outlets, one for each power supply. Agents take them as a list.
-            (false, _) => plug.split(',').map(|plug| Unit::Named(outlet(plug))).collect(),
+            (false, _) => plug.split(',').map(|plug| SwitchedUnit::Named(normalize_outlet(plug))).collect(),
         };
-        let known = ONE_MACHINE.contains(&self.agent.as_str()) || OUTLETS.contains(&self.agent.as_str());
-        let mut device = format!("{host} {}", port.unwrap_or_default());
-        if !known {
-            device += &format!(" {}", self.agent);
+        let is_known_agent =
+            BMC_AGENTS.contains(&self.agent.as_str()) || POWER_OUTLET_AGENTS.contains(&self.agent.as_str());
+        let mut device_key = format!("{host} {}", port.unwrap_or_default());
+        if !is_known_agent {
+            device_key += &format!(" {}", self.agent);
         }
-        let where_it_is =
+        let location_params =
             ["ip", "ipaddr", "ipport", "url", "plug", "port", "nodename", "port_as_ip", "system", "systems_uri"];
-        let tells = |name: &str| !HOW.contains(&name) && !where_it_is.contains(&name);
-        for (name, value) in self.params.iter().map(|(name, value)| (plain(name), value)) {
-            if tells(&name) {
-                device += &format!(" {name}={}", value.trim());
+        let identifies_device = |name: &str| !CONNECTION_PARAMS.contains(&name) && !location_params.contains(&name);
+        for (name, value) in self.params.iter().map(|(name, value)| (normalize_param_name(name), value)) {
+            if identifies_device(&name) {
+                device_key += &format!(" {name}={}", value.trim());
             }
         }
-        (device, units)
+        (device_key, units)
     }
 
     /// A key for a device whose address is secret. Two such addresses count as equal only if they are in the same file.
-    fn hidden_address(&self, name: &DeviceId) -> String {
-        let secret = self.secrets.iter().find(|(name, _)| matches!(plain(name).as_str(), "ip" | "ipaddr" | "url"));
+    fn secret_address_key(&self, name: &DeviceId) -> String {
+        let secret = self
+            .secrets
+            .iter()
+            .find(|(name, _)| matches!(normalize_param_name(name).as_str(), "ip" | "ipaddr" | "url"));
         match secret {
             Some((_, SecretRef::File { file })) => format!("in {file}"),
             Some((_, SecretRef::Age(_) | SecretRef::Sops(_))) => format!("of {name}"),
@@ -252,36 +271,46 @@ impl FencingDevice {
     /// Finds the devices that switch the machine of another node. `all` has one entry for each device in a fencing
     /// level of a node. Each result is a pair of positions in `all`: the device, and the first entry that switches the
     /// same machine for another node. `one_machine` says whether a device controls only one machine.
-    pub fn shared(
-        all: &[(&NodeId, &DeviceId, &FencingDevice)],
-        one_machine: impl Fn(&FencingDevice) -> bool,
+    pub fn find_conflicts(
+        uses: &[(&NodeId, &DeviceId, &FencingDevice)],
+        is_single_machine: impl Fn(&FencingDevice) -> bool,
     ) -> Vec<(usize, usize)> {
-        Self::shared_under(all, one_machine, &Aliases::new())
+        Self::find_conflicts_with_aliases(uses, is_single_machine, &HostAliases::new())
     }
 
-    fn shared_under(
-        all: &[(&NodeId, &DeviceId, &FencingDevice)],
-        one_machine: impl Fn(&FencingDevice) -> bool,
-        aliases: &Aliases,
+    fn find_conflicts_with_aliases(
+        uses: &[(&NodeId, &DeviceId, &FencingDevice)],
+        is_single_machine: impl Fn(&FencingDevice) -> bool,
+        aliases: &HostAliases,
     ) -> Vec<(usize, usize)> {
-        let mut devices: BTreeMap<String, BTreeMap<Unit, usize>> = BTreeMap::new();
-        let mut shared = Vec::new();
-        for (place, (node, name, device)) in all.iter().enumerate().filter(|(_, (_, _, device))| !device.is_watchdog())
+        let mut devices: BTreeMap<String, BTreeMap<SwitchedUnit, usize>> = BTreeMap::new();
+        let mut conflicts = Vec::new();
+        for (index, (node, name, device)) in uses.iter().enumerate().filter(|(_, (_, _, device))| !device.is_watchdog())
         {
-            let (asked, units) = device.switches(node, name, one_machine(device), aliases);
-            let taken = devices.entry(asked).or_default();
-            let anothers = |other: &&usize| all[**other].0 != *node;
-            let first = units.iter().find_map(|unit| match unit {
-                Unit::Named(_) => [taken.get(unit), taken.get(&Unit::Sole)].into_iter().flatten().find(anothers),
-                Unit::Only => [taken.get(unit), taken.get(&Unit::Sole)].into_iter().flatten().find(anothers),
-                Unit::Sole => taken.values().find(anothers),
+            let (device_key, units) = device.key_and_switched_units(node, name, is_single_machine(device), aliases);
+            let first_use_by_unit = devices.entry(device_key).or_default();
+            let belongs_to_other_node = |other_index: &&usize| uses[**other_index].0 != *node;
+            let conflicting_use = units.iter().find_map(|unit| match unit {
+                SwitchedUnit::Named(_) => {
+                    [first_use_by_unit.get(unit), first_use_by_unit.get(&SwitchedUnit::SoleRedfishSystem)]
+                        .into_iter()
+                        .flatten()
+                        .find(belongs_to_other_node)
+                }
+                SwitchedUnit::BmcMachine => {
+                    [first_use_by_unit.get(unit), first_use_by_unit.get(&SwitchedUnit::SoleRedfishSystem)]
+                        .into_iter()
+                        .flatten()
+                        .find(belongs_to_other_node)
+                }
+                SwitchedUnit::SoleRedfishSystem => first_use_by_unit.values().find(belongs_to_other_node),
             });
-            shared.extend(first.map(|first| (place, *first)));
+            conflicts.extend(conflicting_use.map(|conflicting_use| (index, *conflicting_use)));
             for unit in units {
-                taken.entry(unit).or_insert(place);
+                first_use_by_unit.entry(unit).or_insert(index);
             }
         }
-        shared
+        conflicts
     }
 }
 
@@ -291,15 +320,15 @@ impl Spec {
     ///
     /// The agreed state stores these texts, so every node must compute the same ones: change no word of a released text.
     pub fn unproven_devices(&self) -> BTreeMap<DeviceId, String> {
-        let mut found = BTreeMap::new();
-        for (name, _) in self.devices.iter().filter(|(_, device)| device.takes_missing_for_off()) {
-            found.insert(
+        let mut reasons = BTreeMap::new();
+        for (name, _) in self.devices.iter().filter(|(_, device)| device.reports_missing_as_off()) {
+            reasons.insert(
                 name.clone(),
                 "with `missing_as_off` it reports \"off\" for a node that it does not know".to_owned(),
             );
         }
-        found.extend(self.shared_devices());
-        found
+        reasons.extend(self.shared_devices());
+        reasons
     }
 
     /// Devices that two nodes share although each device switches only one machine. It is unknown whose machine that
@@ -311,44 +340,46 @@ impl Spec {
     /// The host names of the fencing devices in use. Only a node can resolve them.
     pub fn device_host_names(&self) -> BTreeSet<String> {
         let uses = self.device_uses();
-        let addresses = uses.iter().filter_map(|(node, _, device)| device.address(node, device.knows_one_machine()));
+        let addresses = uses.iter().filter_map(|(node, _, device)| device.address(node, device.controls_one_machine()));
         let hosts = addresses.map(|address| host_and_port(address).0);
         hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect()
     }
 
     /// Each device of each node.
     fn device_uses(&self) -> Vec<(&NodeId, &DeviceId, &FencingDevice)> {
-        let levels = self.nodes.iter().flat_map(|(node, document)| {
+        let node_devices = self.nodes.iter().flat_map(|(node, document)| {
             let names: BTreeSet<&DeviceId> = document.fencing.iter().flatten().collect();
             names.into_iter().map(move |name| (node, name))
         });
-        levels.filter_map(|(node, name)| Some((node, name, self.devices.get(name)?))).collect()
+        node_devices.filter_map(|(node, name)| Some((node, name, self.devices.get(name)?))).collect()
     }
 
     /// Like [`Self::shared_devices`], if host names have these addresses.
     pub fn shared_devices_with(&self, resolved: &BTreeMap<String, Vec<IpAddr>>) -> BTreeMap<DeviceId, String> {
-        let (all, aliases) = (self.device_uses(), aliases(resolved));
-        let mut found = BTreeMap::new();
-        for (one, other) in FencingDevice::shared_under(&all, FencingDevice::knows_one_machine, &aliases) {
-            let ((node, name, _), (other_node, other_name, _)) = (all[one], all[other]);
-            let why = format!("it switches the same machine for {node} and {other_node}");
-            found.entry(name.clone()).or_insert_with(|| why.clone());
-            found.entry(other_name.clone()).or_insert(why);
+        let (uses, aliases) = (self.device_uses(), host_aliases(resolved));
+        let mut reasons = BTreeMap::new();
+        for (index, other_index) in
+            FencingDevice::find_conflicts_with_aliases(&uses, FencingDevice::controls_one_machine, &aliases)
+        {
+            let ((node, name, _), (other_node, other_name, _)) = (uses[index], uses[other_index]);
+            let reason = format!("it switches the same machine for {node} and {other_node}");
+            reasons.entry(name.clone()).or_insert_with(|| reason.clone());
+            reasons.entry(other_name.clone()).or_insert(reason);
         }
-        found
+        reasons
     }
 }
 
 /// For each name or address of a host, the one name under which that host is compared.
-type Aliases = BTreeMap<String, String>;
+type HostAliases = BTreeMap<String, String>;
 
-fn aliases(resolved: &BTreeMap<String, Vec<IpAddr>>) -> Aliases {
-    let mut aliases = Aliases::new();
+fn host_aliases(resolved: &BTreeMap<String, Vec<IpAddr>>) -> HostAliases {
+    let mut aliases = HostAliases::new();
     for (name, addresses) in resolved {
         let addresses: Vec<String> = addresses.iter().map(|address| address.to_canonical().to_string()).collect();
-        let known = addresses.iter().find_map(|address| aliases.get(address)).unwrap_or(name).clone();
+        let canonical_name = addresses.iter().find_map(|address| aliases.get(address)).unwrap_or(name).clone();
         for spelling in addresses.into_iter().chain([name.clone()]) {
-            aliases.entry(spelling).or_insert_with(|| known.clone());
+            aliases.entry(spelling).or_insert_with(|| canonical_name.clone());
         }
     }
     aliases
@@ -360,12 +391,12 @@ pub fn parse_host_address(text: &str) -> Option<IpAddr> {
 }
 
 /// Agents accept `-` and `_` in parameter names, so compare them with `_`.
-fn plain(name: &str) -> String {
+fn normalize_param_name(name: &str) -> String {
     name.replace('-', "_")
 }
 
 /// `01` and `1` are the same outlet. Names of virtual machines stay as they are.
-fn outlet(plug: &str) -> String {
+fn normalize_outlet(plug: &str) -> String {
     let plug = plug.trim();
     plug.parse::<u32>().map_or_else(|_| plug.to_owned(), |number| number.to_string())
 }
@@ -377,17 +408,17 @@ fn host_and_port(text: &str) -> (String, Option<String>) {
     let text = text.rsplit_once('@').map_or(text, |(_, host)| host);
     let is_port = |port: &str| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
     let (host, port) = match (text.strip_prefix('['), text.rsplit_once(':')) {
-        (Some(inner), _) => {
-            let (host, rest) = inner.split_once(']').unwrap_or((inner, ""));
+        (Some(bracketed), _) => {
+            let (host, rest) = bracketed.split_once(']').unwrap_or((bracketed, ""));
             (host, rest.strip_prefix(':').filter(|port| is_port(port)))
         }
         (None, Some((host, port))) if !host.contains(':') && is_port(port) => (host, Some(port)),
         (None, _) => (text, None),
     };
-    (canonical(host), port.map(str::to_owned))
+    (canonical_host(host), port.map(str::to_owned))
 }
 
-fn canonical(host: &str) -> String {
+fn canonical_host(host: &str) -> String {
     let host = host.trim().trim_end_matches('.').to_ascii_lowercase();
     let (address, zone) = host.split_once('%').map_or((host.as_str(), None), |(address, zone)| (address, Some(zone)));
     if let Ok(address) = address.parse::<IpAddr>() {
@@ -395,8 +426,8 @@ fn canonical(host: &str) -> String {
         return zone.map_or_else(|| address.to_string(), |zone| format!("{address}%{zone}"));
     }
     // Also accept leading zeros, as in `192.0.2.021`: the standard library refuses them.
-    let parts: Vec<Option<u8>> = host.split('.').map(|part| part.parse().ok()).collect();
-    match parts.as_slice() {
+    let octets: Vec<Option<u8>> = host.split('.').map(|part| part.parse().ok()).collect();
+    match octets.as_slice() {
         [Some(a), Some(b), Some(c), Some(d)] => format!("{a}.{b}.{c}.{d}"),
         _ => host,
     }
@@ -406,28 +437,28 @@ fn canonical(host: &str) -> String {
 mod tests {
     use super::*;
 
-    fn with(agent: &str, params: &[&str]) -> Option<&'static str> {
+    fn method_of(agent: &str, params: &[&str]) -> Option<&'static str> {
         let params: Vec<String> = params.iter().map(ToString::to_string).collect();
-        no_power_cut(agent, params.iter())
+        non_power_fencing_method(agent, params.iter())
     }
 
     #[test]
     fn switches_and_storage_cut_no_power_and_bmcs_do() {
         for agent in ["fence_scsi", "fence_mpath", "fence_brocade", "fence_cisco_mds", "fence_heuristics_ping"] {
-            assert!(with(agent, &[]).is_some(), "{agent}");
+            assert!(method_of(agent, &[]).is_some(), "{agent}");
         }
         for agent in ["fence_ipmilan", "fence_redfish", "fence_cisco_ucs", "fence_apc", "redfish", "fence_dummy"] {
-            assert_eq!(with(agent, &["ip", "network-fencing"]), None, "{agent}");
+            assert_eq!(method_of(agent, &["ip", "network-fencing"]), None, "{agent}");
         }
     }
 
     #[test]
-    fn a_ping_a_message_and_a_blocked_network_are_no_power_cut() {
-        assert!(with("fence_crosslink", &["crosscableip"]).is_some());
-        assert!(with("fence_sbd", &["devices"]).is_some());
-        assert_eq!(with("fence_azure_arm", &["resourceGroup"]), None);
+    fn ping_sbd_and_network_fencing_agents_cut_no_power() {
+        assert!(method_of("fence_crosslink", &["crosscableip"]).is_some());
+        assert!(method_of("fence_sbd", &["devices"]).is_some());
+        assert_eq!(method_of("fence_azure_arm", &["resourceGroup"]), None);
         for name in ["network-fencing", "network_fencing"] {
-            assert!(with("fence_azure_arm", &["resourceGroup", name]).is_some(), "{name}");
+            assert!(method_of("fence_azure_arm", &["resourceGroup", name]).is_some(), "{name}");
         }
     }
 }

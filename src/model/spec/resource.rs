@@ -18,7 +18,7 @@ pub struct Resource {
     /// Secret parameters. The node that runs the agent reads or decrypts them. Their clear text is never in the log.
     pub secrets: SecretRefs,
     /// Always has `Start`, `Stop` and `Monitor`. Other operations are there only if the document configures them.
-    pub operations: BTreeMap<OpName, Operation>,
+    pub operations: BTreeMap<OpName, OperationSettings>,
     pub failure: FailurePolicy,
     pub stickiness: i32,
     pub priority: i32,
@@ -48,7 +48,8 @@ pub struct Resource {
 impl Resource {
     /// A resource whose document sets only the agent, in a cluster with fencing that sets no defaults.
     pub fn new(agent: AgentRef) -> Self {
-        let operations = [OpName::Start, OpName::Stop, OpName::Monitor].map(|name| (name, Operation::new(name, true)));
+        let operations =
+            [OpName::Start, OpName::Stop, OpName::Monitor].map(|name| (name, OperationSettings::new(name, true)));
         Self {
             agent,
             params: BTreeMap::new(),
@@ -73,27 +74,29 @@ impl Resource {
     }
 
     /// Whether an agent gets the same parameters from both, as far as that is known without decrypting secrets.
-    pub fn is_told_the_same(&self, other: &Self) -> bool {
+    pub fn has_same_agent_and_params(&self, other: &Self) -> bool {
         self.agent == other.agent
             && self.params == other.params
             && self.secrets.len() == other.secrets.len()
-            && self.secrets.iter().all(|(name, secret)| other.secrets.get(name).is_some_and(|its| its.is_like(secret)))
+            && self.secrets.iter().all(|(name, secret)| {
+                other.secrets.get(name).is_some_and(|other_secret| other_secret.is_equivalent(secret))
+            })
     }
 
     /// Whether both are run in the same way. If so, earlier failures of one also count for the other.
-    pub fn is_run_the_same(&self, other: &Self) -> bool {
-        self.is_told_the_same(other) && self.operations == other.operations && self.failure == other.failure
+    pub fn has_same_run_settings(&self, other: &Self) -> bool {
+        self.has_same_agent_and_params(other) && self.operations == other.operations && self.failure == other.failure
     }
 
     /// Parameters and secrets in a form for comparison. Secrets are replaced by their file name or digest.
-    pub fn comparable(&self) -> BTreeMap<String, String> {
-        sealed::comparable(&self.params, &self.secrets)
+    pub fn comparable_params(&self) -> BTreeMap<String, String> {
+        sealed::comparable_params(&self.params, &self.secrets)
     }
 
     /// Why this version plans for the resource, but never runs it. None: nothing in this definition prevents it.
-    pub fn unrun(&self) -> Option<String> {
+    pub fn unsupported_feature(&self) -> Option<String> {
         match (&self.inside, self.requires) {
-            _ if !self.agent.runs() => Some(format!("`{}`", self.agent)),
+            _ if !self.agent.is_runnable() => Some(format!("`{}`", self.agent)),
             (Some(container), _) => Some(format!("`inside: {container}`")),
             (None, Requires::Unfencing) => Some("`requires: Unfencing`".into()),
             (None, Requires::Nothing | Requires::Quorum | Requires::Fencing) => None,
@@ -123,7 +126,7 @@ pub enum AgentRef {
     },
     /// An agent of another class. This version plans for it, but never grants a claim, so it never runs.
     Foreign {
-        /// In a manifest: one of [`AgentRef::FOREIGN`]. In a CIB: any text.
+        /// In a manifest: one of [`AgentRef::FOREIGN_CLASSES`]. In a CIB: any text.
         class: String,
         provider: Option<String>,
         name: String,
@@ -132,10 +135,10 @@ pub enum AgentRef {
 
 impl AgentRef {
     /// Classes of agents that hafen plans for, but does not run.
-    pub const FOREIGN: [&str; 7] = ["stonith", "lsb", "service", "heartbeat", "upstart", "nagios", "other"];
+    pub const FOREIGN_CLASSES: [&str; 7] = ["stonith", "lsb", "service", "heartbeat", "upstart", "nagios", "other"];
 
     /// Whether this version can run the agent.
-    pub fn runs(&self) -> bool {
+    pub fn is_runnable(&self) -> bool {
         match self {
             Self::Ocf { .. } | Self::Systemd { .. } => true,
             Self::Foreign { .. } => false,
@@ -158,23 +161,27 @@ impl FromStr for AgentRef {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         // The parts become names of files and units. Refuse separators, and names that lead out of the agents' folder.
-        let clean = |part: &&str| {
+        let is_safe_name = |part: &&str| {
             !part.is_empty()
                 && !part.starts_with('.')
                 && part.chars().all(|c| c.is_ascii_alphanumeric() || "_-.@\\".contains(c))
         };
         // An agent that never runs may have a path as its name, such as `stonith:external/ipmi`.
-        let named = |part: &&str| part.strip_prefix('/').unwrap_or(part).split('/').all(|part| clean(&part));
+        let is_safe_path =
+            |part: &&str| part.strip_prefix('/').unwrap_or(part).split('/').all(|part| is_safe_name(&part));
         let parts: Vec<&str> = text.split(':').collect();
         match parts.as_slice() {
-            ["ocf", provider, name] if clean(provider) && clean(name) => {
+            ["ocf", provider, name] if is_safe_name(provider) && is_safe_name(name) => {
                 Ok(Self::Ocf { provider: (*provider).into(), name: (*name).into() })
             }
-            ["systemd", unit @ ..] if !unit.is_empty() && unit.iter().all(clean) => {
+            ["systemd", unit @ ..] if !unit.is_empty() && unit.iter().all(is_safe_name) => {
                 Ok(Self::Systemd { unit: unit.join(":") })
             }
             [class, provider @ .., name]
-                if Self::FOREIGN.contains(class) && provider.len() < 2 && provider.iter().all(clean) && named(name) =>
+                if Self::FOREIGN_CLASSES.contains(class)
+                    && provider.len() < 2
+                    && provider.iter().all(is_safe_name)
+                    && is_safe_path(name) =>
             {
                 let provider = provider.first().map(|provider| (*provider).to_owned());
                 Ok(Self::Foreign { class: (*class).into(), provider, name: (*name).into() })
@@ -228,37 +235,41 @@ impl fmt::Display for OpName {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Operation {
+pub struct OperationSettings {
     /// Zero: the operation is not repeated. Only monitors are repeated.
     pub interval: Duration,
     pub timeout: Duration,
     pub on_fail: OnFail,
 }
 
-impl Operation {
+impl OperationSettings {
     /// The time-out of operations that do not set one.
-    pub const TIMEOUT: Duration = Duration::from_secs(20);
+    pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
     /// The same for the stop of a systemd unit, to which systemd gives 90 s by default. This value is extended for a unit
     /// with a longer `TimeoutStopSec`.
     pub const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(100);
     /// The interval of monitors that do not set one.
-    pub const INTERVAL: Duration = Duration::from_secs(10);
+    pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 
     /// The time-out of an operation of this agent, if no document sets one.
-    pub fn usual_timeout(agent: &AgentRef, name: OpName) -> Duration {
-        let stops_unit = name == OpName::Stop && matches!(agent, AgentRef::Systemd { .. });
-        if stops_unit { Self::UNIT_STOP_TIMEOUT } else { Self::TIMEOUT }
+    pub fn default_timeout(agent: &AgentRef, name: OpName) -> Duration {
+        let is_unit_stop = name == OpName::Stop && matches!(agent, AgentRef::Systemd { .. });
+        if is_unit_stop { Self::UNIT_STOP_TIMEOUT } else { Self::DEFAULT_TIMEOUT }
     }
 
     /// An operation for which no document sets anything.
-    pub fn new(name: OpName, fencing: bool) -> Self {
-        let repeats = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
-        let on_fail = match (name == OpName::Stop, fencing) {
+    pub fn new(name: OpName, is_fencing_enabled: bool) -> Self {
+        let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
+        let on_fail = match (name == OpName::Stop, is_fencing_enabled) {
             (true, true) => OnFail::Fence,
             (true, false) => OnFail::Block,
             (false, _) => OnFail::Restart,
         };
-        Self { interval: if repeats { Self::INTERVAL } else { Duration::ZERO }, timeout: Self::TIMEOUT, on_fail }
+        Self {
+            interval: if is_recurring { Self::DEFAULT_INTERVAL } else { Duration::ZERO },
+            timeout: Self::DEFAULT_TIMEOUT,
+            on_fail,
+        }
     }
 }
 
@@ -373,11 +384,11 @@ pub struct Group {
 
 /// The most copies that one clone may have. 64 nodes with a hundred copies each are far more than anybody needs, and
 /// the limit keeps a mistyped `max` from filling the memory. Manifests that ask for more are refused.
-pub const MOST_COPIES: u32 = 10_000;
+pub const MAX_CLONE_INSTANCES: u32 = 10_000;
 
 /// Several copies of one resource or group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Clone {
+pub struct CloneSpec {
     /// A Resource or a Group.
     pub resource: ResourceId,
     /// None: one copy for each node that may run resources.
@@ -395,12 +406,13 @@ pub struct Clone {
     pub rank: u32,
     /// The number of running copies after which dependent resources may start. None: they wait for all copies that are
     /// starting.
-    pub enough: Option<u32>,
+    #[serde(rename = "enough")]
+    pub min_running: Option<u32>,
 }
 
-impl Clone {
+impl CloneSpec {
     /// A clone whose document sets only the resource.
-    pub fn of(resource: impl Into<ResourceId>) -> Self {
+    pub fn new(resource: impl Into<ResourceId>) -> Self {
         Self {
             resource: resource.into(),
             max: None,
@@ -411,7 +423,7 @@ impl Clone {
             ordered: false,
             globally_unique: false,
             rank: 0,
-            enough: None,
+            min_running: None,
         }
     }
 }

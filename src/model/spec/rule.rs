@@ -20,20 +20,20 @@ pub enum Rule {
     All(Vec<Rule>),
     /// True if at least one of these is true, or if the list is empty.
     Any(Vec<Rule>),
-    Label(Comparison),
+    Label(LabelComparison),
     /// From the first to the last second, both included. None: no limit on that side.
-    Between(Option<Instant>, Option<Instant>),
+    Between(Option<UnixTime>, Option<UnixTime>),
     /// Later than this second.
-    After(Instant),
+    After(UnixTime),
     /// Earlier than this second.
-    Before(Instant),
+    Before(UnixTime),
     /// Every given field must be within its span.
-    Calendar(BTreeMap<Field, Span>),
+    Calendar(BTreeMap<Field, CalendarRange>),
 }
 
 /// Compares a label or attribute of the node with a value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Comparison {
+pub struct LabelComparison {
     /// The name of the label or attribute. `#uname` is the node's name; `#kind` is `cluster`, `remote` or `container`.
     pub key: String,
     pub operator: Operator,
@@ -69,9 +69,9 @@ pub enum CompareAs {
 
 /// A time in seconds since 1970, UTC. Written as `2026-11-22T12:00:00Z`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Instant(pub i64);
+pub struct UnixTime(pub i64);
 
-impl std::fmt::Display for Instant {
+impl std::fmt::Display for UnixTime {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match jiff::Timestamp::from_second(self.0) {
             Ok(time) => write!(f, "{time}"),
@@ -79,7 +79,7 @@ impl std::fmt::Display for Instant {
         }
     }
 }
-impl std::str::FromStr for Instant {
+impl std::str::FromStr for UnixTime {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let time: jiff::Timestamp =
@@ -138,7 +138,7 @@ impl Field {
         }
     }
 
-    fn of(self, now: &jiff::Zoned) -> i64 {
+    fn value_at(self, now: &jiff::Zoned) -> i64 {
         match self {
             Self::Seconds => now.second().into(),
             Self::Minutes => now.minute().into(),
@@ -156,15 +156,15 @@ impl Field {
 
 /// A range of whole numbers, both ends included. None: no limit on that side. Written `5`, `5-7`, `5-` or `-7`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Span {
+pub struct CalendarRange {
     pub from: Option<u32>,
     pub to: Option<u32>,
 }
 
-impl std::str::FromStr for Span {
+impl std::str::FromStr for CalendarRange {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let number = |text: &str| -> Result<Option<u32>, String> {
+        let parse_bound = |text: &str| -> Result<Option<u32>, String> {
             let text = text.trim();
             if text.is_empty() {
                 return Ok(None);
@@ -172,80 +172,81 @@ impl std::str::FromStr for Span {
             text.parse().map(Some).map_err(|_| format!("`{text}` is not a range: write `5`, `5-7`, `5-` or `-7`"))
         };
         match text.split_once('-') {
-            None => number(text).map(|one| Self { from: one, to: one }),
-            Some((from, to)) => Ok(Self { from: number(from)?, to: number(to)? }),
+            None => parse_bound(text).map(|value| Self { from: value, to: value }),
+            Some((from, to)) => Ok(Self { from: parse_bound(from)?, to: parse_bound(to)? }),
         }
     }
 }
-impl std::fmt::Display for Span {
+impl std::fmt::Display for CalendarRange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let word = |number: Option<u32>| number.map(|number| number.to_string()).unwrap_or_default();
+        let format_bound = |number: Option<u32>| number.map(|number| number.to_string()).unwrap_or_default();
         match (self.from, self.to) {
             (Some(from), Some(to)) if from == to => write!(f, "{from}"),
-            (from, to) => write!(f, "{}-{}", word(from), word(to)),
+            (from, to) => write!(f, "{}-{}", format_bound(from), format_bound(to)),
         }
     }
 }
 
 impl Rule {
     /// Whether the rule is true. `label` looks up the node's labels and attributes; `now` is in seconds since 1970.
-    pub fn holds<'l>(&self, label: &dyn Fn(&str) -> Option<&'l str>, now: i64) -> bool {
+    pub fn is_satisfied<'l>(&self, lookup_label: &dyn Fn(&str) -> Option<&'l str>, now: i64) -> bool {
         match self {
-            Self::All(rules) => rules.iter().all(|rule| rule.holds(label, now)),
-            Self::Any(rules) => rules.is_empty() || rules.iter().any(|rule| rule.holds(label, now)),
-            Self::Label(comparison) => comparison.holds(label(&comparison.key)),
+            Self::All(rules) => rules.iter().all(|rule| rule.is_satisfied(lookup_label, now)),
+            Self::Any(rules) => rules.is_empty() || rules.iter().any(|rule| rule.is_satisfied(lookup_label, now)),
+            Self::Label(comparison) => comparison.is_satisfied(lookup_label(&comparison.key)),
             Self::Between(from, until) => from.is_none_or(|from| now >= from.0) && until.is_none_or(|to| now <= to.0),
-            Self::After(moment) => now > moment.0,
-            Self::Before(moment) => now < moment.0,
+            Self::After(time) => now > time.0,
+            Self::Before(time) => now < time.0,
             Self::Calendar(fields) => {
                 let Ok(now) = jiff::Timestamp::from_second(now) else { return false };
                 let now = now.to_zoned(TimeZone::UTC);
-                fields.iter().all(|(field, span)| {
-                    let value = field.of(&now);
-                    span.from.is_none_or(|from| value >= from.into()) && span.to.is_none_or(|to| value <= to.into())
+                fields.iter().all(|(field, range)| {
+                    let value = field.value_at(&now);
+                    range.from.is_none_or(|from| value >= from.into()) && range.to.is_none_or(|to| value <= to.into())
                 })
             }
         }
     }
 }
 
-impl Comparison {
+impl LabelComparison {
     /// `left`: the node's value, if it has one.
-    pub fn holds(&self, left: Option<&str>) -> bool {
-        let ordered = || Some(compare(left?, self.value.as_deref()?, self.compare_as, self.operator));
+    pub fn is_satisfied(&self, node_value: Option<&str>) -> bool {
+        let ordering = || Some(compare_values(node_value?, self.value.as_deref()?, self.compare_as, self.operator));
         match self.operator {
-            Operator::Exists => left.is_some(),
-            Operator::DoesNotExist => left.is_none(),
-            Operator::Equal => ordered() == Some(Ordering::Equal),
-            Operator::NotEqual => ordered() != Some(Ordering::Equal),
-            Operator::Less => ordered().is_some_and(Ordering::is_lt),
-            Operator::LessOrEqual => ordered().is_some_and(Ordering::is_le),
-            Operator::Greater => ordered().is_some_and(Ordering::is_gt),
-            Operator::GreaterOrEqual => ordered().is_some_and(Ordering::is_ge),
+            Operator::Exists => node_value.is_some(),
+            Operator::DoesNotExist => node_value.is_none(),
+            Operator::Equal => ordering() == Some(Ordering::Equal),
+            Operator::NotEqual => ordering() != Some(Ordering::Equal),
+            Operator::Less => ordering().is_some_and(Ordering::is_lt),
+            Operator::LessOrEqual => ordering().is_some_and(Ordering::is_le),
+            Operator::Greater => ordering().is_some_and(Ordering::is_gt),
+            Operator::GreaterOrEqual => ordering().is_some_and(Ordering::is_ge),
         }
     }
 }
 
-fn compare(left: &str, right: &str, compare_as: Option<CompareAs>, operator: Operator) -> Ordering {
-    let numeric = compare_as.is_none() && !matches!(operator, Operator::Equal | Operator::NotEqual);
-    let number = |text: &str| text.trim().parse::<f64>().ok();
-    match (compare_as, number(left), number(right)) {
+fn compare_values(left: &str, right: &str, compare_as: Option<CompareAs>, operator: Operator) -> Ordering {
+    let prefers_numbers = compare_as.is_none() && !matches!(operator, Operator::Equal | Operator::NotEqual);
+    let parse_number = |text: &str| text.trim().parse::<f64>().ok();
+    match (compare_as, parse_number(left), parse_number(right)) {
         (Some(CompareAs::Version), _, _) => compare_versions(left, right),
         (Some(CompareAs::Text), _, _) => left.cmp(right),
         (Some(CompareAs::Integer), Some(a), Some(b)) => a.trunc().total_cmp(&b.trunc()),
         (Some(CompareAs::Number), Some(a), Some(b)) => a.total_cmp(&b),
-        (None, Some(a), Some(b)) if numeric => a.total_cmp(&b),
+        (None, Some(a), Some(b)) if prefers_numbers => a.total_cmp(&b),
         (_, _, _) => left.to_lowercase().cmp(&right.to_lowercase()),
     }
 }
 
 /// Compares two versions part by part, as numbers.
 pub fn compare_versions(left: &str, right: &str) -> Ordering {
-    let parts = |text: &str| -> Vec<u64> { text.split('.').map(|part| part.trim().parse().unwrap_or(0)).collect() };
-    let (mut left, mut right) = (parts(left), parts(right));
-    let longest = left.len().max(right.len());
-    left.resize(longest, 0);
-    right.resize(longest, 0);
+    let version_parts =
+        |text: &str| -> Vec<u64> { text.split('.').map(|part| part.trim().parse().unwrap_or(0)).collect() };
+    let (mut left, mut right) = (version_parts(left), version_parts(right));
+    let max_len = left.len().max(right.len());
+    left.resize(max_len, 0);
+    right.resize(max_len, 0);
     left.cmp(&right)
 }
 
@@ -253,51 +254,55 @@ pub fn compare_versions(left: &str, right: &str) -> Ordering {
 mod tests {
     use super::*;
 
-    fn holds(rule: &Rule) -> bool {
-        let label = |name: &str| match name {
+    fn is_satisfied(rule: &Rule) -> bool {
+        let lookup_label = |name: &str| match name {
             "cpus" => Some("8"),
             "site" => Some("North"),
             "release" => Some("2.10"),
             _ => None,
         };
         // Wednesday, 2020-01-15, 12:00.
-        rule.holds(&label, 1_579_089_600)
+        rule.is_satisfied(&lookup_label, 1_579_089_600)
     }
 
-    fn label(key: &str, operator: Operator, value: &str, compare_as: Option<CompareAs>) -> Rule {
-        Rule::Label(Comparison { key: key.into(), operator, value: Some(value.into()), compare_as })
-    }
-
-    #[test]
-    fn values_are_compared_as_what_they_are() {
-        assert!(holds(&label("cpus", Operator::Less, "16", None)));
-        assert!(!holds(&label("cpus", Operator::Less, "16", Some(CompareAs::Text))));
-        assert!(holds(&label("site", Operator::Equal, "north", None)));
-        assert!(!holds(&label("site", Operator::Equal, "north", Some(CompareAs::Text))));
-        assert!(holds(&label("release", Operator::Greater, "2.9", Some(CompareAs::Version))));
-        assert!(!holds(&label("gone", Operator::Less, "16", None)));
-        assert!(holds(&label("gone", Operator::NotEqual, "16", None)));
+    fn label_rule(key: &str, operator: Operator, value: &str, compare_as: Option<CompareAs>) -> Rule {
+        Rule::Label(LabelComparison { key: key.into(), operator, value: Some(value.into()), compare_as })
     }
 
     #[test]
-    fn times_hold_within_their_range() {
-        let at = |text: &str| text.parse::<Instant>().unwrap();
-        assert!(holds(&Rule::Between(Some(at("2020-01-15T12:00:00Z")), None)));
-        assert!(!holds(&Rule::After(at("2020-01-15T12:00:00Z"))));
-        assert!(holds(&Rule::Before(at("2020-01-15T12:00:01Z"))));
+    fn values_are_compared_according_to_their_type() {
+        assert!(is_satisfied(&label_rule("cpus", Operator::Less, "16", None)));
+        assert!(!is_satisfied(&label_rule("cpus", Operator::Less, "16", Some(CompareAs::Text))));
+        assert!(is_satisfied(&label_rule("site", Operator::Equal, "north", None)));
+        assert!(!is_satisfied(&label_rule("site", Operator::Equal, "north", Some(CompareAs::Text))));
+        assert!(is_satisfied(&label_rule("release", Operator::Greater, "2.9", Some(CompareAs::Version))));
+        assert!(!is_satisfied(&label_rule("gone", Operator::Less, "16", None)));
+        assert!(is_satisfied(&label_rule("gone", Operator::NotEqual, "16", None)));
+    }
+
+    #[test]
+    fn time_rules_are_true_within_their_range() {
+        let parse_time = |text: &str| text.parse::<UnixTime>().unwrap();
+        assert!(is_satisfied(&Rule::Between(Some(parse_time("2020-01-15T12:00:00Z")), None)));
+        assert!(!is_satisfied(&Rule::After(parse_time("2020-01-15T12:00:00Z"))));
+        assert!(is_satisfied(&Rule::Before(parse_time("2020-01-15T12:00:01Z"))));
         let calendar = |hours: &str| {
-            let spans = [(Field::Hours, hours), (Field::Weekdays, "1-5")];
-            Rule::Calendar(spans.map(|(field, span)| (field, span.parse().unwrap())).into())
+            let ranges = [(Field::Hours, hours), (Field::Weekdays, "1-5")];
+            Rule::Calendar(ranges.map(|(field, range)| (field, range.parse().unwrap())).into())
         };
-        assert!(holds(&calendar("9-16")) && holds(&calendar("12")) && holds(&calendar("12-")));
-        assert!(!holds(&calendar("13-")) && !holds(&calendar("-11")));
+        assert!(is_satisfied(&calendar("9-16")) && is_satisfied(&calendar("12")) && is_satisfied(&calendar("12-")));
+        assert!(!is_satisfied(&calendar("13-")) && !is_satisfied(&calendar("-11")));
     }
 
     #[test]
     fn rules_nest() {
-        let (yes, no) = (label("cpus", Operator::Exists, "", None), label("gone", Operator::Exists, "", None));
-        assert!(holds(&Rule::All(vec![yes.clone(), Rule::Any(vec![no.clone(), yes.clone()])])));
-        assert!(!holds(&Rule::All(vec![yes, no])));
-        assert!(holds(&Rule::All(Vec::new())) && holds(&Rule::Any(Vec::new())));
+        let (true_rule, false_rule) =
+            (label_rule("cpus", Operator::Exists, "", None), label_rule("gone", Operator::Exists, "", None));
+        assert!(is_satisfied(&Rule::All(vec![
+            true_rule.clone(),
+            Rule::Any(vec![false_rule.clone(), true_rule.clone()])
+        ])));
+        assert!(!is_satisfied(&Rule::All(vec![true_rule, false_rule])));
+        assert!(is_satisfied(&Rule::All(Vec::new())) && is_satisfied(&Rule::Any(Vec::new())));
     }
 }

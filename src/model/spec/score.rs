@@ -18,7 +18,7 @@ impl Score {
     pub const ZERO: Self = Self(0);
 
     /// The lowest score that does not exclude a node.
-    const LOWEST: i64 = Self::NEVER.0 as i64 + 1;
+    const MIN_FINITE: i64 = Self::NEVER.0 as i64 + 1;
 
     /// Limits the value to the range.
     pub fn new(value: i64) -> Self {
@@ -58,7 +58,7 @@ impl Add for Score {
             Self::INFINITY
         } else {
             // Wishes never add up to a ban.
-            Self::new((i64::from(self.0) + i64::from(other.0)).max(Self::LOWEST))
+            Self::new((i64::from(self.0) + i64::from(other.0)).max(Self::MIN_FINITE))
         }
     }
 }

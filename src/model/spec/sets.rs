@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// pair is checked, stored in the log and read by each plan, and a short manifest could otherwise make millions.
 pub const MAX_PAIRS: usize = 10_000;
 /// The most pairs from all sets of a cluster together.
-pub const MAX_PAIRS_TOGETHER: usize = 50_000;
+pub const MAX_TOTAL_PAIRS: usize = 50_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OrderSet {
@@ -62,43 +62,46 @@ pub struct ColocationSets {
 
 impl OrderSets {
     /// An upper limit for the number of pairs, alternatives included, computed without building them.
-    pub fn size(&self) -> usize {
+    pub fn max_pair_count(&self) -> usize {
         let sets: Vec<&OrderSet> = self.sets.iter().filter(|set| !set.members.is_empty()).collect();
-        let within = sets.iter().filter(|set| set.sequential && set.require_all).map(|set| set.members.len() - 1);
-        let between = sets.windows(2).map(|pair| {
-            let before = if pair[0].require_all && pair[0].sequential { 1 } else { pair[0].members.len() };
-            let after = if pair[1].require_all && pair[1].sequential { 1 } else { pair[1].members.len() };
-            before.saturating_mul(after)
+        let pairs_within_sets =
+            sets.iter().filter(|set| set.sequential && set.require_all).map(|set| set.members.len() - 1);
+        let pairs_between_sets = sets.windows(2).map(|pair| {
+            let first_count = if pair[0].require_all && pair[0].sequential { 1 } else { pair[0].members.len() };
+            let then_count = if pair[1].require_all && pair[1].sequential { 1 } else { pair[1].members.len() };
+            first_count.saturating_mul(then_count)
         });
-        within.chain(between).fold(0, usize::saturating_add)
+        pairs_within_sets.chain(pairs_between_sets).fold(0, usize::saturating_add)
     }
 
     pub fn pairs(&self) -> Vec<Order> {
         let mut pairs = Vec::new();
-        if self.size() > MAX_PAIRS {
+        if self.max_pair_count() > MAX_PAIRS {
             return pairs;
         }
-        let mut add = |first: OrderEnd, or: Vec<OrderEnd>, then: OrderEnd| {
+        let mut add_pair = |first: OrderEnd, alternatives: Vec<OrderEnd>, then: OrderEnd| {
             let (strength, symmetric) = (self.strength, self.symmetric);
-            pairs.push(Order { first, then, strength, symmetric, or, any_copy: false });
+            pairs.push(Order { first, then, strength, symmetric, alternatives, any_copy: false });
         };
-        let ends = |set: &OrderSet| -> Vec<OrderEnd> {
-            let end = |member: &ResourceId| OrderEnd { resource: member.clone(), action: set.action };
-            set.members.iter().map(end).collect()
+        let order_ends = |set: &OrderSet| -> Vec<OrderEnd> {
+            let order_end = |member: &ResourceId| OrderEnd { resource: member.clone(), action: set.action };
+            set.members.iter().map(order_end).collect()
         };
         let sets: Vec<(&OrderSet, Vec<OrderEnd>)> =
-            self.sets.iter().filter(|set| !set.members.is_empty()).map(|set| (set, ends(set))).collect();
+            self.sets.iter().filter(|set| !set.members.is_empty()).map(|set| (set, order_ends(set))).collect();
         for (_, members) in sets.iter().filter(|(set, _)| set.sequential && set.require_all) {
-            members.windows(2).for_each(|pair| add(pair[0].clone(), Vec::new(), pair[1].clone()));
+            members.windows(2).for_each(|pair| add_pair(pair[0].clone(), Vec::new(), pair[1].clone()));
         }
         for pair in sets.windows(2) {
-            let ((before, firsts), (set, members)) = (&pair[0], &pair[1]);
-            let thens = if set.sequential && set.require_all { &members[..1] } else { &members[..] };
-            for then in thens {
-                match (before.require_all, before.sequential) {
-                    (false, _) => add(firsts[0].clone(), firsts[1..].to_vec(), then.clone()),
-                    (true, true) => add(firsts[firsts.len() - 1].clone(), Vec::new(), then.clone()),
-                    (true, false) => firsts.iter().for_each(|first| add(first.clone(), Vec::new(), then.clone())),
+            let ((previous_set, first_ends), (set, members)) = (&pair[0], &pair[1]);
+            let then_ends = if set.sequential && set.require_all { &members[..1] } else { &members[..] };
+            for then in then_ends {
+                match (previous_set.require_all, previous_set.sequential) {
+                    (false, _) => add_pair(first_ends[0].clone(), first_ends[1..].to_vec(), then.clone()),
+                    (true, true) => add_pair(first_ends[first_ends.len() - 1].clone(), Vec::new(), then.clone()),
+                    (true, false) => {
+                        first_ends.iter().for_each(|first| add_pair(first.clone(), Vec::new(), then.clone()))
+                    }
                 }
             }
         }
@@ -108,56 +111,62 @@ impl OrderSets {
 
 impl ColocationSets {
     /// An upper limit for the number of pairs, computed without building them.
-    pub fn size(&self) -> usize {
+    pub fn max_pair_count(&self) -> usize {
         let sets: Vec<&ColocationSet> = self.sets.iter().filter(|set| !set.members.is_empty()).collect();
-        let within = sets.iter().filter(|set| set.sequential).map(|set| match self.keeps_apart(set) {
-            true => set.members.len().saturating_mul(set.members.len() - 1) / 2,
-            false => set.members.len() - 1,
-        });
-        let width = |set: &ColocationSet| if set.sequential { 1 } else { set.members.len() };
-        let between = sets.windows(2).map(|pair| width(pair[0]).saturating_mul(width(pair[1])));
-        within.chain(between).fold(0, usize::saturating_add)
+        let pairs_within_sets =
+            sets.iter().filter(|set| set.sequential).map(|set| match self.is_anti_colocation(set) {
+                true => set.members.len().saturating_mul(set.members.len() - 1) / 2,
+                false => set.members.len() - 1,
+            });
+        let linked_member_count = |set: &ColocationSet| if set.sequential { 1 } else { set.members.len() };
+        let pairs_between_sets =
+            sets.windows(2).map(|pair| linked_member_count(pair[0]).saturating_mul(linked_member_count(pair[1])));
+        pairs_within_sets.chain(pairs_between_sets).fold(0, usize::saturating_add)
     }
 
-    fn keeps_apart(&self, set: &ColocationSet) -> bool {
+    fn is_anti_colocation(&self, set: &ColocationSet) -> bool {
         matches!(set.strength.map_or(self.strength, |(strength, _)| strength), Strength::Forbidden | Strength::Avoid)
     }
 
     /// `own` gives the influence of the dependent resource. It is used if the constraint sets none.
-    pub fn pairs(&self, own: impl Fn(&ResourceId) -> Influence) -> Vec<Colocation> {
+    pub fn pairs(&self, influence_of: impl Fn(&ResourceId) -> Influence) -> Vec<Colocation> {
         let mut pairs = Vec::new();
-        if self.size() > MAX_PAIRS {
+        if self.max_pair_count() > MAX_PAIRS {
             return pairs;
         }
-        type Side<'s> = (&'s ResourceId, Option<Role>);
-        let mut add = |(strength, weight), dependent: Side<'_>, primary: Side<'_>| {
+        type ResourceInRole<'s> = (&'s ResourceId, Option<Role>);
+        let mut add_pair = |(strength, weight), dependent: ResourceInRole<'_>, primary: ResourceInRole<'_>| {
             // A preference with weight 0 has no effect.
             if weight == 0 && matches!(strength, Strength::Preferred | Strength::Avoid) {
                 return;
             }
-            let end = |(resource, role): Side<'_>| ColocationEnd { resource: resource.clone(), role };
-            let influence = self.influence.unwrap_or_else(|| own(dependent.0));
-            let (resource, with, node_label) = (end(dependent), end(primary), self.node_label.clone());
+            let colocation_end =
+                |(resource, role): ResourceInRole<'_>| ColocationEnd { resource: resource.clone(), role };
+            let influence = self.influence.unwrap_or_else(|| influence_of(dependent.0));
+            let (resource, with, node_label) =
+                (colocation_end(dependent), colocation_end(primary), self.node_label.clone());
             pairs.push(Colocation { resource, with, strength, weight, node_label, influence });
         };
         let sets: Vec<&ColocationSet> = self.sets.iter().filter(|set| !set.members.is_empty()).collect();
-        let whole = (self.strength, self.weight);
+        let overall_strength = (self.strength, self.weight);
         for set in sets.iter().filter(|set| set.sequential) {
             for (position, member) in set.members.iter().enumerate().skip(1) {
-                let first = if self.keeps_apart(set) { 0 } else { position - 1 };
-                for earlier in &set.members[first..position] {
-                    add(set.strength.unwrap_or(whole), (member, set.role), (earlier, set.role));
+                let start_index = if self.is_anti_colocation(set) { 0 } else { position - 1 };
+                for earlier_member in &set.members[start_index..position] {
+                    add_pair(set.strength.unwrap_or(overall_strength), (member, set.role), (earlier_member, set.role));
                 }
             }
         }
         for pair in sets.windows(2) {
-            let (before, after) = (pair[0], pair[1]);
-            let dependents = if before.sequential { &before.members[..1] } else { &before.members[..] };
-            let last = after.members.len() - 1;
-            let primaries = if after.sequential { &after.members[last..] } else { &after.members[..] };
+            let (dependent_set, primary_set) = (pair[0], pair[1]);
+            let dependents =
+                if dependent_set.sequential { &dependent_set.members[..1] } else { &dependent_set.members[..] };
+            let last_index = primary_set.members.len() - 1;
+            let primaries =
+                if primary_set.sequential { &primary_set.members[last_index..] } else { &primary_set.members[..] };
             for dependent in dependents {
                 for primary in primaries {
-                    add(whole, (dependent, before.role), (primary, after.role));
+                    add_pair(overall_strength, (dependent, dependent_set.role), (primary, primary_set.role));
                 }
             }
         }
@@ -167,22 +176,22 @@ impl ColocationSets {
 
 /// Adds the parts of one document to the map. The first part gets the document's own name if that is free; the others
 /// get `NAME.2`, `NAME.3` and so on.
-pub fn insert_all<T>(map: &mut BTreeMap<String, T>, name: &str, values: impl IntoIterator<Item = T>) {
+pub fn insert_numbered<T>(map: &mut BTreeMap<String, T>, name: &str, values: impl IntoIterator<Item = T>) {
     let prefix = format!("{name}.");
-    let mut number = None;
+    let mut next_free_number = None;
     for value in values {
-        if number.is_none() && !map.contains_key(name) {
+        if next_free_number.is_none() && !map.contains_key(name) {
             map.insert(name.to_owned(), value);
             continue;
         }
         // Start behind the parts that already have names of this form, to keep the search short.
-        let taken = || map.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix)).count();
-        let mut next = number.unwrap_or_else(|| 2 + taken());
-        while map.contains_key(&format!("{prefix}{next}")) {
-            next += 1;
+        let count_existing = || map.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix)).count();
+        let mut candidate = next_free_number.unwrap_or_else(|| 2 + count_existing());
+        while map.contains_key(&format!("{prefix}{candidate}")) {
+            candidate += 1;
         }
-        map.insert(format!("{prefix}{next}"), value);
-        number = Some(next + 1);
+        map.insert(format!("{prefix}{candidate}"), value);
+        next_free_number = Some(candidate + 1);
     }
 }
 
@@ -195,24 +204,24 @@ mod tests {
         OrderSet { members, sequential, require_all, action: OrderAction::Start }
     }
 
-    fn told(sets: Vec<OrderSet>) -> Vec<String> {
+    fn format_pairs(sets: Vec<OrderSet>) -> Vec<String> {
         let pairs = OrderSets { sets, strength: OrderStrength::Required, symmetric: true }.pairs();
-        let first = |order: &Order| {
-            let all = std::iter::once(&order.first).chain(&order.or).map(|end| end.resource.to_string());
-            all.collect::<Vec<_>>().join("|")
+        let format_first = |order: &Order| {
+            let names = std::iter::once(&order.first).chain(&order.alternatives).map(|end| end.resource.to_string());
+            names.collect::<Vec<_>>().join("|")
         };
-        pairs.iter().map(|order| format!("{} {}", first(order), order.then.resource)).collect()
+        pairs.iter().map(|order| format!("{} {}", format_first(order), order.then.resource)).collect()
     }
 
     #[test]
-    fn members_follow_each_other_and_sets_follow_the_whole_of_the_one_before() {
-        assert_eq!(told(vec![set("a b", true, true), set("c d", true, true)]), ["a b", "c d", "b c"]);
-        assert_eq!(told(vec![set("a b", false, true), set("c d", false, true)]), ["a c", "b c", "a d", "b d"]);
-        assert_eq!(told(vec![set("a b", false, false), set("c d", true, true)]), ["c d", "a|b c"]);
+    fn order_sets_expand_within_and_between_sets() {
+        assert_eq!(format_pairs(vec![set("a b", true, true), set("c d", true, true)]), ["a b", "c d", "b c"]);
+        assert_eq!(format_pairs(vec![set("a b", false, true), set("c d", false, true)]), ["a c", "b c", "a d", "b d"]);
+        assert_eq!(format_pairs(vec![set("a b", false, false), set("c d", true, true)]), ["c d", "a|b c"]);
     }
 
     #[test]
-    fn an_earlier_set_is_with_the_later_one_and_a_member_with_the_one_before_it() {
+    fn a_set_is_colocated_with_the_next_set_and_a_member_with_the_previous_member() {
         let set = |members: &str, sequential| ColocationSet {
             members: members.split(' ').map(ResourceId::from).collect(),
             sequential,
@@ -223,21 +232,24 @@ mod tests {
         let (strength, weight, node_label, influence) = (Strength::Required, 1, None, None);
         let sets = ColocationSets { sets, strength, weight, node_label, influence };
         let pairs = sets.pairs(|_| Influence::Always);
-        let told: Vec<String> = pairs.iter().map(|k| format!("{} {}", k.resource.resource, k.with.resource)).collect();
-        assert_eq!(told, ["b a", "a c", "a d"]);
+        let formatted: Vec<String> = pairs
+            .iter()
+            .map(|colocation| format!("{} {}", colocation.resource.resource, colocation.with.resource))
+            .collect();
+        assert_eq!(formatted, ["b a", "a c", "a d"]);
     }
 
     #[test]
-    fn sets_that_stand_for_too_much_stand_for_nothing_and_say_how_much_without_counting_it_out() {
-        let members: Vec<String> = (0..750).map(|number| format!("r{number}")).collect();
-        let wide = |sequential, require_all| set(&members.join(" "), sequential, require_all);
+    fn sets_over_the_limit_report_their_size_and_expand_to_no_pairs() {
+        let members: Vec<String> = (0..750).map(|index| format!("r{index}")).collect();
+        let large_set = |sequential, require_all| set(&members.join(" "), sequential, require_all);
         let sets = |sets| OrderSets { sets, strength: OrderStrength::Required, symmetric: true };
-        let huge = sets(vec![wide(false, true), wide(false, true)]);
-        assert_eq!((huge.size(), huge.pairs().len()), (562_500, 0));
-        let many = sets(vec![wide(true, true), wide(true, true)]);
-        assert_eq!((many.size(), many.pairs().len()), (1_499, 1_499));
+        let over_limit = sets(vec![large_set(false, true), large_set(false, true)]);
+        assert_eq!((over_limit.max_pair_count(), over_limit.pairs().len()), (562_500, 0));
+        let within_limit = sets(vec![large_set(true, true), large_set(true, true)]);
+        assert_eq!((within_limit.max_pair_count(), within_limit.pairs().len()), (1_499, 1_499));
         // One order with 750 alternatives for each of 750 resources needs as much memory as 562,500 orders.
-        assert!(sets(vec![wide(false, false), wide(false, true)]).pairs().is_empty());
+        assert!(sets(vec![large_set(false, false), large_set(false, true)]).pairs().is_empty());
         let set = |sequential| ColocationSet {
             members: members.iter().map(|name| name.as_str().into()).collect(),
             sequential,
@@ -246,17 +258,17 @@ mod tests {
         };
         let sets =
             |sets| ColocationSets { sets, strength: Strength::Required, weight: 1, node_label: None, influence: None };
-        let huge = sets(vec![set(false), set(false)]);
-        assert_eq!((huge.size(), huge.pairs(|_| Influence::Always).len()), (562_500, 0));
-        let many = sets(vec![set(true), set(false)]);
-        assert_eq!((many.size(), many.pairs(|_| Influence::Always).len()), (1_499, 1_499));
+        let over_limit = sets(vec![set(false), set(false)]);
+        assert_eq!((over_limit.max_pair_count(), over_limit.pairs(|_| Influence::Always).len()), (562_500, 0));
+        let within_limit = sets(vec![set(true), set(false)]);
+        assert_eq!((within_limit.max_pair_count(), within_limit.pairs(|_| Influence::Always).len()), (1_499, 1_499));
     }
 
     #[test]
-    fn parts_get_names_that_are_free() {
+    fn expanded_constraints_get_unused_names() {
         let mut map = BTreeMap::from([("x.3".to_owned(), 0)]);
-        insert_all(&mut map, "x", [1, 2, 3]);
-        insert_all(&mut map, "x", [4]);
+        insert_numbered(&mut map, "x", [1, 2, 3]);
+        insert_numbered(&mut map, "x", [4]);
         assert_eq!(map.into_keys().collect::<Vec<_>>(), ["x", "x.3", "x.4", "x.5", "x.6"]);
     }
 }

@@ -28,7 +28,7 @@ pub enum OnLoss {
 
 impl OnLoss {
     /// The default for this role.
-    pub fn usual(role: Option<Role>) -> Self {
+    pub fn default_for(role: Option<Role>) -> Self {
         if role == Some(Role::Promoted) { Self::Demote } else { Self::Stop }
     }
 }

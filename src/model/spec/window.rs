@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// How many days ahead to search for the next opening. Every window opens at least once a week.
-const AHEAD_DAYS: i64 = 8;
+const SEARCH_AHEAD_DAYS: i64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Weekday {
@@ -39,66 +39,76 @@ pub struct ChangeWindow {
 
 /// The answer while no window is open.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Closed {
+pub struct WindowsClosed {
     /// When the next window opens. None: no window opens in the next days, or its time zone is unknown.
     pub until: Option<Zoned>,
 }
 
 /// Reads `22:00` as minutes since midnight.
-pub fn minutes(text: &str) -> Result<u16, String> {
-    let number = |part: &str, below: u16| {
-        let digits = part.len() == 2 && part.bytes().all(|b| b.is_ascii_digit());
-        part.parse().ok().filter(|number: &u16| digits && *number < below)
+pub fn parse_time_of_day(text: &str) -> Result<u16, String> {
+    let parse_two_digits = |part: &str, upper_bound: u16| {
+        let is_two_digits = part.len() == 2 && part.bytes().all(|b| b.is_ascii_digit());
+        part.parse().ok().filter(|number: &u16| is_two_digits && *number < upper_bound)
     };
-    let read = text.split_once(':').and_then(|(hour, minute)| Some(number(hour, 24)? * 60 + number(minute, 60)?));
-    read.ok_or_else(|| {
+    let parsed = text
+        .split_once(':')
+        .and_then(|(hour, minute)| Some(parse_two_digits(hour, 24)? * 60 + parse_two_digits(minute, 60)?));
+    parsed.ok_or_else(|| {
         format!("`{text}` is not a time of day: write hours and minutes, such as \"08:30\" or \"22:00\"")
     })
 }
 
 /// Checks the name of a time zone, such as `Europe/Berlin`.
-pub fn zone(text: &str) -> Result<String, String> {
+pub fn parse_time_zone(text: &str) -> Result<String, String> {
     let help = "write a name of the IANA database, such as `Europe/Berlin`, or `UTC`";
-    let named = text.contains('/') || text == "UTC";
+    let is_iana_name = text.contains('/') || text == "UTC";
     match TimeZone::get(text) {
-        Ok(_) if named => Ok(text.to_owned()),
+        Ok(_) if is_iana_name => Ok(text.to_owned()),
         Ok(_) | Err(_) => Err(format!("`{text}` is not a time zone: {help}")),
     }
 }
 
 impl ChangeWindow {
     /// Whether one of these windows is open. Without windows, any time is allowed.
-    pub fn any_open(windows: &[Self], now: Timestamp) -> Result<(), Closed> {
+    pub fn check_any_open(windows: &[Self], now: Timestamp) -> Result<(), WindowsClosed> {
         if windows.is_empty() || windows.iter().any(|window| window.is_open(now)) {
             return Ok(());
         }
-        Err(Closed { until: windows.iter().filter_map(|window| window.opens_after(now)).min_by_key(Zoned::timestamp) })
+        Err(WindowsClosed {
+            until: windows.iter().filter_map(|window| window.next_opening(now)).min_by_key(Zoned::timestamp),
+        })
     }
 
     fn is_open(&self, now: Timestamp) -> bool {
         // Look at yesterday too: a window can be open past midnight.
-        self.spans(now, -1, 0).any(|(from, to)| from.timestamp() <= now && now < to.timestamp())
+        self.open_periods(now, -1, 0).any(|(from, to)| from.timestamp() <= now && now < to.timestamp())
     }
 
-    fn opens_after(&self, now: Timestamp) -> Option<Zoned> {
-        self.spans(now, 0, AHEAD_DAYS).map(|(from, _)| from).find(|from| from.timestamp() > now)
+    fn next_opening(&self, now: Timestamp) -> Option<Zoned> {
+        self.open_periods(now, 0, SEARCH_AHEAD_DAYS).map(|(from, _)| from).find(|from| from.timestamp() > now)
     }
 
     /// The spans that begin from `first` to `last` days after today.
-    fn spans(&self, now: Timestamp, first: i64, last: i64) -> impl Iterator<Item = (Zoned, Zoned)> {
+    fn open_periods(
+        &self,
+        now: Timestamp,
+        first_day_offset: i64,
+        last_day_offset: i64,
+    ) -> impl Iterator<Item = (Zoned, Zoned)> {
         let zone = TimeZone::get(&self.zone).ok();
         let today = zone.as_ref().map(|zone| now.to_zoned(zone.clone()).date());
-        (first..=last).filter_map(move |ahead| {
-            let (zone, day) = (zone.clone()?, today?.checked_add(ahead.days()).ok()?);
-            let opens = self.days.is_empty() || self.days.contains(&weekday(day));
-            let end = if self.to > self.from { day } else { day.checked_add(1.days()).ok()? };
-            let at = |day: Date, minutes: u16| day.to_datetime(time(minutes)).to_zoned(zone.clone()).ok();
-            opens.then_some((at(day, self.from)?, at(end, self.to)?))
+        (first_day_offset..=last_day_offset).filter_map(move |day_offset| {
+            let (zone, day) = (zone.clone()?, today?.checked_add(day_offset.days()).ok()?);
+            let opens_on_day = self.days.is_empty() || self.days.contains(&weekday(day));
+            let closing_day = if self.to > self.from { day } else { day.checked_add(1.days()).ok()? };
+            let zoned_time =
+                |day: Date, minutes: u16| day.to_datetime(time_of_day(minutes)).to_zoned(zone.clone()).ok();
+            opens_on_day.then_some((zoned_time(day, self.from)?, zoned_time(closing_day, self.to)?))
         })
     }
 }
 
-fn time(minutes: u16) -> Time {
+fn time_of_day(minutes: u16) -> Time {
     let (hour, minute) = (minutes / 60 % 24, minutes % 60);
     Time::constant(hour as i8, minute as i8, 0, 0)
 }
@@ -112,7 +122,7 @@ fn weekday(day: Date) -> Weekday {
 mod tests {
     use super::*;
 
-    fn at(text: &str) -> Timestamp {
+    fn timestamp(text: &str) -> Timestamp {
         text.parse().unwrap()
     }
 
@@ -121,10 +131,10 @@ mod tests {
     }
 
     #[test]
-    fn a_span_over_midnight_belongs_to_the_day_on_which_it_opens() {
+    fn a_window_over_midnight_belongs_to_the_day_on_which_it_opens() {
         let saturday = [window(&[Weekday::Sat], 22, 4, "UTC")];
         // 2026-11-21 is a Saturday.
-        for (time, open) in [
+        for (time, expected_open) in [
             ("2026-11-21T21:59:59Z", false),
             ("2026-11-21T22:00:00Z", true),
             ("2026-11-22T03:59:59Z", true),
@@ -132,31 +142,31 @@ mod tests {
             ("2026-11-21T02:00:00Z", false),
             ("2026-11-22T23:00:00Z", false),
         ] {
-            assert_eq!(ChangeWindow::any_open(&saturday, at(time)).is_ok(), open, "{time}");
+            assert_eq!(ChangeWindow::check_any_open(&saturday, timestamp(time)).is_ok(), expected_open, "{time}");
         }
-        let closed = ChangeWindow::any_open(&saturday, at("2026-11-22T04:00:00Z")).unwrap_err();
-        assert_eq!(closed.until.unwrap().timestamp(), at("2026-11-28T22:00:00Z"));
+        let closed = ChangeWindow::check_any_open(&saturday, timestamp("2026-11-22T04:00:00Z")).unwrap_err();
+        assert_eq!(closed.until.unwrap().timestamp(), timestamp("2026-11-28T22:00:00Z"));
     }
 
     #[test]
-    fn the_clocks_are_those_of_the_place_in_summer_too() {
+    fn windows_follow_daylight_saving_time() {
         let night = [window(&[], 2, 3, "Europe/Berlin")];
-        assert!(ChangeWindow::any_open(&night, at("2026-01-10T01:30:00Z")).is_ok());
-        assert!(ChangeWindow::any_open(&night, at("2026-07-10T00:30:00Z")).is_ok());
-        assert!(ChangeWindow::any_open(&night, at("2026-07-10T01:30:00Z")).is_err());
+        assert!(ChangeWindow::check_any_open(&night, timestamp("2026-01-10T01:30:00Z")).is_ok());
+        assert!(ChangeWindow::check_any_open(&night, timestamp("2026-07-10T00:30:00Z")).is_ok());
+        assert!(ChangeWindow::check_any_open(&night, timestamp("2026-07-10T01:30:00Z")).is_err());
         // 02:00 to 03:00 does not exist in that night, so the window has no length. It must not open, and the search
         // must not fail.
-        let gap = ChangeWindow::any_open(&night, at("2026-03-29T01:30:00Z"));
-        assert!(gap.is_err_and(|closed| closed.until.is_some()));
+        let in_dst_gap = ChangeWindow::check_any_open(&night, timestamp("2026-03-29T01:30:00Z"));
+        assert!(in_dst_gap.is_err_and(|closed| closed.until.is_some()));
     }
 
     #[test]
-    fn whole_days_and_none_and_unknown_places() {
-        let now = at("2026-11-21T12:00:00Z");
-        assert!(ChangeWindow::any_open(&[], now).is_ok(), "none: at any time");
-        assert!(ChangeWindow::any_open(&[window(&[Weekday::Sat], 0, 0, "UTC")], now).is_ok());
-        assert!(ChangeWindow::any_open(&[window(&[Weekday::Sun], 0, 0, "UTC")], now).is_err());
-        let nowhere = [window(&[], 0, 0, "Atlantis/Main")];
-        assert_eq!(ChangeWindow::any_open(&nowhere, now), Err(Closed { until: None }));
+    fn no_window_means_open_equal_times_mean_all_day_and_an_unknown_zone_means_closed() {
+        let now = timestamp("2026-11-21T12:00:00Z");
+        assert!(ChangeWindow::check_any_open(&[], now).is_ok(), "none: at any time");
+        assert!(ChangeWindow::check_any_open(&[window(&[Weekday::Sat], 0, 0, "UTC")], now).is_ok());
+        assert!(ChangeWindow::check_any_open(&[window(&[Weekday::Sun], 0, 0, "UTC")], now).is_err());
+        let unknown_zone = [window(&[], 0, 0, "Atlantis/Main")];
+        assert_eq!(ChangeWindow::check_any_open(&unknown_zone, now), Err(WindowsClosed { until: None }));
     }
 }

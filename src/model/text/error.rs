@@ -6,16 +6,16 @@
 use std::error::Error;
 
 /// The text of an error and of all its causes, joined by `: `. A text that is already there is not repeated.
-pub fn in_words(error: &(dyn Error + 'static)) -> String {
-    let mut words = error.to_string();
+pub fn error_chain(error: &(dyn Error + 'static)) -> String {
+    let mut message = error.to_string();
     for cause in causes(error) {
         let text = cause.to_string();
-        if !words.contains(&text) {
-            words.push_str(": ");
-            words.push_str(&text);
+        if !message.contains(&text) {
+            message.push_str(": ");
+            message.push_str(&text);
         }
     }
-    words
+    message
 }
 
 /// The causes of an error, nearest first, without the error itself.
@@ -29,18 +29,18 @@ mod tests {
 
     #[derive(Debug, thiserror::Error)]
     #[error("{text}")]
-    struct Link {
+    struct ChainedTestError {
         text: &'static str,
         #[source]
-        source: Option<Box<Link>>,
+        source: Option<Box<ChainedTestError>>,
     }
 
     #[test]
     fn every_cause_is_named_once() {
-        let deep = Link { text: "no space", source: None };
-        let repeats = Link { text: "no space", source: Some(Box::new(deep)) };
-        let top = Link { text: "writing failed", source: Some(Box::new(repeats)) };
-        assert_eq!(in_words(&top), "writing failed: no space");
+        let root_cause = ChainedTestError { text: "no space", source: None };
+        let duplicate = ChainedTestError { text: "no space", source: Some(Box::new(root_cause)) };
+        let top = ChainedTestError { text: "writing failed", source: Some(Box::new(duplicate)) };
+        assert_eq!(error_chain(&top), "writing failed: no space");
         assert_eq!(causes(&top).count(), 2);
     }
 }

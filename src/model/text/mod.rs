@@ -10,8 +10,8 @@ use std::fmt;
 /// None: the bytes are no text.
 pub fn decode(bytes: Vec<u8>) -> Option<String> {
     let mut text = match bytes.as_slice() {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
+        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
         _ => String::from_utf8(bytes).ok()?,
     };
     // Most texts need no change, and some are large.
@@ -25,17 +25,17 @@ pub fn decode(bytes: Vec<u8>) -> Option<String> {
     Some(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{FEFF}", "\n"))
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
+fn decode_utf16(bytes: &[u8], code_unit: fn([u8; 2]) -> u16) -> Option<String> {
     let (pairs, []) = bytes.as_chunks::<2>() else { return None };
-    char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect::<Result<String, _>>().ok()
+    char::decode_utf16(pairs.iter().map(|pair| code_unit(*pair))).collect::<Result<String, _>>().ok()
 }
 
 /// A text in double quotes, for JSON and for YAML. Characters that YAML refuses in a file are written as escapes.
 pub fn quoted(text: &str) -> String {
-    let refused = |c: char| matches!(c, '\u{7F}'..='\u{9F}' | '\u{FEFF}' | '\u{FFFE}' | '\u{FFFF}');
+    let needs_escape = |c: char| matches!(c, '\u{7F}'..='\u{9F}' | '\u{FEFF}' | '\u{FFFE}' | '\u{FFFF}');
     let mut quoted = String::with_capacity(text.len() + 2);
     for c in serde_json::Value::from(text).to_string().chars() {
-        if refused(c) {
+        if needs_escape(c) {
             quoted += &format!("\\u{:04x}", c as u32);
         } else {
             quoted.push(c);
@@ -46,42 +46,46 @@ pub fn quoted(text: &str) -> String {
 
 /// A character that people take for another one, or do not see. Word processors and web pages put it into copied text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Odd {
+pub struct ConfusableChar {
     /// The position in the text, in characters from 1.
-    pub place: usize,
+    pub position: usize,
     pub character: char,
-    looks: &'static str,
+    description: &'static str,
 }
 
-impl fmt::Display for Odd {
+impl fmt::Display for ConfusableChar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "character {} is U+{:04X}, which {}", self.place, self.character as u32, self.looks)
+        write!(f, "character {} is U+{:04X}, which {}", self.position, self.character as u32, self.description)
     }
 }
 
 /// The first odd character of a text.
-pub fn odd(text: &str) -> Option<Odd> {
+pub fn first_confusable(text: &str) -> Option<ConfusableChar> {
     if text.is_ascii() {
         return None;
     }
-    let mut before = ' ';
-    for (place, (offset, character)) in (1..).zip(text.char_indices()) {
-        let after = text[offset + character.len_utf8()..].chars().next().unwrap_or(' ');
-        if let Some(looks) = looks(before, character, after) {
-            return Some(Odd { place, character, looks });
+    let mut previous_char = ' ';
+    for (position, (offset, character)) in (1..).zip(text.char_indices()) {
+        let next_char = text[offset + character.len_utf8()..].chars().next().unwrap_or(' ');
+        if let Some(description) = describe_confusable(previous_char, character, next_char) {
+            return Some(ConfusableChar { position, character, description });
         }
-        before = character;
+        previous_char = character;
     }
     None
 }
 
 /// None: the character is what it looks like, such as an apostrophe in a word or a dash between two words.
-fn looks(before: char, character: char, after: char) -> Option<&'static str> {
+fn describe_confusable(previous_char: char, character: char, next_char: char) -> Option<&'static str> {
     match character {
         '\u{AD}' | '\u{61C}' | '\u{180E}' | '\u{FEFF}' => Some("is invisible"),
         '\u{200B}'..='\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2060}'..='\u{2069}' => Some("is invisible"),
-        '\u{2018}'..='\u{201F}' if !(before.is_alphanumeric() && after.is_alphanumeric()) => Some("is no plain quote"),
-        '\u{2010}'..='\u{2015}' | '\u{2212}' if before.is_whitespace() && !after.is_whitespace() => Some("is no `-`"),
+        '\u{2018}'..='\u{201F}' if !(previous_char.is_alphanumeric() && next_char.is_alphanumeric()) => {
+            Some("is no plain quote")
+        }
+        '\u{2010}'..='\u{2015}' | '\u{2212}' if previous_char.is_whitespace() && !next_char.is_whitespace() => {
+            Some("is no `-`")
+        }
         other if !other.is_ascii() && other.is_whitespace() => Some("looks like a space"),
         _ => None,
     }
@@ -92,12 +96,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_encodings_and_line_ends_make_no_difference() {
+    fn byte_order_marks_encodings_and_line_ends_decode_to_the_same_text() {
         let text = "<a>\n<ä/>\n𝄞\n";
-        let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
-            "\u{FEFF}".encode_utf16().chain(text.encode_utf16()).flat_map(unit).collect()
+        let utf16 = |code_unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            "\u{FEFF}".encode_utf16().chain(text.encode_utf16()).flat_map(code_unit).collect()
         };
-        let ways = [
+        let encodings = [
             text.as_bytes().to_vec(),
             format!("\u{FEFF}{text}").into_bytes(),
             text.replace('\n', "\r\n").into_bytes(),
@@ -106,13 +110,13 @@ mod tests {
             utf16(u16::to_le_bytes),
             utf16(u16::to_be_bytes),
         ];
-        for bytes in ways {
+        for bytes in encodings {
             assert_eq!(decode(bytes.clone()).as_deref(), Some(text), "{bytes:x?}");
         }
     }
 
     #[test]
-    fn what_is_quoted_has_no_character_that_a_file_may_not_have() {
+    fn quoting_escapes_characters_that_yaml_forbids() {
         assert_eq!(quoted("a\"\n\u{7F}\u{85}\u{9F}\u{A0}ä"), "\"a\\\"\\n\\u007f\\u0085\\u009f\u{A0}ä\"");
         assert_eq!(quoted("\u{FEFF}\u{FFFE}\u{FFFF}\u{FFFD}"), "\"\\ufeff\\ufffe\\uffff\u{FFFD}\"");
         let all: String = ('\0'..='\u{FFFF}').collect();
@@ -120,19 +124,19 @@ mod tests {
     }
 
     #[test]
-    fn odd_characters_are_found_and_words_of_any_language_are_not() {
-        let found = |text: &str| odd(text).map(|odd| odd.to_string()).unwrap_or_default();
-        assert_eq!(found("40\u{A0}s"), "character 3 is U+00A0, which looks like a space");
-        assert_eq!(found("ä\u{200B}"), "character 2 is U+200B, which is invisible");
-        assert_eq!(found("“on”"), "character 1 is U+201C, which is no plain quote");
-        assert_eq!(found("-a –o"), "character 4 is U+2013, which is no `-`");
+    fn confusable_characters_are_found_and_ordinary_unicode_is_accepted() {
+        let describe = |text: &str| first_confusable(text).map(|confusable| confusable.to_string()).unwrap_or_default();
+        assert_eq!(describe("40\u{A0}s"), "character 3 is U+00A0, which looks like a space");
+        assert_eq!(describe("ä\u{200B}"), "character 2 is U+200B, which is invisible");
+        assert_eq!(describe("“on”"), "character 1 is U+201C, which is no plain quote");
+        assert_eq!(describe("-a –o"), "character 4 is U+2013, which is no `-`");
         for text in ["", "a b-c 'd'", "l’été – à 5 €", "Größe", "データ", "9–17"] {
-            assert_eq!(odd(text), None, "{text}");
+            assert_eq!(first_confusable(text), None, "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_text_is_none() {
+    fn invalid_text_decodes_to_none() {
         let broken: [&[u8]; 3] = [b"\xFF\xFEa", b"\xFF\xFE\x00\xD8", b"a\x80"];
         assert!(broken.into_iter().all(|bytes| decode(bytes.to_vec()).is_none()));
         assert_eq!(decode(Vec::new()).as_deref(), Some(""));

@@ -4,23 +4,23 @@ use strsim::osa_distance;
 
 /// The longest word that is compared, in bytes. Names have at most 128 characters, and the time grows with the square of
 /// the length.
-const MAX_WORD: usize = 512;
+const MAX_WORD_BYTES: usize = 512;
 
 /// The candidate that is most similar to `word`, if the difference can be a typing mistake.
 ///
 /// The distance counts changed, added, removed and swapped characters and ignores case. At most a third of the word may
 /// differ.
-pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    if word.len() > MAX_WORD {
+pub fn closest_match<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    if word.len() > MAX_WORD_BYTES {
         return None;
     }
     let word = word.to_lowercase();
-    let allowed = (word.chars().count() / 3).max(1);
+    let max_distance = (word.chars().count() / 3).max(1);
     candidates
         .into_iter()
-        .filter(|candidate| candidate.len() <= MAX_WORD)
+        .filter(|candidate| candidate.len() <= MAX_WORD_BYTES)
         .map(|candidate| (osa_distance(&word, &candidate.to_lowercase()), candidate))
-        .filter(|(distance, _)| *distance <= allowed)
+        .filter(|(distance, _)| *distance <= max_distance)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
 }
@@ -31,9 +31,9 @@ mod tests {
 
     #[test]
     fn finds_typing_mistakes_only() {
-        let words = ["Required", "Preferred", "Avoid", "Forbidden"];
-        assert_eq!(nearest("Requird", words), Some("Required"));
-        assert_eq!(nearest("avoid", words), Some("Avoid"));
-        assert_eq!(nearest("Optional", words), None);
+        let candidates = ["Required", "Preferred", "Avoid", "Forbidden"];
+        assert_eq!(closest_match("Requird", candidates), Some("Required"));
+        assert_eq!(closest_match("avoid", candidates), Some("Avoid"));
+        assert_eq!(closest_match("Optional", candidates), None);
     }
 }

@@ -2,7 +2,7 @@
 
 mod trust;
 
-use super::listener::{Endless, Limits};
+use super::listener::{EndlessResponse, ListenerLimits};
 use super::token::{self, TokenRole};
 use super::*;
 use axum::Router;
@@ -19,203 +19,210 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-const HOME: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+const FIRST_LINK_IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const SECOND_LINK_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
-fn cluster(node: &str, now_ms: u64) -> Identity {
-    Identity::init(tempfile::tempdir().unwrap().path(), "test", &node.into(), now_ms).unwrap()
+fn init_cluster(node: &str, now_ms: u64) -> NodeIdentity {
+    NodeIdentity::init(tempfile::tempdir().unwrap().path(), "test", &node.into(), now_ms).unwrap()
 }
 
 /// Creates another member of the cluster of `first`, with the same steps as a real join.
-fn member(first: &Identity, node: &str) -> Identity {
+fn join_member(existing_member: &NodeIdentity, node: &str) -> NodeIdentity {
     let key = JoinKey::generate().unwrap();
-    let grant = grant(first, &key, &node.into());
-    Identity::store_joined(tempfile::tempdir().unwrap().path(), &node.into(), &key, &grant).unwrap()
+    let grant = grant(existing_member, &key, &node.into());
+    NodeIdentity::store_joined(tempfile::tempdir().unwrap().path(), &node.into(), &key, &grant).unwrap()
 }
 
-fn grant(first: &Identity, key: &JoinKey, node: &NodeId) -> JoinGrant {
+fn grant(existing_member: &NodeIdentity, key: &JoinKey, node: &NodeId) -> JoinGrant {
     JoinGrant {
-        cluster_id: first.cluster_id.clone(),
-        cluster_name: first.cluster_name.clone(),
-        ca_certificate_pem: first.ca_certificate_pem.clone(),
+        cluster_id: existing_member.cluster_id.clone(),
+        cluster_name: existing_member.cluster_name.clone(),
+        ca_certificate_pem: existing_member.ca_certificate_pem.clone(),
         ca_key_pem: None,
-        certificate_pem: first.sign_csr(&key.csr_pem, node, clock::wall_ms()).unwrap(),
-        heartbeat_key: first.heartbeat_key,
+        certificate_pem: existing_member.sign_csr(&key.csr_pem, node, clock::wall_ms()).unwrap(),
+        heartbeat_key: existing_member.heartbeat_key,
         generation: 0,
         machine: 0,
-        earlier: None,
+        predecessor_note: None,
         peers: BTreeMap::new(),
     }
 }
 
 /// Answers with the names in the client's certificate, or `anonymous`.
-async fn who(axum::Extension(peer): axum::Extension<PeerCert>) -> String {
+async fn client_names(axum::Extension(peer): axum::Extension<PeerCert>) -> String {
     peer.0.map_or("anonymous".into(), |names| names.join(" "))
 }
 
-async fn listen(identity: &Identity, address: SocketAddr) -> (SocketAddr, CancellationToken) {
+async fn listen(identity: &NodeIdentity, address: SocketAddr) -> (SocketAddr, CancellationToken) {
     let listener = TcpListener::bind(address).await.unwrap();
     let address = listener.local_addr().unwrap();
     let echo = |body: Bytes| async move { body };
-    let router = Router::new().route("/who", get(who).post(who)).route("/echo", post(echo));
+    let router = Router::new().route("/who", get(client_names).post(client_names)).route("/echo", post(echo));
     let shutdown = CancellationToken::new();
     tokio::spawn(serve(listener, tls::server_config(identity).unwrap(), router, shutdown.clone()));
     (address, shutdown)
 }
 
-fn peers(identity: &Identity, node: &str, addresses: &[IpAddr], port: u16) -> Peers {
-    let peers = Peers::new(identity, vec![HOME, SECOND]).unwrap();
-    peers.set([(node.into(), PeerAddr::new(addresses.to_vec(), port))].into()).unwrap();
+fn peers(identity: &NodeIdentity, node: &str, addresses: &[IpAddr], port: u16) -> PeerClients {
+    let peers = PeerClients::new(identity, vec![FIRST_LINK_IP, SECOND_LINK_IP]).unwrap();
+    peers.set_peers([(node.into(), PeerAddr::new(addresses.to_vec(), port))].into()).unwrap();
     peers
 }
 
-async fn ask_who(peers: &Peers, node: &str) -> Result<String, NetError> {
-    let answer = peers.get(&node.into(), "/who", TIMEOUT).await?;
-    Ok(String::from_utf8(answer.to_vec()).unwrap())
+async fn ask_who(peers: &PeerClients, node: &str) -> Result<String, NetError> {
+    let response = peers.get(&node.into(), "/who", TIMEOUT).await?;
+    Ok(String::from_utf8(response.to_vec()).unwrap())
 }
 
-fn pinned(fingerprint: Digest, address: SocketAddr) -> PinnedClient {
+fn pinned_client(fingerprint: Digest, address: SocketAddr) -> PinnedClient {
     let (token, _) = token::create(vec![address], fingerprint, TokenRole::Node, u64::MAX).unwrap();
     PinnedClient::new(&token).unwrap()
 }
 
 #[tokio::test]
 async fn members_know_each_other_by_name() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let n2 = member(&n1, "n_2");
-    let (address, _shutdown) = listen(&n2, SocketAddr::new(HOME, 0)).await;
-    let clients = peers(&n1, "n_2", &[HOME], address.port());
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let n2 = join_member(&n1, "n_2");
+    let (address, _shutdown) = listen(&n2, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let clients = peers(&n1, "n_2", &[FIRST_LINK_IP], address.port());
     assert_eq!(ask_who(&clients, "n_2").await.unwrap(), server_name(&"n1".into()));
     let body = Bytes::from(vec![7; 1 << 20]);
-    let answer = clients.post(&"n_2".into(), "/echo", body.clone(), TIMEOUT, Repeat::Never).await.unwrap();
-    assert_eq!(answer, body);
+    let response = clients.post(&"n_2".into(), "/echo", body.clone(), TIMEOUT, RequestRetry::Never).await.unwrap();
+    assert_eq!(response, body);
     let missing = clients.get(&"n_2".into(), "/nothing", TIMEOUT).await.unwrap_err();
     assert!(matches!(missing, NetError::Status { code: 404, .. }), "{missing}");
 }
 
 #[tokio::test]
-async fn a_server_that_is_another_node_is_not_asked() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let (address, _shutdown) = listen(&member(&n1, "n2"), SocketAddr::new(HOME, 0)).await;
-    let error = ask_who(&peers(&n1, "n3", &[HOME], address.port()), "n3").await.unwrap_err();
+async fn no_request_is_sent_to_a_server_with_another_node_name() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let error = ask_who(&peers(&n1, "n3", &[FIRST_LINK_IP], address.port()), "n3").await.unwrap_err();
     assert!(matches!(error, NetError::NotSent { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn certificates_of_another_cluster_are_refused_by_both_sides() {
     let now = clock::wall_ms();
-    let n1 = cluster("n1", now);
-    let (address, _shutdown) = listen(&n1, SocketAddr::new(HOME, 0)).await;
-    let foreign = cluster("n2", now);
+    let n1 = init_cluster("n1", now);
+    let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let foreign = init_cluster("n2", now);
     // This client trusts the server, but its own certificate comes from another CA.
     let mut intruder = foreign.clone();
     intruder.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
-    for (what, client) in [("foreign", &foreign), ("intruder", &intruder)] {
-        let answer = ask_who(&peers(client, "n1", &[HOME], address.port()), "n1").await;
-        assert!(matches!(answer, Err(NetError::NotSent { .. } | NetError::Unknown { .. })), "{what}: {answer:?}");
+    for (case, client) in [("foreign", &foreign), ("intruder", &intruder)] {
+        let response = ask_who(&peers(client, "n1", &[FIRST_LINK_IP], address.port()), "n1").await;
+        assert!(
+            matches!(response, Err(NetError::NotSent { .. } | NetError::OutcomeUnknown { .. })),
+            "{case}: {response:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_joining_node_is_anonymous_and_talks_to_the_pinned_cluster_only() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let (address, _shutdown) = listen(&n1, SocketAddr::new(HOME, 0)).await;
-    let right = pinned(n1.ca_fingerprint().unwrap(), address);
-    let answer = right.post_json::<_, String>("/who", &(), TIMEOUT).await;
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let right = pinned_client(n1.ca_fingerprint().unwrap(), address);
+    let response = right.post_json::<_, String>("/who", &(), TIMEOUT).await;
     // The answer `anonymous` is not JSON, so the client reports an unreadable answer.
-    assert!(matches!(&answer, Err(NetError::Unknown { reason, .. }) if reason.contains("unreadable")), "{answer:?}");
-    let answer: serde_json::Value = right.post_json("/echo", &[1, 2], TIMEOUT).await.unwrap();
-    assert_eq!(answer, serde_json::json!([1, 2]));
-    let wrong = pinned(Digest::of(b"another"), address);
+    assert!(
+        matches!(&response, Err(NetError::OutcomeUnknown { reason, .. }) if reason.contains("unreadable")),
+        "{response:?}"
+    );
+    let response: serde_json::Value = right.post_json("/echo", &[1, 2], TIMEOUT).await.unwrap();
+    assert_eq!(response, serde_json::json!([1, 2]));
+    let wrong = pinned_client(Digest::of(b"another"), address);
     let error = wrong.post_json::<_, String>("/who", &(), TIMEOUT).await.unwrap_err();
     assert!(matches!(error, NetError::Join { .. }) && error.to_string().contains("not of the cluster"), "{error}");
 }
 
 #[tokio::test]
 async fn the_fingerprint_alone_does_not_help_a_server_without_its_key() {
-    let n1 = cluster("n1", clock::wall_ms());
+    let n1 = init_cluster("n1", clock::wall_ms());
     // This server sends the right CA in its chain, but another CA has signed its own certificate.
-    let mut liar = cluster("n1", clock::wall_ms());
+    let mut liar = init_cluster("n1", clock::wall_ms());
     liar.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
-    let (address, _shutdown) = listen(&liar, SocketAddr::new(HOME, 0)).await;
-    let error = pinned(n1.ca_fingerprint().unwrap(), address).post_json::<_, String>("/who", &(), TIMEOUT).await;
+    let (address, _shutdown) = listen(&liar, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let error = pinned_client(n1.ca_fingerprint().unwrap(), address).post_json::<_, String>("/who", &(), TIMEOUT).await;
     assert!(matches!(error, Err(NetError::Join { .. })), "{error:?}");
 }
 
 #[tokio::test]
 async fn without_a_certificate_a_peer_is_anonymous() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let (address, _shutdown) = listen(&n1, SocketAddr::new(HOME, 0)).await;
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
     let tls = tls::pinned_client_config(n1.ca_fingerprint().unwrap()).unwrap();
     let client = reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy().build().unwrap();
-    let answer = client.get(format!("https://{address}/who")).send().await.unwrap();
-    assert_eq!(answer.text().await.unwrap(), "anonymous");
+    let response = client.get(format!("https://{address}/who")).send().await.unwrap();
+    assert_eq!(response.text().await.unwrap(), "anonymous");
 }
 
 #[tokio::test]
 async fn a_request_goes_over_the_second_link_when_the_first_is_dead() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let n2 = member(&n1, "n2");
-    let (first, shutdown) = listen(&n2, SocketAddr::new(HOME, 0)).await;
-    let (_second, _shutdown) = listen(&n2, SocketAddr::new(SECOND, first.port())).await;
-    let clients = peers(&n1, "n2", &[HOME, SECOND], first.port());
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let n2 = join_member(&n1, "n2");
+    let (first, shutdown) = listen(&n2, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let (_second, _shutdown) = listen(&n2, SocketAddr::new(SECOND_LINK_IP, first.port())).await;
+    let clients = peers(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], first.port());
     assert!(ask_who(&clients, "n2").await.is_ok());
     shutdown.cancel();
     for _ in 0..3 {
-        let answer = clients.post(&"n2".into(), "/echo", Bytes::from("a"), TIMEOUT, Repeat::Harmless).await;
-        assert_eq!(answer.unwrap(), "a");
+        let response = clients.post(&"n2".into(), "/echo", Bytes::from("a"), TIMEOUT, RequestRetry::Idempotent).await;
+        assert_eq!(response.unwrap(), "a");
     }
 }
 
 #[tokio::test]
-async fn a_link_that_swallows_everything_costs_a_share_of_the_time_once() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let black_hole = TcpListener::bind(SocketAddr::new(HOME, 0)).await.unwrap();
+async fn a_black_hole_link_delays_only_the_first_request() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let black_hole = TcpListener::bind(SocketAddr::new(FIRST_LINK_IP, 0)).await.unwrap();
     let port = black_hole.local_addr().unwrap().port();
-    let (_second, _shutdown) = listen(&member(&n1, "n2"), SocketAddr::new(SECOND, port)).await;
-    let clients = peers(&n1, "n2", &[HOME, SECOND], port);
+    let (_second, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(SECOND_LINK_IP, port)).await;
+    let clients = peers(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], port);
     let timeout = Duration::from_millis(600);
-    let began = Instant::now();
+    let started_at = Instant::now();
     assert!(clients.get(&"n2".into(), "/who", timeout).await.is_ok());
-    assert!(began.elapsed() >= timeout / 2, "the first link had its share");
-    let began = Instant::now();
+    assert!(started_at.elapsed() >= timeout / 2, "the first link had its share");
+    let started_at = Instant::now();
     assert!(clients.get(&"n2".into(), "/who", timeout).await.is_ok());
-    assert!(began.elapsed() < timeout / 2, "the second request knows better");
-    let down = peers(&n1, "n2", &[HOME, SECOND], port);
+    assert!(started_at.elapsed() < timeout / 2, "the second request knows better");
+    let down = peers(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], port);
     down.set_link_state(&"n2".into(), 0, LinkState::Down);
-    let answer = down.post(&"n2".into(), "/echo", Bytes::from("a"), TIMEOUT, Repeat::Never).await;
-    assert_eq!(answer.unwrap(), "a", "a link that is down is not even tried");
+    let response = down.post(&"n2".into(), "/echo", Bytes::from("a"), TIMEOUT, RequestRetry::Never).await;
+    assert_eq!(response.unwrap(), "a", "a link that is down is not even tried");
 }
 
 #[tokio::test]
-async fn nobody_there_is_not_the_same_as_no_answer() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let silent = TcpListener::bind(SocketAddr::new(HOME, 0)).await.unwrap();
+async fn a_refused_connection_and_a_timeout_are_different_errors() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let silent = TcpListener::bind(SocketAddr::new(FIRST_LINK_IP, 0)).await.unwrap();
     let port = silent.local_addr().unwrap().port();
     let short = Duration::from_millis(100);
-    let send = async |peers: &Peers| peers.post(&"n2".into(), "/", Bytes::new(), short, Repeat::Never).await;
-    let answer = send(&peers(&n1, "n2", &[HOME], port)).await;
-    assert!(matches!(answer, Err(NetError::Unknown { .. })), "{answer:?}");
+    let send =
+        async |peers: &PeerClients| peers.post(&"n2".into(), "/", Bytes::new(), short, RequestRetry::Never).await;
+    let response = send(&peers(&n1, "n2", &[FIRST_LINK_IP], port)).await;
+    assert!(matches!(response, Err(NetError::OutcomeUnknown { .. })), "{response:?}");
     drop(silent);
-    let answer = send(&peers(&n1, "n2", &[HOME], port)).await;
-    assert!(matches!(answer, Err(NetError::NotSent { .. })), "{answer:?}");
-    let answer = send(&peers(&n1, "n3", &[HOME], port)).await;
-    assert!(matches!(answer, Err(NetError::NotSent { .. })), "{answer:?}");
+    let response = send(&peers(&n1, "n2", &[FIRST_LINK_IP], port)).await;
+    assert!(matches!(response, Err(NetError::NotSent { .. })), "{response:?}");
+    let response = send(&peers(&n1, "n3", &[FIRST_LINK_IP], port)).await;
+    assert!(matches!(response, Err(NetError::NotSent { .. })), "{response:?}");
 }
 
 #[tokio::test]
-async fn stuck_handshakes_block_nobody_and_too_many_strangers_no_member() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let (address, _shutdown) = listen(&n1, SocketAddr::new(HOME, 0)).await;
-    let clients = peers(&member(&n1, "n2"), "n1", &[HOME], address.port());
+async fn stuck_handshakes_do_not_block_members() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let clients = peers(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
     let mut stuck = Vec::new();
     for _ in 0..listener::MAX_HANDSHAKES {
         stuck.push(TcpStream::connect(address).await.unwrap());
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     assert!(ask_who(&clients, "n1").await.is_ok(), "a new connection of a member");
     assert!(is_closed(&mut stuck[0]).await, "the oldest made room");
-    assert!(began.elapsed() < listener::HANDSHAKE_TIMEOUT / 2, "nobody waited for anybody");
+    assert!(started_at.elapsed() < listener::HANDSHAKE_TIMEOUT / 2, "nobody waited for anybody");
     assert!(ask_who(&clients, "n1").await.is_ok(), "the member's connection lives on");
 }
 
@@ -224,85 +231,93 @@ async fn is_closed(stream: &mut (impl AsyncRead + Unpin)) -> bool {
 }
 
 /// Low limits, so that the tests are quick.
-const LIMITS: Limits =
-    Limits { handshakes: 8, strangers: 4, idle: Duration::from_millis(400), answer: Duration::from_millis(800) };
+const LIMITS: ListenerLimits = ListenerLimits {
+    max_handshakes: 8,
+    max_anonymous: 4,
+    idle_timeout: Duration::from_millis(400),
+    response_timeout: Duration::from_millis(800),
+};
 
 /// Like `listen`, with [`LIMITS`]. `/stuck` never answers; `/drip` and `/follow` send one byte and then nothing.
-async fn listen_with_limits(identity: &Identity) -> (SocketAddr, CancellationToken) {
-    let listener = TcpListener::bind(SocketAddr::new(HOME, 0)).await.unwrap();
+async fn listen_with_limits(identity: &NodeIdentity) -> (SocketAddr, CancellationToken) {
+    let listener = TcpListener::bind(SocketAddr::new(FIRST_LINK_IP, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let drip = || {
+    let stalled_body = || {
         let first = futures_util::stream::iter([Ok::<_, std::io::Error>("a")]);
         Body::from_stream(futures_util::StreamExt::chain(first, futures_util::stream::pending()))
     };
     let router = Router::new()
-        .route("/who", get(who))
+        .route("/who", get(client_names))
         .route("/stuck", get(std::future::pending::<()>))
-        .route("/drip", get(move || async move { drip() }))
-        .route("/follow", get(move || async move { (axum::Extension(Endless), drip()) }));
+        .route("/drip", get(move || async move { stalled_body() }))
+        .route("/follow", get(move || async move { (axum::Extension(EndlessResponse), stalled_body()) }));
     let (shutdown, tls) = (CancellationToken::new(), tls::server_config(identity).unwrap());
-    tokio::spawn(listener::serve_within(LIMITS, listener, tls, router, shutdown.clone()));
+    tokio::spawn(listener::serve_with_limits(LIMITS, listener, tls, router, shutdown.clone()));
     (address, shutdown)
 }
 
 /// Connects without a client certificate.
-async fn stranger(identity: &Identity, address: SocketAddr) -> tokio_rustls::client::TlsStream<TcpStream> {
+async fn connect_anonymously(
+    identity: &NodeIdentity,
+    address: SocketAddr,
+) -> tokio_rustls::client::TlsStream<TcpStream> {
     let config = tls::pinned_client_config(identity.ca_fingerprint().unwrap()).unwrap();
     let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
     let stream = TcpStream::connect(address).await.unwrap();
-    connector.connect(HOME.into(), stream).await.unwrap()
+    connector.connect(FIRST_LINK_IP.into(), stream).await.unwrap()
 }
 
 #[tokio::test]
-async fn strangers_that_say_nothing_lock_no_member_out_and_make_room_for_others() {
-    let n1 = cluster("n1", clock::wall_ms());
+async fn idle_anonymous_connections_block_no_member_and_are_closed() {
+    let n1 = init_cluster("n1", clock::wall_ms());
     let (address, _shutdown) = listen_with_limits(&n1).await;
     let mut silent = Vec::new();
-    for _ in 0..LIMITS.strangers {
-        silent.push(stranger(&n1, address).await);
+    for _ in 0..LIMITS.max_anonymous {
+        silent.push(connect_anonymously(&n1, address).await);
     }
-    let began = Instant::now();
-    let clients = peers(&member(&n1, "n2"), "n1", &[HOME], address.port());
+    let started_at = Instant::now();
+    let clients = peers(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
     assert!(ask_who(&clients, "n1").await.is_ok(), "a new connection of a member");
-    assert!(is_closed(&mut stranger(&n1, address).await).await, "there is no room for another stranger");
-    assert!(began.elapsed() < LIMITS.idle, "this machine is too slow for this test");
+    assert!(is_closed(&mut connect_anonymously(&n1, address).await).await, "there is no room for another stranger");
+    assert!(started_at.elapsed() < LIMITS.idle_timeout, "this machine is too slow for this test");
     for stream in &mut silent {
         assert!(is_closed(stream).await);
     }
-    assert!(began.elapsed() >= LIMITS.idle - Duration::from_millis(100));
-    let mut late = stranger(&n1, address).await;
+    assert!(started_at.elapsed() >= LIMITS.idle_timeout - Duration::from_millis(100));
+    let mut late = connect_anonymously(&n1, address).await;
     late.write_all(b"GET /who HTTP/1.1\r\nhost: n1\r\n\r\n").await.unwrap();
-    let mut answer = Vec::new();
-    tokio::time::timeout(TIMEOUT, late.read_to_end(&mut answer)).await.expect("closed when idle").unwrap();
-    assert!(String::from_utf8_lossy(&answer).ends_with("anonymous"), "there is room again");
+    let mut response = Vec::new();
+    tokio::time::timeout(TIMEOUT, late.read_to_end(&mut response)).await.expect("closed when idle").unwrap();
+    assert!(String::from_utf8_lossy(&response).ends_with("anonymous"), "there is room again");
 }
 
 #[tokio::test]
-async fn a_strangers_request_may_take_its_time_and_only_what_is_meant_to_lasts() {
-    let n1 = cluster("n1", clock::wall_ms());
+async fn anonymous_requests_time_out_unless_the_response_is_endless() {
+    let n1 = init_cluster("n1", clock::wall_ms());
     let (address, _shutdown) = listen_with_limits(&n1).await;
-    let lasts = async |path: &str| {
-        let mut stream = stranger(&n1, address).await;
+    let connection_lifetime = async |path: &str| {
+        let mut stream = connect_anonymously(&n1, address).await;
         stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: n1\r\n\r\n").as_bytes()).await.unwrap();
-        let began = Instant::now();
-        let patience = (LIMITS.idle + LIMITS.answer) * 4;
-        match tokio::time::timeout(patience, stream.read_to_end(&mut Vec::new())).await {
-            Ok(_) => Some(began.elapsed()),
+        let started_at = Instant::now();
+        let timeout = (LIMITS.idle_timeout + LIMITS.response_timeout) * 4;
+        match tokio::time::timeout(timeout, stream.read_to_end(&mut Vec::new())).await {
+            Ok(_) => Some(started_at.elapsed()),
             Err(_) => None,
         }
     };
-    let (stuck, drip, follow) = tokio::join!(lasts("/stuck"), lasts("/drip"), lasts("/follow"));
-    for ended in [stuck, drip] {
-        assert!(ended.expect("given up") > LIMITS.answer - Duration::from_millis(100), "{ended:?}");
+    let (stuck, stalled, follow) =
+        tokio::join!(connection_lifetime("/stuck"), connection_lifetime("/drip"), connection_lifetime("/follow"));
+    for ended in [stuck, stalled] {
+        assert!(ended.expect("given up") > LIMITS.response_timeout - Duration::from_millis(100), "{ended:?}");
     }
     assert_eq!(follow, None, "it goes on");
 }
 
 #[tokio::test]
-async fn a_stranger_gets_few_requests_at_a_time_and_small_headers() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let (address, _shutdown) = listen(&n1, SocketAddr::new(HOME, 0)).await;
-    let mut stream = stranger(&n1, address).await;
+async fn an_anonymous_client_gets_few_streams_and_small_headers() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let mut stream = connect_anonymously(&n1, address).await;
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     // RFC 9113, 6.5: the server begins with its settings. 3 is the number of streams, 6 the size of headers.
     let mut head = [0; 9];
@@ -310,58 +325,61 @@ async fn a_stranger_gets_few_requests_at_a_time_and_small_headers() {
     let mut settings = vec![0; head[2].into()];
     stream.read_exact(&mut settings).await.unwrap();
     for setting in [[0, 3, 0, 0, 0, 4], [0, 6, 0, 0, 64, 0]] {
-        assert!(settings.chunks(6).any(|said| said == setting), "{settings:?}");
+        assert!(settings.chunks(6).any(|actual| actual == setting), "{settings:?}");
     }
 }
 
 #[test]
-fn an_identity_is_read_as_it_was_stored_and_made_once() {
+fn an_identity_round_trips_and_is_created_only_once() {
     let dir = tempfile::tempdir().unwrap();
-    assert!(matches!(Identity::load(dir.path()), Err(NetError::NoIdentity { .. })));
-    let made = Identity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
-    let read = Identity::load(dir.path()).unwrap();
-    assert_eq!((&read.cluster_id, &read.node, read.heartbeat_key), (&made.cluster_id, &made.node, made.heartbeat_key));
-    assert!(read.can_sign() && read.cluster_id.len() == 32);
-    let again = Identity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms());
+    assert!(matches!(NodeIdentity::load(dir.path()), Err(NetError::NoIdentity { .. })));
+    let created = NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
+    let loaded = NodeIdentity::load(dir.path()).unwrap();
+    assert_eq!(
+        (&loaded.cluster_id, &loaded.node, loaded.heartbeat_key),
+        (&created.cluster_id, &created.node, created.heartbeat_key)
+    );
+    assert!(loaded.can_sign() && loaded.cluster_id.len() == 32);
+    let again = NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms());
     assert!(matches!(again, Err(NetError::IdentityExists { .. })), "{again:?}");
-    let (key, other) = (JoinKey::generate().unwrap(), cluster("n9", clock::wall_ms()));
-    let joined = Identity::store_joined(dir.path(), &"n1".into(), &key, &grant(&other, &key, &"n1".into()));
+    let (key, other) = (JoinKey::generate().unwrap(), init_cluster("n9", clock::wall_ms()));
+    let joined = NodeIdentity::store_joined(dir.path(), &"n1".into(), &key, &grant(&other, &key, &"n1".into()));
     assert!(matches!(joined, Err(NetError::OtherCluster { .. })), "{joined:?}");
-    assert!(matches!(read.expect_cluster(dir.path(), "x"), Err(NetError::OtherCluster { .. })));
+    assert!(matches!(loaded.expect_cluster(dir.path(), "x"), Err(NetError::OtherCluster { .. })));
 }
 
 #[test]
 fn keys_that_others_can_read_are_refused_with_the_command_that_helps() {
     let dir = tempfile::tempdir().unwrap();
-    Identity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
+    NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
     for (path, good, bad) in
         [("identity/node.key", 0o600, 0o640), ("identity/ca.key", 0o600, 0o604), ("identity", 0o700, 0o755)]
     {
         let path = dir.path().join(path);
         fs::set_permissions(&path, fs::Permissions::from_mode(bad)).unwrap();
-        let error = Identity::load(dir.path()).unwrap_err();
+        let error = NodeIdentity::load(dir.path()).unwrap_err();
         assert!(error.to_string().contains(&format!("chmod {good:o} {}", path.display())), "{error}");
         fs::set_permissions(&path, fs::Permissions::from_mode(good)).unwrap();
-        assert!(Identity::load(dir.path()).is_ok());
+        assert!(NodeIdentity::load(dir.path()).is_ok());
     }
 }
 
 #[test]
-fn an_identity_of_parts_that_do_not_fit_is_refused() {
+fn an_identity_with_mismatched_files_is_refused() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    Identity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
-    Identity::init(other.path(), "prod", &"n2".into(), clock::wall_ms()).unwrap();
+    NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
+    NodeIdentity::init(other.path(), "prod", &"n2".into(), clock::wall_ms()).unwrap();
     for file in ["node.pem", "node.key", "ca.pem"] {
         let (mine, theirs) = (dir.path().join("identity").join(file), other.path().join("identity").join(file));
-        let kept = fs::read(&mine).unwrap();
+        let original = fs::read(&mine).unwrap();
         fs::copy(&theirs, &mine).unwrap();
-        assert!(matches!(Identity::load(dir.path()), Err(NetError::Damaged { .. })), "{file}");
-        fs::write(&mine, kept).unwrap();
+        assert!(matches!(NodeIdentity::load(dir.path()), Err(NetError::Damaged { .. })), "{file}");
+        fs::write(&mine, original).unwrap();
     }
-    assert!(Identity::load(dir.path()).is_ok());
+    assert!(NodeIdentity::load(dir.path()).is_ok());
 }
 
-fn start_heartbeats(identity: &Identity, links: &[u8], port: u16, peers: &[(&str, &[u8])]) -> Heartbeats {
+fn start_heartbeats(identity: &NodeIdentity, links: &[u8], port: u16, peers: &[(&str, &[u8])]) -> HeartbeatService {
     let address = |last: &u8| IpAddr::V4(Ipv4Addr::new(127, 0, 9, *last));
     let config = HeartbeatConfig {
         incarnation: Incarnation { boot: format!("boot of {}", identity.node).into(), counter: 1 },
@@ -374,7 +392,7 @@ fn start_heartbeats(identity: &Identity, links: &[u8], port: u16, peers: &[(&str
             .map(|(node, links)| (NodeId::new(*node), PeerAddr::new(links.iter().map(address).collect(), port)))
             .collect(),
     };
-    Heartbeats::start(identity, config).unwrap()
+    HeartbeatService::start(identity, config).unwrap()
 }
 
 /// A port that is free on address `link` of these tests.
@@ -384,43 +402,47 @@ fn free_port(link: u8) -> u16 {
 }
 
 /// Waits until `met` holds, and checks it after every change.
-async fn until(heartbeats: &Heartbeats, what: &str, met: impl Fn(&Contacts) -> bool) {
+async fn wait_until(heartbeats: &HeartbeatService, description: &str, condition: impl Fn(&HeartbeatContacts) -> bool) {
     let mut changes = heartbeats.changes();
     let wait = async {
-        while !met(&heartbeats.contacts()) {
+        while !condition(&heartbeats.contacts()) {
             changes.changed().await.unwrap();
         }
     };
     let waited = tokio::time::timeout(TIMEOUT, wait).await;
-    assert!(waited.is_ok(), "{what}: {:#?}", heartbeats.contacts());
+    assert!(waited.is_ok(), "{description}: {:#?}", heartbeats.contacts());
 }
 
 #[tokio::test]
 async fn nodes_hear_each_other_and_notice_when_one_falls_silent() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let n2 = member(&n1, "n2");
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let n2 = join_member(&n1, "n2");
     let all: &[(&str, &[u8])] = &[("n1", &[1, 2]), ("n2", &[3, 4])];
     let port = free_port(1);
     let first = start_heartbeats(&n1, &[1, 2], port, all);
     let second = start_heartbeats(&n2, &[3, 4], port, all);
-    let heard = |contacts: &Contacts| {
-        let echoed = contacts.peers["n2"].current().is_some_and(|boot| boot.echoed.is_some());
+    let is_heard_on_all_links = |contacts: &HeartbeatContacts| {
+        let echoed = contacts.peers["n2"].current_boot().is_some_and(|boot| boot.echoed_seq.is_some());
         echoed && contacts.peers["n2"].links.iter().all(|link| link.last_heard.is_some())
     };
-    until(&first, "n1 hears n2", |contacts| contacts.peers["n2"].current().is_some_and(|boot| boot.echoed.is_some()))
-        .await;
-    until(&second, "n2 hears n1", |contacts| contacts.peers["n1"].current().is_some_and(|boot| boot.echoed.is_some()))
-        .await;
-    assert!(heard(&first.contacts()));
+    wait_until(&first, "n1 hears n2", |contacts| {
+        contacts.peers["n2"].current_boot().is_some_and(|boot| boot.echoed_seq.is_some())
+    })
+    .await;
+    wait_until(&second, "n2 hears n1", |contacts| {
+        contacts.peers["n1"].current_boot().is_some_and(|boot| boot.echoed_seq.is_some())
+    })
+    .await;
+    assert!(is_heard_on_all_links(&first.contacts()));
     drop(second);
     let nonce = first.nonce();
-    until(&first, "the links go down", |contacts| {
+    wait_until(&first, "the links go down", |contacts| {
         contacts.peers["n2"].links.iter().all(|link| link.state == LinkState::Down)
     })
     .await;
     let (contacts, boot) = (first.contacts(), "boot of n2".into());
     assert!(contacts.silent_for(&"n2".into(), &boot).unwrap() > Duration::from_millis(300));
-    assert!(!contacts.answered(&"n2".into(), &boot, nonce));
+    assert!(!contacts.has_echoed(&"n2".into(), &boot, nonce));
 }
 
 /// Not a test but a measurement: prints how much processor time heartbeats use. `cargo test -p hafen-net
@@ -428,27 +450,27 @@ async fn nodes_hear_each_other_and_notice_when_one_falls_silent() {
 #[tokio::test]
 #[ignore = "a measurement"]
 async fn heartbeats_cost_little() {
-    let n1 = cluster("n1", clock::wall_ms());
+    let n1 = init_cluster("n1", clock::wall_ms());
     let all: &[(&str, &[u8])] = &[("n1", &[11, 12]), ("n2", &[13, 14]), ("n3", &[15, 16])];
-    let identities = [n1.clone(), member(&n1, "n2"), member(&n1, "n3")];
+    let identities = [n1.clone(), join_member(&n1, "n2"), join_member(&n1, "n3")];
     let port = free_port(11);
     let running: Vec<_> =
         identities.iter().zip(all).map(|(identity, (_, links))| start_heartbeats(identity, links, port, all)).collect();
-    let before = used();
+    let before = process_cpu_time();
     tokio::time::sleep(Duration::from_secs(20)).await;
-    let spent = used() - before;
+    let spent = process_cpu_time() - before;
     println!("{:.3} % of a core per node", spent.as_secs_f64() / 20.0 / 3.0 * 100.0);
-    assert!(running[0].contacts().peers["n3"].current().is_some());
+    assert!(running[0].contacts().peers["n3"].current_boot().is_some());
 }
 
-fn used() -> Duration {
+fn process_cpu_time() -> Duration {
     let time = nix::time::clock_gettime(nix::time::ClockId::CLOCK_PROCESS_CPUTIME_ID).unwrap();
     Duration::new(time.tv_sec() as u64, time.tv_nsec() as u32)
 }
 
 #[tokio::test]
 async fn a_second_daemon_on_the_same_addresses_is_refused() {
-    let n1 = cluster("n1", clock::wall_ms());
+    let n1 = init_cluster("n1", clock::wall_ms());
     let port = free_port(21);
     let _first = start_heartbeats(&n1, &[21], port, &[]);
     let address = IpAddr::V4(Ipv4Addr::new(127, 0, 9, 21));
@@ -460,53 +482,53 @@ async fn a_second_daemon_on_the_same_addresses_is_refused() {
         stall_after: Duration::from_secs(1),
         peers: BTreeMap::new(),
     };
-    let error = Heartbeats::start(&n1, config).err().unwrap();
+    let error = HeartbeatService::start(&n1, config).err().unwrap();
     assert!(matches!(error, NetError::Socket { address: at, .. } if at.ip() == address), "{error}");
 }
 
 #[tokio::test]
-async fn forged_and_replayed_datagrams_count_for_nothing() {
-    let n1 = cluster("n1", clock::wall_ms());
+async fn forged_and_replayed_datagrams_are_ignored() {
+    let n1 = init_cluster("n1", clock::wall_ms());
     let port = free_port(31);
     let heartbeats = start_heartbeats(&n1, &[31], port, &[("n2", &[32])]);
-    let beat = datagram::Beat {
+    let beat = datagram::Heartbeat {
         from: "n2".into(),
         incarnation: Incarnation { boot: "b".into(), counter: 1 },
         seq: 1,
         link: 0,
-        pace: None,
+        log_progress: None,
         heard: Vec::new(),
     };
     let sender = std::net::UdpSocket::bind((Ipv4Addr::new(127, 0, 9, 32), 0)).unwrap();
-    let good = datagram::Codec::new(&n1.cluster_id, &n1.heartbeat_key).encode(&beat).0;
-    let forged = datagram::Codec::new(&n1.cluster_id, &[0; 32]).encode(&beat).0;
-    let foreign = datagram::Codec::new("another", &n1.heartbeat_key).encode(&beat).0;
+    let good = datagram::HeartbeatCodec::new(&n1.cluster_id, &n1.heartbeat_key).encode(&beat).0;
+    let forged = datagram::HeartbeatCodec::new(&n1.cluster_id, &[0; 32]).encode(&beat).0;
+    let foreign = datagram::HeartbeatCodec::new("another", &n1.heartbeat_key).encode(&beat).0;
     // Send the valid datagram last: when it is heard, the others have arrived too. The replay follows after that.
     for bytes in [&forged, &foreign, &good] {
         sender.send_to(bytes, (Ipv4Addr::new(127, 0, 9, 31), port)).unwrap();
     }
-    until(&heartbeats, "the good one", |contacts| contacts.peers["n2"].current().is_some()).await;
+    wait_until(&heartbeats, "the good one", |contacts| contacts.peers["n2"].current_boot().is_some()).await;
     sender.send_to(&good, (Ipv4Addr::new(127, 0, 9, 31), port)).unwrap();
-    until(&heartbeats, "the link goes down: the replay did not count", |contacts| {
+    wait_until(&heartbeats, "the link goes down: the replay did not count", |contacts| {
         contacts.peers["n2"].links[0].state == LinkState::Down
     })
     .await;
-    use datagram::Refused::{Forged, OtherCluster, Replayed};
-    assert_eq!(heartbeats.contacts().refused, [(Forged, 1), (OtherCluster, 1), (Replayed, 1)].into());
+    use datagram::HeartbeatRefusal::{BadSignature, OtherCluster, Replayed};
+    assert_eq!(heartbeats.contacts().refused_counts, [(BadSignature, 1), (OtherCluster, 1), (Replayed, 1)].into());
 }
 
 /// Forwards connections from `from` to `to` until the token is cancelled. Then it keeps them open but forwards nothing,
 /// like a network that was cut.
-async fn cable(from: SocketAddr, to: SocketAddr, cut: CancellationToken) {
+async fn spawn_cuttable_proxy(from: SocketAddr, to: SocketAddr, cut: CancellationToken) {
     let listener = TcpListener::bind(from).await.unwrap();
     tokio::spawn(async move {
         loop {
-            let (mut near, _) = listener.accept().await.unwrap();
+            let (mut inbound, _) = listener.accept().await.unwrap();
             let cut = cut.clone();
             tokio::spawn(async move {
-                let mut far = TcpStream::connect(to).await.unwrap();
+                let mut outbound = TcpStream::connect(to).await.unwrap();
                 tokio::select! {
-                    _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
+                    _ = tokio::io::copy_bidirectional(&mut inbound, &mut outbound) => {}
                     () = cut.cancelled() => std::future::pending().await,
                 }
             });
@@ -516,33 +538,33 @@ async fn cable(from: SocketAddr, to: SocketAddr, cut: CancellationToken) {
 
 #[tokio::test]
 async fn a_cut_of_a_link_in_use_is_survived() {
-    let n1 = cluster("n1", clock::wall_ms());
-    let (server, _shutdown) = listen(&member(&n1, "n2"), SocketAddr::new(SECOND, 0)).await;
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (server, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(SECOND_LINK_IP, 0)).await;
     let cut = CancellationToken::new();
-    cable(SocketAddr::new(HOME, server.port()), server, cut.clone()).await;
-    let clients = peers(&n1, "n2", &[HOME, SECOND], server.port());
+    spawn_cuttable_proxy(SocketAddr::new(FIRST_LINK_IP, server.port()), server, cut.clone()).await;
+    let clients = peers(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], server.port());
     assert!(ask_who(&clients, "n2").await.is_ok());
     cut.cancel();
     let timeout = Duration::from_millis(600);
-    for (least, most) in [(timeout / 2, timeout), (Duration::ZERO, timeout / 2)] {
-        let began = Instant::now();
-        let answer = clients.post(&"n2".into(), "/echo", Bytes::from("a"), timeout, Repeat::Harmless).await;
-        assert_eq!(answer.unwrap(), "a");
-        assert!((least..most).contains(&began.elapsed()), "{:?}", began.elapsed());
+    for (min, max) in [(timeout / 2, timeout), (Duration::ZERO, timeout / 2)] {
+        let started_at = Instant::now();
+        let response = clients.post(&"n2".into(), "/echo", Bytes::from("a"), timeout, RequestRetry::Idempotent).await;
+        assert_eq!(response.unwrap(), "a");
+        assert!((min..max).contains(&started_at.elapsed()), "{:?}", started_at.elapsed());
     }
 }
 
 #[test]
 fn a_peer_that_restarted_is_reached_at_once_over_its_only_link() {
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let n1 = cluster("n1", clock::wall_ms());
-    let n2 = member(&n1, "n2");
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let n2 = join_member(&n1, "n2");
     let client = runtime();
     let first = runtime();
-    let (address, _shutdown) = first.block_on(listen(&n2, SocketAddr::new(HOME, 0)));
-    let clients = peers(&n1, "n2", &[HOME], address.port());
+    let (address, _shutdown) = first.block_on(listen(&n2, SocketAddr::new(FIRST_LINK_IP, 0)));
+    let clients = peers(&n1, "n2", &[FIRST_LINK_IP], address.port());
     let n2_name = NodeId::new("n2");
-    let post = || clients.post(&n2_name, "/echo", Bytes::from("a"), TIMEOUT, Repeat::Harmless);
+    let post = || clients.post(&n2_name, "/echo", Bytes::from("a"), TIMEOUT, RequestRetry::Idempotent);
     assert_eq!(client.block_on(post()).unwrap(), "a");
     drop(first);
     let second = runtime();

@@ -2,37 +2,37 @@
 //! errors of both sides are visible.
 
 use crate::tls::{client_config, pinned_client_config, server_config};
-use crate::{Identity, JoinGrant, JoinKey, clock, server_name};
+use crate::{JoinGrant, JoinKey, NodeIdentity, clock, server_name};
 use hafen_model::NodeId;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, ClientConnection, Error, ServerConnection};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-fn cluster(node: &str) -> Identity {
-    Identity::init(tempfile::tempdir().unwrap().path(), "test", &node.into(), clock::wall_ms()).unwrap()
+fn init_cluster(node: &str) -> NodeIdentity {
+    NodeIdentity::init(tempfile::tempdir().unwrap().path(), "test", &node.into(), clock::wall_ms()).unwrap()
 }
 
 /// A member of the cluster of `first` whose certificate was created at `made_ms`.
-fn member(first: &Identity, node: &str, made_ms: u64) -> Identity {
+fn join_member(existing_member: &NodeIdentity, node: &str, issued_ms: u64) -> NodeIdentity {
     let (key, node) = (JoinKey::generate().unwrap(), NodeId::new(node));
     let grant = JoinGrant {
         generation: 0,
         machine: 0,
-        earlier: None,
-        cluster_id: first.cluster_id.clone(),
-        cluster_name: first.cluster_name.clone(),
-        ca_certificate_pem: first.ca_certificate_pem.clone(),
+        predecessor_note: None,
+        cluster_id: existing_member.cluster_id.clone(),
+        cluster_name: existing_member.cluster_name.clone(),
+        ca_certificate_pem: existing_member.ca_certificate_pem.clone(),
         ca_key_pem: None,
-        certificate_pem: first.sign_csr(&key.csr_pem, &node, made_ms).unwrap(),
-        heartbeat_key: first.heartbeat_key,
+        certificate_pem: existing_member.sign_csr(&key.csr_pem, &node, issued_ms).unwrap(),
+        heartbeat_key: existing_member.heartbeat_key,
         peers: BTreeMap::new(),
     };
-    Identity::store_joined(tempfile::tempdir().unwrap().path(), &node, &key, &grant).unwrap()
+    NodeIdentity::store_joined(tempfile::tempdir().unwrap().path(), &node, &key, &grant).unwrap()
 }
 
 /// Runs a handshake. Returns whether the client showed a certificate, or the first error and the side that reported it.
-fn shake(client: ClientConfig, server: &Identity, name: &str) -> Result<bool, (&'static str, Error)> {
+fn handshake(client: ClientConfig, server: &NodeIdentity, name: &str) -> Result<bool, (&'static str, Error)> {
     let name = ServerName::try_from(server_name(&name.into())).unwrap();
     let mut client = ClientConnection::new(Arc::new(client), name).unwrap();
     let mut server = ServerConnection::new(server_config(server).unwrap()).unwrap();
@@ -50,55 +50,55 @@ fn shake(client: ClientConfig, server: &Identity, name: &str) -> Result<bool, (&
 }
 
 #[test]
-fn members_know_each_other_and_who_shows_nothing_is_nobody() {
-    let n1 = cluster("n1");
-    let n2 = member(&n1, "n2", clock::wall_ms());
-    assert_eq!(shake(client_config(&n2).unwrap(), &n1, "n1"), Ok(true));
-    let stranger = pinned_client_config(n1.ca_fingerprint().unwrap()).unwrap();
-    assert_eq!(shake(stranger, &n1, "n1"), Ok(false), "the routes refuse who has no certificate");
+fn members_authenticate_and_a_client_without_a_certificate_is_anonymous() {
+    let n1 = init_cluster("n1");
+    let n2 = join_member(&n1, "n2", clock::wall_ms());
+    assert_eq!(handshake(client_config(&n2).unwrap(), &n1, "n1"), Ok(true));
+    let anonymous = pinned_client_config(n1.ca_fingerprint().unwrap()).unwrap();
+    assert_eq!(handshake(anonymous, &n1, "n1"), Ok(false), "the routes refuse who has no certificate");
 }
 
 #[test]
-fn a_certificate_of_another_cluster_is_refused_by_whoever_sees_it() {
-    let (n1, other) = (cluster("n1"), cluster("n2"));
-    let unknown = || Error::InvalidCertificate(CertificateError::UnknownIssuer);
-    assert_eq!(shake(client_config(&other).unwrap(), &n1, "n1"), Err(("client", unknown())));
+fn a_certificate_of_another_cluster_is_refused_by_client_and_server() {
+    let (n1, other) = (init_cluster("n1"), init_cluster("n2"));
+    let unknown_issuer = || Error::InvalidCertificate(CertificateError::UnknownIssuer);
+    assert_eq!(handshake(client_config(&other).unwrap(), &n1, "n1"), Err(("client", unknown_issuer())));
     // This client trusts the server, but its own certificate comes from another CA.
     let mut intruder = other.clone();
     intruder.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
-    assert_eq!(shake(client_config(&intruder).unwrap(), &n1, "n1"), Err(("server", unknown())));
+    assert_eq!(handshake(client_config(&intruder).unwrap(), &n1, "n1"), Err(("server", unknown_issuer())));
 }
 
 /// The clock of a machine without a battery starts in 1970, or at the time when it was switched off. Other clocks are
 /// set to the wrong year.
 #[test]
 fn members_accept_each_other_whatever_the_clock_says() {
-    let n1 = cluster("n1");
+    let n1 = init_cluster("n1");
     let days = |days: u64| days * 24 * 3_600_000;
-    for made_ms in [0, clock::wall_ms() + days(40), clock::wall_ms() + days(4_000)] {
-        let n2 = member(&n1, "n2", made_ms);
-        assert_eq!(shake(client_config(&n2).unwrap(), &n1, "n1"), Ok(true), "as a client, made at {made_ms}");
-        assert_eq!(shake(client_config(&n1).unwrap(), &n2, "n2"), Ok(true), "as a server, made at {made_ms}");
+    for issued_ms in [0, clock::wall_ms() + days(40), clock::wall_ms() + days(4_000)] {
+        let n2 = join_member(&n1, "n2", issued_ms);
+        assert_eq!(handshake(client_config(&n2).unwrap(), &n1, "n1"), Ok(true), "as a client, made at {issued_ms}");
+        assert_eq!(handshake(client_config(&n1).unwrap(), &n2, "n2"), Ok(true), "as a server, made at {issued_ms}");
         let joining = pinned_client_config(n1.ca_fingerprint().unwrap()).unwrap();
-        assert_eq!(shake(joining, &n2, "n2"), Ok(false), "to who joins, made at {made_ms}");
+        assert_eq!(handshake(joining, &n2, "n2"), Ok(false), "to who joins, made at {issued_ms}");
     }
 }
 
 #[test]
-fn no_clock_makes_a_foreign_certificate_or_a_wrong_name_right() {
-    let n1 = cluster("n1");
-    let mut intruder = Identity::init(tempfile::tempdir().unwrap().path(), "test", &"n2".into(), 0).unwrap();
+fn a_foreign_certificate_or_a_wrong_name_is_refused_at_any_time() {
+    let n1 = init_cluster("n1");
+    let mut intruder = NodeIdentity::init(tempfile::tempdir().unwrap().path(), "test", &"n2".into(), 0).unwrap();
     intruder.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
-    let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
-    assert_eq!(shake(client_config(&intruder).unwrap(), &n1, "n1"), Err(("server", unknown)));
-    let (who, why) = shake(client_config(&n1).unwrap(), &member(&n1, "n2", 0), "n3").unwrap_err();
-    assert!(who == "client" && why.to_string().contains("not valid for name"), "{who}: {why}");
+    let unknown_issuer = Error::InvalidCertificate(CertificateError::UnknownIssuer);
+    assert_eq!(handshake(client_config(&intruder).unwrap(), &n1, "n1"), Err(("server", unknown_issuer)));
+    let (side, error) = handshake(client_config(&n1).unwrap(), &join_member(&n1, "n2", 0), "n3").unwrap_err();
+    assert!(side == "client" && error.to_string().contains("not valid for name"), "{side}: {error}");
 }
 
 #[test]
-fn a_member_under_another_name_is_not_who_was_meant() {
-    let n1 = cluster("n1");
-    let n2 = member(&n1, "n2", clock::wall_ms());
-    let (who, why) = shake(client_config(&n1).unwrap(), &n2, "n3").unwrap_err();
-    assert!(who == "client" && why.to_string().contains("not valid for name"), "{who}: {why}");
+fn a_member_with_another_name_than_expected_is_refused() {
+    let n1 = init_cluster("n1");
+    let n2 = join_member(&n1, "n2", clock::wall_ms());
+    let (side, error) = handshake(client_config(&n1).unwrap(), &n2, "n3").unwrap_err();
+    assert!(side == "client" && error.to_string().contains("not valid for name"), "{side}: {error}");
 }

@@ -1,21 +1,21 @@
 //! Location constraints that a tool wrote for the hour: moves, bans, and what DRBD's fence handler sets.
 //!
-//! Input: an `rsc_location` and what it names. Output: a [`ByHand`], which says what to leave out of the manifests, and
+//! Input: an `rsc_location` and what it names. Output: a [`TransientConstraint`], which says what to leave out of the manifests, and
 //! what does the same in a state.
 
-use super::rules::{NodeFacts, typed};
-use crate::loss::Losses;
-use crate::values::{milliseconds, score};
-use crate::xml::El;
+use super::rules::{CibNodeFacts, to_model_rule};
+use crate::loss::LossCollector;
+use crate::values::{parse_score, seconds_to_ms};
+use crate::xml::XmlElement;
 use hafen_model::{NodeId, Operator, ResourceId, Role, Rule, Score};
 use hafen_state::OverrideKind;
 
-const MOVES: [&str; 2] = ["cli-prefer-", "cli-ban-"];
-const DRBD: &str = "drbd-fence-by-handler-";
+const MOVE_ID_PREFIXES: [&str; 2] = ["cli-prefer-", "cli-ban-"];
+const DRBD_FENCE_ID_PREFIX: &str = "drbd-fence-by-handler-";
 
 /// A constraint that counts now, but is no configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ByHand {
+pub struct TransientConstraint {
     /// The name of the constraint. If it became several Locations, the others have a number too.
     name: String,
     /// What operators would set in hafen.
@@ -24,69 +24,71 @@ pub struct ByHand {
     pub(crate) expires_ms: Option<u64>,
 }
 
-impl ByHand {
+impl TransientConstraint {
     /// Whether a Location was made from this constraint.
-    pub fn made(&self, location: &str) -> bool {
-        let rest = location.strip_prefix(self.name.as_str());
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    pub fn produced_location(&self, location: &str) -> bool {
+        let suffix = location.strip_prefix(self.name.as_str());
+        suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('.'))
     }
 }
 
-pub(crate) fn read(
-    el: El<'_>,
-    names: &[(&str, Option<Role>)],
-    nodes: &[NodeFacts<'_>],
-    losses: &mut Losses,
-) -> Option<ByHand> {
-    let by_hand = |overrides, expires_ms| Some(ByHand { name: el.id().to_owned(), overrides, expires_ms });
-    if el.id().starts_with(DRBD) {
-        losses.matters(el, "DRBD set this while a copy was outdated, so the manifests leave it out");
-        return by_hand(Vec::new(), None);
+pub(crate) fn read_transient(
+    el: XmlElement<'_>,
+    resources: &[(&str, Option<Role>)],
+    nodes: &[CibNodeFacts<'_>],
+    losses: &mut LossCollector,
+) -> Option<TransientConstraint> {
+    let transient =
+        |overrides, expires_ms| Some(TransientConstraint { name: el.id().to_owned(), overrides, expires_ms });
+    if el.id().starts_with(DRBD_FENCE_ID_PREFIX) {
+        losses.add_significant(el, "DRBD set this while a copy was outdated, so the manifests leave it out");
+        return transient(Vec::new(), None);
     }
-    if !MOVES.iter().any(|prefix| el.id().starts_with(prefix)) {
+    if !MOVE_ID_PREFIXES.iter().any(|prefix| el.id().starts_with(prefix)) {
         return None;
     }
-    let any_role = names.iter().all(|(_, role)| role.is_none());
-    let Some(Asked { kind, option, expires_ms }) = asked(el, nodes).filter(|_| any_role) else {
-        losses.matters(el, "set by hand, so the manifests leave it out");
-        return by_hand(Vec::new(), None);
+    let is_for_any_role = resources.iter().all(|(_, role)| role.is_none());
+    let Some(ManualMove { kind, cli_option, expires_ms }) = read_manual_move(el, nodes).filter(|_| is_for_any_role)
+    else {
+        losses.add_significant(el, "set by hand, so the manifests leave it out");
+        return transient(Vec::new(), None);
     };
-    for (name, _) in names {
-        losses.harmless(el, format!("moved by hand: `hafen move {name} {option}` does the same"));
+    for (name, _) in resources {
+        losses.add_harmless(el, format!("moved by hand: `hafen move {name} {cli_option}` does the same"));
     }
-    by_hand(names.iter().map(|(name, _)| (ResourceId::new(*name), kind.clone())).collect(), expires_ms)
+    transient(resources.iter().map(|(name, _)| (ResourceId::new(*name), kind.clone())).collect(), expires_ms)
 }
 
 /// What an operator asked for.
-struct Asked {
+struct ManualMove {
     kind: OverrideKind,
     /// The option of `hafen move` that does the same.
-    option: String,
+    cli_option: String,
     expires_ms: Option<u64>,
 }
 
 /// Reads a move or a ban; None: hafen has no command for it.
-fn asked(el: El<'_>, nodes: &[NodeFacts<'_>]) -> Option<Asked> {
+fn read_manual_move(el: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<ManualMove> {
     let rule = el.child("rule");
     if el.child("lifetime").is_some() || rule.is_some_and(|rule| rule.attr("role").is_some()) {
         return None;
     }
     let (node, expires_ms) = match rule {
         Some(rule) => {
-            let Rule::All(parts) = typed(rule, nodes)? else { return None };
-            let [Rule::Label(name), Rule::Before(end)] = parts.as_slice() else { return None };
-            let is_name = name.key == "#uname" && name.operator == Operator::Equal;
-            (name.value.clone().filter(|_| is_name)?, Some(milliseconds(end.0)))
+            let Rule::All(parts) = to_model_rule(rule, nodes)? else { return None };
+            let [Rule::Label(comparison), Rule::Before(end)] = parts.as_slice() else { return None };
+            let compares_node_name = comparison.key == "#uname" && comparison.operator == Operator::Equal;
+            (comparison.value.clone().filter(|_| compares_node_name)?, Some(seconds_to_ms(end.0)))
         }
         None => (el.attr("node")?.to_owned(), None),
     };
     let node = NodeId::new(nodes.iter().find(|facts| facts.name.eq_ignore_ascii_case(&node))?.name);
-    match rule.unwrap_or(el).attr("score").and_then(score)? {
+    match rule.unwrap_or(el).attr("score").and_then(parse_score)? {
         Score::INFINITY => {
-            Some(Asked { option: format!("--to {node}"), kind: OverrideKind::Move { to: node }, expires_ms })
+            Some(ManualMove { cli_option: format!("--to {node}"), kind: OverrideKind::Move { to: node }, expires_ms })
         }
         Score::NEVER => {
-            Some(Asked { option: format!("--away-from {node}"), kind: OverrideKind::Ban { node }, expires_ms })
+            Some(ManualMove { cli_option: format!("--away-from {node}"), kind: OverrideKind::Ban { node }, expires_ms })
         }
         _ => None,
     }

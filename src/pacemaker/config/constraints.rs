@@ -6,41 +6,41 @@
 //! Invariants: both ends of every resulting constraint are known. A constraint that names something unknown is ignored,
 //! as in Pacemaker. `location` and `tickets` read the other constraints.
 
-use super::resources::Services;
-use crate::loss::Losses;
-use crate::values::{boolean, score};
-use crate::xml::El;
+use super::resources::CibServices;
+use crate::loss::LossCollector;
+use crate::values::{parse_bool, parse_score};
+use crate::xml::XmlElement;
 use hafen_model::spec::sets;
-use hafen_model::spec::sets::{MAX_PAIRS, MAX_PAIRS_TOGETHER};
+use hafen_model::spec::sets::{MAX_PAIRS, MAX_TOTAL_PAIRS};
 use hafen_model::{
     Colocation, ColocationEnd, ColocationSet, ColocationSets, Influence, Order, OrderAction, OrderEnd, OrderSet,
     OrderSets, OrderStrength, ResourceId, Role, Score, Strength,
 };
 use std::collections::BTreeMap;
 
-pub(crate) struct Constraints<'c, 'a> {
-    pub services: &'c Services<'a>,
+pub(crate) struct ConstraintReader<'c, 'a> {
+    pub services: &'c CibServices<'a>,
     /// The objects that carry each tag.
     pub tags: &'c BTreeMap<&'a str, Vec<&'a str>>,
-    pub losses: &'c mut Losses,
+    pub losses: &'c mut LossCollector,
     pub orders: BTreeMap<String, Order>,
     pub colocations: BTreeMap<String, Colocation>,
     /// The sets from which some of them were made, by the name of the constraint.
-    pub sets: Sets,
+    pub sets: SetConstraints,
     /// How many pairs all sets so far stand for.
-    pub pairs: usize,
+    pub pair_count: usize,
 }
 
 /// Constraints that the CIB defines with sets, by name.
 #[derive(Debug, Clone, Default)]
-pub struct Sets {
+pub struct SetConstraints {
     pub orders: BTreeMap<String, OrderSets>,
     pub colocations: BTreeMap<String, ColocationSets>,
 }
 
 /// A promoted or unpromoted role by its old and new names; None for any.
-pub(crate) fn role(word: Option<&str>) -> Option<Role> {
-    match word.map(str::to_lowercase).as_deref() {
+pub(crate) fn parse_role(text: Option<&str>) -> Option<Role> {
+    match text.map(str::to_lowercase).as_deref() {
         Some("promoted" | "master") => Some(Role::Promoted),
         Some("unpromoted" | "slave") => Some(Role::Unpromoted),
         Some(_) | None => None,
@@ -48,7 +48,7 @@ pub(crate) fn role(word: Option<&str>) -> Option<Role> {
 }
 
 /// A score as a strength and a weight; None for 0.
-pub(crate) fn strength(score: Score) -> Option<(Strength, u32)> {
+pub(crate) fn score_to_strength(score: Score) -> Option<(Strength, u32)> {
     let weight = score.value().unsigned_abs();
     match score {
         Score::INFINITY => Some((Strength::Required, 1)),
@@ -60,12 +60,12 @@ pub(crate) fn strength(score: Score) -> Option<(Strength, u32)> {
 }
 
 /// Adds a constraint under its name. If the name is taken, the constraint gets a number as well.
-pub(crate) fn insert<T>(map: &mut BTreeMap<String, T>, name: &str, value: T) {
-    sets::insert_all(map, name, [value]);
+pub(crate) fn insert_numbered<T>(map: &mut BTreeMap<String, T>, name: &str, value: T) {
+    sets::insert_numbered(map, name, [value]);
 }
 
-fn action(word: Option<&str>) -> Option<OrderAction> {
-    match word.map(str::to_lowercase).as_deref() {
+fn parse_order_action(text: Option<&str>) -> Option<OrderAction> {
+    match text.map(str::to_lowercase).as_deref() {
         None | Some("start") => Some(OrderAction::Start),
         Some("stop") => Some(OrderAction::Stop),
         Some("promote") => Some(OrderAction::Promote),
@@ -74,191 +74,207 @@ fn action(word: Option<&str>) -> Option<OrderAction> {
     }
 }
 
-impl<'a> Constraints<'_, 'a> {
+impl<'a> ConstraintReader<'_, 'a> {
     /// The `resource_set`s of a constraint, each with its known members and whether it is sequential.
-    fn sets(&self, el: El<'a>) -> impl Iterator<Item = (El<'a>, Vec<ResourceId>, bool)> {
-        el.all("resource_set").map(|set| {
+    fn resource_sets(&self, el: XmlElement<'a>) -> impl Iterator<Item = (XmlElement<'a>, Vec<ResourceId>, bool)> {
+        el.children_named("resource_set").map(|set| {
             let members = self.set_members(set).into_iter().map(ResourceId::new).collect();
-            (set, members, set.attr("sequential").and_then(boolean).unwrap_or(true))
+            (set, members, set.attr("sequential").and_then(parse_bool).unwrap_or(true))
         })
     }
 
     /// The known members of a set. A tag stands for everything that carries it.
-    pub fn set_members(&self, set: El<'a>) -> Vec<&'a str> {
-        set.all("resource_ref").flat_map(|member| self.named(member.id())).collect()
+    pub fn set_members(&self, set: XmlElement<'a>) -> Vec<&'a str> {
+        set.children_named("resource_ref").flat_map(|member| self.resolve_name(member.id())).collect()
     }
 
     /// The resources that a name stands for: one resource, or all that carry a tag. Empty if the name is unknown.
-    pub fn named(&self, name: &'a str) -> Vec<&'a str> {
-        if self.services.knows(name) {
+    pub fn resolve_name(&self, name: &'a str) -> Vec<&'a str> {
+        if self.services.contains(name) {
             return vec![name];
         }
         let tagged = self.tags.get(name).into_iter().flatten().copied();
-        tagged.filter(|name| self.services.knows(name)).collect()
+        tagged.filter(|name| self.services.contains(name)).collect()
     }
 
-    fn ignored(&mut self, el: El<'a>, names: &[Option<&str>]) {
-        let dropped = names.iter().flatten().any(|name| self.services.dropped.contains(name));
-        if dropped {
-            self.losses.matters(el, "it names something that was left out");
+    fn report_unknown_ends(&mut self, el: XmlElement<'a>, names: &[Option<&str>]) {
+        let names_dropped = names.iter().flatten().any(|name| self.services.dropped.contains(name));
+        if names_dropped {
+            self.losses.add_significant(el, "it names something that was left out");
         } else {
-            self.losses.harmless(el, "it names nothing that is configured");
+            self.losses.add_harmless(el, "it names nothing that is configured");
         }
     }
 
-    pub fn order(&mut self, el: El<'a>) {
+    pub fn read_order(&mut self, el: XmlElement<'a>) {
         let kind = el.attr("kind").map(str::to_lowercase);
-        let optional = || el.attr("score").and_then(score) == Some(Score::ZERO);
+        let has_zero_score = || el.attr("score").and_then(parse_score) == Some(Score::ZERO);
         let strength = match kind.as_deref() {
             Some("optional") => OrderStrength::Advisory,
             Some("serialize") => OrderStrength::Serialize,
             Some("mandatory") => OrderStrength::Required,
-            Some(_) | None if optional() => OrderStrength::Advisory,
+            Some(_) | None if has_zero_score() => OrderStrength::Advisory,
             Some(_) | None => OrderStrength::Required,
         };
-        let default = strength != OrderStrength::Serialize;
-        let symmetric = el.attr("symmetrical").and_then(boolean).unwrap_or(default) && default;
+        let can_be_symmetric = strength != OrderStrength::Serialize;
+        let symmetric = el.attr("symmetrical").and_then(parse_bool).unwrap_or(can_be_symmetric) && can_be_symmetric;
         if el.child("resource_set").is_some() {
-            return self.order_sets(el, strength, symmetric);
+            return self.read_order_sets(el, strength, symmetric);
         }
         let (first, then) = (el.attr("first"), el.attr("then"));
         let first_action = el.attr("first-action");
-        let actions = (action(first_action), action(el.attr("then-action").or(first_action)));
+        let actions = (parse_order_action(first_action), parse_order_action(el.attr("then-action").or(first_action)));
         let (Some(first_action), Some(then_action)) = actions else {
-            return self.losses.matters(el, "it orders an unknown action");
+            return self.losses.add_significant(el, "it orders an unknown action");
         };
-        let names = |name: Option<&'a str>| name.map(|name| self.named(name)).unwrap_or_default();
-        let (firsts, thens) = (names(first), names(then));
+        let resolve = |name: Option<&'a str>| name.map(|name| self.resolve_name(name)).unwrap_or_default();
+        let (firsts, thens) = (resolve(first), resolve(then));
         if firsts.is_empty() || thens.is_empty() {
-            return self.ignored(el, &[first, then]);
+            return self.report_unknown_ends(el, &[first, then]);
         }
-        let any_copy = el.attr("require-all").and_then(boolean) == Some(false);
+        let any_instance = el.attr("require-all").and_then(parse_bool) == Some(false);
         for first in &firsts {
             for then in &thens {
-                let (first, then) = (end(first, first_action), end(then, then_action));
-                let same = |known: &Order| known.first == first && known.then == then && known.or.is_empty();
-                if self.orders.values().any(same) {
-                    self.losses.harmless(el, "an earlier constraint orders the same");
+                let (first, then) = (order_end(first, first_action), order_end(then, then_action));
+                let is_duplicate = |existing: &Order| {
+                    existing.first == first && existing.then == then && existing.alternatives.is_empty()
+                };
+                if self.orders.values().any(is_duplicate) {
+                    self.losses.add_harmless(el, "an earlier constraint orders the same");
                     continue;
                 }
-                let order = Order { first, then, strength, symmetric, or: Vec::new(), any_copy };
-                insert(&mut self.orders, el.id(), order);
+                let order =
+                    Order { first, then, strength, symmetric, alternatives: Vec::new(), any_copy: any_instance };
+                insert_numbered(&mut self.orders, el.id(), order);
             }
         }
     }
 
-    fn order_sets(&mut self, el: El<'a>, strength: OrderStrength, symmetric: bool) {
-        let set = |(set, members, sequential): (El<'a>, Vec<ResourceId>, bool)| {
-            let require_all = set.attr("require-all").and_then(boolean).unwrap_or(true);
-            Some(OrderSet { members, sequential, require_all, action: action(set.attr("action"))? })
+    fn read_order_sets(&mut self, el: XmlElement<'a>, strength: OrderStrength, symmetric: bool) {
+        let to_order_set = |(set_el, members, sequential): (XmlElement<'a>, Vec<ResourceId>, bool)| {
+            let require_all = set_el.attr("require-all").and_then(parse_bool).unwrap_or(true);
+            Some(OrderSet { members, sequential, require_all, action: parse_order_action(set_el.attr("action"))? })
         };
-        let Some(sets) = self.sets(el).map(set).collect::<Option<Vec<OrderSet>>>() else {
-            return self.losses.matters(el, "it orders an unknown action");
+        let Some(sets) = self.resource_sets(el).map(to_order_set).collect::<Option<Vec<OrderSet>>>() else {
+            return self.losses.add_significant(el, "it orders an unknown action");
         };
         let sets = OrderSets { sets, strength, symmetric };
-        if !self.is_bounded(el, sets.size()) {
+        if !self.check_pair_limit(el, sets.max_pair_count()) {
             return;
         }
         let pairs = sets.pairs();
         if pairs.is_empty() {
-            return self.losses.harmless(el, "its sets have no two members that are configured");
+            return self.losses.add_harmless(el, "its sets have no two members that are configured");
         }
-        sets::insert_all(&mut self.orders, el.id(), pairs);
+        sets::insert_numbered(&mut self.orders, el.id(), pairs);
         self.sets.orders.insert(el.id().to_owned(), sets);
     }
 
-    pub fn colocation(&mut self, el: El<'a>) {
-        let of = el.attr("score").map_or(Some(Score::INFINITY), score);
-        let Some(of) = of else {
-            return self.losses.matters(el, "its score is not a number");
+    pub fn read_colocation(&mut self, el: XmlElement<'a>) {
+        let constraint_score = el.attr("score").map_or(Some(Score::INFINITY), parse_score);
+        let Some(constraint_score) = constraint_score else {
+            return self.losses.add_significant(el, "its score is not a number");
         };
         if el.child("resource_set").is_some() {
-            return self.colocation_sets(el, of);
+            return self.read_colocation_sets(el, constraint_score);
         }
-        let (rsc, with) = (el.attr("rsc"), el.attr("with-rsc"));
-        let names = |name: Option<&'a str>| name.map(|name| self.named(name)).unwrap_or_default();
-        let (dependents, primaries) = (names(rsc), names(with));
+        let (rsc, with_rsc) = (el.attr("rsc"), el.attr("with-rsc"));
+        let resolve = |name: Option<&'a str>| name.map(|name| self.resolve_name(name)).unwrap_or_default();
+        let (dependents, primaries) = (resolve(rsc), resolve(with_rsc));
         if dependents.is_empty() || primaries.is_empty() {
-            return self.ignored(el, &[rsc, with]);
+            return self.report_unknown_ends(el, &[rsc, with_rsc]);
         }
-        let several = |name: Option<&str>| name.is_some_and(|name| !self.services.knows(name));
-        if several(rsc) && several(with) {
-            return self.losses.harmless(el, "one of its ends at most may mean several resources");
+        let is_tag = |name: Option<&str>| name.is_some_and(|name| !self.services.contains(name));
+        if is_tag(rsc) && is_tag(with_rsc) {
+            return self.losses.add_harmless(el, "one of its ends at most may mean several resources");
         }
-        let (dependent_role, primary_role) = (role(el.attr("rsc-role")), role(el.attr("with-rsc-role")));
+        let (dependent_role, primary_role) = (parse_role(el.attr("rsc-role")), parse_role(el.attr("with-rsc-role")));
         for dependent in &dependents {
             for primary in &primaries {
-                self.tie(el, of, (dependent, dependent_role), (primary, primary_role));
+                self.add_colocation(el, constraint_score, (dependent, dependent_role), (primary, primary_role));
             }
         }
     }
 
-    fn colocation_sets(&mut self, el: El<'a>, of: Score) {
-        let set = |(set, members, sequential): (El<'a>, Vec<ResourceId>, bool)| ColocationSet {
-            members,
-            sequential,
-            role: role(set.attr("role")),
-            strength: set.attr("score").and_then(score).map(|of| strength(of).unwrap_or((Strength::Preferred, 0))),
-        };
-        let (strength, weight) = strength(of).unwrap_or((Strength::Preferred, 0));
-        let influence = el.attr("influence").and_then(boolean).map(influence);
-        let (sets, node_label) = (self.sets(el).map(set).collect(), node_label(el));
+    fn read_colocation_sets(&mut self, el: XmlElement<'a>, constraint_score: Score) {
+        let to_colocation_set =
+            |(set_el, members, sequential): (XmlElement<'a>, Vec<ResourceId>, bool)| ColocationSet {
+                members,
+                sequential,
+                role: parse_role(set_el.attr("role")),
+                strength: set_el
+                    .attr("score")
+                    .and_then(parse_score)
+                    .map(|set_score| score_to_strength(set_score).unwrap_or((Strength::Preferred, 0))),
+            };
+        let (strength, weight) = score_to_strength(constraint_score).unwrap_or((Strength::Preferred, 0));
+        let influence = el.attr("influence").and_then(parse_bool).map(influence_from_bool);
+        let (sets, node_label) = (self.resource_sets(el).map(to_colocation_set).collect(), node_label(el));
         let sets = ColocationSets { sets, strength, weight, node_label, influence };
-        if !self.is_bounded(el, sets.size()) {
+        if !self.check_pair_limit(el, sets.max_pair_count()) {
             return;
         }
-        let pairs = sets.pairs(|dependent| self.own_influence(dependent.as_str()));
+        let pairs = sets.pairs(|dependent| self.default_influence(dependent.as_str()));
         if pairs.is_empty() {
-            return self.losses.harmless(el, "its sets have no score, or no two members that are configured");
+            return self.losses.add_harmless(el, "its sets have no score, or no two members that are configured");
         }
-        sets::insert_all(&mut self.colocations, el.id(), pairs);
+        sets::insert_numbered(&mut self.colocations, el.id(), pairs);
         self.sets.colocations.insert(el.id().to_owned(), sets);
     }
 
     /// Whether the number of pairs is within the limits, for these sets alone and together with all sets before.
-    fn is_bounded(&mut self, el: El<'a>, size: usize) -> bool {
-        self.pairs = self.pairs.saturating_add(size);
+    fn check_pair_limit(&mut self, el: XmlElement<'a>, size: usize) -> bool {
+        self.pair_count = self.pair_count.saturating_add(size);
         let message = if size > MAX_PAIRS {
             format!("its sets stand for {size} pairs; the limit is {MAX_PAIRS}")
-        } else if self.pairs > MAX_PAIRS_TOGETHER {
-            format!("with its own, all sets stand for {} pairs; the limit is {MAX_PAIRS_TOGETHER}", self.pairs)
+        } else if self.pair_count > MAX_TOTAL_PAIRS {
+            format!("with its own, all sets stand for {} pairs; the limit is {MAX_TOTAL_PAIRS}", self.pair_count)
         } else {
             return true;
         };
-        self.losses.matters(el, message);
+        self.losses.add_significant(el, message);
         false
     }
 
     /// The influence of a colocation that does not set it: it depends on whether all members of the dependent are
     /// critical.
-    fn own_influence(&self, name: &str) -> Influence {
-        let critical = |member: &&str| {
+    fn default_influence(&self, name: &str) -> Influence {
+        let is_critical = |member: &&str| {
             self.services.resources.get(*member).is_none_or(|resource| resource.influence == Influence::Always)
         };
-        influence(self.services.members(name).iter().all(critical))
+        influence_from_bool(self.services.primitives_of(name).iter().all(is_critical))
     }
 
-    fn tie(&mut self, el: El<'a>, of: Score, dependent: (&str, Option<Role>), primary: (&str, Option<Role>)) {
+    fn add_colocation(
+        &mut self,
+        el: XmlElement<'a>,
+        constraint_score: Score,
+        dependent: (&str, Option<Role>),
+        primary: (&str, Option<Role>),
+    ) {
         // A colocation with score 0 has no effect.
-        let Some((strength, weight)) = strength(of) else { return };
-        let influence =
-            el.attr("influence").and_then(boolean).map_or_else(|| self.own_influence(dependent.0), influence);
-        let end = |(name, role): (&str, Option<Role>)| ColocationEnd { resource: ResourceId::new(name), role };
+        let Some((strength, weight)) = score_to_strength(constraint_score) else { return };
+        let influence = el
+            .attr("influence")
+            .and_then(parse_bool)
+            .map_or_else(|| self.default_influence(dependent.0), influence_from_bool);
+        let colocation_end =
+            |(name, role): (&str, Option<Role>)| ColocationEnd { resource: ResourceId::new(name), role };
         let node_label = node_label(el);
-        let (resource, with) = (end(dependent), end(primary));
+        let (resource, with) = (colocation_end(dependent), colocation_end(primary));
         let colocation = Colocation { resource, with, strength, weight, node_label, influence };
-        insert(&mut self.colocations, el.id(), colocation);
+        insert_numbered(&mut self.colocations, el.id(), colocation);
     }
 }
 
-fn end(name: &str, action: OrderAction) -> OrderEnd {
+fn order_end(name: &str, action: OrderAction) -> OrderEnd {
     OrderEnd { resource: ResourceId::new(name), action }
 }
 
-fn influence(always: bool) -> Influence {
+fn influence_from_bool(always: bool) -> Influence {
     if always { Influence::Always } else { Influence::WhileStopped }
 }
 
-fn node_label(el: El<'_>) -> Option<String> {
+fn node_label(el: XmlElement<'_>) -> Option<String> {
     el.attr("node-attribute").filter(|name| *name != "#uname").map(str::to_owned)
 }

@@ -7,162 +7,165 @@
 //! Deliberately absent: opt-in clusters. A location with weight 0 only names its nodes, and the planner knows what that
 //! means.
 
-use super::by_hand::{self, ByHand};
-use super::constraints::{Constraints, insert, role};
-use super::options::Ids;
-use super::rules::{Asked, NodeFacts, holds, typed};
-use crate::values::score;
-use crate::xml::El;
-use hafen_model::{Comparison, Discovery, Location, NodeId, NodeSelector, Operator, Role, Rule, Score, Strength};
+use super::by_hand::{self, TransientConstraint};
+use super::constraints::{ConstraintReader, insert_numbered, parse_role};
+use super::options::IdResolver;
+use super::rules::{CibNodeFacts, CibRuleInput, rule_holds, to_model_rule};
+use crate::values::parse_score;
+use crate::xml::XmlElement;
+use hafen_model::{Discovery, LabelComparison, Location, NodeId, NodeSelector, Operator, Role, Rule, Score, Strength};
 use std::collections::BTreeMap;
 
 /// The loss to report for a rule that a plan cannot evaluate.
-const FROZEN: &str = "a plan cannot evaluate this rule again, so its present result is kept";
+const FROZEN_RULE_MESSAGE: &str = "a plan cannot evaluate this rule again, so its present result is kept";
 /// The weight to write if an attribute of the node has the real one.
-const USUAL_WEIGHT: u32 = 100;
+const DEFAULT_WEIGHT: u32 = 100;
 
 /// When a constraint is in force.
-struct Lifetime {
+struct ConstraintLifetime {
     rule: Option<Rule>,
     holds_now: bool,
 }
 
-pub(crate) struct Locator<'l, 'a> {
-    pub ids: &'l Ids<'a>,
-    pub nodes: &'l [NodeFacts<'a>],
+pub(crate) struct LocationReader<'l, 'a> {
+    pub ids: &'l IdResolver<'a>,
+    pub nodes: &'l [CibNodeFacts<'a>],
     /// Names of the nodes inside containers.
-    pub inside: Vec<&'a str>,
+    pub container_nodes: Vec<&'a str>,
     pub now: Option<i64>,
     pub locations: BTreeMap<String, Location>,
     /// Pairs of a resource and a node on which it must not be probed (`resource-discovery`).
-    pub unasked: Vec<(&'a str, &'a str)>,
-    pub by_hand: Vec<ByHand>,
+    pub skipped_probes: Vec<(&'a str, &'a str)>,
+    pub transient_constraints: Vec<TransientConstraint>,
 }
 
 /// The score that a constraint gives each node. Nodes without an entry are not named by it.
-type Worth<'a> = BTreeMap<&'a str, Score>;
+type NodeScores<'a> = BTreeMap<&'a str, Score>;
 
-impl<'a> Locator<'_, 'a> {
-    pub fn location(&mut self, el: El<'a>, constraints: &mut Constraints<'_, 'a>) {
+impl<'a> LocationReader<'_, 'a> {
+    pub fn read_location(&mut self, el: XmlElement<'a>, constraints: &mut ConstraintReader<'_, 'a>) {
         let lifetime = el.child("lifetime").and_then(|lifetime| lifetime.child("rule"));
-        let holds_now = lifetime.is_none_or(|rule| holds(rule, &Asked { now: self.now, ..Asked::default() }));
-        let lifetime = lifetime.map(|rule| (rule, typed(rule, self.nodes)));
+        let holds_now =
+            lifetime.is_none_or(|rule| rule_holds(rule, &CibRuleInput { now: self.now, ..CibRuleInput::default() }));
+        let lifetime = lifetime.map(|rule| (rule, to_model_rule(rule, self.nodes)));
         if let Some((rule, None)) = lifetime {
-            constraints.losses.matters(rule, FROZEN);
+            constraints.losses.add_significant(rule, FROZEN_RULE_MESSAGE);
             if !holds_now {
                 return;
             }
         }
-        let lifetime = Lifetime { rule: lifetime.and_then(|(_, rule)| rule), holds_now };
-        let mut names: Vec<(&'a str, Option<Role>)> = Vec::new();
-        let own_role = promoted(el.attr("role"));
+        let lifetime = ConstraintLifetime { rule: lifetime.and_then(|(_, rule)| rule), holds_now };
+        let mut resources: Vec<(&'a str, Option<Role>)> = Vec::new();
+        let constraint_role = parse_promoted_role(el.attr("role"));
         if let Some(rsc) = el.attr("rsc") {
-            names.extend(constraints.named(rsc).into_iter().map(|name| (name, own_role)));
+            resources.extend(constraints.resolve_name(rsc).into_iter().map(|name| (name, constraint_role)));
         }
         if let Some(pattern) = el.attr("rsc-pattern") {
-            match super::pattern::matching(pattern, constraints.services.top.iter().copied()) {
-                Some(matching) => names.extend(matching.into_iter().map(|name| (name, own_role))),
-                None => constraints.losses.matters(el, "its pattern cannot be read"),
+            match super::pattern::matching_names(pattern, constraints.services.top_level.iter().copied()) {
+                Some(matching) => resources.extend(matching.into_iter().map(|name| (name, constraint_role))),
+                None => constraints.losses.add_significant(el, "its pattern cannot be read"),
             }
         }
-        for set in el.all("resource_set") {
-            let role = promoted(set.attr("role")).or(own_role);
-            names.extend(constraints.set_members(set).into_iter().map(|name| (name, role)));
+        for set in el.children_named("resource_set") {
+            let role = parse_promoted_role(set.attr("role")).or(constraint_role);
+            resources.extend(constraints.set_members(set).into_iter().map(|name| (name, role)));
         }
-        if names.is_empty() {
-            let dropped = el.attr("rsc").is_some_and(|name| constraints.services.dropped.contains(&name));
-            return match dropped {
-                true => constraints.losses.matters(el, "it names something that was left out"),
-                false => constraints.losses.harmless(el, "it names nothing that is configured"),
+        if resources.is_empty() {
+            let names_dropped = el.attr("rsc").is_some_and(|name| constraints.services.dropped.contains(&name));
+            return match names_dropped {
+                true => constraints.losses.add_significant(el, "it names something that was left out"),
+                false => constraints.losses.add_harmless(el, "it names nothing that is configured"),
             };
         }
-        for &(name, role) in &names {
-            self.locate(el, name, role, &lifetime, constraints);
+        for &(name, role) in &resources {
+            self.add_for_resource(el, name, role, &lifetime, constraints);
         }
-        self.by_hand.extend(by_hand::read(el, &names, self.nodes, constraints.losses));
+        self.transient_constraints.extend(by_hand::read_transient(el, &resources, self.nodes, constraints.losses));
     }
 
-    fn locate(
+    fn add_for_resource(
         &mut self,
-        el: El<'a>,
+        el: XmlElement<'a>,
         name: &'a str,
         role: Option<Role>,
-        lifetime: &Lifetime,
-        constraints: &mut Constraints<'_, 'a>,
+        lifetime: &ConstraintLifetime,
+        constraints: &mut ConstraintReader<'_, 'a>,
     ) {
-        let (is_first, before) = (!self.locations.contains_key(el.id()), self.locations.len());
-        let mut named = Worth::new();
+        let (is_first, previous_count) = (!self.locations.contains_key(el.id()), self.locations.len());
+        let mut named_scores = NodeScores::new();
         if let Some(node) = el.attr("node") {
-            let known = self.nodes.iter().map(|facts| facts.name).find(|name| name.eq_ignore_ascii_case(node));
-            let known = known.or_else(|| self.inside.contains(&node).then_some(node));
-            if known.is_none() {
-                constraints.losses.harmless(el, format!("there is no node `{node}`"));
+            let known_node = self.nodes.iter().map(|facts| facts.name).find(|name| name.eq_ignore_ascii_case(node));
+            let known_node = known_node.or_else(|| self.container_nodes.contains(&node).then_some(node));
+            if known_node.is_none() {
+                constraints.losses.add_harmless(el, format!("there is no node `{node}`"));
             }
-            if let (Some(node), Some(score)) = (known, el.attr("score").map_or(Some(Score::ZERO), score)) {
-                let worth = Worth::from([(node, score)]);
+            if let (Some(node), Some(score)) = (known_node, el.attr("score").map_or(Some(Score::ZERO), parse_score)) {
+                let scores = NodeScores::from([(node, score)]);
                 match &lifetime.rule {
                     Some(rule) => {
-                        let rule = Rule::All(vec![rule.clone(), is_node(node)]);
+                        let rule = Rule::All(vec![rule.clone(), node_name_rule(node)]);
                         self.add_rule(el.id(), name, role, rule, Ok(score));
                     }
-                    None => self.add(el.id(), name, role, &worth),
+                    None => self.add_by_score(el.id(), name, role, &scores),
                 }
-                named.extend(worth);
+                named_scores.extend(scores);
             }
         }
-        for rule in el.all("rule") {
-            let role = promoted(rule.attr("role")).or(role);
-            let worth = self.rule(rule, name, constraints);
-            match typed(rule, self.nodes) {
-                Some(typed) if lifetime.rule.is_some() || !names_nodes(&typed) => {
-                    let both = lifetime.rule.iter().cloned().chain([typed.clone()]).collect();
-                    let typed = if lifetime.rule.is_some() { Rule::All(both) } else { typed };
-                    let score = rule.attr("score").and_then(score).unwrap_or(Score::ZERO);
-                    self.add_rule(el.id(), name, role, typed, rule.attr("score-attribute").map_or(Ok(score), Err));
+        for rule in el.children_named("rule") {
+            let role = parse_promoted_role(rule.attr("role")).or(role);
+            let scores = self.evaluate_rule(rule, name, constraints);
+            match to_model_rule(rule, self.nodes) {
+                Some(model_rule) if lifetime.rule.is_some() || !only_names_nodes(&model_rule) => {
+                    let with_lifetime = lifetime.rule.iter().cloned().chain([model_rule.clone()]).collect();
+                    let model_rule = if lifetime.rule.is_some() { Rule::All(with_lifetime) } else { model_rule };
+                    let score = rule.attr("score").and_then(parse_score).unwrap_or(Score::ZERO);
+                    self.add_rule(el.id(), name, role, model_rule, rule.attr("score-attribute").map_or(Ok(score), Err));
                 }
                 // A rule that only names nodes is written as a list of names.
-                Some(_) if rule.attr("score-attribute").is_none() => self.add(el.id(), name, role, &worth),
+                Some(_) if rule.attr("score-attribute").is_none() => self.add_by_score(el.id(), name, role, &scores),
                 Some(_) | None => {
-                    constraints.losses.matters(rule, FROZEN);
-                    self.add(el.id(), name, role, &worth);
+                    constraints.losses.add_significant(rule, FROZEN_RULE_MESSAGE);
+                    self.add_by_score(el.id(), name, role, &scores);
                 }
             }
-            named.extend(worth);
+            named_scores.extend(scores);
         }
         if !lifetime.holds_now {
-            named.clear();
+            named_scores.clear();
         }
-        let others = || self.nodes.iter().filter(|facts| !named.contains_key(facts.name)).map(|facts| facts.name);
+        let other_nodes =
+            || self.nodes.iter().filter(|facts| !named_scores.contains_key(facts.name)).map(|facts| facts.name);
         let discovery = match el.attr("resource-discovery") {
             Some("exclusive") => Discovery::Exclusive,
             Some("never") => Discovery::Never,
             Some(_) | None => Discovery::Always,
         };
-        let others: Vec<&'a str> = others().collect();
+        let other_nodes: Vec<&'a str> = other_nodes().collect();
         match discovery {
-            Discovery::Exclusive => self.unasked.extend(others.iter().map(|node| (name, *node))),
-            Discovery::Never => self.unasked.extend(named.keys().map(|node| (name, *node))),
+            Discovery::Exclusive => self.skipped_probes.extend(other_nodes.iter().map(|node| (name, *node))),
+            Discovery::Never => self.skipped_probes.extend(named_scores.keys().map(|node| (name, *node))),
             Discovery::Always => return,
         }
         // A constraint on the promoted role names no node where the copies themselves may run.
         if role == Some(Role::Promoted) && discovery == Discovery::Exclusive {
-            let nowhere: Worth<'a> = self.nodes.iter().map(|facts| (facts.name, Score::NEVER)).collect();
-            return self.add(el.id(), name, None, &nowhere);
+            let forbidden_everywhere: NodeScores<'a> =
+                self.nodes.iter().map(|facts| (facts.name, Score::NEVER)).collect();
+            return self.add_by_score(el.id(), name, None, &forbidden_everywhere);
         }
         // If there is only one document, discovery is a field of it. If there are several with different nodes, one more
         // names them all: the nodes of other exclusive constraints remain allowed.
-        let alone = is_first && self.locations.len() == before + 1;
-        match self.locations.get_mut(el.id()).filter(|location| alone && location.role.is_none()) {
+        let is_single_location = is_first && self.locations.len() == previous_count + 1;
+        match self.locations.get_mut(el.id()).filter(|location| is_single_location && location.role.is_none()) {
             Some(location) => location.discovery = discovery,
-            None if discovery == Discovery::Exclusive && !named.is_empty() => {
-                let nodes = NodeSelector::Names(named.keys().map(|node| NodeId::new(*node)).collect());
-                let (strength, weight) = meant(Score::ZERO);
+            None if discovery == Discovery::Exclusive && !named_scores.is_empty() => {
+                let nodes = NodeSelector::Names(named_scores.keys().map(|node| NodeId::new(*node)).collect());
+                let (strength, weight) = location_strength(Score::ZERO);
                 let location = Location { strength, weight, discovery, ..Location::new(name, nodes) };
-                insert(&mut self.locations, el.id(), location);
+                insert_numbered(&mut self.locations, el.id(), location);
             }
             None if discovery == Discovery::Exclusive => {
-                let worth: Worth<'a> = others.into_iter().map(|node| (node, Score::NEVER)).collect();
-                self.add(el.id(), name, None, &worth);
+                let scores: NodeScores<'a> = other_nodes.into_iter().map(|node| (node, Score::NEVER)).collect();
+                self.add_by_score(el.id(), name, None, &scores);
             }
             None => {}
         }
@@ -170,57 +173,71 @@ impl<'a> Locator<'_, 'a> {
 
     /// Adds a location with a rule. `score` is a score, or the name of the node attribute that contains it.
     fn add_rule(&mut self, id: &str, name: &str, role: Option<Role>, rule: Rule, score: Result<Score, &str>) {
-        let (strength, weight) = score.map_or((Strength::Preferred, USUAL_WEIGHT), meant);
+        let (strength, weight) = score.map_or((Strength::Preferred, DEFAULT_WEIGHT), location_strength);
         let weight_from = score.err().map(str::to_owned);
         let location =
             Location { strength, weight, role, weight_from, ..Location::new(name, NodeSelector::Rule(rule)) };
-        insert(&mut self.locations, id, location);
+        insert_numbered(&mut self.locations, id, location);
     }
 
-    fn rule(&self, rule: El<'a>, name: &str, constraints: &Constraints<'_, 'a>) -> Worth<'a> {
-        let mut worth = Worth::new();
-        let prim = constraints.services.members(name).first().and_then(|prim| constraints.services.prims.get(prim));
-        let prim = prim.filter(|_| looks_up(rule));
+    fn evaluate_rule(
+        &self,
+        rule: XmlElement<'a>,
+        name: &str,
+        constraints: &ConstraintReader<'_, 'a>,
+    ) -> NodeScores<'a> {
+        let mut scores = NodeScores::new();
+        let primitive = constraints
+            .services
+            .primitives_of(name)
+            .first()
+            .and_then(|primitive| constraints.services.primitives.get(primitive));
+        let primitive = primitive.filter(|_| uses_value_source(rule));
         for facts in self.nodes {
-            let asked = Asked { node: Some(facts), now: self.now, ..Asked::default() };
+            let rule_input = CibRuleInput { node: Some(facts), now: self.now, ..CibRuleInput::default() };
             // A parameter may differ from node to node.
-            let params = prim.map(|prim| self.ids.values(prim.el, "instance_attributes", &asked));
-            let params = params.map(|mut own| {
-                for (name, value) in prim.into_iter().flat_map(|prim| &prim.params) {
-                    own.entry(name).or_insert(value);
+            let params =
+                primitive.map(|primitive| self.ids.block_values(primitive.el, "instance_attributes", &rule_input));
+            let params = params.map(|mut node_params| {
+                for (name, value) in primitive.into_iter().flat_map(|primitive| &primitive.params) {
+                    node_params.entry(name).or_insert(value);
                 }
-                own
+                node_params
             });
-            let asked = Asked { params: params.as_ref(), meta: prim.map(|prim| &prim.meta), ..asked };
-            if !holds(rule, &asked) {
+            let rule_input = CibRuleInput {
+                params: params.as_ref(),
+                meta: primitive.map(|primitive| &primitive.meta),
+                ..rule_input
+            };
+            if !rule_holds(rule, &rule_input) {
                 continue;
             }
             let score = match rule.attr("score-attribute") {
                 // A node without this attribute may not run the resource.
-                Some(attribute) => facts.attribute(attribute).and_then(score).unwrap_or(Score::NEVER),
-                None => rule.attr("score").and_then(score).unwrap_or(Score::ZERO),
+                Some(attribute) => facts.attribute(attribute).and_then(parse_score).unwrap_or(Score::NEVER),
+                None => rule.attr("score").and_then(parse_score).unwrap_or(Score::ZERO),
             };
-            worth.insert(facts.name, score);
+            scores.insert(facts.name, score);
         }
-        worth
+        scores
     }
 
     /// Adds one location for all nodes with the same score.
-    pub fn add(&mut self, id: &str, name: &str, role: Option<Role>, worth: &Worth<'_>) {
+    pub fn add_by_score(&mut self, id: &str, name: &str, role: Option<Role>, scores: &NodeScores<'_>) {
         let mut by_score: BTreeMap<Score, Vec<NodeId>> = BTreeMap::new();
-        for (node, score) in worth {
+        for (node, score) in scores {
             by_score.entry(*score).or_default().push(NodeId::new(*node));
         }
         for (score, nodes) in by_score {
-            let (strength, weight) = meant(score);
+            let (strength, weight) = location_strength(score);
             let location = Location { strength, weight, role, ..Location::new(name, NodeSelector::Names(nodes)) };
-            insert(&mut self.locations, id, location);
+            insert_numbered(&mut self.locations, id, location);
         }
     }
 }
 
 /// A score as the strength and the weight of a location.
-fn meant(score: Score) -> (Strength, u32) {
+fn location_strength(score: Score) -> (Strength, u32) {
     match score {
         Score::NEVER => (Strength::Forbidden, 1),
         score if score < Score::ZERO => (Strength::Avoid, score.value().unsigned_abs()),
@@ -229,31 +246,33 @@ fn meant(score: Score) -> (Strength, u32) {
     }
 }
 
-fn is_node(name: &str) -> Rule {
+fn node_name_rule(name: &str) -> Rule {
     let (key, value) = ("#uname".to_owned(), Some(name.to_owned()));
-    Rule::Label(Comparison { key, operator: Operator::Equal, value, compare_as: None })
+    Rule::Label(LabelComparison { key, operator: Operator::Equal, value, compare_as: None })
 }
 
 /// Whether a rule does nothing but name nodes.
-fn names_nodes(rule: &Rule) -> bool {
-    let is_name = |rule: &Rule| match rule {
+fn only_names_nodes(rule: &Rule) -> bool {
+    let is_name_match = |rule: &Rule| match rule {
         Rule::Label(comparison) => comparison.key == "#uname" && comparison.operator == Operator::Equal,
         Rule::All(_) | Rule::Any(_) | Rule::Between(..) | Rule::After(_) | Rule::Before(_) | Rule::Calendar(_) => false,
     };
     match rule {
-        Rule::All(rules) => matches!(rules.as_slice(), [only] if is_name(only)),
-        Rule::Any(rules) => !rules.is_empty() && rules.iter().all(is_name),
-        Rule::Label(_) | Rule::Between(..) | Rule::After(_) | Rule::Before(_) | Rule::Calendar(_) => is_name(rule),
+        Rule::All(rules) => matches!(rules.as_slice(), [single] if is_name_match(single)),
+        Rule::Any(rules) => !rules.is_empty() && rules.iter().all(is_name_match),
+        Rule::Label(_) | Rule::Between(..) | Rule::After(_) | Rule::Before(_) | Rule::Calendar(_) => {
+            is_name_match(rule)
+        }
     }
 }
 
 /// Whether a rule compares with a parameter of the resource.
-fn looks_up(rule: El<'_>) -> bool {
-    rule.children().any(|child| child.attr("value-source").is_some() || looks_up(child))
+fn uses_value_source(rule: XmlElement<'_>) -> bool {
+    rule.children().any(|child| child.attr("value-source").is_some() || uses_value_source(child))
 }
 
 /// Keeps only the promoted role. An instance always starts unpromoted, so a location for that role applies to every
 /// instance.
-fn promoted(word: Option<&str>) -> Option<Role> {
-    role(word).filter(|role| *role == Role::Promoted)
+fn parse_promoted_role(text: Option<&str>) -> Option<Role> {
+    parse_role(text).filter(|role| *role == Role::Promoted)
 }

@@ -3,67 +3,90 @@
 //!
 //! Input: state and spec as read so far. Output: probes and locations.
 
-use super::options::Options;
-use super::resources::Services;
-use super::rules::NodeFacts;
-use crate::status::nodes::{Condition, NodeRead};
-use crate::status::{AT, incarnation};
-use crate::xml::El;
-use hafen_model::{Definition, InstanceId, Location, NodeId, NodeSelector, Reading, ResourceId, Spec, Strength};
+use super::options::CibOptions;
+use super::resources::CibServices;
+use super::rules::CibNodeFacts;
+use crate::status::nodes::{CibNodeCondition, ImportedNode};
+use crate::status::{IMPORT_INDEX, incarnation};
+use crate::xml::XmlElement;
+use hafen_model::{
+    InstanceDefinition, InstanceId, Location, MonitorResult, NodeId, NodeSelector, ResourceId, Spec, Strength,
+};
 use hafen_state::{ClaimKey, Probe, ProbeKey, State};
 
 /// Records a resource as stopped on the nodes where it is not probed.
-pub(crate) fn unasked(state: &mut State, spec: &Spec, services: &Services<'_>, unasked: &[(&str, &str)]) {
-    for (name, node) in unasked {
-        for member in services.members(name) {
+pub(crate) fn record_skipped_probes(
+    state: &mut State,
+    spec: &Spec,
+    services: &CibServices<'_>,
+    skipped_probes: &[(&str, &str)],
+) {
+    for (name, node) in skipped_probes {
+        for member in services.primitives_of(name) {
             let Some(resource) = spec.resources.get(member) else { continue };
-            let identity = State::identity(&Definition { resource: resource.clone(), clone: None });
+            let identity = State::identity_digest(&InstanceDefinition { resource: resource.clone(), clone: None });
             let key = ProbeKey { resource: ResourceId::new(member), node: NodeId::new(*node) };
             let incarnation = incarnation(node);
             let text = String::new();
-            state.probes.entry(key).or_insert(Probe { incarnation, identity, reading: Reading::Stopped, at: AT, text });
+            state.probes.entry(key).or_insert(Probe {
+                incarnation,
+                identity,
+                reading: MonitorResult::Stopped,
+                at: IMPORT_INDEX,
+                text,
+            });
         }
     }
 }
 
 /// Makes resources wait for their node if it was shut down in good order (Pacemaker Explained, `shutdown-lock`).
 /// Returns the histories of these resources.
-pub(crate) fn shutdown_locks<'a>(
+pub(crate) fn apply_shutdown_locks<'a>(
     spec: &mut Spec,
-    services: &Services<'_>,
-    facts: &[NodeFacts<'_>],
-    nodes: &[NodeRead<'a>],
-    options: &Options<'_>,
+    services: &CibServices<'_>,
+    facts: &[CibNodeFacts<'_>],
+    nodes: &[ImportedNode<'a>],
+    options: &CibOptions<'_>,
     state: &State,
     now: Option<i64>,
-) -> Vec<El<'a>> {
-    let mut locked = Vec::new();
-    if !options.is(&["shutdown-lock"], false) {
-        return locked;
+) -> Vec<XmlElement<'a>> {
+    let mut locked_histories = Vec::new();
+    if !options.bool_or(&["shutdown-lock"], false) {
+        return locked_histories;
     }
-    let limit = options.get(&["shutdown-lock-limit"]).and_then(crate::values::duration_ms).unwrap_or(0) / 1000;
+    let limit_secs =
+        options.get(&["shutdown-lock-limit"]).and_then(crate::values::parse_duration_ms).unwrap_or(0) / 1000;
     for node in nodes {
-        let name = facts[node.facts].name;
-        let away = node.standing != Condition::Online || node.shutting_down;
-        let lrm = node.state.and_then(|state| state.child("lrm")).and_then(|lrm| lrm.child("lrm_resources"));
-        for el in lrm.into_iter().flat_map(|resources| resources.all("lrm_resource")) {
-            let Some(prim) = services.prims.get(el.id()).filter(|p| p.clone.is_none() && !p.is_fence_device()) else {
+        let name = facts[node.facts_index].name;
+        let is_away = node.condition != CibNodeCondition::Online || node.is_shutting_down;
+        let lrm = node.state_el.and_then(|state| state.child("lrm")).and_then(|lrm| lrm.child("lrm_resources"));
+        for el in lrm.into_iter().flat_map(|resources| resources.children_named("lrm_resource")) {
+            let Some(primitive) = services
+                .primitives
+                .get(el.id())
+                .filter(|candidate| candidate.clone_id.is_none() && !candidate.is_fence_device())
+            else {
                 continue;
             };
-            let since = el.attr("shutdown-lock").and_then(|since| since.parse::<i64>().ok()).filter(|since| *since > 0);
-            let over =
-                limit > 0 && since.zip(now).is_some_and(|(since, now)| now >= since.saturating_add_unsigned(limit));
-            let key = ClaimKey { instance: InstanceId::plain(prim.el.id()), node: NodeId::new(name) };
-            let runs = state.claims.contains_key(&key) && node.shutting_down;
-            if !away || over || (since.is_none() && !runs) {
+            let locked_since = el
+                .attr("shutdown-lock")
+                .and_then(|locked_since| locked_since.parse::<i64>().ok())
+                .filter(|locked_since| *locked_since > 0);
+            let has_expired = limit_secs > 0
+                && locked_since
+                    .zip(now)
+                    .is_some_and(|(locked_since, now)| now >= locked_since.saturating_add_unsigned(limit_secs));
+            let key = ClaimKey { instance: InstanceId::plain(primitive.el.id()), node: NodeId::new(name) };
+            let is_stopping = state.claims.contains_key(&key) && node.is_shutting_down;
+            if !is_away || has_expired || (locked_since.is_none() && !is_stopping) {
                 continue;
             }
-            let others: Vec<NodeId> = spec.nodes.keys().filter(|other| other.as_str() != name).cloned().collect();
-            let nodes = NodeSelector::Names(others);
+            let other_nodes: Vec<NodeId> = spec.nodes.keys().filter(|other| other.as_str() != name).cloned().collect();
+            let nodes = NodeSelector::Names(other_nodes);
             let location = Location { strength: Strength::Forbidden, ..Location::new(el.id(), nodes) };
             spec.locations.insert(format!("shutdown-lock-{}", el.id()), location);
-            locked.push(el);
+            locked_histories.push(el);
         }
     }
-    locked
+    locked_histories
 }

@@ -6,34 +6,34 @@
 use regex::Regex;
 
 /// The names that a pattern matches, in order. None: the pattern cannot be read.
-pub(crate) fn matching<'a>(pattern: &str, names: impl Iterator<Item = &'a str>) -> Option<Vec<&'a str>> {
-    let (negated, pattern) = pattern.strip_prefix('!').map_or((false, pattern), |rest| (true, rest));
+pub(crate) fn matching_names<'a>(pattern: &str, names: impl Iterator<Item = &'a str>) -> Option<Vec<&'a str>> {
+    let (is_negated, pattern) = pattern.strip_prefix('!').map_or((false, pattern), |rest| (true, rest));
     let regex = Regex::new(pattern).ok()?;
-    Some(names.filter(|name| regex.is_match(name) != negated).collect())
+    Some(names.filter(|name| regex.is_match(name) != is_negated).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn found(pattern: &str) -> Option<Vec<&'static str>> {
-        matching(pattern, ["db-1", "db-2", "web"].into_iter())
+    fn matches_of(pattern: &str) -> Option<Vec<&'static str>> {
+        matching_names(pattern, ["db-1", "db-2", "web"].into_iter())
     }
 
     #[test]
-    fn patterns_match_as_they_do_elsewhere() {
-        assert_eq!(found("db"), Some(vec!["db-1", "db-2"]));
-        assert_eq!(found("^(db-[0-1]|w.b)$"), Some(vec!["db-1", "web"]));
-        assert_eq!(found("!^db-.*$"), Some(vec!["web"]));
-        assert_eq!(found("^w?e*b+$"), Some(vec!["web"]));
-        assert_eq!(found("[^-]$"), Some(vec!["db-1", "db-2", "web"]));
-        assert_eq!(found("^[[:alpha:]]+$"), Some(vec!["web"]));
-        assert_eq!((found("("), found("[a"), found("*")), (None, None, None));
+    fn patterns_match_as_posix_extended_regexes() {
+        assert_eq!(matches_of("db"), Some(vec!["db-1", "db-2"]));
+        assert_eq!(matches_of("^(db-[0-1]|w.b)$"), Some(vec!["db-1", "web"]));
+        assert_eq!(matches_of("!^db-.*$"), Some(vec!["web"]));
+        assert_eq!(matches_of("^w?e*b+$"), Some(vec!["web"]));
+        assert_eq!(matches_of("[^-]$"), Some(vec!["db-1", "db-2", "web"]));
+        assert_eq!(matches_of("^[[:alpha:]]+$"), Some(vec!["web"]));
+        assert_eq!((matches_of("("), matches_of("[a"), matches_of("*")), (None, None, None));
     }
 
     #[test]
-    fn a_pattern_that_would_take_for_ever_ends() {
+    fn a_pathological_pattern_terminates() {
         let long = "a".repeat(60_000);
-        assert_eq!(matching("^(a*)*(a*)*(a*)*b$", [long.as_str()].into_iter()), Some(Vec::new()));
+        assert_eq!(matching_names("^(a*)*(a*)*(a*)*b$", [long.as_str()].into_iter()), Some(Vec::new()));
     }
 }

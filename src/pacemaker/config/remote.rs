@@ -6,13 +6,13 @@
 //! Deliberately absent: planning. The planner makes a guest start and stop with its container
 //! (`plan::pacemaker::remote`).
 
-use super::constraints::insert;
-use super::resources::Services;
+use super::constraints::insert_numbered;
+use super::resources::CibServices;
 use hafen_model::{Location, NodeId, NodeSelector, ResourceId, Spec};
 
-pub(crate) fn inside(spec: &mut Spec, services: &Services<'_>) {
-    for (name, prim) in &services.prims {
-        let Some(container) = prim.meta.get("container").copied().filter(|container| container != name) else {
+pub(crate) fn apply_containers(spec: &mut Spec, services: &CibServices<'_>) {
+    for (name, primitive) in &services.primitives {
+        let Some(container) = primitive.meta.get("container").copied().filter(|container| container != name) else {
             continue;
         };
         let resource = ResourceId::new(*name);
@@ -20,9 +20,9 @@ pub(crate) fn inside(spec: &mut Spec, services: &Services<'_>) {
         match node {
             Some(node) => {
                 let nodes = NodeSelector::Names(vec![NodeId::new(node.name)]);
-                insert(&mut spec.locations, &format!("{name}-in-{container}"), Location::new(resource, nodes));
+                insert_numbered(&mut spec.locations, &format!("{name}-in-{container}"), Location::new(resource, nodes));
             }
-            None if services.prims.contains_key(container) => {
+            None if services.primitives.contains_key(container) => {
                 if let Some(resource) = spec.resources.get_mut(&resource) {
                     resource.inside = Some(container.into());
                 }

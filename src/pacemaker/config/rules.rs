@@ -1,21 +1,21 @@
 //! Evaluates rules: whether a block of settings, or a location, applies.
 //!
-//! Input: a `rule` element and the facts that it may ask for ([`Asked`]). Output: true or false. See Pacemaker
+//! Input: a `rule` element and the facts that it may ask for ([`CibRuleInput`]). Output: true or false. See Pacemaker
 //! Explained, "Rules".
 //!
 //! Invariants: total; a condition about a missing fact (a node, a time) is false.
 //!
 //! Deliberately absent: scores. The caller knows what follows from a rule.
 
-use crate::values::{boolean, moment};
-use crate::xml::El;
-use hafen_model::{CompareAs, Comparison, Field, Instant, Operator, Rule, Span};
+use crate::values::{parse_bool, parse_timestamp};
+use crate::xml::XmlElement;
+use hafen_model::{CalendarRange, CompareAs, Field, LabelComparison, Operator, Rule, UnixTime};
 use std::collections::BTreeMap;
 
 /// The facts that a rule can ask for.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Asked<'a> {
-    pub node: Option<&'a NodeFacts<'a>>,
+pub(crate) struct CibRuleInput<'a> {
+    pub node: Option<&'a CibNodeFacts<'a>>,
     /// Seconds since 1970.
     pub now: Option<i64>,
     pub rsc: Option<RscFacts<'a>>,
@@ -27,30 +27,30 @@ pub(crate) struct Asked<'a> {
 
 /// Facts about one node.
 #[derive(Default)]
-pub(crate) struct NodeFacts<'a> {
+pub(crate) struct CibNodeFacts<'a> {
     pub name: &'a str,
     pub id: &'a str,
     /// `cluster`, `remote` or `container`.
     pub kind: &'a str,
-    pub cluster: &'a str,
+    pub cluster_name: &'a str,
     pub site: Option<&'a str>,
     /// It is the designated controller.
     pub is_dc: bool,
-    pub permanent: BTreeMap<&'a str, &'a str>,
-    pub transient: BTreeMap<&'a str, &'a str>,
+    pub permanent_attrs: BTreeMap<&'a str, &'a str>,
+    pub transient_attrs: BTreeMap<&'a str, &'a str>,
 }
 
-impl<'a> NodeFacts<'a> {
+impl<'a> CibNodeFacts<'a> {
     /// The value of an attribute. A transient value hides a permanent one.
     pub fn attribute(&self, name: &str) -> Option<&'a str> {
         match name {
             "#uname" => Some(self.name),
             "#id" => Some(self.id),
             "#kind" => Some(self.kind),
-            "#cluster-name" => Some(self.cluster).filter(|name| !name.is_empty()),
-            "#site-name" => self.site.or(Some(self.cluster).filter(|name| !name.is_empty())),
+            "#cluster-name" => Some(self.cluster_name).filter(|name| !name.is_empty()),
+            "#site-name" => self.site.or(Some(self.cluster_name).filter(|name| !name.is_empty())),
             "#is_dc" => Some(if self.is_dc { "true" } else { "false" }),
-            name => self.transient.get(name).or_else(|| self.permanent.get(name)).copied(),
+            name => self.transient_attrs.get(name).or_else(|| self.permanent_attrs.get(name)).copied(),
         }
     }
 }
@@ -59,7 +59,7 @@ impl<'a> NodeFacts<'a> {
 pub(crate) struct RscFacts<'a> {
     pub class: &'a str,
     pub provider: Option<&'a str>,
-    pub name: &'a str,
+    pub agent_type: &'a str,
 }
 
 #[derive(Clone, Copy)]
@@ -69,47 +69,51 @@ pub(crate) struct OpFacts<'a> {
 }
 
 /// Whether a rule holds. A rule without conditions does.
-pub(crate) fn holds(rule: El<'_>, asked: &Asked<'_>) -> bool {
-    let any = rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"));
-    let mut results = rule.children().filter_map(|child| condition(child, asked)).peekable();
+pub(crate) fn rule_holds(rule: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
+    let is_or = rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"));
+    let mut results = rule.children().filter_map(|child| evaluate_condition(child, input)).peekable();
     if results.peek().is_none() {
         return true;
     }
-    if any { results.any(|holds| holds) } else { results.all(|holds| holds) }
+    if is_or { results.any(|holds| holds) } else { results.all(|holds| holds) }
 }
 
 /// Whether a condition holds; None: the element is not a condition.
-fn condition(el: El<'_>, asked: &Asked<'_>) -> Option<bool> {
+fn evaluate_condition(el: XmlElement<'_>, input: &CibRuleInput<'_>) -> Option<bool> {
     Some(match el.tag() {
-        "rule" => holds(el, asked),
-        "expression" => expression(el, asked),
-        "date_expression" => date_expression(el, asked.now),
-        "rsc_expression" => asked.rsc.is_some_and(|rsc| {
-            let is = |key: &str, value: Option<&str>| el.attr(key).is_none_or(|wanted| Some(wanted) == value);
-            is("class", Some(rsc.class)) && is("provider", rsc.provider) && is("type", Some(rsc.name))
+        "rule" => rule_holds(el, input),
+        "expression" => expression_holds(el, input),
+        "date_expression" => date_expression_holds(el, input.now),
+        "rsc_expression" => input.rsc.is_some_and(|rsc| {
+            let attr_matches =
+                |key: &str, value: Option<&str>| el.attr(key).is_none_or(|expected| Some(expected) == value);
+            attr_matches("class", Some(rsc.class))
+                && attr_matches("provider", rsc.provider)
+                && attr_matches("type", Some(rsc.agent_type))
         }),
-        "op_expression" => asked.op.is_some_and(|op| {
-            let interval = el.attr("interval").map(crate::values::duration_ms);
-            el.attr("name").is_none_or(|name| name == op.name) && interval.is_none_or(|i| i == Some(op.interval_ms))
+        "op_expression" => input.op.is_some_and(|op| {
+            let interval = el.attr("interval").map(crate::values::parse_duration_ms);
+            el.attr("name").is_none_or(|name| name == op.name)
+                && interval.is_none_or(|interval| interval == Some(op.interval_ms))
         }),
         _ => return None,
     })
 }
 
-fn expression(el: El<'_>, asked: &Asked<'_>) -> bool {
-    let Some(node) = asked.node else { return false };
-    let right = el.attr("value").unwrap_or("");
-    let right = match el.attr("value-source") {
-        Some("param") => asked.params.and_then(|values| values.get(right).copied()),
-        Some("meta") => asked.meta.and_then(|values| values.get(right).copied()),
-        Some(_) | None => Some(right),
+fn expression_holds(el: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
+    let Some(node) = input.node else { return false };
+    let reference = el.attr("value").unwrap_or("");
+    let reference = match el.attr("value-source") {
+        Some("param") => input.params.and_then(|values| values.get(reference).copied()),
+        Some("meta") => input.meta.and_then(|values| values.get(reference).copied()),
+        Some(_) | None => Some(reference),
     };
     let key = el.attr("attribute").unwrap_or("");
-    comparison(el, key, right).is_some_and(|comparison| comparison.holds(node.attribute(key)))
+    read_comparison(el, key, reference).is_some_and(|comparison| comparison.is_satisfied(node.attribute(key)))
 }
 
 /// Reads a comparison; None: its operation is unknown.
-fn comparison(el: El<'_>, key: &str, value: Option<&str>) -> Option<Comparison> {
+fn read_comparison(el: XmlElement<'_>, key: &str, value: Option<&str>) -> Option<LabelComparison> {
     let operator = match el.attr("operation").unwrap_or("") {
         "defined" => Operator::Exists,
         "not_defined" => Operator::DoesNotExist,
@@ -129,33 +133,33 @@ fn comparison(el: El<'_>, key: &str, value: Option<&str>) -> Option<Comparison> 
         Some(_) | None => None,
     };
     let value = value.filter(|_| !matches!(operator, Operator::Exists | Operator::DoesNotExist));
-    Some(Comparison { key: key.to_owned(), operator, value: value.map(str::to_owned), compare_as })
+    Some(LabelComparison { key: key.to_owned(), operator, value: value.map(str::to_owned), compare_as })
 }
 
-fn date_expression(el: El<'_>, now: Option<i64>) -> bool {
-    now.is_some_and(|now| date(el).is_some_and(|rule| rule.holds(&|_| None, now)))
+fn date_expression_holds(el: XmlElement<'_>, now: Option<i64>) -> bool {
+    now.is_some_and(|now| read_date_rule(el).is_some_and(|rule| rule.is_satisfied(&|_| None, now)))
 }
 
 /// A date condition as a rule; None: it is never true, or cannot be read.
-fn date(el: El<'_>) -> Option<Rule> {
+fn read_date_rule(el: XmlElement<'_>) -> Option<Rule> {
     // A date that cannot be read must not count as a range without an end.
-    let read = |name: &str| match el.attr(name) {
-        Some(text) => moment(text).map(Some),
+    let read_time = |name: &str| match el.attr(name) {
+        Some(text) => parse_timestamp(text).map(Some),
         None => Some(None),
     };
-    let start = read("start")?;
-    let end = read("end")?.or_else(|| later(start?, el.child("duration")?));
+    let start = read_time("start")?;
+    let end = read_time("end")?.or_else(|| add_duration(start?, el.child("duration")?));
     Some(match el.attr("operation").unwrap_or("in_range") {
-        "gt" => Rule::After(Instant(start?)),
-        "lt" => Rule::Before(Instant(end?)),
-        "date_spec" => Rule::Calendar(calendar(el.child("date_spec")?)?),
+        "gt" => Rule::After(UnixTime(start?)),
+        "lt" => Rule::Before(UnixTime(end?)),
+        "date_spec" => Rule::Calendar(read_date_spec(el.child("date_spec")?)?),
         "in_range" if start.is_none() && end.is_none() => Rule::All(Vec::new()),
-        "in_range" => Rule::Between(start.map(Instant), end.map(Instant)),
+        "in_range" => Rule::Between(start.map(UnixTime), end.map(UnixTime)),
         _ => return None,
     })
 }
 
-fn calendar(el: El<'_>) -> Option<BTreeMap<Field, Span>> {
+fn read_date_spec(el: XmlElement<'_>) -> Option<BTreeMap<Field, CalendarRange>> {
     let mut fields = BTreeMap::new();
     for (name, range) in el.attrs() {
         if let Some(field) = Field::ALL.into_iter().find(|field| field.as_str() == name) {
@@ -166,7 +170,7 @@ fn calendar(el: El<'_>) -> Option<BTreeMap<Field, Span>> {
 }
 
 /// Adds a `duration` element to a point in time, by the calendar. None: the result is too far away to be represented.
-fn later(start: i64, el: El<'_>) -> Option<i64> {
+fn add_duration(start: i64, el: XmlElement<'_>) -> Option<i64> {
     let count = |name: &str| -> i64 { el.attr(name).and_then(|count| count.trim().parse().ok()).unwrap_or(0) };
     let span = jiff::Span::new().try_years(count("years")).ok()?.try_months(count("months")).ok()?;
     let span = span.try_weeks(count("weeks")).ok()?.try_days(count("days")).ok()?.try_hours(count("hours")).ok()?;
@@ -177,12 +181,12 @@ fn later(start: i64, el: El<'_>) -> Option<i64> {
 
 /// Converts a rule to the model. None: it asks for something that a plan does not know (about the resource or the
 /// controller), or it cannot be read.
-pub(crate) fn typed(rule: El<'_>, nodes: &[NodeFacts<'_>]) -> Option<Rule> {
-    let any = rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"));
+pub(crate) fn to_model_rule(rule: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<Rule> {
+    let is_or = rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"));
     let mut rules = Vec::new();
     for child in rule.children() {
         rules.push(match child.tag() {
-            "rule" => typed(child, nodes)?,
+            "rule" => to_model_rule(child, nodes)?,
             "expression" => {
                 if child.attr("value-source").is_some() {
                     return None;
@@ -197,98 +201,101 @@ pub(crate) fn typed(rule: El<'_>, nodes: &[NodeFacts<'_>]) -> Option<Rule> {
                         if !matches!(child.attr("operation"), Some("eq" | "ne")) {
                             return None;
                         }
-                        Rule::Label(comparison(child, "#uname", Some(name))?)
+                        Rule::Label(read_comparison(child, "#uname", Some(name))?)
                     }
-                    key => Rule::Label(comparison(child, key, Some(value))?),
+                    key => Rule::Label(read_comparison(child, key, Some(value))?),
                 }
             }
-            "date_expression" => date(child)?,
+            "date_expression" => read_date_rule(child)?,
             "rsc_expression" | "op_expression" => return None,
             _ => continue,
         });
     }
-    Some(if any { Rule::Any(rules) } else { Rule::All(rules) })
+    Some(if is_or { Rule::Any(rules) } else { Rule::All(rules) })
 }
 
 /// Whether a block of settings applies: it has no rule, or its rule holds.
-pub(crate) fn counts(block: El<'_>, asked: &Asked<'_>) -> bool {
-    block.child("rule").is_none_or(|rule| holds(rule, asked))
+pub(crate) fn block_applies(block: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
+    block.child("rule").is_none_or(|rule| rule_holds(rule, input))
 }
 
 /// Whether a setting is present and true.
 pub(crate) fn is_true(text: Option<&str>) -> bool {
-    text.and_then(boolean).unwrap_or(false)
+    text.and_then(parse_bool).unwrap_or(false)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::xml::Tree;
+    use crate::xml::XmlTree;
 
-    fn ask(rule: &str, asked: &Asked<'_>) -> bool {
-        holds(Tree::parse(rule).unwrap().root(), asked)
+    fn evaluate(rule: &str, input: &CibRuleInput<'_>) -> bool {
+        rule_holds(XmlTree::parse(rule).unwrap().root(), input)
     }
 
-    fn facts() -> NodeFacts<'static> {
-        NodeFacts {
+    fn example_node() -> CibNodeFacts<'static> {
+        CibNodeFacts {
             name: "n1",
-            permanent: BTreeMap::from([("cpus", "8"), ("site", "a")]),
-            transient: BTreeMap::from([("site", "b")]),
-            ..NodeFacts::default()
+            permanent_attrs: BTreeMap::from([("cpus", "8"), ("site", "a")]),
+            transient_attrs: BTreeMap::from([("site", "b")]),
+            ..CibNodeFacts::default()
         }
     }
 
     #[test]
     fn conditions_are_joined_by_and_or_by_or() {
-        let node = facts();
-        let asked = Asked { node: Some(&node), ..Asked::default() };
+        let node = example_node();
+        let input = CibRuleInput { node: Some(&node), ..CibRuleInput::default() };
         let name = r##"<expression attribute="#uname" operation="eq" value="n1"/>"##;
         let other = r#"<expression attribute="cpus" operation="gt" value="16"/>"#;
-        assert!(!ask(&format!("<rule>{name}{other}</rule>"), &asked));
-        assert!(ask(&format!("<rule boolean-op=\"or\">{name}{other}</rule>"), &asked));
-        assert!(ask(&format!("<rule>{name}<rule boolean-op=\"or\">{name}{other}</rule></rule>"), &asked));
+        assert!(!evaluate(&format!("<rule>{name}{other}</rule>"), &input));
+        assert!(evaluate(&format!("<rule boolean-op=\"or\">{name}{other}</rule>"), &input));
+        assert!(evaluate(&format!("<rule>{name}<rule boolean-op=\"or\">{name}{other}</rule></rule>"), &input));
     }
 
     #[test]
     fn a_transient_value_hides_the_permanent_one_and_numbers_are_compared_as_numbers() {
-        let node = facts();
-        let asked = Asked { node: Some(&node), ..Asked::default() };
-        assert!(ask(r#"<rule><expression attribute="site" operation="eq" value="b"/></rule>"#, &asked));
-        assert!(ask(r#"<rule><expression attribute="cpus" operation="lt" value="16"/></rule>"#, &asked));
-        assert!(ask(r#"<rule><expression attribute="gone" operation="not_defined"/></rule>"#, &asked));
-        assert!(!ask(r#"<rule><expression attribute="gone" operation="lt" value="16"/></rule>"#, &asked));
+        let node = example_node();
+        let input = CibRuleInput { node: Some(&node), ..CibRuleInput::default() };
+        assert!(evaluate(r#"<rule><expression attribute="site" operation="eq" value="b"/></rule>"#, &input));
+        assert!(evaluate(r#"<rule><expression attribute="cpus" operation="lt" value="16"/></rule>"#, &input));
+        assert!(evaluate(r#"<rule><expression attribute="gone" operation="not_defined"/></rule>"#, &input));
+        assert!(!evaluate(r#"<rule><expression attribute="gone" operation="lt" value="16"/></rule>"#, &input));
     }
 
     #[test]
-    fn what_is_no_date_never_holds() {
-        let asked = Asked { now: moment("2020-01-15"), ..Asked::default() };
-        for ends in [r#"start="soon" end="late""#, r#"start="2019-99-01""#, r#"start="2019-01-01" end="?""#] {
-            assert!(!ask(&format!(r#"<rule><date_expression operation="in_range" {ends}/></rule>"#), &asked), "{ends}");
+    fn an_invalid_date_never_holds() {
+        let input = CibRuleInput { now: parse_timestamp("2020-01-15"), ..CibRuleInput::default() };
+        for bounds in [r#"start="soon" end="late""#, r#"start="2019-99-01""#, r#"start="2019-01-01" end="?""#] {
+            assert!(
+                !evaluate(&format!(r#"<rule><date_expression operation="in_range" {bounds}/></rule>"#), &input),
+                "{bounds}"
+            );
         }
     }
 
     #[test]
-    fn a_duration_is_counted_by_the_calendar_and_may_be_longer_than_time() {
-        let at = |text: &str| Asked { now: moment(text), ..Asked::default() };
+    fn a_duration_follows_the_calendar_and_may_overflow() {
+        let input_at = |text: &str| CibRuleInput { now: parse_timestamp(text), ..CibRuleInput::default() };
         let range = |duration: &str| {
-            let ends = format!(r#"<date_expression operation="in_range" start="2020-02-01"><duration {duration}/>"#);
-            format!("<rule>{ends}</date_expression></rule>")
+            let bounds = format!(r#"<date_expression operation="in_range" start="2020-02-01"><duration {duration}/>"#);
+            format!("<rule>{bounds}</date_expression></rule>")
         };
-        assert!(ask(&range(r#"months="1""#), &at("2020-03-01")));
-        assert!(!ask(&range(r#"months="1""#), &at("2020-03-02")));
+        assert!(evaluate(&range(r#"months="1""#), &input_at("2020-03-01")));
+        assert!(!evaluate(&range(r#"months="1""#), &input_at("2020-03-02")));
         let endless = format!(r#"years="{0}" hours="{0}""#, i64::MAX);
-        assert!(ask(&range(&endless), &at("2999-01-01")));
+        assert!(evaluate(&range(&endless), &input_at("2999-01-01")));
     }
 
     #[test]
     fn dates_hold_within_their_range() {
-        let at = |text: &str| Asked { now: moment(text), ..Asked::default() };
+        let input_at = |text: &str| CibRuleInput { now: parse_timestamp(text), ..CibRuleInput::default() };
         let range = r#"<rule><date_expression operation="in_range" start="2020-01-01" end="2020-02-01"/></rule>"#;
-        assert!(ask(range, &at("2020-01-15")));
-        assert!(!ask(range, &at("2020-03-01")));
+        assert!(evaluate(range, &input_at("2020-01-15")));
+        assert!(!evaluate(range, &input_at("2020-03-01")));
         let hours = r#"<rule><date_expression operation="date_spec"><date_spec id="s" hours="9-16" weekdays="1-5"/></date_expression></rule>"#;
-        assert!(ask(hours, &at("2020-01-15 12:00:00")));
-        assert!(!ask(hours, &at("2020-01-15 17:00:00")));
-        assert!(!ask(hours, &at("2020-01-18 12:00:00")));
+        assert!(evaluate(hours, &input_at("2020-01-15 12:00:00")));
+        assert!(!evaluate(hours, &input_at("2020-01-15 17:00:00")));
+        assert!(!evaluate(hours, &input_at("2020-01-18 12:00:00")));
     }
 }

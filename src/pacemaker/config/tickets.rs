@@ -5,58 +5,58 @@
 //!
 //! Deliberately absent: the consequences of a ticket that is not held (see `plan`).
 
-use super::constraints::{Constraints, role};
+use super::constraints::{ConstraintReader, parse_role};
 use super::rules::is_true;
-use crate::xml::El;
+use crate::xml::XmlElement;
 use hafen_model::spec::sets;
 use hafen_model::{OnLoss, ResourceId, Role, Ticket};
 use hafen_state::TicketState;
 use std::collections::BTreeMap;
 
-impl<'a> Constraints<'_, 'a> {
-    pub fn ticket(&mut self, el: El<'a>, tickets: &mut BTreeMap<String, Ticket>) {
+impl<'a> ConstraintReader<'_, 'a> {
+    pub fn read_ticket(&mut self, el: XmlElement<'a>, tickets: &mut BTreeMap<String, Ticket>) {
         let Some(name) = el.attr("ticket") else {
-            return self.losses.harmless(el, "it names no ticket");
+            return self.losses.add_harmless(el, "it names no ticket");
         };
         // Resources that need the ticket for the same role go into one document.
-        let mut wanted: Vec<(Option<Role>, Vec<ResourceId>)> = Vec::new();
-        let mut add = |role: Option<Role>, names: Vec<&'a str>| {
+        let mut by_role: Vec<(Option<Role>, Vec<ResourceId>)> = Vec::new();
+        let mut add_resources = |role: Option<Role>, names: Vec<&'a str>| {
             let names = names.into_iter().map(ResourceId::new);
-            match wanted.iter_mut().find(|(other, _)| *other == role) {
+            match by_role.iter_mut().find(|(other, _)| *other == role) {
                 Some((_, members)) => members.extend(names),
-                None => wanted.push((role, names.collect())),
+                None => by_role.push((role, names.collect())),
             }
         };
         if let Some(resource) = el.attr("rsc") {
-            add(role(el.attr("rsc-role")), self.named(resource));
+            add_resources(parse_role(el.attr("rsc-role")), self.resolve_name(resource));
         }
-        for set in el.all("resource_set") {
-            add(role(set.attr("role")), self.set_members(set));
+        for set in el.children_named("resource_set") {
+            add_resources(parse_role(set.attr("role")), self.set_members(set));
         }
-        wanted.retain(|(_, resources)| !resources.is_empty());
-        if wanted.is_empty() {
-            return self.losses.harmless(el, "it names nothing that is configured");
+        by_role.retain(|(_, resources)| !resources.is_empty());
+        if by_role.is_empty() {
+            return self.losses.add_harmless(el, "it names nothing that is configured");
         }
-        let parts = wanted.into_iter().map(|(role, resources)| {
+        let documents = by_role.into_iter().map(|(role, resources)| {
             let on_loss = match el.attr("loss-policy") {
                 Some("fence") => OnLoss::Fence,
                 Some("freeze") => OnLoss::Freeze,
                 Some("demote") => OnLoss::Demote,
                 Some("stop") => OnLoss::Stop,
-                Some(_) | None => OnLoss::usual(role),
+                Some(_) | None => OnLoss::default_for(role),
             };
             Ticket { ticket: name.to_owned(), resources, role, on_loss }
         });
-        sets::insert_all(tickets, el.id(), parts);
+        sets::insert_numbered(tickets, el.id(), documents);
     }
 }
 
 /// The state of each ticket.
-pub(crate) fn states(root: El<'_>) -> BTreeMap<String, TicketState> {
+pub(crate) fn read_ticket_states(root: XmlElement<'_>) -> BTreeMap<String, TicketState> {
     let tickets = root.child("status").and_then(|status| status.child("tickets"));
-    let state = |el: El<'_>| {
+    let read_state = |el: XmlElement<'_>| {
         let (granted, standby) = (is_true(el.attr("granted")), is_true(el.attr("standby")));
         (el.id().to_owned(), TicketState { granted, standby })
     };
-    tickets.into_iter().flat_map(|tickets| tickets.all("ticket_state")).map(state).collect()
+    tickets.into_iter().flat_map(|tickets| tickets.children_named("ticket_state")).map(read_state).collect()
 }

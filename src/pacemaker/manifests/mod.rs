@@ -12,74 +12,82 @@
 pub(crate) mod guests;
 pub(crate) mod yaml;
 
-use super::Sets;
-use guests::Converted;
+use super::SetConstraints;
+use guests::GuestConversion;
 use hafen_model::{
-    Bundle, BundlePart, Clone as CloneSpec, Cluster, Colocation, ColocationSet, ColocationSets, Depths, Detection,
-    Discovery, FenceWhen, FencingDevice, FencingPolicy, Influence, Instant, Kind, Location, Mount, MultipleActive,
-    Node, NodeRole, NodeSelector, ObjectRef, OnFail, OnLoss, OpName, Order, OrderAction, OrderEnd, OrderSet, OrderSets,
-    OrderStrength, Origin, Placement, QuorumLoss, ReportTo, Requires, Resource, ResourceId, Rule, Score, ScoresOf,
-    Scoring, SecretRef, Spec, Strength, TargetRole, duration,
+    Bundle, BundleMount, BundlePart, CloneSpec, Cluster, Colocation, ColocationSet, ColocationSets, Discovery,
+    FailureDetection, FenceWhen, FencingDevice, FencingPolicy, ForgeReportTarget, Influence, Kind, Location,
+    MonitorDepths, MultipleActive, NodeDefinition, NodeRole, NodeSelector, ObjectRef, OnFail, OnLoss, OpName, Order,
+    OrderAction, OrderEnd, OrderSet, OrderSets, OrderStrength, Origin, Placement, QuorumLoss, Requires, Resource,
+    ResourceId, Rule, Score, ScoresOf, Scoring, SecretRef, Spec, Strength, TargetRole, UnixTime, duration,
 };
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use yaml::yaml;
+use yaml::to_yaml;
 
-const USUAL_TIMEOUT: Duration = Duration::from_secs(20);
-const FENCE_TIMEOUT: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
+const DEFAULT_FENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The default interval of monitors.
-const USUAL_INTERVAL: Duration = Duration::from_secs(10);
+const DEFAULT_MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The manifests, with the names of their files. Files without documents are left out.
-pub fn write(spec: &Spec, sets: &Sets) -> Vec<(&'static str, String)> {
-    let usual = Usual::of(spec);
-    files(spec, sets, cluster(&spec.cluster, &usual), services(spec, &usual))
+pub fn to_manifests(spec: &Spec, sets: &SetConstraints) -> Vec<(&'static str, String)> {
+    let common = CommonDefaults::from_spec(spec);
+    assemble_files(spec, sets, cluster_spec(&spec.cluster, &common), service_documents(spec, &common))
 }
 
-/// Like [`write()`], with a VirtualMachine for each `VirtualDomain` whose domain `read` returns.
-pub fn write_with_guests(
+/// Like [`to_manifests()`], with a VirtualMachine for each `VirtualDomain` whose domain `read` returns.
+pub fn to_manifests_with_guests(
     spec: &Spec,
-    sets: &Sets,
-    read: &dyn Fn(&str) -> Result<String, String>,
-) -> (Vec<(&'static str, String)>, Converted) {
-    let (usual, mut converted) = (Usual::of(spec), Converted::default());
-    let (mut cluster, mut services) = (cluster(&spec.cluster, &usual), services(spec, &usual));
-    services.iter_mut().for_each(|document| converted.take(spec, document, read));
-    if let Some(connect) = converted.connect {
-        cluster["hosts"] = json!({ "connect": connect });
+    sets: &SetConstraints,
+    read_host_file: &dyn Fn(&str) -> Result<String, String>,
+) -> (Vec<(&'static str, String)>, GuestConversion) {
+    let (common, mut conversion) = (CommonDefaults::from_spec(spec), GuestConversion::default());
+    let (mut cluster, mut services) = (cluster_spec(&spec.cluster, &common), service_documents(spec, &common));
+    services.iter_mut().for_each(|document| conversion.convert_document(spec, document, read_host_file));
+    if let Some(transport) = conversion.migration_transport {
+        cluster["hosts"] = json!({ "connect": transport });
     }
-    (files(spec, sets, cluster, services), converted)
+    (assemble_files(spec, sets, cluster, services), conversion)
 }
 
-fn files(spec: &Spec, sets: &Sets, cluster: Value, services: Vec<Value>) -> Vec<(&'static str, String)> {
-    let devices = spec.devices.iter().map(|(name, d)| document("FencingDevice", name.as_str(), device(d)));
+fn assemble_files(
+    spec: &Spec,
+    sets: &SetConstraints,
+    cluster: Value,
+    services: Vec<Value>,
+) -> Vec<(&'static str, String)> {
+    let devices =
+        spec.devices.iter().map(|(name, device)| document("FencingDevice", name.as_str(), device_spec(device)));
     let nodes = spec.nodes.iter().map(|(name, node)| node_document(name.as_str(), node));
     let files = [
         ("cluster.yaml", vec![document("Cluster", &spec.cluster.name, cluster)]),
         ("fencing.yaml", devices.collect()),
         ("nodes.yaml", nodes.collect()),
         ("resources.yaml", services),
-        ("constraints.yaml", constraints(spec, sets)),
+        ("constraints.yaml", constraint_documents(spec, sets)),
     ];
-    let text = |documents: Vec<Value>| -> String { documents.iter().map(yaml).collect::<Vec<String>>().join("---\n") };
+    let to_text =
+        |documents: Vec<Value>| -> String { documents.iter().map(to_yaml).collect::<Vec<String>>().join("---\n") };
     let files = files.into_iter().filter(|(_, documents)| !documents.is_empty());
-    files.map(|(name, documents)| (name, text(documents))).collect()
+    files.map(|(name, documents)| (name, to_text(documents))).collect()
 }
 
-/// Where the names of the documents stand in the files that [`write()`] returned.
-pub fn origins(files: &[(&'static str, String)]) -> BTreeMap<ObjectRef, Origin> {
+/// Where the names of the documents stand in the files that [`to_manifests()`] returned.
+pub fn find_origins(files: &[(&'static str, String)]) -> BTreeMap<ObjectRef, Origin> {
     let mut origins = BTreeMap::new();
     for (file, text) in files {
         let mut kind = None;
         for (line, number) in text.lines().zip(1..) {
-            if let Some(word) = line.strip_prefix("kind: ") {
-                kind = Kind::ALL.into_iter().find(|kind| kind.as_str() == word);
-            } else if let Some(name) = line.strip_prefix(NAME)
+            if let Some(kind_name) = line.strip_prefix("kind: ") {
+                kind = Kind::ALL.into_iter().find(|kind| kind.as_str() == kind_name);
+            } else if let Some(name) = line.strip_prefix(NAME_LINE_PREFIX)
                 && let Some(kind) = kind.take()
             {
                 let name = serde_json::from_str(name).unwrap_or_else(|_| name.to_owned());
-                let origin = Origin { file: (*file).to_owned(), line: number, column: NAME.len() as u32 + 1 };
+                let origin =
+                    Origin { file: (*file).to_owned(), line: number, column: NAME_LINE_PREFIX.len() as u32 + 1 };
                 origins.insert(ObjectRef { kind, name }, origin);
             }
         }
@@ -88,47 +96,50 @@ pub fn origins(files: &[(&'static str, String)]) -> BTreeMap<ObjectRef, Origin> 
 }
 
 /// What stands before the name of a document.
-const NAME: &str = "  name: ";
+const NAME_LINE_PREFIX: &str = "  name: ";
 
 /// The values that become defaults in the Cluster document, so that resources need not repeat them.
-struct Usual {
-    threshold: u32,
-    timeout: Duration,
+struct CommonDefaults {
+    failure_threshold: u32,
+    failure_timeout: Duration,
     stickiness: i32,
     /// The interval of monitors.
-    interval: Duration,
-    fencing: bool,
+    monitor_interval: Duration,
+    fencing_enabled: bool,
     quorum_loss: QuorumLoss,
 }
 
-impl Usual {
+impl CommonDefaults {
     /// The most frequent values of all resources.
-    fn of(spec: &Spec) -> Self {
+    fn from_spec(spec: &Spec) -> Self {
         let resources = || spec.resources.values();
-        let interval = |resource: &Resource| resource.operations.get(&OpName::Monitor).map(|monitor| monitor.interval);
+        let monitor_interval =
+            |resource: &Resource| resource.operations.get(&OpName::Monitor).map(|monitor| monitor.interval);
         Self {
-            threshold: most(resources().map(|resource| resource.failure.threshold)).unwrap_or(3),
-            timeout: most(resources().map(|resource| resource.failure.timeout)).unwrap_or(Duration::from_secs(600)),
-            stickiness: most(resources().map(|resource| resource.stickiness)).unwrap_or(1),
-            interval: most(resources().filter_map(interval)).unwrap_or(USUAL_INTERVAL),
-            fencing: spec.cluster.fencing.enabled,
+            failure_threshold: most_frequent(resources().map(|resource| resource.failure.threshold)).unwrap_or(3),
+            failure_timeout: most_frequent(resources().map(|resource| resource.failure.timeout))
+                .unwrap_or(Duration::from_secs(600)),
+            stickiness: most_frequent(resources().map(|resource| resource.stickiness)).unwrap_or(1),
+            monitor_interval: most_frequent(resources().filter_map(monitor_interval))
+                .unwrap_or(DEFAULT_MONITOR_INTERVAL),
+            fencing_enabled: spec.cluster.fencing.enabled,
             quorum_loss: spec.cluster.quorum_loss,
         }
     }
 }
 
 /// The most frequent value; the lowest one if several are equally frequent.
-fn most<T: Ord>(values: impl Iterator<Item = T>) -> Option<T> {
+fn most_frequent<T: Ord>(values: impl Iterator<Item = T>) -> Option<T> {
     let mut sorted: Vec<T> = values.collect();
     sorted.sort();
     let mut best: Option<(usize, T)> = None;
-    let mut rest = sorted.into_iter().peekable();
-    while let Some(value) = rest.next() {
+    let mut remaining = sorted.into_iter().peekable();
+    while let Some(value) = remaining.next() {
         let mut count = 1;
-        while rest.next_if_eq(&value).is_some() {
+        while remaining.next_if_eq(&value).is_some() {
             count += 1;
         }
-        if best.as_ref().is_none_or(|(most, _)| count > *most) {
+        if best.as_ref().is_none_or(|(best_count, _)| count > *best_count) {
             best = Some((count, value));
         }
     }
@@ -136,119 +147,126 @@ fn most<T: Ord>(values: impl Iterator<Item = T>) -> Option<T> {
 }
 
 /// An object without the fields that are null or an empty map.
-fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
-    let said = |value: &Value| match value {
+fn compact_object<const N: usize>(fields: [(&str, Value); N]) -> Value {
+    let has_content = |value: &Value| match value {
         Value::Null => false,
         Value::Object(map) => !map.is_empty(),
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => true,
     };
-    let fields = fields.into_iter().filter(|(_, value)| said(value));
+    let fields = fields.into_iter().filter(|(_, value)| has_content(value));
     Value::Object(fields.map(|(name, value)| (name.to_owned(), value)).collect::<Map<String, Value>>())
 }
 
 /// A value, or null if it is the default.
-fn unless<T: PartialEq + serde::Serialize>(value: T, usual: T) -> Value {
-    if value == usual { Value::Null } else { json!(value) }
+fn unless_default<T: PartialEq + serde::Serialize>(value: T, default: T) -> Value {
+    if value == default { Value::Null } else { json!(value) }
 }
 
 fn document(kind: &str, name: &str, spec: Value) -> Value {
     json!({ "apiVersion": "hafen/v1alpha1", "kind": kind, "metadata": { "name": name }, "spec": spec })
 }
 
-fn time(time: Duration, usual: Duration) -> Value {
-    if time == usual { Value::Null } else { json!(duration::format(time)) }
+fn duration_unless_default(value: Duration, default: Duration) -> Value {
+    if value == default { Value::Null } else { json!(duration::format(value)) }
 }
 
-fn cluster(cluster: &Cluster, usual: &Usual) -> Value {
+fn cluster_spec(cluster: &Cluster, common: &CommonDefaults) -> Value {
     let detection = match cluster.detection {
-        Detection::DEFAULT => Value::Null,
-        Detection::FAST => json!({ "profile": "Fast" }),
-        Detection { heartbeat, suspect_after } => {
+        FailureDetection::DEFAULT => Value::Null,
+        FailureDetection::FAST => json!({ "profile": "Fast" }),
+        FailureDetection { heartbeat, suspect_after } => {
             json!({ "heartbeat": duration::format(heartbeat), "suspectAfter": duration::format(suspect_after) })
         }
     };
     let source = cluster.source.as_ref().map(|source| {
-        object([
+        compact_object([
             ("url", json!(source.url)),
-            ("branch", unless(source.branch.as_str(), "main")),
-            ("path", unless(source.path.as_str(), "")),
-            ("interval", time(source.interval, Duration::from_secs(60))),
+            ("branch", unless_default(source.branch.as_str(), "main")),
+            ("path", unless_default(source.path.as_str(), "")),
+            ("interval", duration_unless_default(source.interval, Duration::from_secs(60))),
             ("webhook", json!(source.webhook.as_ref().map(|secret| json!({ "secret": { "file": secret.file } })))),
-            ("report", json!(source.report.as_ref().map(|report| report_to(report, &cluster.name)))),
+            ("report", json!(source.report.as_ref().map(|report| report_spec(report, &cluster.name)))),
         ])
     });
-    let failure =
-        object([("threshold", unless(usual.threshold, 3)), ("timeout", time(usual.timeout, Duration::from_secs(600)))]);
-    let monitor = object([("interval", time(usual.interval, USUAL_INTERVAL))]);
-    let operations = object([("monitor", monitor)]);
-    let defaults =
-        object([("operations", operations), ("failure", failure), ("stickiness", unless(usual.stickiness, 1))]);
-    object([
+    let failure = compact_object([
+        ("threshold", unless_default(common.failure_threshold, 3)),
+        ("timeout", duration_unless_default(common.failure_timeout, Duration::from_secs(600))),
+    ]);
+    let monitor =
+        compact_object([("interval", duration_unless_default(common.monitor_interval, DEFAULT_MONITOR_INTERVAL))]);
+    let operations = compact_object([("monitor", monitor)]);
+    let defaults = compact_object([
+        ("operations", operations),
+        ("failure", failure),
+        ("stickiness", unless_default(common.stickiness, 1)),
+    ]);
+    compact_object([
         ("detection", detection),
-        ("fencing", fencing(&cluster.fencing)),
-        ("quorumLoss", unless(cluster.quorum_loss, QuorumLoss::Stop)),
-        ("joinGrace", time(cluster.join_grace, Duration::from_secs(120))),
-        ("maxRemovals", unless(cluster.max_removals, 5)),
-        ("symmetric", unless(cluster.symmetric, true)),
-        ("placement", unless(cluster.placement, Placement::Spread)),
-        ("scoring", unless(cluster.scoring, Scoring::Plain)),
+        ("fencing", fencing_spec(&cluster.fencing)),
+        ("quorumLoss", unless_default(cluster.quorum_loss, QuorumLoss::Stop)),
+        ("joinGrace", duration_unless_default(cluster.join_grace, Duration::from_secs(120))),
+        ("maxRemovals", unless_default(cluster.max_removals, 5)),
+        ("symmetric", unless_default(cluster.symmetric, true)),
+        ("placement", unless_default(cluster.placement, Placement::Spread)),
+        ("scoring", unless_default(cluster.scoring, Scoring::Plain)),
         ("source", json!(source)),
         ("defaults", defaults),
     ])
 }
 
-fn report_to(report: &ReportTo, cluster: &str) -> Value {
-    object([
+fn report_spec(report: &ForgeReportTarget, cluster_name: &str) -> Value {
+    compact_object([
         ("provider", json!(report.provider)),
-        ("url", unless(report.url.as_str(), report.provider.usual_url().unwrap_or_default())),
+        ("url", unless_default(report.url.as_str(), report.provider.default_url().unwrap_or_default())),
         ("project", json!(report.project)),
         ("token", json!({ "file": report.token.file })),
-        ("context", unless(report.context.as_str(), &format!("hafen/{cluster}"))),
+        ("context", unless_default(report.context.as_str(), &format!("hafen/{cluster_name}"))),
         ("targetUrl", json!(report.target_url)),
         ("ca", json!(report.ca)),
     ])
 }
 
-fn fencing(policy: &FencingPolicy) -> Value {
-    object([
-        ("enabled", unless(policy.enabled, true)),
-        ("when", unless(policy.when, FenceWhen::Needed)),
-        ("action", unless(policy.action, hafen_model::FencingAction::Reboot)),
-        ("timeout", time(policy.timeout, FENCE_TIMEOUT)),
-        ("requireTested", unless(policy.require_tested, false)),
-        ("maxFences", unless(policy.max_fences, 5)),
+fn fencing_spec(policy: &FencingPolicy) -> Value {
+    compact_object([
+        ("enabled", unless_default(policy.enabled, true)),
+        ("when", unless_default(policy.when, FenceWhen::Needed)),
+        ("action", unless_default(policy.action, hafen_model::FencingAction::Reboot)),
+        ("timeout", duration_unless_default(policy.timeout, DEFAULT_FENCE_TIMEOUT)),
+        ("requireTested", unless_default(policy.require_tested, false)),
+        ("maxFences", unless_default(policy.max_fences, 5)),
         ("assumeOff", json!(policy.assume_off.map(duration::format))),
     ])
 }
 
 /// A secret in a file. A CIB has no other kind of secret.
-fn in_a_file(secret: &SecretRef) -> Option<Value> {
+fn file_secret(secret: &SecretRef) -> Option<Value> {
     match secret {
         SecretRef::File { file } => Some(json!({ "file": file })),
         SecretRef::Age(_) | SecretRef::Sops(_) => None,
     }
 }
 
-fn device(device: &FencingDevice) -> Value {
+fn device_spec(device: &FencingDevice) -> Value {
     let secrets: Map<String, Value> =
-        device.secrets.iter().filter_map(|(name, secret)| Some((name.clone(), in_a_file(secret)?))).collect();
-    object([
+        device.secrets.iter().filter_map(|(name, secret)| Some((name.clone(), file_secret(secret)?))).collect();
+    compact_object([
         ("agent", json!(device.agent)),
         ("params", json!(device.params)),
         ("secrets", Value::Object(secrets)),
         ("targets", json!(device.targets)),
-        ("timeout", time(device.timeout, FENCE_TIMEOUT)),
-        ("delay", time(device.delay, Duration::ZERO)),
-        ("retries", unless(device.retries, 2)),
-        ("check", time(device.check, Duration::from_secs(600))),
+        ("timeout", duration_unless_default(device.timeout, DEFAULT_FENCE_TIMEOUT)),
+        ("delay", duration_unless_default(device.delay, Duration::ZERO)),
+        ("retries", unless_default(device.retries, 2)),
+        ("check", duration_unless_default(device.check, Duration::from_secs(600))),
     ])
 }
 
-fn node_document(name: &str, node: &Node) -> Value {
-    let levels: Vec<Vec<&str>> = node.fencing.iter().map(|level| level.iter().map(|d| d.as_str()).collect()).collect();
-    let spec = object([
+fn node_document(name: &str, node: &NodeDefinition) -> Value {
+    let levels: Vec<Vec<&str>> =
+        node.fencing.iter().map(|level| level.iter().map(|device| device.as_str()).collect()).collect();
+    let spec = compact_object([
         ("addresses", if node.addresses.is_empty() { Value::Null } else { json!(node.addresses) }),
-        ("role", unless(node.role, NodeRole::Voter)),
+        ("role", unless_default(node.role, NodeRole::Voter)),
         ("connection", json!(node.connection)),
         ("capacity", json!(node.capacity)),
         ("fencing", if levels.is_empty() { Value::Null } else { json!(levels) }),
@@ -261,45 +279,47 @@ fn node_document(name: &str, node: &Node) -> Value {
 }
 
 /// Resources, groups and clones in order of their rank.
-fn services(spec: &Spec, usual: &Usual) -> Vec<Value> {
-    let mut all: Vec<(u32, Value)> = Vec::new();
-    let made: BTreeSet<ResourceId> = spec.bundles.iter().flat_map(|(name, bundle)| bundle.made(name)).collect();
-    for (name, resource) in spec.resources.iter().filter(|(name, _)| !made.contains(*name)) {
-        all.push((
+fn service_documents(spec: &Spec, common: &CommonDefaults) -> Vec<Value> {
+    let mut ranked: Vec<(u32, Value)> = Vec::new();
+    let bundle_parts: BTreeSet<ResourceId> =
+        spec.bundles.iter().flat_map(|(name, bundle)| bundle.generated_ids(name)).collect();
+    for (name, resource) in spec.resources.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
+        ranked.push((
             resource.rank,
-            document("Resource", name.as_str(), resource_spec(resource, spec.depths.get(name), usual)),
+            document("Resource", name.as_str(), resource_spec(resource, spec.depths.get(name), common)),
         ));
     }
-    for (name, group) in spec.groups.iter().filter(|(name, _)| !made.contains(*name)) {
-        all.push((group.rank, document("Group", name.as_str(), object([("members", json!(group.members))]))));
+    for (name, group) in spec.groups.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
+        ranked
+            .push((group.rank, document("Group", name.as_str(), compact_object([("members", json!(group.members))]))));
     }
-    for (name, clone) in spec.clones.iter().filter(|(name, _)| !made.contains(*name)) {
-        all.push((clone.rank, document("Clone", name.as_str(), clone_spec(clone))));
+    for (name, clone) in spec.clones.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
+        ranked.push((clone.rank, document("Clone", name.as_str(), clone_spec(clone))));
     }
     for (name, bundle) in &spec.bundles {
         let parts = bundle.parts(name);
-        let settings = parts.iter().find(|(part, _)| *part == BundlePart::Container).map(|(_, id)| id);
-        let settings = settings.and_then(|id| spec.resources.get(id));
-        all.push((bundle.rank, document("Bundle", name.as_str(), bundle_spec(bundle, settings, usual))));
+        let container_id = parts.iter().find(|(part, _)| *part == BundlePart::Container).map(|(_, id)| id);
+        let container_resource = container_id.and_then(|id| spec.resources.get(id));
+        ranked.push((bundle.rank, document("Bundle", name.as_str(), bundle_spec(bundle, container_resource, common))));
     }
-    all.sort_by_key(|(rank, _)| *rank);
-    all.into_iter().map(|(_, document)| document).collect()
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, document)| document).collect()
 }
 
 fn clone_spec(clone: &CloneSpec) -> Value {
     let promotable = clone.promotable.map(|promotable| {
-        let fields = [("max", unless(promotable.max, 1)), ("perNode", unless(promotable.per_node, 1))];
-        object(fields)
+        let fields = [("max", unless_default(promotable.max, 1)), ("perNode", unless_default(promotable.per_node, 1))];
+        compact_object(fields)
     });
-    let mut fields = object([
+    let mut fields = compact_object([
         ("resource", json!(clone.resource)),
         ("max", json!(clone.max)),
-        ("perNode", unless(clone.per_node, 1)),
-        ("notify", unless(clone.notify, false)),
-        ("interleave", unless(clone.interleave, false)),
-        ("ordered", unless(clone.ordered, false)),
-        ("globallyUnique", unless(clone.globally_unique, false)),
-        ("enough", json!(clone.enough)),
+        ("perNode", unless_default(clone.per_node, 1)),
+        ("notify", unless_default(clone.notify, false)),
+        ("interleave", unless_default(clone.interleave, false)),
+        ("ordered", unless_default(clone.ordered, false)),
+        ("globallyUnique", unless_default(clone.globally_unique, false)),
+        ("enough", json!(clone.min_running)),
     ]);
     // The field `promotable` makes the clone promotable even if it is empty, so `object` must not remove it.
     if let Some(promotable) = promotable {
@@ -308,27 +328,27 @@ fn clone_spec(clone: &CloneSpec) -> Value {
     fields
 }
 
-fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, usual: &Usual) -> Value {
+fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common: &CommonDefaults) -> Value {
     let network = &bundle.network;
     let publish = if network.publish.is_empty() { Value::Null } else { json!(network.publish) };
-    let mount = |mount: &Mount| {
-        object([
+    let mount_spec = |mount: &BundleMount| {
+        compact_object([
             ("from", json!(mount.from)),
             ("to", json!(mount.to)),
-            ("perReplica", unless(mount.per_replica, false)),
-            ("options", unless(mount.options.as_str(), "")),
+            ("perReplica", unless_default(mount.per_replica, false)),
+            ("options", unless_default(mount.options.as_str(), "")),
         ])
     };
-    let container = object([
+    let container = compact_object([
         ("runtime", json!(bundle.runtime)),
         ("image", json!(bundle.image)),
-        ("replicas", unless(bundle.replicas, bundle.promoted.unwrap_or(1))),
-        ("perHost", unless(bundle.per_host, 1)),
+        ("replicas", unless_default(bundle.replicas, bundle.promoted.unwrap_or(1))),
+        ("perHost", unless_default(bundle.per_host, 1)),
         ("promoted", json!(bundle.promoted)),
-        ("runOptions", unless(bundle.run_options.as_str(), "")),
+        ("runOptions", unless_default(bundle.run_options.as_str(), "")),
         ("command", json!(bundle.command)),
     ]);
-    let network = object([
+    let network = compact_object([
         ("address", json!(network.address)),
         ("prefix", json!(network.prefix)),
         ("interface", json!(network.interface)),
@@ -336,63 +356,66 @@ fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, usual: &Usual) -> V
         ("mode", json!(network.mode)),
         ("publish", publish),
     ]);
-    let storage =
-        if bundle.storage.is_empty() { Value::Null } else { Value::Array(bundle.storage.iter().map(mount).collect()) };
-    let mut fields = object([
+    let storage = if bundle.storage.is_empty() {
+        Value::Null
+    } else {
+        Value::Array(bundle.storage.iter().map(mount_spec).collect())
+    };
+    let mut fields = compact_object([
         ("container", container),
         ("network", network),
         ("storage", storage),
         ("resource", json!(bundle.resource)),
-        ("interleave", unless(bundle.interleave, false)),
-        ("scoresOf", unless(bundle.scores, ScoresOf::Inside)),
+        ("interleave", unless_default(bundle.interleave, false)),
+        ("scoresOf", unless_default(bundle.scores, ScoresOf::Inside)),
     ]);
-    let settings = settings.map(|settings| settings_spec(settings, None, usual));
+    let settings = settings.map(|settings| settings_spec(settings, None, common));
     if let (Value::Object(fields), Some(Value::Object(settings))) = (&mut fields, settings) {
         fields.extend(settings);
     }
     fields
 }
 
-fn resource_spec(resource: &Resource, depths: Option<&Depths>, usual: &Usual) -> Value {
-    let mut fields = object([("agent", json!(resource.agent)), ("params", json!(resource.params))]);
-    let own = object([("utilization", json!(resource.utilization)), ("inside", json!(resource.inside))]);
-    if let (Value::Object(fields), Value::Object(settings), Value::Object(own)) =
-        (&mut fields, settings_spec(resource, depths, usual), own)
+fn resource_spec(resource: &Resource, depths: Option<&MonitorDepths>, common: &CommonDefaults) -> Value {
+    let mut fields = compact_object([("agent", json!(resource.agent)), ("params", json!(resource.params))]);
+    let extra = compact_object([("utilization", json!(resource.utilization)), ("inside", json!(resource.inside))]);
+    if let (Value::Object(fields), Value::Object(settings), Value::Object(extra)) =
+        (&mut fields, settings_spec(resource, depths, common), extra)
     {
         fields.extend(settings);
-        fields.extend(own);
+        fields.extend(extra);
     }
     fields
 }
 
 /// The settings of a resource that differ from the defaults.
-fn settings_spec(resource: &Resource, depths: Option<&Depths>, usual: &Usual) -> Value {
-    let requires = if usual.fencing { Requires::Fencing } else { Requires::Quorum };
-    let failure = object([
-        ("threshold", unless(resource.failure.threshold, usual.threshold)),
-        ("timeout", time(resource.failure.timeout, usual.timeout)),
+fn settings_spec(resource: &Resource, depths: Option<&MonitorDepths>, common: &CommonDefaults) -> Value {
+    let requires = if common.fencing_enabled { Requires::Fencing } else { Requires::Quorum };
+    let failure = compact_object([
+        ("threshold", unless_default(resource.failure.threshold, common.failure_threshold)),
+        ("timeout", duration_unless_default(resource.failure.timeout, common.failure_timeout)),
     ]);
-    object([
-        ("operations", operations(resource, &depths.copied().unwrap_or_default(), usual)),
+    compact_object([
+        ("operations", operations_spec(resource, &depths.copied().unwrap_or_default(), common)),
         ("failure", failure),
-        ("stickiness", unless(resource.stickiness, usual.stickiness)),
-        ("priority", unless(resource.priority, 0)),
-        ("targetRole", unless(resource.target_role, TargetRole::Started)),
-        ("managed", unless(resource.managed, true)),
-        ("maintenance", unless(resource.maintenance, false)),
-        ("requires", unless(resource.requires, requires)),
-        ("quorumLoss", unless(resource.quorum_loss, usual.quorum_loss)),
-        ("migratable", unless(resource.migratable, false)),
-        ("multipleActive", unless(resource.multiple_active, MultipleActive::StopStart)),
-        ("influence", unless(resource.influence, Influence::Always)),
+        ("stickiness", unless_default(resource.stickiness, common.stickiness)),
+        ("priority", unless_default(resource.priority, 0)),
+        ("targetRole", unless_default(resource.target_role, TargetRole::Started)),
+        ("managed", unless_default(resource.managed, true)),
+        ("maintenance", unless_default(resource.maintenance, false)),
+        ("requires", unless_default(resource.requires, requires)),
+        ("quorumLoss", unless_default(resource.quorum_loss, common.quorum_loss)),
+        ("migratable", unless_default(resource.migratable, false)),
+        ("multipleActive", unless_default(resource.multiple_active, MultipleActive::StopStart)),
+        ("influence", unless_default(resource.influence, Influence::Always)),
     ])
 }
 
-fn operations(resource: &Resource, depths: &Depths, usual: &Usual) -> Value {
-    let mut all = Map::new();
+fn operations_spec(resource: &Resource, depths: &MonitorDepths, common: &CommonDefaults) -> Value {
+    let mut operations = Map::new();
     for (name, operation) in &resource.operations {
-        let on_fail = match name {
-            OpName::Stop if usual.fencing => OnFail::Fence,
+        let default_on_fail = match name {
+            OpName::Stop if common.fencing_enabled => OnFail::Fence,
             OpName::Stop => OnFail::Block,
             OpName::Start
             | OpName::Monitor
@@ -405,8 +428,8 @@ fn operations(resource: &Resource, depths: &Depths, usual: &Usual) -> Value {
             | OpName::Reload => OnFail::Restart,
         };
         let interval = match name {
-            OpName::Monitor => time(operation.interval, usual.interval),
-            OpName::MonitorPromoted => time(operation.interval, USUAL_INTERVAL),
+            OpName::Monitor => duration_unless_default(operation.interval, common.monitor_interval),
+            OpName::MonitorPromoted => duration_unless_default(operation.interval, DEFAULT_MONITOR_INTERVAL),
             OpName::Start
             | OpName::Stop
             | OpName::Promote
@@ -421,88 +444,97 @@ fn operations(resource: &Resource, depths: &Depths, usual: &Usual) -> Value {
             OpName::MonitorPromoted => depths.monitor_promoted,
             _ => None,
         };
-        let said = object([
+        let fields = compact_object([
             ("interval", interval),
-            ("timeout", time(operation.timeout, hafen_model::Operation::usual_timeout(&resource.agent, *name))),
-            ("onFail", unless(operation.on_fail, on_fail)),
+            (
+                "timeout",
+                duration_unless_default(
+                    operation.timeout,
+                    hafen_model::OperationSettings::default_timeout(&resource.agent, *name),
+                ),
+            ),
+            ("onFail", unless_default(operation.on_fail, default_on_fail)),
             ("depth", json!(depth)),
         ]);
-        let is_always_there = matches!(name, OpName::Start | OpName::Stop | OpName::Monitor);
-        if !is_always_there || said != json!({}) {
-            all.insert(name.to_string(), said);
+        let is_implicit = matches!(name, OpName::Start | OpName::Stop | OpName::Monitor);
+        if !is_implicit || fields != json!({}) {
+            operations.insert(name.to_string(), fields);
         }
     }
     if let Some(deep) = depths.deep {
-        let said = object([
+        let fields = compact_object([
             ("interval", json!(duration::format(deep.interval))),
-            ("timeout", time(deep.timeout, USUAL_TIMEOUT)),
+            ("timeout", duration_unless_default(deep.timeout, DEFAULT_TIMEOUT)),
             ("depth", json!(deep.depth)),
         ]);
-        all.insert("monitorDeep".to_owned(), said);
+        operations.insert("monitorDeep".to_owned(), fields);
     }
-    Value::Object(all)
+    Value::Object(operations)
 }
 
-fn constraints(spec: &Spec, sets: &Sets) -> Vec<Value> {
-    let mut all = Vec::new();
-    let written = Written::of(spec, sets);
-    for (name, order) in spec.orders.iter().filter(|(name, _)| !written.orders.contains(*name)) {
-        all.push(document("Order", name, order_spec(order)));
+fn constraint_documents(spec: &Spec, sets: &SetConstraints) -> Vec<Value> {
+    let mut documents = Vec::new();
+    let covered = CoveredBySets::new(spec, sets);
+    for (name, order) in spec.orders.iter().filter(|(name, _)| !covered.orders.contains(*name)) {
+        documents.push(document("Order", name, order_spec(order)));
     }
     for (name, sets) in &sets.orders {
-        all.push(document("Order", name, order_sets(sets)));
+        documents.push(document("Order", name, order_sets_spec(sets)));
     }
-    for (name, colocation) in spec.colocations.iter().filter(|(name, _)| !written.colocations.contains(*name)) {
-        all.push(document("Colocation", name, colocation_spec(colocation, spec)));
+    for (name, colocation) in spec.colocations.iter().filter(|(name, _)| !covered.colocations.contains(*name)) {
+        documents.push(document("Colocation", name, colocation_spec(colocation, spec)));
     }
     for (name, sets) in &sets.colocations {
-        all.push(document("Colocation", name, colocation_sets(sets)));
+        documents.push(document("Colocation", name, colocation_sets_spec(sets)));
     }
     for (name, location) in &spec.locations {
-        all.push(document("Location", name, location_spec(location)));
+        documents.push(document("Location", name, location_spec(location)));
     }
     for (name, ticket) in &spec.tickets {
         let fields = [
             ("ticket", json!(ticket.ticket)),
             ("resources", json!(ticket.resources)),
             ("role", json!(ticket.role)),
-            ("onLoss", unless(ticket.on_loss, OnLoss::usual(ticket.role))),
+            ("onLoss", unless_default(ticket.on_loss, OnLoss::default_for(ticket.role))),
         ];
-        all.push(document("Ticket", name, object(fields)));
+        documents.push(document("Ticket", name, compact_object(fields)));
     }
-    all
+    documents
 }
 
 /// The names of orders and colocations that a document with sets already covers.
-struct Written {
+struct CoveredBySets {
     orders: BTreeSet<String>,
     colocations: BTreeSet<String>,
 }
 
-impl Written {
-    fn of(spec: &Spec, sets: &Sets) -> Self {
-        let mut written = Self { orders: BTreeSet::new(), colocations: BTreeSet::new() };
+impl CoveredBySets {
+    fn new(spec: &Spec, sets: &SetConstraints) -> Self {
+        let mut covered = Self { orders: BTreeSet::new(), colocations: BTreeSet::new() };
         for (name, sets) in &sets.orders {
-            let (mut names, pairs) = (parts(&spec.orders, name), sets.pairs());
-            let of = pairs.iter().map_while(|pair| names.find(|(_, order)| *order == pair)).map(|(name, _)| name);
-            written.orders.extend(of.cloned());
+            let (mut names, pairs) = (numbered_parts(&spec.orders, name), sets.pairs());
+            let covered_names =
+                pairs.iter().map_while(|pair| names.find(|(_, order)| *order == pair)).map(|(name, _)| name);
+            covered.orders.extend(covered_names.cloned());
         }
         for (name, sets) in &sets.colocations {
-            let (mut names, pairs) = (parts(&spec.colocations, name), sets.pairs(|own| spec.influence_of(own)));
-            let of = pairs.iter().map_while(|pair| names.find(|(_, other)| *other == pair)).map(|(name, _)| name);
-            written.colocations.extend(of.cloned());
+            let (mut names, pairs) =
+                (numbered_parts(&spec.colocations, name), sets.pairs(|dependent| spec.influence_of(dependent)));
+            let covered_names =
+                pairs.iter().map_while(|pair| names.find(|(_, other)| *other == pair)).map(|(name, _)| name);
+            covered.colocations.extend(covered_names.cloned());
         }
-        written
+        covered
     }
 }
 
 /// The constraints that come from one document with sets, in their original order.
-fn parts<'s, T>(map: &'s BTreeMap<String, T>, name: &str) -> impl Iterator<Item = (&'s String, &'s T)> {
+fn numbered_parts<'s, T>(map: &'s BTreeMap<String, T>, name: &str) -> impl Iterator<Item = (&'s String, &'s T)> {
     let prefix = format!("{name}.");
-    let number = |key: &str| key.strip_prefix(&prefix).and_then(|rest| rest.parse::<usize>().ok());
+    let suffix_number = |key: &str| key.strip_prefix(&prefix).and_then(|suffix| suffix.parse::<usize>().ok());
     let mut numbered: Vec<(usize, (&String, &T))> = map
         .range(prefix.clone()..)
-        .map_while(|(key, value)| key.starts_with(&prefix).then(|| number(key).map(|n| (n, (key, value)))))
+        .map_while(|(key, value)| key.starts_with(&prefix).then(|| suffix_number(key).map(|n| (n, (key, value)))))
         .flatten()
         .collect();
     numbered.sort_by_key(|(number, _)| *number);
@@ -510,76 +542,83 @@ fn parts<'s, T>(map: &'s BTreeMap<String, T>, name: &str) -> impl Iterator<Item 
 }
 
 fn order_spec(order: &Order) -> Value {
-    let end = |end: &OrderEnd| {
-        object([("resource", json!(end.resource)), ("action", unless(end.action, OrderAction::Start))])
+    let end_spec = |end: &OrderEnd| {
+        compact_object([("resource", json!(end.resource)), ("action", unless_default(end.action, OrderAction::Start))])
     };
-    let mut first = end(&order.first);
-    if !order.or.is_empty() {
-        let any: Vec<&ResourceId> = std::iter::once(&order.first).chain(&order.or).map(|end| &end.resource).collect();
-        first = object([("anyOf", json!(any)), ("action", unless(order.first.action, OrderAction::Start))]);
+    let mut first = end_spec(&order.first);
+    if !order.alternatives.is_empty() {
+        let any_of: Vec<&ResourceId> =
+            std::iter::once(&order.first).chain(&order.alternatives).map(|end| &end.resource).collect();
+        first = compact_object([
+            ("anyOf", json!(any_of)),
+            ("action", unless_default(order.first.action, OrderAction::Start)),
+        ]);
     }
     if order.any_copy {
         first["anyCopy"] = json!(true);
     }
-    object([
+    compact_object([
         ("first", first),
-        ("then", end(&order.then)),
-        ("strength", unless(order.strength, OrderStrength::Required)),
-        ("symmetric", unless(order.symmetric, order.strength != OrderStrength::Serialize)),
+        ("then", end_spec(&order.then)),
+        ("strength", unless_default(order.strength, OrderStrength::Required)),
+        ("symmetric", unless_default(order.symmetric, order.strength != OrderStrength::Serialize)),
     ])
 }
 
-fn order_sets(sets: &OrderSets) -> Value {
-    let set = |set: &OrderSet| {
-        object([
+fn order_sets_spec(sets: &OrderSets) -> Value {
+    let set_spec = |set: &OrderSet| {
+        compact_object([
             ("members", json!(set.members)),
-            ("sequential", unless(set.sequential, true)),
-            ("requireAll", unless(set.require_all, true)),
-            ("action", unless(set.action, OrderAction::Start)),
+            ("sequential", unless_default(set.sequential, true)),
+            ("requireAll", unless_default(set.require_all, true)),
+            ("action", unless_default(set.action, OrderAction::Start)),
         ])
     };
-    object([
-        ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(set).collect()),
-        ("strength", unless(sets.strength, OrderStrength::Required)),
-        ("symmetric", unless(sets.symmetric, sets.strength != OrderStrength::Serialize)),
+    compact_object([
+        ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(set_spec).collect()),
+        ("strength", unless_default(sets.strength, OrderStrength::Required)),
+        ("symmetric", unless_default(sets.symmetric, sets.strength != OrderStrength::Serialize)),
     ])
 }
 
-fn weight(strength: Strength, weight: u32) -> Value {
+fn weight_value(strength: Strength, weight: u32) -> Value {
     match strength {
         Strength::Preferred | Strength::Avoid if weight >= Score::INFINITY.value().unsigned_abs() => json!("Infinite"),
-        Strength::Preferred | Strength::Avoid => unless(weight, 100),
+        Strength::Preferred | Strength::Avoid => unless_default(weight, 100),
         Strength::Required | Strength::Forbidden => Value::Null,
     }
 }
 
 fn colocation_spec(colocation: &Colocation, spec: &Spec) -> Value {
-    object([
+    compact_object([
         ("resource", json!(colocation.resource.resource)),
         ("role", json!(colocation.resource.role)),
-        ("with", object([("resource", json!(colocation.with.resource)), ("role", json!(colocation.with.role))])),
-        ("strength", unless(colocation.strength, Strength::Required)),
-        ("weight", weight(colocation.strength, colocation.weight)),
+        (
+            "with",
+            compact_object([("resource", json!(colocation.with.resource)), ("role", json!(colocation.with.role))]),
+        ),
+        ("strength", unless_default(colocation.strength, Strength::Required)),
+        ("weight", weight_value(colocation.strength, colocation.weight)),
         ("nodeLabel", json!(colocation.node_label)),
-        ("influence", unless(colocation.influence, spec.influence_of(&colocation.resource.resource))),
+        ("influence", unless_default(colocation.influence, spec.influence_of(&colocation.resource.resource))),
     ])
 }
 
-fn colocation_sets(sets: &ColocationSets) -> Value {
-    let set = |set: &ColocationSet| {
-        let own = set.strength.filter(|own| *own != (sets.strength, sets.weight));
-        object([
+fn colocation_sets_spec(sets: &ColocationSets) -> Value {
+    let set_spec = |set: &ColocationSet| {
+        let own_strength = set.strength.filter(|own_strength| *own_strength != (sets.strength, sets.weight));
+        compact_object([
             ("members", json!(set.members)),
-            ("sequential", unless(set.sequential, true)),
+            ("sequential", unless_default(set.sequential, true)),
             ("role", json!(set.role)),
-            ("strength", json!(own.map(|(word, _)| word))),
-            ("weight", own.map_or(Value::Null, |(word, of)| weight(word, of))),
+            ("strength", json!(own_strength.map(|(strength, _)| strength))),
+            ("weight", own_strength.map_or(Value::Null, |(strength, own_weight)| weight_value(strength, own_weight))),
         ])
     };
-    object([
-        ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(set).collect()),
-        ("strength", unless(sets.strength, Strength::Required)),
-        ("weight", weight(sets.strength, sets.weight)),
+    compact_object([
+        ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(set_spec).collect()),
+        ("strength", unless_default(sets.strength, Strength::Required)),
+        ("weight", weight_value(sets.strength, sets.weight)),
         ("nodeLabel", json!(sets.node_label)),
         ("influence", json!(sets.influence)),
     ])
@@ -591,34 +630,34 @@ fn location_spec(location: &Location) -> Value {
         NodeSelector::Labels(labels) => json!({ "matchLabels": labels }),
         NodeSelector::Rule(rule) => json!({ "rule": rule_spec(rule) }),
     };
-    object([
+    compact_object([
         ("resource", json!(location.resource)),
         ("nodes", nodes),
         ("role", json!(location.role)),
-        ("strength", unless(location.strength, Strength::Required)),
-        ("weight", weight(location.strength, location.weight)),
+        ("strength", unless_default(location.strength, Strength::Required)),
+        ("weight", weight_value(location.strength, location.weight)),
         ("weightFrom", json!(location.weight_from)),
-        ("discovery", unless(location.discovery, Discovery::Always)),
+        ("discovery", unless_default(location.discovery, Discovery::Always)),
     ])
 }
 
 fn rule_spec(rule: &Rule) -> Value {
-    let several = |rules: &[Rule]| -> Value { rules.iter().map(rule_spec).collect() };
+    let rule_list = |rules: &[Rule]| -> Value { rules.iter().map(rule_spec).collect() };
     match rule {
-        Rule::All(rules) => json!({ "all": several(rules) }),
-        Rule::Any(rules) => json!({ "any": several(rules) }),
-        Rule::Label(comparison) => object([
+        Rule::All(rules) => json!({ "all": rule_list(rules) }),
+        Rule::Any(rules) => json!({ "any": rule_list(rules) }),
+        Rule::Label(comparison) => compact_object([
             ("key", json!(comparison.key)),
             ("operator", json!(comparison.operator)),
             ("value", json!(comparison.value)),
             ("as", json!(comparison.compare_as)),
         ]),
         Rule::Between(from, until) => {
-            let word = |moment: &Option<Instant>| json!(moment.map(|moment| moment.to_string()));
-            json!({ "between": object([("from", word(from)), ("until", word(until))]) })
+            let format_bound = |time: &Option<UnixTime>| json!(time.map(|time| time.to_string()));
+            json!({ "between": compact_object([("from", format_bound(from)), ("until", format_bound(until))]) })
         }
-        Rule::After(moment) => json!({ "after": moment.to_string() }),
-        Rule::Before(moment) => json!({ "before": moment.to_string() }),
+        Rule::After(time) => json!({ "after": time.to_string() }),
+        Rule::Before(time) => json!({ "before": time.to_string() }),
         Rule::Calendar(fields) => {
             let fields = fields.iter().map(|(field, span)| (field.as_str().to_owned(), json!(span.to_string())));
             json!({ "calendar": fields.collect::<Map<String, Value>>() })

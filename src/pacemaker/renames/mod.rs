@@ -5,93 +5,99 @@
 //!
 //! Invariant: two objects never get the same name. A valid name stays as it is.
 
-use super::loss::Losses;
-use super::xml::{El, Tree};
+use super::loss::LossCollector;
+use super::xml::{XmlElement, XmlTree};
 use crate::config::pattern;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Names of up to so many letters are valid.
-const LONGEST: usize = 128;
+const MAX_NAME_LENGTH: usize = 128;
 /// To this length a longer name is cut. The import puts prefixes and numbers before and behind some names.
-const CUT: usize = 100;
+const TRUNCATED_LENGTH: usize = 100;
 /// Attributes whose value is a name.
-const REFERENCES: [&str; 11] =
+const REFERENCE_ATTRS: [&str; 11] =
     ["id", "uname", "rsc", "with-rsc", "first", "then", "node", "target", "ticket", "dc-uuid", "devices"];
 /// Settings whose value has names of nodes, or the name of a resource.
-const SETTINGS: [&str; 5] = ["remote-node", "container", "pcmk_host_list", "pcmk_host_map", "pcmk_delay_base"];
+const SETTINGS_WITH_NAMES: [&str; 5] =
+    ["remote-node", "container", "pcmk_host_list", "pcmk_host_map", "pcmk_delay_base"];
 
 /// Makes a valid name from a text. Characters that a name may not contain become `_`.
-pub(super) fn name_of(text: &str) -> String {
-    let length = if text.chars().count() > LONGEST { CUT } else { LONGEST };
-    let allowed = |(place, c): (usize, char)| match c {
-        '.' | '-' if place > 0 => c,
+pub(super) fn sanitize_name(text: &str) -> String {
+    let length = if text.chars().count() > MAX_NAME_LENGTH { TRUNCATED_LENGTH } else { MAX_NAME_LENGTH };
+    let sanitize_char = |(index, c): (usize, char)| match c {
+        '.' | '-' if index > 0 => c,
         _ if c.is_ascii_alphanumeric() => c,
         _ => '_',
     };
-    let name: String = text.chars().take(length).enumerate().map(allowed).collect();
+    let name: String = text.chars().take(length).enumerate().map(sanitize_char).collect();
     if name.is_empty() { "imported".to_owned() } else { name }
 }
 
-fn is_name(text: &str) -> bool {
-    let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'_' | b'.' | b'-');
-    text.len() <= LONGEST && !text.starts_with(['.', '-']) && text.bytes().all(allowed)
+fn is_valid_name(text: &str) -> bool {
+    let is_allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'_' | b'.' | b'-');
+    text.len() <= MAX_NAME_LENGTH && !text.starts_with(['.', '-']) && text.bytes().all(is_allowed)
 }
 
 /// Gives every object of a CIB a valid name.
-pub(super) fn rename(tree: &mut Tree<'_>, losses: &mut Losses) {
-    let table = table(tree, losses);
-    if table.is_empty() {
+pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut LossCollector) {
+    let new_names = choose_new_names(tree, losses);
+    if new_names.is_empty() {
         return;
     }
     for el in tree.elements() {
         for pattern in ["rsc-pattern", "target-pattern"].iter().filter_map(|name| el.attr(name)) {
-            let old = pattern::matching(pattern, table.keys().map(String::as_str)).unwrap_or_default();
-            if let Some(old) = old.first() {
-                losses.matters(el, format!("its pattern is for the name `{old}`, which is `{}` here", table[*old]));
+            let old_matches =
+                pattern::matching_names(pattern, new_names.keys().map(String::as_str)).unwrap_or_default();
+            if let Some(old) = old_matches.first() {
+                losses.add_significant(
+                    el,
+                    format!("its pattern is for the name `{old}`, which is `{}` here", new_names[*old]),
+                );
             }
         }
     }
-    tree.replace(|el, name, value| {
-        let is_reference = REFERENCES.contains(&name) || (name == "value" && is_setting(el));
-        is_reference.then(|| renamed(&table, value)).filter(|new| new != value)
+    tree.replace_values(|el, name, value| {
+        let is_reference = REFERENCE_ATTRS.contains(&name) || (name == "value" && is_setting_with_names(el));
+        is_reference.then(|| replace_names(&new_names, value)).filter(|new| new != value)
     });
 }
 
 /// The new name for each old one that is not valid.
-fn table(tree: &Tree<'_>, losses: &mut Losses) -> BTreeMap<String, String> {
-    let all = || tree.elements().flat_map(|el| names(el).into_iter().flatten().map(move |name| (el, name)));
-    let odd: Vec<(El<'_>, &str)> = all().filter(|(_, name)| !is_name(name)).collect();
-    let mut table: BTreeMap<String, String> = BTreeMap::new();
-    if odd.is_empty() {
-        return table;
+fn choose_new_names(tree: &XmlTree<'_>, losses: &mut LossCollector) -> BTreeMap<String, String> {
+    let all_names =
+        || tree.elements().flat_map(|el| defined_names(el).into_iter().flatten().map(move |name| (el, name)));
+    let invalid: Vec<(XmlElement<'_>, &str)> = all_names().filter(|(_, name)| !is_valid_name(name)).collect();
+    let mut new_names: BTreeMap<String, String> = BTreeMap::new();
+    if invalid.is_empty() {
+        return new_names;
     }
     let mut taken: BTreeSet<String> =
-        all().map(|(_, name)| name).filter(|name| is_name(name)).map(str::to_owned).collect();
-    for (el, old) in odd {
-        let is_new = !table.contains_key(old);
-        let new = table.entry(old.to_owned()).or_insert_with(|| free(&name_of(old), &mut taken));
+        all_names().map(|(_, name)| name).filter(|name| is_valid_name(name)).map(str::to_owned).collect();
+    for (el, old) in invalid {
+        let is_new = !new_names.contains_key(old);
+        let new = new_names.entry(old.to_owned()).or_insert_with(|| reserve_free_name(&sanitize_name(old), &mut taken));
         if el.tag() == "node" {
-            let what = format!("its name `{old}` is `{new}` here, but a machine keeps its name: rename the machine");
-            losses.matters(el, what);
+            let message = format!("its name `{old}` is `{new}` here, but a machine keeps its name: rename the machine");
+            losses.add_significant(el, message);
         } else if is_new {
-            losses.harmless(el, format!("the name `{old}`, which is `{new}` here"));
+            losses.add_harmless(el, format!("the name `{old}`, which is `{new}` here"));
         }
     }
-    table
+    new_names
 }
 
 /// The name, with a number if another object has it.
-fn free(name: &str, taken: &mut BTreeSet<String>) -> String {
-    let start: String = name.chars().take(CUT).collect();
-    let numbered = (2_u32..).map(|number| format!("{start}-{number}"));
-    let free = std::iter::once(name.to_owned()).chain(numbered).find(|name| !taken.contains(name));
-    let free = free.unwrap_or_default();
-    taken.insert(free.clone());
-    free
+fn reserve_free_name(name: &str, taken: &mut BTreeSet<String>) -> String {
+    let stem: String = name.chars().take(TRUNCATED_LENGTH).collect();
+    let numbered = (2_u32..).map(|number| format!("{stem}-{number}"));
+    let free_name = std::iter::once(name.to_owned()).chain(numbered).find(|name| !taken.contains(name));
+    let free_name = free_name.unwrap_or_default();
+    taken.insert(free_name.clone());
+    free_name
 }
 
 /// The names that an element gives to objects.
-fn names(el: El<'_>) -> [Option<&str>; 2] {
+fn defined_names(el: XmlElement<'_>) -> [Option<&str>; 2] {
     match el.tag() {
         "node" | "node_state" => [el.attr("uname").or(el.attr("id")), None],
         "primitive" | "group" | "clone" | "master" | "bundle" | "ticket_state" => [el.attr("id"), None],
@@ -106,24 +112,24 @@ fn names(el: El<'_>) -> [Option<&str>; 2] {
     }
 }
 
-fn is_setting(el: El<'_>) -> bool {
+fn is_setting_with_names(el: XmlElement<'_>) -> bool {
     match el.tag() {
-        "nvpair" => el.attr("name").is_some_and(|name| SETTINGS.contains(&name)),
+        "nvpair" => el.attr("name").is_some_and(|name| SETTINGS_WITH_NAMES.contains(&name)),
         "expression" => el.attr("attribute") == Some("#uname"),
         _ => false,
     }
 }
 
 /// A value with new names: one name, or a list of names that may each have a value behind a colon.
-fn renamed(table: &BTreeMap<String, String>, value: &str) -> String {
-    if let Some(new) = table.get(value) {
+fn replace_names(new_names: &BTreeMap<String, String>, value: &str) -> String {
+    if let Some(new) = new_names.get(value) {
         return new.clone();
     }
-    let word = |word: &str| {
+    let replace_word = |word: &str| {
         let end = word.find([':', '=', ',', ';', ' ', '\t', '\n']).unwrap_or(word.len());
-        format!("{}{}", table.get(&word[..end]).map_or(&word[..end], String::as_str), &word[end..])
+        format!("{}{}", new_names.get(&word[..end]).map_or(&word[..end], String::as_str), &word[end..])
     };
-    value.split_inclusive([',', ';', ' ', '\t', '\n']).map(word).collect()
+    value.split_inclusive([',', ';', ' ', '\t', '\n']).map(replace_word).collect()
 }
 
 #[cfg(test)]

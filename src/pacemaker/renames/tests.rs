@@ -1,12 +1,12 @@
 //! Tests new names with whole CIBs.
 
-use super::{is_name, name_of};
-use crate::{Import, import};
+use super::{is_valid_name, sanitize_name};
+use crate::{CibImport, import};
 use hafen_model::{NodeId, NodeSelector, ResourceId};
 
 const NODES: &str = r#"<node id="1" uname="a"/><node id="2" uname="nörd"/>"#;
 
-fn cib(resources: &str, constraints: &str, status: &str) -> Import {
+fn import_cib(resources: &str, constraints: &str, status: &str) -> CibImport {
     let text = format!(
         r#"<cib dc-uuid="1"><configuration><crm_config/><nodes>{NODES}</nodes><resources>{resources}</resources>
         <constraints>{constraints}</constraints></configuration><status>{status}</status></cib>"#
@@ -14,24 +14,24 @@ fn cib(resources: &str, constraints: &str, status: &str) -> Import {
     import(&text, Some(1_000_000)).unwrap()
 }
 
-fn dummy(id: &str) -> String {
+fn dummy_primitive(id: &str) -> String {
     format!(r#"<primitive id="{id}" class="ocf" provider="heartbeat" type="Dummy"/>"#)
 }
 
 #[test]
-fn a_name_is_valid_and_a_valid_name_stays() {
+fn sanitized_names_are_valid_and_valid_names_stay() {
     for (text, name) in
         [("büro", "b_ro"), ("数据库", "___"), (".b", "_b"), ("-b", "_b"), ("a.b-c_1", "a.b-c_1"), ("", "imported")]
     {
-        assert_eq!(name_of(text), name);
-        assert_eq!((is_name(name), is_name(text)), (true, text == name || text.is_empty()), "{text}");
+        assert_eq!(sanitize_name(text), name);
+        assert_eq!((is_valid_name(name), is_valid_name(text)), (true, text == name || text.is_empty()), "{text}");
     }
-    assert_eq!((name_of(&"a".repeat(128)).len(), name_of(&"a".repeat(200)).len()), (128, 100));
+    assert_eq!((sanitize_name(&"a".repeat(128)).len(), sanitize_name(&"a".repeat(200)).len()), (128, 100));
 }
 
 #[test]
 fn references_and_the_state_have_the_new_names() {
-    let group = format!(r#"<group id="Gruppe ä">{}{}</group>"#, dummy("büro"), dummy("b_ro"));
+    let group = format!(r#"<group id="Gruppe ä">{}{}</group>"#, dummy_primitive("büro"), dummy_primitive("b_ro"));
     let constraints = r##"<rsc_location id="örtlich" rsc="Gruppe ä" node="nörd" score="5"/>
         <rsc_order id="o" first="böro" then="Gruppe ä"/>
         <rsc_location id="l" rsc="böro"><rule id="r" score="5">
@@ -40,20 +40,20 @@ fn references_and_the_state_have_the_new_names() {
         <lrm id="2"><lrm_resources><lrm_resource id="büro" class="ocf" provider="heartbeat" type="Dummy">
         <lrm_rsc_op id="büro_last_0" operation="start" call-id="1" rc-code="0" op-status="0" interval="0"
         transition-key="1:1:0:x" transition-magic="0:0;1:1:0:x"/></lrm_resource></lrm_resources></lrm></node_state>"#;
-    let found = cib(&(group + &dummy("böro")), constraints, status);
-    let names: Vec<&str> = found.spec.resources.keys().map(ResourceId::as_str).collect();
+    let imported = import_cib(&(group + &dummy_primitive("böro")), constraints, status);
+    let names: Vec<&str> = imported.spec.resources.keys().map(ResourceId::as_str).collect();
     assert_eq!(names, ["b_ro", "b_ro-2", "b_ro-3"], "the valid name stays");
-    let members: Vec<&str> = found.spec.groups["Gruppe__"].members.iter().map(ResourceId::as_str).collect();
+    let members: Vec<&str> = imported.spec.groups["Gruppe__"].members.iter().map(ResourceId::as_str).collect();
     assert_eq!(members, ["b_ro-2", "b_ro"]);
-    assert_eq!(found.spec.orders["o"].first.resource.as_str(), "b_ro-3");
+    assert_eq!(imported.spec.orders["o"].first.resource.as_str(), "b_ro-3");
     let node = NodeSelector::Names(vec![NodeId::new("n_rd")]);
-    assert_eq!((&found.spec.locations["_rtlich"].nodes, &found.spec.locations["l"].nodes), (&node, &node));
-    let state = format!("{:?}", found.state);
+    assert_eq!((&imported.spec.locations["_rtlich"].nodes, &imported.spec.locations["l"].nodes), (&node, &node));
+    let state = format!("{:?}", imported.state);
     assert!(state.contains("b_ro-2") && !state.contains('ö') && !state.contains('ü'), "{state}");
 
-    let losses: Vec<String> = found.losses.iter().map(ToString::to_string).collect();
+    let losses: Vec<String> = imported.losses.iter().map(ToString::to_string).collect();
     assert!(losses.iter().any(|loss| loss.ends_with("primitive büro: the name `büro`, which is `b_ro-2` here")));
-    let node = found.losses.iter().find(|loss| loss.at.starts_with("node ") && loss.what.contains("`n_rd`"));
+    let node = imported.losses.iter().find(|loss| loss.element.starts_with("node ") && loss.message.contains("`n_rd`"));
     assert!(node.is_some_and(|loss| loss.changes_plan), "{losses:?}");
 }
 
@@ -61,13 +61,16 @@ fn references_and_the_state_have_the_new_names() {
 fn lists_of_nodes_have_the_new_names_and_outlets_keep_theirs() {
     let device = r#"<primitive id="pdü" class="stonith" type="fence_apc"><instance_attributes id="i">
         <nvpair id="i1" name="pcmk_host_map" value="a:1;nörd:nörd"/></instance_attributes></primitive>"#;
-    let found = cib(device, "", "");
-    let device = &found.spec.devices["pd_"];
+    let imported = import_cib(device, "", "");
+    let device = &imported.spec.devices["pd_"];
     assert_eq!(device.targets[&NodeId::new("n_rd")], "nörd");
 }
 
 #[test]
 fn a_pattern_for_an_old_name_is_a_loss() {
-    let found = cib(&dummy("büro"), r#"<rsc_location id="l" rsc-pattern="^bü" node="a" score="5"/>"#, "");
-    assert!(found.losses.iter().any(|loss| loss.changes_plan && loss.what.contains("pattern is for the name `büro`")));
+    let imported =
+        import_cib(&dummy_primitive("büro"), r#"<rsc_location id="l" rsc-pattern="^bü" node="a" score="5"/>"#, "");
+    assert!(
+        imported.losses.iter().any(|loss| loss.changes_plan && loss.message.contains("pattern is for the name `büro`"))
+    );
 }

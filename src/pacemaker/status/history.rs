@@ -1,6 +1,6 @@
 //! Reads the history of one resource on one node: whether it runs there, in which role, and what failed.
 //!
-//! Input: an `lrm_resource` with its `lrm_rsc_op` entries, and the configured operations. Output: a [`Found`].
+//! Input: an `lrm_resource` with its `lrm_rsc_op` entries, and the configured operations. Output: a [`HistorySummary`].
 //!
 //! Semantics as in Pacemaker Explained, "Action history", and Pacemaker Administration, "agents": the entries are read
 //! in the order of their calls. An unexpected result is a failure, and `on-fail` decides its consequence. A later
@@ -8,108 +8,108 @@
 //!
 //! Deliberately absent: other nodes. `migrations` combines what both sides of a migration report.
 
-use crate::config::operations::{Op, usual};
-use crate::xml::El;
+use crate::config::operations::{CibOperation, default_on_fail};
+use crate::xml::XmlElement;
 use hafen_model::{ActionKind, ExecStatus, OnFail, Role};
 use hafen_state::FailureKind;
 use std::collections::BTreeMap;
 
 /// The result of reading a history.
 #[derive(Debug, Clone)]
-pub(crate) struct Found<'a> {
+pub(crate) struct HistorySummary<'a> {
     /// None: the resource is stopped.
     pub role: Option<Role>,
     /// The history says at least something about the resource.
-    pub known: bool,
-    pub pending: Option<ActionKind>,
+    pub is_known: bool,
+    pub pending_action: Option<ActionKind>,
     /// A failure that no later success has ended, with its consequence.
-    pub failure: Option<Failed>,
+    pub failure: Option<HistoryFailure>,
     /// This node may not run the resource, whatever the fail count is.
-    pub banned: bool,
+    pub is_banned: bool,
     /// No node may run the resource.
-    pub banned_everywhere: bool,
+    pub is_banned_everywhere: bool,
     /// The node lacks something that the resource needs.
     pub not_installed: bool,
     /// A failure was ignored, because `on-fail` says so.
-    pub ignored: bool,
+    pub has_ignored_failure: bool,
     /// Set if the newest entry that changed something is a live migration, from or to this node.
-    pub migration: Option<Migration<'a>>,
-    pub last: (ActionKind, ExecStatus),
+    pub migration: Option<MigrationRecord<'a>>,
+    pub last_result: (ActionKind, ExecStatus),
     /// When it started or last changed its state, in seconds since 1970.
-    pub changed: i64,
+    pub changed_at: i64,
     /// The history contains more than probes.
-    pub touched: bool,
+    pub has_non_probe_entry: bool,
     /// The resource runs with other parameters than the configured ones.
-    pub outdated: Option<Outdated>,
+    pub outdated: Option<ParameterChange>,
 }
 
 /// What is necessary to apply changed parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outdated {
+pub(crate) enum ParameterChange {
     Restart,
     Reload,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Failed {
+pub(crate) struct HistoryFailure {
     pub action: ActionKind,
     pub kind: FailureKind,
     pub on_fail: OnFail,
     pub rc: i32,
-    pub at: i64,
+    pub timestamp: i64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Migration<'a> {
+pub(crate) struct MigrationRecord<'a> {
     pub peer: &'a str,
-    pub away: bool,
-    pub failed: bool,
-    pub pending: bool,
-    pub at: i64,
+    pub is_outgoing: bool,
+    pub has_failed: bool,
+    pub is_pending: bool,
+    pub timestamp: i64,
 }
 
 /// Facts from outside the history that decide how to read it.
 #[derive(Clone, Copy)]
-pub(crate) struct Context<'c> {
-    pub ops: &'c [Op],
-    pub fencing: bool,
-    pub promotable: bool,
-    pub fence_device: bool,
+pub(crate) struct HistoryContext<'c> {
+    pub ops: &'c [CibOperation],
+    pub fencing_enabled: bool,
+    pub is_promotable: bool,
+    pub is_fence_device: bool,
     /// A restart of the container around the resource, or fencing the node that the connection leads to, resolves a
     /// failure.
-    pub mended_around: bool,
+    pub recovers_via_container: bool,
     /// The resource is unmanaged: if a check finds it stopped, that is no failure.
-    pub unmanaged: bool,
+    pub is_unmanaged: bool,
     /// The parameters with which it would start now; None: do not compare them.
     pub params: Option<&'c BTreeMap<&'c str, &'c str>>,
     /// Failures at or before this second have expired.
-    pub expired: Option<i64>,
+    pub expired_until: Option<i64>,
 }
 
-struct Entry<'a> {
-    el: El<'a>,
+struct LrmOperation<'a> {
+    el: XmlElement<'a>,
     action: ActionKind,
     interval_ms: u64,
-    call: i64,
-    status: i32,
+    call_id: i64,
+    op_status: i32,
     rc: i32,
-    expected: Option<i32>,
-    at: i64,
+    expected_rc: Option<i32>,
+    timestamp: i64,
 }
 
-fn number<T: std::str::FromStr + Default>(text: Option<&str>) -> T {
+fn parse_or_default<T: std::str::FromStr + Default>(text: Option<&str>) -> T {
     text.and_then(|text| text.trim_ascii().parse().ok()).unwrap_or_default()
 }
 
 /// The exit status in a key of the form `ACTION:GRAPH:EXPECTED_RC:UUID`.
-fn expected(key: &str) -> Option<i32> {
-    let mut colons = key.bytes().enumerate().filter(|(_, byte)| *byte == b':').map(|(place, _)| place);
+fn parse_expected_rc(key: &str) -> Option<i32> {
+    let mut colons = key.bytes().enumerate().filter(|(_, byte)| *byte == b':').map(|(index, _)| index);
     key[colons.nth(1)? + 1..colons.next()?].parse().ok()
 }
 
-fn entries<'a>(resource: El<'a>) -> Vec<Entry<'a>> {
-    let read = |el: El<'a>| {
-        let interval_ms = number(el.attr("interval"));
+fn read_entries<'a>(resource: XmlElement<'a>) -> Vec<LrmOperation<'a>> {
+    let read_entry = |el: XmlElement<'a>| {
+        let interval_ms = parse_or_default(el.attr("interval"));
         let action = match el.attr("operation")? {
             "monitor" if interval_ms == 0 => ActionKind::Probe,
             "monitor" | "asyncmon" => ActionKind::Monitor,
@@ -121,87 +121,99 @@ fn entries<'a>(resource: El<'a>) -> Vec<Entry<'a>> {
             "migrate_from" => ActionKind::MigrateFrom,
             _ => return None,
         };
-        let (call, at) = (number(el.attr("call-id")), number(el.attr("last-rc-change")));
-        let (status, rc) = (number(el.attr("op-status")), number(el.attr("rc-code")));
-        let expected = el.attr("transition-key").and_then(expected);
-        Some(Entry { el, action, interval_ms, call, status, rc, expected, at })
+        let (call_id, timestamp) = (parse_or_default(el.attr("call-id")), parse_or_default(el.attr("last-rc-change")));
+        let (op_status, rc) = (parse_or_default(el.attr("op-status")), parse_or_default(el.attr("rc-code")));
+        let expected_rc = el.attr("transition-key").and_then(parse_expected_rc);
+        Some(LrmOperation { el, action, interval_ms, call_id, op_status, rc, expected_rc, timestamp })
     };
-    let mut entries: Vec<Entry<'a>> = resource.all("lrm_rsc_op").filter_map(read).collect();
+    let mut entries: Vec<LrmOperation<'a>> = resource.children_named("lrm_rsc_op").filter_map(read_entry).collect();
     // A pending operation was requested last. A repeated operation keeps its number, and the entry of its last failure
     // has the same number, so the time decides.
-    entries.sort_by_key(|entry| (if entry.call < 0 { i64::MAX } else { entry.call }, entry.at));
+    entries.sort_by_key(|entry| (if entry.call_id < 0 { i64::MAX } else { entry.call_id }, entry.timestamp));
     entries
 }
 
-pub(crate) fn read<'a>(resource: El<'a>, context: &Context<'_>) -> Found<'a> {
-    let mut found = Found {
+pub(crate) fn read_history<'a>(resource: XmlElement<'a>, context: &HistoryContext<'_>) -> HistorySummary<'a> {
+    let mut summary = HistorySummary {
         role: None,
-        known: false,
-        pending: None,
+        is_known: false,
+        pending_action: None,
         failure: None,
-        banned: false,
-        banned_everywhere: false,
-        ignored: false,
+        is_banned: false,
+        is_banned_everywhere: false,
+        has_ignored_failure: false,
         not_installed: false,
         migration: None,
-        last: (ActionKind::Probe, ExecStatus::Exited(0)),
-        changed: 0,
-        touched: false,
+        last_result: (ActionKind::Probe, ExecStatus::Exited(0)),
+        changed_at: 0,
+        has_non_probe_entry: false,
         outdated: None,
     };
-    let entries = entries(resource);
+    let entries = read_entries(resource);
     for entry in &entries {
-        found.entry(entry, context);
+        summary.apply_entry(entry, context);
     }
-    if found.role.is_some() {
-        found.outdated = outdated(&entries, context);
+    if summary.role.is_some() {
+        summary.outdated = detect_param_change(&entries, context);
     }
-    found
+    summary
 }
 
 /// Compares the parameters that were used with the configured ones, by their digest (Pacemaker Explained, `op-digest`).
-fn outdated(entries: &[Entry<'_>], context: &Context<'_>) -> Option<Outdated> {
+fn detect_param_change(entries: &[LrmOperation<'_>], context: &HistoryContext<'_>) -> Option<ParameterChange> {
     let params = context.params?;
-    let begins = |entry: &Entry<'_>| matches!(entry.action, ActionKind::Start | ActionKind::MigrateFrom);
-    let from = entries.iter().rposition(|entry| begins(entry) && entry.status != 1).unwrap_or(0);
-    let mut found = None;
-    for entry in &entries[from..] {
-        let counts = begins(entry) || matches!(entry.action, ActionKind::Probe | ActionKind::Promote);
-        if !counts {
+    let is_start = |entry: &LrmOperation<'_>| matches!(entry.action, ActionKind::Start | ActionKind::MigrateFrom);
+    let last_start = entries.iter().rposition(|entry| is_start(entry) && entry.op_status != 1).unwrap_or(0);
+    let mut outdated = None;
+    for entry in &entries[last_start..] {
+        let has_digest = is_start(entry) || matches!(entry.action, ActionKind::Probe | ActionKind::Promote);
+        if !has_digest {
             continue;
         }
         let name = entry.el.attr("operation").unwrap_or("");
-        let extra = context.ops.iter().find(|op| op.name == name && op.interval_ms == entry.interval_ms);
+        let configured_op = context.ops.iter().find(|op| op.name == name && op.interval_ms == entry.interval_ms);
         let mut params = params.clone();
-        let extra: BTreeMap<&str, &str> =
-            extra.into_iter().flat_map(|op| &op.params).map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        params.extend(&extra);
-        let matches = |name: &str, counts: &dyn Fn(&str) -> bool| {
-            let kept = params.iter().filter(|(name, _)| counts(name));
-            entry.el.attr(name).is_some_and(|used| used == digest(kept.map(|(name, value)| (*name, *value))))
+        let op_params: BTreeMap<&str, &str> = configured_op
+            .into_iter()
+            .flat_map(|op| &op.params)
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
+        params.extend(&op_params);
+        let digest_matches = |name: &str, is_included: &dyn Fn(&str) -> bool| {
+            let included = params.iter().filter(|(name, _)| is_included(name));
+            entry
+                .el
+                .attr(name)
+                .is_some_and(|recorded| recorded == params_digest(included.map(|(name, value)| (*name, *value))))
         };
         // Secret parameters are masked in the CIB and cannot be compared. Parameters that the fencer itself reads are
         // not passed to the fence agent.
-        let is_shown = |name: &str, secret: &str| {
-            let fencer = context.fence_device && name.starts_with("pcmk_");
-            !fencer && !secret.split_whitespace().any(|other| other == name)
+        let is_public = |name: &str, secure_params: &str| {
+            let is_fencer_param = context.is_fence_device && name.starts_with("pcmk_");
+            !is_fencer_param && !secure_params.split_whitespace().any(|other| other == name)
         };
-        let secret = entry.el.attr("op-secure-params").unwrap_or("");
+        let secure_params = entry.el.attr("op-secure-params").unwrap_or("");
         let is_hidden = |name: &str| params.get(name).is_some_and(|value| is_masked(value));
-        let hidden = secret.split_whitespace().any(is_hidden);
-        if matches("op-digest", &|_| true) || (hidden && matches("op-secure-digest", &|name| is_shown(name, secret))) {
+        let has_masked_secret = secure_params.split_whitespace().any(is_hidden);
+        if digest_matches("op-digest", &|_| true)
+            || (has_masked_secret && digest_matches("op-secure-digest", &|name| is_public(name, secure_params)))
+        {
             continue;
         }
-        let forces = entry.el.attr("op-force-restart").unwrap_or("");
+        let restart_params = entry.el.attr("op-force-restart").unwrap_or("");
         // A parameter that only this operation gets cannot be reloaded.
-        let forces = |name: &str| extra.contains_key(name) || forces.split_whitespace().any(|other| other == name);
-        let restarts = params.iter().filter(|(name, _)| forces(name)).map(|(name, value)| (*name, *value));
+        let forces_restart =
+            |name: &str| op_params.contains_key(name) || restart_params.split_whitespace().any(|other| other == name);
+        let restart_values =
+            params.iter().filter(|(name, _)| forces_restart(name)).map(|(name, value)| (*name, *value));
         match entry.el.attr("op-restart-digest") {
-            Some(used) if used == digest(restarts) && entry.status != -1 => found = found.or(Some(Outdated::Reload)),
-            Some(_) | None => return Some(Outdated::Restart),
+            Some(recorded) if recorded == params_digest(restart_values) && entry.op_status != -1 => {
+                outdated = outdated.or(Some(ParameterChange::Reload))
+            }
+            Some(_) | None => return Some(ParameterChange::Restart),
         }
     }
-    found
+    outdated
 }
 
 /// Whether the CIB shows asterisks instead of the value.
@@ -210,7 +222,7 @@ fn is_masked(value: &str) -> bool {
 }
 
 /// The digest of parameters in order of their names, computed as Pacemaker does.
-fn digest<'p>(params: impl Iterator<Item = (&'p str, &'p str)>) -> String {
+fn params_digest<'p>(params: impl Iterator<Item = (&'p str, &'p str)>) -> String {
     use md5::Digest as _;
     let mut text = String::from(" <parameters");
     for (name, value) in params {
@@ -232,16 +244,16 @@ fn digest<'p>(params: impl Iterator<Item = (&'p str, &'p str)>) -> String {
     format!("{:x}", md5::Md5::digest(text.as_bytes()))
 }
 
-impl<'a> Found<'a> {
+impl<'a> HistorySummary<'a> {
     /// Whether something failed that must appear in the records.
-    pub fn failed_somehow(&self) -> bool {
-        self.banned || self.banned_everywhere || self.failure.is_some()
+    pub fn has_failure_to_record(&self) -> bool {
+        self.is_banned || self.is_banned_everywhere || self.failure.is_some()
     }
 
-    fn entry(&mut self, entry: &Entry<'a>, context: &Context<'_>) {
-        match entry.status {
+    fn apply_entry(&mut self, entry: &LrmOperation<'a>, context: &HistoryContext<'_>) {
+        match entry.op_status {
             1 => return,
-            -1 => return self.pending_entry(entry, context),
+            -1 => return self.apply_pending(entry, context),
             _ => {}
         }
         let mut rc = match entry.rc {
@@ -249,146 +261,147 @@ impl<'a> Found<'a> {
             191 => 8,
             rc => rc,
         };
-        let expected = entry.expected.unwrap_or(if entry.action == ActionKind::Probe { 7 } else { 0 });
-        let probe = entry.action == ActionKind::Probe;
-        let last = if entry.status == 2 { ExecStatus::TimedOut } else { ExecStatus::Exited(entry.rc) };
-        self.last = (entry.action, last);
+        let expected_rc = entry.expected_rc.unwrap_or(if entry.action == ActionKind::Probe { 7 } else { 0 });
+        let is_probe = entry.action == ActionKind::Probe;
+        let exec_status = if entry.op_status == 2 { ExecStatus::TimedOut } else { ExecStatus::Exited(entry.rc) };
+        self.last_result = (entry.action, exec_status);
         // If the agent could not be executed properly, an exit code of 0 does not mean success.
-        let executed = matches!(entry.status, 0 | 4);
-        if !executed && rc == 0 {
+        let was_executed = matches!(entry.op_status, 0 | 4);
+        if !was_executed && rc == 0 {
             rc = 1;
         }
-        let seen_stopped = context.unmanaged && rc == 7;
+        let seen_stopped = context.is_unmanaged && rc == 7;
         // An error is a failure even if it was expected.
-        let ok = executed && matches!(rc, 0 | 7 | 8) && (rc == expected || seen_stopped || probe);
-        if ok {
-            return self.success(entry, rc);
+        let succeeded = was_executed && matches!(rc, 0 | 7 | 8) && (rc == expected_rc || seen_stopped || is_probe);
+        if succeeded {
+            return self.apply_success(entry, rc);
         }
-        if context.expired.is_some_and(|until| entry.at <= until) {
-            self.known = true;
+        if context.expired_until.is_some_and(|until| entry.timestamp <= until) {
+            self.is_known = true;
             return;
         }
-        if probe && (matches!(rc, 2 | 5) || entry.status == 7) {
+        if is_probe && (matches!(rc, 2 | 5) || entry.op_status == 7) {
             // The node lacks what the resource needs, so the resource does not run there.
-            self.known = true;
+            self.is_known = true;
             self.not_installed = true;
             return;
         }
-        let on_fail = on_fail(entry, context);
+        let on_fail = on_fail_of(entry, context);
         if on_fail == OnFail::Ignore {
-            self.ignored = true;
-            return self.success(entry, expected);
+            self.has_ignored_failure = true;
+            return self.apply_success(entry, expected_rc);
         }
-        self.fail(entry, rc, on_fail, context);
+        self.apply_failure(entry, rc, on_fail, context);
     }
 
-    fn pending_entry(&mut self, entry: &Entry<'a>, context: &Context<'_>) {
-        let active = if context.promotable { Role::Unpromoted } else { Role::Started };
+    fn apply_pending(&mut self, entry: &LrmOperation<'a>, context: &HistoryContext<'_>) {
+        let active_role = if context.is_promotable { Role::Unpromoted } else { Role::Started };
         match entry.action {
-            ActionKind::Start => self.role = Some(active),
-            ActionKind::Promote => self.role = self.role.or(Some(active)),
-            ActionKind::MigrateTo => self.migrated(entry, true, false, true),
+            ActionKind::Start => self.role = Some(active_role),
+            ActionKind::Promote => self.role = self.role.or(Some(active_role)),
+            ActionKind::MigrateTo => self.record_migration(entry, true, false, true),
             ActionKind::MigrateFrom => {
-                self.role = Some(active);
-                self.migrated(entry, false, false, true);
+                self.role = Some(active_role);
+                self.record_migration(entry, false, false, true);
             }
             ActionKind::Probe | ActionKind::Monitor | ActionKind::Stop | ActionKind::Demote => return,
             ActionKind::Notify | ActionKind::Reload => return,
         }
-        self.known = true;
-        self.pending = Some(entry.action);
+        self.is_known = true;
+        self.pending_action = Some(entry.action);
     }
 
-    fn migrated(&mut self, entry: &Entry<'a>, away: bool, failed: bool, pending: bool) {
-        let peer = entry.el.attr(if away { "migrate_target" } else { "migrate_source" });
-        self.migration = peer.map(|peer| Migration { peer, away, failed, pending, at: entry.at });
+    fn record_migration(&mut self, entry: &LrmOperation<'a>, is_outgoing: bool, has_failed: bool, is_pending: bool) {
+        let peer = entry.el.attr(if is_outgoing { "migrate_target" } else { "migrate_source" });
+        self.migration =
+            peer.map(|peer| MigrationRecord { peer, is_outgoing, has_failed, is_pending, timestamp: entry.timestamp });
     }
 
-    fn success(&mut self, entry: &Entry<'a>, rc: i32) {
-        self.known = true;
-        self.pending = None;
-        let mut forgives = false;
+    fn apply_success(&mut self, entry: &LrmOperation<'a>, rc: i32) {
+        self.is_known = true;
+        self.pending_action = None;
+        let mut clears_failure = false;
         match entry.action {
             // Whatever the action was: the resource does not run, and that is no failure.
             _ if rc == 7 => {
-                (self.role, forgives) = (None, true);
+                (self.role, clears_failure) = (None, true);
                 self.migration = None;
             }
             ActionKind::Probe | ActionKind::Monitor => match rc {
                 8 => self.role = Some(Role::Promoted),
                 _ if self.role.is_none() => self.role = Some(Role::Started),
-                _ => forgives = self.failure.is_some_and(|failure| failure.action == entry.action),
+                _ => clears_failure = self.failure.is_some_and(|failure| failure.action == entry.action),
             },
             ActionKind::Start => {
-                (self.role, forgives, self.migration) = (Some(Role::Started), true, None);
+                (self.role, clears_failure, self.migration) = (Some(Role::Started), true, None);
                 self.not_installed = false;
             }
-            ActionKind::Stop => (self.role, forgives) = (None, true),
-            ActionKind::Promote => (self.role, forgives) = (Some(Role::Promoted), true),
+            ActionKind::Stop => (self.role, clears_failure) = (None, true),
+            ActionKind::Promote => (self.role, clears_failure) = (Some(Role::Promoted), true),
             ActionKind::Demote => {
                 self.role = Some(Role::Unpromoted);
-                forgives = self.failure.is_some_and(|failure| failure.on_fail == OnFail::Demote);
+                clears_failure = self.failure.is_some_and(|failure| failure.on_fail == OnFail::Demote);
             }
-            ActionKind::MigrateTo => self.migrated(entry, true, false, false),
+            ActionKind::MigrateTo => self.record_migration(entry, true, false, false),
             ActionKind::MigrateFrom => {
-                (self.role, forgives) = (Some(Role::Started), true);
-                self.migrated(entry, false, false, false);
+                (self.role, clears_failure) = (Some(Role::Started), true);
+                self.record_migration(entry, false, false, false);
             }
             ActionKind::Notify | ActionKind::Reload => {}
         }
         if entry.action != ActionKind::Probe {
-            self.touched = true;
+            self.has_non_probe_entry = true;
         }
         if !matches!(entry.action, ActionKind::Monitor) {
-            self.changed = entry.at;
+            self.changed_at = entry.timestamp;
         }
-        let stays = self.failure.is_some_and(|failure| match failure.on_fail {
+        let is_sticky_failure = self.failure.is_some_and(|failure| match failure.on_fail {
             OnFail::Stop | OnFail::Standby | OnFail::Fence | OnFail::Move => true,
             OnFail::Restart | OnFail::Ignore | OnFail::Block | OnFail::Demote => false,
         });
-        if forgives && !stays {
+        if clears_failure && !is_sticky_failure {
             self.failure = None;
         }
     }
 
-    fn fail(&mut self, entry: &Entry<'a>, rc: i32, on_fail: OnFail, context: &Context<'_>) {
-        self.known = true;
-        self.touched = true;
-        self.pending = None;
-        let active = Some(self.role.unwrap_or(Role::Started));
+    fn apply_failure(&mut self, entry: &LrmOperation<'a>, rc: i32, on_fail: OnFail, context: &HistoryContext<'_>) {
+        self.is_known = true;
+        self.has_non_probe_entry = true;
+        self.pending_action = None;
+        let active_role = Some(self.role.unwrap_or(Role::Started));
         self.role = match (entry.action, rc) {
-            (ActionKind::Promote, _) | (_, 8 | 9) if context.promotable => Some(Role::Promoted),
+            (ActionKind::Promote, _) | (_, 8 | 9) if context.is_promotable => Some(Role::Promoted),
             // A blocked resource is left alone, so it is still promoted.
             (ActionKind::Demote, _) if on_fail == OnFail::Block => Some(Role::Promoted),
             (ActionKind::Demote, _) => Some(Role::Unpromoted),
-            (_, _) => active,
+            (_, _) => active_role,
         };
         match entry.action {
-            ActionKind::MigrateTo => self.migrated(entry, true, true, false),
-            ActionKind::MigrateFrom => self.migrated(entry, false, true, false),
+            ActionKind::MigrateTo => self.record_migration(entry, true, true, false),
+            ActionKind::MigrateFrom => self.record_migration(entry, false, true, false),
             _ => {}
         }
-        let kind = match (entry.status, rc) {
+        let kind = match (entry.op_status, rc) {
             (2, _) => FailureKind::TimedOut,
             (_, 7) => FailureKind::Died,
             (_, 5) => FailureKind::NotInstalled,
             (_, _) => FailureKind::Failed,
         };
-        let stop = entry.action == ActionKind::Stop;
-        match (entry.status, rc) {
-            (6, _) | (_, 6) if !stop => self.banned_everywhere = true,
+        let is_stop = entry.action == ActionKind::Stop;
+        match (entry.op_status, rc) {
+            (6, _) | (_, 6) if !is_stop => self.is_banned_everywhere = true,
             // If a stop failed, the resource does not start on this node again.
-            (_, _) if stop => self.banned = true,
-            (3, _) => self.banned = true,
-            (5 | 7, _) | (_, 2 | 4 | 5) => self.banned = true,
-            (_, 3) if entry.action != ActionKind::Monitor => self.banned = true,
+            (_, _) if is_stop => self.is_banned = true,
+            (3, _) => self.is_banned = true,
+            (5 | 7, _) | (_, 2 | 4 | 5) => self.is_banned = true,
+            (_, 3) if entry.action != ActionKind::Monitor => self.is_banned = true,
             (_, _) => {}
         }
-        let failed = Failed { action: entry.action, kind, on_fail, rc, at: entry.at };
-        if self.failure.is_none_or(|known| severity(known.on_fail) <= severity(on_fail)) {
-            self.failure = Some(failed);
+        let failure = HistoryFailure { action: entry.action, kind, on_fail, rc, timestamp: entry.timestamp };
+        if self.failure.is_none_or(|previous| severity(previous.on_fail) <= severity(on_fail)) {
+            self.failure = Some(failure);
         }
-        self.changed = entry.at;
+        self.changed_at = entry.timestamp;
     }
 }
 
@@ -408,9 +421,11 @@ pub(crate) fn severity(on_fail: OnFail) -> u8 {
 
 /// The consequence of a failure. An operation is found by its name and interval, so the settings of a repeated monitor
 /// do not apply to a probe.
-fn on_fail(entry: &Entry<'_>, context: &Context<'_>) -> OnFail {
+fn on_fail_of(entry: &LrmOperation<'_>, context: &HistoryContext<'_>) -> OnFail {
     let name = entry.el.attr("operation").unwrap_or("");
     let op = context.ops.iter().find(|op| op.name == name && op.interval_ms == entry.interval_ms);
-    let usual = || if context.mended_around { OnFail::Restart } else { usual(name, context.fencing) };
-    op.and_then(|op| op.on_fail).unwrap_or_else(usual)
+    let default_policy = || {
+        if context.recovers_via_container { OnFail::Restart } else { default_on_fail(name, context.fencing_enabled) }
+    };
+    op.and_then(|op| op.on_fail).unwrap_or_else(default_policy)
 }

@@ -7,60 +7,69 @@
 //! Deliberately absent: clones, because their copies are never migrated.
 
 use super::history;
-use super::{Item, StatusReader, incarnation};
+use super::{ResourceHistory, StatusReader, incarnation};
 use hafen_model::{ActionKind, NodeId, Role};
-use hafen_state::{ClaimKey, Failure, FailureKind, Membership, Phase, ProbeKey};
+use hafen_state::{ClaimFailure, ClaimKey, FailureKind, Membership, Phase, ProbeKey};
 
 impl<'a> StatusReader<'_, 'a> {
     /// Combines what both nodes report about one migration.
-    pub(crate) fn migrate(&mut self, items: &[Item<'a>], place: usize, migration: history::Migration<'a>) {
-        let item = &items[place];
-        if !migration.away || self.is_cloned(item.base) {
+    pub(crate) fn merge_migration(
+        &mut self,
+        histories: &[ResourceHistory<'a>],
+        index: usize,
+        migration: history::MigrationRecord<'a>,
+    ) {
+        let history = &histories[index];
+        if !migration.is_outgoing || self.is_cloned(history.primitive_id) {
             return;
         }
-        let is_peer = |other: &&Item<'a>| {
-            other.base == item.base && self.ground.facts[self.nodes[other.node].facts].name == migration.peer
+        let is_peer = |candidate: &&ResourceHistory<'a>| {
+            candidate.primitive_id == history.primitive_id
+                && self.context.facts[self.nodes[candidate.node_index].facts_index].name == migration.peer
         };
-        let other = items.iter().find(is_peer);
-        let here = self.key(item.base, None, item.node);
-        let there = ClaimKey { instance: here.instance.clone(), node: NodeId::new(migration.peer) };
-        let is_there = self.state.nodes.get(&there.node).is_some_and(|node| node.membership == Membership::Online);
-        let newer = other.is_some_and(|other| {
-            if migration.at > 0 && other.found.changed > 0 {
-                other.found.changed > migration.at
+        let peer_history = histories.iter().find(is_peer);
+        let source_key = self.claim_key(history.primitive_id, None, history.node_index);
+        let target_key = ClaimKey { instance: source_key.instance.clone(), node: NodeId::new(migration.peer) };
+        let is_target_online =
+            self.state.nodes.get(&target_key.node).is_some_and(|node| node.membership == Membership::Online);
+        let is_target_newer = peer_history.is_some_and(|peer| {
+            if migration.timestamp > 0 && peer.summary.changed_at > 0 {
+                peer.summary.changed_at > migration.timestamp
             } else {
-                other.found.touched
+                peer.summary.has_non_probe_entry
             }
         });
-        let arrived = other.filter(|other| other.found.role.is_some()).and_then(|other| other.found.migration);
-        let arrived = arrived.filter(|arrived| !arrived.away);
-        let stopped_here = item.found.role.is_none();
-        match arrived {
+        let arrival = peer_history.filter(|peer| peer.summary.role.is_some()).and_then(|peer| peer.summary.migration);
+        let arrival = arrival.filter(|arrival| !arrival.is_outgoing);
+        let is_stopped_on_source = history.summary.role.is_none();
+        match arrival {
             // If the other node has no history of the resource, somebody cleaned it up meanwhile, and a probe will
             // tell.
-            _ if stopped_here && is_there && !newer && other.is_some() => self.ensure(item, &there, Phase::Running),
-            _ if stopped_here => {}
-            Some(arrived) if arrived.failed => self.fail_migration(&here, ActionKind::MigrateTo),
+            _ if is_stopped_on_source && is_target_online && !is_target_newer && peer_history.is_some() => {
+                self.ensure_claim(history, &target_key, Phase::Running)
+            }
+            _ if is_stopped_on_source => {}
+            Some(arrival) if arrival.has_failed => self.fail_migration(&source_key, ActionKind::MigrateTo),
             // The instance has arrived. Only the stop on this node is still due.
-            Some(arrived) if !arrived.pending => self.phase(&here, Phase::Stopping),
-            None if newer || !is_there => self.fail_migration(&here, ActionKind::MigrateTo),
-            None if other.is_none() => {}
+            Some(arrival) if !arrival.is_pending => self.set_phase(&source_key, Phase::Stopping),
+            None if is_target_newer || !is_target_online => self.fail_migration(&source_key, ActionKind::MigrateTo),
+            None if peer_history.is_none() => {}
             // It is unknown how far the migration got.
-            None if migration.failed => {
-                self.ensure(item, &there, Phase::Running);
-                self.fail_migration(&there, ActionKind::MigrateFrom);
+            None if migration.has_failed => {
+                self.ensure_claim(history, &target_key, Phase::Running);
+                self.fail_migration(&target_key, ActionKind::MigrateFrom);
             }
             // The migration is still under way.
             Some(_) | None => {
-                self.phase(&here, Phase::MigratingTo);
-                self.ensure(item, &there, Phase::MigratingFrom);
+                self.set_phase(&source_key, Phase::MigratingTo);
+                self.ensure_claim(history, &target_key, Phase::MigratingFrom);
             }
         }
     }
 
     fn fail_migration(&mut self, key: &ClaimKey, action: ActionKind) {
         if let Some(claim) = self.state.claims.get_mut(key) {
-            claim.failure.get_or_insert(Failure {
+            claim.failure.get_or_insert(ClaimFailure {
                 action,
                 kind: FailureKind::Failed,
                 at_ms: 0,
@@ -71,22 +80,22 @@ impl<'a> StatusReader<'_, 'a> {
         }
     }
 
-    fn phase(&mut self, key: &ClaimKey, phase: Phase) {
+    fn set_phase(&mut self, key: &ClaimKey, phase: Phase) {
         if let Some(claim) = self.state.claims.get_mut(key) {
             claim.phase = phase;
         }
     }
 
     /// Makes sure that a node has a claim for an instance that only the other node reports.
-    fn ensure(&mut self, item: &Item<'a>, key: &ClaimKey, phase: Phase) {
+    fn ensure_claim(&mut self, history: &ResourceHistory<'a>, key: &ClaimKey, phase: Phase) {
         if !self.state.claims.contains_key(key) {
-            let mut claim = self.claim(item, Role::Started);
+            let mut claim = self.build_claim(history, Role::Started);
             claim.incarnation = incarnation(key.node.as_str());
             claim.failure = None;
             self.state.claims.insert(key.clone(), claim);
-            let probe = ProbeKey { resource: key.instance.resource.clone(), node: key.node.clone() };
-            self.state.probes.remove(&probe);
+            let probe_key = ProbeKey { resource: key.instance.resource.clone(), node: key.node.clone() };
+            self.state.probes.remove(&probe_key);
         }
-        self.phase(key, phase);
+        self.set_phase(key, phase);
     }
 }

@@ -14,221 +14,238 @@ pub(crate) mod migrations;
 pub(crate) mod nodes;
 pub(crate) mod roster;
 
-use super::Ground;
-use super::xml::El;
+use super::ImportContext;
+use super::xml::XmlElement;
 use crate::config::bundles::aliases;
-use crate::config::resources::agent;
-use crate::values::{milliseconds, score};
+use crate::config::resources::agent_ref;
+use crate::values::{parse_score, seconds_to_ms};
 use hafen_model::{
-    ActionKind, BootId, Definition, Digest, Epoch, ExecStatus, FailurePolicy, Incarnation, InstanceId, LogIndex, Node,
-    NodeId, NodeRole, OnFail, OverrideId, Reading, Requires, Resource, ResourceId, Role, Spec, TargetRole,
+    ActionKind, BootId, Digest, Epoch, ExecStatus, FailurePolicy, Incarnation, InstanceDefinition, InstanceId,
+    LogIndex, MonitorResult, NodeDefinition, NodeId, NodeRole, OnFail, OverrideId, Requires, Resource, ResourceId,
+    Role, Spec, TargetRole,
 };
 use hafen_state::{
-    Claim, ClaimKey, FEATURE_LEVEL, Failure, FailureKind, Membership, NodeDocument, NodeState, OpRecord, Override,
-    OverrideKind, Phase, Probe, ProbeKey, Scope, State, Suspicion,
+    Claim, ClaimFailure, ClaimKey, FEATURE_LEVEL, FailureKind, Membership, NodeDocument, NodeState, OpRecord, Override,
+    OverrideKind, OverrideScope, Phase, Probe, ProbeKey, State, Suspicion,
 };
-use history::{Context, Found, Outdated};
-use nodes::{Condition, NodeRead};
-use roster::{Listed, Roster};
+use history::{HistoryContext, HistorySummary, ParameterChange};
+use nodes::{CibNodeCondition, ImportedNode};
+use roster::{ConfiguredPrimitive, PrimitiveIndex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The log index at which everything imported counts as committed.
-pub(super) const AT: LogIndex = LogIndex(1);
+pub(super) const IMPORT_INDEX: LogIndex = LogIndex(1);
 /// The author of the imported overrides.
-const BY: &str = "the CIB";
+const OVERRIDE_AUTHOR: &str = "the CIB";
 
 pub(super) struct StatusReader<'s, 'a> {
     pub spec: &'s Spec,
-    pub ground: &'s Ground<'s, 'a>,
-    pub nodes: &'s mut Vec<NodeRead<'a>>,
+    pub context: &'s ImportContext<'s, 'a>,
+    pub nodes: &'s mut Vec<ImportedNode<'a>>,
     aliases: BTreeMap<&'a str, (&'a str, u32)>,
     pub state: State,
-    roster: Roster<'s, 'a>,
+    primitives: PrimitiveIndex<'s, 'a>,
     /// The names and incarnations of `nodes`, in the same order.
-    members: Vec<(NodeId, Incarnation)>,
+    identities: Vec<(NodeId, Incarnation)>,
     /// The whole cluster is in maintenance.
-    maintenance: bool,
+    in_maintenance: bool,
 }
 
 /// A history, with the node and the resource that it belongs to.
-pub(super) struct Item<'a> {
-    pub node: usize,
+pub(super) struct ResourceHistory<'a> {
+    pub node_index: usize,
     /// The name of the primitive, without the number of the copy.
-    pub base: &'a str,
-    pub number: Option<u32>,
+    pub primitive_id: &'a str,
+    pub instance_number: Option<u32>,
     /// Its index in the roster; None: it is not configured.
-    pub known: Option<usize>,
-    pub el: El<'a>,
-    pub found: Found<'a>,
+    pub primitive_index: Option<usize>,
+    pub el: XmlElement<'a>,
+    pub summary: HistorySummary<'a>,
 }
 
 impl<'s, 'a> StatusReader<'s, 'a> {
-    pub fn new(spec: &'s Spec, ground: &'s Ground<'s, 'a>, nodes: &'s mut Vec<NodeRead<'a>>) -> Self {
+    pub fn new(spec: &'s Spec, context: &'s ImportContext<'s, 'a>, nodes: &'s mut Vec<ImportedNode<'a>>) -> Self {
         let mut state = State {
             feature_level: FEATURE_LEVEL,
-            index: AT,
-            now_ms: milliseconds(ground.now.unwrap_or(0)),
+            index: IMPORT_INDEX,
+            now_ms: seconds_to_ms(context.now.unwrap_or(0)),
             ..State::default()
         };
-        state.define_all(spec);
-        let roster = Roster::new(&spec.resources, ground.services, &state);
-        let names = nodes.iter().map(|node| ground.facts[node.facts].name);
-        let members = names.map(|name| (NodeId::new(name), incarnation(name))).collect();
-        let maintenance = ground.options.is(&["maintenance-mode"], false);
-        Self { spec, ground, nodes, aliases: aliases(ground.bundles), state, roster, members, maintenance }
+        state.store_spec_definitions(spec);
+        let primitives = PrimitiveIndex::new(&spec.resources, context.services, &state);
+        let names = nodes.iter().map(|node| context.facts[node.facts_index].name);
+        let identities = names.map(|name| (NodeId::new(name), incarnation(name))).collect();
+        let in_maintenance = context.options.bool_or(&["maintenance-mode"], false);
+        Self { spec, context, nodes, aliases: aliases(context.bundles), state, primitives, identities, in_maintenance }
     }
 
     pub fn read(mut self) -> State {
-        let mut items = self.items();
-        self.unclean_by_what_runs(&items);
+        let mut histories = self.read_histories();
+        self.mark_unclean_nodes(&histories);
         // An unclean node will be fenced, so failures on it need no other remedy.
-        let lost = |item: &&mut Item<'a>| self.nodes[item.node].standing == Condition::Unclean;
-        for failure in items.iter_mut().filter(lost).filter_map(|item| item.found.failure.as_mut()) {
+        let is_on_unclean_node =
+            |history: &&mut ResourceHistory<'a>| self.nodes[history.node_index].condition == CibNodeCondition::Unclean;
+        for failure in
+            histories.iter_mut().filter(is_on_unclean_node).filter_map(|history| history.summary.failure.as_mut())
+        {
             failure.on_fail = OnFail::Restart;
         }
-        self.members();
-        self.overrides();
-        self.records(&items);
-        self.claims(&items);
-        self.scores_from_inside(&items);
+        self.add_members();
+        self.add_overrides();
+        self.add_records(&histories);
+        self.add_claims(&histories);
+        self.copy_container_scores(&histories);
         self.state
     }
 
     /// Splits `id:N` into name and number, and says whether the primitive is configured.
-    pub(super) fn base_of(&self, id: &'a str) -> (&'a str, Option<u32>, bool) {
-        let (base, number, place) = self.find(id);
-        (base, number, place.is_some())
+    pub(super) fn split_id(&self, id: &'a str) -> (&'a str, Option<u32>, bool) {
+        let (primitive_id, number, index) = self.resolve_id(id);
+        (primitive_id, number, index.is_some())
     }
 
-    /// Like `base_of`, but with the index in the roster.
-    fn find(&self, id: &'a str) -> (&'a str, Option<u32>, Option<usize>) {
-        if let Some(place) = self.roster.number(id) {
-            return (id, None, Some(place));
+    /// Like `split_id`, but with the index in the roster.
+    fn resolve_id(&self, id: &'a str) -> (&'a str, Option<u32>, Option<usize>) {
+        if let Some(index) = self.primitives.index_of(id) {
+            return (id, None, Some(index));
         }
         if let Some((part, number)) = self.aliases.get(id) {
-            return (part, Some(*number), self.roster.number(part));
+            return (part, Some(*number), self.primitives.index_of(part));
         }
-        match id.rsplit_once(':').and_then(|(base, number)| Some((base, number.parse().ok()?))) {
-            Some((base, number)) => (base, Some(number), self.roster.number(base)),
+        match id.rsplit_once(':').and_then(|(primitive_id, number)| Some((primitive_id, number.parse().ok()?))) {
+            Some((primitive_id, number)) => (primitive_id, Some(number), self.primitives.index_of(primitive_id)),
             None => (id, None, None),
         }
     }
 
-    fn items(&self) -> Vec<Item<'a>> {
-        let mut items = Vec::with_capacity(self.nodes.iter().flat_map(histories).count());
+    fn read_histories(&self) -> Vec<ResourceHistory<'a>> {
+        let mut histories = Vec::with_capacity(self.nodes.iter().flat_map(history_elements).count());
         // Read the cluster nodes first: their histories show which remote nodes are connected.
-        let (remote, own): (Vec<usize>, Vec<usize>) =
-            (0..self.nodes.len()).partition(|place| self.nodes[*place].remote);
-        for place in own.into_iter().chain(remote) {
-            let node = &self.nodes[place];
+        let (remote_nodes, cluster_nodes): (Vec<usize>, Vec<usize>) =
+            (0..self.nodes.len()).partition(|node_index| self.nodes[*node_index].is_remote);
+        for node_index in cluster_nodes.into_iter().chain(remote_nodes) {
+            let node = &self.nodes[node_index];
             // Without fencing nobody can find out what still runs on a lost node, so its resources count as gone too.
-            let gone = || match node.remote {
-                true => !self.is_connected(&items, node),
-                false => matches!(node.standing, Condition::Offline | Condition::Unclean),
+            let is_gone = || match node.is_remote {
+                true => !self.is_connected(&histories, node),
+                false => matches!(node.condition, CibNodeCondition::Offline | CibNodeCondition::Unclean),
             };
-            if !self.ground.fencing && gone() {
+            if !self.context.fencing_enabled && is_gone() {
                 continue;
             }
-            for el in histories(node) {
-                items.push(self.item(el, place, self.removed_replica(el, node)));
+            for el in history_elements(node) {
+                histories.push(self.read_resource_history(el, node_index, self.removed_replica(el, node)));
             }
         }
-        self.inside(&mut items);
+        self.add_container_histories(&mut histories);
         // If several nodes run a resource, the node that comes first in the status section is its home.
-        let states = self.ground.status.into_iter().flat_map(|status| status.all("node_state"));
-        let told: BTreeMap<&str, usize> = states.enumerate().map(|(place, state)| (state.id(), place)).collect();
-        let ranks: Vec<Option<&usize>> = self.nodes.iter().map(|node| told.get(node.state?.id())).collect();
-        items.sort_by_key(|item| ranks[item.node]);
-        items
+        let states = self.context.status.into_iter().flat_map(|status| status.children_named("node_state"));
+        let status_position: BTreeMap<&str, usize> =
+            states.enumerate().map(|(position, state)| (state.id(), position)).collect();
+        let ranks: Vec<Option<&usize>> =
+            self.nodes.iter().map(|node| status_position.get(node.state_el?.id())).collect();
+        histories.sort_by_key(|history| ranks[history.node_index]);
+        histories
     }
 
-    pub(super) fn item(&self, el: El<'a>, place: usize, copy: Option<u32>) -> Item<'a> {
-        let (base, number, known) = self.find(el.id());
-        let number = copy.or(number);
-        let listed = known.map(|known| &self.roster[known]);
-        let prim = listed.map(|listed| listed.prim);
-        let context = Context {
-            ops: prim.map_or(&[], |prim| prim.ops.as_slice()),
-            fencing: self.ground.fencing,
-            promotable: listed.is_some_and(Listed::is_promotable),
-            unmanaged: self.is_unmanaged(listed, place),
-            mended_around: listed.is_some_and(|listed| listed.mended_around),
-            fence_device: prim.is_some_and(crate::config::resources::Prim::is_fence_device),
-            params: prim.filter(|prim| prim.el.tag() != "bundle").map(|prim| &prim.params),
-            expired: listed.and_then(|listed| self.expired(listed.resource)),
+    pub(super) fn read_resource_history(
+        &self,
+        el: XmlElement<'a>,
+        node_index: usize,
+        replica_number: Option<u32>,
+    ) -> ResourceHistory<'a> {
+        let (primitive_id, number, primitive_index) = self.resolve_id(el.id());
+        let number = replica_number.or(number);
+        let configured = primitive_index.map(|index| &self.primitives[index]);
+        let primitive = configured.map(|configured| configured.primitive);
+        let history_context = HistoryContext {
+            ops: primitive.map_or(&[], |primitive| primitive.ops.as_slice()),
+            fencing_enabled: self.context.fencing_enabled,
+            is_promotable: configured.is_some_and(ConfiguredPrimitive::is_promotable),
+            is_unmanaged: self.is_unmanaged(configured, node_index),
+            recovers_via_container: configured.is_some_and(|configured| configured.recovers_via_container),
+            is_fence_device: primitive.is_some_and(crate::config::resources::CibPrimitive::is_fence_device),
+            params: primitive.filter(|primitive| primitive.el.tag() != "bundle").map(|primitive| &primitive.params),
+            expired_until: configured.and_then(|configured| self.failures_expired_until(configured.resource)),
         };
-        let found = history::read(el, &context);
-        Item { node: place, base, number, known, el, found }
+        let summary = history::read_history(el, &history_context);
+        ResourceHistory { node_index, primitive_id, instance_number: number, primitive_index, el, summary }
     }
 
-    fn is_unmanaged(&self, listed: Option<&Listed<'_, '_>>, node: usize) -> bool {
-        let own = listed.is_some_and(|listed| !listed.resource.managed || listed.resource.maintenance);
-        own || self.nodes[node].maintenance || self.maintenance
+    fn is_unmanaged(&self, configured: Option<&ConfiguredPrimitive<'_, '_>>, node: usize) -> bool {
+        let is_resource_unmanaged =
+            configured.is_some_and(|configured| !configured.resource.managed || configured.resource.maintenance);
+        is_resource_unmanaged || self.nodes[node].in_maintenance || self.in_maintenance
     }
 
     /// The second up to which failures of a resource have expired.
-    fn expired(&self, resource: &Resource) -> Option<i64> {
+    fn failures_expired_until(&self, resource: &Resource) -> Option<i64> {
         let timeout = resource.failure.timeout.as_secs() as i64;
-        (timeout > 0).then_some(self.ground.now?.saturating_sub(timeout))
+        (timeout > 0).then_some(self.context.now?.saturating_sub(timeout))
     }
 
     /// Marks an offline node as unclean if a managed resource last ran there: nobody knows whether it still does.
-    fn unclean_by_what_runs(&mut self, items: &[Item<'a>]) {
-        if !self.ground.fencing {
+    fn mark_unclean_nodes(&mut self, histories: &[ResourceHistory<'a>]) {
+        if !self.context.fencing_enabled {
             return;
         }
-        for item in items.iter().filter(|item| item.found.role.is_some()) {
-            let managed = self.listed(item).is_none_or(|l| l.resource.managed && !l.resource.maintenance);
-            let node = &mut self.nodes[item.node];
-            if node.standing == Condition::Offline && managed && !node.maintenance {
-                node.standing = Condition::Unclean;
+        for history in histories.iter().filter(|history| history.summary.role.is_some()) {
+            let is_managed = self
+                .configured_primitive(history)
+                .is_none_or(|configured| configured.resource.managed && !configured.resource.maintenance);
+            let node = &mut self.nodes[history.node_index];
+            if node.condition == CibNodeCondition::Offline && is_managed && !node.in_maintenance {
+                node.condition = CibNodeCondition::Unclean;
             }
         }
     }
 
-    fn members(&mut self) {
-        for (place, node) in self.nodes.iter().enumerate() {
-            let facts = &self.ground.facts[node.facts];
-            if node.state.is_none() && node.standing == Condition::Offline {
+    fn add_members(&mut self) {
+        for (node_index, node) in self.nodes.iter().enumerate() {
+            let facts = &self.context.facts[node.facts_index];
+            if node.state_el.is_none() && node.condition == CibNodeCondition::Offline {
                 continue;
             }
-            let (id, incarnation) = self.members[place].clone();
-            let gone =
-                (!node.listed).then(|| Node { connection: Some(facts.name.into()), ..Node::new(NodeRole::Remote) });
-            let gone = || gone.map(|node| Arc::new(NodeDocument { node, devices: BTreeMap::new() }));
-            let document = NodeDocument::of(self.spec, &id).or_else(gone);
-            let burnt = node.fenced.then(|| incarnation.boot.clone()).into_iter().collect();
-            let membership = match node.standing {
-                Condition::Online => Membership::Online,
-                Condition::Pending => Membership::Joining,
+            let (id, incarnation) = self.identities[node_index].clone();
+            let placeholder = (!node.is_configured).then(|| NodeDefinition {
+                connection: Some(facts.name.into()),
+                ..NodeDefinition::new(NodeRole::Remote)
+            });
+            let placeholder_document =
+                || placeholder.map(|node| Arc::new(NodeDocument { node, devices: BTreeMap::new() }));
+            let document = NodeDocument::from_spec(self.spec, &id).or_else(placeholder_document);
+            let fenced_boots = node.is_fenced.then(|| incarnation.boot.clone()).into_iter().collect();
+            let membership = match node.condition {
+                CibNodeCondition::Online => Membership::Online,
+                CibNodeCondition::Pending => Membership::Joining,
                 // Without fencing nobody can make sure, so Pacemaker assumes that the node is gone.
-                Condition::Unclean if !self.ground.fencing => Membership::Left,
-                Condition::Unclean => Membership::Suspect,
-                Condition::Offline => Membership::Left,
+                CibNodeCondition::Unclean if !self.context.fencing_enabled => Membership::Left,
+                CibNodeCondition::Unclean => Membership::Suspect,
+                CibNodeCondition::Offline => Membership::Left,
             };
-            let suspicion = (node.standing == Condition::Unclean).then(|| Suspicion {
+            let suspicion = (node.condition == CibNodeCondition::Unclean).then(|| Suspicion {
                 number: 1,
                 boot: incarnation.boot.clone(),
                 since_ms: self.state.now_ms,
                 reason: "not heard".into(),
             });
-            let strings = |values: &BTreeMap<&str, &str>| {
+            let to_owned_map = |values: &BTreeMap<&str, &str>| {
                 values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
             };
             let state = NodeState {
                 membership,
-                joined_at: AT,
+                joined_at: IMPORT_INDEX,
                 feature_level: FEATURE_LEVEL,
                 recipient: None,
-                attributes: self.plain_promotion_scores(strings(&facts.transient)),
-                permanent_attributes: self.plain_promotion_scores(strings(&facts.permanent)),
-                burnt,
+                attributes: self.with_plain_score_names(to_owned_map(&facts.transient_attrs)),
+                permanent_attributes: self.with_plain_score_names(to_owned_map(&facts.permanent_attrs)),
+                fenced_boots,
                 suspicion,
                 last_suspicion: 1,
                 document,
-                listed: node.listed,
+                listed: node.is_configured,
                 ..NodeState::new(&incarnation)
             };
             self.state.nodes.insert(id, state);
@@ -236,188 +253,220 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     }
 
     /// Adds each promotion score under its plain name. Old agents of anonymous clones added the number of the copy.
-    fn plain_promotion_scores(&self, mut attributes: BTreeMap<String, String>) -> BTreeMap<String, String> {
-        let plain = |name: &String| {
-            let (base, number) = name.strip_prefix("master-")?.rsplit_once(':')?;
+    fn with_plain_score_names(&self, mut attributes: BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let plain_name = |name: &String| {
+            let (primitive_id, number) = name.strip_prefix("master-")?.rsplit_once(':')?;
             number.parse::<u32>().ok()?;
-            let clone = self.ground.services.clones.get(self.ground.services.prims.get(base)?.clone?)?;
-            (!clone.globally_unique).then(|| format!("master-{base}"))
+            let clone =
+                self.context.services.clones.get(self.context.services.primitives.get(primitive_id)?.clone_id?)?;
+            (!clone.globally_unique).then(|| format!("master-{primitive_id}"))
         };
         let numbered: Vec<(String, String)> =
-            attributes.iter().filter_map(|(name, value)| Some((plain(name)?, value.clone()))).collect();
+            attributes.iter().filter_map(|(name, value)| Some((plain_name(name)?, value.clone()))).collect();
         for (name, value) in numbered {
             attributes.entry(name).or_insert(value);
         }
         attributes
     }
 
-    fn overrides(&mut self) {
-        let mut wanted = Vec::new();
+    fn add_overrides(&mut self) {
+        let mut overrides = Vec::new();
         for node in self.nodes.iter() {
-            let scope = || Scope::Node(NodeId::new(self.ground.facts[node.facts].name));
-            if node.shutting_down {
-                wanted.push((scope(), OverrideKind::Shutdown, "shutdown"));
+            let scope = || OverrideScope::Node(NodeId::new(self.context.facts[node.facts_index].name));
+            if node.is_shutting_down {
+                overrides.push((scope(), OverrideKind::Shutdown, "shutdown"));
             }
-            if node.standby {
-                wanted.push((scope(), OverrideKind::Drain, "standby"));
+            if node.in_standby {
+                overrides.push((scope(), OverrideKind::Drain, "standby"));
             }
-            if node.maintenance {
-                wanted.push((scope(), OverrideKind::Maintenance, "maintenance"));
+            if node.in_maintenance {
+                overrides.push((scope(), OverrideKind::Maintenance, "maintenance"));
             }
         }
         // If fencing is enabled but there is no device, Pacemaker does nothing at all.
-        let watchdog = self.ground.options.is(&["have-watchdog"], false);
-        if self.ground.fencing && self.spec.devices.is_empty() && !watchdog {
-            wanted.push((Scope::Cluster, OverrideKind::Maintenance, "there is no fence device"));
+        let has_watchdog = self.context.options.bool_or(&["have-watchdog"], false);
+        if self.context.fencing_enabled && self.spec.devices.is_empty() && !has_watchdog {
+            overrides.push((OverrideScope::Cluster, OverrideKind::Maintenance, "there is no fence device"));
         }
-        if self.maintenance {
-            wanted.push((Scope::Cluster, OverrideKind::Maintenance, "maintenance-mode"));
+        if self.in_maintenance {
+            overrides.push((OverrideScope::Cluster, OverrideKind::Maintenance, "maintenance-mode"));
         }
-        if self.ground.options.is(&["stop-all-resources"], false) {
-            for top in &self.ground.services.top {
-                wanted.push((Scope::Resource(ResourceId::new(*top)), OverrideKind::Stop, "stop-all-resources"));
+        if self.context.options.bool_or(&["stop-all-resources"], false) {
+            for resource_name in &self.context.services.top_level {
+                overrides.push((
+                    OverrideScope::Resource(ResourceId::new(*resource_name)),
+                    OverrideKind::Stop,
+                    "stop-all-resources",
+                ));
             }
         }
-        for (scope, kind, reason) in wanted {
-            set(&mut self.state, scope, kind, reason);
+        for (scope, kind, reason) in overrides {
+            add_override(&mut self.state, scope, kind, reason);
         }
     }
 
-    pub(super) fn key(&self, resource: &str, number: Option<u32>, node: usize) -> ClaimKey {
-        let listed = self.roster.get(resource).map(|listed| listed.id.clone());
-        let resource = listed.unwrap_or_else(|| ResourceId::new(resource));
-        ClaimKey { instance: InstanceId { resource, number }, node: self.members[node].0.clone() }
+    pub(super) fn claim_key(&self, resource: &str, number: Option<u32>, node: usize) -> ClaimKey {
+        let configured_id = self.primitives.get(resource).map(|configured_id| configured_id.id.clone());
+        let resource = configured_id.unwrap_or_else(|| ResourceId::new(resource));
+        ClaimKey { instance: InstanceId { resource, number }, node: self.identities[node].0.clone() }
     }
 
-    pub(super) fn is_cloned(&self, base: &str) -> bool {
-        self.roster.get(base).is_some_and(|listed| listed.clone.is_some())
+    pub(super) fn is_cloned(&self, primitive_id: &str) -> bool {
+        self.primitives.get(primitive_id).is_some_and(|configured| configured.clone.is_some())
     }
 
-    fn is_unique(&self, base: &str) -> bool {
-        self.roster.get(base).is_some_and(Listed::is_unique)
+    fn is_unique(&self, primitive_id: &str) -> bool {
+        self.primitives.get(primitive_id).is_some_and(ConfiguredPrimitive::is_unique)
     }
 
-    fn record(&mut self, key: ClaimKey, last: (ActionKind, ExecStatus)) -> &mut OpRecord {
-        self.state.history.entry(key).or_insert_with(|| OpRecord::new(last.0, last.1))
+    fn record_mut(&mut self, key: ClaimKey, last_result: (ActionKind, ExecStatus)) -> &mut OpRecord {
+        self.state.history.entry(key).or_insert_with(|| OpRecord::new(last_result.0, last_result.1))
     }
 
     /// Adds the records: fail counts, and failures with consequences that last longer than the instance.
-    fn records(&mut self, items: &[Item<'a>]) {
+    fn add_records(&mut self, histories: &[ResourceHistory<'a>]) {
         let now_ms = self.state.now_ms;
-        let ignored: BTreeSet<&str> = items.iter().filter(|i| i.found.ignored).map(|i| i.base).collect();
-        for place in 0..self.nodes.len() {
-            let facts = &self.ground.facts[self.nodes[place].facts];
-            for (name, value) in facts.transient.iter().chain(&facts.permanent) {
+        let ignored_resources: BTreeSet<&str> = histories
+            .iter()
+            .filter(|history| history.summary.has_ignored_failure)
+            .map(|history| history.primitive_id)
+            .collect();
+        for node_index in 0..self.nodes.len() {
+            let facts = &self.context.facts[self.nodes[node_index].facts_index];
+            for (name, value) in facts.transient_attrs.iter().chain(&facts.permanent_attrs) {
                 let Some(rest) = name.strip_prefix("fail-count-") else { continue };
                 let id = rest.split_once('#').map_or(rest, |(id, _)| id);
-                let (base, number, known) = self.base_of(id);
+                let (primitive_id, number, is_configured) = self.split_id(id);
                 // Ignored failures are not counted either.
-                if !known || ignored.contains(base) {
+                if !is_configured || ignored_resources.contains(primitive_id) {
                     continue;
                 }
-                let count = score(value).map_or(0, |score| score.value().max(0) as u32);
-                let at = facts.attribute(&format!("last-failure-{rest}")).and_then(|at| at.trim().parse::<u64>().ok());
-                let number = if self.is_cloned(base) { Some(number.unwrap_or(0)) } else { None };
-                let number = if self.is_unique(base) { number } else { number.map(|_| 0) };
-                let key = self.key(base, number, place);
-                let record = self.record(key, (ActionKind::Monitor, ExecStatus::Failed));
+                let count = parse_score(value).map_or(0, |score| score.value().max(0) as u32);
+                let failed_at = facts
+                    .attribute(&format!("last-failure-{rest}"))
+                    .and_then(|failed_at| failed_at.trim().parse::<u64>().ok());
+                let number = if self.is_cloned(primitive_id) { Some(number.unwrap_or(0)) } else { None };
+                let number = if self.is_unique(primitive_id) { number } else { number.map(|_| 0) };
+                let key = self.claim_key(primitive_id, number, node_index);
+                let record = self.record_mut(key, (ActionKind::Monitor, ExecStatus::Failed));
                 record.fail_count =
                     record.fail_count.saturating_add(count).min(crate::config::resources::INFINITE_FAILURES);
-                let at_ms = at.filter(|at| *at > 0).map_or(now_ms, |at| at.saturating_mul(1000));
+                let at_ms = failed_at
+                    .filter(|failed_at| *failed_at > 0)
+                    .map_or(now_ms, |failed_at| failed_at.saturating_mul(1000));
                 record.last_failure_ms = record.last_failure_ms.max(at_ms);
             }
         }
-        for item in items.iter().filter(|item| item.known.is_some() && item.found.failed_somehow()) {
-            let number = if self.is_cloned(item.base) { Some(item.number.unwrap_or(0)) } else { None };
-            let number = if self.is_unique(item.base) { number } else { number.map(|_| 0) };
-            let key = self.key(item.base, number, item.node);
-            let found = &item.found;
-            let banned = match (found.banned_everywhere, found.banned) {
+        for history in histories
+            .iter()
+            .filter(|history| history.primitive_index.is_some() && history.summary.has_failure_to_record())
+        {
+            let number =
+                if self.is_cloned(history.primitive_id) { Some(history.instance_number.unwrap_or(0)) } else { None };
+            let number = if self.is_unique(history.primitive_id) { number } else { number.map(|_| 0) };
+            let key = self.claim_key(history.primitive_id, number, history.node_index);
+            let summary = &history.summary;
+            let banned_nodes = match (summary.is_banned_everywhere, summary.is_banned) {
                 (true, _) => 0..self.nodes.len(),
                 // A resource in a container needs no ban: a new container is a new node, also on the same host.
-                (false, true) if !self.is_inside(item.base) => item.node..item.node + 1,
+                (false, true) if !self.is_in_container(history.primitive_id) => {
+                    history.node_index..history.node_index + 1
+                }
                 (false, true | false) => 0..0,
             };
-            for node in banned {
-                let node = NodeId::new(self.ground.facts[self.nodes[node].facts].name);
-                let record = self.record(ClaimKey { node, ..key.clone() }, found.last);
+            for node in banned_nodes {
+                let node = NodeId::new(self.context.facts[self.nodes[node].facts_index].name);
+                let record = self.record_mut(ClaimKey { node, ..key.clone() }, summary.last_result);
                 // Expired failures were skipped when the history was read, so this one still counts.
                 (record.moved, record.last_failure_ms) = (true, now_ms);
             }
-            let Some(failure) = found.failure else { continue };
+            let Some(failure) = summary.failure else { continue };
             if failure.action == ActionKind::Promote {
                 // After a failed promotion the instance is not promoted again until an operator cleans up.
-                let record = self.record(key.clone(), found.last);
+                let record = self.record_mut(key.clone(), summary.last_result);
                 (record.demoted, record.last_failure_ms) = (true, now_ms);
             }
             let record = match failure.on_fail {
-                OnFail::Standby | OnFail::Move if self.is_inside(item.base) => continue,
-                OnFail::Stop | OnFail::Standby | OnFail::Move => self.record(key, found.last),
+                OnFail::Standby | OnFail::Move if self.is_in_container(history.primitive_id) => continue,
+                OnFail::Stop | OnFail::Standby | OnFail::Move => self.record_mut(key, summary.last_result),
                 OnFail::Restart | OnFail::Ignore | OnFail::Block | OnFail::Demote | OnFail::Fence => continue,
             };
             record.stopped |= failure.on_fail == OnFail::Stop;
             record.standby |= failure.on_fail == OnFail::Standby;
             record.moved |= failure.on_fail == OnFail::Move;
-            let at_ms = if failure.at > 0 { milliseconds(failure.at) } else { now_ms };
+            let at_ms = if failure.timestamp > 0 { seconds_to_ms(failure.timestamp) } else { now_ms };
             record.last_failure_ms = record.last_failure_ms.max(at_ms);
         }
     }
 
-    fn claims(&mut self, items: &[Item<'a>]) {
-        let mut numbers = Numbers::default();
+    fn add_claims(&mut self, histories: &[ResourceHistory<'a>]) {
+        let mut instance_numbers = InstanceNumbering::default();
         let (mut migrations, mut probes) = (Vec::new(), Vec::new());
-        for (place, item) in items.iter().enumerate() {
-            if let Some(migration) = item.found.migration {
-                migrations.push((place, migration));
+        for (index, history) in histories.iter().enumerate() {
+            if let Some(migration) = history.summary.migration {
+                migrations.push((index, migration));
             }
-            let Some(role) = item.found.role else {
-                probes.extend(item.known.filter(|_| item.found.known).map(|number| (number, item)));
+            let Some(role) = history.summary.role else {
+                probes.extend(
+                    history
+                        .primitive_index
+                        .filter(|_| history.summary.is_known)
+                        .map(|primitive_index| (primitive_index, history)),
+                );
                 continue;
             };
-            let number = self.number(item, &mut numbers);
-            let key = self.key(item.base, number, item.node);
-            let claim = self.claim(item, role);
+            let number = self.instance_number(history, &mut instance_numbers);
+            let key = self.claim_key(history.primitive_id, number, history.node_index);
+            let claim = self.build_claim(history, role);
             self.state.claims.insert(key, claim);
         }
         // There are many probes, and a map is built fastest from sorted ones. If a key occurs more than once, the last
         // probe counts.
-        let rank = |(node, _): &(NodeId, Incarnation)| self.members.iter().filter(|(other, _)| other < node).count();
-        let ranks: Vec<usize> = self.members.iter().map(rank).collect();
-        probes.sort_by_cached_key(|(number, item)| number * ranks.len() + ranks[item.node]);
-        self.state.probes = probes.into_iter().map(|(number, item)| self.stopped(number, item)).collect();
-        for (place, migration) in migrations {
-            self.migrate(items, place, migration);
+        let node_rank =
+            |(node, _): &(NodeId, Incarnation)| self.identities.iter().filter(|(other, _)| other < node).count();
+        let ranks: Vec<usize> = self.identities.iter().map(node_rank).collect();
+        probes
+            .sort_by_cached_key(|(primitive_index, history)| primitive_index * ranks.len() + ranks[history.node_index]);
+        self.state.probes =
+            probes.into_iter().map(|(primitive_index, history)| self.stopped_probe(primitive_index, history)).collect();
+        for (index, migration) in migrations {
+            self.merge_migration(histories, index, migration);
         }
-        self.number_claims(items);
-        self.block_together();
+        self.assign_epochs(histories);
+        self.propagate_blocks();
     }
 
     /// Gives the claims their epochs, in the order in which the histories name them. If a node reports a migration, the
     /// other node's claim comes before its own.
-    fn number_claims(&mut self, items: &[Item<'a>]) {
+    fn assign_epochs(&mut self, histories: &[ResourceHistory<'a>]) {
         let mut epochs: BTreeMap<ClaimKey, Epoch> = BTreeMap::new();
-        for item in items.iter().filter(|item| item.found.role.is_some()) {
-            let own = self.key(item.base, None, item.node);
-            let peer = item.found.migration.map(|migration| ClaimKey { node: migration.peer.into(), ..own.clone() });
-            for key in peer.into_iter().chain([own]).filter(|key| self.state.claims.contains_key(key)) {
+        for history in histories.iter().filter(|history| history.summary.role.is_some()) {
+            let own_key = self.claim_key(history.primitive_id, None, history.node_index);
+            let peer_key =
+                history.summary.migration.map(|migration| ClaimKey { node: migration.peer.into(), ..own_key.clone() });
+            for key in peer_key.into_iter().chain([own_key]).filter(|key| self.state.claims.contains_key(key)) {
                 let next = Epoch(epochs.len() as u64 + 1);
                 epochs.entry(key).or_insert(next);
             }
         }
-        let told = epochs.len() as u64;
+        let numbered_count = epochs.len() as u64;
         for (key, claim) in &mut self.state.claims {
-            claim.epoch = epochs.get(key).copied().unwrap_or(Epoch(told + claim.epoch.0));
+            claim.epoch = epochs.get(key).copied().unwrap_or(Epoch(numbered_count + claim.epoch.0));
         }
-        self.state.last_epoch = Epoch(told + self.state.last_epoch.0);
+        self.state.last_epoch = Epoch(numbered_count + self.state.last_epoch.0);
     }
 
     /// A resource that is blocked on one node is blocked on all nodes where it runs.
-    fn block_together(&mut self) {
-        let blocked = |claim: &Claim| claim.failure.as_ref().filter(|failure| failure.blocked).cloned();
-        let all: BTreeMap<InstanceId, Failure> =
-            self.state.claims.iter().filter_map(|(key, claim)| Some((key.instance.clone(), blocked(claim)?))).collect();
+    fn propagate_blocks(&mut self) {
+        let blocking_failure = |claim: &Claim| claim.failure.as_ref().filter(|failure| failure.blocked).cloned();
+        let blocked_instances: BTreeMap<InstanceId, ClaimFailure> = self
+            .state
+            .claims
+            .iter()
+            .filter_map(|(key, claim)| Some((key.instance.clone(), blocking_failure(claim)?)))
+            .collect();
         for (key, claim) in &mut self.state.claims {
-            if let Some(failure) = all.get(&key.instance) {
+            if let Some(failure) = blocked_instances.get(&key.instance) {
                 claim.failure = Some(failure.clone());
             }
         }
@@ -425,83 +474,89 @@ impl<'s, 'a> StatusReader<'s, 'a> {
 
     /// The number of a copy. A unique copy keeps its own number. Otherwise there is one number per node, the same for
     /// all members of a group.
-    fn number(&self, item: &Item<'a>, numbers: &mut Numbers<'a>) -> Option<u32> {
-        let clone = self.ground.services.prims.get(item.base)?.clone?;
-        if self.is_unique(item.base) {
-            return Some(item.number.unwrap_or(0));
+    fn instance_number(
+        &self,
+        history: &ResourceHistory<'a>,
+        instance_numbers: &mut InstanceNumbering<'a>,
+    ) -> Option<u32> {
+        let clone = self.context.services.primitives.get(history.primitive_id)?.clone_id?;
+        if self.is_unique(history.primitive_id) {
+            return Some(history.instance_number.unwrap_or(0));
         }
-        Some(numbers.of(clone, item.base, item.node, item.number))
+        Some(instance_numbers.number_for(clone, history.primitive_id, history.node_index, history.instance_number))
     }
 
     /// The probe for a resource that does not run on a node. `number`: its index in the roster.
-    fn stopped(&self, number: usize, item: &Item<'a>) -> (ProbeKey, Probe) {
-        let listed = &self.roster[number];
-        let (node, incarnation) = &self.members[item.node];
-        let probe = ProbeKey { resource: listed.id.clone(), node: node.clone() };
-        let reading = if item.found.not_installed { Reading::NotInstalled } else { Reading::Stopped };
-        let (incarnation, identity) = (incarnation.clone(), listed.identity);
-        (probe, Probe { incarnation, identity, reading, at: AT, text: String::new() })
+    fn stopped_probe(&self, primitive_index: usize, history: &ResourceHistory<'a>) -> (ProbeKey, Probe) {
+        let configured = &self.primitives[primitive_index];
+        let (node, incarnation) = &self.identities[history.node_index];
+        let probe_key = ProbeKey { resource: configured.id.clone(), node: node.clone() };
+        let reading = if history.summary.not_installed { MonitorResult::NotInstalled } else { MonitorResult::Stopped };
+        let (incarnation, identity) = (incarnation.clone(), configured.identity);
+        (probe_key, Probe { incarnation, identity, reading, at: IMPORT_INDEX, text: String::new() })
     }
 
-    fn listed(&self, item: &Item<'_>) -> Option<&Listed<'s, 'a>> {
-        item.known.map(|number| &self.roster[number])
+    fn configured_primitive(&self, history: &ResourceHistory<'_>) -> Option<&ConfiguredPrimitive<'s, 'a>> {
+        history.primitive_index.map(|primitive_index| &self.primitives[primitive_index])
     }
 
-    pub(super) fn claim(&mut self, item: &Item<'a>, role: Role) -> Claim {
-        let found = &item.found;
-        let listed = self.listed(item);
-        let role = match (listed.is_some_and(Listed::is_promotable), role) {
+    pub(super) fn build_claim(&mut self, history: &ResourceHistory<'a>, role: Role) -> Claim {
+        let summary = &history.summary;
+        let configured = self.configured_primitive(history);
+        let role = match (configured.is_some_and(ConfiguredPrimitive::is_promotable), role) {
             (false, _) => Role::Started,
             (true, Role::Started) => Role::Unpromoted,
             (true, role) => role,
         };
-        let unmanaged = item.known.is_some() && self.is_unmanaged(listed, item.node);
-        let is_other = found.outdated == Some(Outdated::Restart) || self.other_agent(item);
-        let definition = match listed.map(|listed| listed.digest) {
-            Some(digest) if is_other => self.other_parameters(digest),
+        let is_unmanaged = history.primitive_index.is_some() && self.is_unmanaged(configured, history.node_index);
+        let is_outdated = summary.outdated == Some(ParameterChange::Restart) || self.has_other_agent(history);
+        let definition = match configured.map(|configured| configured.digest) {
+            Some(digest) if is_outdated => self.define_outdated(digest),
             Some(digest) => digest,
-            None => self.removed(item),
+            None => self.define_orphan(history),
         };
         // A failure of an unmanaged resource has no consequence, unless it blocks the resource or fences the node.
-        let counts = |on_fail: OnFail| !unmanaged || matches!(on_fail, OnFail::Block | OnFail::Fence);
+        let has_consequence = |on_fail: OnFail| !is_unmanaged || matches!(on_fail, OnFail::Block | OnFail::Fence);
         let epoch = Epoch(self.state.last_epoch.0 + 1);
         self.state.last_epoch = epoch;
-        let demotes = found.failure.is_some_and(|failure| failure.on_fail == OnFail::Demote) && role == Role::Promoted;
-        let phase = match found.pending {
-            _ if demotes => Phase::Demoting,
+        let must_demote =
+            summary.failure.is_some_and(|failure| failure.on_fail == OnFail::Demote) && role == Role::Promoted;
+        let phase = match summary.pending_action {
+            _ if must_demote => Phase::Demoting,
             Some(ActionKind::Start) => Phase::Starting,
             Some(ActionKind::Promote) => Phase::Promoting,
-            Some(_) | None if found.outdated == Some(Outdated::Reload) => Phase::Reloading,
+            Some(_) | None if summary.outdated == Some(ParameterChange::Reload) => Phase::Reloading,
             Some(_) | None => Phase::Running,
         };
         Claim {
-            incarnation: self.members[item.node].1.clone(),
+            incarnation: self.identities[history.node_index].1.clone(),
             epoch,
             definition,
             phase,
             role,
-            granted_at: AT,
-            changed_at: AT,
-            since_ms: milliseconds(found.changed),
+            granted_at: IMPORT_INDEX,
+            changed_at: IMPORT_INDEX,
+            since_ms: seconds_to_ms(summary.changed_at),
             after: Vec::new(),
-            found: false,
-            failure: self.left_alone(item).or(found.failure.filter(|failure| !demotes && counts(failure.on_fail)).map(
-                |failure| Failure {
+            found_by_probe: false,
+            failure: self.orphan_block(history).or(summary
+                .failure
+                .filter(|failure| !must_demote && has_consequence(failure.on_fail))
+                .map(|failure| ClaimFailure {
                     action: failure.action,
                     kind: failure.kind,
-                    at_ms: milliseconds(failure.at),
+                    at_ms: seconds_to_ms(failure.timestamp),
                     text: format!("{} failed with {}", failure.action, failure.rc),
                     blocked: failure.on_fail == OnFail::Block,
                     fence: failure.on_fail == OnFail::Fence,
-                },
-            )),
+                })),
         }
     }
 
     /// A resource that is not configured any more, but may not be stopped either, counts as blocked.
-    fn left_alone(&self, item: &Item<'a>) -> Option<Failure> {
-        let stops = self.ground.options.is(&["stop-removed-resources", "stop-orphan-resources"], true);
-        (item.known.is_none() && !stops).then(|| Failure {
+    fn orphan_block(&self, history: &ResourceHistory<'a>) -> Option<ClaimFailure> {
+        let stops_orphans = self.context.options.bool_or(&["stop-removed-resources", "stop-orphan-resources"], true);
+        (history.primitive_index.is_none() && !stops_orphans).then(|| ClaimFailure {
             action: ActionKind::Probe,
             kind: FailureKind::Unknown,
             at_ms: 0,
@@ -512,55 +567,63 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     }
 
     /// Whether it was started by another agent than the configured one.
-    fn other_agent(&self, item: &Item<'_>) -> bool {
-        let Some(prim) = self.ground.services.prims.get(item.base).filter(|prim| prim.el.tag() != "bundle") else {
+    fn has_other_agent(&self, history: &ResourceHistory<'_>) -> bool {
+        let Some(primitive) = self
+            .context
+            .services
+            .primitives
+            .get(history.primitive_id)
+            .filter(|primitive| primitive.el.tag() != "bundle")
+        else {
             return false;
         };
-        let (class, provider, name) = (item.el.attr("class"), item.el.attr("provider"), item.el.attr("type"));
-        let named = class.is_some() && name.is_some();
-        named && (class != Some(prim.class) || name != Some(prim.name) || provider != prim.provider)
+        let (class, provider, name) = (history.el.attr("class"), history.el.attr("provider"), history.el.attr("type"));
+        let has_agent = class.is_some() && name.is_some();
+        has_agent
+            && (class != Some(primitive.class) || name != Some(primitive.agent_type) || provider != primitive.provider)
     }
 
     /// A definition for an instance that runs with other parameters than the configured ones. Only their digest is
     /// known.
-    fn other_parameters(&mut self, current: Digest) -> Digest {
-        let Some(mut definition) = self.state.definitions.get(&current).map(|known| Definition::clone(known)) else {
+    fn define_outdated(&mut self, current: Digest) -> Digest {
+        let Some(mut definition) = self.state.definitions.get(&current).map(|stored| InstanceDefinition::clone(stored))
+        else {
             return current;
         };
         definition.resource.params.insert("unknown".into(), "other parameters than the configured ones".into());
-        self.state.define(definition)
+        self.state.store_definition(definition)
     }
 
     /// A definition for a running resource that is not configured any more.
-    fn removed(&mut self, item: &Item<'a>) -> Digest {
-        let stops = self.ground.options.is(&["stop-removed-resources", "stop-orphan-resources"], true);
-        let class = item.el.attr("class").unwrap_or("ocf");
-        let agent = agent(class, item.el.attr("provider"), item.el.attr("type").unwrap_or(""));
+    fn define_orphan(&mut self, history: &ResourceHistory<'a>) -> Digest {
+        let stops_orphans = self.context.options.bool_or(&["stop-removed-resources", "stop-orphan-resources"], true);
+        let class = history.el.attr("class").unwrap_or("ocf");
+        let agent = agent_ref(class, history.el.attr("provider"), history.el.attr("type").unwrap_or(""));
         let resource = Resource {
-            operations: crate::config::operations::operations(&[], self.ground.fencing),
+            operations: crate::config::operations::to_spec_operations(&[], self.context.fencing_enabled),
             failure: FailurePolicy { threshold: crate::config::resources::INFINITE_FAILURES, timeout: Duration::ZERO },
             stickiness: 0,
             target_role: TargetRole::Stopped,
-            managed: stops,
+            managed: stops_orphans,
             requires: Requires::Nothing,
             quorum_loss: self.spec.cluster.quorum_loss,
             rank: u32::MAX,
             ..Resource::new(agent)
         };
-        self.state.define(Definition { resource, clone: None })
+        self.state.store_definition(InstanceDefinition { resource, clone: None })
     }
 }
 
-fn histories<'a>(node: &NodeRead<'a>) -> impl Iterator<Item = El<'a>> + use<'a> {
-    let resources = node.state.and_then(|state| state.child("lrm")).and_then(|lrm| lrm.child("lrm_resources"));
-    resources.into_iter().flat_map(|resources| resources.all("lrm_resource"))
+fn history_elements<'a>(node: &ImportedNode<'a>) -> impl Iterator<Item = XmlElement<'a>> + use<'a> {
+    let resources = node.state_el.and_then(|state| state.child("lrm")).and_then(|lrm| lrm.child("lrm_resources"));
+    resources.into_iter().flat_map(|resources| resources.children_named("lrm_resource"))
 }
 
 /// Adds an override.
-pub(super) fn set(state: &mut State, scope: Scope, kind: OverrideKind, reason: &str) {
+pub(super) fn add_override(state: &mut State, scope: OverrideScope, kind: OverrideKind, reason: &str) {
     let id = OverrideId(state.last_override.0 + 1);
     state.last_override = id;
-    let (by, reason) = (BY.into(), reason.into());
+    let (by, reason) = (OVERRIDE_AUTHOR.into(), reason.into());
     state.overrides.insert(id, Override { scope, kind, by, reason, since_ms: state.now_ms, expires_ms: None });
 }
 
@@ -571,27 +634,27 @@ pub(super) fn incarnation(node: &str) -> Incarnation {
 /// Assigns numbers to the copies of anonymous clones. The key in `given` is the clone, the node, and how many copies of
 /// the same member the node had before.
 #[derive(Default)]
-struct Numbers<'a> {
-    given: BTreeMap<(&'a str, usize, usize), u32>,
+struct InstanceNumbering<'a> {
+    assigned: BTreeMap<(&'a str, usize, usize), u32>,
     used: BTreeMap<&'a str, BTreeSet<u32>>,
-    seen: BTreeMap<(&'a str, usize), usize>,
+    occurrences: BTreeMap<(&'a str, usize), usize>,
 }
 
-impl<'a> Numbers<'a> {
-    fn of(&mut self, clone: &'a str, member: &'a str, node: usize, written: Option<u32>) -> u32 {
-        let nth = self.seen.entry((member, node)).or_default();
+impl<'a> InstanceNumbering<'a> {
+    fn number_for(&mut self, clone: &'a str, member: &'a str, node: usize, recorded_number: Option<u32>) -> u32 {
+        let nth = self.occurrences.entry((member, node)).or_default();
         let slot = (clone, node, *nth);
         *nth += 1;
-        if let Some(number) = self.given.get(&slot) {
+        if let Some(number) = self.assigned.get(&slot) {
             return *number;
         }
         let used = self.used.entry(clone).or_default();
-        let number = match written.filter(|number| !used.contains(number)) {
+        let number = match recorded_number.filter(|number| !used.contains(number)) {
             Some(number) => number,
             None => (0..).find(|number| !used.contains(number)).unwrap_or(0),
         };
         used.insert(number);
-        self.given.insert(slot, number);
+        self.assigned.insert(slot, number);
         number
     }
 }

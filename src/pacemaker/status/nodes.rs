@@ -1,6 +1,6 @@
 //! Nodes: their attributes and their condition.
 //!
-//! Input: the `nodes` section, `node_state` entries and the options. Output: [`NodeFacts`] for rules, documents for the
+//! Input: the `nodes` section, `node_state` entries and the options. Output: [`CibNodeFacts`] for rules, documents for the
 //! spec, memberships and overrides for the state.
 //!
 //! Semantics as in Pacemaker Explained, "Node State" and "Special node attributes": which nodes are online, which are
@@ -8,17 +8,17 @@
 //!
 //! Deliberately absent: the resources on a node. `status` looks at them, and they can make an offline node unclean.
 
-use crate::config::options::{Ids, Options};
-use crate::config::resources::{Remote, Services};
-use crate::config::rules::{Asked, NodeFacts, is_true};
-use crate::values::{boolean, duration_ms, score};
-use crate::xml::El;
+use crate::config::options::{CibOptions, IdResolver};
+use crate::config::resources::{CibServices, RemoteConnection};
+use crate::config::rules::{CibNodeFacts, CibRuleInput, is_true};
+use crate::values::{parse_bool, parse_duration_ms, parse_score};
+use crate::xml::XmlElement;
 use hafen_model::Score;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The condition of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Condition {
+pub(crate) enum CibNodeCondition {
     Online,
     /// Present, but not ready: it gets no new resources and is not fenced.
     Pending,
@@ -28,55 +28,58 @@ pub(crate) enum Condition {
     Offline,
 }
 
-pub(crate) struct NodeRead<'a> {
-    pub facts: usize,
-    pub el: El<'a>,
+pub(crate) struct ImportedNode<'a> {
+    pub facts_index: usize,
+    pub el: XmlElement<'a>,
     /// None: the status section does not contain the node.
-    pub state: Option<El<'a>>,
-    pub standing: Condition,
+    pub state_el: Option<XmlElement<'a>>,
+    pub condition: CibNodeCondition,
     /// A remote node or a guest, not a full member of the cluster.
-    pub remote: bool,
+    pub is_remote: bool,
     /// The node is in the configuration, not only in the status section.
-    pub listed: bool,
+    pub is_configured: bool,
     /// A remote node that was proven off after it was last heard.
-    pub fenced: bool,
-    pub shutting_down: bool,
-    pub standby: bool,
-    pub maintenance: bool,
+    pub is_fenced: bool,
+    pub is_shutting_down: bool,
+    pub in_standby: bool,
+    pub in_maintenance: bool,
     pub capacity: BTreeMap<String, i64>,
 }
 
 /// The configured nodes in order, then remote nodes that are only in the status section. Without that section, all nodes
 /// count as up.
-pub(crate) fn read<'a>(
-    ids: &Ids<'a>,
-    configuration: El<'a>,
-    status: Option<El<'a>>,
-    options: &Options<'a>,
-    dc: Option<&str>,
-    services: &Services<'a>,
+pub(crate) fn read_nodes<'a>(
+    ids: &IdResolver<'a>,
+    configuration: XmlElement<'a>,
+    status: Option<XmlElement<'a>>,
+    options: &CibOptions<'a>,
+    dc_uuid: Option<&str>,
+    services: &CibServices<'a>,
     now: Option<i64>,
-) -> (Vec<NodeFacts<'a>>, Vec<NodeRead<'a>>) {
-    let asked = Asked { now, ..Asked::default() };
-    let states: BTreeMap<&str, El<'a>> =
-        status.into_iter().flat_map(|status| status.all("node_state")).map(|state| (state.id(), state)).collect();
-    let by_name: BTreeMap<&str, El<'a>> =
+) -> (Vec<CibNodeFacts<'a>>, Vec<ImportedNode<'a>>) {
+    let rule_input = CibRuleInput { now, ..CibRuleInput::default() };
+    let states: BTreeMap<&str, XmlElement<'a>> = status
+        .into_iter()
+        .flat_map(|status| status.children_named("node_state"))
+        .map(|state| (state.id(), state))
+        .collect();
+    let by_name: BTreeMap<&str, XmlElement<'a>> =
         states.values().filter_map(|state| Some((state.attr("uname")?, *state))).collect();
-    let (mut all, mut read) = (Vec::new(), Vec::new());
-    let configured = configuration.child("nodes").into_iter().flat_map(|nodes| nodes.all("node"));
-    let is_member = |el: &El<'_>| matches!(el.attr("type"), None | Some("member" | "normal"));
-    let (members, others): (Vec<El<'a>>, Vec<El<'a>>) = configured.partition(is_member);
+    let (mut all_facts, mut imported) = (Vec::new(), Vec::new());
+    let configured = configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node"));
+    let is_member = |el: &XmlElement<'_>| matches!(el.attr("type"), None | Some("member" | "normal"));
+    let (members, non_members): (Vec<XmlElement<'a>>, Vec<XmlElement<'a>>) = configured.partition(is_member);
     let members = members.into_iter().map(|el| (el.attr("uname").unwrap_or(el.id()), el, None));
     // A remote node may be missing in the `nodes` section. Then the element of its connection represents it.
-    let remote = |remote: &Remote<'a>| {
-        let written = others.iter().find(|el| el.attr("uname").unwrap_or(el.id()) == remote.name).copied();
-        let el = written.or_else(|| services.prims.get(remote.name).map(|prim| prim.el))?;
-        Some((remote.name, el, Some((remote.container.is_some(), written.is_some()))))
+    let remote_entry = |connection: &RemoteConnection<'a>| {
+        let node_el = non_members.iter().find(|el| el.attr("uname").unwrap_or(el.id()) == connection.name).copied();
+        let el = node_el.or_else(|| services.primitives.get(connection.name).map(|primitive| primitive.el))?;
+        Some((connection.name, el, Some((connection.container.is_some(), node_el.is_some()))))
     };
-    for (name, el, remote) in members.chain(services.remotes.iter().filter_map(remote)) {
+    for (name, el, remote) in members.chain(services.remotes.iter().filter_map(remote_entry)) {
         let state = states.get(el.id()).or_else(|| by_name.get(name)).copied();
         let transient = state.and_then(|state| state.child("transient_attributes"));
-        let facts = NodeFacts {
+        let facts = CibNodeFacts {
             name,
             id: el.id(),
             kind: match remote {
@@ -84,173 +87,179 @@ pub(crate) fn read<'a>(
                 Some((true, _)) => "container",
                 Some((false, _)) => "remote",
             },
-            cluster: options.get(&["cluster-name"]).unwrap_or(""),
+            cluster_name: options.get(&["cluster-name"]).unwrap_or(""),
             site: None,
-            is_dc: dc == Some(el.id()),
-            permanent: match remote {
+            is_dc: dc_uuid == Some(el.id()),
+            permanent_attrs: match remote {
                 Some((_, false)) => BTreeMap::new(),
-                Some((_, true)) | None => ids.values(el, "instance_attributes", &asked),
+                Some((_, true)) | None => ids.block_values(el, "instance_attributes", &rule_input),
             },
-            transient: transient.map(|t| ids.values(t, "instance_attributes", &asked)).unwrap_or_default(),
+            transient_attrs: transient
+                .map(|attrs| ids.block_values(attrs, "instance_attributes", &rule_input))
+                .unwrap_or_default(),
         };
-        let shutting_down = facts.attribute("shutdown").is_some_and(|value| value != "0");
+        let is_shutting_down = facts.attribute("shutdown").is_some_and(|value| value != "0");
         let mut capacity = BTreeMap::new();
-        if placement_counts(options) {
+        if uses_utilization(options) {
             let blocks = [transient, Some(el)].into_iter().flatten();
-            for (name, value) in blocks.flat_map(|of| ids.values(of, "utilization", &asked)) {
+            for (name, value) in blocks.flat_map(|owner| ids.block_values(owner, "utilization", &rule_input)) {
                 if let Ok(value) = value.trim().parse() {
                     capacity.entry(name.to_owned()).or_insert(value);
                 }
             }
         }
-        read.push(NodeRead {
-            facts: all.len(),
+        imported.push(ImportedNode {
+            facts_index: all_facts.len(),
             el,
-            state,
-            standing: match remote {
-                None if status.is_none() => Condition::Online,
-                None => standing(state, &facts, shutting_down, options, now),
+            state_el: state,
+            condition: match remote {
+                None if status.is_none() => CibNodeCondition::Online,
+                None => node_condition(state, &facts, is_shutting_down, options, now),
                 // The planner derives the condition of a remote node from its connection.
-                Some(_) => Condition::Online,
+                Some(_) => CibNodeCondition::Online,
             },
-            remote: remote.is_some(),
-            listed: true,
-            fenced: remote.is_some() && state.is_some_and(|state| is_up(state, "node_fenced")),
-            shutting_down,
-            standby: is_true(facts.attribute("standby")),
-            maintenance: is_true(facts.attribute("maintenance")),
+            is_remote: remote.is_some(),
+            is_configured: true,
+            is_fenced: remote.is_some() && state.is_some_and(|state| is_up(state, "node_fenced")),
+            is_shutting_down,
+            in_standby: is_true(facts.attribute("standby")),
+            in_maintenance: is_true(facts.attribute("maintenance")),
             capacity,
         });
-        all.push(facts);
+        all_facts.push(facts);
     }
-    let connections = connections(&states);
+    let connections = connection_names(&states);
     for state in states.values() {
         let name = state.attr("uname").unwrap_or(state.id());
-        let remote = is_true(state.attr("remote_node")) || connections.contains(name);
-        if !remote || all.iter().any(|facts| facts.name == name) || services.inside.contains(&name) {
+        let is_remote = is_true(state.attr("remote_node")) || connections.contains(name);
+        if !is_remote || all_facts.iter().any(|facts| facts.name == name) || services.container_nodes.contains(&name) {
             continue;
         }
-        read.push(NodeRead {
-            facts: all.len(),
+        imported.push(ImportedNode {
+            facts_index: all_facts.len(),
             el: *state,
-            state: Some(*state),
-            standing: Condition::Online,
-            remote: true,
-            listed: false,
-            fenced: is_up(*state, "node_fenced"),
-            shutting_down: false,
-            standby: false,
-            maintenance: false,
+            state_el: Some(*state),
+            condition: CibNodeCondition::Online,
+            is_remote: true,
+            is_configured: false,
+            is_fenced: is_up(*state, "node_fenced"),
+            is_shutting_down: false,
+            in_standby: false,
+            in_maintenance: false,
             capacity: BTreeMap::new(),
         });
-        all.push(NodeFacts {
+        all_facts.push(CibNodeFacts {
             name,
             id: state.id(),
             kind: "remote",
-            cluster: "",
+            cluster_name: "",
             site: None,
             is_dc: false,
-            permanent: BTreeMap::new(),
-            transient: BTreeMap::new(),
+            permanent_attrs: BTreeMap::new(),
+            transient_attrs: BTreeMap::new(),
         });
     }
-    (all, read)
+    (all_facts, imported)
 }
 
 /// The names of all connections that appear in the history of any node.
-fn connections<'a>(states: &BTreeMap<&str, El<'a>>) -> BTreeSet<&'a str> {
+fn connection_names<'a>(states: &BTreeMap<&str, XmlElement<'a>>) -> BTreeSet<&'a str> {
     let histories = states.values().filter_map(|state| state.child("lrm")?.child("lrm_resources"));
-    let histories = histories.flat_map(|resources| resources.all("lrm_resource"));
-    let remote = |el: &El<'_>| el.attr("type") == Some("remote") && el.attr("provider") == Some("pacemaker");
-    histories.filter(remote).map(El::id).collect()
+    let histories = histories.flat_map(|resources| resources.children_named("lrm_resource"));
+    let is_connection =
+        |el: &XmlElement<'_>| el.attr("type") == Some("remote") && el.attr("provider") == Some("pacemaker");
+    histories.filter(is_connection).map(XmlElement::id).collect()
 }
 
 /// Whether the placement strategy takes the capacity of nodes into account.
-pub(crate) fn placement_counts(options: &Options<'_>) -> bool {
+pub(crate) fn uses_utilization(options: &CibOptions<'_>) -> bool {
     options.get(&["placement-strategy"]).is_some_and(|strategy| strategy != "default")
 }
 
-pub(crate) fn fencing_enabled(options: &Options<'_>) -> bool {
-    options.is(&["fencing-enabled", "stonith-enabled"], true)
+pub(crate) fn fencing_enabled(options: &CibOptions<'_>) -> bool {
+    options.bool_or(&["fencing-enabled", "stonith-enabled"], true)
 }
 
 /// Whether a state attribute means "up". Its value is `true`, `online`, or the time since when.
-fn is_up(state: El<'_>, name: &str) -> bool {
+fn is_up(state: XmlElement<'_>, name: &str) -> bool {
     state.attr(name).is_some_and(|value| {
-        value == "online" || boolean(value).unwrap_or_else(|| value.parse::<i64>().is_ok_and(|since| since > 0))
+        value == "online" || parse_bool(value).unwrap_or_else(|| value.parse::<i64>().is_ok_and(|since| since > 0))
     })
 }
 
-fn standing(
-    state: Option<El<'_>>,
-    facts: &NodeFacts<'_>,
-    shutting_down: bool,
-    options: &Options<'_>,
+fn node_condition(
+    state: Option<XmlElement<'_>>,
+    facts: &CibNodeFacts<'_>,
+    is_shutting_down: bool,
+    options: &CibOptions<'_>,
     now: Option<i64>,
-) -> Condition {
+) -> CibNodeCondition {
     let fencing = fencing_enabled(options);
     let Some(state) = state else {
-        let fences = fencing && options.is(&["startup-fencing"], true);
-        return if fences { Condition::Unclean } else { Condition::Offline };
+        let fences_at_startup = fencing && options.bool_or(&["startup-fencing"], true);
+        return if fences_at_startup { CibNodeCondition::Unclean } else { CibNodeCondition::Offline };
     };
-    let (member, process) = (is_up(state, "in_ccm"), is_up(state, "crmd"));
+    let (is_in_membership, is_controller_up) = (is_up(state, "in_ccm"), is_up(state, "crmd"));
     let (join, expected) = (state.attr("join"), state.attr("expected"));
     if !fencing {
-        return match (member, process, join, expected) {
-            (true, true, Some("member"), _) => Condition::Online,
-            (true, false, _, Some("member")) if !shutting_down => Condition::Unclean,
-            (_, _, _, _) => Condition::Offline,
+        return match (is_in_membership, is_controller_up, join, expected) {
+            (true, true, Some("member"), _) => CibNodeCondition::Online,
+            (true, false, _, Some("member")) if !is_shutting_down => CibNodeCondition::Unclean,
+            (_, _, _, _) => CibNodeCondition::Offline,
         };
     }
     let terminate = facts.attribute("terminate");
-    let terminate = is_true(terminate) || terminate.and_then(score).is_some_and(|n| n > Score::ZERO);
-    let leaving = matches!(expected, None | Some("down"));
+    let terminate = is_true(terminate) || terminate.and_then(parse_score).is_some_and(|n| n > Score::ZERO);
+    let is_leaving = matches!(expected, None | Some("down"));
     match join {
-        _ if shutting_down && process => Condition::Online,
-        _ if shutting_down => Condition::Offline,
-        _ if state.attr("in_ccm").is_none() => Condition::Unclean,
-        Some("banned") => Condition::Unclean,
-        Some("down") if terminate && !member && !process => Condition::Offline,
-        _ if terminate => Condition::Unclean,
-        _ if leaving && (member || process) => pending(state, options, now),
-        _ if leaving => Condition::Offline,
-        _ if !member || !process => Condition::Unclean,
-        Some("member") => Condition::Online,
-        Some("pending" | "down") => pending(state, options, now),
-        Some(_) | None => Condition::Unclean,
+        _ if is_shutting_down && is_controller_up => CibNodeCondition::Online,
+        _ if is_shutting_down => CibNodeCondition::Offline,
+        _ if state.attr("in_ccm").is_none() => CibNodeCondition::Unclean,
+        Some("banned") => CibNodeCondition::Unclean,
+        Some("down") if terminate && !is_in_membership && !is_controller_up => CibNodeCondition::Offline,
+        _ if terminate => CibNodeCondition::Unclean,
+        _ if is_leaving && (is_in_membership || is_controller_up) => pending_condition(state, options, now),
+        _ if is_leaving => CibNodeCondition::Offline,
+        _ if !is_in_membership || !is_controller_up => CibNodeCondition::Unclean,
+        Some("member") => CibNodeCondition::Online,
+        Some("pending" | "down") => pending_condition(state, options, now),
+        Some(_) | None => CibNodeCondition::Unclean,
     }
 }
 
 /// The condition of a pending node. It counts as lost if it is pending for too long.
-fn pending(state: El<'_>, options: &Options<'_>, now: Option<i64>) -> Condition {
-    let timeout_ms = options.get(&["node-pending-timeout"]).and_then(duration_ms).unwrap_or(0);
+fn pending_condition(state: XmlElement<'_>, options: &CibOptions<'_>, now: Option<i64>) -> CibNodeCondition {
+    let timeout_ms = options.get(&["node-pending-timeout"]).and_then(parse_duration_ms).unwrap_or(0);
     let since = state.attr("in_ccm").and_then(|since| since.parse::<i64>().ok()).filter(|since| *since > 1);
-    let over = since.zip(now).is_some_and(|(since, now)| now >= since.saturating_add_unsigned(timeout_ms / 1000));
-    if timeout_ms > 0 && over { Condition::Unclean } else { Condition::Pending }
+    let has_timed_out =
+        since.zip(now).is_some_and(|(since, now)| now >= since.saturating_add_unsigned(timeout_ms / 1000));
+    if timeout_ms > 0 && has_timed_out { CibNodeCondition::Unclean } else { CibNodeCondition::Pending }
 }
 
 /// What a node's health adds to every score (Pacemaker Explained, "Tracking Node Health").
-pub(crate) fn health(facts: &NodeFacts<'_>, options: &Options<'_>) -> Score {
+pub(crate) fn node_health_score(facts: &CibNodeFacts<'_>, options: &CibOptions<'_>) -> Score {
     let strategy = options.get(&["node-health-strategy"]).unwrap_or("none");
-    let option = |name: &str, default: Score| options.get(&[name]).and_then(score).unwrap_or(default);
+    let score_option = |name: &str, default: Score| options.get(&[name]).and_then(parse_score).unwrap_or(default);
     let (red, yellow, green, base) = match strategy {
         "migrate-on-red" => (Score::NEVER, Score::ZERO, Score::ZERO, Score::ZERO),
         "only-green" => (Score::NEVER, Score::NEVER, Score::ZERO, Score::ZERO),
         "progressive" | "custom" => (
-            option("node-health-red", Score::NEVER),
-            option("node-health-yellow", Score::ZERO),
-            option("node-health-green", Score::ZERO),
-            option("node-health-base", Score::ZERO),
+            score_option("node-health-red", Score::NEVER),
+            score_option("node-health-yellow", Score::ZERO),
+            score_option("node-health-green", Score::ZERO),
+            score_option("node-health-base", Score::ZERO),
         ),
         _ => return Score::ZERO,
     };
-    let names =
-        facts.permanent.keys().chain(facts.transient.keys().filter(|name| !facts.permanent.contains_key(*name)));
-    let of = |name: &&str| match facts.attribute(name).unwrap_or("") {
+    let names = facts
+        .permanent_attrs
+        .keys()
+        .chain(facts.transient_attrs.keys().filter(|name| !facts.permanent_attrs.contains_key(*name)));
+    let health_score = |name: &&str| match facts.attribute(name).unwrap_or("") {
         "red" => red,
         "yellow" => yellow,
         "green" => green,
-        number => score(number).unwrap_or(Score::ZERO),
+        number => parse_score(number).unwrap_or(Score::ZERO),
     };
-    names.filter(|name| name.starts_with("#health")).map(of).fold(base, |sum, part| sum + part)
+    names.filter(|name| name.starts_with("#health")).map(health_score).fold(base, |sum, part| sum + part)
 }

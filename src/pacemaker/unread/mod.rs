@@ -9,130 +9,150 @@
 //! Deliberately absent: references to unknown objects (`constraints` and `resources` report them), and entries of
 //! histories.
 
-use super::loss::Losses;
-use super::vocabulary::{ANYWHERE, Form, Known, meta, operation, option, shape};
-use super::xml::El;
-use crate::values::{boolean, duration_ms, score};
-use hafen_model::CHECK_LEVEL;
+use super::loss::LossCollector;
+use super::vocabulary::{
+    COMMON_ATTRS, CibValueType, NameSupport, cluster_option_support, element_schema, meta_attribute_support,
+    op_setting_support,
+};
+use super::xml::XmlElement;
+use crate::values::{parse_bool, parse_duration_ms, parse_score};
+use hafen_model::CHECK_LEVEL_VARIABLE;
 
 /// Reports everything below an element that the import does not use.
-pub(super) fn report(root: El<'_>, losses: &mut Losses) {
-    element(root, "", losses);
+pub(super) fn report_unread(root: XmlElement<'_>, losses: &mut LossCollector) {
+    check_element(root, "", losses);
 }
 
 /// `owner` is the tag of the element around a block of settings.
-fn element(el: El<'_>, owner: &str, losses: &mut Losses) {
+fn check_element(el: XmlElement<'_>, owner_tag: &str, losses: &mut LossCollector) {
     let tag = el.tag();
-    let Some(shape) = shape(tag) else { return };
-    for name in el.names() {
-        if ANYWHERE.contains(&name) || shape.read.contains(&name) || shape.harmless.contains(&name) {
+    let Some(shape) = element_schema(tag) else { return };
+    for name in el.attr_names() {
+        if COMMON_ATTRS.contains(&name) || shape.imported_attrs.contains(&name) || shape.harmless_attrs.contains(&name)
+        {
             continue;
         }
-        match if tag == "op" { operation(name) } else { None } {
-            Some(Known::Read(_) | Known::Harmless) => {}
-            Some(Known::Lost) => losses.matters(el, format!("`{name}` has no counterpart")),
-            None if shape.lost.contains(&name) => losses.matters(el, format!("`{name}` has no counterpart")),
-            None => losses.harmless(el, format!("`{name}` is unknown and has no effect")),
+        match if tag == "op" { op_setting_support(name) } else { None } {
+            Some(NameSupport::Imported(_) | NameSupport::Harmless) => {}
+            Some(NameSupport::Unsupported) => losses.add_significant(el, format!("`{name}` has no counterpart")),
+            None if shape.unsupported_attrs.contains(&name) => {
+                losses.add_significant(el, format!("`{name}` has no counterpart"))
+            }
+            None => losses.add_harmless(el, format!("`{name}` is unknown and has no effect")),
         }
     }
-    values(el, losses);
+    check_attr_values(el, losses);
     let is_block = matches!(tag, "cluster_property_set" | "meta_attributes" | "instance_attributes" | "utilization");
-    if is_block && let Some(rule) = el.child("rule").filter(|rule| asks_again(*rule)) {
-        losses.matters(rule, "the settings under this rule are imported as they apply now");
+    if is_block && let Some(rule) = el.child("rule").filter(|rule| depends_on_node_or_time(*rule)) {
+        losses.add_significant(rule, "the settings under this rule are imported as they apply now");
     }
     for child in el.children() {
         match child.tag() {
             // The readers of these sections report unknown children themselves.
             _ if matches!(tag, "resources" | "constraints") && !shape.children.contains(&child.tag()) => {}
             "acls" | "alerts" => {
-                child.children().for_each(|inner| losses.harmless(inner, "it has no counterpart; no plan asks for it"));
+                child
+                    .children()
+                    .for_each(|entry| losses.add_harmless(entry, "it has no counterpart; no plan asks for it"));
             }
             "lrm_rsc_op" | "lrm_agents" => {}
-            "lrm_resource" if tag == "lrm_resources" && is_usual_history(child) => {}
-            "nvpair" => pair(child, tag, owner, losses),
-            inner if shape.children.contains(&inner) => element(child, if is_block { owner } else { tag }, losses),
-            inner => losses.matters(child, format!("a `{inner}` here has no counterpart")),
+            "lrm_resource" if tag == "lrm_resources" && is_plain_history(child) => {}
+            "nvpair" => check_nvpair(child, tag, owner_tag, losses),
+            child_tag if shape.children.contains(&child_tag) => {
+                check_element(child, if is_block { owner_tag } else { tag }, losses)
+            }
+            child_tag => losses.add_significant(child, format!("a `{child_tag}` here has no counterpart")),
         }
     }
 }
 
 /// Most elements of a large CIB are histories with nothing to report.
-fn is_usual_history(el: El<'_>) -> bool {
-    el.names().all(|name| matches!(name, "id" | "class" | "provider" | "type"))
+fn is_plain_history(el: XmlElement<'_>) -> bool {
+    el.attr_names().all(|name| matches!(name, "id" | "class" | "provider" | "type"))
         && el.children().all(|child| child.tag() == "lrm_rsc_op")
 }
 
 /// Checks one setting in a block.
-fn pair(el: El<'_>, block: &str, owner: &str, losses: &mut Losses) {
+fn check_nvpair(el: XmlElement<'_>, block_tag: &str, owner_tag: &str, losses: &mut LossCollector) {
     let (Some(name), Some(value)) = (el.attr("name"), el.attr("value")) else {
         if el.attr("id-ref").is_none() {
-            losses.harmless(el, "it has no name and value");
+            losses.add_harmless(el, "it has no name and value");
         }
         return;
     };
-    for attribute in el.names().filter(|attribute| !ANYWHERE.contains(attribute) && *attribute != "value") {
-        losses.harmless(el, format!("nobody reads `{attribute}`"));
+    for attribute in el.attr_names().filter(|attribute| !COMMON_ATTRS.contains(attribute) && *attribute != "value") {
+        losses.add_harmless(el, format!("nobody reads `{attribute}`"));
     }
-    let known = match (block, owner) {
-        ("cluster_property_set", _) => option(name),
-        ("meta_attributes", "op" | "op_defaults") => operation(name),
-        ("meta_attributes", _) => meta(name),
-        ("instance_attributes", "op") if name == CHECK_LEVEL => {
+    let support = match (block_tag, owner_tag) {
+        ("cluster_property_set", _) => cluster_option_support(name),
+        ("meta_attributes", "op" | "op_defaults") => op_setting_support(name),
+        ("meta_attributes", _) => meta_attribute_support(name),
+        ("instance_attributes", "op") if name == CHECK_LEVEL_VARIABLE => {
             if value.trim().parse::<u32>().is_err() {
-                losses.harmless(el, format!("`{value}` is no depth, so the agent decides how deeply it looks"));
+                losses.add_harmless(el, format!("`{value}` is no depth, so the agent decides how deeply it looks"));
             }
             return;
         }
-        ("instance_attributes", "op") => match operation(name) {
-            Some(known) => Some(known),
-            None => return losses.harmless(el, format!("the parameter `{name}` of this operation alone")),
+        ("instance_attributes", "op") => match op_setting_support(name) {
+            Some(support) => Some(support),
+            None => return losses.add_harmless(el, format!("the parameter `{name}` of this operation alone")),
         },
         ("utilization", _) if value.trim().parse::<i64>().is_err() => {
-            return losses.matters(el, format!("`{value}` is no number"));
+            return losses.add_significant(el, format!("`{value}` is no number"));
         }
         // Parameters and node attributes may have any name.
         (_, _) => return,
     };
-    match known {
-        Some(Known::Read(form)) if !reads(form, value) => {
-            losses.matters(el, format!("`{value}` cannot be read, so what is usual for `{name}` counts"));
+    match support {
+        Some(NameSupport::Imported(value_type)) if !is_parsable(value_type, value) => {
+            losses.add_significant(el, format!("`{value}` cannot be read, so what is usual for `{name}` counts"));
         }
-        Some(Known::Read(_) | Known::Harmless) => {}
-        Some(Known::Lost) => losses.matters(el, format!("`{name}` has no counterpart")),
-        None => losses.harmless(el, format!("`{name}` is unknown and has no effect")),
+        Some(NameSupport::Imported(_) | NameSupport::Harmless) => {}
+        Some(NameSupport::Unsupported) => losses.add_significant(el, format!("`{name}` has no counterpart")),
+        None => losses.add_harmless(el, format!("`{name}` is unknown and has no effect")),
     }
 }
 
-fn reads(form: Form, value: &str) -> bool {
-    match form {
-        Form::Score => score(value).is_some(),
-        Form::Boolean => boolean(value).is_some(),
-        Form::Duration => duration_ms(value).is_some(),
-        Form::Text => true,
+fn is_parsable(value_type: CibValueType, value: &str) -> bool {
+    match value_type {
+        CibValueType::Score => parse_score(value).is_some(),
+        CibValueType::Boolean => parse_bool(value).is_some(),
+        CibValueType::Duration => parse_duration_ms(value).is_some(),
+        CibValueType::Text => true,
     }
 }
 
 /// Checks the attributes whose values have a fixed format.
-fn values(el: El<'_>, losses: &mut Losses) {
-    let forms: &[(&str, Form)] = match el.tag() {
-        "op" => &[("interval", Form::Duration), ("timeout", Form::Duration), ("enabled", Form::Boolean)],
-        "rsc_location" | "resource_set" | "rule" => &[("score", Form::Score), ("sequential", Form::Boolean)],
-        "rsc_order" => &[("symmetrical", Form::Boolean), ("require-all", Form::Boolean), ("score", Form::Score)],
-        "rsc_colocation" => &[("influence", Form::Boolean)],
+fn check_attr_values(el: XmlElement<'_>, losses: &mut LossCollector) {
+    let typed_attrs: &[(&str, CibValueType)] = match el.tag() {
+        "op" => &[
+            ("interval", CibValueType::Duration),
+            ("timeout", CibValueType::Duration),
+            ("enabled", CibValueType::Boolean),
+        ],
+        "rsc_location" | "resource_set" | "rule" => {
+            &[("score", CibValueType::Score), ("sequential", CibValueType::Boolean)]
+        }
+        "rsc_order" => &[
+            ("symmetrical", CibValueType::Boolean),
+            ("require-all", CibValueType::Boolean),
+            ("score", CibValueType::Score),
+        ],
+        "rsc_colocation" => &[("influence", CibValueType::Boolean)],
         _ => &[],
     };
-    for (name, form) in forms {
-        if let Some(value) = el.attr(name).filter(|value| !reads(*form, value)) {
-            losses.matters(el, format!("`{value}` cannot be read, so what is usual for `{name}` counts"));
+    for (name, value_type) in typed_attrs {
+        if let Some(value) = el.attr(name).filter(|value| !is_parsable(*value_type, value)) {
+            losses.add_significant(el, format!("`{value}` cannot be read, so what is usual for `{name}` counts"));
         }
     }
 }
 
 /// Whether a rule is about nodes or times, so that its result can change later.
-fn asks_again(rule: El<'_>) -> bool {
+fn depends_on_node_or_time(rule: XmlElement<'_>) -> bool {
     rule.children().any(|child| match child.tag() {
         "rsc_expression" | "op_expression" => false,
-        "rule" => asks_again(child),
+        "rule" => depends_on_node_or_time(child),
         _ => true,
     })
 }

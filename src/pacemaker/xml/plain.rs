@@ -6,10 +6,10 @@
 //! Most elements have the same names as the last one at their depth. They share these names with it, so that later
 //! comparisons read the same few bytes, and not the whole text.
 
-use super::{Attr, MAX_DEPTH, Open, Tree, mark};
+use super::{MAX_DEPTH, OpenElements, XmlAttribute, XmlTree, hash_name};
 
 /// Which bytes a name may consist of here.
-const IN_NAME: [bool; 256] = {
+const IS_NAME_BYTE: [bool; 256] = {
     let (mut table, mut byte) = ([false; 256], 0);
     while byte < table.len() {
         table[byte] = (byte as u8).is_ascii_alphanumeric() || matches!(byte as u8, b'_' | b'-');
@@ -18,20 +18,21 @@ const IN_NAME: [bool; 256] = {
     table
 };
 
-pub(super) fn parse(text: &str) -> Option<Tree<'_>> {
-    let (bytes, mut tree, mut open, mut at) = (text.as_bytes(), Tree::empty(text), Open::new(), 0);
-    let mut last = [None; MAX_DEPTH + 1];
+pub(super) fn parse_fast(text: &str) -> Option<XmlTree<'_>> {
+    let (bytes, mut tree, mut open_elements, mut position) =
+        (text.as_bytes(), XmlTree::empty(text), OpenElements::new(), 0);
+    let mut last_at_depth = [None; MAX_DEPTH + 1];
     loop {
-        at = after_spaces(bytes, at);
-        match &bytes[at..] {
-            [] => return (open.is_empty() && !tree.nodes.is_empty()).then_some(tree),
+        position = skip_spaces(bytes, position);
+        match &bytes[position..] {
+            [] => return (open_elements.is_empty() && !tree.elements.is_empty()).then_some(tree),
             [b'<', b'/', rest @ ..] => {
-                let tag = tree.nodes[open.pop()?.0 as usize].tag;
-                at = bytes.len() - rest.strip_prefix(tag.as_bytes())?.strip_prefix(b">")?.len();
+                let tag = tree.elements[open_elements.pop()?.0 as usize].tag;
+                position = bytes.len() - rest.strip_prefix(tag.as_bytes())?.strip_prefix(b">")?.len();
             }
             [b'<', ..] => {
-                let model = last[open.len()].replace(tree.nodes.len());
-                at = start_tag(&mut tree, &mut open, at + 1, model)?;
+                let template = last_at_depth[open_elements.len()].replace(tree.elements.len());
+                position = read_start_tag(&mut tree, &mut open_elements, position + 1, template)?;
             }
             _ => return None,
         }
@@ -40,81 +41,99 @@ pub(super) fn parse(text: &str) -> Option<Tree<'_>> {
 
 /// Adds the element whose name begins at `from`, and returns where its start tag ends. `model`: the last element at its
 /// depth.
-fn start_tag(tree: &mut Tree<'_>, open: &mut Open, from: usize, model: Option<usize>) -> Option<usize> {
-    let (text, first) = (tree.text, tree.attrs.len());
-    let mut at = after_name(text.as_bytes(), from)?;
-    let mut tag = &text[from..at];
-    if let Some(model) = model.map(|place| &tree.nodes[place]).filter(|model| model.tag == tag) {
-        tag = model.tag;
-        for place in model.attrs.0..model.attrs.1 {
-            let Some(attr) = like(&tree.attrs[place as usize], text.as_bytes(), at) else { break };
-            at = (attr.value_at + attr.value_len) as usize + 1;
+fn read_start_tag(
+    tree: &mut XmlTree<'_>,
+    open_elements: &mut OpenElements,
+    start: usize,
+    template: Option<usize>,
+) -> Option<usize> {
+    let (text, first_attr) = (tree.text, tree.attrs.len());
+    let mut position = skip_name(text.as_bytes(), start)?;
+    let mut tag = &text[start..position];
+    if let Some(template) = template.map(|index| &tree.elements[index]).filter(|template| template.tag == tag) {
+        tag = template.tag;
+        for index in template.attr_range.0..template.attr_range.1 {
+            let Some(attr) = match_template_attr(&tree.attrs[index as usize], text.as_bytes(), position) else { break };
+            position = (attr.value_offset + attr.value_len) as usize + 1;
             tree.attrs.push(attr);
         }
     }
-    let checked = tree.attrs.len();
+    let checked_count = tree.attrs.len();
     let (end, is_open) = loop {
-        let next = after_spaces(text.as_bytes(), at);
+        let next = skip_spaces(text.as_bytes(), position);
         match &text.as_bytes()[next..] {
             [b'>', ..] => break (next + 1, true),
             [b'/', b'>', ..] => break (next + 2, false),
-            _ if next > at => at = attribute(tree, next)?,
+            _ if next > position => position = read_attribute(tree, next)?,
             _ => return None,
         }
     };
-    if tree.attrs.len() > checked {
-        tree.check_names(first).ok()?;
+    if tree.attrs.len() > checked_count {
+        tree.check_duplicate_attrs(first_attr).ok()?;
     }
-    tree.add(open, tag, first, end, is_open).ok().map(|()| end)
+    tree.add_element(open_elements, tag, first_attr, end, is_open).ok().map(|()| end)
 }
 
 /// The attribute after the space at `at`, if it has the name of `model` and a value without references.
 #[inline]
-fn like(model: &Attr, bytes: &[u8], at: usize) -> Option<Attr> {
-    let lead = &bytes[model.key_at as usize - 1..][..usize::from(model.key_len) + " =\"".len()];
-    let rest = bytes[at..].strip_prefix(lead)?;
-    let length = quote_or_reference(rest).filter(|length| rest[*length] == b'"')?;
-    Some(Attr { escaped: false, value_at: (at + lead.len()) as u32, value_len: length as u32, ..*model })
+fn match_template_attr(template: &XmlAttribute, bytes: &[u8], position: usize) -> Option<XmlAttribute> {
+    let prefix = &bytes[template.key_offset as usize - 1..][..usize::from(template.key_len) + " =\"".len()];
+    let rest = bytes[position..].strip_prefix(prefix)?;
+    let length = find_quote_or_ampersand(rest).filter(|length| rest[*length] == b'"')?;
+    Some(XmlAttribute {
+        is_escaped: false,
+        value_offset: (position + prefix.len()) as u32,
+        value_len: length as u32,
+        ..*template
+    })
 }
 
 /// Adds the attribute that begins at `from`, and returns where it ends.
-fn attribute(tree: &mut Tree<'_>, from: usize) -> Option<usize> {
+fn read_attribute(tree: &mut XmlTree<'_>, start: usize) -> Option<usize> {
     let bytes = tree.text.as_bytes();
-    let key = &bytes[from..after_name(bytes, from)?];
-    let rest = bytes[from + key.len()..].strip_prefix(b"=\"")?;
-    let (at, mut length) = (bytes.len() - rest.len(), quote_or_reference(rest)?);
-    let (escaped, mut value_at) = (rest[length] == b'&', at);
-    if escaped {
-        (length, value_at) = (tree.text[at..].find('"')?, tree.unescaped.len());
-        tree.unescaped.push(quick_xml::escape::unescape(&tree.text[at..at + length]).ok()?.into_owned());
+    let key = &bytes[start..skip_name(bytes, start)?];
+    let rest = bytes[start + key.len()..].strip_prefix(b"=\"")?;
+    let (position, mut length) = (bytes.len() - rest.len(), find_quote_or_ampersand(rest)?);
+    let (is_escaped, mut value_offset) = (rest[length] == b'&', position);
+    if is_escaped {
+        (length, value_offset) = (tree.text[position..].find('"')?, tree.unescaped.len());
+        tree.unescaped.push(quick_xml::escape::unescape(&tree.text[position..position + length]).ok()?.into_owned());
     }
-    let (key_at, key_len) = (from as u32, u16::try_from(key.len()).ok()?);
-    let (value_at, value_len) = (value_at as u32, length as u32);
-    tree.attrs.push(Attr { key_at, key_len, mark: mark(key), escaped, value_at, value_len });
-    Some(at + length + 1)
+    let (key_offset, key_len) = (start as u32, u16::try_from(key.len()).ok()?);
+    let (value_offset, value_len) = (value_offset as u32, length as u32);
+    tree.attrs.push(XmlAttribute {
+        key_offset,
+        key_len,
+        name_hash: hash_name(key),
+        is_escaped,
+        value_offset,
+        value_len,
+    });
+    Some(position + length + 1)
 }
 
-fn after_spaces(bytes: &[u8], at: usize) -> usize {
-    at + bytes[at..].iter().take_while(|byte| matches!(byte, b' ' | b'\n' | b'\t')).count()
+fn skip_spaces(bytes: &[u8], position: usize) -> usize {
+    position + bytes[position..].iter().take_while(|byte| matches!(byte, b' ' | b'\n' | b'\t')).count()
 }
 
-fn after_name(bytes: &[u8], at: usize) -> Option<usize> {
-    let length = bytes[at..].iter().position(|byte| !IN_NAME[usize::from(*byte)])?;
-    (length > 0).then_some(at + length)
+fn skip_name(bytes: &[u8], position: usize) -> Option<usize> {
+    let length = bytes[position..].iter().position(|byte| !IS_NAME_BYTE[usize::from(*byte)])?;
+    (length > 0).then_some(position + length)
 }
 
 /// The place of the first `"` or `&`. They differ in one bit, so one test finds both, in eight bytes at a time.
 #[inline]
-fn quote_or_reference(bytes: &[u8]) -> Option<usize> {
-    const EACH: u64 = u64::from_le_bytes([1; 8]);
+fn find_quote_or_ampersand(bytes: &[u8]) -> Option<usize> {
+    const ONE_PER_BYTE: u64 = u64::from_le_bytes([1; 8]);
     let (words, rest) = bytes.as_chunks::<8>();
-    let within = |(place, word): (usize, &[u8; 8])| {
-        let zeroed = (u64::from_le_bytes(*word) | (EACH * u64::from(b'"' ^ b'&'))) ^ (EACH * u64::from(b'&'));
-        let found = zeroed.wrapping_sub(EACH) & !zeroed & (EACH << 7);
-        (found != 0).then(|| 8 * place + found.trailing_zeros() as usize / 8)
+    let find_in_word = |(index, word): (usize, &[u8; 8])| {
+        let zeroed =
+            (u64::from_le_bytes(*word) | (ONE_PER_BYTE * u64::from(b'"' ^ b'&'))) ^ (ONE_PER_BYTE * u64::from(b'&'));
+        let match_bits = zeroed.wrapping_sub(ONE_PER_BYTE) & !zeroed & (ONE_PER_BYTE << 7);
+        (match_bits != 0).then(|| 8 * index + match_bits.trailing_zeros() as usize / 8)
     };
-    let last = || Some(8 * words.len() + rest.iter().position(|byte| matches!(byte, b'"' | b'&'))?);
-    words.iter().enumerate().find_map(within).or_else(last)
+    let find_in_tail = || Some(8 * words.len() + rest.iter().position(|byte| matches!(byte, b'"' | b'&'))?);
+    words.iter().enumerate().find_map(find_in_word).or_else(find_in_tail)
 }
 
 #[cfg(test)]
@@ -124,23 +143,27 @@ mod tests {
     const DOCUMENT: &str = "<cib a=\"1\" b=\"größer als acht &lt; 9\">\n <x-y ab=\"\" a=\"#>'\" />\
         <z><z b=\"2\"/><z b=\"&lt;\" ab=\"\"/><z b=\"3\" ab=\"4\"/></z></cib>\n";
 
-    fn shown(tree: &Tree<'_>) -> Vec<String> {
-        let show = |el: super::super::El<'_>| {
-            let children: Vec<u32> = el.children().map(|child| child.place()).collect();
+    fn dump_tree(tree: &XmlTree<'_>) -> Vec<String> {
+        let dump_element = |el: super::super::XmlElement<'_>| {
+            let children: Vec<u32> = el.children().map(|child| child.index()).collect();
             format!("{} {} {:?} {children:?}", el.tag(), el.offset(), el.attrs().collect::<Vec<_>>())
         };
-        tree.elements().map(show).collect()
+        tree.elements().map(dump_element).collect()
     }
 
     #[test]
-    fn whatever_it_reads_the_library_reads_alike() {
-        assert!(parse(DOCUMENT).is_some());
-        for (at, old) in DOCUMENT.char_indices() {
+    fn the_fast_parser_agrees_with_quick_xml() {
+        assert!(parse_fast(DOCUMENT).is_some());
+        for (position, old) in DOCUMENT.char_indices() {
             for new in ["", " ", "\t", "<", ">", "/", "=", "\"", "'", "&", ";", "a", "ä", "!", "?", "<a/>"] {
-                for rest in [at, at + old.len_utf8(), DOCUMENT.len()] {
-                    let text = [&DOCUMENT[..at], new, &DOCUMENT[rest..]].concat();
-                    if let Some(tree) = parse(&text) {
-                        assert_eq!(Tree::parse_any(&text).map(|any| shown(&any)), Ok(shown(&tree)), "{text}");
+                for rest in [position, position + old.len_utf8(), DOCUMENT.len()] {
+                    let text = [&DOCUMENT[..position], new, &DOCUMENT[rest..]].concat();
+                    if let Some(tree) = parse_fast(&text) {
+                        assert_eq!(
+                            XmlTree::parse_with_quick_xml(&text).map(|library_tree| dump_tree(&library_tree)),
+                            Ok(dump_tree(&tree)),
+                            "{text}"
+                        );
                     }
                 }
             }

@@ -15,12 +15,12 @@ pub mod situation;
 pub mod timeline;
 
 use super::place::assign::assign;
-use super::place::evictions::solve;
-use super::place::instances::{Unit, World};
-use super::place::links::links;
-use super::place::nodes::{Class, Unfit};
+use super::place::evictions::solve_placement;
+use super::place::instances::{PlacementUnit, PlanContext};
+use super::place::links::order_edges;
+use super::place::nodes::{NodeAvailability, UnavailableReason};
 use super::place::placer::Placer;
-use super::place::score::{What, parts};
+use super::place::score::{ScoreSource, visit_score_parts};
 use super::{Verdict, order};
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Role, Score, Spec};
 use hafen_state::{Override, State};
@@ -49,7 +49,7 @@ pub struct PromotionExplanation {
     /// With a score below zero the copy is never promoted.
     pub score: Score,
     pub promoted: bool,
-    pub contributions: Vec<Contribution>,
+    pub contributions: Vec<ScoreContribution>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,197 +68,244 @@ pub struct InstanceExplanation {
 pub struct NodeExplanation {
     pub score: Score,
     pub chosen: bool,
-    pub contributions: Vec<Contribution>,
+    pub contributions: Vec<ScoreContribution>,
 }
 
 /// One part of a score; a ban has the score −1,000,000.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Contribution {
+pub struct ScoreContribution {
     pub score: Score,
     pub what: String,
     pub origin: Option<Origin>,
     /// If other resources cause this part: the scores that they themselves give the node.
-    pub because: Vec<Contribution>,
+    pub because: Vec<ScoreContribution>,
 }
 
 /// Explains a resource. For a group or clone, the scores are those of its first primitive, which decide the place, and
 /// all instances are listed. None: the resource is unknown.
 pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Explanation> {
-    let world = World::new(spec, state);
-    let first = world.first_of(resource)?;
-    let unit = world.unit_of[first];
-    let links = links(&world);
-    let placer = solve(&world, &links, Some(unit));
-    let lead = world.res[first].id;
-    let notes = placer.trace.iter().flat_map(|trace| &trace.notes);
-    let mut all: Vec<(usize, Score, What<'_>)> = Vec::new();
-    parts(&world, first, &mut |node, score, what| all.push((node, score, what)));
-    all.extend(notes.cloned());
+    let ctx = PlanContext::new(spec, state);
+    let first_member = ctx.first_member_of(resource)?;
+    let unit = ctx.unit_of_resource[first_member];
+    let orderings = order_edges(&ctx);
+    let placer = solve_placement(&ctx, &orderings, Some(unit));
+    let first_id = ctx.resources[first_member].id;
+    let traced_parts = placer.trace.iter().flat_map(|trace| &trace.node_parts);
+    let mut score_parts: Vec<(usize, Score, ScoreSource<'_>)> = Vec::new();
+    visit_score_parts(&ctx, first_member, &mut |node, score, source| score_parts.push((node, score, source)));
+    score_parts.extend(traced_parts.cloned());
     let mut nodes: BTreeMap<NodeId, NodeExplanation> = BTreeMap::new();
-    for info in &world.nodes {
-        let nothing = NodeExplanation { score: Score::ZERO, chosen: false, contributions: Vec::new() };
-        nodes.insert(info.id.clone(), nothing);
+    for node_info in &ctx.nodes {
+        let empty_explanation = NodeExplanation { score: Score::ZERO, chosen: false, contributions: Vec::new() };
+        nodes.insert(node_info.id.clone(), empty_explanation);
     }
-    for (node, score, what) in all {
-        let Some(entry) = nodes.get_mut(world.nodes[node].id) else { continue };
+    for (node, score, source) in score_parts {
+        let Some(entry) = nodes.get_mut(ctx.nodes[node].id) else { continue };
         entry.score += score;
-        let because = match what {
-            What::Dependant(name) => wishes(&placer, unit, first, name, node),
+        let causes = match source {
+            ScoreSource::Dependant(name) => dependant_contributions(&placer, unit, first_member, name, node),
             _ => Vec::new(),
         };
-        entry.contributions.push(Contribution { because, ..contribution(spec, lead, score, &what) });
+        entry
+            .contributions
+            .push(ScoreContribution { because: causes, ..to_contribution(spec, first_id, score, &source) });
     }
-    let instances = instances(spec, state, &world, resource);
-    for instance in instances.iter().filter(|i| &i.instance.resource == world.res[first].id) {
+    let instances = explain_instances(spec, state, &ctx, resource);
+    for instance in instances.iter().filter(|explained| &explained.instance.resource == ctx.resources[first_member].id)
+    {
         if let Some(entry) = instance.node.as_ref().and_then(|node| nodes.get_mut(node)) {
             entry.chosen = true;
         }
     }
     let kinds = [Kind::Resource, Kind::Group, Kind::Clone];
     let origin = kinds.iter().find_map(|kind| spec.origin(*kind, resource.as_str())).cloned();
-    let promotion = promotion(spec, &placer, unit);
+    let promotion = explain_promotion(spec, &placer, unit);
     Some(Explanation { resource: resource.clone(), origin, instances, nodes, promotion })
 }
 
-fn contribution(spec: &Spec, of: &ResourceId, score: Score, what: &What<'_>) -> Contribution {
-    Contribution { score, what: word(what), origin: origin(spec, of, what).cloned(), because: Vec::new() }
+fn to_contribution(spec: &Spec, resource: &ResourceId, score: Score, source: &ScoreSource<'_>) -> ScoreContribution {
+    ScoreContribution {
+        score,
+        what: describe_source(source),
+        origin: origin_of_source(spec, resource, source).cloned(),
+        because: Vec::new(),
+    }
 }
 
 /// The scores that the dependants of a unit give a node: those tied to it by the colocation `name`, or the members of
 /// its group.
-fn wishes(placer: &Placer<'_, '_>, unit: usize, first: usize, name: Option<&str>, node: usize) -> Vec<Contribution> {
-    let world = placer.world;
-    let mut speakers: Vec<usize> = match (name, world.res[first].group) {
-        (None, Some(group)) => world.members(group),
+fn dependant_contributions(
+    placer: &Placer<'_, '_>,
+    unit: usize,
+    first_member: usize,
+    name: Option<&str>,
+    node: usize,
+) -> Vec<ScoreContribution> {
+    let ctx = placer.ctx;
+    let mut dependants: Vec<usize> = match (name, ctx.resources[first_member].group) {
+        (None, Some(group)) => ctx.members(group),
         _ => {
-            let ties = placer.dependants[unit].iter().map(|tie| &placer.ties[*tie]).filter(|tie| tie.name == name);
-            ties.filter_map(|tie| placer.lead(tie.dependant)).collect()
+            let colocations = placer.dependant_edges[unit]
+                .iter()
+                .map(|colocation| &placer.colocations[*colocation])
+                .filter(|colocation| colocation.name == name);
+            colocations.filter_map(|colocation| placer.first_member_of_unit(colocation.dependant)).collect()
         }
     };
-    speakers.retain(|speaker| *speaker != first);
-    let mut told = Vec::new();
-    for speaker in speakers {
-        let of = world.res[speaker].id;
-        parts(world, speaker, &mut |at, score, what| {
+    dependants.retain(|dependant| *dependant != first_member);
+    let mut contributions = Vec::new();
+    for dependant in dependants {
+        let resource = ctx.resources[dependant].id;
+        visit_score_parts(ctx, dependant, &mut |scored_node, score, source| {
             // If the node may run nothing at all, the explained resource's own scores already say so.
-            if at == node && !matches!(what, What::Unfit(_)) {
-                let own = contribution(world.spec, of, score, &what);
-                told.push(Contribution { what: format!("{of}: {}", own.what), ..own });
+            if scored_node == node && !matches!(source, ScoreSource::Unavailable(_)) {
+                let contribution = to_contribution(ctx.spec, resource, score, &source);
+                contributions
+                    .push(ScoreContribution { what: format!("{resource}: {}", contribution.what), ..contribution });
             }
         });
     }
-    told
+    contributions
 }
 
-fn promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: usize) -> Vec<PromotionExplanation> {
-    let world = placer.world;
-    let Unit::Clone(clone) = world.units[unit] else { return Vec::new() };
-    if world.clones[clone].spec.promotable.is_none() {
+fn explain_promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: usize) -> Vec<PromotionExplanation> {
+    let ctx = placer.ctx;
+    let PlacementUnit::Clone(clone) = ctx.units[unit] else { return Vec::new() };
+    if ctx.clones[clone].spec.promotable.is_none() {
         return Vec::new();
     }
-    let mut told = Vec::new();
-    for (number, parts) in placer.trace.iter().flat_map(|trace| &trace.promotion) {
-        let copy = placer.placed[unit].iter().flatten().find(|copy| copy.number == *number);
-        let (Some(copy), Some(lead)) = (copy, placer.lead(unit)) else { continue };
-        let Some(node) = copy.node else { continue };
-        let id = world.res[lead].id;
-        told.push(PromotionExplanation {
+    let mut explanations = Vec::new();
+    for (number, score_parts) in placer.trace.iter().flat_map(|trace| &trace.promotion_parts) {
+        let instance = placer.placements[unit].iter().flatten().find(|instance| instance.number == *number);
+        let (Some(instance), Some(first_member)) = (instance, placer.first_member_of_unit(unit)) else { continue };
+        let Some(node) = instance.node else { continue };
+        let id = ctx.resources[first_member].id;
+        explanations.push(PromotionExplanation {
             instance: InstanceId { resource: id.clone(), number: *number },
-            node: world.nodes[node].id.clone(),
-            score: parts.iter().fold(Score::ZERO, |sum, (part, _)| sum + *part),
-            promoted: copy.promoted,
-            contributions: parts.iter().map(|(part, what)| contribution(spec, id, *part, what)).collect(),
+            node: ctx.nodes[node].id.clone(),
+            score: score_parts.iter().fold(Score::ZERO, |sum, (delta, _)| sum + *delta),
+            promoted: instance.is_promoted,
+            contributions: score_parts
+                .iter()
+                .map(|(delta, source)| to_contribution(spec, id, *delta, source))
+                .collect(),
         });
     }
-    told
+    explanations
 }
 
-fn instances(spec: &Spec, state: &State, world: &World<'_>, resource: &ResourceId) -> Vec<InstanceExplanation> {
+fn explain_instances(
+    spec: &Spec,
+    state: &State,
+    ctx: &PlanContext<'_>,
+    resource: &ResourceId,
+) -> Vec<InstanceExplanation> {
     let assignment = assign(spec, state);
     let graph = order(spec, state);
-    let wanted: Vec<&ResourceId> = world.members(resource).into_iter().map(|place| world.res[place].id).collect();
-    let all = assignment.placements.iter().filter(|(id, _)| wanted.contains(&&id.resource));
-    all.map(|(id, to)| {
-        let planned = assignment.verdicts.get(id).cloned().unwrap_or(Verdict::Keep);
-        // For an assigned instance the graph knows best what it waits for.
-        let verdict = match (graph.verdicts().get(id), to) {
-            (Some(verdict), Some(_)) => verdict.clone(),
-            (Some(_) | None, _) => planned,
-        };
-        InstanceExplanation {
-            instance: id.clone(),
-            node: to.as_ref().map(|to| to.node.clone()),
-            role: to.as_ref().map(|to| to.role),
-            reason: to.as_ref().map(|to| to.reason.clone()),
-            verdict,
-        }
-    })
-    .collect()
+    let member_ids: Vec<&ResourceId> =
+        ctx.members(resource).into_iter().map(|resource| ctx.resources[resource].id).collect();
+    let placements = assignment.placements.iter().filter(|(id, _)| member_ids.contains(&&id.resource));
+    placements
+        .map(|(id, assigned)| {
+            let planned_verdict = assignment.verdicts.get(id).cloned().unwrap_or(Verdict::Keep);
+            // For an assigned instance the graph knows best what it waits for.
+            let verdict = match (graph.verdicts().get(id), assigned) {
+                (Some(verdict), Some(_)) => verdict.clone(),
+                (Some(_) | None, _) => planned_verdict,
+            };
+            InstanceExplanation {
+                instance: id.clone(),
+                node: assigned.as_ref().map(|assigned| assigned.node.clone()),
+                role: assigned.as_ref().map(|assigned| assigned.role),
+                reason: assigned.as_ref().map(|assigned| assigned.reason.clone()),
+                verdict,
+            }
+        })
+        .collect()
 }
 
 /// A part of a score in words. The text follows a node's name or stands alone.
-pub fn word(what: &What<'_>) -> String {
-    match what {
-        What::Unfit(Unfit::Unlisted) => "has no Node document".into(),
-        What::Unfit(Unfit::Witness) => "is a witness".into(),
-        What::Unfit(Unfit::NotOnline(Class::Suspect)) => "is not heard".into(),
-        What::Unfit(Unfit::NotOnline(Class::Joining)) => "is joining".into(),
-        What::Unfit(Unfit::NotOnline(Class::Gone | Class::Online)) => "is not there".into(),
-        What::Unfit(Unfit::Drained(o)) => format!("is drained by {}", by(o)),
-        What::Unfit(Unfit::Standby(resource)) => format!("is in standby, because {resource} failed there"),
-        What::Unfit(Unfit::Maintenance) => "is in maintenance".into(),
-        What::Unfit(Unfit::Doomed) => "is to be fenced".into(),
-        What::Unfit(Unfit::Unconnected) => "is not connected".into(),
-        What::Unfit(Unfit::Remote) => "is a remote node, which may not run this".into(),
-        What::OptIn => "is not named by any Location (`symmetric: false`)".into(),
-        What::Location(name) => format!("Location {name}"),
-        What::Stickiness => "stickiness".into(),
-        What::Override(o) => format!("asked for by {}", by(o)),
-        What::Threshold(failures) => format!("failed {failures} times"),
-        What::StartFailed { .. } => "a start failed".into(),
-        What::Moved => "failed (onFail: Move)".into(),
-        What::NotInstalled("") => "lacks what the agent needs".into(),
-        What::NotInstalled(why) => format!("cannot run it: {why}"),
-        What::FilesUnfit(why) => format!("its files cannot be used there: {why}"),
-        What::AwaitsPrimary => "its copy is behind, and its `rejoin` needs a promoted one".into(),
-        What::Diverged => "its replica may have writes that the primary lacks, and waits for `hafen rejoin`".into(),
-        What::DiskBusy(busy) => busy.to_string(),
-        What::CopyLacks(disk, lack) => format!("its copy of {disk} {lack}"),
-        What::HasData => "has the data".into(),
-        What::Capacity => "has no room".into(),
-        What::With(Some(name)) => format!("Colocation {name}"),
-        What::With(None) => "the member before it in its group".into(),
-        What::Promotion(Some(name)) => format!("promotion score (attribute {name})"),
-        What::Promotion(None) => "no promotion score".into(),
-        What::NotPromoted(why) => format!("is not to be promoted: {why}"),
-        What::Dependant(Some(name)) => format!("what is placed with it by Colocation {name}"),
-        What::Dependant(None) => "the members after it in its group".into(),
+pub fn describe_source(source: &ScoreSource<'_>) -> String {
+    match source {
+        ScoreSource::Unavailable(UnavailableReason::Unlisted) => "has no Node document".into(),
+        ScoreSource::Unavailable(UnavailableReason::Witness) => "is a witness".into(),
+        ScoreSource::Unavailable(UnavailableReason::NotOnline(NodeAvailability::Suspect)) => "is not heard".into(),
+        ScoreSource::Unavailable(UnavailableReason::NotOnline(NodeAvailability::Joining)) => "is joining".into(),
+        ScoreSource::Unavailable(UnavailableReason::NotOnline(NodeAvailability::Absent | NodeAvailability::Online)) => {
+            "is not there".into()
+        }
+        ScoreSource::Unavailable(UnavailableReason::Drained(override_entry)) => {
+            format!("is drained by {}", describe_override(override_entry))
+        }
+        ScoreSource::Unavailable(UnavailableReason::Standby(resource)) => {
+            format!("is in standby, because {resource} failed there")
+        }
+        ScoreSource::Unavailable(UnavailableReason::Maintenance) => "is in maintenance".into(),
+        ScoreSource::Unavailable(UnavailableReason::ToBeFenced) => "is to be fenced".into(),
+        ScoreSource::Unavailable(UnavailableReason::Unconnected) => "is not connected".into(),
+        ScoreSource::Unavailable(UnavailableReason::Remote) => "is a remote node, which may not run this".into(),
+        ScoreSource::OptIn => "is not named by any Location (`symmetric: false`)".into(),
+        ScoreSource::Location(name) => format!("Location {name}"),
+        ScoreSource::Stickiness => "stickiness".into(),
+        ScoreSource::Override(override_entry) => format!("asked for by {}", describe_override(override_entry)),
+        ScoreSource::FailureThreshold(fail_count) => format!("failed {fail_count} times"),
+        ScoreSource::StartFailed { .. } => "a start failed".into(),
+        ScoreSource::MovedAfterFailure => "failed (onFail: Move)".into(),
+        ScoreSource::NotInstalled("") => "lacks what the agent needs".into(),
+        ScoreSource::NotInstalled(reason) => format!("cannot run it: {reason}"),
+        ScoreSource::FilesInvalid(reason) => format!("its files cannot be used there: {reason}"),
+        ScoreSource::AwaitsPrimary => "its copy is behind, and its `rejoin` needs a promoted one".into(),
+        ScoreSource::Diverged => {
+            "its replica may have writes that the primary lacks, and waits for `hafen rejoin`".into()
+        }
+        ScoreSource::DiskBusy(busy_disk) => busy_disk.to_string(),
+        ScoreSource::DiskReplicaUnusable(disk, problem) => format!("its copy of {disk} {problem}"),
+        ScoreSource::HasData => "has the data".into(),
+        ScoreSource::Capacity => "has no room".into(),
+        ScoreSource::Primary(Some(name)) => format!("Colocation {name}"),
+        ScoreSource::Primary(None) => "the member before it in its group".into(),
+        ScoreSource::PromotionScore(Some(name)) => format!("promotion score (attribute {name})"),
+        ScoreSource::PromotionScore(None) => "no promotion score".into(),
+        ScoreSource::PromotionBanned(reason) => format!("is not to be promoted: {reason}"),
+        ScoreSource::Dependant(Some(name)) => format!("what is placed with it by Colocation {name}"),
+        ScoreSource::Dependant(None) => "the members after it in its group".into(),
     }
 }
 
-pub fn by(o: &Override) -> String {
-    if o.reason.is_empty() { o.by.clone() } else { format!("{}: {}", o.by, o.reason) }
+pub fn describe_override(override_entry: &Override) -> String {
+    if override_entry.reason.is_empty() {
+        override_entry.by.clone()
+    } else {
+        format!("{}: {}", override_entry.by, override_entry.reason)
+    }
 }
 
-pub fn origin<'a>(spec: &'a Spec, resource: &ResourceId, what: &What<'_>) -> Option<&'a Origin> {
-    match what {
-        What::Location(name) => spec.origin(Kind::Location, name),
-        What::With(Some(name)) | What::Dependant(Some(name)) => spec.origin(Kind::Colocation, name),
-        What::With(None) | What::Dependant(None) => {
+pub fn origin_of_source<'a>(spec: &'a Spec, resource: &ResourceId, source: &ScoreSource<'_>) -> Option<&'a Origin> {
+    match source {
+        ScoreSource::Location(name) => spec.origin(Kind::Location, name),
+        ScoreSource::Primary(Some(name)) | ScoreSource::Dependant(Some(name)) => spec.origin(Kind::Colocation, name),
+        ScoreSource::Primary(None) | ScoreSource::Dependant(None) => {
             spec.group_of(resource).and_then(|group| spec.origin(Kind::Group, group.as_str()))
         }
-        What::OptIn => spec.origins.iter().find(|(object, _)| object.kind == Kind::Cluster).map(|(_, origin)| origin),
-        What::Stickiness | What::Threshold(_) | What::Capacity | What::Moved | What::StartFailed { .. } => {
-            spec.origin(Kind::Resource, resource.as_str())
+        ScoreSource::OptIn => {
+            spec.origins.iter().find(|(object, _)| object.kind == Kind::Cluster).map(|(_, origin)| origin)
         }
-        What::NotPromoted(_)
-        | What::FilesUnfit(_)
-        | What::AwaitsPrimary
-        | What::Diverged
-        | What::DiskBusy(_)
-        | What::CopyLacks(..)
-        | What::HasData => spec.origin(Kind::Resource, resource.as_str()),
-        What::Unfit(_) | What::Override(_) | What::NotInstalled(_) | What::Promotion(_) => None,
+        ScoreSource::Stickiness
+        | ScoreSource::FailureThreshold(_)
+        | ScoreSource::Capacity
+        | ScoreSource::MovedAfterFailure
+        | ScoreSource::StartFailed { .. } => spec.origin(Kind::Resource, resource.as_str()),
+        ScoreSource::PromotionBanned(_)
+        | ScoreSource::FilesInvalid(_)
+        | ScoreSource::AwaitsPrimary
+        | ScoreSource::Diverged
+        | ScoreSource::DiskBusy(_)
+        | ScoreSource::DiskReplicaUnusable(..)
+        | ScoreSource::HasData => spec.origin(Kind::Resource, resource.as_str()),
+        ScoreSource::Unavailable(_)
+        | ScoreSource::Override(_)
+        | ScoreSource::NotInstalled(_)
+        | ScoreSource::PromotionScore(_) => None,
     }
 }

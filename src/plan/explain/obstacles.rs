@@ -1,6 +1,6 @@
 //! Lists what keeps a resource off a node, and what would help.
 //!
-//! Input: spec and state, a resource, group or clone, and a node. Output: [`Obstacle`]s: the bans in the same scores
+//! Input: spec and state, a resource, group or clone, and a node. Output: [`PlacementObstacle`]s: the bans in the same scores
 //! that place the resource. Empty: nothing forbids the node, another one is only better.
 //!
 //! The obstacles of the members themselves come first. Those of colocated resources are named only if there are no
@@ -8,269 +8,305 @@
 //!
 //! Deliberately absent: the choice of a node (see `assign`).
 
-use super::{by, origin};
-use crate::place::evictions::solve;
-use crate::place::instances::World;
-use crate::place::links::links;
-use crate::place::nodes::Unfit;
-use crate::place::score::{What, has_alternative, parts};
-use hafen_model::{NodeId, Origin, Reading, ResourceId, Spec};
+use super::{describe_override, origin_of_source};
+use crate::place::evictions::solve_placement;
+use crate::place::instances::PlanContext;
+use crate::place::links::order_edges;
+use crate::place::nodes::UnavailableReason;
+use crate::place::score::{ScoreSource, has_several_eligible_nodes, visit_score_parts};
+use hafen_model::{MonitorResult, NodeId, Origin, ResourceId, Spec};
 use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One reason why a node may not run a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Obstacle {
+pub struct PlacementObstacle {
     /// A complete clause. It names the node and the resource where they matter.
-    pub why: String,
+    pub reason: String,
     /// The manifest line that causes it.
     pub origin: Option<Origin>,
     /// How to remove the obstacle.
     pub hint: String,
-    pub of: Ground,
+    pub cause: ObstacleCause,
 }
 
 /// Which resource causes an obstacle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ground {
+pub enum ObstacleCause {
     /// The resource itself may not run there.
-    Own,
+    Itself,
     /// A resource that it is colocated or grouped with may not run there.
-    Neighbours,
+    Colocated,
 }
 
 /// Every obstacle that keeps the members of a resource, group or clone off one node.
-pub fn obstacles(spec: &Spec, state: &State, resource: &ResourceId, node: &NodeId) -> Vec<Obstacle> {
-    let world = World::new(spec, state);
-    let Some(&at) = world.node_ids.get(node) else { return Vec::new() };
-    let members = world.members(resource);
-    let asked = |node: usize| node == at;
-    let own = own(&world, &members, asked);
-    with_neighbours(&world, &members, asked, own).remove(&at).unwrap_or_default()
+pub fn obstacles_on_node(spec: &Spec, state: &State, resource: &ResourceId, node: &NodeId) -> Vec<PlacementObstacle> {
+    let ctx = PlanContext::new(spec, state);
+    let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
+    let members = ctx.members(resource);
+    let is_asked = |node: usize| node == node_index;
+    let direct = direct_obstacles(&ctx, &members, is_asked);
+    add_indirect_obstacles(&ctx, &members, is_asked, direct).remove(&node_index).unwrap_or_default()
 }
 
 /// Finds the obstacles of many resources in one situation.
-pub struct Obstacles<'a>(World<'a>);
+pub struct ObstacleFinder<'a>(PlanContext<'a>);
 
-impl<'a> Obstacles<'a> {
+impl<'a> ObstacleFinder<'a> {
     pub fn new(spec: &'a Spec, state: &'a State) -> Self {
-        Self(World::new(spec, state))
+        Self(PlanContext::new(spec, state))
     }
 
     /// The obstacles on all nodes at once, without the nodes that have none. Capacity and colocated resources are
     /// examined only if some node has no other obstacle.
-    pub fn by_node(&self, resource: &ResourceId) -> BTreeMap<NodeId, Vec<Obstacle>> {
-        let world = &self.0;
-        let members = world.members(resource);
-        let own = own(world, &members, |_| true);
-        let found = match own.len() == world.nodes.len() {
-            true => own,
-            false => with_neighbours(world, &members, |_| true, own),
+    pub fn by_node(&self, resource: &ResourceId) -> BTreeMap<NodeId, Vec<PlacementObstacle>> {
+        let ctx = &self.0;
+        let members = ctx.members(resource);
+        let direct = direct_obstacles(ctx, &members, |_| true);
+        let obstacles = match direct.len() == ctx.nodes.len() {
+            true => direct,
+            false => add_indirect_obstacles(ctx, &members, |_| true, direct),
         };
-        found.into_iter().map(|(node, found)| (world.nodes[node].id.clone(), found)).collect()
+        obstacles.into_iter().map(|(node, obstacles)| (ctx.nodes[node].id.clone(), obstacles)).collect()
     }
 }
 
 /// The obstacles of the members themselves, by node.
-fn own(world: &World<'_>, members: &[usize], asked: impl Fn(usize) -> bool) -> BTreeMap<usize, Vec<Obstacle>> {
-    let mut own: BTreeMap<usize, Vec<Obstacle>> = BTreeMap::new();
+fn direct_obstacles(
+    ctx: &PlanContext<'_>,
+    members: &[usize],
+    is_asked: impl Fn(usize) -> bool,
+) -> BTreeMap<usize, Vec<PlacementObstacle>> {
+    let mut direct: BTreeMap<usize, Vec<PlacementObstacle>> = BTreeMap::new();
     for &member in members {
-        parts(world, member, &mut |node, part, what| {
-            if asked(node) && part.is_never() {
-                own.entry(node).or_default().push(obstacle(world, member, node, &what, Ground::Own));
+        visit_score_parts(ctx, member, &mut |node, delta, source| {
+            if is_asked(node) && delta.is_never() {
+                direct.entry(node).or_default().push(to_obstacle(ctx, member, node, &source, ObstacleCause::Itself));
             }
         });
     }
-    own
+    direct
 }
 
 /// Adds missing capacity and, for nodes that have no other obstacle, the obstacles of colocated resources.
-fn with_neighbours(
-    world: &World<'_>,
+fn add_indirect_obstacles(
+    ctx: &PlanContext<'_>,
     members: &[usize],
-    asked: impl Fn(usize) -> bool,
-    mut own: BTreeMap<usize, Vec<Obstacle>>,
-) -> BTreeMap<usize, Vec<Obstacle>> {
-    let mut neighbours: BTreeMap<usize, Vec<Obstacle>> = BTreeMap::new();
-    let links = links(world);
+    is_asked: impl Fn(usize) -> bool,
+    mut direct: BTreeMap<usize, Vec<PlacementObstacle>>,
+) -> BTreeMap<usize, Vec<PlacementObstacle>> {
+    let mut indirect: BTreeMap<usize, Vec<PlacementObstacle>> = BTreeMap::new();
+    let orderings = order_edges(ctx);
     for &member in members {
-        let placer = solve(world, &links, Some(world.unit_of[member]));
-        for (node, part, what) in placer.trace.iter().flat_map(|trace| &trace.notes) {
-            if asked(*node) && part.is_never() {
-                let is_own = matches!(what, What::Capacity);
-                let (map, of) = if is_own { (&mut own, Ground::Own) } else { (&mut neighbours, Ground::Neighbours) };
-                map.entry(*node).or_default().push(obstacle(world, member, *node, what, of));
+        let placer = solve_placement(ctx, &orderings, Some(ctx.unit_of_resource[member]));
+        for (node, delta, source) in placer.trace.iter().flat_map(|trace| &trace.node_parts) {
+            if is_asked(*node) && delta.is_never() {
+                let is_direct = matches!(source, ScoreSource::Capacity);
+                let (by_node, cause) = if is_direct {
+                    (&mut direct, ObstacleCause::Itself)
+                } else {
+                    (&mut indirect, ObstacleCause::Colocated)
+                };
+                by_node.entry(*node).or_default().push(to_obstacle(ctx, member, *node, source, cause));
             }
         }
     }
-    for (node, found) in neighbours {
-        own.entry(node).or_insert(found);
+    for (node, obstacles) in indirect {
+        direct.entry(node).or_insert(obstacles);
     }
-    own
+    direct
 }
 
 /// Whether the manifests alone let more than one node run the resource. If not, no other node can take over.
-pub fn has_other_home(spec: &Spec, state: &State, resource: &ResourceId) -> bool {
-    let world = World::new(spec, state);
-    world.res_ids.get(resource).is_some_and(|place| has_alternative(&world, *place))
+pub fn can_fail_over(spec: &Spec, state: &State, resource: &ResourceId) -> bool {
+    let ctx = PlanContext::new(spec, state);
+    ctx.resource_indexes.get(resource).is_some_and(|resource| has_several_eligible_nodes(&ctx, *resource))
 }
 
 /// Resources that the manifests alone let run on more than one node. Faster than asking for each one.
-pub fn with_other_home(spec: &Spec, state: &State) -> BTreeSet<ResourceId> {
-    let world = World::new(spec, state);
-    let movable = (0..world.res.len()).filter(|place| has_alternative(&world, *place));
-    movable.map(|place| world.res[place].id.clone()).collect()
+pub fn resources_with_failover(spec: &Spec, state: &State) -> BTreeSet<ResourceId> {
+    let ctx = PlanContext::new(spec, state);
+    let movable = (0..ctx.resources.len()).filter(|resource| has_several_eligible_nodes(&ctx, *resource));
+    movable.map(|resource| ctx.resources[resource].id.clone()).collect()
 }
 
 /// A node that could take a resource over, if only what its agent needs were there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unable {
+pub struct MissingAgent {
     pub resource: ResourceId,
     pub node: NodeId,
     /// What the probe said. It may be empty.
-    pub why: String,
+    pub reason: String,
 }
 
 /// The nodes that could not take over a resource that runs elsewhere, although nothing else forbids it.
-pub fn unable(spec: &Spec, state: &State) -> Vec<Unable> {
-    if !state.probes.values().any(|probe| probe.reading == Reading::NotInstalled) {
+pub fn missing_agents(spec: &Spec, state: &State) -> Vec<MissingAgent> {
+    if !state.probes.values().any(|probe| probe.reading == MonitorResult::NotInstalled) {
         return Vec::new();
     }
-    let world = World::new(spec, state);
-    let mut found = Vec::new();
-    for place in (0..world.res.len()).filter(|place| !world.res[*place].not_installed.is_empty()) {
-        let res = &world.res[place];
-        if !res.managed || res.claims.is_empty() {
+    let ctx = PlanContext::new(spec, state);
+    let mut missing = Vec::new();
+    for resource_index in (0..ctx.resources.len())
+        .filter(|resource_index| !ctx.resources[*resource_index].missing_agent_probes.is_empty())
+    {
+        let resource_info = &ctx.resources[resource_index];
+        if !resource_info.is_managed || resource_info.claims.is_empty() {
             continue;
         }
-        let barred = barred(&world, place);
-        for (node, probe) in res.not_installed.iter().filter(|(node, _)| !barred.contains(node)) {
-            let (resource, node) = (res.id.clone(), world.nodes[*node].id.clone());
-            found.push(Unable { resource, node, why: probe.text.clone() });
+        let banned = banned_nodes(&ctx, resource_index);
+        for (node, probe) in resource_info.missing_agent_probes.iter().filter(|(node, _)| !banned.contains(node)) {
+            let (resource, node) = (resource_info.id.clone(), ctx.nodes[*node].id.clone());
+            missing.push(MissingAgent { resource, node, reason: probe.text.clone() });
         }
     }
-    found
+    missing
 }
 
 /// The resources that do not run on this node, and may, but are not about to start there.
-pub fn spares(spec: &Spec, state: &State, node: &NodeId) -> Vec<ResourceId> {
-    let world = World::new(spec, state);
-    let Some(&at) = world.node_ids.get(node) else { return Vec::new() };
-    let here = state.assignment.iter().filter(|(_, assignment)| &assignment.to.node == node);
-    let here: BTreeSet<&ResourceId> = here.map(|(instance, _)| &instance.resource).collect();
-    let away = |place: &usize| {
-        let res = &world.res[*place];
-        let is_here = here.contains(res.id) || res.claims.iter().any(|live| live.node == at);
-        res.managed && res.runs && res.stopped.is_none() && !is_here
+pub fn standby_resources(spec: &Spec, state: &State, node: &NodeId) -> Vec<ResourceId> {
+    let ctx = PlanContext::new(spec, state);
+    let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
+    let assigned_here = state.assignment.iter().filter(|(_, assignment)| &assignment.to.node == node);
+    let assigned_here: BTreeSet<&ResourceId> = assigned_here.map(|(instance, _)| &instance.resource).collect();
+    let is_standby = |resource: &usize| {
+        let resource_info = &ctx.resources[*resource];
+        let is_here = assigned_here.contains(resource_info.id)
+            || resource_info.claims.iter().any(|live_claim| live_claim.node == node_index);
+        resource_info.is_managed && resource_info.is_runnable && resource_info.stop_reason.is_none() && !is_here
     };
-    let spare = (0..world.res.len()).filter(away).filter(|place| !barred(&world, *place).contains(&at));
-    spare.map(|place| world.res[place].id.clone()).collect()
+    let standby = (0..ctx.resources.len())
+        .filter(is_standby)
+        .filter(|resource| !banned_nodes(&ctx, *resource).contains(&node_index));
+    standby.map(|resource| ctx.resources[resource].id.clone()).collect()
 }
 
 /// The nodes that may not run a resource, whether its agent is there or not. A group runs as a whole.
-fn barred(world: &World<'_>, place: usize) -> BTreeSet<usize> {
-    let members = world.res[place].group.map_or_else(|| vec![place], |group| world.members(group));
-    let mut barred = BTreeSet::new();
+fn banned_nodes(ctx: &PlanContext<'_>, resource: usize) -> BTreeSet<usize> {
+    let members = ctx.resources[resource].group.map_or_else(|| vec![resource], |group| ctx.members(group));
+    let mut banned = BTreeSet::new();
     for member in members {
-        parts(world, member, &mut |node, part, what| {
-            if part.is_never() && !matches!(what, What::NotInstalled(_)) {
-                barred.insert(node);
+        visit_score_parts(ctx, member, &mut |node, delta, source| {
+            if delta.is_never() && !matches!(source, ScoreSource::NotInstalled(_)) {
+                banned.insert(node);
             }
         });
     }
-    barred
+    banned
 }
 
-fn obstacle(world: &World<'_>, member: usize, node: usize, what: &What<'_>, of: Ground) -> Obstacle {
-    let (resource, name) = (world.res[member].id, world.nodes[node].id);
-    let line = origin(world.spec, resource, what).cloned();
-    let cleanup = || format!("`hafen cleanup {resource}` forgets its failures");
-    let in_git = || match &line {
-        Some(line) => format!("change {line}, and push"),
+fn to_obstacle(
+    ctx: &PlanContext<'_>,
+    member: usize,
+    node: usize,
+    source: &ScoreSource<'_>,
+    cause: ObstacleCause,
+) -> PlacementObstacle {
+    let (resource, node_id) = (ctx.resources[member].id, ctx.nodes[node].id);
+    let origin_line = origin_of_source(ctx.spec, resource, source).cloned();
+    let cleanup_hint = || format!("`hafen cleanup {resource}` forgets its failures");
+    let manifest_hint = || match &origin_line {
+        Some(origin_line) => format!("change {origin_line}, and push"),
         None => "change the manifests, and push".to_owned(),
     };
-    let (why, hint) = match what {
-        What::Unfit(unfit) => (format!("{name} {}", super::word(what)), unfit_hint(name, unfit)),
-        What::OptIn => {
-            (format!("no Location of {resource} names {name}, and the cluster is not `symmetric`"), in_git())
+    let (reason, hint) = match source {
+        ScoreSource::Unavailable(unavailability) => {
+            (format!("{node_id} {}", super::describe_source(source)), unavailability_hint(node_id, unavailability))
         }
-        What::Location(location) => (format!("Location {location} keeps {resource} off {name}"), in_git()),
-        What::Override(o) => {
-            (format!("{} keeps {resource} off {name}", by(o)), format!("`hafen move {resource} --clear` ends that"))
+        ScoreSource::OptIn => {
+            (format!("no Location of {resource} names {node_id}, and the cluster is not `symmetric`"), manifest_hint())
         }
-        What::Threshold(failures) => (format!("{resource} failed {failures} times on {name}"), cleanup()),
-        What::StartFailed { .. } => (format!("a start of {resource} failed on {name}"), cleanup()),
-        What::Moved => (format!("{resource} failed on {name} (onFail: Move)"), cleanup()),
-        What::NotInstalled("") => (
-            format!("{name} lacks what the agent of {resource} needs"),
+        ScoreSource::Location(location) => {
+            (format!("Location {location} keeps {resource} off {node_id}"), manifest_hint())
+        }
+        ScoreSource::Override(override_entry) => (
+            format!("{} keeps {resource} off {node_id}", describe_override(override_entry)),
+            format!("`hafen move {resource} --clear` ends that"),
+        ),
+        ScoreSource::FailureThreshold(fail_count) => {
+            (format!("{resource} failed {fail_count} times on {node_id}"), cleanup_hint())
+        }
+        ScoreSource::StartFailed { .. } => (format!("a start of {resource} failed on {node_id}"), cleanup_hint()),
+        ScoreSource::MovedAfterFailure => (format!("{resource} failed on {node_id} (onFail: Move)"), cleanup_hint()),
+        ScoreSource::NotInstalled("") => (
+            format!("{node_id} lacks what the agent of {resource} needs"),
             format!("install it there, then `hafen cleanup {resource}`"),
         ),
-        What::NotInstalled(text) => (
-            format!("{name} cannot run {resource}: {text}"),
+        ScoreSource::NotInstalled(text) => (
+            format!("{node_id} cannot run {resource}: {text}"),
             format!("install it there, then `hafen cleanup {resource}`"),
         ),
-        What::Diverged => (
-            format!("{resource} on {name} may have writes that the primary lacks"),
-            format!("`hafen rejoin {resource} --on {name}` drops them"),
+        ScoreSource::Diverged => (
+            format!("{resource} on {node_id} may have writes that the primary lacks"),
+            format!("`hafen rejoin {resource} --on {node_id}` drops them"),
         ),
-        What::DiskBusy(busy @ hafen_state::BusyDisk::InUse { user, .. }) => {
-            (busy.to_string(), format!("`hafen vm reboot {user}` starts it with the disks of its document"))
+        ScoreSource::DiskBusy(busy_disk @ hafen_state::BusyDisk::InUse { user, .. }) => {
+            (busy_disk.to_string(), format!("`hafen vm reboot {user}` starts it with the disks of its document"))
         }
-        What::DiskBusy(busy) => (busy.to_string(), "`hafen vm disk list`".to_owned()),
-        What::AwaitsPrimary => {
-            (format!("{resource} is behind on {name}, and no copy is promoted"), format!("`hafen why {resource}`"))
+        ScoreSource::DiskBusy(busy_disk) => (busy_disk.to_string(), "`hafen vm disk list`".to_owned()),
+        ScoreSource::AwaitsPrimary => {
+            (format!("{resource} is behind on {node_id}, and no copy is promoted"), format!("`hafen why {resource}`"))
         }
-        What::CopyLacks(disk, lack) => (format!("the copy of {disk} on {name} {lack}"), "`hafen vm disk list`".into()),
-        What::Capacity => (format!("{name} has no room for {resource}"), in_git()),
-        What::With(Some(colocation)) | What::Dependant(Some(colocation)) => (
-            format!("Colocation {colocation} keeps {resource} off {name}"),
-            format!("`hafen why {resource} --not {name}` tells more"),
+        ScoreSource::DiskReplicaUnusable(disk, problem) => {
+            (format!("the copy of {disk} on {node_id} {problem}"), "`hafen vm disk list`".into())
+        }
+        ScoreSource::Capacity => (format!("{node_id} has no room for {resource}"), manifest_hint()),
+        ScoreSource::Primary(Some(colocation)) | ScoreSource::Dependant(Some(colocation)) => (
+            format!("Colocation {colocation} keeps {resource} off {node_id}"),
+            format!("`hafen why {resource} --not {node_id}` tells more"),
         ),
-        What::Promotion(_) | What::NotPromoted(_) => {
-            (format!("{resource} is not to be promoted on {name}"), format!("`hafen why {resource}` tells more"))
+        ScoreSource::PromotionScore(_) | ScoreSource::PromotionBanned(_) => {
+            (format!("{resource} is not to be promoted on {node_id}"), format!("`hafen why {resource}` tells more"))
         }
-        What::With(None) | What::Dependant(None) | What::FilesUnfit(_) | What::HasData | What::Stickiness => (
+        ScoreSource::Primary(None)
+        | ScoreSource::Dependant(None)
+        | ScoreSource::FilesInvalid(_)
+        | ScoreSource::HasData
+        | ScoreSource::Stickiness => (
             format!("{resource} goes where the rest of its group can run"),
-            format!("`hafen why {resource} --not {name}` tells more"),
+            format!("`hafen why {resource} --not {node_id}` tells more"),
         ),
     };
-    Obstacle { why, origin: line, hint, of }
+    PlacementObstacle { reason, origin: origin_line, hint, cause }
 }
 
-fn unfit_hint(node: &NodeId, unfit: &Unfit<'_>) -> String {
-    match unfit {
-        Unfit::Unlisted => format!("add a Node document for {node}, and push"),
-        Unfit::Witness => format!("its Node document says `role: Witness`: {node} runs nothing"),
-        Unfit::NotOnline(_) | Unfit::Doomed => "`hafen status` shows which nodes are online".to_owned(),
-        Unfit::Drained(_) => format!("`hafen undrain {node}` lets it run resources again"),
-        Unfit::Standby(resource) => format!("`hafen cleanup {resource} --node {node}` ends the standby"),
-        Unfit::Unconnected => format!("`hafen why` its connection tells why {node} is not reached"),
-        Unfit::Remote => "let a node of the cluster itself run it".to_owned(),
-        Unfit::Maintenance => "`hafen maintenance off` ends it (`--node` and `--resource` as it was begun)".to_owned(),
+fn unavailability_hint(node: &NodeId, unavailability: &UnavailableReason<'_>) -> String {
+    match unavailability {
+        UnavailableReason::Unlisted => format!("add a Node document for {node}, and push"),
+        UnavailableReason::Witness => format!("its Node document says `role: Witness`: {node} runs nothing"),
+        UnavailableReason::NotOnline(_) | UnavailableReason::ToBeFenced => {
+            "`hafen status` shows which nodes are online".to_owned()
+        }
+        UnavailableReason::Drained(_) => format!("`hafen undrain {node}` lets it run resources again"),
+        UnavailableReason::Standby(resource) => format!("`hafen cleanup {resource} --node {node}` ends the standby"),
+        UnavailableReason::Unconnected => format!("`hafen why` its connection tells why {node} is not reached"),
+        UnavailableReason::Remote => "let a node of the cluster itself run it".to_owned(),
+        UnavailableReason::Maintenance => {
+            "`hafen maintenance off` ends it (`--node` and `--resource` as it was begun)".to_owned()
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::TestCluster;
     use hafen_model::Strength;
 
     #[test]
     fn a_node_that_may_take_over_is_named_when_it_lacks_the_agent() {
-        let mut w = World::new(&["n1", "n2", "n3"]);
-        w.resources(&["db", "web"]).runs(&["db@n1"]).probe_all();
-        w.locate("db", "n3", Strength::Forbidden, 1);
-        let spare = |w: &World, node: &str| spares(&w.spec, &w.state, &node.into());
-        assert_eq!(spare(&w, "n1"), ["web".into()]);
-        assert_eq!(spare(&w, "n2"), ["db".into(), "web".into()]);
-        assert_eq!(spare(&w, "n3"), ["web".into()]);
-        assert_eq!(unable(&w.spec, &w.state), []);
+        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
+        w.add_resources(&["db", "web"]).add_running(&["db@n1"]).probe_all();
+        w.add_location("db", "n3", Strength::Forbidden, 1);
+        let standby_on = |w: &TestCluster, node: &str| standby_resources(&w.spec, &w.state, &node.into());
+        assert_eq!(standby_on(&w, "n1"), ["web".into()]);
+        assert_eq!(standby_on(&w, "n2"), ["db".into(), "web".into()]);
+        assert_eq!(standby_on(&w, "n3"), ["web".into()]);
+        assert_eq!(missing_agents(&w.spec, &w.state), []);
         for node in ["n2", "n3"] {
-            w.probe("db", node, Reading::NotInstalled).probe("web", node, Reading::NotInstalled);
+            w.set_probe("db", node, MonitorResult::NotInstalled).set_probe("web", node, MonitorResult::NotInstalled);
         }
-        let found = unable(&w.spec, &w.state);
-        let names: Vec<_> = found.iter().map(|one| (one.resource.as_str(), one.node.as_str())).collect();
+        let missing = missing_agents(&w.spec, &w.state);
+        let names: Vec<_> = missing.iter().map(|entry| (entry.resource.as_str(), entry.node.as_str())).collect();
         assert_eq!(names, [("db", "n2")], "n3 may not run it, and web runs nowhere");
     }
 }

@@ -8,14 +8,14 @@
 //! promotion scores that agents set only once they run.
 
 use super::reports;
-use super::timeline::{Estimate, Mark, Outage, Timeline, takes};
+use super::timeline::{PredictedOutage, StepId, TimeEstimate, Timeline, step_duration};
 use crate::order::graph::{Step, StepKind};
-use crate::place::instances::identity;
-use crate::{FenceDecision, Graph, assign, order_untold};
+use crate::place::instances::identity_digest;
+use crate::{FenceDecision, Graph, assign, order_without_notices};
 use hafen_model::{
-    ActionKind, Clone as CloneSpec, Definition, Epoch, InstanceId, NodeId, Reading, Reason, ResourceId, Role, Spec,
+    ActionKind, CloneSpec, Epoch, InstanceDefinition, InstanceId, MonitorResult, NodeId, Reason, ResourceId, Role, Spec,
 };
-use hafen_state::query::definition_in;
+use hafen_state::query::definition_with_clone;
 use hafen_state::{Claim, ClaimKey, Membership, NodeDocument, Phase, Probe, ProbeKey, State};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -37,7 +37,7 @@ pub struct PredictedAction {
     pub from: Option<NodeId>,
     pub reason: Reason,
     /// The time of all its steps together, without the time that they wait for others.
-    pub takes: Estimate,
+    pub takes: TimeEstimate,
     /// The positions of earlier actions of the prediction that must come before this one.
     #[serde(default)]
     pub after: Vec<u32>,
@@ -47,7 +47,7 @@ pub struct PredictedAction {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Prediction {
     pub actions: Vec<PredictedAction>,
-    pub outages: Vec<Outage>,
+    pub outages: Vec<PredictedOutage>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -69,21 +69,21 @@ pub enum PredictedKind {
 
 /// The actions that this spec would cause.
 pub fn predict(spec: &Spec, state: &State) -> Vec<PredictedAction> {
-    foretell(spec, state).actions
+    predict_with_outages(spec, state).actions
 }
 
 /// The prediction that `hafen plan` shows: the actions that this spec would cause, and the outages.
-pub fn foretell(spec: &Spec, state: &State) -> Prediction {
-    let mut dream = Dream { timeline: Some(Timeline::default()), ..Dream::new(spec, state) };
-    dream.finish();
-    let timeline = dream.timeline.take().unwrap_or_default();
-    let mut actions = group(spec, dream.done, state);
-    connect(&mut actions, &timeline);
+pub fn predict_with_outages(spec: &Spec, state: &State) -> Prediction {
+    let mut dry_run = DryRun { timeline: Some(Timeline::default()), ..DryRun::new(spec, state) };
+    dry_run.finish();
+    let timeline = dry_run.timeline.take().unwrap_or_default();
+    let mut actions = combine_steps(spec, dry_run.done, state);
+    link_dependencies(&mut actions, &timeline);
     Prediction { actions, outages: timeline.outages(state) }
 }
 
 /// A copy of the state in which steps count as done without a cluster. Shows what a plan leads to.
-pub struct Dream<'a> {
+pub struct DryRun<'a> {
     spec: &'a Spec,
     clones: BTreeMap<&'a ResourceId, &'a CloneSpec>,
     pub state: State,
@@ -94,103 +94,109 @@ pub struct Dream<'a> {
 }
 
 /// What can be done next.
-pub struct Round {
+pub struct DryRunRound {
     /// The assignment changed.
-    pub changed: bool,
+    pub assignment_changed: bool,
     /// The ready steps, and then what can follow them without a new plan ([`Graph::waves`]).
     pub waves: Vec<Vec<Step>>,
-    pub fence: Vec<FenceDecision>,
+    pub fence_decisions: Vec<FenceDecision>,
     /// Silent nodes that must be proven off, by whatever evidence.
-    pub awaited: BTreeSet<NodeId>,
+    pub awaited_nodes: BTreeSet<NodeId>,
     /// The graph that the steps come from.
     pub graph: Graph,
 }
 
-impl<'a> Dream<'a> {
+impl<'a> DryRun<'a> {
     pub fn new(spec: &'a Spec, state: &State) -> Self {
         let clones = spec.clones_by_resource();
-        let mut dream = Self { spec, clones, state: state.clone(), done: Vec::new(), timeline: None };
+        let mut dry_run = Self { spec, clones, state: state.clone(), done: Vec::new(), timeline: None };
         // The node documents of the new spec will be in force.
-        for (name, node) in &mut dream.state.nodes {
+        for (name, node) in &mut dry_run.state.nodes {
             if let Some(document) = spec.nodes.get(name) {
                 let devices = spec.devices.clone();
                 node.document = Some(Arc::new(NodeDocument { node: document.clone(), devices }));
             }
         }
-        dream.state.awaited_monitors.clear();
-        reports::foresee(spec, &mut dream.state);
-        dream
+        dry_run.state.awaited_monitors.clear();
+        reports::predict_file_reports(spec, &mut dry_run.state);
+        dry_run
     }
 
     /// Assigns, then treats every ready step as done. Returns false if nothing was left to do.
     pub fn round(&mut self) -> bool {
-        self.carry_out(1)
+        self.run_waves(1)
     }
 
     /// Assigns, then treats as done at most so many waves of the plan. Returns false if nothing was left to do.
-    fn carry_out(&mut self, most: usize) -> bool {
-        let Round { changed, waves, fence, awaited: _, graph } = self.decide();
+    fn run_waves(&mut self, max_waves: usize) -> bool {
+        let DryRunRound { assignment_changed, waves, fence_decisions, awaited_nodes: _, graph } = self.decide();
         // A fencing changes what has to follow.
-        let most = if fence.is_empty() { most } else { 1 };
-        let mut steps: Vec<Step> = waves.into_iter().take(most).flatten().collect();
-        steps.extend(fence.iter().map(|decision| Step {
+        let max_waves = if fence_decisions.is_empty() { max_waves } else { 1 };
+        let mut steps: Vec<Step> = waves.into_iter().take(max_waves).flatten().collect();
+        steps.extend(fence_decisions.iter().map(|decision| Step {
             kind: StepKind::Fence { node: decision.node.clone() },
             key: ClaimKey { instance: InstanceId::plain(""), node: decision.node.clone() },
             reason: Reason::NodeLost { node: decision.node.clone() },
         }));
-        let timed = self.timeline.is_some();
-        let mut durations: Vec<Estimate> = Vec::new();
+        let is_timed = self.timeline.is_some();
+        let mut durations: Vec<TimeEstimate> = Vec::new();
         for step in &steps {
-            if timed {
-                durations.push(takes(self.spec, &self.state, step));
+            if is_timed {
+                durations.push(step_duration(self.spec, &self.state, step));
             }
             self.pretend(step);
         }
         if let Some(timeline) = &mut self.timeline {
-            timeline.round(&graph, &steps, &durations);
+            timeline.add_round(&graph, &steps, &durations);
         }
-        let acted = !steps.is_empty();
+        let has_acted = !steps.is_empty();
         self.done.extend(steps);
-        acted || changed
+        has_acted || assignment_changed
     }
 
     /// Plans and carries out until nothing is left to do. Returns false if it gave up after far more plans than are
     /// ever needed.
     pub fn finish(&mut self) -> bool {
-        let rounds = 100 + ROUNDS_PER_RESOURCE * (self.spec.resources.len() + self.state.claims.len());
-        (0..rounds).any(|_| !self.carry_out(usize::MAX))
+        let max_rounds = 100 + ROUNDS_PER_RESOURCE * (self.spec.resources.len() + self.state.claims.len());
+        (0..max_rounds).any(|_| !self.run_waves(usize::MAX))
     }
 
     /// Commits the assignment, and returns what can be done now without doing it.
-    pub fn decide(&mut self) -> Round {
+    pub fn decide(&mut self) -> DryRunRound {
         let assignment = assign(self.spec, &self.state);
-        let changed = assignment.commit(&mut self.state);
+        let assignment_changed = assignment.commit(&mut self.state);
         // People need not see the notices to other copies.
-        let graph = order_untold(self.spec, &self.state);
+        let graph = order_without_notices(self.spec, &self.state);
         let mut waves = graph.waves();
         // Until a resource is probed, the plan leaves its dependants alone. The next plan may restart them.
-        if let Some(last) = waves.iter().position(|wave| wave.iter().any(|step| step.kind == StepKind::Probe)) {
-            waves.truncate(last + 1);
+        if let Some(probe_wave) = waves.iter().position(|wave| wave.iter().any(|step| step.kind == StepKind::Probe)) {
+            waves.truncate(probe_wave + 1);
         }
-        Round { changed, waves, fence: assignment.fence, awaited: assignment.awaited, graph }
+        DryRunRound {
+            assignment_changed,
+            waves,
+            fence_decisions: assignment.fence,
+            awaited_nodes: assignment.awaited,
+            graph,
+        }
     }
 
     /// Treats a step as done, whatever the plan says of it.
     pub fn pretend(&mut self, step: &Step) {
         let key = step.key.clone();
         match &step.kind {
-            StepKind::Probe => self.probed(&key, ""),
-            StepKind::Start => self.start(key),
+            StepKind::Probe => self.record_probe(&key, ""),
+            StepKind::Start => self.apply_start(key),
             StepKind::Stop => {
                 self.state.claims.remove(&key);
-                self.probed(&key, Probe::RELEASED);
+                self.record_probe(&key, Probe::RELEASED);
             }
-            StepKind::Promote => self.role(&key, Role::Promoted),
-            StepKind::Demote => self.role(&key, Role::Unpromoted),
+            StepKind::Promote => self.set_role(&key, Role::Promoted),
+            StepKind::Demote => self.set_role(&key, Role::Unpromoted),
             StepKind::Notify { .. } => {}
-            StepKind::Reload => self.reload(&key),
-            StepKind::MigrateTo => self.leave(&key),
-            StepKind::MigrateFrom => self.arrive(&key),
+            StepKind::Reload => self.apply_reload(&key),
+            StepKind::MigrateTo => self.apply_migrate_to(&key),
+            StepKind::MigrateFrom => self.apply_migrate_from(&key),
             StepKind::Fence { node } => {
                 self.state.claims.retain(|key, _| &key.node != node);
                 if let Some(node) = self.state.nodes.get_mut(node) {
@@ -200,7 +206,7 @@ impl<'a> Dream<'a> {
         }
     }
 
-    fn probed(&mut self, key: &ClaimKey, text: &str) {
+    fn record_probe(&mut self, key: &ClaimKey, text: &str) {
         let resource = &key.instance.resource;
         let (Some(node), Some(definition)) = (self.state.nodes.get(&key.node), self.spec.resources.get(resource))
         else {
@@ -208,64 +214,64 @@ impl<'a> Dream<'a> {
         };
         let probe = Probe {
             incarnation: node.incarnation.clone(),
-            identity: identity(definition),
-            reading: Reading::Stopped,
+            identity: identity_digest(definition),
+            reading: MonitorResult::Stopped,
             at: self.state.index,
             text: text.to_owned(),
         };
         self.state.probes.insert(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);
     }
 
-    fn start(&mut self, key: ClaimKey) {
-        let Some(definition) = self.definition(&key.instance.resource) else { return };
+    fn apply_start(&mut self, key: ClaimKey) {
+        let Some(definition) = self.definition_of(&key.instance.resource) else { return };
         let Some(node) = self.state.nodes.get(&key.node) else { return };
-        let promotable = definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
+        let is_promotable = definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
         // Only this prediction uses the definition, so its digest only has to be unique here.
-        let digest = State::identity(&definition);
+        let digest = State::identity_digest(&definition);
         self.state.definitions.insert(digest, Arc::new(definition));
         let assigned = self.state.assignment.get(&key.instance).map(|assignment| &assignment.to);
-        let facts = assigned.into_iter().flat_map(|to| to.after.iter().chain(&to.after_promote));
-        let after = facts.map(|fact| fact.instance.clone()).collect();
+        let facts = assigned.into_iter().flat_map(|assigned| assigned.after.iter().chain(&assigned.after_promote));
+        let prerequisites = facts.map(|fact| fact.instance.clone()).collect();
         let claim = Claim {
             incarnation: node.incarnation.clone(),
             epoch: Epoch(self.state.last_epoch.0 + 1),
             definition: digest,
             phase: Phase::Running,
-            role: if promotable { Role::Unpromoted } else { Role::Started },
+            role: if is_promotable { Role::Unpromoted } else { Role::Started },
             granted_at: self.state.index,
             changed_at: self.state.index,
             since_ms: self.state.now_ms,
-            after,
-            found: false,
+            after: prerequisites,
+            found_by_probe: false,
             failure: None,
         };
         self.state.last_epoch = claim.epoch;
         self.state.claims.insert(key.clone(), claim);
         if let Some(guest) = self.spec.guests.all.get(&key.instance.resource) {
-            self.state.started.insert(key.instance.resource.clone(), Arc::clone(guest));
+            self.state.started_guests.insert(key.instance.resource.clone(), Arc::clone(guest));
         }
-        reports::taken_over(self.spec, &mut self.state, &key);
-        self.state.follow_role(self.spec, &key, ActionKind::Start);
+        reports::report_files_applied(self.spec, &mut self.state, &key);
+        self.state.record_role_change(self.spec, &key, ActionKind::Start);
     }
 
-    fn definition(&self, resource: &ResourceId) -> Option<Definition> {
-        definition_in(self.spec, resource, self.clones.get(resource).copied())
+    fn definition_of(&self, resource: &ResourceId) -> Option<InstanceDefinition> {
+        definition_with_clone(self.spec, resource, self.clones.get(resource).copied())
     }
 
-    fn reload(&mut self, key: &ClaimKey) {
-        let Some(definition) = self.definition(&key.instance.resource) else { return };
-        let digest = State::identity(&definition);
+    fn apply_reload(&mut self, key: &ClaimKey) {
+        let Some(definition) = self.definition_of(&key.instance.resource) else { return };
+        let digest = State::identity_digest(&definition);
         self.state.definitions.insert(digest, Arc::new(definition));
         if let Some(claim) = self.state.claims.get_mut(key) {
             (claim.definition, claim.phase) = (digest, Phase::Running);
         }
-        reports::taken_over(self.spec, &mut self.state, key);
+        reports::report_files_applied(self.spec, &mut self.state, key);
     }
 
-    fn leave(&mut self, key: &ClaimKey) {
-        let Some(leaving) = self.state.claims.get_mut(key) else { return };
-        leaving.phase = Phase::Migrated;
-        let leaving = leaving.clone();
+    fn apply_migrate_to(&mut self, key: &ClaimKey) {
+        let Some(source_claim) = self.state.claims.get_mut(key) else { return };
+        source_claim.phase = Phase::Migrated;
+        let source_claim = source_claim.clone();
         let Some(assigned) = self.state.assignment.get(&key.instance) else { return };
         let target = ClaimKey { instance: key.instance.clone(), node: assigned.to.node.clone() };
         let Some(node) = self.state.nodes.get(&target.node) else { return };
@@ -273,40 +279,46 @@ impl<'a> Dream<'a> {
         self.state.last_epoch = epoch;
         let (incarnation, phase) = (node.incarnation.clone(), Phase::MigratingFrom);
         // A migration that was already under way has both claims.
-        self.state.claims.entry(target).or_insert(Claim { incarnation, epoch, phase, found: false, ..leaving });
+        self.state.claims.entry(target).or_insert(Claim {
+            incarnation,
+            epoch,
+            phase,
+            found_by_probe: false,
+            ..source_claim
+        });
     }
 
-    fn arrive(&mut self, key: &ClaimKey) {
-        let left: Vec<ClaimKey> =
+    fn apply_migrate_from(&mut self, key: &ClaimKey) {
+        let claim_keys: Vec<ClaimKey> =
             self.state.claims_of(&key.instance.resource).map(|(other, _)| other.clone()).collect();
-        for other in left.into_iter().filter(|other| other.instance == key.instance && other != key) {
+        for other in claim_keys.into_iter().filter(|other| other.instance == key.instance && other != key) {
             self.state.claims.remove(&other);
-            self.probed(&other, Probe::RELEASED);
+            self.record_probe(&other, Probe::RELEASED);
         }
         if let Some(claim) = self.state.claims.get_mut(key) {
             claim.phase = Phase::Running;
         }
     }
 
-    fn role(&mut self, key: &ClaimKey, role: Role) {
+    fn set_role(&mut self, key: &ClaimKey, role: Role) {
         if let Some(claim) = self.state.claims.get_mut(key) {
             claim.role = role;
             claim.phase = Phase::Running;
         }
         let action = if role == Role::Promoted { ActionKind::Promote } else { ActionKind::Demote };
-        self.state.follow_role(self.spec, key, action);
+        self.state.record_role_change(self.spec, key, action);
     }
 }
 
 /// Combines the stop and the start of an instance into one action. Leaves out probes and notices.
-fn group(spec: &Spec, steps: Vec<Step>, before: &State) -> Vec<PredictedAction> {
+fn combine_steps(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<PredictedAction> {
     let mut actions: Vec<PredictedAction> = Vec::new();
-    let mut stops: BTreeMap<InstanceId, VecDeque<usize>> = BTreeMap::new();
-    let mut claimed: BTreeMap<&InstanceId, Vec<&NodeId>> = BTreeMap::new();
-    before.claims.keys().for_each(|key| claimed.entry(&key.instance).or_default().push(&key.node));
+    let mut open_stops: BTreeMap<InstanceId, VecDeque<usize>> = BTreeMap::new();
+    let mut claimed_nodes: BTreeMap<&InstanceId, Vec<&NodeId>> = BTreeMap::new();
+    initial_state.claims.keys().for_each(|key| claimed_nodes.entry(&key.instance).or_default().push(&key.node));
     let mut fenced: Vec<NodeId> = Vec::new();
     for step in steps {
-        let takes = takes(spec, before, &step);
+        let duration = step_duration(spec, initial_state, &step);
         // `connect` fills it in.
         let after = Vec::new();
         let kind = match &step.kind {
@@ -325,61 +337,61 @@ fn group(spec: &Spec, steps: Vec<Step>, before: &State) -> Vec<PredictedAction> 
         let id = step.key.instance;
         let instance = (kind != PredictedKind::Fence).then(|| id.clone());
         if step.kind == StepKind::MigrateFrom {
-            let leaves = |action: &&mut PredictedAction| action.kind == kind && action.instance == instance;
-            match actions.iter_mut().find(leaves) {
+            let is_same_migration = |action: &&mut PredictedAction| action.kind == kind && action.instance == instance;
+            match actions.iter_mut().find(is_same_migration) {
                 Some(action) => {
                     action.from = Some(std::mem::replace(&mut action.node, step.key.node));
-                    action.takes = action.takes.and(takes);
+                    action.takes = action.takes.plus(duration);
                 }
                 None => {
                     let (node, reason) = (step.key.node, step.reason);
-                    actions.push(PredictedAction { kind, instance, node, from: None, reason, takes, after });
+                    actions.push(PredictedAction { kind, instance, node, from: None, reason, takes: duration, after });
                 }
             }
             continue;
         }
         if kind == PredictedKind::Start {
-            let stop = stops.get_mut(&id).and_then(VecDeque::pop_front);
-            if let Some(stop) = stop.and_then(|at| actions.get_mut(at)) {
-                let moved = stop.node != step.key.node;
-                stop.kind = if moved { PredictedKind::Move } else { PredictedKind::Restart };
-                stop.from = moved.then(|| stop.node.clone());
+            let stop = open_stops.get_mut(&id).and_then(VecDeque::pop_front);
+            if let Some(stop) = stop.and_then(|index| actions.get_mut(index)) {
+                let has_moved = stop.node != step.key.node;
+                stop.kind = if has_moved { PredictedKind::Move } else { PredictedKind::Restart };
+                stop.from = has_moved.then(|| stop.node.clone());
                 stop.node = step.key.node;
-                stop.takes = stop.takes.and(takes);
+                stop.takes = stop.takes.plus(duration);
                 continue;
             }
-            let lost = claimed.get(&id).into_iter().flatten().find(|node| fenced.contains(node));
-            if let Some(lost) = lost.map(|node| NodeId::clone(node)) {
-                let from = Some(lost.clone());
-                let (node, reason) = (step.key.node, Reason::NodeLost { node: lost });
+            let lost_node = claimed_nodes.get(&id).into_iter().flatten().find(|node| fenced.contains(node));
+            if let Some(lost_node) = lost_node.map(|node| NodeId::clone(node)) {
+                let from = Some(lost_node.clone());
+                let (node, reason) = (step.key.node, Reason::NodeLost { node: lost_node });
                 let kind = PredictedKind::Move;
-                actions.push(PredictedAction { kind, instance, node, from, reason, takes, after });
+                actions.push(PredictedAction { kind, instance, node, from, reason, takes: duration, after });
                 continue;
             }
         }
         if kind == PredictedKind::Stop {
-            stops.entry(id).or_default().push_back(actions.len());
+            open_stops.entry(id).or_default().push_back(actions.len());
         }
         let (node, reason) = (step.key.node, step.reason);
-        actions.push(PredictedAction { kind, instance, node, from: None, reason, takes, after });
+        actions.push(PredictedAction { kind, instance, node, from: None, reason, takes: duration, after });
     }
     actions
 }
 
 /// Fills in which earlier actions must come before each action.
-fn connect(actions: &mut [PredictedAction], timeline: &Timeline) {
-    let mut of: BTreeMap<Option<InstanceId>, Vec<u32>> = BTreeMap::new();
-    for (action, place) in actions.iter().zip(0..) {
-        of.entry(action.instance.clone()).or_default().push(place);
+fn link_dependencies(actions: &mut [PredictedAction], timeline: &Timeline) {
+    let mut positions_by_instance: BTreeMap<Option<InstanceId>, Vec<u32>> = BTreeMap::new();
+    for (action, position) in actions.iter().zip(0..) {
+        positions_by_instance.entry(action.instance.clone()).or_default().push(position);
     }
     let mut pairs: BTreeSet<(u32, u32)> = BTreeSet::new();
-    for (before, after) in timeline.pairs() {
-        let place = |mark: &Mark| {
-            let fence = matches!(mark.0, StepKind::Fence { .. });
-            let places = of.get(&(!fence).then(|| mark.1.instance.clone()))?;
-            places.iter().copied().find(|place| has_step(&actions[*place as usize], mark))
+    for (before, after) in timeline.ordered_pairs() {
+        let position_of = |step_id: &StepId| {
+            let is_fence = matches!(step_id.0, StepKind::Fence { .. });
+            let positions = positions_by_instance.get(&(!is_fence).then(|| step_id.1.instance.clone()))?;
+            positions.iter().copied().find(|position| has_step(&actions[*position as usize], step_id))
         };
-        if let (Some(before), Some(after)) = (place(before), place(after)) {
+        if let (Some(before), Some(after)) = (position_of(before), position_of(after)) {
             pairs.insert((after, before));
         }
     }
@@ -389,8 +401,8 @@ fn connect(actions: &mut [PredictedAction], timeline: &Timeline) {
 }
 
 /// Whether a step is a part of this action.
-fn has_step(action: &PredictedAction, (kind, key): &Mark) -> bool {
-    let fits = match kind {
+fn has_step(action: &PredictedAction, (kind, key): &StepId) -> bool {
+    let kind_matches = match kind {
         StepKind::Probe | StepKind::Notify { .. } => false,
         StepKind::Start | StepKind::Stop => matches!(
             action.kind,
@@ -402,30 +414,30 @@ fn has_step(action: &PredictedAction, (kind, key): &Mark) -> bool {
         StepKind::Reload => action.kind == PredictedKind::Reload,
         StepKind::MigrateTo | StepKind::MigrateFrom => action.kind == PredictedKind::Migrate,
     };
-    fits && (action.node == key.node || action.from.as_ref() == Some(&key.node))
+    kind_matches && (action.node == key.node || action.from.as_ref() == Some(&key.node))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::TestCluster;
 
     /// The plans that are made until nothing is left to do.
-    fn plans(world: &World) -> usize {
-        let mut dream = Dream::new(&world.spec, &world.state);
-        (1..100).find(|_| !dream.carry_out(usize::MAX)).expect("it ends")
+    fn count_plans(world: &TestCluster) -> usize {
+        let mut dry_run = DryRun::new(&world.spec, &world.state);
+        (1..100).find(|_| !dry_run.run_waves(usize::MAX)).expect("it ends")
     }
 
     #[test]
     fn a_long_chain_is_planned_at_once() {
-        let names: Vec<String> = (10..60).map(|at| format!("r{at}")).collect();
+        let names: Vec<String> = (10..60).map(|number| format!("r{number}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let mut chain = World::new(&["n1", "n2"]);
-        chain.resources(&names);
-        names.windows(2).for_each(|pair| _ = chain.order(pair[0], pair[1]));
-        assert!(plans(&chain) <= 3);
-        let mut group = World::new(&["n1", "n2"]);
-        group.resources(&names).group("g", &names);
-        assert!(plans(&group) <= 3);
+        let mut chain = TestCluster::new(&["n1", "n2"]);
+        chain.add_resources(&names);
+        names.windows(2).for_each(|pair| _ = chain.add_order(pair[0], pair[1]));
+        assert!(count_plans(&chain) <= 3);
+        let mut group = TestCluster::new(&["n1", "n2"]);
+        group.add_resources(&names).add_group("g", &names);
+        assert!(count_plans(&group) <= 3);
     }
 }

@@ -1,39 +1,42 @@
 //! What nodes will report about their files, for predictions.
 
-use hafen_model::{Fitness, OnChange, SetId, Spec};
-use hafen_state::{ClaimKey, Fit, State};
+use hafen_model::{FileSetId, FileStatus, OnChange, Spec};
+use hafen_state::{ClaimKey, FileReport, State};
 
 /// Enters the reports that follow when a spec becomes the target.
-pub fn foresee(spec: &Spec, state: &mut State) {
-    let Some(old) = state.spec().cloned().filter(|_| !spec.files.is_empty()) else { return };
+pub fn predict_file_reports(spec: &Spec, state: &mut State) {
+    let Some(previous_spec) = state.spec().cloned().filter(|_| !spec.files.is_empty()) else { return };
     let claims: Vec<_> = state.claims.iter().map(|(key, claim)| (key.clone(), claim.role)).collect();
     for (key, role) in claims {
         let (resource, node) = (&key.instance.resource, &key.node);
-        let Some(set) = spec.files.of(resource).filter(|_| state.fitness(spec, &resource.into(), node).is_none())
+        let Some(file_set) =
+            spec.files.of_resource(resource).filter(|_| state.file_status(spec, &resource.into(), node).is_none())
         else {
             continue;
         };
-        let differs = match old.files.of(resource) {
-            Some(before) => before.sample(node, role) != set.sample(node, role),
-            None => set.files().next().is_some(),
+        let differs = match previous_spec.files.of_resource(resource) {
+            Some(previous_set) => previous_set.sample_digest(node, role) != file_set.sample_digest(node, role),
+            None => file_set.files().next().is_some(),
         };
-        let is = if differs && set.on_change != OnChange::Ignore { Fitness::Outdated } else { Fitness::Ready };
-        report(spec, state, &key, is);
+        let status =
+            if differs && file_set.on_change != OnChange::Ignore { FileStatus::Outdated } else { FileStatus::Ready };
+        record_file_report(spec, state, &key, status);
     }
 }
 
 /// Enters the report that follows a start or a reload.
-pub fn taken_over(spec: &Spec, state: &mut State, key: &ClaimKey) {
-    if !state.fits.is_empty() && state.fits.contains_key(&SetId::from(&key.instance.resource)) {
-        report(spec, state, key, Fitness::Ready);
+pub fn report_files_applied(spec: &Spec, state: &mut State, key: &ClaimKey) {
+    if !state.file_reports.is_empty() && state.file_reports.contains_key(&FileSetId::from(&key.instance.resource)) {
+        record_file_report(spec, state, key, FileStatus::Ready);
     }
 }
 
-fn report(spec: &Spec, state: &mut State, key: &ClaimKey, is: Fitness) {
-    let (stamp, is) = match spec.files.of(&key.instance.resource) {
-        Some(set) => (set.stamp, is),
-        None => (Default::default(), Fitness::Removed),
+fn record_file_report(spec: &Spec, state: &mut State, key: &ClaimKey, status: FileStatus) {
+    let (stamp, status) = match spec.files.of_resource(&key.instance.resource) {
+        Some(file_set) => (file_set.stamp, status),
+        None => (Default::default(), FileStatus::Removed),
     };
-    let fit = Fit { stamp, epoch: state.claims.get(key).map(|claim| claim.epoch), is, note: String::new() };
-    state.put_fit(&(&key.instance.resource).into(), &key.node, fit, state.index);
+    let report =
+        FileReport { stamp, epoch: state.claims.get(key).map(|claim| claim.epoch), status, note: String::new() };
+    state.store_file_report(&(&key.instance.resource).into(), &key.node, report, state.index);
 }

@@ -6,7 +6,7 @@
 //! out.
 
 use hafen_model::{NodeId, Role};
-use hafen_state::{ClaimKey, Membership, OverrideKind, Phase, Scope, State};
+use hafen_state::{ClaimKey, Membership, OverrideKind, OverrideScope, Phase, State};
 
 /// The summary, as bytes to be compared.
 pub fn situation(state: &State) -> Vec<u8> {
@@ -14,9 +14,10 @@ pub fn situation(state: &State) -> Vec<u8> {
         state.nodes.iter().map(|(name, node)| (name, node.membership, node.suspicion.is_some())).collect();
     let claims: Vec<(&ClaimKey, Phase, Role, bool)> =
         state.claims.iter().map(|(key, claim)| (key, claim.phase, claim.role, claim.failure.is_some())).collect();
-    let overrides: Vec<(&Scope, &OverrideKind)> = state.overrides.values().map(|o| (&o.scope, &o.kind)).collect();
-    let banned: Vec<&ClaimKey> =
+    let overrides: Vec<(&OverrideScope, &OverrideKind)> =
+        state.overrides.values().map(|override_entry| (&override_entry.scope, &override_entry.kind)).collect();
+    let failed_keys: Vec<&ClaimKey> =
         state.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| key).collect();
-    let all = (nodes, claims, overrides, banned, &state.halted, &state.tickets);
-    postcard::to_stdvec(&all).expect("plain data always serialises")
+    let summary = (nodes, claims, overrides, failed_keys, &state.halted, &state.tickets);
+    postcard::to_stdvec(&summary).expect("plain data always serialises")
 }

@@ -4,7 +4,7 @@
 //! ms after the push, along the longest chain of steps before it; for every existing claim, how long its instance is
 //! down.
 //!
-//! A step takes as long as the cluster has measured ([`State::took`]). Without a measurement the step's timeout counts;
+//! A step takes as long as the cluster has measured ([`State::longest_duration`]). Without a measurement the step's timeout counts;
 //! then the sum is an upper bound and is marked as one. Probes and notices count as zero, because they take
 //! milliseconds.
 //!
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// Where an estimate comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-pub enum Basis {
+pub enum EstimateSource {
     /// Only from measurements on this cluster.
     #[default]
     Measured,
@@ -31,160 +31,171 @@ pub enum Basis {
 /// A duration, or a time from now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Estimate {
+pub struct TimeEstimate {
     pub ms: u64,
-    pub basis: Basis,
+    pub basis: EstimateSource,
 }
 
-impl Estimate {
+impl TimeEstimate {
     /// The sum of two durations, one after the other.
-    pub fn and(self, next: Self) -> Self {
+    pub fn plus(self, next: Self) -> Self {
         Self { ms: self.ms.saturating_add(next.ms), basis: self.basis.max(next.basis) }
     }
 }
 
 /// A point in time after the push: the duration of the longest chain of steps until then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-struct Moment {
+struct TimelinePoint {
     ms: u64,
     /// The part of `ms` that comes from timeouts.
-    by_time_out: u64,
+    timeout_ms: u64,
 }
 
-impl Moment {
-    fn and(self, next: Estimate) -> Self {
-        let unknown = if next.basis == Basis::TimeOut { next.ms } else { 0 };
-        Self { ms: self.ms.saturating_add(next.ms), by_time_out: self.by_time_out.saturating_add(unknown) }
+impl TimelinePoint {
+    fn plus(self, next: TimeEstimate) -> Self {
+        let timeout_part_ms = if next.basis == EstimateSource::TimeOut { next.ms } else { 0 };
+        Self { ms: self.ms.saturating_add(next.ms), timeout_ms: self.timeout_ms.saturating_add(timeout_part_ms) }
     }
 
-    fn since(self, earlier: Self) -> Estimate {
-        let basis = if self.by_time_out > earlier.by_time_out { Basis::TimeOut } else { Basis::Measured };
-        Estimate { ms: self.ms.saturating_sub(earlier.ms), basis }
+    fn since(self, earlier: Self) -> TimeEstimate {
+        let basis =
+            if self.timeout_ms > earlier.timeout_ms { EstimateSource::TimeOut } else { EstimateSource::Measured };
+        TimeEstimate { ms: self.ms.saturating_sub(earlier.ms), basis }
     }
 }
 
 /// A time in which an instance does not run, or is not promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Outage {
+pub struct PredictedOutage {
     pub instance: InstanceId,
     /// The node where it ran.
     pub node: NodeId,
     /// The role that is missing. With `Promoted`, the instance may still run unpromoted.
     pub role: Role,
     /// None: it does not come back.
-    pub lasts: Option<Estimate>,
+    pub lasts: Option<TimeEstimate>,
 }
 
 /// The name of a step in every round.
-pub type Mark = (StepKind, ClaimKey);
+pub type StepId = (StepKind, ClaimKey);
 
 /// A step with its beginning and its end.
 #[derive(Debug, Clone)]
-struct Timed {
+struct TimedStep {
     kind: StepKind,
     key: ClaimKey,
-    begins: Moment,
-    ends: Moment,
+    begins_at: TimelinePoint,
+    ends_at: TimelinePoint,
 }
 
 /// The times of all rounds so far.
 #[derive(Debug, Default)]
 pub struct Timeline {
     /// By step: all steps that some graph put before it.
-    before: BTreeMap<Mark, BTreeSet<Mark>>,
+    predecessors: BTreeMap<StepId, BTreeSet<StepId>>,
     /// Steps that were in the graph of an earlier round.
-    seen: BTreeSet<Mark>,
-    ends: BTreeMap<Mark, Moment>,
+    seen_steps: BTreeSet<StepId>,
+    end_times: BTreeMap<StepId, TimelinePoint>,
     /// By instance: when its latest step ends.
-    settled: BTreeMap<InstanceId, Moment>,
+    last_end_by_instance: BTreeMap<InstanceId, TimelinePoint>,
     /// When all rounds so far are over.
-    over: Moment,
-    steps: Vec<Timed>,
+    latest_end: TimelinePoint,
+    steps: Vec<TimedStep>,
 }
 
 impl Timeline {
     /// Adds the steps of one round, each with its duration.
-    pub fn round(&mut self, graph: &Graph, steps: &[Step], durations: &[Estimate]) {
+    pub fn add_round(&mut self, graph: &Graph, steps: &[Step], durations: &[TimeEstimate]) {
         for (before, after) in graph.edges() {
-            self.before.entry(mark(after)).or_default().insert(mark(before));
+            self.predecessors.entry(step_id(after)).or_default().insert(step_id(before));
         }
-        let first = self.seen.is_empty() && self.steps.is_empty();
-        let over = self.over;
-        for (step, takes) in steps.iter().zip(durations) {
-            let mark = mark(step);
-            let before = self.before.get(&mark).into_iter().flatten().filter_map(|earlier| self.ends.get(earlier));
+        let is_first_round = self.seen_steps.is_empty() && self.steps.is_empty();
+        let previous_end = self.latest_end;
+        for (step, duration) in steps.iter().zip(durations) {
+            let id = step_id(step);
+            let predecessor_ends =
+                self.predecessors.get(&id).into_iter().flatten().filter_map(|earlier| self.end_times.get(earlier));
             // Several nodes can be fenced at once, so a fencing does not wait for another one.
-            let own = self.settled.get(&step.key.instance).filter(|_| !matches!(step.kind, StepKind::Fence { .. }));
+            let instance_end = self
+                .last_end_by_instance
+                .get(&step.key.instance)
+                .filter(|_| !matches!(step.kind, StepKind::Fence { .. }));
             // A step that is new in this round results from the steps of earlier rounds, so it begins after them.
-            let late = (!first && !self.seen.contains(&mark)).then_some(&over);
-            let begins = before.chain(own).chain(late).max().copied().unwrap_or_default();
-            let ends = begins.and(*takes);
-            self.over = self.over.max(ends);
-            self.settled.insert(step.key.instance.clone(), ends);
-            self.ends.insert(mark, ends);
-            self.steps.push(Timed { kind: step.kind.clone(), key: step.key.clone(), begins, ends });
+            let round_start = (!is_first_round && !self.seen_steps.contains(&id)).then_some(&previous_end);
+            let begins_at = predecessor_ends.chain(instance_end).chain(round_start).max().copied().unwrap_or_default();
+            let ends_at = begins_at.plus(*duration);
+            self.latest_end = self.latest_end.max(ends_at);
+            self.last_end_by_instance.insert(step.key.instance.clone(), ends_at);
+            self.end_times.insert(id, ends_at);
+            self.steps.push(TimedStep { kind: step.kind.clone(), key: step.key.clone(), begins_at, ends_at });
         }
-        self.seen.extend(graph.steps().map(self::mark));
+        self.seen_steps.extend(graph.steps().map(self::step_id));
     }
 
     /// Pairs of steps, of which the first had to be done before the second.
-    pub fn pairs(&self) -> impl Iterator<Item = (&Mark, &Mark)> {
-        self.before.iter().flat_map(|(after, all)| all.iter().map(move |before| (before, after)))
+    pub fn ordered_pairs(&self) -> impl Iterator<Item = (&StepId, &StepId)> {
+        self.predecessors
+            .iter()
+            .flat_map(|(after, predecessors)| predecessors.iter().map(move |before| (before, after)))
     }
 
     /// The outages of instances that have a claim in `before`.
-    pub fn outages(&self, before: &State) -> Vec<Outage> {
-        let mut steps: BTreeMap<&ResourceId, Vec<&Timed>> = BTreeMap::new();
-        let mut lost: BTreeSet<&NodeId> = BTreeSet::new();
+    pub fn outages(&self, initial_state: &State) -> Vec<PredictedOutage> {
+        let mut steps: BTreeMap<&ResourceId, Vec<&TimedStep>> = BTreeMap::new();
+        let mut fenced_nodes: BTreeSet<&NodeId> = BTreeSet::new();
         for step in &self.steps {
             steps.entry(&step.key.instance.resource).or_default().push(step);
             if let StepKind::Fence { node } = &step.kind {
-                lost.insert(node);
+                fenced_nodes.insert(node);
             }
         }
         let mut outages = Vec::new();
-        for (key, claim) in &before.claims {
-            let of_resource = steps.get(&key.instance.resource).map(Vec::as_slice).unwrap_or_default();
-            let done = |kind: StepKind| of_resource.iter().find(|step| step.kind == kind && &step.key == key);
-            let first = |from: Moment, which: &dyn Fn(&Timed) -> bool| {
-                of_resource.iter().find(|step| step.begins.ms >= from.ms && which(step))
+        for (key, claim) in &initial_state.claims {
+            let resource_steps = steps.get(&key.instance.resource).map(Vec::as_slice).unwrap_or_default();
+            let own_step = |kind: StepKind| resource_steps.iter().find(|step| step.kind == kind && &step.key == key);
+            let first_step_after = |start: TimelinePoint, predicate: &dyn Fn(&TimedStep) -> bool| {
+                resource_steps.iter().find(|step| step.begins_at.ms >= start.ms && predicate(step))
             };
-            let broken = lost.contains(&key.node) || claim.failure.is_some();
-            let stops = done(StepKind::Stop).map(|step| step.begins);
-            let down = if broken { Some(Moment::default()) } else { stops };
-            let outage = |role, lasts| Outage { instance: key.instance.clone(), node: key.node.clone(), role, lasts };
-            let demoted =
-                done(StepKind::Demote).map(|step| step.begins).or(down).filter(|_| claim.role == Role::Promoted);
-            if let Some(from) = demoted {
-                let up = first(from, &|step| step.kind == StepKind::Promote);
-                outages.push(outage(Role::Promoted, up.map(|up| up.ends.since(from))));
+            let is_already_down = fenced_nodes.contains(&key.node) || claim.failure.is_some();
+            let stopped_at = own_step(StepKind::Stop).map(|step| step.begins_at);
+            let down_since = if is_already_down { Some(TimelinePoint::default()) } else { stopped_at };
+            let outage =
+                |role, lasts| PredictedOutage { instance: key.instance.clone(), node: key.node.clone(), role, lasts };
+            let demoted_at = own_step(StepKind::Demote)
+                .map(|step| step.begins_at)
+                .or(down_since)
+                .filter(|_| claim.role == Role::Promoted);
+            if let Some(down_at) = demoted_at {
+                let recovery = first_step_after(down_at, &|step| step.kind == StepKind::Promote);
+                outages.push(outage(Role::Promoted, recovery.map(|recovery| recovery.ends_at.since(down_at))));
                 continue;
             }
-            let Some(from) = down else { continue };
-            let up = first(from, &|step| step.kind == StepKind::Start && step.key.instance == key.instance);
-            let mut copies = before.claims_of(&key.instance.resource);
-            let other_copy = copies.any(|(other, _)| other != key && other.instance == key.instance);
+            let Some(down_at) = down_since else { continue };
+            let recovery =
+                first_step_after(down_at, &|step| step.kind == StepKind::Start && step.key.instance == key.instance);
+            let mut claims = initial_state.claims_of(&key.instance.resource);
+            let runs_elsewhere = claims.any(|(other, _)| other != key && other.instance == key.instance);
             // If the instance also runs on another node, stopping it on this one is no outage.
-            if up.is_some() || !other_copy {
-                outages.push(outage(claim.role, up.map(|up| up.ends.since(from))));
+            if recovery.is_some() || !runs_elsewhere {
+                outages.push(outage(claim.role, recovery.map(|recovery| recovery.ends_at.since(down_at))));
             }
         }
         outages
     }
 }
 
-fn mark(step: &Step) -> Mark {
+fn step_id(step: &Step) -> StepId {
     (step.kind.clone(), step.key.clone())
 }
 
 /// How long a step takes.
-pub fn takes(spec: &Spec, state: &State, step: &Step) -> Estimate {
+pub fn step_duration(spec: &Spec, state: &State, step: &Step) -> TimeEstimate {
     let (action, operation) = match &step.kind {
-        StepKind::Probe | StepKind::Notify { .. } => return Estimate::default(),
+        StepKind::Probe | StepKind::Notify { .. } => return TimeEstimate::default(),
         StepKind::Fence { node } => {
-            let known = state.took_to_fence(node);
-            return estimate(known, spec.cluster.fencing.timeout);
+            let measured = state.longest_fence_duration(node);
+            return measured_or_timeout(measured, spec.cluster.fencing.timeout);
         }
         StepKind::Start => (ActionKind::Start, OpName::Start),
         StepKind::Stop => (ActionKind::Stop, OpName::Stop),
@@ -195,17 +206,21 @@ pub fn takes(spec: &Spec, state: &State, step: &Step) -> Estimate {
         StepKind::MigrateFrom => (ActionKind::MigrateFrom, OpName::MigrateFrom),
     };
     let name = &step.key.instance.resource;
-    let pinned = state.claims.get(&step.key).and_then(|claim| state.definitions.get(&claim.definition));
-    let resource = pinned.map(|definition| &definition.resource).or_else(|| spec.resources.get(name));
+    let claimed_definition = state.claims.get(&step.key).and_then(|claim| state.definitions.get(&claim.definition));
+    let resource = claimed_definition.map(|definition| &definition.resource).or_else(|| spec.resources.get(name));
     let operations = resource.map(|resource| &resource.operations);
-    let longest = operations.and_then(|all| all.get(&operation).or_else(|| all.get(&OpName::Start)));
-    estimate(state.took(name, action), longest.map_or(Duration::ZERO, |operation| operation.timeout))
+    let operation_spec =
+        operations.and_then(|operations| operations.get(&operation).or_else(|| operations.get(&OpName::Start)));
+    measured_or_timeout(
+        state.longest_duration(name, action),
+        operation_spec.map_or(Duration::ZERO, |operation| operation.timeout),
+    )
 }
 
-fn estimate(measured: Option<Duration>, longest: Duration) -> Estimate {
-    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+fn measured_or_timeout(measured: Option<Duration>, timeout: Duration) -> TimeEstimate {
+    let to_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     match measured {
-        Some(time) => Estimate { ms: ms(time), basis: Basis::Measured },
-        None => Estimate { ms: ms(longest), basis: Basis::TimeOut },
+        Some(time) => TimeEstimate { ms: to_ms(time), basis: EstimateSource::Measured },
+        None => TimeEstimate { ms: to_ms(timeout), basis: EstimateSource::TimeOut },
     }
 }

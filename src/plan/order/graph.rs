@@ -50,7 +50,7 @@ pub enum StepKind {
 
 /// Operations of one kind on copies of one resource that can start as soon as the other copies were notified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ToAnnounce {
+pub struct PendingAnnouncement {
     pub resource: ResourceId,
     pub operation: ActionKind,
     pub keys: Vec<ClaimKey>,
@@ -77,129 +77,131 @@ impl StepKind {
 
     /// Whether this step brings a resource up for its dependants: it is `up` itself or, if that is a start, the arrival
     /// of a migration.
-    pub fn comes_as(&self, up: &StepKind) -> bool {
-        self == up || (*up == Self::Start && *self == Self::MigrateFrom)
+    pub fn provides(&self, kind: &StepKind) -> bool {
+        self == kind || (*kind == Self::Start && *self == Self::MigrateFrom)
     }
 
     /// Whether this step waits until its dependencies are up: it is `up` itself or, if that is a start, the first half
     /// of a migration.
-    pub fn waits_as(&self, up: &StepKind) -> bool {
-        self == up || (*up == Self::Start && *self == Self::MigrateTo)
+    pub fn waits_like(&self, kind: &StepKind) -> bool {
+        self == kind || (*kind == Self::Start && *self == Self::MigrateTo)
     }
 
     /// Whether dependants must stop before this step: it is `down` itself or, if that is a stop, the first half of a
     /// migration.
-    pub fn goes_as(&self, down: &StepKind) -> bool {
-        self == down || (*down == Self::Stop && *self == Self::MigrateTo)
+    pub fn takes_down(&self, kind: &StepKind) -> bool {
+        self == kind || (*kind == Self::Stop && *self == Self::MigrateTo)
     }
 }
 
 #[derive(Debug, Clone)]
-pub struct Vertex {
+pub struct StepVertex {
     pub step: Step,
     /// Why the step cannot be done, whatever happens to its predecessors.
-    pub blocked: Option<Verdict>,
+    pub blocker: Option<Verdict>,
     /// The node of this step is already carrying it out.
-    pub running: bool,
+    pub is_running: bool,
     /// The other copies of its clone must be notified first, and that has not begun.
-    pub unannounced: bool,
+    pub is_unannounced: bool,
 }
 
 /// The index of a vertex in its graph.
-pub type At = NodeIndex;
+pub type StepIdx = NodeIndex;
 
 /// The steps, each with its predecessors.
 #[derive(Debug, Clone, Default)]
-pub struct Web {
-    graph: DiGraph<Vertex, Bond>,
+pub struct StepGraph {
+    graph: DiGraph<StepVertex, EdgeStrength>,
 }
 
-impl Web {
-    pub fn add(&mut self, vertex: Vertex) -> At {
+impl StepGraph {
+    pub fn add_vertex(&mut self, vertex: StepVertex) -> StepIdx {
         self.graph.add_node(vertex)
     }
 
-    pub fn edge(&mut self, before: At, after: At, bond: Bond) {
-        // This skips only a repetition of the newest edge, which comes first here. [`Web::tidy`] removes all other
+    pub fn add_edge(&mut self, before: StepIdx, after: StepIdx, strength: EdgeStrength) {
+        // This skips only a repetition of the newest edge, which comes first here. [`StepGraph::dedup_edges`] removes all other
         // duplicates.
-        let said = self.graph.edges_directed(after, Direction::Incoming).next();
-        if said.is_none_or(|edge| (edge.source(), *edge.weight()) != (before, bond)) {
-            self.graph.add_edge(before, after, bond);
+        let newest_edge = self.graph.edges_directed(after, Direction::Incoming).next();
+        if newest_edge.is_none_or(|edge| (edge.source(), *edge.weight()) != (before, strength)) {
+            self.graph.add_edge(before, after, strength);
         }
     }
 
     /// The direct predecessors of a vertex.
-    pub fn before(&self, at: At) -> impl Iterator<Item = (At, Bond)> {
-        self.graph.edges_directed(at, Direction::Incoming).map(|edge| (edge.source(), *edge.weight()))
+    pub fn predecessors(&self, vertex: StepIdx) -> impl Iterator<Item = (StepIdx, EdgeStrength)> {
+        self.graph.edges_directed(vertex, Direction::Incoming).map(|edge| (edge.source(), *edge.weight()))
     }
 
     /// Keeps one edge per pair of steps, the one with the firmest bond, and sorts the edges.
-    pub fn tidy(&mut self) {
-        let ends = |edge: petgraph::graph::EdgeReference<'_, Bond>| (edge.target(), edge.source(), *edge.weight());
-        let mut edges: Vec<(At, At, Bond)> = self.graph.edge_references().map(ends).collect();
+    pub fn dedup_edges(&mut self) {
+        let edge_key =
+            |edge: petgraph::graph::EdgeReference<'_, EdgeStrength>| (edge.target(), edge.source(), *edge.weight());
+        let mut edges: Vec<(StepIdx, StepIdx, EdgeStrength)> = self.graph.edge_references().map(edge_key).collect();
         edges.sort_unstable();
         edges.dedup_by_key(|(after, before, _)| (*after, *before));
         self.graph.clear_edges();
         // petgraph returns edges from the newest to the oldest.
-        for (after, before, bond) in edges.into_iter().rev() {
-            self.graph.add_edge(before, after, bond);
+        for (after, before, strength) in edges.into_iter().rev() {
+            self.graph.add_edge(before, after, strength);
         }
     }
 
-    pub fn places(&self) -> impl Iterator<Item = At> {
+    pub fn vertices(&self) -> impl Iterator<Item = StepIdx> {
         self.graph.node_indices()
     }
 }
 
-impl Index<At> for Web {
-    type Output = Vertex;
-    fn index(&self, at: At) -> &Vertex {
-        &self.graph[at]
+impl Index<StepIdx> for StepGraph {
+    type Output = StepVertex;
+    fn index(&self, vertex: StepIdx) -> &StepVertex {
+        &self.graph[vertex]
     }
 }
 
-impl IndexMut<At> for Web {
-    fn index_mut(&mut self, at: At) -> &mut Vertex {
-        &mut self.graph[at]
+impl IndexMut<StepIdx> for StepGraph {
+    fn index_mut(&mut self, vertex: StepIdx) -> &mut StepVertex {
+        &mut self.graph[vertex]
     }
 }
 
 /// What [`order`](crate::order()) returns.
 #[derive(Debug, Clone, Default)]
 pub struct Graph {
-    pub graph: Web,
-    pub index: BTreeMap<(StepKind, ClaimKey), At>,
+    pub graph: StepGraph,
+    pub index: BTreeMap<(StepKind, ClaimKey), StepIdx>,
     pub verdicts: BTreeMap<InstanceId, Verdict>,
     /// Steps that need at least one of several other steps.
-    pub any_of: Vec<(At, Vec<At>)>,
+    pub any_of: Vec<(StepIdx, Vec<StepIdx>)>,
 }
 
 /// How strongly a step depends on a step before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Bond {
+pub enum EdgeStrength {
     /// The later step does not happen without the earlier one.
-    Firm,
+    Required,
     /// Only the order counts, if both steps happen.
-    Loose,
+    OrderOnly,
 }
 
 impl Graph {
     /// The steps that this node can do now: its own, without predecessors and not blocked.
     pub fn ready<'a>(&'a self, node: &NodeId) -> impl Iterator<Item = &'a Step> {
         let node = node.clone();
-        self.index.values().filter_map(move |place| {
-            let step = &self.graph[*place].step;
-            let own = step.key.node == node && !matches!(step.kind, StepKind::Fence { .. });
-            (own && self.is_ready(*place)).then_some(step)
+        self.index.values().filter_map(move |vertex| {
+            let step = &self.graph[*vertex].step;
+            let is_own = step.key.node == node && !matches!(step.kind, StepKind::Fence { .. });
+            (is_own && self.is_ready(*vertex)).then_some(step)
         })
     }
 
     /// The operations that this node must announce: its own steps that wait for nothing else, together with such steps
     /// of other nodes.
-    pub fn to_announce(&self, node: &NodeId) -> Vec<ToAnnounce> {
+    pub fn to_announce(&self, node: &NodeId) -> Vec<PendingAnnouncement> {
         let mut groups: BTreeMap<(&ResourceId, ActionKind), Vec<ClaimKey>> = BTreeMap::new();
-        for place in self.index.values().filter(|place| self.graph[**place].unannounced && self.is_free(**place)) {
-            let step = &self.graph[*place].step;
+        for vertex in self.index.values().filter(|vertex| self.graph[**vertex].is_unannounced && self.is_free(**vertex))
+        {
+            let step = &self.graph[*vertex].step;
             if let Some(operation) = step.kind.operation() {
                 groups.entry((&step.key.instance.resource, operation)).or_default().push(step.key.clone());
             }
@@ -211,48 +213,49 @@ impl Graph {
         let mut planned: BTreeMap<&ResourceId, Vec<(ActionKind, ClaimKey)>> =
             groups.keys().map(|(resource, _)| (*resource, Vec::new())).collect();
         for step in self.steps() {
-            if let (Some(list), Some(operation)) = (planned.get_mut(&step.key.instance.resource), step.kind.operation())
+            if let (Some(operations), Some(operation)) =
+                (planned.get_mut(&step.key.instance.resource), step.kind.operation())
             {
-                list.push((operation, step.key.clone()));
+                operations.push((operation, step.key.clone()));
             }
         }
         groups
             .into_iter()
             .map(|((resource, operation), keys)| {
                 let planned = planned.get(resource).cloned().unwrap_or_default();
-                ToAnnounce { resource: resource.clone(), operation, keys, planned }
+                PendingAnnouncement { resource: resource.clone(), operation, keys, planned }
             })
             .collect()
     }
 
     /// Whether a step for this operation is still to be done.
     pub fn has(&self, operation: ActionKind, key: &ClaimKey) -> bool {
-        let of = |kind: StepKind| self.index.contains_key(&(kind, key.clone()));
+        let has_step = |kind: StepKind| self.index.contains_key(&(kind, key.clone()));
         let kinds = [StepKind::Start, StepKind::Stop, StepKind::Promote, StepKind::Demote];
-        kinds.into_iter().filter(|kind| kind.operation() == Some(operation)).any(of)
+        kinds.into_iter().filter(|kind| kind.operation() == Some(operation)).any(has_step)
     }
 
     /// Every step, by kind and then by instance and node.
     pub fn steps(&self) -> impl Iterator<Item = &Step> {
-        self.index.values().map(|place| &self.graph[*place].step)
+        self.index.values().map(|vertex| &self.graph[*vertex].step)
     }
 
     /// The direct predecessors of this step.
     pub fn waiting_for(&self, step: &Step) -> Vec<&Step> {
-        let Some(place) = self.index.get(&(step.kind.clone(), step.key.clone())) else { return Vec::new() };
-        self.graph.before(*place).map(|(place, _)| &self.graph[place].step).collect()
+        let Some(vertex) = self.index.get(&(step.kind.clone(), step.key.clone())) else { return Vec::new() };
+        self.graph.predecessors(*vertex).map(|(vertex, _)| &self.graph[vertex].step).collect()
     }
 
     /// Why a step cannot be done even when its predecessors are; None: it can.
     pub fn blocked(&self, step: &Step) -> Option<&Verdict> {
-        let place = self.index.get(&(step.kind.clone(), step.key.clone()))?;
-        self.graph[*place].blocked.as_ref()
+        let vertex = self.index.get(&(step.kind.clone(), step.key.clone()))?;
+        self.graph[*vertex].blocker.as_ref()
     }
 
     /// Pairs (before, after), in a fixed order.
     pub fn edges(&self) -> Vec<(&Step, &Step)> {
-        let into = |after: At| self.graph.before(after).map(move |(before, _)| (before, after));
-        let mut edges: Vec<(At, At)> = self.graph.places().flat_map(into).collect();
+        let edges_into = |after: StepIdx| self.graph.predecessors(after).map(move |(before, _)| (before, after));
+        let mut edges: Vec<(StepIdx, StepIdx)> = self.graph.vertices().flat_map(edges_into).collect();
         edges.sort_unstable();
         edges.into_iter().map(|(a, b)| (&self.graph[a].step, &self.graph[b].step)).collect()
     }
@@ -263,50 +266,53 @@ impl Graph {
     }
 
     /// Every step with its index.
-    pub fn placed_steps(&self) -> impl Iterator<Item = (At, &Step)> {
-        self.index.values().map(|place| (*place, &self.graph[*place].step))
+    pub fn placed_steps(&self) -> impl Iterator<Item = (StepIdx, &Step)> {
+        self.index.values().map(|vertex| (*vertex, &self.graph[*vertex].step))
     }
 
     /// The steps that do not happen in this plan: blocked steps, and the steps that must come after them.
     ///
     /// A step that only waits for a node to be proven off does happen.
-    pub fn blocked_with_followers(&self) -> BTreeSet<At> {
-        let ends = |verdict: &Verdict| {
-            let word = |reason: &Reason| {
+    pub fn blocked_with_followers(&self) -> BTreeSet<StepIdx> {
+        let is_permanent = |verdict: &Verdict| {
+            let is_temporary = |reason: &Reason| {
                 // Limits of this version of hafen do not exist for other planners, so they do not count.
-                let late = matches!(reason, Reason::NotInThisVersion { .. });
-                late || matches!(reason, Reason::Fencing { .. } | Reason::NodeLost { .. })
+                let is_version_limit = matches!(reason, Reason::NotInThisVersion { .. });
+                is_version_limit || matches!(reason, Reason::Fencing { .. } | Reason::NodeLost { .. })
             };
-            !matches!(verdict, Verdict::Wait(reason) | Verdict::Blocked(reason) if word(reason))
+            !matches!(verdict, Verdict::Wait(reason) | Verdict::Blocked(reason) if is_temporary(reason))
         };
-        let stuck = |place: &At| self.graph[*place].blocked.as_ref().is_some_and(ends);
-        let mut blocked: BTreeSet<At> = self.graph.places().filter(stuck).collect();
+        let is_stuck = |vertex: &StepIdx| self.graph[*vertex].blocker.as_ref().is_some_and(is_permanent);
+        let mut blocked: BTreeSet<StepIdx> = self.graph.vertices().filter(is_stuck).collect();
         if blocked.is_empty() {
             return blocked;
         }
-        let mut firm: BTreeMap<At, Vec<At>> = BTreeMap::new();
-        for after in self.graph.places() {
-            for (before, _) in self.graph.before(after).filter(|(_, bond)| *bond == Bond::Firm) {
-                firm.entry(before).or_default().push(after);
+        let mut required_successors: BTreeMap<StepIdx, Vec<StepIdx>> = BTreeMap::new();
+        for after in self.graph.vertices() {
+            for (before, _) in
+                self.graph.predecessors(after).filter(|(_, strength)| *strength == EdgeStrength::Required)
+            {
+                required_successors.entry(before).or_default().push(after);
             }
         }
         // For each entry of `any_of`: how many of its alternatives may still happen.
-        let mut left: Vec<usize> = self.any_of.iter().map(|(_, one_of)| one_of.len()).collect();
-        let mut one_of: BTreeMap<At, Vec<usize>> = BTreeMap::new();
-        for (number, (_, list)) in self.any_of.iter().enumerate() {
-            list.iter().for_each(|before| one_of.entry(*before).or_default().push(number));
+        let mut alternatives_left: Vec<usize> =
+            self.any_of.iter().map(|(_, alternatives)| alternatives.len()).collect();
+        let mut sets_by_step: BTreeMap<StepIdx, Vec<usize>> = BTreeMap::new();
+        for (set_index, (_, alternatives)) in self.any_of.iter().enumerate() {
+            alternatives.iter().for_each(|before| sets_by_step.entry(*before).or_default().push(set_index));
         }
-        let mut queue: Vec<At> = blocked.iter().copied().collect();
-        while let Some(place) = queue.pop() {
-            for after in firm.get(&place).into_iter().flatten() {
+        let mut queue: Vec<StepIdx> = blocked.iter().copied().collect();
+        while let Some(vertex) = queue.pop() {
+            for after in required_successors.get(&vertex).into_iter().flatten() {
                 if blocked.insert(*after) {
                     queue.push(*after);
                 }
             }
-            for number in one_of.get(&place).into_iter().flatten() {
-                left[*number] -= 1;
-                let after = self.any_of[*number].0;
-                if left[*number] == 0 && blocked.insert(after) {
+            for set_index in sets_by_step.get(&vertex).into_iter().flatten() {
+                alternatives_left[*set_index] -= 1;
+                let after = self.any_of[*set_index].0;
+                if alternatives_left[*set_index] == 0 && blocked.insert(after) {
                     queue.push(after);
                 }
             }
@@ -316,7 +322,7 @@ impl Graph {
 
     /// Instances that should start and will not: their start is blocked, or must come after a blocked step.
     pub fn stuck(&self) -> BTreeSet<InstanceId> {
-        let steps = self.blocked_with_followers().into_iter().map(|place| &self.graph[place].step);
+        let steps = self.blocked_with_followers().into_iter().map(|vertex| &self.graph[vertex].step);
         steps.filter(|step| step.kind == StepKind::Start).map(|step| step.key.instance.clone()).collect()
     }
 
@@ -324,41 +330,44 @@ impl Graph {
     /// all waves before are done. Nothing follows a migration, a reload or a fencing here, because only the next plan
     /// knows what they lead to.
     pub fn waves(&self) -> Vec<Vec<Step>> {
-        let mut left: BTreeMap<At, usize> = BTreeMap::new();
-        let mut after: BTreeMap<At, Vec<At>> = BTreeMap::new();
-        for at in self.graph.places() {
-            for (before, _) in self.graph.before(at) {
-                after.entry(before).or_default().push(at);
-                *left.entry(at).or_default() += 1;
+        let mut predecessors_left: BTreeMap<StepIdx, usize> = BTreeMap::new();
+        let mut successors: BTreeMap<StepIdx, Vec<StepIdx>> = BTreeMap::new();
+        for vertex in self.graph.vertices() {
+            for (before, _) in self.graph.predecessors(vertex) {
+                successors.entry(before).or_default().push(vertex);
+                *predecessors_left.entry(vertex).or_default() += 1;
             }
         }
-        let foreseen = |at: &At| {
+        let is_predictable = |vertex: &StepIdx| {
             use StepKind::{Demote, Probe, Promote, Start, Stop};
-            matches!(self.graph[*at].step.kind, Probe | Start | Stop | Promote | Demote)
+            matches!(self.graph[*vertex].step.kind, Probe | Start | Stop | Promote | Demote)
         };
-        let free = |at: &At| {
-            let vertex = &self.graph[*at];
-            foreseen(at) && vertex.blocked.is_none() && !vertex.unannounced
+        let is_unblocked = |index: &StepIdx| {
+            let vertex = &self.graph[*index];
+            is_predictable(index) && vertex.blocker.is_none() && !vertex.is_unannounced
         };
-        let fence = |at: &At| matches!(self.graph[*at].step.kind, StepKind::Fence { .. });
-        let mut wave: Vec<At> = self.index.values().copied().filter(|at| self.is_ready(*at) && !fence(at)).collect();
+        let is_fence = |vertex: &StepIdx| matches!(self.graph[*vertex].step.kind, StepKind::Fence { .. });
+        let mut wave: Vec<StepIdx> =
+            self.index.values().copied().filter(|vertex| self.is_ready(*vertex) && !is_fence(vertex)).collect();
         let mut waves: Vec<Vec<Step>> = Vec::new();
         while !wave.is_empty() {
-            wave.sort_by_key(|at| {
-                let step = &self.graph[*at].step;
+            wave.sort_by_key(|vertex| {
+                let step = &self.graph[*vertex].step;
                 (&step.key.node, &step.kind, &step.key)
             });
-            waves.push(wave.iter().map(|at| self.graph[*at].step.clone()).collect());
-            let mut next: Vec<At> = Vec::new();
-            for later in wave.iter().filter(|at| foreseen(at)).flat_map(|at| after.get(at)).flatten() {
-                if let Some(count) = left.get_mut(later) {
+            waves.push(wave.iter().map(|vertex| self.graph[*vertex].step.clone()).collect());
+            let mut next_wave: Vec<StepIdx> = Vec::new();
+            for successor in
+                wave.iter().filter(|vertex| is_predictable(vertex)).flat_map(|vertex| successors.get(vertex)).flatten()
+            {
+                if let Some(count) = predecessors_left.get_mut(successor) {
                     *count -= 1;
-                    if *count == 0 && free(later) {
-                        next.push(*later);
+                    if *count == 0 && is_unblocked(successor) {
+                        next_wave.push(*successor);
                     }
                 }
             }
-            wave = next;
+            wave = next_wave;
         }
         waves
     }
@@ -368,20 +377,20 @@ impl Graph {
         self.index.is_empty()
     }
 
-    pub fn is_ready(&self, place: At) -> bool {
-        !self.graph[place].unannounced && self.is_free(place)
+    pub fn is_ready(&self, vertex: StepIdx) -> bool {
+        !self.graph[vertex].is_unannounced && self.is_free(vertex)
     }
 
-    pub fn is_free(&self, place: At) -> bool {
-        self.graph[place].blocked.is_none() && self.graph.before(place).next().is_none()
+    pub fn is_free(&self, vertex: StepIdx) -> bool {
+        self.graph[vertex].blocker.is_none() && self.graph.predecessors(vertex).next().is_none()
     }
 
     /// What a step waits for, as a verdict; `Act` if it waits for nothing.
-    pub fn verdict_of(&self, place: At) -> Verdict {
-        if let Some(blocked) = &self.graph[place].blocked {
-            return blocked.clone();
+    pub fn verdict_of(&self, vertex: StepIdx) -> Verdict {
+        if let Some(blocker) = &self.graph[vertex].blocker {
+            return blocker.clone();
         }
-        let Some((before, _)) = self.graph.before(place).next() else { return Verdict::Act };
+        let Some((before, _)) = self.graph.predecessors(vertex).next() else { return Verdict::Act };
         let before = &self.graph[before].step;
         Verdict::Wait(match &before.kind {
             StepKind::Fence { node } => Reason::Fencing { node: node.clone() },

@@ -1,7 +1,7 @@
 //! `order`: which actions are missing, and which comes before which.
 //!
 //! Input: spec and committed state. Output: a [`Graph`]. The steps: what each claim needs (`want`) → actions
-//! ([`Builder::steps`]) → edges: on one instance, limits, probes and fencing, order constraints, ordered clones,
+//! ([`StepGraphBuilder::add_steps`]) → edges: on one instance, limits, probes and fencing, order constraints, ordered clones,
 //! serialised pairs, notices → verdicts.
 //!
 //! Invariants: the same input gives the same graph; there is no step on a node that is not Online; a start comes after
@@ -20,182 +20,207 @@ mod waits;
 pub mod want;
 
 use super::Verdict;
-use super::place::fencing::waits_for;
-use super::place::instances::{Live, World};
-use super::place::links::links;
-use super::place::nodes::{Ability, Class};
-use super::place::score::{What, parts};
-use graph::{At, Bond, Graph, Step, StepKind, Vertex};
+use super::place::fencing::fencing_verdict;
+use super::place::instances::{LiveClaim, PlanContext};
+use super::place::links::order_edges;
+use super::place::nodes::{FenceMethod, NodeAvailability};
+use super::place::score::{ScoreSource, visit_score_parts};
+use graph::{EdgeStrength, Graph, Step, StepIdx, StepKind, StepVertex};
 use hafen_model::{ActionKind, AgentRef, InstanceId, MultipleActive, OrderStrength, Reason, Role, Spec};
 use hafen_state::{ClaimKey, Phase, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
-use want::{Fate, Inst, Wants, wants};
+use want::{ClaimDisposition, InstanceIntent, InstanceIntents, decide_intents};
 
 /// Computes the actions that lead from what runs to the committed assignment. Every node runs this.
 pub fn order(spec: &Spec, state: &State) -> Graph {
-    build(&World::new(spec, state), true)
+    build_graph(&PlanContext::new(spec, state), true)
 }
 
 /// Like [`order`], but without notices to other copies of a clone. For predictions, and for a node that acts alone.
-pub fn order_untold(spec: &Spec, state: &State) -> Graph {
-    build(&World::new(spec, state), false)
+pub fn order_without_notices(spec: &Spec, state: &State) -> Graph {
+    build_graph(&PlanContext::new(spec, state), false)
 }
 
-/// Like [`order_untold`], for a world that is indexed already.
-pub fn order_in(world: &World<'_>) -> Graph {
-    build(world, false)
+/// Like [`order_without_notices`], for a world that is indexed already.
+pub fn order_with_context(ctx: &PlanContext<'_>) -> Graph {
+    build_graph(ctx, false)
 }
 
-fn build(world: &World<'_>, told: bool) -> Graph {
-    let links = links(world);
-    let wants = wants(world, &links);
-    let mut builder = Builder {
-        world,
-        wants: &wants,
+fn build_graph(ctx: &PlanContext<'_>, with_notices: bool) -> Graph {
+    let orderings = order_edges(ctx);
+    let intents = decide_intents(ctx, &orderings);
+    let mut builder = StepGraphBuilder {
+        ctx,
+        intents: &intents,
         graph: Graph::default(),
-        made: Vec::new(),
-        of: vec![Vec::new(); world.res.len()],
-        of_inst: vec![Vec::new(); wants.insts.len()],
-        probes: vec![Vec::new(); world.res.len()],
+        instance_steps: Vec::new(),
+        steps_by_resource: vec![Vec::new(); ctx.resources.len()],
+        steps_by_instance: vec![Vec::new(); intents.instances.len()],
+        probes_by_resource: vec![Vec::new(); ctx.resources.len()],
     };
-    builder.steps();
-    builder.own_edges();
-    builder.limit_edges();
-    builder.probe_and_fence_edges();
-    builder.removed_edges();
-    for link in links.iter().filter(|link| link.strength != OrderStrength::Serialize) {
-        builder.link_edges(link);
+    builder.add_steps();
+    builder.add_instance_edges();
+    builder.add_limit_edges();
+    builder.add_probe_and_fence_edges();
+    builder.add_rename_edges();
+    for ordering in orderings.iter().filter(|ordering| ordering.strength != OrderStrength::Serialize) {
+        builder.add_order_edges(ordering);
     }
-    builder.reach_edges();
-    builder.need_blocks(&links);
-    builder.clone_edges();
-    let mut wishes = builder.pinned_wishes();
-    for link in links.iter().filter(|link| link.strength == OrderStrength::Serialize) {
-        builder.serialize_wishes(link, &mut wishes);
+    builder.add_remote_edges();
+    builder.block_unmet_requirements(&orderings);
+    builder.add_ordered_clone_edges();
+    let mut soft_edges = builder.orphan_stop_edges();
+    for ordering in orderings.iter().filter(|ordering| ordering.strength == OrderStrength::Serialize) {
+        builder.collect_serialize_edges(ordering, &mut soft_edges);
     }
-    builder.soft_edges(&wishes);
-    if told {
-        builder.notice_edges();
+    builder.add_soft_edges(&soft_edges);
+    if with_notices {
+        builder.add_notice_edges();
     }
-    builder.graph.graph.tidy();
-    builder.verdicts();
+    builder.graph.graph.dedup_edges();
+    builder.set_verdicts();
     builder.graph
 }
 
 /// An action of an instance, and its vertex in the graph.
 #[derive(Clone)]
-struct Made {
+struct InstanceStep {
     kind: StepKind,
-    inst: usize,
+    instance: usize,
     node: usize,
-    at: At,
+    vertex: StepIdx,
 }
 
-struct Builder<'w, 'a> {
-    world: &'w World<'a>,
-    wants: &'w Wants<'a>,
+struct StepGraphBuilder<'w, 'a> {
+    ctx: &'w PlanContext<'a>,
+    intents: &'w InstanceIntents<'a>,
     graph: Graph,
-    made: Vec<Made>,
+    instance_steps: Vec<InstanceStep>,
     /// Actions by resource (`of`) and by instance (`of_inst`), as indexes into `made`.
-    of: Vec<Vec<usize>>,
-    of_inst: Vec<Vec<usize>>,
+    steps_by_resource: Vec<Vec<usize>>,
+    steps_by_instance: Vec<Vec<usize>>,
     /// Probes by resource: node and vertex, in order of node.
-    probes: Vec<Vec<(usize, At)>>,
+    probes_by_resource: Vec<Vec<(usize, StepIdx)>>,
 }
 
-impl Builder<'_, '_> {
-    fn steps(&mut self) {
-        let world = self.world;
-        for place in 0..world.res.len() {
-            for &node in world.res[place].unprobed.iter().filter(|node| world.nodes[**node].class == Class::Online) {
-                let key = ClaimKey { instance: world.probe_instance(place), node: world.nodes[node].id.clone() };
+impl StepGraphBuilder<'_, '_> {
+    fn add_steps(&mut self) {
+        let ctx = self.ctx;
+        for resource in 0..ctx.resources.len() {
+            for &node in ctx.resources[resource]
+                .unprobed_nodes
+                .iter()
+                .filter(|node| ctx.nodes[**node].availability == NodeAvailability::Online)
+            {
+                let key = ClaimKey { instance: ctx.probe_instance(resource), node: ctx.nodes[node].id.clone() };
                 let reason = Reason::NotProbed { node: key.node.clone() };
-                let probe = self.vertex(StepKind::Probe, key, reason, false);
-                self.probes[place].push((node, probe));
+                let probe = self.ensure_vertex(StepKind::Probe, key, reason, false);
+                self.probes_by_resource[resource].push((node, probe));
             }
         }
-        for inst in 0..self.wants.insts.len() {
-            self.claim_steps(inst);
-            self.start_steps(inst);
+        for instance in 0..self.intents.instances.len() {
+            self.add_claim_steps(instance);
+            self.add_start_steps(instance);
         }
     }
 
-    fn claim_steps(&mut self, inst: usize) {
-        let wants = self.wants;
-        for (live, fate) in &wants.insts[inst].claims {
-            match fate {
-                Fate::Stay if !self.world.outline && live.claim.phase.migrates() => self.migration_steps(inst, live),
-                Fate::Stay => self.stay_steps(inst, live),
-                Fate::Stop(why) if !self.world.outline && wants.insts[inst].migrates => {
-                    self.migrate_steps(inst, live, why);
+    fn add_claim_steps(&mut self, instance: usize) {
+        let intents = self.intents;
+        for (live_claim, disposition) in &intents.instances[instance].claims {
+            match disposition {
+                ClaimDisposition::Stay if !self.ctx.pacemaker_preview && live_claim.claim.phase.is_migrating() => {
+                    self.continue_migration(instance, live_claim)
                 }
-                Fate::Stop(why) => self.stop_steps(inst, live, why),
-                Fate::Stuck(_) | Fate::Found | Fate::Lost => {}
+                ClaimDisposition::Stay => self.add_steps_to_stay(instance, live_claim),
+                ClaimDisposition::Stop(reason)
+                    if !self.ctx.pacemaker_preview && intents.instances[instance].migrates_live =>
+                {
+                    self.add_migration_steps(instance, live_claim, reason);
+                }
+                ClaimDisposition::Stop(reason) => self.add_stop_steps(instance, live_claim, reason),
+                ClaimDisposition::LeaveAlone(_) | ClaimDisposition::Adopt | ClaimDisposition::AwaitEvidence => {}
             }
         }
     }
 
-    fn stay_steps(&mut self, inst: usize, live: &Live<'_>) {
-        let want = &self.wants.insts[inst];
-        let (promoted, phase) = (live.claim.role == Role::Promoted, live.claim.phase);
-        let why = want.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
+    fn add_steps_to_stay(&mut self, instance: usize, live_claim: &LiveClaim<'_>) {
+        let intent = &self.intents.instances[instance];
+        let (is_promoted, phase) = (live_claim.claim.role == Role::Promoted, live_claim.claim.phase);
+        let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
         // The definition changed, but the agent can take the change over with a reload. Plan nothing else until that is
         // done.
-        let changed = want.place.is_some_and(|place| !self.world.same_definition(place, live.claim));
+        let is_definition_changed =
+            intent.resource.is_some_and(|resource| !self.ctx.has_current_definition(resource, live_claim.claim));
         // Changed files wait for a change of the role, which may be a failover.
-        let files =
-            promoted == want.wants_promoted() && want.place.is_some_and(|place| self.world.reloads_files(place, live));
-        if phase == Phase::Reloading || (phase == Phase::Running && (changed || files)) {
-            let has_set = want.place.is_some_and(|place| self.world.res[place].set.is_some());
-            let why = if has_set && !changed { Reason::FilesChanged } else { Reason::Changed };
-            return self.add(StepKind::Reload, inst, live.node, why, phase == Phase::Reloading);
+        let must_reload_files = is_promoted == intent.wants_promoted()
+            && intent.resource.is_some_and(|resource| self.ctx.must_reload_files(resource, live_claim));
+        if phase == Phase::Reloading || (phase == Phase::Running && (is_definition_changed || must_reload_files)) {
+            let has_file_set = intent.resource.is_some_and(|resource| self.ctx.resources[resource].file_set.is_some());
+            let reason = if has_file_set && !is_definition_changed { Reason::FilesChanged } else { Reason::Changed };
+            return self.add_step(StepKind::Reload, instance, live_claim.node, reason, phase == Phase::Reloading);
         }
-        let demote_why = want.demote.clone().unwrap_or_else(|| why.clone());
+        let demote_reason = intent.demote_reason.clone().unwrap_or_else(|| reason.clone());
         if phase == Phase::Starting {
-            self.add(StepKind::Start, inst, live.node, why.clone(), true);
+            self.add_step(StepKind::Start, instance, live_claim.node, reason.clone(), true);
         }
         if phase == Phase::Demoting {
-            self.add(StepKind::Demote, inst, live.node, demote_why.clone(), true);
+            self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason.clone(), true);
         }
-        match (want.wants_promoted(), promoted) {
+        match (intent.wants_promoted(), is_promoted) {
             (true, false) | (true, true) if phase == Phase::Demoting => {
-                self.add(StepKind::Promote, inst, live.node, why, false);
+                self.add_step(StepKind::Promote, instance, live_claim.node, reason, false);
             }
-            (true, false) => self.add(StepKind::Promote, inst, live.node, why, phase == Phase::Promoting),
-            (false, _) if phase == Phase::Promoting => self.add(StepKind::Demote, inst, live.node, demote_why, false),
-            (false, true) if phase == Phase::Running => self.add(StepKind::Demote, inst, live.node, demote_why, false),
+            (true, false) => {
+                self.add_step(StepKind::Promote, instance, live_claim.node, reason, phase == Phase::Promoting)
+            }
+            (false, _) if phase == Phase::Promoting => {
+                self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason, false)
+            }
+            (false, true) if phase == Phase::Running => {
+                self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason, false)
+            }
             (true, true) | (false, _) => {}
         }
         // The instance is demoted because something that it needs goes away. Promote it again once that is back.
-        let back = want.demote.is_some() && want.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted);
-        if back {
-            self.add(StepKind::Promote, inst, live.node, Reason::Placed, false);
+        let must_repromote = intent.demote_reason.is_some()
+            && intent.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted);
+        if must_repromote {
+            self.add_step(StepKind::Promote, instance, live_claim.node, Reason::Placed, false);
         }
     }
 
-    fn stop_steps(&mut self, inst: usize, live: &Live<'_>, why: &Reason) {
-        let claim = live.claim;
+    fn add_stop_steps(&mut self, instance: usize, live_claim: &LiveClaim<'_>, reason: &Reason) {
+        let claim = live_claim.claim;
         // The stop settles a failed claim. Demote first only if the instance is promoted and still runs.
-        let demotable = claim.failure.as_ref().is_none_or(|failure| {
+        let can_demote = claim.failure.as_ref().is_none_or(|failure| {
             failure.action == hafen_model::ActionKind::Monitor && failure.kind != hafen_state::FailureKind::Died
         });
         // The demotion of a unit would be a restart, just before its stop.
-        let pinned = self.world.state.definitions.get(&claim.definition).filter(|_| !self.world.outline);
-        let demotable =
-            demotable && !pinned.is_some_and(|pinned| matches!(pinned.resource.agent, AgentRef::Systemd { .. }));
-        let promoted = claim.role == Role::Promoted || claim.phase == Phase::Promoting;
+        let claimed_definition =
+            self.ctx.state.definitions.get(&claim.definition).filter(|_| !self.ctx.pacemaker_preview);
+        let can_demote = can_demote
+            && !claimed_definition.is_some_and(|claimed_definition| {
+                matches!(claimed_definition.resource.agent, AgentRef::Systemd { .. })
+            });
+        let is_promoted = claim.role == Role::Promoted || claim.phase == Phase::Promoting;
         match claim.phase {
             Phase::Stopping => {
-                let later = self.tried_later(live);
-                self.add(StepKind::Stop, inst, live.node, why.clone(), later.is_none());
-                let key = (StepKind::Stop, live.key.clone());
-                if let (Some(why), Some(at)) = (later, self.graph.index.get(&key).copied()) {
-                    self.block(at, Verdict::Blocked(why));
+                let retry_reason = self.pending_cleanup_failure(live_claim);
+                self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), retry_reason.is_none());
+                let key = (StepKind::Stop, live_claim.key.clone());
+                if let (Some(reason), Some(vertex)) = (retry_reason, self.graph.index.get(&key).copied()) {
+                    self.block_step(vertex, Verdict::Blocked(reason));
                 }
             }
-            Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading if promoted && demotable => {
-                self.add(StepKind::Demote, inst, live.node, why.clone(), claim.phase == Phase::Demoting);
-                self.add(StepKind::Stop, inst, live.node, why.clone(), false);
+            Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading if is_promoted && can_demote => {
+                self.add_step(
+                    StepKind::Demote,
+                    instance,
+                    live_claim.node,
+                    reason.clone(),
+                    claim.phase == Phase::Demoting,
+                );
+                self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), false);
             }
             Phase::Starting
             | Phase::Running
@@ -203,55 +228,59 @@ impl Builder<'_, '_> {
             | Phase::Demoting
             | Phase::MigratingTo
             | Phase::Migrated
-            | Phase::Reloading => self.add(StepKind::Stop, inst, live.node, why.clone(), false),
+            | Phase::Reloading => self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), false),
             // The instance may still arrive here. Stop it on the source node first, which ends the transfer.
             Phase::MigratingFrom => {
-                self.add(StepKind::Stop, inst, live.node, why.clone(), false);
-                for (source, fate) in self.wants.insts[inst].claims.iter().filter(|(o, _)| o.node != live.node) {
-                    self.wait_for_source(inst, StepKind::Stop, live.node, (source.node, Some(fate)));
+                self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), false);
+                for (source, disposition) in
+                    self.intents.instances[instance].claims.iter().filter(|(other, _)| other.node != live_claim.node)
+                {
+                    self.wait_for_source(instance, StepKind::Stop, live_claim.node, (source.node, Some(disposition)));
                 }
             }
         }
     }
 
     /// The failure to report while a failed cleanup after a migration waits for its next try.
-    fn tried_later(&self, live: &Live<'_>) -> Option<Reason> {
-        let state = self.world.state;
-        let record = state.history.get(live.key).filter(|record| record.last_action == ActionKind::Stop)?;
-        let waits = live.claim.is_cleanup() && record.retry_ms > state.now_ms && !self.world.outline;
-        let failure = live.claim.failure.as_ref().filter(|_| waits && state.feature_level >= SECTIONS_LEVEL)?;
+    fn pending_cleanup_failure(&self, live_claim: &LiveClaim<'_>) -> Option<Reason> {
+        let state = self.ctx.state;
+        let record = state.history.get(live_claim.key).filter(|record| record.last_action == ActionKind::Stop)?;
+        let awaits_retry =
+            live_claim.claim.is_migration_cleanup() && record.retry_ms > state.now_ms && !self.ctx.pacemaker_preview;
+        let failure =
+            live_claim.claim.failure.as_ref().filter(|_| awaits_retry && state.feature_level >= SECTIONS_LEVEL)?;
         Some(Reason::FailedBlocked { what: failure.text.clone() })
     }
 
     /// Whether the instance is arriving on this node by live migration.
-    fn arrives(&self, inst: usize, node: usize) -> bool {
-        let mut claims = self.wants.insts[inst].claims.iter();
-        claims.any(|(live, _)| live.node == node && live.claim.phase == Phase::MigratingFrom)
+    fn is_arriving(&self, instance: usize, node: usize) -> bool {
+        let mut claims = self.intents.instances[instance].claims.iter();
+        claims.any(|(live_claim, _)| live_claim.node == node && live_claim.claim.phase == Phase::MigratingFrom)
     }
 
     /// Plans a live migration. If the target may not run the instance by now, plans nothing: the leader will choose
     /// another node.
-    fn migrate_steps(&mut self, inst: usize, live: &Live<'_>, why: &Reason) {
-        let want = &self.wants.insts[inst];
-        let (Some(place), Some((to, assigned))) = (want.place, want.assigned) else { return };
-        if !self.banned(place, to) {
-            self.add(StepKind::MigrateTo, inst, live.node, why.clone(), false);
-            self.add(StepKind::MigrateFrom, inst, to, assigned.reason.clone(), false);
+    fn add_migration_steps(&mut self, instance: usize, live_claim: &LiveClaim<'_>, reason: &Reason) {
+        let intent = &self.intents.instances[instance];
+        let (Some(resource), Some((target, assigned))) = (intent.resource, intent.assigned) else { return };
+        if !self.is_banned(resource, target) {
+            self.add_step(StepKind::MigrateTo, instance, live_claim.node, reason.clone(), false);
+            self.add_step(StepKind::MigrateFrom, instance, target, assigned.reason.clone(), false);
         }
     }
 
     /// Plans the next step for one end of a migration that is under way.
-    fn migration_steps(&mut self, inst: usize, live: &Live<'_>) {
-        let want = &self.wants.insts[inst];
-        let why = want.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
-        match live.claim.phase {
-            Phase::MigratingTo => self.add(StepKind::MigrateTo, inst, live.node, why, true),
+    fn continue_migration(&mut self, instance: usize, live_claim: &LiveClaim<'_>) {
+        let intent = &self.intents.instances[instance];
+        let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
+        match live_claim.claim.phase {
+            Phase::MigratingTo => self.add_step(StepKind::MigrateTo, instance, live_claim.node, reason, true),
             Phase::MigratingFrom => {
-                let has_left = want.claims.iter().any(|(other, _)| other.claim.phase == Phase::Migrated);
-                self.add(StepKind::MigrateFrom, inst, live.node, why, has_left);
-                let source = want.claims.iter().map(|(other, _)| other.node).find(|node| *node != live.node);
+                let has_left = intent.claims.iter().any(|(other, _)| other.claim.phase == Phase::Migrated);
+                self.add_step(StepKind::MigrateFrom, instance, live_claim.node, reason, has_left);
+                let source = intent.claims.iter().map(|(other, _)| other.node).find(|node| *node != live_claim.node);
                 if let Some(node) = source.filter(|_| !has_left) {
-                    self.wait_for_source(inst, StepKind::MigrateFrom, live.node, (node, None));
+                    self.wait_for_source(instance, StepKind::MigrateFrom, live_claim.node, (node, None));
                 }
             }
             // The source waits for the target.
@@ -268,195 +297,225 @@ impl Builder<'_, '_> {
     /// Makes a step on the target of a migration wait for the source. If the source is silent, the instance may still
     /// arrive until the source is proven off. If the source cannot stop the instance, an operator must resolve that
     /// first.
-    fn wait_for_source(&mut self, inst: usize, kind: StepKind, node: usize, (source, fate): (usize, Option<&Fate>)) {
-        let made = self.of_inst[inst].iter().map(|made| &self.made[*made]);
-        let Some(step) = made.filter(|made| made.kind == kind && made.node == node).map(|made| made.at).next() else {
+    fn wait_for_source(
+        &mut self,
+        instance: usize,
+        kind: StepKind,
+        node: usize,
+        (source, disposition): (usize, Option<&ClaimDisposition>),
+    ) {
+        let steps = self.steps_by_instance[instance].iter().map(|steps| &self.instance_steps[*steps]);
+        let Some(vertex) = steps.filter(|step| step.kind == kind && step.node == node).map(|step| step.vertex).next()
+        else {
             return;
         };
-        if self.world.nodes[source].class != Class::Online || matches!(fate, Some(Fate::Lost)) {
-            self.wait_for_fencing(source, step);
-        } else if let Some(Fate::Stuck(why)) = fate {
-            self.block(step, Verdict::Blocked(why.clone()));
+        if self.ctx.nodes[source].availability != NodeAvailability::Online
+            || matches!(disposition, Some(ClaimDisposition::AwaitEvidence))
+        {
+            self.wait_for_fencing(source, vertex);
+        } else if let Some(ClaimDisposition::LeaveAlone(reason)) = disposition {
+            self.block_step(vertex, Verdict::Blocked(reason.clone()));
         }
     }
 
-    fn start_steps(&mut self, inst: usize) {
-        let want = &self.wants.insts[inst];
+    fn add_start_steps(&mut self, instance: usize) {
+        let intent = &self.intents.instances[instance];
         // With `outline`, plan a stop and a start; `transition` combines them into a migration.
-        if want.migrates && !self.world.outline {
+        if intent.migrates_live && !self.ctx.pacemaker_preview {
             return;
         }
-        let (Some(place), Some((node, assigned))) = (want.place, want.assigned) else { return };
-        let res = &self.world.res[place];
-        let here = want.claims.iter().find(|(live, _)| live.node == node);
-        let starts = match here.map(|(_, fate)| fate) {
+        let (Some(resource), Some((node, assigned))) = (intent.resource, intent.assigned) else { return };
+        let resource_info = &self.ctx.resources[resource];
+        let claim_on_target = intent.claims.iter().find(|(live_claim, _)| live_claim.node == node);
+        let should_start = match claim_on_target.map(|(_, disposition)| disposition) {
             None => true,
-            Some(Fate::Stop(Reason::MultipleActive)) => res.spec.multiple_active != MultipleActive::StopOnly,
-            Some(Fate::Stop(_)) => true,
-            Some(Fate::Stay | Fate::Stuck(_) | Fate::Found | Fate::Lost) => false,
+            Some(ClaimDisposition::Stop(Reason::MultipleActive)) => {
+                resource_info.spec.multiple_active != MultipleActive::StopOnly
+            }
+            Some(ClaimDisposition::Stop(_)) => true,
+            Some(
+                ClaimDisposition::Stay
+                | ClaimDisposition::LeaveAlone(_)
+                | ClaimDisposition::Adopt
+                | ClaimDisposition::AwaitEvidence,
+            ) => false,
         };
         // Do not start the instance while it stays on another node, or was found there.
-        let elsewhere = |(live, fate): &(Live<'_>, Fate)| live.node != node && *fate == Fate::Stay;
-        let found = want.claims.iter().any(|claim| claim.1 == Fate::Found || elsewhere(claim));
-        if !starts || found || !res.managed || res.stopped.is_some() || self.banned(place, node) {
+        let stays_elsewhere = |(live_claim, disposition): &(LiveClaim<'_>, ClaimDisposition)| {
+            live_claim.node != node && *disposition == ClaimDisposition::Stay
+        };
+        let runs_elsewhere =
+            intent.claims.iter().any(|claim| claim.1 == ClaimDisposition::Adopt || stays_elsewhere(claim));
+        if !should_start
+            || runs_elsewhere
+            || !resource_info.is_managed
+            || resource_info.stop_reason.is_some()
+            || self.is_banned(resource, node)
+        {
             return;
         }
-        self.add(StepKind::Start, inst, node, assigned.reason.clone(), false);
+        self.add_step(StepKind::Start, instance, node, assigned.reason.clone(), false);
         if assigned.role == Role::Promoted {
-            self.add(StepKind::Promote, inst, node, assigned.reason.clone(), false);
+            self.add_step(StepKind::Promote, instance, node, assigned.reason.clone(), false);
         }
     }
 
     /// Whether the node may not run the resource by now. The assignment is then outdated, and the leader will make a
     /// new one.
-    fn banned(&self, place: usize, node: usize) -> bool {
-        let mut banned = !self.world.nodes[node].fit();
-        parts(self.world, place, &mut |at, part, what| {
-            let due = matches!(what, What::StartFailed { retry_ms } if retry_ms <= self.world.state.now_ms);
-            banned |= at == node && part.is_never() && !due && !self.world.is_forgiven(place, at, &what);
+    fn is_banned(&self, resource: usize, node: usize) -> bool {
+        let mut is_banned = !self.ctx.nodes[node].is_available();
+        visit_score_parts(self.ctx, resource, &mut |scored_node, delta, source| {
+            let is_retry_due =
+                matches!(source, ScoreSource::StartFailed { retry_ms } if retry_ms <= self.ctx.state.now_ms);
+            is_banned |= scored_node == node
+                && delta.is_never()
+                && !is_retry_due
+                && !self.ctx.is_ban_waived(resource, scored_node, &source);
         });
-        banned
+        is_banned
     }
 
-    fn own_edges(&mut self) {
-        for inst in 0..self.of_inst.len() {
-            for a in self.of_inst[inst].clone() {
-                for b in self.of_inst[inst].clone() {
-                    let (a, b) = (&self.made[a], &self.made[b]);
-                    let here = a.node == b.node;
-                    let before = match (&a.kind, &b.kind) {
-                        (StepKind::Demote, StepKind::Stop) => here,
-                        (StepKind::Start | StepKind::Demote, StepKind::Promote) => here,
+    fn add_instance_edges(&mut self) {
+        for instance in 0..self.steps_by_instance.len() {
+            for a in self.steps_by_instance[instance].clone() {
+                for b in self.steps_by_instance[instance].clone() {
+                    let (a, b) = (&self.instance_steps[a], &self.instance_steps[b]);
+                    let is_same_node = a.node == b.node;
+                    let must_precede = match (&a.kind, &b.kind) {
+                        (StepKind::Demote, StepKind::Stop) => is_same_node,
+                        (StepKind::Start | StepKind::Demote, StepKind::Promote) => is_same_node,
                         // An instance must stop on all nodes before it starts again.
                         (StepKind::Stop, StepKind::Start) => true,
                         (StepKind::MigrateTo, StepKind::MigrateFrom) => true,
-                        (StepKind::Stop, StepKind::Stop) => !here && self.arrives(b.inst, b.node),
+                        (StepKind::Stop, StepKind::Stop) => !is_same_node && self.is_arriving(b.instance, b.node),
                         (_, _) => false,
                     };
-                    if before {
-                        self.edge(a.at, b.at);
+                    if must_precede {
+                        self.add_required_edge(a.vertex, b.vertex);
                     }
                 }
             }
         }
     }
 
-    fn verdicts(&mut self) {
+    fn set_verdicts(&mut self) {
         let mut verdicts: BTreeMap<InstanceId, Verdict> = BTreeMap::new();
-        for inst in &self.wants.insts {
-            let lost = inst.claims.iter().find_map(|(live, fate)| match fate {
-                Fate::Stuck(why) => Some(Verdict::Blocked(why.clone())),
-                Fate::Found => Some(Verdict::Wait(Reason::Placed)),
-                Fate::Lost => Some(self.lost(live.node)),
-                Fate::Stay | Fate::Stop(_) => None,
+        for intent in &self.intents.instances {
+            let claim_verdict = intent.claims.iter().find_map(|(live_claim, disposition)| match disposition {
+                ClaimDisposition::LeaveAlone(reason) => Some(Verdict::Blocked(reason.clone())),
+                ClaimDisposition::Adopt => Some(Verdict::Wait(Reason::Placed)),
+                ClaimDisposition::AwaitEvidence => Some(self.unclean_node_verdict(live_claim.node)),
+                ClaimDisposition::Stay | ClaimDisposition::Stop(_) => None,
             });
-            let waits = inst.assigned.is_some() && inst.claims.is_empty();
-            let idle = match inst.assigned {
-                Some((node, _)) if waits => self.why_idle(inst, node),
+            let awaits_start = intent.assigned.is_some() && intent.claims.is_empty();
+            let idle_verdict = match intent.assigned {
+                Some((node, _)) if awaits_start => self.verdict_without_steps(intent, node),
                 Some(_) | None => Verdict::Keep,
             };
-            verdicts.insert(inst.id.clone(), lost.unwrap_or(idle));
+            verdicts.insert(intent.id.clone(), claim_verdict.unwrap_or(idle_verdict));
         }
-        let mut best: BTreeMap<InstanceId, Verdict> = BTreeMap::new();
-        for made in &self.made {
-            let id = self.wants.insts[made.inst].id.clone();
-            let verdict = self.graph.verdict_of(made.at);
-            let better = best.get(&id).is_none_or(|now| rank(&verdict) < rank(now));
-            if better {
-                best.insert(id, verdict);
+        let mut step_verdicts: BTreeMap<InstanceId, Verdict> = BTreeMap::new();
+        for step in &self.instance_steps {
+            let id = self.intents.instances[step.instance].id.clone();
+            let verdict = self.graph.verdict_of(step.vertex);
+            let is_better = step_verdicts.get(&id).is_none_or(|current| verdict_rank(&verdict) < verdict_rank(current));
+            if is_better {
+                step_verdicts.insert(id, verdict);
             }
         }
-        for (id, verdict) in best {
-            let keep_lost = matches!(verdicts.get(&id), Some(Verdict::Blocked(_)));
-            if !keep_lost {
+        for (id, verdict) in step_verdicts {
+            let stays_blocked = matches!(verdicts.get(&id), Some(Verdict::Blocked(_)));
+            if !stays_blocked {
                 verdicts.insert(id, verdict);
             }
         }
         self.graph.verdicts = verdicts;
     }
 
-    fn lost(&self, node: usize) -> Verdict {
-        let info = &self.world.nodes[node];
-        let place = node;
-        let node = info.id.clone();
-        match &info.ability {
-            Ability::Attempt => waits_for(self.world, place),
-            Ability::ByItself => Verdict::Wait(Reason::NodeLost { node }),
-            Ability::Impossible(why) => Verdict::Blocked(Reason::NotProvenOff { node, why: why.clone() }),
+    fn unclean_node_verdict(&self, node: usize) -> Verdict {
+        let node_info = &self.ctx.nodes[node];
+        let node_index = node;
+        let node = node_info.id.clone();
+        match &node_info.fence_method {
+            FenceMethod::Device => fencing_verdict(self.ctx, node_index),
+            FenceMethod::Timeout => Verdict::Wait(Reason::NodeLost { node }),
+            FenceMethod::Impossible(reason) => Verdict::Blocked(Reason::NotProvenOff { node, why: reason.clone() }),
         }
     }
 
     /// Why an instance is assigned but has neither a claim nor a step: its assignment is about to change.
-    fn why_idle(&self, inst: &Inst<'_>, node: usize) -> Verdict {
-        let info = &self.world.nodes[node];
-        let managed = inst.place.is_none_or(|place| self.world.res[place].managed);
-        match (managed, info.class) {
+    fn verdict_without_steps(&self, intent: &InstanceIntent<'_>, node: usize) -> Verdict {
+        let node_info = &self.ctx.nodes[node];
+        let is_managed = intent.resource.is_none_or(|resource| self.ctx.resources[resource].is_managed);
+        match (is_managed, node_info.availability) {
             (false, _) => Verdict::Blocked(Reason::Unmanaged),
-            (true, Class::Online) => Verdict::Wait(Reason::BetterNode { from: info.id.clone() }),
-            (true, Class::Joining | Class::Suspect | Class::Gone) => {
-                Verdict::Wait(Reason::NodeLost { node: info.id.clone() })
+            (true, NodeAvailability::Online) => Verdict::Wait(Reason::BetterNode { from: node_info.id.clone() }),
+            (true, NodeAvailability::Joining | NodeAvailability::Suspect | NodeAvailability::Absent) => {
+                Verdict::Wait(Reason::NodeLost { node: node_info.id.clone() })
             }
         }
     }
 
-    fn add(&mut self, kind: StepKind, inst: usize, node: usize, reason: Reason, running: bool) {
-        let known =
-            self.of_inst[inst].iter().any(|made| self.made[*made].kind == kind && self.made[*made].node == node);
-        if known || self.world.nodes[node].class != Class::Online {
+    fn add_step(&mut self, kind: StepKind, instance: usize, node: usize, reason: Reason, is_running: bool) {
+        let exists = self.steps_by_instance[instance].iter().any(|step_index| {
+            self.instance_steps[*step_index].kind == kind && self.instance_steps[*step_index].node == node
+        });
+        if exists || self.ctx.nodes[node].availability != NodeAvailability::Online {
             return;
         }
-        let key = ClaimKey { instance: self.wants.insts[inst].id.clone(), node: self.world.nodes[node].id.clone() };
-        let at = self.vertex(kind.clone(), key, reason, running);
-        if let Some(place) = self.wants.insts[inst].place {
-            self.of[place].push(self.made.len());
+        let key =
+            ClaimKey { instance: self.intents.instances[instance].id.clone(), node: self.ctx.nodes[node].id.clone() };
+        let vertex = self.ensure_vertex(kind.clone(), key, reason, is_running);
+        if let Some(resource) = self.intents.instances[instance].resource {
+            self.steps_by_resource[resource].push(self.instance_steps.len());
         }
-        self.of_inst[inst].push(self.made.len());
-        self.made.push(Made { kind, inst, node, at });
+        self.steps_by_instance[instance].push(self.instance_steps.len());
+        self.instance_steps.push(InstanceStep { kind, instance, node, vertex });
     }
 
-    fn vertex(&mut self, kind: StepKind, key: ClaimKey, reason: Reason, running: bool) -> At {
-        if let Some(at) = self.graph.index.get(&(kind.clone(), key.clone())) {
-            return *at;
+    fn ensure_vertex(&mut self, kind: StepKind, key: ClaimKey, reason: Reason, is_running: bool) -> StepIdx {
+        if let Some(vertex) = self.graph.index.get(&(kind.clone(), key.clone())) {
+            return *vertex;
         }
         let step = Step { kind: kind.clone(), key: key.clone(), reason };
-        let at = self.graph.graph.add(Vertex { step, blocked: None, running, unannounced: false });
-        self.graph.index.insert((kind, key), at);
-        at
+        let vertex = self.graph.graph.add_vertex(StepVertex { step, blocker: None, is_running, is_unannounced: false });
+        self.graph.index.insert((kind, key), vertex);
+        vertex
     }
 
-    fn edge(&mut self, before: At, after: At) {
-        self.bind(before, after, Bond::Firm);
+    fn add_required_edge(&mut self, before: StepIdx, after: StepIdx) {
+        self.add_edge(before, after, EdgeStrength::Required);
     }
 
-    fn bind(&mut self, before: At, after: At, bond: Bond) {
+    fn add_edge(&mut self, before: StepIdx, after: StepIdx, strength: EdgeStrength) {
         // A step that its node has already begun cannot be delayed.
-        if !self.graph.graph[after].running {
-            self.graph.graph.edge(before, after, bond);
+        if !self.graph.graph[after].is_running {
+            self.graph.graph.add_edge(before, after, strength);
         }
     }
 
-    fn block(&mut self, at: At, why: Verdict) {
-        let vertex = &mut self.graph.graph[at];
-        if !vertex.running {
-            match &vertex.blocked {
+    fn block_step(&mut self, step: StepIdx, verdict: Verdict) {
+        let vertex = &mut self.graph.graph[step];
+        if !vertex.is_running {
+            match &vertex.blocker {
                 // Any other obstacle says more than this one.
-                None | Some(Verdict::Blocked(Reason::NotInThisVersion { .. })) => vertex.blocked = Some(why),
+                None | Some(Verdict::Blocked(Reason::NotInThisVersion { .. })) => vertex.blocker = Some(verdict),
                 Some(_) => {}
             }
         }
     }
 
-    fn made_of(&self, place: usize) -> Vec<Made> {
-        self.of[place].iter().map(|made| self.made[*made].clone()).collect()
+    fn steps_of(&self, resource: usize) -> Vec<InstanceStep> {
+        self.steps_by_resource[resource].iter().map(|step_index| self.instance_steps[*step_index].clone()).collect()
     }
 }
 
-fn may_be_promoted(live: &Live<'_>) -> bool {
-    live.claim.role == Role::Promoted || live.claim.phase == Phase::Promoting
+fn may_be_promoted(live_claim: &LiveClaim<'_>) -> bool {
+    live_claim.claim.role == Role::Promoted || live_claim.claim.phase == Phase::Promoting
 }
 
 /// Sorts the verdicts of one instance's steps. A step that can be done now says most about the instance.
-fn rank(verdict: &Verdict) -> u8 {
+fn verdict_rank(verdict: &Verdict) -> u8 {
     match verdict {
         Verdict::Act => 0,
         Verdict::Wait(_) => 1,

@@ -7,63 +7,66 @@
 //! next announcement for the same resource, and starts and promotions do not overlap: a copy that starts could not
 //! learn which one is promoted. An operation that is already announced does not wait for other notices.
 
-use super::Builder;
-use crate::order::graph::{At, StepKind};
+use super::StepGraphBuilder;
+use crate::order::graph::{StepIdx, StepKind};
 use hafen_model::{ActionKind, Epoch, Reason, ResourceId};
-use hafen_state::{ClaimKey, Member, NoticeStage};
+use hafen_state::{ClaimKey, NoticeProgress, NoticeStage};
 use std::collections::BTreeMap;
 
-impl Builder<'_, '_> {
-    pub(super) fn notice_edges(&mut self) {
-        let state = self.world.state;
-        let mut asked: BTreeMap<&ResourceId, bool> = BTreeMap::new();
+impl StepGraphBuilder<'_, '_> {
+    pub(super) fn add_notice_edges(&mut self) {
+        let state = self.ctx.state;
+        let mut notifies_by_resource: BTreeMap<&ResourceId, bool> = BTreeMap::new();
         let mut announced: BTreeMap<(ActionKind, &ClaimKey), Epoch> = BTreeMap::new();
-        for (number, notice) in &state.notices {
-            let pending = notice.members.iter().filter(|(_, member)| matches!(member, Member::Pending(_)));
+        for (notice_id, notice) in &state.notices {
+            let pending = notice.members.iter().filter(|(_, member)| matches!(member, NoticeProgress::Pending(_)));
             for (key, _) in pending {
-                announced.entry((notice.operation, key)).or_insert(*number);
+                announced.entry((notice.operation, key)).or_insert(*notice_id);
             }
         }
-        let mut steps: BTreeMap<_, Vec<At>> = BTreeMap::new();
-        for made in &self.made {
-            let Some(operation) = made.kind.operation() else { continue };
-            let resource = &self.wants.insts[made.inst].id.resource;
-            let notifies = *asked.entry(resource).or_insert_with(|| state.notifies(resource));
-            let vertex = &mut self.graph.graph[made.at];
-            if vertex.running || !notifies {
+        let mut steps_by_notice: BTreeMap<_, Vec<StepIdx>> = BTreeMap::new();
+        for step in &self.instance_steps {
+            let Some(operation) = step.kind.operation() else { continue };
+            let resource = &self.intents.instances[step.instance].id.resource;
+            let notifies = *notifies_by_resource.entry(resource).or_insert_with(|| state.has_notify(resource));
+            let vertex = &mut self.graph.graph[step.vertex];
+            if vertex.is_running || !notifies {
                 continue;
             }
             let notice = announced.get(&(operation, &vertex.step.key)).copied();
-            vertex.unannounced = notice.is_none();
+            vertex.is_unannounced = notice.is_none();
             // Announced steps wait for their own notice. The others wait for notices of earlier operations.
-            steps.entry((resource.clone(), notice)).or_default().push(made.at);
+            steps_by_notice.entry((resource.clone(), notice)).or_default().push(step.vertex);
         }
-        for (number, notice) in &state.notices {
-            let waiting = match notice.stage {
-                NoticeStage::Before => steps.get(&(notice.resource.clone(), Some(*number))),
-                NoticeStage::Doing | NoticeStage::After => steps.get(&(notice.resource.clone(), None)),
+        for (notice_id, notice) in &state.notices {
+            let waiting_steps = match notice.stage {
+                NoticeStage::Before => steps_by_notice.get(&(notice.resource.clone(), Some(*notice_id))),
+                NoticeStage::Doing | NoticeStage::After => steps_by_notice.get(&(notice.resource.clone(), None)),
             };
-            let rivals = match notice.operation {
+            let conflicting_kinds = match notice.operation {
                 ActionKind::Start => Some((StepKind::Start, StepKind::Promote)),
                 ActionKind::Promote => Some((StepKind::Promote, StepKind::Start)),
                 _ => None,
             };
-            if let Some((first, then)) = rivals {
-                let pending = notice.members.iter().filter(|(_, member)| matches!(member, Member::Pending(_)));
-                let announced = pending.filter_map(|(key, _)| self.graph.index.get(&(first.clone(), key.clone())));
+            if let Some((first, then)) = conflicting_kinds {
+                let pending = notice.members.iter().filter(|(_, member)| matches!(member, NoticeProgress::Pending(_)));
+                let announced_steps =
+                    pending.filter_map(|(key, _)| self.graph.index.get(&(first.clone(), key.clone())));
                 // A step that waits for more than its own notice could wait for its rival.
-                let firsts: Vec<At> = announced.copied().filter(|step| self.graph.is_free(*step)).collect();
-                for &step in steps.get(&(notice.resource.clone(), None)).into_iter().flatten() {
+                let free_steps: Vec<StepIdx> =
+                    announced_steps.copied().filter(|step| self.graph.is_free(*step)).collect();
+                for &step in steps_by_notice.get(&(notice.resource.clone(), None)).into_iter().flatten() {
                     if self.graph.graph[step].step.kind == then {
-                        firsts.iter().for_each(|first| self.edge(*first, step));
+                        free_steps.iter().for_each(|first| self.add_required_edge(*first, step));
                     }
                 }
             }
-            for key in notice.owed.keys() {
+            for key in notice.awaited_answers.keys() {
                 let reason = Reason::Told { instance: key.instance.clone() };
-                let told = self.vertex(StepKind::Notify { notice: *number }, key.clone(), reason, false);
-                for step in waiting.into_iter().flatten() {
-                    self.edge(told, *step);
+                let notify_step =
+                    self.ensure_vertex(StepKind::Notify { notice: *notice_id }, key.clone(), reason, false);
+                for step in waiting_steps.into_iter().flatten() {
+                    self.add_required_edge(notify_step, *step);
                 }
             }
         }

@@ -3,67 +3,71 @@
 //! Input: the steps. Output: edges. Starts on the node wait for the connection. Stops on the node come before the stop
 //! of the connection. If everything on a guest ends with its container, its steps come after the stop of the container.
 
-use super::Builder;
-use crate::order::graph::{At, StepKind};
-use crate::pacemaker::remote::Reach;
+use super::StepGraphBuilder;
+use crate::order::graph::{StepIdx, StepKind};
+use crate::pacemaker::remote::RemoteAccess;
 use hafen_state::ClaimKey;
 
-impl Builder<'_, '_> {
-    pub(super) fn reach_edges(&mut self) {
-        if self.world.nodes.iter().all(|info| info.reach.is_none()) {
+impl StepGraphBuilder<'_, '_> {
+    pub(super) fn add_remote_edges(&mut self) {
+        if self.ctx.nodes.iter().all(|node_info| node_info.remote_access.is_none()) {
             return;
         }
-        for made in self.made.clone() {
-            let Some(reach) = self.world.nodes[made.node].reach else { continue };
-            let up = matches!(made.kind, StepKind::Start | StepKind::Promote);
-            let ended = reach.container.filter(|_| reach.reset && !up);
-            if let Some(container) = ended {
-                self.end_with(container, made.at);
+        for step in self.instance_steps.clone() {
+            let Some(access) = self.ctx.nodes[step.node].remote_access else { continue };
+            let is_start_or_promote = matches!(step.kind, StepKind::Start | StepKind::Promote);
+            let reset_container = access.container.filter(|_| access.is_reset && !is_start_or_promote);
+            if let Some(container) = reset_container {
+                self.wait_for_container_stop(container, step.vertex);
                 continue;
             }
-            for (kind, connection) in self.connection_steps(made.node, reach) {
-                match (up, kind) {
-                    (true, StepKind::Start) => self.edge(connection, made.at),
-                    (false, StepKind::Stop) => self.edge(made.at, connection),
+            for (kind, connection) in self.connection_steps(step.node, access) {
+                match (is_start_or_promote, kind) {
+                    (true, StepKind::Start) => self.add_required_edge(connection, step.vertex),
+                    (false, StepKind::Stop) => self.add_required_edge(step.vertex, connection),
                     (_, _) => {}
                 }
             }
         }
-        for place in 0..self.probes.len() {
-            for (node, probe) in self.probes[place].clone() {
-                let Some(reach) = self.world.nodes[node].reach else { continue };
-                for (_, connection) in self.connection_steps(node, reach).filter(|(kind, _)| *kind == StepKind::Start) {
-                    self.edge(connection, probe);
+        for resource in 0..self.probes_by_resource.len() {
+            for (node, probe) in self.probes_by_resource[resource].clone() {
+                let Some(access) = self.ctx.nodes[node].remote_access else { continue };
+                for (_, connection) in self.connection_steps(node, access).filter(|(kind, _)| *kind == StepKind::Start)
+                {
+                    self.add_required_edge(connection, probe);
                 }
             }
         }
     }
 
     /// Orders a step on a guest after the end of its container, which stops or is fenced with its host.
-    fn end_with(&mut self, container: usize, step: At) {
-        for stop in self.made_of(container).into_iter().filter(|made| made.kind == StepKind::Stop) {
-            self.edge(stop.at, step);
+    fn wait_for_container_stop(&mut self, container: usize, step: StepIdx) {
+        for stop in self.steps_of(container).into_iter().filter(|container_step| container_step.kind == StepKind::Stop)
+        {
+            self.add_required_edge(stop.vertex, step);
         }
-        let hosts: Vec<usize> = self.world.res[container].claims.iter().map(|live| live.node).collect();
-        for host in hosts.into_iter().filter(|host| self.world.nodes[*host].unclean()) {
+        let hosts: Vec<usize> = self.ctx.resources[container].claims.iter().map(|live_claim| live_claim.node).collect();
+        for host in hosts.into_iter().filter(|host| self.ctx.nodes[*host].is_unclean()) {
             self.wait_for_fencing(host, step);
         }
     }
 
     /// The start and stop steps of a node's connection.
-    fn connection_steps(&self, node: usize, reach: Reach) -> impl Iterator<Item = (StepKind, At)> + use<> {
-        let steps: Vec<(StepKind, At)> = match reach.connection {
-            Some(connection) => self.made_of(connection).into_iter().map(|made| (made.kind, made.at)).collect(),
+    fn connection_steps(&self, node: usize, access: RemoteAccess) -> impl Iterator<Item = (StepKind, StepIdx)> + use<> {
+        let steps: Vec<(StepKind, StepIdx)> = match access.connection {
+            Some(connection) => self.steps_of(connection).into_iter().map(|step| (step.kind, step.vertex)).collect(),
             None => {
-                let document = self.world.nodes[node].document;
+                let document = self.ctx.nodes[node].document;
                 let name = document.and_then(|document| document.connection.as_ref());
-                let own = self.world.removed.iter().filter(|live| Some(&live.key.instance.resource) == name);
-                let key = |live: &crate::place::instances::Live<'_>| ClaimKey {
-                    instance: live.key.instance.clone(),
-                    node: live.key.node.clone(),
+                let connection_claims =
+                    self.ctx.orphan_claims.iter().filter(|live_claim| Some(&live_claim.key.instance.resource) == name);
+                let key_of = |live_claim: &crate::place::instances::LiveClaim<'_>| ClaimKey {
+                    instance: live_claim.key.instance.clone(),
+                    node: live_claim.key.node.clone(),
                 };
-                own.filter_map(|live| self.graph.index.get(&(StepKind::Stop, key(live))))
-                    .map(|at| (StepKind::Stop, *at))
+                connection_claims
+                    .filter_map(|live_claim| self.graph.index.get(&(StepKind::Stop, key_of(live_claim))))
+                    .map(|vertex| (StepKind::Stop, *vertex))
                     .collect()
             }
         };

@@ -3,40 +3,47 @@
 //! Input: the claims of resources that are not in the spec. Output: edges, and blocks if no step stops the old
 //! resource.
 
-use super::Builder;
-use super::soft::Wish;
+use super::StepGraphBuilder;
+use super::soft::SoftEdge;
 use crate::Verdict;
-use crate::order::graph::{At, Bond, StepKind};
+use crate::order::graph::{EdgeStrength, StepIdx, StepKind};
 use hafen_model::{AgentRef, Reason};
 use hafen_state::ClaimKey;
 use std::collections::BTreeMap;
 
-impl Builder<'_, '_> {
+impl StepGraphBuilder<'_, '_> {
     /// Makes the new resource wait until the old one has stopped after a rename, which is a removal and an addition.
     /// The probes of the new resource wait too, because they would find the old one.
-    pub(super) fn removed_edges(&mut self) {
-        let world = self.world;
-        if world.removed.is_empty() {
+    pub(super) fn add_rename_edges(&mut self) {
+        let ctx = self.ctx;
+        if ctx.orphan_claims.is_empty() {
             return;
         }
         let mut by_agent: BTreeMap<&AgentRef, Vec<usize>> = BTreeMap::new();
-        for (place, res) in world.res.iter().enumerate() {
-            by_agent.entry(&res.spec.agent).or_default().push(place);
+        for (resource, resource_info) in ctx.resources.iter().enumerate() {
+            by_agent.entry(&resource_info.spec.agent).or_default().push(resource);
         }
-        for live in &world.removed {
-            let Some(pinned) = world.state.definitions.get(&live.claim.definition) else { continue };
-            let same = |place: &usize| world.spec.is_same_service(&pinned.resource, world.res[*place].spec);
-            let mut waiting: Vec<At> = Vec::new();
-            for &place in by_agent.get(&pinned.resource.agent).into_iter().flatten().filter(|place| same(place)) {
-                let starts = self.of[place].iter().map(|made| &self.made[*made]);
-                waiting.extend(starts.filter(|made| made.kind == StepKind::Start).map(|made| made.at));
-                waiting.extend(self.probes[place].iter().map(|(_, probe)| *probe));
+        for live_claim in &ctx.orphan_claims {
+            let Some(claimed_definition) = ctx.state.definitions.get(&live_claim.claim.definition) else { continue };
+            let is_same_service = |resource: &usize| {
+                ctx.spec.is_same_service(&claimed_definition.resource, ctx.resources[*resource].spec)
+            };
+            let mut waiting_steps: Vec<StepIdx> = Vec::new();
+            for &resource in by_agent
+                .get(&claimed_definition.resource.agent)
+                .into_iter()
+                .flatten()
+                .filter(|resource| is_same_service(resource))
+            {
+                let steps = self.steps_by_resource[resource].iter().map(|step| &self.instance_steps[*step]);
+                waiting_steps.extend(steps.filter(|step| step.kind == StepKind::Start).map(|step| step.vertex));
+                waiting_steps.extend(self.probes_by_resource[resource].iter().map(|(_, probe)| *probe));
             }
-            for step in waiting {
-                let old = live.key.instance.resource.clone();
-                match self.graph.index.get(&(StepKind::Stop, live.key.clone())) {
-                    Some(stop) => self.edge(*stop, step),
-                    None => self.block(step, Verdict::Wait(Reason::SameAs { old })),
+            for waiting_step in waiting_steps {
+                let old_name = live_claim.key.instance.resource.clone();
+                match self.graph.index.get(&(StepKind::Stop, live_claim.key.clone())) {
+                    Some(stop) => self.add_required_edge(*stop, waiting_step),
+                    None => self.block_step(waiting_step, Verdict::Wait(Reason::SameAs { old: old_name })),
                 }
             }
         }
@@ -44,23 +51,28 @@ impl Builder<'_, '_> {
 
     /// Resources that are not in git any more stop in the reverse of the order in which they started. Orders of
     /// different commits may contradict each other, so these are only wishes: no stop may wait forever.
-    pub(super) fn pinned_wishes(&self) -> Vec<Wish> {
-        let mut wishes = Vec::new();
-        if self.world.removed.is_empty() {
-            return wishes;
+    pub(super) fn orphan_stop_edges(&self) -> Vec<SoftEdge> {
+        let mut soft_edges = Vec::new();
+        if self.ctx.orphan_claims.is_empty() {
+            return soft_edges;
         }
-        let state = self.world.state;
-        let named = |key: &ClaimKey| self.world.res_ids.contains_key(&key.instance.resource);
-        let stop = |key: &ClaimKey| self.graph.index.get(&(StepKind::Stop, key.clone())).copied();
+        let state = self.ctx.state;
+        let is_in_spec = |key: &ClaimKey| self.ctx.resource_indexes.contains_key(&key.instance.resource);
+        let stop_step_of = |key: &ClaimKey| self.graph.index.get(&(StepKind::Stop, key.clone())).copied();
         for (then, claim) in &state.claims {
-            let Some(before) = stop(then) else { continue };
+            let Some(before) = stop_step_of(then) else { continue };
             for instance in &claim.after {
-                let firsts = state.claims_of(&instance.resource).filter(|(key, _)| &key.instance == instance);
-                for (first, _) in firsts.filter(|(first, _)| !named(then) || !named(first)) {
-                    wishes.extend(stop(first).map(|after| Wish { before, after, bond: Bond::Firm, turns: false }));
+                let required_claims = state.claims_of(&instance.resource).filter(|(key, _)| &key.instance == instance);
+                for (first, _) in required_claims.filter(|(first, _)| !is_in_spec(then) || !is_in_spec(first)) {
+                    soft_edges.extend(stop_step_of(first).map(|after| SoftEdge {
+                        before,
+                        after,
+                        strength: EdgeStrength::Required,
+                        is_reversible: false,
+                    }));
                 }
             }
         }
-        wishes
+        soft_edges
     }
 }

@@ -5,38 +5,41 @@
 
 use super::may_be_promoted;
 use crate::Verdict;
-use crate::order::graph::{At, StepKind};
-use crate::order::want::Fate;
-use crate::order::{Builder, Made};
-use crate::place::instances::Live;
-use crate::place::nodes::{Ability, Class};
+use crate::order::graph::{StepIdx, StepKind};
+use crate::order::want::ClaimDisposition;
+use crate::order::{InstanceStep, StepGraphBuilder};
+use crate::place::instances::LiveClaim;
+use crate::place::nodes::{FenceMethod, NodeAvailability};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{FenceWhen, InstanceId, Reason, Requires, ResourceId};
 use hafen_state::ClaimKey;
 
-impl Builder<'_, '_> {
+impl StepGraphBuilder<'_, '_> {
     /// Makes a copy wait for the stop or demotion of another one if a limit allows no more copies.
-    pub(super) fn limit_edges(&mut self) {
-        let world = self.world;
-        for place in 0..world.res.len() {
-            if world.res[place].clone.is_none() || self.of[place].is_empty() {
+    pub(super) fn add_limit_edges(&mut self) {
+        let ctx = self.ctx;
+        for resource in 0..ctx.resources.len() {
+            if ctx.resources[resource].clone.is_none() || self.steps_by_resource[resource].is_empty() {
                 continue;
             }
-            let full = self.no_more_copies(place);
-            let no_more = self.no_more_promoted(place);
-            let mut made = self.made_of(place);
-            made.sort_by_key(|made| made.node);
-            let was_promoted = |made: &&Made| {
-                let claims = &self.wants.insts[made.inst].claims;
-                claims.iter().any(|(live, _)| live.node == made.node && may_be_promoted(live))
+            let is_at_instance_limit = self.at_instance_limit(resource);
+            let is_at_promoted_limit = self.at_promoted_limit(resource);
+            let mut steps = self.steps_of(resource);
+            steps.sort_by_key(|step| step.node);
+            let was_promoted = |step: &&InstanceStep| {
+                let claims = &self.intents.instances[step.instance].claims;
+                claims.iter().any(|(live_claim, _)| live_claim.node == step.node && may_be_promoted(live_claim))
             };
-            let leaves = |made: &&Made| matches!(made.kind, StepKind::Stop | StepKind::Demote);
-            let stops: Vec<Made> = made.iter().filter(|made| made.kind == StepKind::Stop).cloned().collect();
-            let ends: Vec<Made> = made.iter().filter(leaves).filter(was_promoted).cloned().collect();
-            for b in made {
-                let (before, everywhere) = match b.kind {
-                    StepKind::Start => (&stops, full && self.wants.insts[b.inst].claims.is_empty()),
-                    StepKind::Promote => (&ends, no_more),
+            let is_stop_or_demote = |step: &&InstanceStep| matches!(step.kind, StepKind::Stop | StepKind::Demote);
+            let stops: Vec<InstanceStep> = steps.iter().filter(|step| step.kind == StepKind::Stop).cloned().collect();
+            let demotions: Vec<InstanceStep> =
+                steps.iter().filter(is_stop_or_demote).filter(was_promoted).cloned().collect();
+            for later in steps {
+                let (predecessors, on_all_nodes) = match later.kind {
+                    StepKind::Start => {
+                        (&stops, is_at_instance_limit && self.intents.instances[later.instance].claims.is_empty())
+                    }
+                    StepKind::Promote => (&demotions, is_at_promoted_limit),
                     StepKind::Stop
                     | StepKind::Demote
                     | StepKind::Probe
@@ -46,9 +49,9 @@ impl Builder<'_, '_> {
                     | StepKind::MigrateFrom
                     | StepKind::Notify { .. } => continue,
                 };
-                let before = if everywhere { before } else { on_node(before, b.node) };
-                for a in before.iter().filter(|a| a.inst != b.inst) {
-                    self.edge(a.at, b.at);
+                let predecessors = if on_all_nodes { predecessors } else { steps_on_node(predecessors, later.node) };
+                for earlier in predecessors.iter().filter(|earlier| earlier.instance != later.instance) {
+                    self.add_required_edge(earlier.vertex, later.vertex);
                 }
             }
         }
@@ -56,86 +59,107 @@ impl Builder<'_, '_> {
 
     /// Whether the claims leave no room for another instance. An instance that started before its resource became
     /// a clone must stop before any copy starts.
-    fn no_more_copies(&self, place: usize) -> bool {
-        let res = &self.world.res[place];
-        let alone = |live: &Live<'_>| live.key.instance.number.is_none() && !self.world.outline;
-        res.clone.is_none_or(|clone| res.claims.len() >= self.world.clones[clone].max || res.claims.iter().any(alone))
+    fn at_instance_limit(&self, resource: usize) -> bool {
+        let resource_info = &self.ctx.resources[resource];
+        let predates_clone =
+            |live_claim: &LiveClaim<'_>| live_claim.key.instance.number.is_none() && !self.ctx.pacemaker_preview;
+        resource_info.clone.is_none_or(|clone| {
+            resource_info.claims.len() >= self.ctx.clones[clone].max_instances
+                || resource_info.claims.iter().any(predates_clone)
+        })
     }
 
     /// Whether the limit of promoted copies may be reached already.
-    fn no_more_promoted(&self, place: usize) -> bool {
-        let res = &self.world.res[place];
-        let promotable = res.clone.and_then(|clone| self.world.clones[clone].spec.promotable);
-        let promoted = res.claims.iter().filter(|live| may_be_promoted(live)).count();
-        promotable.is_some_and(|promotable| promoted >= promotable.max as usize) && !planted(Planted::PromotedPastLimit)
+    fn at_promoted_limit(&self, resource: usize) -> bool {
+        let resource_info = &self.ctx.resources[resource];
+        let promotable = resource_info.clone.and_then(|clone| self.ctx.clones[clone].spec.promotable);
+        let promoted_count = resource_info.claims.iter().filter(|live_claim| may_be_promoted(live_claim)).count();
+        promotable.is_some_and(|promotable| promoted_count >= promotable.max as usize)
+            && !planted(Planted::PromotedPastLimit)
     }
 
     /// Makes a start wait until every node has reported on the resource, and until lost nodes that may run it are
     /// proven off.
-    pub(super) fn probe_and_fence_edges(&mut self) {
-        let world = self.world;
-        for place in 0..world.res.len() {
-            let waits = |made: &&Made| {
-                let begins = matches!(made.kind, StepKind::Start | StepKind::Promote | StepKind::MigrateTo);
-                begins && !self.graph.graph[made.at].running
+    pub(super) fn add_probe_and_fence_edges(&mut self) {
+        let ctx = self.ctx;
+        for resource in 0..ctx.resources.len() {
+            let must_wait = |step: &&InstanceStep| {
+                let brings_up = matches!(step.kind, StepKind::Start | StepKind::Promote | StepKind::MigrateTo);
+                brings_up && !self.graph.graph[step.vertex].is_running
             };
-            let starts: Vec<Made> =
-                self.of[place].iter().map(|made| &self.made[*made]).filter(waits).cloned().collect();
+            let starts: Vec<InstanceStep> = self.steps_by_resource[resource]
+                .iter()
+                .map(|step| &self.instance_steps[*step])
+                .filter(must_wait)
+                .cloned()
+                .collect();
             if starts.is_empty() {
                 continue;
             }
-            for &node in &world.res[place].unprobed {
+            for &node in &ctx.resources[resource].unprobed_nodes {
                 // With `outline`, an instance that already has a claim does not wait for probes.
-                let asks = |start: &&Made| !world.outline || self.wants.insts[start.inst].claims.is_empty();
-                let starts = starts.iter().filter(|start| start.kind != StepKind::Promote).filter(asks);
+                let needs_probes = |start: &&InstanceStep| {
+                    !ctx.pacemaker_preview || self.intents.instances[start.instance].claims.is_empty()
+                };
+                let starts = starts.iter().filter(|start| start.kind != StepKind::Promote).filter(needs_probes);
                 let starts = starts.filter(|start| start.node == node || !planted(Planted::ProbedByOne));
                 for start in starts.collect::<Vec<_>>() {
-                    self.wait_for_word(place, node, start.at);
+                    self.wait_for_probe(resource, node, start.vertex);
                 }
             }
-            self.wait_for_claims(place, &starts);
+            self.wait_for_claims(resource, &starts);
         }
     }
 
-    pub(super) fn wait_for_word(&mut self, place: usize, node: usize, start: At) {
-        let info = &self.world.nodes[node];
-        match info.class {
-            Class::Online => {
-                let probes = &self.probes[place];
-                if let Ok(found) = probes.binary_search_by_key(&node, |(node, _)| *node) {
-                    self.edge(probes[found].1, start);
+    pub(super) fn wait_for_probe(&mut self, resource: usize, node: usize, start: StepIdx) {
+        let node_info = &self.ctx.nodes[node];
+        match node_info.availability {
+            NodeAvailability::Online => {
+                let probes = &self.probes_by_resource[resource];
+                if let Ok(position) = probes.binary_search_by_key(&node, |(node, _)| *node) {
+                    self.add_required_edge(probes[position].1, start);
                 }
             }
             // With `outline` the node is fenced first, so there is nothing to probe.
-            Class::Suspect if self.world.outline => {}
-            Class::Suspect => self.wait_for_fencing(node, start),
-            Class::Joining => self.block(start, Verdict::Wait(Reason::NotProbed { node: info.id.clone() })),
-            Class::Gone => {}
+            NodeAvailability::Suspect if self.ctx.pacemaker_preview => {}
+            NodeAvailability::Suspect => self.wait_for_fencing(node, start),
+            NodeAvailability::Joining => {
+                self.block_step(start, Verdict::Wait(Reason::NotProbed { node: node_info.id.clone() }))
+            }
+            NodeAvailability::Absent => {}
         }
     }
 
     /// Makes starts wait for claims that no step of this graph ends.
-    pub(super) fn wait_for_claims(&mut self, place: usize, starts: &[Made]) {
-        let world = self.world;
-        let wants = self.wants;
-        let res = &world.res[place];
-        let limits = res.clone.map(|clone| &world.clones[clone]);
-        let full = self.no_more_copies(place);
-        let no_more = self.no_more_promoted(place);
-        let claims =
-            wants.by_res[place].iter().flat_map(|inst| wants.insts[*inst].claims.iter().map(move |c| (*inst, c)));
-        let lasting: Vec<(usize, &(Live<'_>, Fate))> =
-            claims.filter(|(_, (_, fate))| matches!(fate, Fate::Lost | Fate::Stuck(_))).collect();
-        let (unfenced, frozen) = (self.unfenced(place), world.frozen(place));
+    pub(super) fn wait_for_claims(&mut self, resource: usize, starts: &[InstanceStep]) {
+        let ctx = self.ctx;
+        let intents = self.intents;
+        let resource_info = &ctx.resources[resource];
+        let clone_info = resource_info.clone.map(|clone| &ctx.clones[clone]);
+        let is_at_instance_limit = self.at_instance_limit(resource);
+        let is_at_promoted_limit = self.at_promoted_limit(resource);
+        let claims = intents.by_resource[resource]
+            .iter()
+            .flat_map(|instance| intents.instances[*instance].claims.iter().map(move |claim| (*instance, claim)));
+        let lasting_claims: Vec<(usize, &(LiveClaim<'_>, ClaimDisposition))> = claims
+            .filter(|(_, (_, disposition))| {
+                matches!(disposition, ClaimDisposition::AwaitEvidence | ClaimDisposition::LeaveAlone(_))
+            })
+            .collect();
+        let (unfenced_reason, is_frozen) = (self.unfenced_node_reason(resource), ctx.is_frozen(resource));
         for start in starts {
             // An instance that holds a claim is already counted in the limit.
-            let holds = !wants.insts[start.inst].claims.is_empty();
-            for (other, (live, fate)) in &lasting {
-                let own = *other == start.inst && live.node == start.node;
-                let in_the_way = match start.kind {
-                    StepKind::Start => *other == start.inst || (full && !holds) || live.node == start.node,
-                    StepKind::MigrateTo => *other == start.inst,
-                    StepKind::Promote => no_more && may_be_promoted(live),
+            let has_claim = !intents.instances[start.instance].claims.is_empty();
+            for (other_instance, (live_claim, disposition)) in &lasting_claims {
+                let is_own_claim = *other_instance == start.instance && live_claim.node == start.node;
+                let is_in_the_way = match start.kind {
+                    StepKind::Start => {
+                        *other_instance == start.instance
+                            || (is_at_instance_limit && !has_claim)
+                            || live_claim.node == start.node
+                    }
+                    StepKind::MigrateTo => *other_instance == start.instance,
+                    StepKind::Promote => is_at_promoted_limit && may_be_promoted(live_claim),
                     StepKind::Probe
                     | StepKind::Stop
                     | StepKind::Demote
@@ -144,67 +168,76 @@ impl Builder<'_, '_> {
                     | StepKind::MigrateFrom
                     | StepKind::Notify { .. } => false,
                 };
-                if own || !in_the_way {
+                if is_own_claim || !is_in_the_way {
                     continue;
                 }
-                match fate {
-                    Fate::Lost => self.wait_for_fencing(live.node, start.at),
-                    Fate::Stuck(why) => self.block(start.at, Verdict::Blocked(why.clone())),
-                    Fate::Stay | Fate::Stop(_) | Fate::Found => {}
+                match disposition {
+                    ClaimDisposition::AwaitEvidence => self.wait_for_fencing(live_claim.node, start.vertex),
+                    ClaimDisposition::LeaveAlone(reason) => {
+                        self.block_step(start.vertex, Verdict::Blocked(reason.clone()))
+                    }
+                    ClaimDisposition::Stay | ClaimDisposition::Stop(_) | ClaimDisposition::Adopt => {}
                 }
             }
-            if let Some(why) = &unfenced {
-                self.block(start.at, Verdict::Blocked(why.clone()));
+            if let Some(reason) = &unfenced_reason {
+                self.block_step(start.vertex, Verdict::Blocked(reason.clone()));
             }
-            let active = wants.insts[start.inst].claims.iter().any(|(live, _)| !world.nodes[live.node].unclean());
-            if frozen && (start.kind == StepKind::Promote || !active) {
-                self.block(start.at, Verdict::Blocked(Reason::NoQuorum));
+            let is_active = intents.instances[start.instance]
+                .claims
+                .iter()
+                .any(|(live_claim, _)| !ctx.nodes[live_claim.node].is_unclean());
+            if is_frozen && (start.kind == StepKind::Promote || !is_active) {
+                self.block_step(start.vertex, Verdict::Blocked(Reason::NoQuorum));
             }
-            let bundle =
-                limits.and_then(|info| info.bundle).map(|(name, _)| format!("what belongs to a Bundle ({name})"));
-            if let Some(what) = bundle.or_else(|| res.spec.unrun()) {
-                self.block(start.at, Verdict::Blocked(Reason::NotInThisVersion { what }));
+            let bundle_feature = clone_info
+                .and_then(|clone_info| clone_info.bundle)
+                .map(|(name, _)| format!("what belongs to a Bundle ({name})"));
+            if let Some(unsupported) = bundle_feature.or_else(|| resource_info.spec.unsupported_feature()) {
+                self.block_step(start.vertex, Verdict::Blocked(Reason::NotInThisVersion { what: unsupported }));
             }
         }
     }
 
     /// Why a resource that requires fencing cannot start: with `when: Always` every lost node must be proven off first,
     /// whatever ran there, and for one node this is impossible.
-    pub(super) fn unfenced(&self, place: usize) -> Option<Reason> {
-        let fencing = &self.world.spec.cluster.fencing;
-        let requires = matches!(self.world.res[place].spec.requires, Requires::Fencing | Requires::Unfencing);
-        if !requires || !fencing.enabled || fencing.when == FenceWhen::Needed {
+    pub(super) fn unfenced_node_reason(&self, resource: usize) -> Option<Reason> {
+        let fencing = &self.ctx.spec.cluster.fencing;
+        let requires_fencing =
+            matches!(self.ctx.resources[resource].spec.requires, Requires::Fencing | Requires::Unfencing);
+        if !requires_fencing || !fencing.enabled || fencing.when == FenceWhen::Needed {
             return None;
         }
-        self.world.nodes.iter().filter(|info| info.unclean() && info.may_have_run).find_map(|info| {
-            match &info.ability {
-                Ability::Impossible(why) => Some(Reason::NotProvenOff { node: info.id.clone(), why: why.clone() }),
-                Ability::Attempt | Ability::ByItself => None,
-            }
-        })
+        self.ctx.nodes.iter().filter(|node_info| node_info.is_unclean() && node_info.can_run_resources).find_map(
+            |node_info| match &node_info.fence_method {
+                FenceMethod::Impossible(reason) => {
+                    Some(Reason::NotProvenOff { node: node_info.id.clone(), why: reason.clone() })
+                }
+                FenceMethod::Device | FenceMethod::Timeout => None,
+            },
+        )
     }
 
-    pub(super) fn wait_for_fencing(&mut self, node: usize, start: At) {
-        let info = &self.world.nodes[node];
-        let id = info.id.clone();
-        match &info.ability {
-            Ability::Attempt => {
+    pub(super) fn wait_for_fencing(&mut self, node: usize, start: StepIdx) {
+        let node_info = &self.ctx.nodes[node];
+        let id = node_info.id.clone();
+        match &node_info.fence_method {
+            FenceMethod::Device => {
                 let key = ClaimKey { instance: InstanceId::plain(ResourceId::default()), node: id.clone() };
                 let reason = Reason::NodeLost { node: id.clone() };
-                let fence = self.vertex(StepKind::Fence { node: id }, key, reason, false);
-                self.edge(fence, start);
+                let fence = self.ensure_vertex(StepKind::Fence { node: id }, key, reason, false);
+                self.add_required_edge(fence, start);
             }
-            Ability::ByItself => self.block(start, Verdict::Wait(Reason::NodeLost { node: id })),
-            Ability::Impossible(why) => {
-                self.block(start, Verdict::Blocked(Reason::NotProvenOff { node: id, why: why.clone() }));
+            FenceMethod::Timeout => self.block_step(start, Verdict::Wait(Reason::NodeLost { node: id })),
+            FenceMethod::Impossible(reason) => {
+                self.block_step(start, Verdict::Blocked(Reason::NotProvenOff { node: id, why: reason.clone() }));
             }
         }
     }
 }
 
 /// The actions on one node, from a list in order of node.
-fn on_node(list: &[Made], node: usize) -> &[Made] {
-    let from = list.partition_point(|made| made.node < node);
-    let count = list[from..].partition_point(|made| made.node == node);
-    &list[from..from + count]
+fn steps_on_node(steps: &[InstanceStep], node: usize) -> &[InstanceStep] {
+    let start = steps.partition_point(|step| step.node < node);
+    let count = steps[start..].partition_point(|step| step.node == node);
+    &steps[start..start + count]
 }

@@ -1,7 +1,7 @@
 //! Classifies nodes that exist only as long as a resource runs: remote nodes, and guests, which run inside another
 //! resource.
 //!
-//! Input: the [`World`] with everything else classified. Output: for each such node its class, whether it may be given
+//! Input: the [`PlanContext`] with everything else classified. Output: for each such node its class, whether it may be given
 //! instances, and whether it must be reset; also the resources that must restart because something inside them failed.
 //!
 //! Pacemaker Remote: a node may be given instances if its connection is going to run, so connections are placed before
@@ -25,278 +25,345 @@
 //!   another node restores the connection. The remote node is fenced only if that is impossible, or if the connection
 //!   failed while its host lived. A guest is lost with its host.
 
-use crate::place::instances::{Live, Res, World};
-use crate::place::nodes::{Ability, Class, Unfit};
-use crate::place::placer::{Copy, Placer};
+use crate::place::instances::{LiveClaim, PlanContext, ResourceInfo};
+use crate::place::nodes::{FenceMethod, NodeAvailability, UnavailableReason};
+use crate::place::placer::{PlacedInstance, Placer};
 use hafen_model::{ActionKind, BundlePart, InstanceId, NodeId, Reason};
 use hafen_state::OverrideKind;
 
 /// The parameter of a connection that says how long to wait before connecting again after a failure.
-const PAUSE: &str = "reconnect_interval";
+const RECONNECT_INTERVAL_PARAM: &str = "reconnect_interval";
 
 /// How a remote node is reached.
 #[derive(Debug, Clone, Copy)]
-pub struct Reach {
+pub struct RemoteAccess {
     /// The connection resource; None: it is not in the spec any more.
     pub connection: Option<usize>,
     /// The resource that a guest runs inside.
     pub container: Option<usize>,
     /// The guest's container has stopped or will stop, and so has everything on the guest.
-    pub reset: bool,
+    pub is_reset: bool,
 }
 
 /// What is known of a remote node before anything is placed.
-struct Now {
+struct RemoteStatus {
     node: usize,
-    reach: Reach,
+    access: RemoteAccess,
     /// Its connection runs without a failure. For a guest, so does its container.
-    up: bool,
+    is_connected: bool,
     /// A managed resource has a claim there.
-    held: bool,
+    has_claims: bool,
     /// It may still run resources, but cannot be reached to find out.
-    lost: bool,
+    is_lost: bool,
     /// Its last boot was proven off.
-    proven_off: bool,
+    is_proven_off: bool,
 }
 
 /// Classifies the nodes that are reached through a resource.
-pub fn connect(world: &mut World<'_>) {
-    restart_around_failures(world);
-    let remotes: Vec<usize> = (0..world.nodes.len()).filter(|node| world.nodes[*node].reach.is_some()).collect();
+pub fn classify_remote_nodes(ctx: &mut PlanContext<'_>) {
+    mark_containers_to_restart(ctx);
+    let remotes: Vec<usize> = (0..ctx.nodes.len()).filter(|node| ctx.nodes[*node].remote_access.is_some()).collect();
     if remotes.is_empty() {
         return;
     }
-    if world.state.is_acted_on() {
+    if ctx.state.is_from_live_cluster() {
         // In a running cluster hafen cannot start anything on remote nodes.
         for node in remotes {
-            world.nodes[node].unfit.get_or_insert(Unfit::Unconnected);
+            ctx.nodes[node].unavailability.get_or_insert(UnavailableReason::Unconnected);
         }
         return;
     }
-    let held = held(world);
-    let all: Vec<Now> = remotes.into_iter().filter_map(|node| now(world, node, held[node])).collect();
-    for now in &all {
-        reset(world, now);
-        let info = &mut world.nodes[now.node];
-        if info.unfit.is_none() {
-            info.unfit = Some(Unfit::Unconnected);
+    let has_claims = nodes_with_claims(ctx);
+    let statuses: Vec<RemoteStatus> =
+        remotes.into_iter().filter_map(|node| remote_status(ctx, node, has_claims[node])).collect();
+    for status in &statuses {
+        apply_failures(ctx, status);
+        let node_info = &mut ctx.nodes[status.node];
+        if node_info.unavailability.is_none() {
+            node_info.unavailability = Some(UnavailableReason::Unconnected);
         }
     }
-    let placed = placed(world, &all);
-    for (now, placed) in all.iter().zip(placed) {
-        settle(world, now, placed);
+    let connection_runs = connections_that_will_run(ctx, &statuses);
+    for (status, will_connect) in statuses.iter().zip(connection_runs) {
+        set_availability(ctx, status, will_connect);
     }
-    let nodes = &world.nodes;
-    for res in &mut world.res {
-        res.unprobed.retain(|node| nodes[*node].reach.is_none() || nodes[*node].class != Class::Gone);
+    let nodes = &ctx.nodes;
+    for resource_info in &mut ctx.resources {
+        resource_info.unprobed_nodes.retain(|node| {
+            nodes[*node].remote_access.is_none() || nodes[*node].availability != NodeAvailability::Absent
+        });
     }
 }
 
 /// Marks the containers that must restart because something inside them failed.
-fn restart_around_failures(world: &mut World<'_>) {
-    for clone in &world.clones {
-        let container = clone.connection.and_then(|connection| world.res[connection].inside);
-        let Some((container, inner)) = container.zip(clone.inner) else { continue };
+fn mark_containers_to_restart(ctx: &mut PlanContext<'_>) {
+    for clone in &ctx.clones {
+        let container = clone.connection.and_then(|connection| ctx.resources[connection].container);
+        let Some((container, inner_resource)) = container.zip(clone.inner_resource) else { continue };
         // Failures that require fencing. The node to fence is the one inside the container, so the container restarts
         // instead.
-        let fences = |live: &&Live<'_>| live.claim.failure.as_ref().is_some_and(|failure| failure.fence);
-        let copies: Vec<Option<u32>> =
-            world.res[inner].claims.iter().filter(fences).map(|live| live.key.instance.number).collect();
-        world.res[container].broken.extend(copies);
+        let needs_fencing =
+            |live_claim: &&LiveClaim<'_>| live_claim.claim.failure.as_ref().is_some_and(|failure| failure.fence);
+        let instance_numbers: Vec<Option<u32>> = ctx.resources[inner_resource]
+            .claims
+            .iter()
+            .filter(needs_fencing)
+            .map(|live_claim| live_claim.key.instance.number)
+            .collect();
+        ctx.resources[container].instances_to_restart.extend(instance_numbers);
     }
-    for place in 0..world.res.len() {
-        let Some(container) = world.res[place].inside else { continue };
-        let failed = world.res[place].claims.iter().filter(|live| {
-            let failure = live.claim.failure.as_ref();
-            failure.is_some_and(|failure| !failure.blocked) && !world.nodes[live.node].unclean()
+    for resource in 0..ctx.resources.len() {
+        let Some(container) = ctx.resources[resource].container else { continue };
+        let failed_claims = ctx.resources[resource].claims.iter().filter(|live_claim| {
+            let failure = live_claim.claim.failure.as_ref();
+            failure.is_some_and(|failure| !failure.blocked) && !ctx.nodes[live_claim.node].is_unclean()
         });
-        let copies: Vec<Option<u32>> = failed.map(|live| live.key.instance.number).collect();
-        world.res[container].broken.extend(copies);
+        let instance_numbers: Vec<Option<u32>> =
+            failed_claims.map(|live_claim| live_claim.key.instance.number).collect();
+        ctx.resources[container].instances_to_restart.extend(instance_numbers);
     }
 }
 
 /// Nodes on which a managed resource has a claim.
-fn held(world: &World<'_>) -> Vec<bool> {
-    let mut held = vec![false; world.nodes.len()];
-    for res in world.res.iter().filter(|res| res.managed) {
-        res.claims.iter().for_each(|live| held[live.node] = true);
+fn nodes_with_claims(ctx: &PlanContext<'_>) -> Vec<bool> {
+    let mut has_claims = vec![false; ctx.nodes.len()];
+    for resource_info in ctx.resources.iter().filter(|resource_info| resource_info.is_managed) {
+        resource_info.claims.iter().for_each(|live_claim| has_claims[live_claim.node] = true);
     }
-    world.removed.iter().for_each(|live| held[live.node] = true);
-    held
+    ctx.orphan_claims.iter().for_each(|live_claim| has_claims[live_claim.node] = true);
+    has_claims
 }
 
-fn now(world: &World<'_>, node: usize, held: bool) -> Option<Now> {
-    let info = &world.nodes[node];
-    let reach = info.reach?;
-    let boot = &info.state?.incarnation.boot;
-    let Some(connection) = reach.connection else {
+fn remote_status(ctx: &PlanContext<'_>, node: usize, has_claims: bool) -> Option<RemoteStatus> {
+    let node_info = &ctx.nodes[node];
+    let access = node_info.remote_access?;
+    let boot = &node_info.state?.incarnation.boot;
+    let Some(connection) = access.connection else {
         // The node was removed from the spec with its connection. It exists as long as that connection runs.
-        let name = info.document.and_then(|document| document.connection.as_ref());
-        let claim = world.removed.iter().find(|live| Some(&live.key.instance.resource) == name);
-        let up = claim.is_some_and(|live| live.claim.failure.is_none() && !world.nodes[live.node].unclean());
-        return Some(Now { node, reach, up, held, lost: false, proven_off: false });
+        let name = node_info.document.and_then(|document| document.connection.as_ref());
+        let claim = ctx.orphan_claims.iter().find(|live_claim| Some(&live_claim.key.instance.resource) == name);
+        let is_connected = claim
+            .is_some_and(|live_claim| live_claim.claim.failure.is_none() && !ctx.nodes[live_claim.node].is_unclean());
+        return Some(RemoteStatus { node, access, is_connected, has_claims, is_lost: false, is_proven_off: false });
     };
-    let res = &world.res[connection];
+    let resource_info = &ctx.resources[connection];
     // Failures on a lost node do not count: the loss of the node caused them.
     let failures = || {
-        let heard = res.claims.iter().filter(|live| !world.nodes[live.node].unclean());
-        heard.filter_map(|live| live.claim.failure.as_ref())
+        let clean_claims = resource_info.claims.iter().filter(|live_claim| !ctx.nodes[live_claim.node].is_unclean());
+        clean_claims.filter_map(|live_claim| live_claim.claim.failure.as_ref())
     };
-    let fails_there = world.res.iter().flat_map(|res| &res.claims).any(|live| {
-        live.node == node && live.claim.failure.as_ref().is_some_and(|failure| failure.fence && !failure.blocked)
+    let has_fencing_failure = ctx.resources.iter().flat_map(|resource_info| &resource_info.claims).any(|live_claim| {
+        live_claim.node == node
+            && live_claim.claim.failure.as_ref().is_some_and(|failure| failure.fence && !failure.blocked)
     });
-    let runs = |place: usize| {
-        world.res[place].claims.iter().any(|live| live.claim.failure.is_none() && !world.nodes[live.node].unclean())
+    let is_running = |resource: usize| {
+        ctx.resources[resource]
+            .claims
+            .iter()
+            .any(|live_claim| live_claim.claim.failure.is_none() && !ctx.nodes[live_claim.node].is_unclean())
     };
-    match reach.container {
+    match access.container {
         Some(container) => {
-            let inside = &world.res[container];
-            let up = runs(connection) && runs(container) && inside.broken.is_empty();
+            let container_info = &ctx.resources[container];
+            let is_connected =
+                is_running(connection) && is_running(container) && container_info.instances_to_restart.is_empty();
             // If there was no connection, nothing was started inside, so the loss of the host leaves nothing unknown.
-            let connected = !res.claims.is_empty();
-            let ends =
-                |live: &Live<'_>| live.claim.failure.is_some() || (connected && world.nodes[live.node].unclean());
-            let broken = inside.claims.iter().any(ends) || !inside.broken.is_empty();
-            let reset = inside.managed && (broken || (held && !up) || fails_there);
-            Some(Now { node, reach: Reach { reset, ..reach }, up, held, lost: false, proven_off: false })
+            let was_connected = !resource_info.claims.is_empty();
+            let is_ending = |live_claim: &LiveClaim<'_>| {
+                live_claim.claim.failure.is_some() || (was_connected && ctx.nodes[live_claim.node].is_unclean())
+            };
+            let is_broken =
+                container_info.claims.iter().any(is_ending) || !container_info.instances_to_restart.is_empty();
+            let is_reset =
+                container_info.is_managed && (is_broken || (has_claims && !is_connected) || has_fencing_failure);
+            Some(RemoteStatus {
+                node,
+                access: RemoteAccess { is_reset, ..access },
+                is_connected,
+                has_claims,
+                is_lost: false,
+                is_proven_off: false,
+            })
         }
         None => {
-            let proven_off = info.state.is_some_and(|state| state.burnt.contains(boot));
-            let breaks =
-                failures().any(|failure| held || !matches!(failure.action, ActionKind::Start | ActionKind::Probe));
+            let is_proven_off = node_info.state.is_some_and(|state| state.fenced_boots.contains(boot));
+            let connection_broke = failures()
+                .any(|failure| has_claims || !matches!(failure.action, ActionKind::Start | ActionKind::Probe));
             // Without fencing, the only remedy is to connect again.
-            let lost = res.managed && !proven_off && world.spec.cluster.fencing.enabled && (breaks || fails_there);
-            Some(Now { node, reach, up: runs(connection), held: held && !proven_off, lost, proven_off })
+            let is_lost = resource_info.is_managed
+                && !is_proven_off
+                && ctx.spec.cluster.fencing.enabled
+                && (connection_broke || has_fencing_failure);
+            Some(RemoteStatus {
+                node,
+                access,
+                is_connected: is_running(connection),
+                has_claims: has_claims && !is_proven_off,
+                is_lost,
+                is_proven_off,
+            })
         }
     }
 }
 
 /// Applies the consequences of failures and shutdowns before the connections are placed.
-fn reset(world: &mut World<'_>, now: &Now) {
-    let id = world.nodes[now.node].id.clone();
-    world.nodes[now.node].reach = Some(now.reach);
+fn apply_failures(ctx: &mut PlanContext<'_>, status: &RemoteStatus) {
+    let id = ctx.nodes[status.node].id.clone();
+    ctx.nodes[status.node].remote_access = Some(status.access);
     // Do not reconnect to a node that is being shut down.
-    let leaves = matches!(&world.nodes[now.node].unfit, Some(Unfit::Drained(o)) if o.kind == OverrideKind::Shutdown);
-    if let Some(container) = now.reach.container.filter(|_| now.reach.reset) {
-        world.res[container].broken.push(None);
+    let is_shutting_down = matches!(&ctx.nodes[status.node].unavailability, Some(UnavailableReason::Drained(override_entry)) if override_entry.kind == OverrideKind::Shutdown);
+    if let Some(container) = status.access.container.filter(|_| status.access.is_reset) {
+        ctx.resources[container].instances_to_restart.push(None);
     }
-    if let Some(connection) = now.reach.connection.filter(|_| now.reach.container.is_none()) {
-        let res = &mut world.res[connection];
-        let broke = |failure: &hafen_state::Failure| !matches!(failure.action, ActionKind::Start | ActionKind::Probe);
-        let failed = res.claims.iter().any(|live| live.claim.failure.as_ref().is_some_and(broke));
-        let pause = res.spec.params.get(PAUSE).is_some_and(|pause| pause.trim() != "0");
-        if failed && pause {
-            res.stopped.get_or_insert(Reason::NodeLost { node: id });
-        } else if leaves {
-            res.stopped.get_or_insert(Reason::Draining { node: id });
+    if let Some(connection) = status.access.connection.filter(|_| status.access.container.is_none()) {
+        let resource_info = &mut ctx.resources[connection];
+        let is_disconnect =
+            |failure: &hafen_state::ClaimFailure| !matches!(failure.action, ActionKind::Start | ActionKind::Probe);
+        let has_failed =
+            resource_info.claims.iter().any(|live_claim| live_claim.claim.failure.as_ref().is_some_and(is_disconnect));
+        let delays_reconnect = resource_info
+            .spec
+            .params
+            .get(RECONNECT_INTERVAL_PARAM)
+            .is_some_and(|delays_reconnect| delays_reconnect.trim() != "0");
+        if has_failed && delays_reconnect {
+            resource_info.stop_reason.get_or_insert(Reason::NodeLost { node: id });
+        } else if is_shutting_down {
+            resource_info.stop_reason.get_or_insert(Reason::Draining { node: id });
         }
     }
 }
 
 /// Whether the connection of each node is going to run.
-fn placed(world: &World<'_>, all: &[Now]) -> Vec<bool> {
-    let mut placer = Placer::new(world, None);
-    placer.run_connections();
-    let runs = |now: &Now| {
-        let unit = world.unit_of[now.reach.connection?];
-        let copies = placer.placed[unit].as_ref()?;
-        let failed = || world.res[now.reach.connection?].claims.first().and_then(|live| live.claim.failure.as_ref());
+fn connections_that_will_run(ctx: &PlanContext<'_>, statuses: &[RemoteStatus]) -> Vec<bool> {
+    let mut placer = Placer::new(ctx, None);
+    placer.place_connections();
+    let will_run = |status: &RemoteStatus| {
+        let unit = ctx.unit_of_resource[status.access.connection?];
+        let instance_numbers = placer.placements[unit].as_ref()?;
+        let failure = || {
+            ctx.resources[status.access.connection?]
+                .claims
+                .first()
+                .and_then(|live_claim| live_claim.claim.failure.as_ref())
+        };
         // A pinned copy may have failed, or may be on a lost node.
-        let there = |copy: &Copy| copy.node.is_some_and(|node| !world.nodes[node].unclean());
-        Some(copies.iter().any(|copy| there(copy) && !(copy.pinned && failed().is_some())))
+        let is_on_clean_node =
+            |instance: &PlacedInstance| instance.node.is_some_and(|node| !ctx.nodes[node].is_unclean());
+        Some(
+            instance_numbers
+                .iter()
+                .any(|instance| is_on_clean_node(instance) && !(instance.is_pinned && failure().is_some())),
+        )
     };
-    all.iter().map(|now| runs(now).unwrap_or(false)).collect()
+    statuses.iter().map(|status| will_run(status).unwrap_or(false)).collect()
 }
 
-fn settle(world: &mut World<'_>, now: &Now, placed: bool) {
-    let unfit = matches!(world.nodes[now.node].unfit, Some(Unfit::Unconnected) | None);
-    let guest = now.reach.container.is_some() || now.reach.connection.is_none();
-    let failed = now.reach.connection.is_some_and(|connection| {
-        let res = &world.res[connection];
-        let failed = |live: &Live<'_>| live.claim.failure.is_some() && !world.nodes[live.node].unclean();
-        res.managed && res.claims.iter().any(failed)
+fn set_availability(ctx: &mut PlanContext<'_>, status: &RemoteStatus, will_connect: bool) {
+    let depends_on_connection =
+        matches!(ctx.nodes[status.node].unavailability, Some(UnavailableReason::Unconnected) | None);
+    let is_guest = status.access.container.is_some() || status.access.connection.is_none();
+    let has_failed = status.access.connection.is_some_and(|connection| {
+        let resource_info = &ctx.resources[connection];
+        let has_failed_cleanly =
+            |live_claim: &LiveClaim<'_>| live_claim.claim.failure.is_some() && !ctx.nodes[live_claim.node].is_unclean();
+        resource_info.is_managed && resource_info.claims.iter().any(has_failed_cleanly)
     });
-    let unknown = || {
-        let claimed = now.reach.connection.is_some_and(|connection| !world.res[connection].claims.is_empty());
-        let asked = |res: &Res<'_>| res.managed && !res.cluster_only && res.unprobed.contains(&now.node);
-        claimed && world.res.iter().any(asked)
+    let has_unprobed = || {
+        let has_claim = status.access.connection.is_some_and(|connection| !ctx.resources[connection].claims.is_empty());
+        let awaits_probe = |resource_info: &ResourceInfo<'_>| {
+            resource_info.is_managed
+                && !resource_info.needs_cluster_node
+                && resource_info.unprobed_nodes.contains(&status.node)
+        };
+        has_claim && ctx.resources.iter().any(awaits_probe)
     };
-    let out_of_reach = !placed && !now.up && !now.proven_off;
-    let stays_lost = !guest && (now.lost || (out_of_reach && (now.held || failed || unknown())));
-    let class = match (stays_lost, placed || now.up) {
-        (true, _) => Class::Suspect,
-        (false, true) => Class::Online,
-        (false, false) if now.reach.reset && now.held => Class::Online,
-        (false, false) => Class::Gone,
+    let is_unreachable = !will_connect && !status.is_connected && !status.is_proven_off;
+    let stays_lost =
+        !is_guest && (status.is_lost || (is_unreachable && (status.has_claims || has_failed || has_unprobed())));
+    let availability = match (stays_lost, will_connect || status.is_connected) {
+        (true, _) => NodeAvailability::Suspect,
+        (false, true) => NodeAvailability::Online,
+        (false, false) if status.access.is_reset && status.has_claims => NodeAvailability::Online,
+        (false, false) => NodeAvailability::Absent,
     };
-    let info = &mut world.nodes[now.node];
-    info.class = class;
-    if class == Class::Suspect && info.ability == Ability::ByItself {
-        info.ability = Ability::Impossible("it has no fencing devices".into());
+    let node_info = &mut ctx.nodes[status.node];
+    node_info.availability = availability;
+    if availability == NodeAvailability::Suspect && node_info.fence_method == FenceMethod::Timeout {
+        node_info.fence_method = FenceMethod::Impossible("it has no fencing devices".into());
     }
-    info.unfit = match class {
-        Class::Online if placed && unfit => None,
-        Class::Online if unfit => Some(Unfit::Unconnected),
-        Class::Suspect | Class::Joining | Class::Gone if unfit => Some(Unfit::NotOnline(class)),
-        Class::Online | Class::Suspect | Class::Joining | Class::Gone => info.unfit.take(),
+    node_info.unavailability = match availability {
+        NodeAvailability::Online if will_connect && depends_on_connection => None,
+        NodeAvailability::Online if depends_on_connection => Some(UnavailableReason::Unconnected),
+        NodeAvailability::Suspect | NodeAvailability::Joining | NodeAvailability::Absent if depends_on_connection => {
+            Some(UnavailableReason::NotOnline(availability))
+        }
+        NodeAvailability::Online | NodeAvailability::Suspect | NodeAvailability::Joining | NodeAvailability::Absent => {
+            node_info.unavailability.take()
+        }
     };
 }
 
-impl World<'_> {
+impl PlanContext<'_> {
     /// Guests that are proven off by the stop of their container.
     pub fn reset_guests(&self) -> impl Iterator<Item = usize> {
         let can_end = |node: &usize| {
-            let container = self.nodes[*node].reach.and_then(|reach| reach.container);
-            let claims = container.into_iter().flat_map(|container| &self.res[container].claims);
-            claims.into_iter().all(|live| {
-                let host = &self.nodes[live.node];
-                !host.unclean() || host.ability == Ability::Attempt
+            let container = self.nodes[*node].remote_access.and_then(|access| access.container);
+            let claims = container.into_iter().flat_map(|container| &self.resources[container].claims);
+            claims.into_iter().all(|live_claim| {
+                let host = &self.nodes[live_claim.node];
+                !host.is_unclean() || host.fence_method == FenceMethod::Device
             })
         };
-        let reset = |node: &usize| self.nodes[*node].reach.is_some_and(|reach| reach.reset);
-        (0..self.nodes.len()).filter(reset).filter(can_end)
+        let is_reset = |node: &usize| self.nodes[*node].remote_access.is_some_and(|access| access.is_reset);
+        (0..self.nodes.len()).filter(is_reset).filter(can_end)
     }
 
     /// Replicas of bundles in which everything has ended, or will end, with the container. Each is named by the node
     /// inside it.
     pub fn reset_replicas(&self) -> Vec<NodeId> {
-        let mut reset = Vec::new();
-        for info in &self.clones {
-            let (Some((name, bundle)), Some(connection), Some(inner)) = (info.bundle, info.connection, info.inner)
+        let mut reset_nodes = Vec::new();
+        for clone_info in &self.clones {
+            let (Some((name, bundle)), Some(connection), Some(inner_resource)) =
+                (clone_info.bundle, clone_info.connection, clone_info.inner_resource)
             else {
                 continue;
             };
-            let Some(container) = self.res[connection].inside.filter(|container| self.res[*container].managed) else {
+            let Some(container) =
+                self.resources[connection].container.filter(|container| self.resources[*container].is_managed)
+            else {
                 continue;
             };
-            for number in 0..info.max as u32 {
+            for number in 0..clone_info.max_instances as u32 {
                 let claims = self.claims_of(container, Some(number));
-                let connected = !self.claims_of(connection, Some(number)).is_empty();
-                let ends = |live: &Live<'_>| {
-                    let host = &self.nodes[live.node];
-                    let broken = live.claim.failure.is_some() || self.res[container].broken.contains(&Some(number));
-                    match host.unclean() {
-                        true => host.ability == Ability::Attempt && connected,
-                        false => broken,
+                let was_connected = !self.claims_of(connection, Some(number)).is_empty();
+                let is_ending = |live_claim: &LiveClaim<'_>| {
+                    let host = &self.nodes[live_claim.node];
+                    let is_broken = live_claim.claim.failure.is_some()
+                        || self.resources[container].instances_to_restart.contains(&Some(number));
+                    match host.is_unclean() {
+                        true => host.fence_method == FenceMethod::Device && was_connected,
+                        false => is_broken,
                     }
                 };
-                let gone = claims.is_empty() && !self.claims_of(inner, Some(number)).is_empty();
-                if gone || claims.iter().any(ends) {
-                    reset.push(NodeId::new(bundle.call(name, BundlePart::Connection, number)));
+                let container_is_gone = claims.is_empty() && !self.claims_of(inner_resource, Some(number)).is_empty();
+                if container_is_gone || claims.iter().any(is_ending) {
+                    reset_nodes.push(NodeId::new(bundle.pacemaker_name(name, BundlePart::Connection, number)));
                 }
             }
         }
-        reset
+        reset_nodes
     }
 
     /// Whether restarting the container resolves a failure for which the claim's node would otherwise be fenced.
-    pub fn is_mended_around(&self, place: usize, live: &Live<'_>) -> bool {
-        let inner = self.res[place].clone.is_some_and(|clone| self.clones[clone].inner == Some(place));
-        inner || self.nodes[live.node].reach.is_some_and(|reach| reach.reset)
+    pub fn is_fixed_by_container_restart(&self, resource: usize, live_claim: &LiveClaim<'_>) -> bool {
+        let is_inner =
+            self.resources[resource].clone.is_some_and(|clone| self.clones[clone].inner_resource == Some(resource));
+        is_inner || self.nodes[live_claim.node].remote_access.is_some_and(|access| access.is_reset)
     }
 
     /// Whether this instance must restart because something inside it failed.
-    pub fn is_broken(&self, place: usize, instance: &InstanceId) -> bool {
-        self.res[place].broken.contains(&instance.number)
+    pub fn must_restart_container(&self, resource: usize, instance: &InstanceId) -> bool {
+        self.resources[resource].instances_to_restart.contains(&instance.number)
     }
 }

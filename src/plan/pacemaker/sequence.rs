@@ -1,11 +1,11 @@
 //! Sorts the entries of a plan so that they could be done one after the other.
 //!
-//! Input: the graph of steps, and which steps belong to which entry. Output: a [`Turn`] for each entry.
+//! Input: the graph of steps, and which steps belong to which entry. Output: a [`SequencedEntry`] for each entry.
 //!
 //! A move is a stop and a start, with steps of other entries between them. So entries can wait for each other: of two
 //! services that move together, the second stops first and starts last. Such entries are sorted by their last steps.
 
-use crate::order::graph::{At, Web};
+use crate::order::graph::{StepGraph, StepIdx};
 use petgraph::Direction;
 use petgraph::algo::kosaraju_scc;
 use petgraph::graph::{DiGraph, NodeIndex};
@@ -13,64 +13,72 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// One entry of a plan, and the entries directly before it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Turn {
+pub struct SequencedEntry {
     pub entry: usize,
     pub after: BTreeSet<usize>,
 }
 
 /// The turns of the entries from 0 to `entries`, in order. Steps without an entry only connect others.
-pub fn sequence(web: &Web, entries: usize, entry_of: &BTreeMap<At, usize>) -> Vec<Turn> {
-    let steps = web.places().count();
-    let edges: Vec<(At, At)> =
-        web.places().flat_map(|after| web.before(after).map(move |(before, _)| (before, after))).collect();
+pub fn sequence_entries(
+    graph: &StepGraph,
+    entry_count: usize,
+    entry_of: &BTreeMap<StepIdx, usize>,
+) -> Vec<SequencedEntry> {
+    let step_count = graph.vertices().count();
+    let edges: Vec<(StepIdx, StepIdx)> =
+        graph.vertices().flat_map(|after| graph.predecessors(after).map(move |(before, _)| (before, after))).collect();
     // Every step without an entry gets a number of its own.
-    let number = |at: At| entry_of.get(&at).copied().unwrap_or(entries + at.index());
-    let step_ranks = ranks(steps, edges.iter().map(|(before, after)| (before.index(), after.index())));
-    let mut last = vec![0; entries + steps];
-    for at in web.places() {
-        let last = &mut last[number(at)];
-        *last = step_ranks[at.index()].chain.max(*last);
+    let entry_of_step = |vertex: StepIdx| entry_of.get(&vertex).copied().unwrap_or(entry_count + vertex.index());
+    let step_ranks = vertex_ranks(step_count, edges.iter().map(|(before, after)| (before.index(), after.index())));
+    let mut last_step_ranks = vec![0; entry_count + step_count];
+    for vertex in graph.vertices() {
+        let last_rank = &mut last_step_ranks[entry_of_step(vertex)];
+        *last_rank = step_ranks[vertex.index()].chain_length.max(*last_rank);
     }
     let mut edges: Vec<(usize, usize)> =
-        edges.into_iter().map(|(before, after)| (number(before), number(after))).collect();
+        edges.into_iter().map(|(before, after)| (entry_of_step(before), entry_of_step(after))).collect();
     edges.retain(|(before, after)| before != after);
-    let ranks = ranks(entries + steps, edges.iter().copied());
-    let place = |entry: usize| (ranks[entry], last[entry], entry);
+    let ranks = vertex_ranks(entry_count + step_count, edges.iter().copied());
+    let sort_key = |entry: usize| (ranks[entry], last_step_ranks[entry], entry);
 
-    let mut before: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
-    edges.sort_by_key(|(_, after)| place(*after));
-    for (earlier, later) in edges.into_iter().filter(|(earlier, later)| place(*earlier) < place(*later)) {
-        let found = match earlier < entries {
+    let mut predecessors: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
+    edges.sort_by_key(|(_, after)| sort_key(*after));
+    for (earlier, later) in edges.into_iter().filter(|(earlier, later)| sort_key(*earlier) < sort_key(*later)) {
+        let direct_entries = match earlier < entry_count {
             true => BTreeSet::from([earlier]),
-            false => before.get(&earlier).cloned().unwrap_or_default(),
+            false => predecessors.get(&earlier).cloned().unwrap_or_default(),
         };
-        before.entry(later).or_default().extend(found);
+        predecessors.entry(later).or_default().extend(direct_entries);
     }
-    let mut order: Vec<usize> = (0..entries).collect();
-    order.sort_by_key(|entry| place(*entry));
-    order.into_iter().map(|entry| Turn { entry, after: before.remove(&entry).unwrap_or_default() }).collect()
+    let mut order: Vec<usize> = (0..entry_count).collect();
+    order.sort_by_key(|entry| sort_key(*entry));
+    order
+        .into_iter()
+        .map(|entry| SequencedEntry { entry, after: predecessors.remove(&entry).unwrap_or_default() })
+        .collect()
 }
 
 /// The place of a vertex among all others. Vertices that wait for each other have the same rank.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct VertexRank {
     /// The length of the longest chain before it.
-    chain: usize,
+    chain_length: usize,
     /// The smallest of the vertices that wait for each other.
-    first: usize,
+    lowest_vertex: usize,
 }
 
-fn ranks(count: usize, edges: impl Iterator<Item = (usize, usize)>) -> Vec<Rank> {
+fn vertex_ranks(vertex_count: usize, edges: impl Iterator<Item = (usize, usize)>) -> Vec<VertexRank> {
     let mut graph: DiGraph<(), ()> = DiGraph::new();
-    (0..count).for_each(|_| _ = graph.add_node(()));
+    (0..vertex_count).for_each(|_| _ = graph.add_node(()));
     edges.for_each(|(before, after)| _ = graph.add_edge(NodeIndex::new(before), NodeIndex::new(after), ()));
-    let mut ranks: Vec<Option<Rank>> = vec![None; count];
+    let mut ranks: Vec<Option<VertexRank>> = vec![None; vertex_count];
     // petgraph returns the last ones first.
-    for circle in kosaraju_scc(&graph).into_iter().rev() {
-        let before = circle.iter().flat_map(|at| graph.neighbors_directed(*at, Direction::Incoming));
-        let chain = before.filter_map(|at| ranks[at.index()]).map(|rank| rank.chain + 1).max().unwrap_or(0);
-        let first = circle.iter().map(|at| at.index()).min().unwrap_or(0);
-        circle.iter().for_each(|at| ranks[at.index()] = Some(Rank { chain, first }));
+    for component in kosaraju_scc(&graph).into_iter().rev() {
+        let incoming = component.iter().flat_map(|vertex| graph.neighbors_directed(*vertex, Direction::Incoming));
+        let chain_length =
+            incoming.filter_map(|vertex| ranks[vertex.index()]).map(|rank| rank.chain_length + 1).max().unwrap_or(0);
+        let lowest_vertex = component.iter().map(|vertex| vertex.index()).min().unwrap_or(0);
+        component.iter().for_each(|vertex| ranks[vertex.index()] = Some(VertexRank { chain_length, lowest_vertex }));
     }
     ranks.into_iter().map(Option::unwrap_or_default).collect()
 }
@@ -78,45 +86,45 @@ fn ranks(count: usize, edges: impl Iterator<Item = (usize, usize)>) -> Vec<Rank>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::TestCluster;
     use crate::transition;
 
     /// The entries in their order: `z, a after z`.
-    fn told(w: &World) -> String {
+    fn sequence_text(w: &TestCluster) -> String {
         let outcome = transition(&w.spec, &w.state);
-        let name = |entry: usize| match entry.checked_sub(outcome.fenced.len()) {
+        let name_of = |entry: usize| match entry.checked_sub(outcome.fenced.len()) {
             Some(action) => outcome.actions[action].resource.clone(),
             None => outcome.fenced[entry].to_string(),
         };
-        let told = |turn: &Turn| {
-            let after: Vec<String> = turn.after.iter().map(|entry| name(*entry)).collect();
+        let describe = |sequenced: &SequencedEntry| {
+            let after: Vec<String> = sequenced.after.iter().map(|entry| name_of(*entry)).collect();
             let after = if after.is_empty() { String::new() } else { format!(" after {}", after.join(" and ")) };
-            name(turn.entry) + &after
+            name_of(sequenced.entry) + &after
         };
-        outcome.turns.iter().map(told).collect::<Vec<_>>().join(", ")
+        outcome.sequence.iter().map(describe).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
-    fn what_others_need_starts_first() {
-        let mut w = World::new(&["n1", "n2"]);
-        w.resources(&["a", "m", "z"]).order("z", "m");
-        w.order("m", "a");
-        assert_eq!(told(&w), "z, m after z, a after m");
+    fn required_resources_start_first() {
+        let mut w = TestCluster::new(&["n1", "n2"]);
+        w.add_resources(&["a", "m", "z"]).add_order("z", "m");
+        w.add_order("m", "a");
+        assert_eq!(sequence_text(&w), "z, m after z, a after m");
     }
 
     #[test]
-    fn what_moves_together_is_sorted_by_when_it_is_up_again() {
-        let mut w = World::new(&["n1", "n2"]);
-        w.resources(&["app", "mount", "zpool"]).runs(&["app@n1", "mount@n1", "zpool@n1"]);
-        w.group("g", &["zpool", "mount", "app"]).drain("n1");
-        assert_eq!(told(&w), "zpool, mount after zpool, app after mount");
+    fn resources_that_move_together_are_sorted_by_their_starts() {
+        let mut w = TestCluster::new(&["n1", "n2"]);
+        w.add_resources(&["app", "mount", "zpool"]).add_running(&["app@n1", "mount@n1", "zpool@n1"]);
+        w.add_group("g", &["zpool", "mount", "app"]).drain("n1");
+        assert_eq!(sequence_text(&w), "zpool, mount after zpool, app after mount");
     }
 
     #[test]
     fn a_lost_node_is_fenced_first() {
-        let mut w = World::new(&["n1", "n2", "n3"]);
-        w.resources(&["a", "z"]).runs(&["a@n1", "z@n1"]).order("z", "a");
+        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
+        w.add_resources(&["a", "z"]).add_running(&["a@n1", "z@n1"]).add_order("z", "a");
         w.suspect("n1");
-        assert_eq!(told(&w), "n1, z after n1, a after n1 and z");
+        assert_eq!(sequence_text(&w), "n1, z after n1, a after n1 and z");
     }
 }

@@ -1,6 +1,6 @@
 //! Applies tickets: what happens to the resources that depend on a ticket that is not held.
 //!
-//! Input: a [`World`] with its claims. Output: the same, with resources stopped, unmanaged or not promotable, and the
+//! Input: a [`PlanContext`] with its claims. Output: the same, with resources stopped, unmanaged or not promotable, and the
 //! nodes that must be fenced. A running cluster has no tickets, so nothing changes there. See Pacemaker Explained,
 //! "Multi-Site Clusters and Tickets".
 //!
@@ -8,70 +8,73 @@
 //! promoted. `onLoss` says how this is enforced. A ticket that is granted but in standby forces nothing: the default of
 //! `onLoss` replaces `Fence` and `Freeze`. An unknown ticket is not held.
 
-use crate::place::instances::World;
+use crate::place::instances::PlanContext;
 use hafen_model::{OnLoss, Reason, Role, Ticket};
 use hafen_state::State;
 
 /// The state of a ticket in this cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Hold {
+enum TicketStatus {
     Held,
     Standby,
     Lost,
 }
 
-fn hold(state: &State, ticket: &str) -> Hold {
+fn ticket_status(state: &State, ticket: &str) -> TicketStatus {
     match state.tickets.get(ticket) {
-        Some(known) if known.granted && known.standby => Hold::Standby,
-        Some(known) if known.granted => Hold::Held,
-        Some(_) | None => Hold::Lost,
+        Some(ticket_state) if ticket_state.granted && ticket_state.standby => TicketStatus::Standby,
+        Some(ticket_state) if ticket_state.granted => TicketStatus::Held,
+        Some(_) | None => TicketStatus::Lost,
     }
 }
 
-pub fn apply(world: &mut World<'_>) {
-    let spec = world.spec;
+pub fn apply_tickets(ctx: &mut PlanContext<'_>) {
+    let spec = ctx.spec;
     for ticket in spec.tickets.values() {
-        let on_loss = match (hold(world.state, &ticket.ticket), ticket.on_loss) {
-            (Hold::Held, _) => continue,
-            (Hold::Standby, OnLoss::Fence | OnLoss::Freeze) => OnLoss::usual(ticket.role),
-            (Hold::Standby | Hold::Lost, on_loss) => on_loss,
+        let on_loss = match (ticket_status(ctx.state, &ticket.ticket), ticket.on_loss) {
+            (TicketStatus::Held, _) => continue,
+            (TicketStatus::Standby, OnLoss::Fence | OnLoss::Freeze) => OnLoss::default_for(ticket.role),
+            (TicketStatus::Standby | TicketStatus::Lost, on_loss) => on_loss,
         };
         for resource in &ticket.resources {
-            let members = world.members(resource);
-            lose(world, ticket, on_loss, &members);
+            let members = ctx.members(resource);
+            apply_ticket_loss(ctx, ticket, on_loss, &members);
         }
     }
 }
 
-fn lose(world: &mut World<'_>, ticket: &Ticket, on_loss: OnLoss, members: &[usize]) {
+fn apply_ticket_loss(ctx: &mut PlanContext<'_>, ticket: &Ticket, on_loss: OnLoss, members: &[usize]) {
     let promoted_only = ticket.role == Some(Role::Promoted);
-    let why = || Reason::NoTicket { ticket: ticket.ticket.clone() };
-    let mut frozen = false;
+    let make_reason = || Reason::NoTicket { ticket: ticket.ticket.clone() };
+    let mut is_frozen = false;
     for &member in members {
-        let res = &mut world.res[member];
+        let resource_info = &mut ctx.resources[member];
         match on_loss {
-            OnLoss::Freeze if !res.claims.is_empty() => {
-                frozen = true;
-                res.managed = false;
+            OnLoss::Freeze if !resource_info.claims.is_empty() => {
+                is_frozen = true;
+                resource_info.is_managed = false;
             }
             OnLoss::Freeze | OnLoss::Demote if promoted_only => {}
             OnLoss::Fence => {
-                let depends = res.claims.iter().filter(|live| !promoted_only || live.claim.role == Role::Promoted);
-                for live in depends {
-                    let text = format!("the ticket {} was lost", ticket.ticket);
-                    world.forfeited.entry(live.node).or_insert(text);
+                let dependent_claims = resource_info
+                    .claims
+                    .iter()
+                    .filter(|live_claim| !promoted_only || live_claim.claim.role == Role::Promoted);
+                for live_claim in dependent_claims {
+                    let message = format!("the ticket {} was lost", ticket.ticket);
+                    ctx.ticket_fence_reasons.entry(live_claim.node).or_insert(message);
                 }
                 if !promoted_only {
-                    res.stopped = Some(why());
+                    resource_info.stop_reason = Some(make_reason());
                 }
             }
-            OnLoss::Stop | OnLoss::Demote | OnLoss::Freeze => res.stopped = Some(why()),
+            OnLoss::Stop | OnLoss::Demote | OnLoss::Freeze => resource_info.stop_reason = Some(make_reason()),
         }
     }
-    if promoted_only && !frozen {
+    if promoted_only && !is_frozen {
         for &member in members {
-            if let Some(clone) = world.res[member].clone {
-                world.clones[clone].ticketless = true;
+            if let Some(clone) = ctx.resources[member].clone {
+                ctx.clones[clone].lacks_ticket = true;
             }
         }
     }

@@ -1,6 +1,6 @@
 //! `transition`: one plan from beginning to end, in the terms of people and of other planners.
 //!
-//! Input: spec and state. Output: an [`Outcome`]: what runs where once the plan has run without failures, the actions,
+//! Input: spec and state. Output: an [`TransitionOutcome`]: what runs where once the plan has run without failures, the actions,
 //! the nodes that were fenced and those that were switched on. A stop and a start elsewhere are combined into a move.
 //! The serialised form serves to compare planners of Pacemaker clusters.
 //!
@@ -11,36 +11,36 @@
 //! Unlike [`predict`](crate::predict()) it does not plan again from the result, so steps that only the next plan
 //! would take are missing.
 
-use super::names::{Names, ShownAs};
-use super::sequence::{Turn, sequence};
-use crate::order::graph::{At, Graph, StepKind};
-use crate::order::order_in;
-use crate::place::assign::{Assignment, assign_in};
-use crate::place::fencing::victims;
-use crate::place::instances::World;
-use crate::place::links::{Link, links};
-use crate::place::nodes::{Ability, Class};
+use super::names::{DisplayNames, InstanceDisplay};
+use super::sequence::{SequencedEntry, sequence_entries};
+use crate::order::graph::{Graph, StepIdx, StepKind};
+use crate::order::order_with_context;
+use crate::place::assign::{Assignment, assign_with_context};
+use crate::place::fencing::nodes_to_fence;
+use crate::place::instances::PlanContext;
+use crate::place::links::{OrderEdge, order_edges};
+use crate::place::nodes::{FenceMethod, NodeAvailability};
 use hafen_model::{InstanceId, NodeId, OrderAction, Reason, Requires, ResourceId, Role, Scoring, Spec};
 use hafen_state::{Claim, ClaimKey, Phase, State};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The node attribute that says when an unfencing device switched the node on.
-const LET_IN: &str = "#node-unfenced";
+const UNFENCED_ATTRIBUTE: &str = "#node-unfenced";
 
 /// The result of a plan, and the actions that lead to it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct TransitionOutcome {
     /// By primitive and node: the roles in which it is active. The names of anonymous clones' copies contain no number.
-    pub placement: BTreeMap<String, BTreeMap<NodeId, Roles>>,
-    pub actions: Vec<Action>,
+    pub placement: BTreeMap<String, BTreeMap<NodeId, NodeRoles>>,
+    pub actions: Vec<TransitionAction>,
     /// Nodes that this plan powers off or reboots.
     pub fenced: Vec<NodeId>,
     /// Nodes that this plan switches on.
     pub unfenced: Vec<NodeId>,
     /// A possible order. Entries are numbered through `fenced` and then `actions`.
     #[serde(skip)]
-    pub turns: Vec<Turn>,
+    pub sequence: Vec<SequencedEntry>,
     /// By action: why its first step is planned.
     #[serde(skip)]
     pub reasons: Vec<Option<Reason>>,
@@ -51,15 +51,15 @@ pub struct Outcome {
 /// The role of the only copy on a node, or the roles of several copies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Roles {
+pub enum NodeRoles {
     One(Role),
     Several(Vec<Role>),
 }
 
 /// What happens to one instance.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Action {
-    pub op: Op,
+pub struct TransitionAction {
+    pub op: TransitionOp,
     pub resource: String,
     pub from: Option<NodeId>,
     pub to: Option<NodeId>,
@@ -75,7 +75,7 @@ pub struct Action {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Op {
+pub enum TransitionOp {
     Start,
     Stop,
     /// Stopped and started elsewhere.
@@ -96,291 +96,325 @@ pub enum Op {
 }
 
 /// Plans once and follows that plan to its end.
-pub fn transition(spec: &Spec, state: &State) -> Outcome {
-    let mut world = World::new(spec, state);
-    world.outline = true;
-    let assignment = assign_in(&world);
+pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
+    let mut ctx = PlanContext::new(spec, state);
+    ctx.pacemaker_preview = true;
+    let assignment = assign_with_context(&ctx);
     // Only the assignment changes, and the rest of a state is large.
-    let mut after =
+    let mut committed_state =
         State { assignment: state.assignment.clone(), index: state.index, now_ms: state.now_ms, ..State::default() };
-    assignment.commit(&mut after);
-    let world = world.with_assignment(&after.assignment);
-    let mut fenced = victims(&world, &assignment.placements);
-    fenced.extend(world.reset_guests().map(|node| world.nodes[node].id.clone()));
-    fenced.extend(world.reset_replicas());
-    let graph = order_in(&world);
+    assignment.commit(&mut committed_state);
+    let ctx = ctx.with_assignment(&committed_state.assignment);
+    let mut fenced = nodes_to_fence(&ctx, &assignment.placements);
+    fenced.extend(ctx.reset_guests().map(|node| ctx.nodes[node].id.clone()));
+    fenced.extend(ctx.reset_replicas());
+    let graph = order_with_context(&ctx);
     let blocked = graph.blocked_with_followers();
-    let mut needs = vec![Vec::new(); world.res.len()];
+    let mut requirements = vec![Vec::new(); ctx.resources.len()];
     // What a group needs does not keep its members from migrating in Pacemaker.
-    let named: BTreeSet<&ResourceId> = spec.orders.values().map(|order| &order.then.resource).collect();
-    let grouped = |link: &Link| {
-        let then = &world.res[link.then];
-        let group = then.group.is_some() && !link.direct && !named.contains(then.id);
-        group && spec.cluster.scoring == Scoring::Pacemaker
+    let ordered_names: BTreeSet<&ResourceId> = spec.orders.values().map(|order| &order.then.resource).collect();
+    let is_implied_by_group = |ordering: &OrderEdge| {
+        let then = &ctx.resources[ordering.then];
+        let is_group_member = then.group.is_some() && !ordering.is_direct && !ordered_names.contains(then.id);
+        is_group_member && spec.cluster.scoring == Scoring::Pacemaker
     };
-    let needed = |link: &&Link| link.then_action == OrderAction::Start && link.is_need() && !grouped(link);
-    for link in links(&world).iter().filter(needed) {
-        needs[link.then].push(link.first);
+    let gates_start = |ordering: &&OrderEdge| {
+        ordering.then_action == OrderAction::Start && ordering.is_requirement() && !is_implied_by_group(ordering)
+    };
+    for ordering in order_edges(&ctx).iter().filter(gates_start) {
+        requirements[ordering.then].push(ordering.first);
     }
-    let mut plan = Plan { world: &world, needs, fenced: &fenced, insts: BTreeMap::new() };
+    let mut plan = TransitionPlan { ctx: &ctx, requirements, fenced: &fenced, instances: BTreeMap::new() };
     for (key, claim) in &state.claims {
-        plan.insts.entry(&key.instance).or_default().claims.push((key, claim));
+        plan.instances.entry(&key.instance).or_default().claims.push((key, claim));
     }
     // The oldest claim counts as the place that an instance comes from.
-    plan.insts.values_mut().for_each(|inst| inst.claims.sort_by_key(|(_, claim)| claim.epoch));
-    for (place, step) in graph.placed_steps() {
+    plan.instances.values_mut().for_each(|instance| instance.claims.sort_by_key(|(_, claim)| claim.epoch));
+    for (vertex, step) in graph.placed_steps() {
         let (kind, node, reason) = (&step.kind, &step.key.node, &step.reason);
-        let doing = Doing { at: place, kind, node, reason, blocked: blocked.contains(&place) };
+        let planned_step = PlannedStep { vertex, kind, node, reason, is_blocked: blocked.contains(&vertex) };
         match step.kind {
             // With `outline` the graph has no such steps; `migrates` finds the live migrations.
             StepKind::MigrateTo | StepKind::MigrateFrom => {}
             StepKind::Probe | StepKind::Fence { .. } | StepKind::Notify { .. } => {}
             StepKind::Start | StepKind::Stop | StepKind::Promote | StepKind::Demote | StepKind::Reload => {
-                plan.insts.entry(&step.key.instance).or_default().steps.push(doing);
+                plan.instances.entry(&step.key.instance).or_default().steps.push(planned_step);
             }
         }
     }
     let outcome = plan.outcome(&graph);
-    Outcome { assignment, ..outcome }
+    TransitionOutcome { assignment, ..outcome }
 }
 
-struct Plan<'w, 'a> {
-    world: &'w World<'a>,
+struct TransitionPlan<'w, 'a> {
+    ctx: &'w PlanContext<'a>,
     /// By resource: the resources that it needs to start.
-    needs: Vec<Vec<usize>>,
+    requirements: Vec<Vec<usize>>,
     fenced: &'w BTreeSet<NodeId>,
-    insts: BTreeMap<&'w InstanceId, Inst<'w>>,
+    instances: BTreeMap<&'w InstanceId, InstanceTransition<'w>>,
 }
 
 #[derive(Default)]
-struct Inst<'w> {
+struct InstanceTransition<'w> {
     claims: Vec<(&'w ClaimKey, &'w Claim)>,
-    steps: Vec<Doing<'w>>,
+    steps: Vec<PlannedStep<'w>>,
 }
 
-struct Doing<'w> {
-    at: At,
+struct PlannedStep<'w> {
+    vertex: StepIdx,
     kind: &'w StepKind,
     node: &'w NodeId,
     reason: &'w Reason,
-    blocked: bool,
+    is_blocked: bool,
 }
 
-impl Inst<'_> {
+impl InstanceTransition<'_> {
     /// Whether the step of this kind on this node is blocked; None: there is no such step.
-    fn step(&self, kind: &StepKind, node: &NodeId) -> Option<bool> {
-        self.steps.iter().find(|step| step.kind == kind && step.node == node).map(|step| step.blocked)
+    fn is_step_blocked(&self, kind: &StepKind, node: &NodeId) -> Option<bool> {
+        self.steps.iter().find(|step| step.kind == kind && step.node == node).map(|step| step.is_blocked)
     }
-    fn does(&self, kind: &StepKind, node: &NodeId) -> bool {
-        self.step(kind, node) == Some(false)
+    fn performs(&self, kind: &StepKind, node: &NodeId) -> bool {
+        self.is_step_blocked(kind, node) == Some(false)
     }
     /// The steps that an action consists of.
-    fn steps_of(&self, action: &Action) -> impl Iterator<Item = &Doing<'_>> {
-        let ends = [action.from.clone(), action.to.clone()];
-        self.steps.iter().filter(move |step| !step.blocked && ends.iter().flatten().any(|end| end == step.node))
+    fn steps_of(&self, action: &TransitionAction) -> impl Iterator<Item = &PlannedStep<'_>> {
+        let nodes = [action.from.clone(), action.to.clone()];
+        self.steps.iter().filter(move |step| !step.is_blocked && nodes.iter().flatten().any(|node| node == step.node))
     }
     /// The planned start, unless it has already begun.
-    fn start(&self) -> Option<&Doing<'_>> {
-        let begun = |node: &NodeId| {
+    fn planned_start(&self) -> Option<&PlannedStep<'_>> {
+        let has_begun = |node: &NodeId| {
             self.claims.iter().any(|(key, claim)| &key.node == node && claim.phase == Phase::Starting)
-                && self.step(&StepKind::Stop, node).is_none()
+                && self.is_step_blocked(&StepKind::Stop, node).is_none()
         };
-        self.steps.iter().find(|step| *step.kind == StepKind::Start && !begun(step.node))
+        self.steps.iter().find(|step| *step.kind == StepKind::Start && !has_begun(step.node))
     }
 }
 
-impl Plan<'_, '_> {
-    fn outcome(&self, graph: &Graph) -> Outcome {
+impl TransitionPlan<'_, '_> {
+    fn outcome(&self, graph: &Graph) -> TransitionOutcome {
         let mut roles: BTreeMap<String, BTreeMap<NodeId, Vec<Role>>> = BTreeMap::new();
         let (mut actions, mut reasons) = (Vec::new(), Vec::new());
-        let mut entry_of = self.fencing(graph);
-        let names = Names::new(self.world.spec);
-        for (id, inst) in &self.insts {
-            let shown = names.of(id, self.is_unique(id));
-            let promotable = self.is_promotable(id) && shown.has_role;
-            let placed = shown
-                .placed
-                .iter()
-                .flat_map(|name| self.placed(inst, promotable).into_iter().map(move |placed| (name, placed)));
-            for (name, (node, role)) in placed {
+        let mut entry_of = self.fence_entries(graph);
+        let names = DisplayNames::new(self.ctx.spec);
+        for (id, instance) in &self.instances {
+            let display = names.display_of(id, self.is_unique(id));
+            let is_promotable = self.is_promotable(id) && display.has_role;
+            let placements = display.placement_name.iter().flat_map(|name| {
+                self.final_placements(instance, is_promotable).into_iter().map(move |placement| (name, placement))
+            });
+            for (name, (node, role)) in placements {
                 roles.entry(name.clone()).or_default().entry(node).or_default().push(role);
             }
-            let mut own = Vec::new();
-            self.actions(&shown.name, promotable, inst, &mut own);
-            for action in own {
-                let steps: Vec<&Doing<'_>> = inst.steps_of(&action).collect();
-                let Some(action) = as_shown(action, &shown) else { continue };
+            let mut instance_actions = Vec::new();
+            self.actions(&display.action_name, is_promotable, instance, &mut instance_actions);
+            for action in instance_actions {
+                let steps: Vec<&PlannedStep<'_>> = instance.steps_of(&action).collect();
+                let Some(action) = for_display(action, &display) else { continue };
                 let entry = self.fenced.len() + actions.len();
                 if !action.blocked {
-                    steps.iter().for_each(|step| _ = entry_of.entry(step.at).or_insert(entry));
+                    steps.iter().for_each(|step| _ = entry_of.entry(step.vertex).or_insert(entry));
                 }
-                let first = steps.iter().min_by_key(|step| !matches!(step.kind, StepKind::Stop | StepKind::Demote));
-                reasons.push(first.map(|step| step.reason.clone()));
+                let first_step =
+                    steps.iter().min_by_key(|step| !matches!(step.kind, StepKind::Stop | StepKind::Demote));
+                reasons.push(first_step.map(|step| step.reason.clone()));
                 actions.push(action);
             }
         }
-        let of_node = |(node, mut list): (NodeId, Vec<Role>)| match list.as_slice() {
-            [role] => (node, Roles::One(*role)),
+        let to_node_roles = |(node, mut node_roles): (NodeId, Vec<Role>)| match node_roles.as_slice() {
+            [role] => (node, NodeRoles::One(*role)),
             _ => {
-                list.sort();
-                (node, Roles::Several(list))
+                node_roles.sort();
+                (node, NodeRoles::Several(node_roles))
             }
         };
         let placement =
-            roles.into_iter().map(|(name, nodes)| (name, nodes.into_iter().map(of_node).collect())).collect();
-        let unfenced = self.unfenced();
-        let turns = sequence(&graph.graph, self.fenced.len() + actions.len(), &entry_of);
-        Outcome {
+            roles.into_iter().map(|(name, nodes)| (name, nodes.into_iter().map(to_node_roles).collect())).collect();
+        let unfenced = self.nodes_to_unfence();
+        let sequence = sequence_entries(&graph.graph, self.fenced.len() + actions.len(), &entry_of);
+        TransitionOutcome {
             placement,
             actions,
             fenced: self.fenced.iter().cloned().collect(),
             unfenced,
-            turns,
+            sequence,
             reasons,
-            ..Outcome::default()
+            ..TransitionOutcome::default()
         }
     }
 
     /// The steps that fence a node, with the node's number in `fenced`.
-    fn fencing(&self, graph: &Graph) -> BTreeMap<At, usize> {
-        let number = |(at, kind): (At, &StepKind)| match kind {
-            StepKind::Fence { node } => Some((at, self.fenced.iter().position(|fenced| fenced == node)?)),
+    fn fence_entries(&self, graph: &Graph) -> BTreeMap<StepIdx, usize> {
+        let entry_of_fence = |(vertex, kind): (StepIdx, &StepKind)| match kind {
+            StepKind::Fence { node } => Some((vertex, self.fenced.iter().position(|fenced| fenced == node)?)),
             _ => None,
         };
-        graph.placed_steps().filter_map(|(at, step)| number((at, &step.kind))).collect()
+        graph.placed_steps().filter_map(|(vertex, step)| entry_of_fence((vertex, &step.kind))).collect()
     }
 
     /// Nodes that must be unfenced before a resource that requires unfencing starts on them.
-    fn unfenced(&self) -> Vec<NodeId> {
-        if !self.world.res.iter().any(|res| res.spec.requires == Requires::Unfencing) {
+    fn nodes_to_unfence(&self) -> Vec<NodeId> {
+        if !self.ctx.resources.iter().any(|resource_info| resource_info.spec.requires == Requires::Unfencing) {
             return Vec::new();
         }
-        let let_in = |node: usize| self.world.label(node, LET_IN).is_some_and(|value| value != "0");
-        let waits = |node: &usize| self.world.nodes[*node].fit() && !let_in(*node);
-        (0..self.world.nodes.len()).filter(waits).map(|node| self.world.nodes[node].id.clone()).collect()
+        let is_unfenced = |node: usize| self.ctx.label(node, UNFENCED_ATTRIBUTE).is_some_and(|value| value != "0");
+        let needs_unfencing = |node: &usize| self.ctx.nodes[*node].is_available() && !is_unfenced(*node);
+        (0..self.ctx.nodes.len()).filter(needs_unfencing).map(|node| self.ctx.nodes[node].id.clone()).collect()
     }
 
     fn is_unique(&self, id: &InstanceId) -> bool {
-        let place = self.world.res_ids.get(&id.resource);
-        let clone = place.and_then(|place| self.world.res[*place].clone);
-        clone.is_some_and(|clone| self.world.clones[clone].spec.globally_unique)
+        let resource = self.ctx.resource_indexes.get(&id.resource);
+        let clone = resource.and_then(|resource| self.ctx.resources[*resource].clone);
+        clone.is_some_and(|clone| self.ctx.clones[clone].spec.globally_unique)
     }
 
     fn is_promotable(&self, id: &InstanceId) -> bool {
-        self.world.res_ids.get(&id.resource).is_some_and(|place| self.world.promotable(*place))
+        self.ctx.resource_indexes.get(&id.resource).is_some_and(|resource| self.ctx.is_promotable(*resource))
     }
 
     fn is_managed(&self, id: &InstanceId) -> bool {
-        self.world.res_ids.get(&id.resource).is_none_or(|place| self.world.res[*place].managed)
+        self.ctx.resource_indexes.get(&id.resource).is_none_or(|resource| self.ctx.resources[*resource].is_managed)
     }
 
     /// The nodes where an instance is active at the end of the plan, and its role on each.
-    fn placed(&self, inst: &Inst<'_>, promotable: bool) -> Vec<(NodeId, Role)> {
-        let mut placed = Vec::new();
-        let fresh = if promotable { Role::Unpromoted } else { Role::Started };
-        let leaves = self.goes_on_migrating(inst).map(|(from, _)| from);
-        for (key, claim) in &inst.claims {
-            if !self.ends(inst, key) && leaves != Some(&key.node) {
-                placed.push((key.node.clone(), self.role_after(inst, &key.node, role_now(claim), fresh)));
+    fn final_placements(&self, instance: &InstanceTransition<'_>, is_promotable: bool) -> Vec<(NodeId, Role)> {
+        let mut placements = Vec::new();
+        let initial_role = if is_promotable { Role::Unpromoted } else { Role::Started };
+        let migration_source = self.ongoing_migration(instance).map(|(from, _)| from);
+        for (key, claim) in &instance.claims {
+            if !self.claim_ends(instance, key) && migration_source != Some(&key.node) {
+                placements.push((
+                    key.node.clone(),
+                    self.role_after(instance, &key.node, current_role_of(claim), initial_role),
+                ));
             }
         }
-        if let Some(start) = inst.start().filter(|start| !start.blocked) {
-            let role = match self.promoted_by_next_plan(inst, start.node) {
-                true => fresh,
-                false => self.role_after(inst, start.node, fresh, fresh),
+        if let Some(start) = instance.planned_start().filter(|start| !start.is_blocked) {
+            let role = match self.promoted_by_next_plan(instance, start.node) {
+                true => initial_role,
+                false => self.role_after(instance, start.node, initial_role, initial_role),
             };
-            placed.push((start.node.clone(), role));
+            placements.push((start.node.clone(), role));
         }
-        placed
+        placements
     }
 
     /// Whether a promoted copy restarts only because of something it needs. Pacemaker leaves its promotion to the next
     /// plan.
-    fn promoted_by_next_plan(&self, inst: &Inst<'_>, node: &NodeId) -> bool {
-        let same = |place: usize, claim: &Claim| {
-            let bundled = self.world.res[place].clone.is_some_and(|clone| self.world.clones[clone].bundle.is_some());
-            !bundled && self.world.same_definition(place, claim)
+    fn promoted_by_next_plan(&self, instance: &InstanceTransition<'_>, node: &NodeId) -> bool {
+        let is_unchanged = |resource: usize, claim: &Claim| {
+            let is_bundled =
+                self.ctx.resources[resource].clone.is_some_and(|clone| self.ctx.clones[clone].bundle.is_some());
+            !is_bundled && self.ctx.has_current_definition(resource, claim)
         };
-        let sound = |(key, claim): &(&ClaimKey, &Claim)| {
-            let same = self.world.res_ids.get(&key.instance.resource).is_some_and(|place| same(*place, claim));
-            &key.node == node && role_now(claim) == Role::Promoted && claim.failure.is_none() && same
+        let is_healthy_primary = |(key, claim): &(&ClaimKey, &Claim)| {
+            let has_same_definition = self
+                .ctx
+                .resource_indexes
+                .get(&key.instance.resource)
+                .is_some_and(|resource| is_unchanged(*resource, claim));
+            &key.node == node
+                && current_role_of(claim) == Role::Promoted
+                && claim.failure.is_none()
+                && has_same_definition
         };
-        let pacemaker = self.world.spec.cluster.scoring == Scoring::Pacemaker;
-        pacemaker && !self.fenced.contains(node) && inst.claims.iter().any(sound)
+        let uses_pacemaker_scoring = self.ctx.spec.cluster.scoring == Scoring::Pacemaker;
+        uses_pacemaker_scoring && !self.fenced.contains(node) && instance.claims.iter().any(is_healthy_primary)
     }
 
-    fn role_after(&self, inst: &Inst<'_>, node: &NodeId, now: Role, fresh: Role) -> Role {
-        if inst.does(&StepKind::Promote, node) {
+    fn role_after(
+        &self,
+        instance: &InstanceTransition<'_>,
+        node: &NodeId,
+        current_role: Role,
+        initial_role: Role,
+    ) -> Role {
+        if instance.performs(&StepKind::Promote, node) {
             Role::Promoted
-        } else if inst.does(&StepKind::Demote, node) {
-            fresh
+        } else if instance.performs(&StepKind::Demote, node) {
+            initial_role
         } else {
-            now
+            current_role
         }
     }
 
-    fn ends(&self, inst: &Inst<'_>, key: &ClaimKey) -> bool {
-        let by_itself = || {
-            let info = self.world.node_ids.get(&key.node).map(|node| &self.world.nodes[*node]);
-            info.is_some_and(|info| info.unclean() && info.ability == Ability::ByItself)
+    fn claim_ends(&self, instance: &InstanceTransition<'_>, key: &ClaimKey) -> bool {
+        let ends_by_timeout = || {
+            let node_info = self.ctx.node_indexes.get(&key.node).map(|node| &self.ctx.nodes[*node]);
+            node_info.is_some_and(|node_info| node_info.is_unclean() && node_info.fence_method == FenceMethod::Timeout)
         };
-        self.fenced.contains(&key.node) || by_itself() || inst.does(&StepKind::Stop, &key.node)
+        self.fenced.contains(&key.node) || ends_by_timeout() || instance.performs(&StepKind::Stop, &key.node)
     }
 
     /// A live migration that an earlier plan began and whose target is still right: from which node, to which node.
-    fn goes_on_migrating<'i>(&self, inst: &'i Inst<'_>) -> Option<(&'i NodeId, &'i NodeId)> {
-        let at = |phase: Phase| inst.claims.iter().find(|(_, claim)| claim.phase == phase).map(|(key, _)| *key);
-        let (from, to) = at(Phase::MigratingTo).zip(at(Phase::MigratingFrom))?;
-        (!self.ends(inst, from) && !self.ends(inst, to)).then_some((&from.node, &to.node))
+    fn ongoing_migration<'i>(&self, instance: &'i InstanceTransition<'_>) -> Option<(&'i NodeId, &'i NodeId)> {
+        let key_in_phase =
+            |phase: Phase| instance.claims.iter().find(|(_, claim)| claim.phase == phase).map(|(key, _)| *key);
+        let (from, to) = key_in_phase(Phase::MigratingTo).zip(key_in_phase(Phase::MigratingFrom))?;
+        (!self.claim_ends(instance, from) && !self.claim_ends(instance, to)).then_some((&from.node, &to.node))
     }
 
     /// Whether a move can be a live migration. It cannot if a resource that the instance needs restarts or moves
     /// without a live migration.
-    fn migrates(&self, inst: &Inst<'_>, seen: &mut Vec<usize>) -> bool {
-        let ([(key, claim)], Some(start)) = (inst.claims.as_slice(), inst.start()) else { return false };
-        let Some(&place) = self.world.res_ids.get(&key.instance.resource) else { return false };
-        let res = &self.world.res[place];
-        let clean = |node: &NodeId| {
-            self.world.node_ids.get(node).is_some_and(|node| {
-                let info = &self.world.nodes[*node];
-                info.class == Class::Online && !info.unclean()
+    fn can_migrate(&self, instance: &InstanceTransition<'_>, visited: &mut Vec<usize>) -> bool {
+        let ([(key, claim)], Some(start)) = (instance.claims.as_slice(), instance.planned_start()) else {
+            return false;
+        };
+        let Some(&resource) = self.ctx.resource_indexes.get(&key.instance.resource) else { return false };
+        let resource_info = &self.ctx.resources[resource];
+        let is_clean = |node: &NodeId| {
+            self.ctx.node_indexes.get(node).is_some_and(|node| {
+                let node_info = &self.ctx.nodes[*node];
+                node_info.availability == NodeAvailability::Online && !node_info.is_unclean()
             })
         };
-        let itself = res.spec.migratable
-            && res.managed
-            && res.clone.is_none()
+        let is_migratable = resource_info.spec.migratable
+            && resource_info.is_managed
+            && resource_info.clone.is_none()
             && claim.phase == Phase::Running
             && claim.failure.is_none()
-            && self.world.same_definition(place, claim)
-            && !start.blocked
-            && inst.does(&StepKind::Stop, &key.node)
+            && self.ctx.has_current_definition(resource, claim)
+            && !start.is_blocked
+            && instance.performs(&StepKind::Stop, &key.node)
             && &key.node != start.node
-            && clean(&key.node)
-            && clean(start.node);
-        if !itself || seen.contains(&place) {
-            return itself;
+            && is_clean(&key.node)
+            && is_clean(start.node);
+        if !is_migratable || visited.contains(&resource) {
+            return is_migratable;
         }
-        seen.push(place);
-        self.needs[place].iter().all(|first| self.lets_migrate(*first, seen))
+        visited.push(resource);
+        self.requirements[resource].iter().all(|first| self.allows_migration(*first, visited))
     }
 
-    fn lets_migrate(&self, first: usize, seen: &mut Vec<usize>) -> bool {
-        let id = self.world.res[first].id;
-        let from = InstanceId { resource: id.clone(), number: None };
-        let of = self.insts.range::<InstanceId, _>(&from..).take_while(|(other, _)| &other.resource == id);
-        let insts: Vec<&Inst<'_>> = of.map(|(_, inst)| inst).collect();
-        let stops = |inst: &&Inst<'_>| inst.claims.iter().any(|(key, _)| inst.does(&StepKind::Stop, &key.node));
-        let starts = |inst: &&Inst<'_>| inst.start().is_some_and(|start| !start.blocked);
-        match self.world.res[first].clone {
-            Some(_) => !(insts.iter().any(stops) && insts.iter().any(starts)),
-            None => insts.iter().all(|inst| !stops(inst) || !starts(inst) || self.migrates(inst, seen)),
+    fn allows_migration(&self, first: usize, visited: &mut Vec<usize>) -> bool {
+        let id = self.ctx.resources[first].id;
+        let range_start = InstanceId { resource: id.clone(), number: None };
+        let entries =
+            self.instances.range::<InstanceId, _>(&range_start..).take_while(|(other, _)| &other.resource == id);
+        let instances: Vec<&InstanceTransition<'_>> = entries.map(|(_, instance)| instance).collect();
+        let stops = |instance: &&InstanceTransition<'_>| {
+            instance.claims.iter().any(|(key, _)| instance.performs(&StepKind::Stop, &key.node))
+        };
+        let starts =
+            |instance: &&InstanceTransition<'_>| instance.planned_start().is_some_and(|start| !start.is_blocked);
+        match self.ctx.resources[first].clone {
+            Some(_) => !(instances.iter().any(stops) && instances.iter().any(starts)),
+            None => instances
+                .iter()
+                .all(|instance| !stops(instance) || !starts(instance) || self.can_migrate(instance, visited)),
         }
     }
 
-    fn actions(&self, name: &str, promotable: bool, inst: &Inst<'_>, actions: &mut Vec<Action>) {
-        let role = |role: Role| promotable.then_some(role);
-        let fresh = if promotable { Role::Unpromoted } else { Role::Started };
-        let make = |op, from: Option<&NodeId>, to: Option<&NodeId>| Action {
+    fn actions(
+        &self,
+        name: &str,
+        is_promotable: bool,
+        instance: &InstanceTransition<'_>,
+        actions: &mut Vec<TransitionAction>,
+    ) {
+        let shown_role = |shown_role: Role| is_promotable.then_some(shown_role);
+        let initial_role = if is_promotable { Role::Unpromoted } else { Role::Started };
+        let new_action = |op, from: Option<&NodeId>, to: Option<&NodeId>| TransitionAction {
             op,
             resource: name.to_owned(),
             from: from.cloned(),
@@ -389,58 +423,63 @@ impl Plan<'_, '_> {
             to_role: None,
             blocked: false,
         };
-        let ended: Vec<&(&ClaimKey, &Claim)> = inst.claims.iter().filter(|(key, _)| self.ends(inst, key)).collect();
-        let start = inst.start();
+        let ending_claims: Vec<&(&ClaimKey, &Claim)> =
+            instance.claims.iter().filter(|(key, _)| self.claim_ends(instance, key)).collect();
+        let start = instance.planned_start();
         // If a finished migration still has to stop its source, that stop belongs to the earlier plan.
-        let owed = |claim: &Claim| claim.phase == Phase::Stopping && inst.claims.len() > 1;
-        if let Some(start) = start.filter(|start| !start.blocked) {
+        let is_earlier_stop = |claim: &Claim| claim.phase == Phase::Stopping && instance.claims.len() > 1;
+        if let Some(start) = start.filter(|start| !start.is_blocked) {
             // If the instance is active more than once, it comes from the node with the oldest claim.
-            let there = ended.iter().find(|(key, _)| &key.node == start.node);
-            let from = there.filter(|_| ended.iter().filter(|(_, claim)| !owed(claim)).count() < 2).or(ended.first());
-            let after = self.role_after(inst, start.node, fresh, fresh);
-            let op = match from {
-                Some(_) if self.migrates(inst, &mut Vec::new()) => Op::Migrate,
-                None if after == Role::Promoted => Op::Promote,
-                None => Op::Start,
-                Some(_) if ended.iter().any(|(_, claim)| claim.failure.is_some()) => Op::Recover,
-                Some((key, _)) if &key.node == start.node => Op::Restart,
-                Some(_) => Op::Move,
+            let claim_on_target = ending_claims.iter().find(|(key, _)| &key.node == start.node);
+            let source_claim = claim_on_target
+                .filter(|_| ending_claims.iter().filter(|(_, claim)| !is_earlier_stop(claim)).count() < 2)
+                .or(ending_claims.first());
+            let final_role = self.role_after(instance, start.node, initial_role, initial_role);
+            let op = match source_claim {
+                Some(_) if self.can_migrate(instance, &mut Vec::new()) => TransitionOp::Migrate,
+                None if final_role == Role::Promoted => TransitionOp::Promote,
+                None => TransitionOp::Start,
+                Some(_) if ending_claims.iter().any(|(_, claim)| claim.failure.is_some()) => TransitionOp::Recover,
+                Some((key, _)) if &key.node == start.node => TransitionOp::Restart,
+                Some(_) => TransitionOp::Move,
             };
-            let mut action = make(op, from.map(|(key, _)| &key.node), Some(start.node));
-            if op == Op::Start && inst.step(&StepKind::Promote, start.node) == Some(true) {
+            let mut action = new_action(op, source_claim.map(|(key, _)| &key.node), Some(start.node));
+            if op == TransitionOp::Start && instance.is_step_blocked(&StepKind::Promote, start.node) == Some(true) {
                 // The start happens, but the promotion after it is blocked.
-                (action.op, action.blocked) = (Op::Promote, true);
+                (action.op, action.blocked) = (TransitionOp::Promote, true);
             }
-            action.from_role = from.and_then(|(_, claim)| role(role_now(claim)));
-            action.to_role = role(after);
+            action.from_role = source_claim.and_then(|(_, claim)| shown_role(current_role_of(claim)));
+            action.to_role = shown_role(final_role);
             actions.push(action);
         } else {
             // An unmanaged instance goes down with its node, but that is not a stop action.
-            let shown = |key: &ClaimKey| self.is_managed(&key.instance) || inst.does(&StepKind::Stop, &key.node);
-            for (key, claim) in ended.iter().filter(|(key, claim)| !owed(claim) && shown(key)) {
-                let mut action = make(Op::Stop, Some(&key.node), None);
-                action.from_role = role(role_now(claim));
+            let is_shown =
+                |key: &ClaimKey| self.is_managed(&key.instance) || instance.performs(&StepKind::Stop, &key.node);
+            for (key, claim) in ending_claims.iter().filter(|(key, claim)| !is_earlier_stop(claim) && is_shown(key)) {
+                let mut action = new_action(TransitionOp::Stop, Some(&key.node), None);
+                action.from_role = shown_role(current_role_of(claim));
                 actions.push(action);
             }
             if let Some(start) = start {
-                let mut action = make(Op::Start, None, Some(start.node));
-                action.to_role = role(self.role_after(inst, start.node, fresh, fresh));
+                let mut action = new_action(TransitionOp::Start, None, Some(start.node));
+                action.to_role = shown_role(self.role_after(instance, start.node, initial_role, initial_role));
                 action.blocked = true;
                 actions.push(action);
             }
         }
-        if let Some((from, to)) = self.goes_on_migrating(inst) {
-            actions.push(make(Op::Migrate, Some(from), Some(to)));
+        if let Some((from, to)) = self.ongoing_migration(instance) {
+            actions.push(new_action(TransitionOp::Migrate, Some(from), Some(to)));
         }
-        for (key, claim) in inst.claims.iter().filter(|(key, _)| !self.ends(inst, key)) {
-            if inst.step(&StepKind::Stop, &key.node) == Some(true) {
-                actions.push(Action { blocked: true, ..make(Op::Stop, Some(&key.node), None) });
+        for (key, claim) in instance.claims.iter().filter(|(key, _)| !self.claim_ends(instance, key)) {
+            if instance.is_step_blocked(&StepKind::Stop, &key.node) == Some(true) {
+                actions
+                    .push(TransitionAction { blocked: true, ..new_action(TransitionOp::Stop, Some(&key.node), None) });
             }
-            if let Some(op) = in_place(inst, key, claim) {
-                let mut action = make(op, Some(&key.node), Some(&key.node));
-                let now = role_now(claim);
-                action.from_role = role(now);
-                action.to_role = role(self.role_after(inst, &key.node, now, fresh));
+            if let Some(op) = in_place_op(instance, key, claim) {
+                let mut action = new_action(op, Some(&key.node), Some(&key.node));
+                let current_role = current_role_of(claim);
+                action.from_role = shown_role(current_role);
+                action.to_role = shown_role(self.role_after(instance, &key.node, current_role, initial_role));
                 actions.push(action);
             }
         }
@@ -448,37 +487,43 @@ impl Plan<'_, '_> {
 }
 
 /// Rewrites an action for output; None: the action is left out.
-fn as_shown(mut action: Action, shown: &ShownAs) -> Option<Action> {
-    if let Some(inside) = &shown.inside {
-        (action.from, action.to) = (action.from.map(|_| inside.clone()), action.to.map(|_| inside.clone()));
+fn for_display(mut action: TransitionAction, display: &InstanceDisplay) -> Option<TransitionAction> {
+    if let Some(inner_node) = &display.inner_node {
+        (action.from, action.to) = (action.from.map(|_| inner_node.clone()), action.to.map(|_| inner_node.clone()));
     }
-    if !shown.has_role {
+    if !display.has_role {
         // Only the resource inside the container has a role.
         action.op = match action.op {
-            Op::Promote if action.from.is_none() => Op::Start,
-            Op::Promote | Op::Demote | Op::Repromote => return None,
-            Op::Start | Op::Stop | Op::Move | Op::Migrate | Op::Recover | Op::Restart | Op::Reload => action.op,
+            TransitionOp::Promote if action.from.is_none() => TransitionOp::Start,
+            TransitionOp::Promote | TransitionOp::Demote | TransitionOp::Repromote => return None,
+            TransitionOp::Start
+            | TransitionOp::Stop
+            | TransitionOp::Move
+            | TransitionOp::Migrate
+            | TransitionOp::Recover
+            | TransitionOp::Restart
+            | TransitionOp::Reload => action.op,
         };
     }
     Some(action)
 }
 
 /// What is done to an instance that goes on running.
-fn in_place(inst: &Inst<'_>, key: &ClaimKey, claim: &Claim) -> Option<Op> {
-    let does = |kind: &StepKind| inst.does(kind, &key.node);
+fn in_place_op(instance: &InstanceTransition<'_>, key: &ClaimKey, claim: &Claim) -> Option<TransitionOp> {
+    let performs = |kind: &StepKind| instance.performs(kind, &key.node);
     // A step that is already under way is not part of this plan.
-    let promotes = does(&StepKind::Promote) && claim.phase != Phase::Promoting;
-    let demotes = does(&StepKind::Demote) && claim.role == Role::Promoted;
+    let promotes = performs(&StepKind::Promote) && claim.phase != Phase::Promoting;
+    let demotes = performs(&StepKind::Demote) && claim.role == Role::Promoted;
     match (demotes, promotes) {
-        (true, true) => Some(Op::Repromote),
-        (true, false) => Some(Op::Demote),
-        (false, true) => Some(Op::Promote),
-        (false, false) => does(&StepKind::Reload).then_some(Op::Reload),
+        (true, true) => Some(TransitionOp::Repromote),
+        (true, false) => Some(TransitionOp::Demote),
+        (false, true) => Some(TransitionOp::Promote),
+        (false, false) => performs(&StepKind::Reload).then_some(TransitionOp::Reload),
     }
 }
 
 /// The current role. A promotion that is under way counts as done.
-fn role_now(claim: &Claim) -> Role {
+fn current_role_of(claim: &Claim) -> Role {
     match claim.phase {
         Phase::Promoting => Role::Promoted,
         Phase::Starting

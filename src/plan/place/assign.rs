@@ -2,30 +2,30 @@
 //!
 //! Input: spec and state. Output: an [`Assignment`]; its [`changes`](Assignment::changes) are what the leader proposes.
 //!
-//! Each step works on the result of the step before: classify and index ([`World`]) → score and place, roles included
+//! Each step works on the result of the step before: classify and index ([`PlanContext`]) → score and place, roles included
 //! ([`Placer`]) → take back what lacks something it needs (`needs`) → replace indexes by names → decide fencing →
 //! verdicts.
 //!
 //! Invariant: an assignment that differs only in its reasons is no change, so an idle cluster writes nothing to the
 //! log.
 
-use super::evictions::solve;
-use super::fencing::{FenceDecision, awaited, decide, waits_for};
-use super::instances::{Live, World};
-use super::links::{Link, links};
-use super::needs::{Firsts, facts};
-use super::nodes::Ability;
-use super::placer::{Copy, Placer};
+use super::evictions::solve_placement;
+use super::fencing::{FenceDecision, awaited_nodes, decide_fencing, fencing_verdict};
+use super::instances::{LiveClaim, PlanContext};
+use super::links::{OrderEdge, order_edges};
+use super::needs::{PlacedPredecessors, preconditions};
+use super::nodes::FenceMethod;
+use super::placer::{PlacedInstance, Placer};
 use crate::Verdict;
 use hafen_model::{InstanceId, NodeId, Reason, Role, Spec};
-use hafen_state::{AssignChange, Assigned, Assignment as Committed, Phase, State};
+use hafen_state::{AssignChange, AssignedPlacement, Assignment as Committed, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What [`assign`] decided.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Assignment {
     /// None: the instance runs nowhere; its verdict says why.
-    pub placements: BTreeMap<InstanceId, Option<Assigned>>,
+    pub placements: BTreeMap<InstanceId, Option<AssignedPlacement>>,
     /// Fencing attempts to start now.
     pub fence: Vec<FenceDecision>,
     /// Silent nodes that must be proven off before something else can go on. The evidence may also come without an
@@ -36,17 +36,17 @@ pub struct Assignment {
 
 /// Decides where every instance runs. The leader calls this.
 pub fn assign(spec: &Spec, state: &State) -> Assignment {
-    assign_in(&World::new(spec, state))
+    assign_with_context(&PlanContext::new(spec, state))
 }
 
-pub fn assign_in(world: &World<'_>) -> Assignment {
-    let links = links(world);
-    let placer = solve(world, &links, None);
-    let placements = placements(&placer, &links);
-    let fence = decide(world, &placements);
-    let awaited = awaited(world, &placements);
-    let verdicts = verdicts(&placer, &placements);
-    Assignment { placements, fence, awaited, verdicts }
+pub fn assign_with_context(ctx: &PlanContext<'_>) -> Assignment {
+    let orderings = order_edges(ctx);
+    let placer = solve_placement(ctx, &orderings, None);
+    let placements = collect_placements(&placer, &orderings);
+    let fence_decisions = decide_fencing(ctx, &placements);
+    let awaited_nodes = awaited_nodes(ctx, &placements);
+    let verdicts = collect_verdicts(&placer, &placements);
+    Assignment { placements, fence: fence_decisions, awaited: awaited_nodes, verdicts }
 }
 
 impl Assignment {
@@ -55,32 +55,34 @@ impl Assignment {
         let mut changes: Vec<AssignChange> = self
             .placements
             .iter()
-            .filter(|(id, to)| !same(state.assignment.get(id).map(|now| &now.to), to.as_ref()))
-            .map(|(id, to)| AssignChange { instance: id.clone(), to: to.clone() })
+            .filter(|(id, assigned)| {
+                !is_same_placement(state.assignment.get(id).map(|committed| &committed.to), assigned.as_ref())
+            })
+            .map(|(id, assigned)| AssignChange { instance: id.clone(), to: assigned.clone() })
             .collect();
-        let gone = state.assignment.keys().filter(|id| !self.placements.contains_key(id));
-        changes.extend(gone.map(|id| AssignChange { instance: id.clone(), to: None }));
+        let removed = state.assignment.keys().filter(|id| !self.placements.contains_key(id));
+        changes.extend(removed.map(|id| AssignChange { instance: id.clone(), to: None }));
         changes
     }
 
     /// Changes `state` as if this assignment were committed. Returns false if nothing differs.
     pub fn commit(&self, state: &mut State) -> bool {
         let changes = self.changes(state);
-        let changed = !changes.is_empty();
+        let has_changed = !changes.is_empty();
         for change in changes {
             match change.to {
-                Some(to) => {
-                    let committed = Committed { to, index: state.index, since_ms: state.now_ms };
+                Some(assigned) => {
+                    let committed = Committed { to: assigned, index: state.index, since_ms: state.now_ms };
                     state.assignment.insert(change.instance, committed);
                 }
                 None => _ = state.assignment.remove(&change.instance),
             }
         }
-        changed
+        has_changed
     }
 }
 
-fn same(a: Option<&Assigned>, b: Option<&Assigned>) -> bool {
+fn is_same_placement(a: Option<&AssignedPlacement>, b: Option<&AssignedPlacement>) -> bool {
     match (a, b) {
         (None, None) => true,
         (Some(a), Some(b)) => {
@@ -90,28 +92,31 @@ fn same(a: Option<&Assigned>, b: Option<&Assigned>) -> bool {
     }
 }
 
-fn placements(placer: &Placer<'_, '_>, links: &[Link]) -> BTreeMap<InstanceId, Option<Assigned>> {
-    let world = placer.world;
-    let mut needs: Vec<Vec<(&Link, Firsts)>> = Vec::new();
-    needs.resize_with(world.res.len(), Vec::new);
-    for link in links.iter().filter(|link| link.is_need()) {
-        needs[link.then].push((link, Firsts::of(placer, link)));
+fn collect_placements(
+    placer: &Placer<'_, '_>,
+    orderings: &[OrderEdge],
+) -> BTreeMap<InstanceId, Option<AssignedPlacement>> {
+    let ctx = placer.ctx;
+    let mut requirements: Vec<Vec<(&OrderEdge, PlacedPredecessors)>> = Vec::new();
+    requirements.resize_with(ctx.resources.len(), Vec::new);
+    for ordering in orderings.iter().filter(|ordering| ordering.is_requirement()) {
+        requirements[ordering.then].push((ordering, PlacedPredecessors::new(placer, ordering)));
     }
     let mut placements = BTreeMap::new();
-    for (unit, copies) in placer.placed.iter().enumerate() {
-        let members = world.members_of_unit(unit);
-        for copy in copies.iter().flatten() {
+    for (unit, instances) in placer.placements.iter().enumerate() {
+        let members = ctx.members_of_unit(unit);
+        for instance in instances.iter().flatten() {
             for (position, member) in members.iter().enumerate() {
-                let id = InstanceId { resource: world.res[*member].id.clone(), number: copy.number };
-                let node = copy.node.filter(|_| position < copy.running);
+                let id = InstanceId { resource: ctx.resources[*member].id.clone(), number: instance.number };
+                let node = instance.node.filter(|_| position < instance.running_members);
                 let is_connection =
-                    || world.res[*member].clone.is_some_and(|at| world.clones[at].connection == Some(*member));
-                let node = copy.from.filter(|_| node.is_some() && is_connection()).or(node);
+                    || ctx.resources[*member].clone.is_some_and(|clone| ctx.clones[clone].connection == Some(*member));
+                let node = instance.connection_node.filter(|_| node.is_some() && is_connection()).or(node);
                 let assigned = node.map(|node| {
-                    let (after, after_promote) = facts(placer, &needs[*member], copy);
-                    let role = role(world, *member, copy);
-                    let reason = copy.why.clone();
-                    Assigned { node: world.nodes[node].id.clone(), role, reason, after, after_promote }
+                    let (after, after_promote) = preconditions(placer, &requirements[*member], instance);
+                    let role = role_of(ctx, *member, instance);
+                    let reason = instance.reason.clone();
+                    AssignedPlacement { node: ctx.nodes[node].id.clone(), role, reason, after, after_promote }
                 });
                 placements.insert(id, assigned);
             }
@@ -120,87 +125,93 @@ fn placements(placer: &Placer<'_, '_>, links: &[Link]) -> BTreeMap<InstanceId, O
     placements
 }
 
-fn role(world: &World<'_>, place: usize, copy: &Copy) -> Role {
-    match (world.promotable(place), copy.promoted) {
+fn role_of(ctx: &PlanContext<'_>, resource: usize, instance: &PlacedInstance) -> Role {
+    match (ctx.is_promotable(resource), instance.is_promoted) {
         (false, _) => Role::Started,
         (true, false) => Role::Unpromoted,
         (true, true) => Role::Promoted,
     }
 }
 
-fn verdicts(
+fn collect_verdicts(
     placer: &Placer<'_, '_>,
-    placements: &BTreeMap<InstanceId, Option<Assigned>>,
+    placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> BTreeMap<InstanceId, Verdict> {
-    let world = placer.world;
+    let ctx = placer.ctx;
     let mut verdicts = BTreeMap::new();
-    for (unit, copies) in placer.placed.iter().enumerate() {
-        for member in world.members_of_unit(unit) {
-            for copy in copies.iter().flatten() {
-                let id = InstanceId { resource: world.res[member].id.clone(), number: copy.number };
-                let claims = world.claims_of(member, copy.number);
+    for (unit, instances) in placer.placements.iter().enumerate() {
+        for member in ctx.members_of_unit(unit) {
+            for instance in instances.iter().flatten() {
+                let id = InstanceId { resource: ctx.resources[member].id.clone(), number: instance.number };
+                let claims = ctx.claims_of(member, instance.number);
                 let verdict = match placements.get(&id).and_then(Option::as_ref) {
-                    _ if copy.pinned => pinned_verdict(copy),
+                    _ if instance.is_pinned => pinned_verdict(instance),
                     // Others make room for it only after its node is proven off.
-                    None if placer.too_full.contains_key(&unit) => {
-                        let lost = claims.iter().find_map(|live| lost_verdict(world, live));
-                        lost.unwrap_or_else(|| nowhere_verdict(&copy.why, claims))
+                    None if placer.lacking_capacity.contains_key(&unit) => {
+                        let lost_node_verdict =
+                            claims.iter().find_map(|live_claim| unclean_node_verdict(ctx, live_claim));
+                        lost_node_verdict.unwrap_or_else(|| unplaced_verdict(&instance.reason, claims))
                     }
-                    None => nowhere_verdict(&copy.why, claims),
-                    Some(assigned) => placed_verdict(world, assigned, claims),
+                    None => unplaced_verdict(&instance.reason, claims),
+                    Some(assigned) => placed_verdict(ctx, assigned, claims),
                 };
                 verdicts.insert(id, verdict);
             }
         }
     }
-    for live in &world.removed {
-        let lost = lost_verdict(world, live);
-        let is_left_alone = world.state.leaves_alone(world.spec, &live.key.instance.resource, &live.key.node);
+    for live_claim in &ctx.orphan_claims {
+        let lost_node_verdict = unclean_node_verdict(ctx, live_claim);
+        let is_left_alone =
+            ctx.state.is_unmanaged_under(ctx.spec, &live_claim.key.instance.resource, &live_claim.key.node);
         let verdict = if is_left_alone { Verdict::Blocked(Reason::Unmanaged) } else { Verdict::Act };
-        verdicts.insert(live.key.instance.clone(), lost.unwrap_or(verdict));
+        verdicts.insert(live_claim.key.instance.clone(), lost_node_verdict.unwrap_or(verdict));
     }
     verdicts
 }
 
-fn pinned_verdict(copy: &Copy) -> Verdict {
-    match &copy.why {
-        why @ Reason::NodeLost { .. } => Verdict::Wait(why.clone()),
-        why => Verdict::Blocked(why.clone()),
+fn pinned_verdict(instance: &PlacedInstance) -> Verdict {
+    match &instance.reason {
+        reason @ Reason::NodeLost { .. } => Verdict::Wait(reason.clone()),
+        reason => Verdict::Blocked(reason.clone()),
     }
 }
 
-fn nowhere_verdict(why: &Reason, claims: &[Live<'_>]) -> Verdict {
-    match why {
-        Reason::Backoff { .. } | Reason::After { .. } => Verdict::Wait(why.clone()),
-        Reason::NoNode { .. } | Reason::FailedBlocked { .. } => Verdict::Blocked(why.clone()),
+fn unplaced_verdict(reason: &Reason, claims: &[LiveClaim<'_>]) -> Verdict {
+    match reason {
+        Reason::Backoff { .. } | Reason::After { .. } => Verdict::Wait(reason.clone()),
+        Reason::NoNode { .. } | Reason::FailedBlocked { .. } => Verdict::Blocked(reason.clone()),
         _ if claims.is_empty() => Verdict::Keep,
         _ => Verdict::Act,
     }
 }
 
-fn placed_verdict(world: &World<'_>, assigned: &Assigned, claims: &[Live<'_>]) -> Verdict {
-    if let Some(lost) = claims.iter().find_map(|live| lost_verdict(world, live)) {
-        return lost;
+fn placed_verdict(ctx: &PlanContext<'_>, assigned: &AssignedPlacement, claims: &[LiveClaim<'_>]) -> Verdict {
+    if let Some(lost_node_verdict) = claims.iter().find_map(|live_claim| unclean_node_verdict(ctx, live_claim)) {
+        return lost_node_verdict;
     }
     match claims {
-        [live] => {
-            let claim = live.claim;
-            let promoted = (claim.role == Role::Promoted) == (assigned.role == Role::Promoted);
-            let steady = claim.phase == Phase::Running && claim.failure.is_none();
-            let place = world.res_ids.get(&live.key.instance.resource);
-            let same = place.is_none_or(|place| world.same_definition(*place, claim));
-            if live.key.node == assigned.node && promoted && steady && same { Verdict::Keep } else { Verdict::Act }
+        [live_claim] => {
+            let claim = live_claim.claim;
+            let has_assigned_role = (claim.role == Role::Promoted) == (assigned.role == Role::Promoted);
+            let is_steady = claim.phase == Phase::Running && claim.failure.is_none();
+            let resource = ctx.resource_indexes.get(&live_claim.key.instance.resource);
+            let is_up_to_date = resource.is_none_or(|resource| ctx.has_current_definition(*resource, claim));
+            if live_claim.key.node == assigned.node && has_assigned_role && is_steady && is_up_to_date {
+                Verdict::Keep
+            } else {
+                Verdict::Act
+            }
         }
         [] | [_, _, ..] => Verdict::Act,
     }
 }
 
-fn lost_verdict(world: &World<'_>, live: &Live<'_>) -> Option<Verdict> {
-    let info = &world.nodes[live.node];
-    let node = info.id.clone();
-    info.unclean().then(|| match &info.ability {
-        Ability::Attempt => waits_for(world, live.node),
-        Ability::ByItself => Verdict::Wait(Reason::NodeLost { node }),
-        Ability::Impossible(why) => Verdict::Blocked(Reason::NotProvenOff { node, why: why.clone() }),
+fn unclean_node_verdict(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> Option<Verdict> {
+    let node_info = &ctx.nodes[live_claim.node];
+    let node = node_info.id.clone();
+    node_info.is_unclean().then(|| match &node_info.fence_method {
+        FenceMethod::Device => fencing_verdict(ctx, live_claim.node),
+        FenceMethod::Timeout => Verdict::Wait(Reason::NodeLost { node }),
+        FenceMethod::Impossible(reason) => Verdict::Blocked(Reason::NotProvenOff { node, why: reason.clone() }),
     })
 }

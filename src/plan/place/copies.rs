@@ -9,21 +9,21 @@
 //!
 //! A copy of a group goes only to a node where every member may run.
 
-use super::instances::{Live, Unit, World};
-use super::placer::{Copy, Placer, Ties, add};
-use super::score::What;
+use super::instances::{LiveClaim, PlacementUnit, PlanContext};
+use super::placer::{ColocationFilter, PlacedInstance, Placer, add_scores};
+use super::score::ScoreSource;
 use hafen_model::{Reason, Score};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How much a container prefers a cluster node to a remote node, from which its connection cannot be made.
-const BESIDE_ITS_CONNECTION: i64 = 10_000;
+const REMOTE_HOST_PENALTY: i64 = 10_000;
 
 /// A copy that already has a node.
-struct Existing {
+struct ExistingInstance {
     number: u32,
     node: usize,
-    healthy: bool,
-    pinned: Option<Copy>,
+    is_healthy: bool,
+    pinned_placement: Option<PlacedInstance>,
 }
 
 impl Placer<'_, '_> {
@@ -31,186 +31,236 @@ impl Placer<'_, '_> {
     ///
     /// If a member would exclude every node, a running cluster ignores that member here, so that the members before it
     /// go on running. Pacemaker stops them.
-    pub fn clone_base(&self, clone: usize) -> Vec<Score> {
-        let members = &self.world.clones[clone].members;
-        let Some((first, rest)) = members.split_first() else { return vec![Score::NEVER; self.world.nodes.len()] };
-        let scores = self.bases[*first].score.clone();
-        let spares = self.world.state.is_acted_on();
-        rest.iter().fold(scores, |scores, member| {
-            let next = add(&scores, &self.bases[*member].score);
-            if spares && !self.any_node(&next) { scores } else { next }
+    pub fn clone_base_scores(&self, clone: usize) -> Vec<Score> {
+        let members = &self.ctx.clones[clone].members;
+        let Some((first_member, later_members)) = members.split_first() else {
+            return vec![Score::NEVER; self.ctx.nodes.len()];
+        };
+        let scores = self.base_scores[*first_member].scores.clone();
+        let keeps_earlier_members = self.ctx.state.is_from_live_cluster();
+        later_members.iter().fold(scores, |scores, member| {
+            let next_scores = add_scores(&scores, &self.base_scores[*member].scores);
+            if keeps_earlier_members && !self.has_allowed_node(&next_scores) { scores } else { next_scores }
         })
     }
 
-    pub fn place_clone(&mut self, unit: usize, clone: usize) -> Vec<Copy> {
-        let info = &self.world.clones[clone];
-        let Some(&first) = info.members.first() else { return Vec::new() };
-        let stopped = self.world.res[first].stopped.clone();
-        let existing = self.existing(clone);
-        let mut copies: Vec<Copy> = existing.iter().filter_map(|existing| existing.pinned.clone()).collect();
-        let unpinned: Vec<&Existing> = existing.iter().filter(|existing| existing.pinned.is_none()).collect();
-        if let Some(why) = stopped {
-            copies.extend(unpinned.iter().map(|existing| nowhere(existing.number, why.clone())));
-            return copies;
+    pub fn place_clone(&mut self, unit: usize, clone: usize) -> Vec<PlacedInstance> {
+        let clone_info = &self.ctx.clones[clone];
+        let Some(&first_member) = clone_info.members.first() else { return Vec::new() };
+        let stop_reason = self.ctx.resources[first_member].stop_reason.clone();
+        let existing = self.existing_instances(clone);
+        let mut instances: Vec<PlacedInstance> =
+            existing.iter().filter_map(|existing| existing.pinned_placement.clone()).collect();
+        let unpinned: Vec<&ExistingInstance> =
+            existing.iter().filter(|existing| existing.pinned_placement.is_none()).collect();
+        if let Some(reason) = stop_reason {
+            instances.extend(unpinned.iter().map(|existing| unplaced_instance(existing.number, reason.clone())));
+            return instances;
         }
-        if !self.world.res[first].managed {
-            return copies;
+        if !self.ctx.resources[first_member].is_managed {
+            return instances;
         }
-        let mut own = self.clone_base(clone);
-        if !self.any_node(&own)
-            && let Some(retry) = self.bases[first].retry.clone()
+        let mut own_scores = self.clone_base_scores(clone);
+        if !self.has_allowed_node(&own_scores)
+            && let Some(retry_scores) = self.base_scores[first_member].retry_scores.clone()
         {
-            own = retry;
+            own_scores = retry_scores;
         }
         // Limits decide which nodes may have a copy. Wishes, also those of others, only order these nodes.
         let trace = self.trace.take();
-        let limits = self.primaries(unit, own.clone(), Ties::Mandatory);
+        let mandatory_scores = self.add_primary_scores(unit, own_scores.clone(), ColocationFilter::Mandatory);
         self.trace = trace;
-        if self.pacemaker() {
-            self.attract(clone, &mut own);
+        if self.uses_pacemaker_scoring() {
+            self.add_promotion_scores(clone, &mut own_scores);
         }
-        let scores = self.scores(unit, own.clone());
-        let mut slots = Slots::new(self, clone, &limits, &copies);
-        if self.world.uses_capacity {
-            slots.keep(|node| self.has_room(first, node));
+        let scores = self.combined_scores(unit, own_scores.clone());
+        let mut slots = CloneSlots::new(self, clone, &mandatory_scores, &instances);
+        if self.ctx.uses_capacity {
+            slots.retain_nodes(|node| self.has_capacity_for(first_member, node));
         }
-        let settled = self.settled[unit].clone();
-        let copies = self.fill(clone, (own, scores), slots, unpinned, copies);
-        self.settled[unit] = settled;
-        if self.world.uses_capacity {
-            let mut without_copy = limits;
-            for node in copies.iter().filter_map(|copy| copy.node) {
-                without_copy[node] = Score::NEVER;
+        let saved_scores = self.final_scores[unit].clone();
+        let instances = self.distribute_instances(clone, (own_scores, scores), slots, unpinned, instances);
+        self.final_scores[unit] = saved_scores;
+        if self.ctx.uses_capacity {
+            let mut free_node_scores = mandatory_scores;
+            for node in instances.iter().filter_map(|instance| instance.node) {
+                free_node_scores[node] = Score::NEVER;
             }
-            let placed = copies.iter().filter(|copy| copy.node.is_some()).count();
-            self.note_too_full(unit, &without_copy, placed < self.world.clones[clone].max);
+            let placed_count = instances.iter().filter(|instance| instance.node.is_some()).count();
+            self.record_capacity_shortage(unit, &free_node_scores, placed_count < self.ctx.clones[clone].max_instances);
         }
-        copies
+        instances
     }
 
     /// The scores for one more copy. For Pacemaker, a colocation that would leave no free node does not count, so they
     /// depend on the nodes that are taken.
-    fn scores_of_copy(&mut self, unit: usize, own: &[Score], scores: &[Score], slots: &Slots) -> Vec<Score> {
-        if !self.pacemaker() || self.avoids_one_copy(unit) {
+    fn scores_for_next_instance(
+        &mut self,
+        unit: usize,
+        own_scores: &[Score],
+        scores: &[Score],
+        slots: &CloneSlots,
+    ) -> Vec<Score> {
+        if !self.uses_pacemaker_scoring() || self.avoids_single_instance(unit) {
             return scores.to_vec();
         }
-        let free = own.iter().enumerate().map(|(node, own)| if slots.free[node] > 0 { *own } else { Score::NEVER });
+        let free_node_scores = own_scores
+            .iter()
+            .enumerate()
+            .map(|(node, own_scores)| if slots.free_by_node[node] > 0 { *own_scores } else { Score::NEVER });
         let trace = self.trace.take();
-        let scores = self.scores(unit, free.collect());
+        let scores = self.combined_scores(unit, free_node_scores.collect());
         self.trace = trace;
-        scores.into_iter().map(|score| if self.world.admits(score) { score } else { Score::NEVER }).collect()
+        scores
+            .into_iter()
+            .map(|score| if self.ctx.score_allows_placement(score) { score } else { Score::NEVER })
+            .collect()
     }
 
     /// An interleaved clone that must stay apart from another clone avoids the same node with all its copies.
-    fn avoids_one_copy(&self, unit: usize) -> bool {
-        let units = &self.world.units;
-        let mut ties = self.with[unit].iter().map(|place| &self.ties[*place]);
-        matches!(units[unit], Unit::Clone(clone) if self.world.clones[clone].spec.interleave)
-            && ties.any(|tie| {
-                tie.score.is_never() && tie.dependant_role.is_none() && matches!(units[tie.primary], Unit::Clone(_))
+    fn avoids_single_instance(&self, unit: usize) -> bool {
+        let units = &self.ctx.units;
+        let mut colocations = self.primary_edges[unit].iter().map(|edge| &self.colocations[*edge]);
+        matches!(units[unit], PlacementUnit::Clone(clone) if self.ctx.clones[clone].spec.interleave)
+            && colocations.any(|colocation| {
+                colocation.score.is_never()
+                    && colocation.dependant_role.is_none()
+                    && matches!(units[colocation.primary], PlacementUnit::Clone(_))
             })
     }
 
     /// For Pacemaker, the promotion score of a node that runs a copy attracts no other copy.
-    fn leave_to_others(&self, clone: usize, others: impl Iterator<Item = usize>, scores: &mut [Score]) {
-        if self.pacemaker() && self.has_fewer_copies(clone) {
+    fn remove_attraction(&self, clone: usize, other_nodes: impl Iterator<Item = usize>, scores: &mut [Score]) {
+        if self.uses_pacemaker_scoring() && self.has_spare_nodes(clone) {
             let mut attraction = vec![Score::ZERO; scores.len()];
-            self.attract(clone, &mut attraction);
-            others.filter(|node| !attraction[*node].is_infinite()).for_each(|node| scores[node] += -attraction[node]);
+            self.add_promotion_scores(clone, &mut attraction);
+            other_nodes
+                .filter(|node| !attraction[*node].is_infinite())
+                .for_each(|node| scores[node] += -attraction[node]);
         }
     }
 
-    fn fill(
+    fn distribute_instances(
         &mut self,
         clone: usize,
-        (own, mut scores): (Vec<Score>, Vec<Score>),
-        mut slots: Slots,
-        mut existing: Vec<&Existing>,
-        mut copies: Vec<Copy>,
-    ) -> Vec<Copy> {
-        let info = &self.world.clones[clone];
-        let members = info.members.clone();
+        (own_scores, mut scores): (Vec<Score>, Vec<Score>),
+        mut slots: CloneSlots,
+        mut existing: Vec<&ExistingInstance>,
+        mut instances: Vec<PlacedInstance>,
+    ) -> Vec<PlacedInstance> {
+        let clone_info = &self.ctx.clones[clone];
+        let members = clone_info.members.clone();
         // A resource inside a container sticks to the container, not to the node.
-        let sticks = members.iter().filter(|member| Some(**member) != info.inner);
-        let stickiness = Score::new(sticks.map(|m| i64::from(self.world.res[*m].spec.stickiness)).sum());
-        if info.max < slots.nodes() && !self.pacemaker() {
-            self.attract(clone, &mut scores);
+        let sticky_members = members.iter().filter(|member| Some(**member) != clone_info.inner_resource);
+        let stickiness =
+            Score::new(sticky_members.map(|member| i64::from(self.ctx.resources[*member].spec.stickiness)).sum());
+        if clone_info.max_instances < slots.eligible_node_count() && !self.uses_pacemaker_scoring() {
+            self.add_promotion_scores(clone, &mut scores);
         }
-        for copy in copies.iter().filter(|copy| copy.pinned) {
-            if let Some(node) = copy.node {
-                members.iter().for_each(|member| self.take(*member, node));
+        for instance in instances.iter().filter(|instance| instance.is_pinned) {
+            if let Some(node) = instance.node {
+                members.iter().for_each(|member| self.account_instance(*member, node));
             }
         }
-        if let (Some(first), true) = (members.first(), self.trace.is_some()) {
-            let mut sticky = vec![Score::ZERO; scores.len()];
-            existing.iter().for_each(|copy| sticky[copy.node] = stickiness);
-            self.note(self.world.unit_of[*first], &sticky, &What::Stickiness);
+        if let (Some(first_member), true) = (members.first(), self.trace.is_some()) {
+            let mut stickiness_deltas = vec![Score::ZERO; scores.len()];
+            existing.iter().for_each(|instance| stickiness_deltas[instance.node] = stickiness);
+            self.trace_deltas(self.ctx.unit_of_resource[*first_member], &stickiness_deltas, &ScoreSource::Stickiness);
         }
-        existing.sort_by_key(|e| (std::cmp::Reverse(e.healthy), std::cmp::Reverse(scores[e.node]), e.number));
-        let sorted: Vec<u32> = existing.iter().map(|copy| copy.number).collect();
-        let mut homeless = Vec::new();
-        let fair = (info.max / slots.nodes().max(1)).max(1);
-        for copy in existing {
+        existing.sort_by_key(|entry| {
+            (std::cmp::Reverse(entry.is_healthy), std::cmp::Reverse(scores[entry.node]), entry.number)
+        });
+        let ranked_numbers: Vec<u32> = existing.iter().map(|instance| instance.number).collect();
+        let mut displaced = Vec::new();
+        let fair_share = (clone_info.max_instances / slots.eligible_node_count().max(1)).max(1);
+        for instance in existing {
             // A better score alone moves a copy only if the better nodes can take all copies that are still to be
             // placed.
-            let own = scores[copy.node] + stickiness;
-            let better = (0..scores.len()).filter(|node| slots.free[*node] > 0 && scores[*node] > own).count();
-            let crowded = slots.taken[copy.node] >= fair;
-            let fits = !self.world.uses_capacity || self.has_room(members[0], copy.node);
+            let current_score = scores[instance.node] + stickiness;
+            let better_node_count =
+                (0..scores.len()).filter(|node| slots.free_by_node[*node] > 0 && scores[*node] > current_score).count();
+            let is_crowded = slots.taken_by_node[instance.node] >= fair_share;
+            let has_capacity = !self.ctx.uses_capacity || self.has_capacity_for(members[0], instance.node);
             // A failed copy goes to the best node like a new one. Copies of an anonymous clone are interchangeable, so
             // there a failed copy may stay.
-            let keeps = copy.healthy || !info.spec.globally_unique;
+            let may_stay = instance.is_healthy || !clone_info.spec.globally_unique;
             // For Pacemaker, each copy asks for itself. Where every node has a copy, that would only renumber them.
-            let asks = self.pacemaker() && self.has_fewer_copies(clone);
-            let content = if asks { better == 0 } else { better < slots.left(info.max) };
-            let stays = keeps && fits && slots.room(info.max, copy.node) && !crowded && content;
-            if stays {
-                copies.push(self.settle(clone, copy.number, copy.node, &mut slots));
+            let decides_alone = self.uses_pacemaker_scoring() && self.has_spare_nodes(clone);
+            let has_no_better_node = if decides_alone {
+                better_node_count == 0
             } else {
-                homeless.push(copy);
+                better_node_count < slots.remaining(clone_info.max_instances)
+            };
+            let should_stay = may_stay
+                && has_capacity
+                && slots.has_free_slot(clone_info.max_instances, instance.node)
+                && !is_crowded
+                && has_no_better_node;
+            if should_stay {
+                instances.push(self.place_instance(clone, instance.number, instance.node, &mut slots));
+            } else {
+                displaced.push(instance);
             }
         }
-        let mut numbers: BTreeSet<u32> = copies.iter().filter_map(|copy| copy.number).collect();
-        numbers.extend(homeless.iter().map(|copy| copy.number));
-        let from: BTreeMap<u32, usize> = homeless.iter().map(|copy| (copy.number, copy.node)).collect();
-        let mut waiting: Vec<u32> = homeless.iter().map(|copy| copy.number).collect();
-        waiting.extend((0..=u32::MAX).filter(|number| !numbers.contains(number)).take(slots.left(info.max)));
-        for number in waiting {
-            let home = from.get(&number).copied();
-            let mut own = self.scores_of_copy(self.world.unit_of[members[0]], &own, &scores, &slots);
-            if let Some(home) = home {
-                own[home] += stickiness;
-                self.leave_to_others(clone, from.values().copied().filter(|node| *node != home), &mut own);
+        let mut used_numbers: BTreeSet<u32> = instances.iter().filter_map(|instance| instance.number).collect();
+        used_numbers.extend(displaced.iter().map(|instance| instance.number));
+        let previous_nodes: BTreeMap<u32, usize> =
+            displaced.iter().map(|instance| (instance.number, instance.node)).collect();
+        let mut pending_numbers: Vec<u32> = displaced.iter().map(|instance| instance.number).collect();
+        pending_numbers.extend(
+            (0..=u32::MAX)
+                .filter(|number| !used_numbers.contains(number))
+                .take(slots.remaining(clone_info.max_instances)),
+        );
+        for number in pending_numbers {
+            let current_node = previous_nodes.get(&number).copied();
+            let mut instance_scores =
+                self.scores_for_next_instance(self.ctx.unit_of_resource[members[0]], &own_scores, &scores, &slots);
+            if let Some(current_node) = current_node {
+                instance_scores[current_node] += stickiness;
+                self.remove_attraction(
+                    clone,
+                    previous_nodes.values().copied().filter(|node| *node != current_node),
+                    &mut instance_scores,
+                );
             }
-            if info.connection.is_some() {
+            if clone_info.connection.is_some() {
                 // No connection can be made from a remote node, so the container prefers a cluster node.
-                for (score, _) in own.iter_mut().zip(&self.world.nodes).filter(|(_, info)| info.reach.is_some()) {
-                    *score += Score::new(-BESIDE_ITS_CONNECTION);
+                for (score, _) in instance_scores
+                    .iter_mut()
+                    .zip(&self.ctx.nodes)
+                    .filter(|(_, node_info)| node_info.remote_access.is_some())
+                {
+                    *score += Score::new(-REMOTE_HOST_PENALTY);
                 }
             }
-            let chosen = (slots.left(info.max) > 0).then(|| self.choose_for(clone, &own, home, &slots)).flatten();
-            match chosen {
-                Some(node) => copies.push(self.settle(clone, number, node, &mut slots)),
+            let chosen_node = (slots.remaining(clone_info.max_instances) > 0)
+                .then(|| self.choose_node_for_instance(clone, &instance_scores, current_node, &slots))
+                .flatten();
+            match chosen_node {
+                Some(node) => instances.push(self.place_instance(clone, number, node, &mut slots)),
                 None => {
-                    if let Some(node) = from.get(&number) {
-                        copies.push(nowhere(number, self.why_not_there(members[0], *node)));
+                    if let Some(node) = previous_nodes.get(&number) {
+                        instances.push(unplaced_instance(number, self.departure_reason(members[0], *node)));
                     }
                 }
             }
         }
-        self.connect_anyway(clone, &copies);
-        let rank = |copy: &Copy| sorted.iter().position(|number| Some(*number) == copy.number).unwrap_or(sorted.len());
-        copies.sort_by_key(|copy| (rank(copy), copy.number));
-        let unit = self.world.unit_of[members[0]];
-        self.filled[unit] = copies.iter().filter_map(|copy| copy.node).collect();
-        copies.sort_by_key(|copy| copy.number);
-        copies
+        self.reserve_connections(clone, &instances);
+        let rank_of = |instance: &PlacedInstance| {
+            ranked_numbers.iter().position(|number| Some(*number) == instance.number).unwrap_or(ranked_numbers.len())
+        };
+        instances.sort_by_key(|instance| (rank_of(instance), instance.number));
+        let unit = self.ctx.unit_of_resource[members[0]];
+        self.clone_node_order[unit] = instances.iter().filter_map(|instance| instance.node).collect();
+        instances.sort_by_key(|instance| instance.number);
+        instances
     }
 
     /// Adds the promotion scores, so that they attract the copies if there are fewer of these than nodes.
-    fn attract(&self, clone: usize, scores: &mut [Score]) {
-        let info = &self.world.clones[clone];
-        if info.bundle.is_none() && info.spec.promotable.is_some() {
+    fn add_promotion_scores(&self, clone: usize, scores: &mut [Score]) {
+        let clone_info = &self.ctx.clones[clone];
+        if clone_info.bundle.is_none() && clone_info.spec.promotable.is_some() {
             for (node, score) in scores.iter_mut().enumerate() {
                 *score += self.promotion_attribute(clone, node, None).unwrap_or(Score::ZERO).max(Score::ZERO);
             }
@@ -218,226 +268,285 @@ impl Placer<'_, '_> {
     }
 
     /// The node for one more copy. If capacity counts, the node must have room for it.
-    fn choose_for(&self, clone: usize, own: &[Score], home: Option<usize>, slots: &Slots) -> Option<usize> {
-        let Some(first) = self.world.clones[clone].members.first().filter(|_| self.world.uses_capacity) else {
-            return slots.choose(self, own, home);
+    fn choose_node_for_instance(
+        &self,
+        clone: usize,
+        own_scores: &[Score],
+        current_node: Option<usize>,
+        slots: &CloneSlots,
+    ) -> Option<usize> {
+        let Some(first_member) = self.ctx.clones[clone].members.first().filter(|_| self.ctx.uses_capacity) else {
+            return slots.choose_node(self, own_scores, current_node);
         };
-        let free = |node: usize| if slots.free[node] > 0 { own[node] } else { Score::NEVER };
-        let own: Vec<Score> = (0..own.len()).map(free).collect();
-        let (parts, roomy) = self.room(self.world.unit_of[*first], &own);
-        let own = add(&own, &parts);
-        let chosen = slots.choose(self, &own, home).filter(|node| !parts[*node].is_never())?;
-        roomy.filter(|roomy| own[*roomy] == own[chosen]).or(Some(chosen))
+        let score_if_free = |node: usize| if slots.free_by_node[node] > 0 { own_scores[node] } else { Score::NEVER };
+        let own_scores: Vec<Score> = (0..own_scores.len()).map(score_if_free).collect();
+        let (deltas, emptiest_node) = self.capacity_bans(self.ctx.unit_of_resource[*first_member], &own_scores);
+        let own_scores = add_scores(&own_scores, &deltas);
+        let chosen_node =
+            slots.choose_node(self, &own_scores, current_node).filter(|node| !deltas[*node].is_never())?;
+        emptiest_node
+            .filter(|emptiest_node| own_scores[*emptiest_node] == own_scores[chosen_node])
+            .or(Some(chosen_node))
     }
 
     /// Reserves a node for the connection of a replica even if its container has no node. Nothing starts there, but the
     /// node counts as that much fuller, as in Pacemaker.
-    fn connect_anyway(&mut self, clone: usize, copies: &[Copy]) {
-        let Some(connection) = self.world.clones[clone].connection else { return };
-        for number in 0..self.world.clones[clone].max as u32 {
-            if copies.iter().any(|copy| copy.number == Some(number) && copy.node.is_some()) {
+    fn reserve_connections(&mut self, clone: usize, instances: &[PlacedInstance]) {
+        let Some(connection) = self.ctx.clones[clone].connection else { return };
+        for number in 0..self.ctx.clones[clone].max_instances as u32 {
+            if instances.iter().any(|instance| instance.number == Some(number) && instance.node.is_some()) {
                 continue;
             }
-            if let Some(node) = self.connected_from(connection, number) {
-                self.take(connection, node);
+            if let Some(node) = self.connection_node_for(connection, number) {
+                self.account_instance(connection, node);
             }
         }
     }
 
     /// Gives a node one copy, with as many members as the node may run.
-    fn settle(&mut self, clone: usize, number: u32, node: usize, slots: &mut Slots) -> Copy {
+    fn place_instance(&mut self, clone: usize, number: u32, node: usize, slots: &mut CloneSlots) -> PlacedInstance {
         slots.take(node);
-        let members = self.world.clones[clone].members.clone();
-        let may = |member: &&usize| {
-            let res = &self.world.res[**member];
-            let base = &self.bases[**member];
-            let score = base.score[node].max(base.retry.as_ref().map_or(Score::NEVER, |retry| retry[node]));
-            res.stopped.is_none() && self.world.admits(score)
+        let members = self.ctx.clones[clone].members.clone();
+        let may_run = |member: &&usize| {
+            let resource_info = &self.ctx.resources[**member];
+            let base_scores = &self.base_scores[**member];
+            let score = base_scores.scores[node]
+                .max(base_scores.retry_scores.as_ref().map_or(Score::NEVER, |retry_scores| retry_scores[node]));
+            resource_info.stop_reason.is_none() && self.ctx.score_allows_placement(score)
         };
         // The node was chosen because the first member may run there.
-        let mut running = 1 + members.iter().skip(1).take_while(may).count();
-        let connection = self.world.clones[clone].connection.filter(|_| self.world.nodes[node].reach.is_some());
-        let from = connection.and_then(|connection| self.connected_from(connection, number));
-        let info = &self.world.clones[clone];
-        for (place, member) in
-            members.iter().take(running).enumerate().filter(|(_, member)| Some(**member) != info.inner)
+        let mut running_members = 1 + members.iter().skip(1).take_while(may_run).count();
+        let connection = self.ctx.clones[clone].connection.filter(|_| self.ctx.nodes[node].remote_access.is_some());
+        let connection_node = connection.and_then(|connection| self.connection_node_for(connection, number));
+        let clone_info = &self.ctx.clones[clone];
+        for (position, member) in members
+            .iter()
+            .take(running_members)
+            .enumerate()
+            .filter(|(_, member)| Some(**member) != clone_info.inner_resource)
         {
-            if place > 0 && self.world.uses_capacity && !self.has_room(*member, node) {
-                running = place;
+            if position > 0 && self.ctx.uses_capacity && !self.has_capacity_for(*member, node) {
+                running_members = position;
                 break;
             }
-            let far = from.filter(|_| Some(*member) == info.connection);
+            let connection_host = connection_node.filter(|_| Some(*member) == clone_info.connection);
             // For Pacemaker, an unmanaged member takes no place where it does not run.
-            let res = &self.world.res[*member];
-            if res.managed || !self.pacemaker() || res.claims.iter().any(|live| live.node == node) {
-                self.take(*member, far.unwrap_or(node));
+            let resource_info = &self.ctx.resources[*member];
+            if resource_info.is_managed
+                || !self.uses_pacemaker_scoring()
+                || resource_info.claims.iter().any(|live_claim| live_claim.node == node)
+            {
+                self.account_instance(*member, connection_host.unwrap_or(node));
             }
         }
-        let why = self.why_copy(members[0], number, node);
-        Copy { number: Some(number), node: Some(node), running, promoted: false, why, pinned: false, from }
+        let reason = self.instance_reason(members[0], number, node);
+        PlacedInstance {
+            number: Some(number),
+            node: Some(node),
+            running_members,
+            is_promoted: false,
+            reason,
+            is_pinned: false,
+            connection_node,
+        }
     }
 
     /// The cluster node that connects to a container on a remote node: the one that is connected already, else one with
     /// few instances.
-    fn connected_from(&self, connection: usize, number: u32) -> Option<usize> {
-        let world = self.world;
-        let may = |node: &usize| world.nodes[*node].fit() && world.nodes[*node].reach.is_none();
-        let now = world.claims_of(connection, Some(number)).iter().map(|live| live.node).find(|node| may(node));
-        let scores = vec![Score::ZERO; world.nodes.len()];
-        now.or_else(|| (0..scores.len()).filter(may).min_by(|a, b| self.compare(*a, *b, &scores, None)))
+    fn connection_node_for(&self, connection: usize, number: u32) -> Option<usize> {
+        let ctx = self.ctx;
+        let can_connect = |node: &usize| ctx.nodes[*node].is_available() && ctx.nodes[*node].remote_access.is_none();
+        let current_node = ctx
+            .claims_of(connection, Some(number))
+            .iter()
+            .map(|live_claim| live_claim.node)
+            .find(|node| can_connect(node));
+        let scores = vec![Score::ZERO; ctx.nodes.len()];
+        current_node
+            .or_else(|| (0..scores.len()).filter(can_connect).min_by(|a, b| self.compare_nodes(*a, *b, &scores, None)))
     }
 
-    fn why_copy(&self, first: usize, number: u32, node: usize) -> Reason {
-        let claims = &self.world.res[first].claims;
-        match claims.iter().find(|live| live.key.instance.number == Some(number)) {
+    fn instance_reason(&self, first_member: usize, number: u32, node: usize) -> Reason {
+        let claims = &self.ctx.resources[first_member].claims;
+        match claims.iter().find(|live_claim| live_claim.key.instance.number == Some(number)) {
             None => Reason::Placed,
-            Some(live) if live.node == node && live.claim.failure.is_some() => {
-                Reason::Recover { node: self.world.nodes[node].id.clone() }
+            Some(live_claim) if live_claim.node == node && live_claim.claim.failure.is_some() => {
+                Reason::Recover { node: self.ctx.nodes[node].id.clone() }
             }
-            Some(live) if live.node == node => Reason::InPlace,
-            Some(live) => self.why_not_there(first, live.node),
+            Some(live_claim) if live_claim.node == node => Reason::InPlace,
+            Some(live_claim) => self.departure_reason(first_member, live_claim.node),
         }
     }
 
     /// Copies with a claim, or with an assignment but no claim yet. One entry per number.
-    fn existing(&self, clone: usize) -> Vec<Existing> {
-        let world = self.world;
-        let info = &world.clones[clone];
-        let mut existing: BTreeMap<u32, Existing> = BTreeMap::new();
-        let elsewhere = |member: usize, live: &Live<'_>| {
-            let claims = info.members.iter().flat_map(|m| world.claims_of(*m, live.key.instance.number));
-            Some(member) == info.connection && claims.into_iter().any(|other| other.node != live.node)
+    fn existing_instances(&self, clone: usize) -> Vec<ExistingInstance> {
+        let ctx = self.ctx;
+        let clone_info = &ctx.clones[clone];
+        let mut existing: BTreeMap<u32, ExistingInstance> = BTreeMap::new();
+        let is_remote_connection = |member: usize, live_claim: &LiveClaim<'_>| {
+            let claims =
+                clone_info.members.iter().flat_map(|sibling| ctx.claims_of(*sibling, live_claim.key.instance.number));
+            Some(member) == clone_info.connection && claims.into_iter().any(|other| other.node != live_claim.node)
         };
-        for &member in &info.members {
-            for live in world.res[member].claims.iter().filter(|live| !elsewhere(member, live)) {
-                let number = live.key.instance.number.unwrap_or(0);
-                if info.spec.globally_unique && number as usize >= info.max {
+        for &member in &clone_info.members {
+            for live_claim in
+                ctx.resources[member].claims.iter().filter(|live_claim| !is_remote_connection(member, live_claim))
+            {
+                let number = live_claim.key.instance.number.unwrap_or(0);
+                if clone_info.spec.globally_unique && number as usize >= clone_info.max_instances {
                     continue;
                 }
-                let left_alone = !world.res[member].managed || world.nodes[live.node].maintenance;
-                let mut pinned = self.pinned_claim(member, live).or_else(|| {
-                    let promoted = live.claim.role == hafen_model::Role::Promoted;
-                    let why = Reason::Unmanaged;
-                    let running = info.members.len();
-                    left_alone.then_some(Copy {
+                let is_left_alone = !ctx.resources[member].is_managed || ctx.nodes[live_claim.node].in_maintenance;
+                let mut pinned_placement = self.pin_for_claim(member, live_claim).or_else(|| {
+                    let is_promoted = live_claim.claim.role == hafen_model::Role::Promoted;
+                    let reason = Reason::Unmanaged;
+                    let running_members = clone_info.members.len();
+                    is_left_alone.then_some(PlacedInstance {
                         number: None,
-                        node: Some(live.node),
-                        running,
-                        promoted,
-                        why,
-                        pinned: true,
-                        from: None,
+                        node: Some(live_claim.node),
+                        running_members,
+                        is_promoted,
+                        reason,
+                        is_pinned: true,
+                        connection_node: None,
                     })
                 });
-                if let Some(copy) = pinned.as_mut() {
-                    copy.number = Some(number);
-                    copy.running = self.running_pinned(clone, number, live.node);
+                if let Some(instance) = pinned_placement.as_mut() {
+                    instance.number = Some(number);
+                    instance.running_members = self.pinned_running_members(clone, number, live_claim.node);
                 }
-                let fit = world.nodes[live.node].fit();
-                let healthy = fit && !live.settling();
+                let is_available = ctx.nodes[live_claim.node].is_available();
+                let is_healthy = is_available && !live_claim.is_ending();
                 existing
                     .entry(number)
-                    .and_modify(|e| {
-                        if (pinned.is_some() && e.pinned.is_none()) || (!world.nodes[e.node].fit() && fit) {
-                            e.node = live.node;
+                    .and_modify(|entry| {
+                        if (pinned_placement.is_some() && entry.pinned_placement.is_none())
+                            || (!ctx.nodes[entry.node].is_available() && is_available)
+                        {
+                            entry.node = live_claim.node;
                         }
-                        e.healthy &= healthy;
-                        e.pinned = e.pinned.take().or(pinned.clone());
+                        entry.is_healthy &= is_healthy;
+                        entry.pinned_placement = entry.pinned_placement.take().or(pinned_placement.clone());
                     })
-                    .or_insert(Existing { number, node: live.node, healthy, pinned });
+                    .or_insert(ExistingInstance { number, node: live_claim.node, is_healthy, pinned_placement });
             }
         }
-        self.assigned_copies(clone, &mut existing);
+        self.add_assigned_instances(clone, &mut existing);
         existing.into_values().collect()
     }
 
     /// How many members of a pinned copy run: those with a claim, and those that may still start.
-    fn running_pinned(&self, clone: usize, number: u32, node: usize) -> usize {
-        let members = &self.world.clones[clone].members;
-        let runs = |member: &&usize| {
-            let res = &self.world.res[**member];
-            let claimed = res.claims.iter().any(|live| live.node == node && live.key.instance.number == Some(number));
-            let may = res.managed && res.stopped.is_none() && self.world.admits(self.bases[**member].score[node]);
-            claimed || may
+    fn pinned_running_members(&self, clone: usize, number: u32, node: usize) -> usize {
+        let members = &self.ctx.clones[clone].members;
+        let counts_as_running = |member: &&usize| {
+            let resource_info = &self.ctx.resources[**member];
+            let has_claim = resource_info
+                .claims
+                .iter()
+                .any(|live_claim| live_claim.node == node && live_claim.key.instance.number == Some(number));
+            let may_start = resource_info.is_managed
+                && resource_info.stop_reason.is_none()
+                && self.ctx.score_allows_placement(self.base_scores[**member].scores[node]);
+            has_claim || may_start
         };
-        members.iter().take_while(runs).count()
+        members.iter().take_while(counts_as_running).count()
     }
 
-    fn assigned_copies(&self, clone: usize, existing: &mut BTreeMap<u32, Existing>) {
-        let world = self.world;
-        let info = &world.clones[clone];
-        let Some(&first) = info.members.first() else { return };
-        let from = hafen_model::InstanceId { resource: world.res[first].id.clone(), number: None };
-        for (id, assigned) in world.assignment.range(from..).take_while(|(id, _)| &id.resource == world.res[first].id) {
-            let (Some(number), Some(&node)) = (id.number, world.node_ids.get(&assigned.to.node)) else { continue };
+    fn add_assigned_instances(&self, clone: usize, existing: &mut BTreeMap<u32, ExistingInstance>) {
+        let ctx = self.ctx;
+        let clone_info = &ctx.clones[clone];
+        let Some(&first_member) = clone_info.members.first() else { return };
+        let range_start = hafen_model::InstanceId { resource: ctx.resources[first_member].id.clone(), number: None };
+        for (id, assignment) in
+            ctx.assignment.range(range_start..).take_while(|(id, _)| &id.resource == ctx.resources[first_member].id)
+        {
+            let (Some(number), Some(&node)) = (id.number, ctx.node_indexes.get(&assignment.to.node)) else { continue };
             // A copy that never ran there may as well start elsewhere.
-            let ran = world.stopped_at(first, node).is_some();
-            if ran && world.nodes[node].fit() && !(info.spec.globally_unique && number as usize >= info.max) {
-                existing.entry(number).or_insert(Existing { number, node, healthy: false, pinned: None });
+            let has_run = ctx.stopped_at(first_member, node).is_some();
+            if has_run
+                && ctx.nodes[node].is_available()
+                && !(clone_info.spec.globally_unique && number as usize >= clone_info.max_instances)
+            {
+                existing.entry(number).or_insert(ExistingInstance {
+                    number,
+                    node,
+                    is_healthy: false,
+                    pinned_placement: None,
+                });
             }
         }
     }
 }
 
-fn nowhere(number: u32, why: Reason) -> Copy {
-    Copy { number: Some(number), node: None, running: 0, promoted: false, why, pinned: false, from: None }
+fn unplaced_instance(number: u32, reason: Reason) -> PlacedInstance {
+    PlacedInstance {
+        number: Some(number),
+        node: None,
+        running_members: 0,
+        is_promoted: false,
+        reason,
+        is_pinned: false,
+        connection_node: None,
+    }
 }
 
 /// How many copies each node can still take.
-struct Slots {
-    free: Vec<usize>,
-    taken: Vec<usize>,
-    given: usize,
-    eligible: usize,
+struct CloneSlots {
+    free_by_node: Vec<usize>,
+    taken_by_node: Vec<usize>,
+    total_taken: usize,
+    eligible_count: usize,
 }
 
-impl Slots {
-    fn new(placer: &Placer<'_, '_>, clone: usize, scores: &[Score], pinned: &[Copy]) -> Self {
-        let world: &World<'_> = placer.world;
-        let per_node = world.clones[clone].per_node;
-        let eligible = |node: usize| world.nodes[node].fit() && world.admits(scores[node]);
+impl CloneSlots {
+    fn new(placer: &Placer<'_, '_>, clone: usize, scores: &[Score], pinned_instances: &[PlacedInstance]) -> Self {
+        let ctx: &PlanContext<'_> = placer.ctx;
+        let per_node = ctx.clones[clone].max_per_node;
+        let is_eligible = |node: usize| ctx.nodes[node].is_available() && ctx.score_allows_placement(scores[node]);
         let mut slots = Self {
-            free: (0..scores.len()).map(|node| if eligible(node) { per_node } else { 0 }).collect(),
-            taken: vec![0; scores.len()],
-            given: 0,
-            eligible: (0..scores.len()).filter(|node| eligible(*node)).count(),
+            free_by_node: (0..scores.len()).map(|node| if is_eligible(node) { per_node } else { 0 }).collect(),
+            taken_by_node: vec![0; scores.len()],
+            total_taken: 0,
+            eligible_count: (0..scores.len()).filter(|node| is_eligible(*node)).count(),
         };
-        pinned.iter().filter_map(|copy| copy.node).for_each(|node| slots.take(node));
+        pinned_instances.iter().filter_map(|instance| instance.node).for_each(|node| slots.take(node));
         slots
     }
 
     /// Excludes the nodes for which `may` is false.
-    fn keep(&mut self, may: impl Fn(usize) -> bool) {
-        for node in 0..self.free.len() {
-            if self.free[node] > 0 && !may(node) {
-                self.free[node] = 0;
-                self.eligible -= 1;
+    fn retain_nodes(&mut self, is_allowed: impl Fn(usize) -> bool) {
+        for node in 0..self.free_by_node.len() {
+            if self.free_by_node[node] > 0 && !is_allowed(node) {
+                self.free_by_node[node] = 0;
+                self.eligible_count -= 1;
             }
         }
     }
 
-    fn nodes(&self) -> usize {
-        self.eligible
+    fn eligible_node_count(&self) -> usize {
+        self.eligible_count
     }
 
     /// How many more copies can be placed.
-    fn left(&self, max: usize) -> usize {
-        max.saturating_sub(self.given).min(self.free.iter().sum())
+    fn remaining(&self, max_instances: usize) -> usize {
+        max_instances.saturating_sub(self.total_taken).min(self.free_by_node.iter().sum())
     }
 
-    fn room(&self, max: usize, node: usize) -> bool {
-        self.given < max && self.free[node] > 0
+    fn has_free_slot(&self, max_instances: usize, node: usize) -> bool {
+        self.total_taken < max_instances && self.free_by_node[node] > 0
     }
 
     fn take(&mut self, node: usize) {
-        self.free[node] = self.free[node].saturating_sub(1);
-        self.taken[node] += 1;
-        self.given += 1;
+        self.free_by_node[node] = self.free_by_node[node].saturating_sub(1);
+        self.taken_by_node[node] += 1;
+        self.total_taken += 1;
     }
 
     /// The node for one more copy.
-    fn choose(&self, placer: &Placer<'_, '_>, scores: &[Score], home: Option<usize>) -> Option<usize> {
-        let may = |node: &usize| self.free[*node] > 0 && (!placer.pacemaker() || !scores[*node].is_never());
-        (0..scores.len()).filter(may).min_by(|a, b| placer.compare(*a, *b, scores, home))
+    fn choose_node(&self, placer: &Placer<'_, '_>, scores: &[Score], current_node: Option<usize>) -> Option<usize> {
+        let is_candidate = |node: &usize| {
+            self.free_by_node[*node] > 0 && (!placer.uses_pacemaker_scoring() || !scores[*node].is_never())
+        };
+        (0..scores.len()).filter(is_candidate).min_by(|a, b| placer.compare_nodes(*a, *b, scores, current_node))
     }
 }

@@ -8,11 +8,11 @@
 //! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then makes room on one node
 //! at a time.
 
-use super::instances::World;
-use super::links::Link;
-use super::needs::enforce;
+use super::instances::PlanContext;
+use super::links::OrderEdge;
+use super::needs::enforce_requirements;
 use super::placer::Placer;
-use super::reservations::{Amounts, Reservation, add_amounts};
+use super::reservations::{CapacityAmounts, Reservation, add_amounts};
 use hafen_model::Scoring;
 use hafen_model::planted::{Planted, planted};
 use std::cmp::Reverse;
@@ -24,77 +24,82 @@ const MAX_TRIES: usize = 32;
 const MAX_REPEATS: usize = 8;
 
 /// Places every unit, and takes back what lacks something it needs. `traced`: the unit that `explain` asks about.
-pub fn solve<'w, 'a>(world: &'w World<'a>, links: &[Link], traced: Option<usize>) -> Placer<'w, 'a> {
-    let mut search = Search { world, links, traced, tries_left: MAX_TRIES };
-    let placer = Placer::new(world, traced);
-    let reserves = world.uses_capacity && world.spec.cluster.scoring == Scoring::Plain;
-    if !reserves || planted(Planted::MovedServiceEvicts) {
-        return search.finish(placer, &[]);
+pub fn solve_placement<'w, 'a>(
+    ctx: &'w PlanContext<'a>,
+    orderings: &[OrderEdge],
+    traced_unit: Option<usize>,
+) -> Placer<'w, 'a> {
+    let mut search = EvictionSearch { ctx, orderings, traced_unit, tries_left: MAX_TRIES };
+    let placer = Placer::new(ctx, traced_unit);
+    let uses_reservations = ctx.uses_capacity && ctx.spec.cluster.scoring == Scoring::Plain;
+    if !uses_reservations || planted(Planted::MovedServiceEvicts) {
+        return search.run_placer(placer, &[]);
     }
-    let present = placer.present_room();
-    let mut best = search.settle(search.finish(placer, &present), present.clone());
-    if best.wanting_room().is_empty() {
+    let current_reservations = placer.current_reservations();
+    let mut best =
+        search.repeat_until_stable(search.run_placer(placer, &current_reservations), current_reservations.clone());
+    if best.units_lacking_capacity().is_empty() {
         return best;
     }
-    let packed = Placer::new(world, None).pack_around(&present);
-    let packed = search.settle(search.place(&packed), packed);
+    let packed = Placer::new(ctx, None).pack_remaining(&current_reservations);
+    let packed = search.repeat_until_stable(search.place_with(&packed), packed);
     if packed.improves_on(&best) {
         best = packed;
     }
-    while let Some(better) = search.make_room(&best) {
+    while let Some(better) = search.evict_for_unplaced(&best) {
         best = better;
     }
-    if best.wanting_room().is_empty() {
+    if best.units_lacking_capacity().is_empty() {
         return best;
     }
     // A placement from scratch may pack better than any change to one node.
-    let fresh = search.place(&[]);
-    if fresh.improves_on(&best) { fresh } else { best }
+    let from_scratch = search.place_with(&[]);
+    if from_scratch.improves_on(&best) { from_scratch } else { best }
 }
 
-struct Search<'w, 'a, 'l> {
-    world: &'w World<'a>,
-    links: &'l [Link],
-    traced: Option<usize>,
+struct EvictionSearch<'w, 'a, 'l> {
+    ctx: &'w PlanContext<'a>,
+    orderings: &'l [OrderEdge],
+    traced_unit: Option<usize>,
     tries_left: usize,
 }
 
-impl<'w, 'a> Search<'w, 'a, '_> {
-    fn place(&self, reserved: &[Reservation]) -> Placer<'w, 'a> {
-        self.finish(Placer::new(self.world, self.traced), reserved)
+impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
+    fn place_with(&self, reservations: &[Reservation]) -> Placer<'w, 'a> {
+        self.run_placer(Placer::new(self.ctx, self.traced_unit), reservations)
     }
 
-    fn finish(&self, mut placer: Placer<'w, 'a>, reserved: &[Reservation]) -> Placer<'w, 'a> {
-        placer.reserve(reserved);
-        placer.run();
-        enforce(&mut placer, self.links);
+    fn run_placer(&self, mut placer: Placer<'w, 'a>, reservations: &[Reservation]) -> Placer<'w, 'a> {
+        placer.reserve(reservations);
+        placer.place_all();
+        enforce_requirements(&mut placer, self.orderings);
         placer
     }
 
     /// Repeats a placement until no instance leaves its reserved room. The next plan then has the same result.
-    fn settle(&self, mut placer: Placer<'w, 'a>, mut reserved: Vec<Reservation>) -> Placer<'w, 'a> {
+    fn repeat_until_stable(&self, mut placer: Placer<'w, 'a>, mut reservations: Vec<Reservation>) -> Placer<'w, 'a> {
         for _ in 0..MAX_REPEATS {
-            let placed = placer.placed_room();
-            if reserved.iter().all(|reservation| placed.binary_search(reservation).is_ok()) {
+            let placed_reservations = placer.placed_reservations();
+            if reservations.iter().all(|reservation| placed_reservations.binary_search(reservation).is_ok()) {
                 break;
             }
-            (placer, reserved) = (self.place(&placed), placed);
+            (placer, reservations) = (self.place_with(&placed_reservations), placed_reservations);
         }
         placer
     }
 
     /// A placement in which more runs than in `present`, because others make room for the most important unit that has
     /// none.
-    fn make_room(&mut self, present: &Placer<'w, 'a>) -> Option<Placer<'w, 'a>> {
-        let placed = present.placed_room();
-        for unit in present.wanting_room() {
+    fn evict_for_unplaced(&mut self, current: &Placer<'w, 'a>) -> Option<Placer<'w, 'a>> {
+        let placed_reservations = current.placed_reservations();
+        for unit in current.units_lacking_capacity() {
             let mut best: Option<Placer<'w, 'a>> = None;
-            for eviction in present.evictions_for(unit, &placed).into_iter().take(self.tries_left) {
+            for eviction in current.evictions_for(unit, &placed_reservations).into_iter().take(self.tries_left) {
                 self.tries_left -= 1;
-                let reserved = eviction.reservations(&placed);
-                let tried = self.settle(self.place(&reserved), reserved);
-                if tried.improves_on(present) && best.as_ref().is_none_or(|best| tried.is_better_than(best)) {
-                    best = Some(tried);
+                let reservations = eviction.reservations(&placed_reservations);
+                let candidate = self.repeat_until_stable(self.place_with(&reservations), reservations);
+                if candidate.improves_on(current) && best.as_ref().is_none_or(|best| candidate.is_better_than(best)) {
+                    best = Some(candidate);
                 }
             }
             if best.is_some() || self.tries_left == 0 {
@@ -112,36 +117,51 @@ struct Eviction {
 }
 
 impl Eviction {
-    fn reservations(&self, placed: &[Reservation]) -> Vec<Reservation> {
-        let staying = placed.iter().filter(|reservation| !self.leaving.contains(reservation));
+    fn reservations(&self, placed_reservations: &[Reservation]) -> Vec<Reservation> {
+        let staying = placed_reservations.iter().filter(|reservation| !self.leaving.contains(reservation));
         staying.chain(&self.arriving).copied().collect()
     }
 }
 
 impl<'a> Placer<'_, 'a> {
     /// The units that lack nothing but room and need it now, the most important one first.
-    fn wanting_room(&self) -> Vec<usize> {
-        let world = self.world;
-        let mut leads: Vec<usize> = self.too_full.keys().filter_map(|unit| self.lead(*unit)).collect();
-        leads.retain(|lead| !world.awaits_fencing(*lead));
-        leads.sort_by_key(|lead| (Reverse(world.priority(*lead)), world.rank(world.unit_of[*lead])));
-        leads.into_iter().map(|lead| world.unit_of[lead]).collect()
+    fn units_lacking_capacity(&self) -> Vec<usize> {
+        let ctx = self.ctx;
+        let mut first_members: Vec<usize> =
+            self.lacking_capacity.keys().filter_map(|unit| self.first_member_of_unit(*unit)).collect();
+        first_members.retain(|first_member| !ctx.awaits_fencing(*first_member));
+        first_members.sort_by_key(|first_member| {
+            (Reverse(ctx.priority(*first_member)), ctx.document_rank(ctx.unit_of_resource[*first_member]))
+        });
+        first_members.into_iter().map(|first_member| ctx.unit_of_resource[first_member]).collect()
     }
 
     /// The ways to make room for a unit on one node, those with the fewest leaving instances first.
-    fn evictions_for(&self, unit: usize, placed: &[Reservation]) -> Vec<Eviction> {
-        let world = self.world;
-        let Some(priority) = self.lead(unit).map(|lead| world.priority(lead)) else { return Vec::new() };
-        let together = self.together(unit, false);
-        let members: BTreeSet<usize> = together.iter().flat_map(|unit| world.members_of_unit(*unit)).collect();
+    fn evictions_for(&self, unit: usize, placed_reservations: &[Reservation]) -> Vec<Eviction> {
+        let ctx = self.ctx;
+        let Some(priority) = self.first_member_of_unit(unit).map(|first_member| ctx.priority(first_member)) else {
+            return Vec::new();
+        };
+        let colocated_units = self.colocated_units(unit, false);
+        let members: BTreeSet<usize> = colocated_units.iter().flat_map(|unit| ctx.members_of_unit(*unit)).collect();
         let mut evictions = Vec::new();
-        for &node in self.too_full.get(&unit).into_iter().flatten() {
-            let mut arriving: Vec<Reservation> = members.iter().map(|&place| Reservation { place, node }).collect();
-            arriving.retain(|reservation| placed.binary_search(reservation).is_err());
-            let mut movable: Vec<Reservation> = placed.iter().filter(|it| it.node == node).copied().collect();
-            movable.retain(|it| !members.contains(&it.place) && self.may_make_room(*it, priority));
-            movable.sort_by_key(|it| (world.priority(it.place), world.runs_on(it.place, node), world.size(it.place)));
-            for leaving in self.enough_of(&movable, &world.amounts(&arriving), node) {
+        for &node in self.lacking_capacity.get(&unit).into_iter().flatten() {
+            let mut arriving: Vec<Reservation> =
+                members.iter().map(|&resource| Reservation { resource, node }).collect();
+            arriving.retain(|reservation| placed_reservations.binary_search(reservation).is_err());
+            let mut movable: Vec<Reservation> =
+                placed_reservations.iter().filter(|reservation| reservation.node == node).copied().collect();
+            movable.retain(|reservation| {
+                !members.contains(&reservation.resource) && self.may_evict(*reservation, priority)
+            });
+            movable.sort_by_key(|reservation| {
+                (
+                    ctx.priority(reservation.resource),
+                    ctx.runs_on(reservation.resource, node),
+                    ctx.total_utilization(reservation.resource),
+                )
+            });
+            for leaving in self.sufficient_selections(&movable, &ctx.total_amounts(&arriving), node) {
                 evictions.push(Eviction { leaving, arriving: arriving.clone() });
             }
         }
@@ -151,21 +171,28 @@ impl<'a> Placer<'_, 'a> {
 
     /// Selections of `movable` that leave room for `demand`: each single instance that is large enough, once for each
     /// size and priority; and the shortest beginning of the list.
-    fn enough_of(&self, movable: &[Reservation], demand: &Amounts<'a>, node: usize) -> Vec<Vec<Reservation>> {
-        let world = self.world;
+    fn sufficient_selections(
+        &self,
+        movable: &[Reservation],
+        demand: &CapacityAmounts<'a>,
+        node: usize,
+    ) -> Vec<Vec<Reservation>> {
+        let ctx = self.ctx;
         let mut selections = Vec::new();
-        let mut seen = BTreeSet::new();
-        for &one in movable {
-            let freed = world.amounts(&[one]);
-            if self.fits(demand, node, Some(&freed)) && seen.insert((world.priority(one.place), freed)) {
-                selections.push(vec![one]);
+        let mut seen_sizes = BTreeSet::new();
+        for &reservation in movable {
+            let freed = ctx.total_amounts(&[reservation]);
+            if self.demand_fits(demand, node, Some(&freed))
+                && seen_sizes.insert((ctx.priority(reservation.resource), freed))
+            {
+                selections.push(vec![reservation]);
             }
         }
-        let mut freed = Amounts::new();
-        for (last, one) in movable.iter().enumerate() {
-            add_amounts(&mut freed, world.utilization(one.place));
-            if self.fits(demand, node, Some(&freed)) {
-                selections.extend((last > 0).then(|| movable[..=last].to_vec()));
+        let mut freed = CapacityAmounts::new();
+        for (last_index, reservation) in movable.iter().enumerate() {
+            add_amounts(&mut freed, ctx.utilization(reservation.resource));
+            if self.demand_fits(demand, node, Some(&freed)) {
+                selections.extend((last_index > 0).then(|| movable[..=last_index].to_vec()));
                 break;
             }
         }
@@ -173,24 +200,30 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Whether an instance may leave for a unit of this priority: it is less important, or another node has room for it.
-    fn may_make_room(&self, Reservation { place, node }: Reservation, priority: i32) -> bool {
-        let world = self.world;
-        let is_pinned = self.placed[world.unit_of[place]].iter().flatten().any(|it| it.pinned && it.node == Some(node));
-        if is_pinned || world.res[place].spec.utilization.is_empty() || world.priority(place) > priority {
+    fn may_evict(&self, Reservation { resource, node }: Reservation, priority: i32) -> bool {
+        let ctx = self.ctx;
+        let is_pinned = self.placements[ctx.unit_of_resource[resource]]
+            .iter()
+            .flatten()
+            .any(|instance| instance.is_pinned && instance.node == Some(node));
+        if is_pinned || ctx.resources[resource].spec.utilization.is_empty() || ctx.priority(resource) > priority {
             return false;
         }
-        let mut others = (0..world.nodes.len()).filter(|other| *other != node);
-        world.priority(place) < priority
-            || others.any(|other| !self.bases[place].score[other].is_never() && self.has_room(place, other))
+        let mut other_nodes = (0..ctx.nodes.len()).filter(|other| *other != node);
+        ctx.priority(resource) < priority
+            || other_nodes.any(|other| {
+                !self.base_scores[resource].scores[other].is_never() && self.has_capacity_for(resource, other)
+            })
     }
 
     /// How many instances have a node, by priority. Those that wait for fencing do not count yet.
     fn count_by_priority(&self) -> BTreeMap<i32, usize> {
-        let world = self.world;
-        let mut counts: BTreeMap<i32, usize> = (0..world.res.len()).map(|place| (world.priority(place), 0)).collect();
-        for Reservation { place, node } in self.placed_room() {
-            if !world.awaits_fencing(place) || world.runs_on(place, node) {
-                *counts.entry(world.priority(place)).or_default() += 1;
+        let ctx = self.ctx;
+        let mut counts: BTreeMap<i32, usize> =
+            (0..ctx.resources.len()).map(|resource| (ctx.priority(resource), 0)).collect();
+        for Reservation { resource, node } in self.placed_reservations() {
+            if !ctx.awaits_fencing(resource) || ctx.runs_on(resource, node) {
+                *counts.entry(ctx.priority(resource)).or_default() += 1;
             }
         }
         counts
@@ -203,43 +236,51 @@ impl<'a> Placer<'_, 'a> {
     /// Whether more runs than in `other`, and every running instance that is given up for that is less important than
     /// one that is gained.
     fn improves_on(&self, other: &Self) -> bool {
-        let (own, others) = (self.count_by_priority(), other.count_by_priority());
-        let Some((gained, _)) = own.iter().rev().find(|(priority, count)| others[*priority] != **count) else {
+        let (own_counts, other_counts) = (self.count_by_priority(), other.count_by_priority());
+        let Some((gained_priority, _)) =
+            own_counts.iter().rev().find(|(priority, count)| other_counts[*priority] != **count)
+        else {
             return false;
         };
-        let (now, before) = (self.count_by_resource(), other.count_by_resource());
-        let mut stopped = (0..now.len()).filter(|place| now[*place] < before[*place] && other.stays(*place));
-        self.places_more_than(other) && stopped.all(|place| self.world.priority(place) < *gained)
+        let (new_counts, old_counts) = (self.count_by_resource(), other.count_by_resource());
+        let mut stopped = (0..new_counts.len())
+            .filter(|resource| new_counts[*resource] < old_counts[*resource] && other.keeps_running(*resource));
+        self.places_more_than(other) && stopped.all(|resource| self.ctx.priority(resource) < *gained_priority)
     }
 
     fn count_by_resource(&self) -> Vec<usize> {
-        let mut counts = vec![0; self.world.res.len()];
-        for Reservation { place, .. } in self.placed_room() {
-            counts[place] += 1;
+        let mut counts = vec![0; self.ctx.resources.len()];
+        for Reservation { resource, .. } in self.placed_reservations() {
+            counts[resource] += 1;
         }
         counts
     }
 
     /// Whether an instance of the resource goes on running where it is.
-    fn stays(&self, place: usize) -> bool {
-        let mut nodes = self.placed[self.world.unit_of[place]].iter().flatten().filter_map(|copy| copy.node);
-        nodes.any(|node| self.world.runs_on(place, node))
+    fn keeps_running(&self, resource: usize) -> bool {
+        let mut nodes =
+            self.placements[self.ctx.unit_of_resource[resource]].iter().flatten().filter_map(|instance| instance.node);
+        nodes.any(|node| self.ctx.runs_on(resource, node))
     }
 
     fn is_better_than(&self, other: &Self) -> bool {
-        self.places_more_than(other) || (!other.places_more_than(self) && self.undisturbed() > other.undisturbed())
+        self.places_more_than(other)
+            || (!other.places_more_than(self) && self.undisturbed_count() > other.undisturbed_count())
     }
 
     /// How many running instances stay where they are.
-    fn undisturbed(&self) -> usize {
-        self.placed_room().iter().filter(|it| self.world.runs_on(it.place, it.node)).count()
+    fn undisturbed_count(&self) -> usize {
+        self.placed_reservations()
+            .iter()
+            .filter(|reservation| self.ctx.runs_on(reservation.resource, reservation.node))
+            .count()
     }
 }
 
-impl<'a> World<'a> {
-    fn amounts(&self, reservations: &[Reservation]) -> Amounts<'a> {
-        let mut amounts = Amounts::new();
-        add_amounts(&mut amounts, reservations.iter().flat_map(|reservation| self.utilization(reservation.place)));
+impl<'a> PlanContext<'a> {
+    fn total_amounts(&self, reservations: &[Reservation]) -> CapacityAmounts<'a> {
+        let mut amounts = CapacityAmounts::new();
+        add_amounts(&mut amounts, reservations.iter().flat_map(|reservation| self.utilization(reservation.resource)));
         amounts
     }
 }

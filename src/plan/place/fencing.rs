@@ -1,6 +1,6 @@
 //! Decides which nodes to fence now, with which level, and from which node.
 //!
-//! Input: the [`World`] and the placements. Output: the attempts to start now, one per node at most.
+//! Input: the [`PlanContext`] and the placements. Output: the attempts to start now, one per node at most.
 //!
 //! Rules:
 //! - Fence only nodes on which a claim or a waiting start depends.
@@ -13,12 +13,14 @@
 //!
 //! Deliberately absent: the judgement of evidence. `State::apply` decides whether an attempt succeeded and counts.
 
-use super::instances::World;
-use super::nodes::{Ability, Class, is_watchdog};
-use super::score::has_alternative_to;
+use super::instances::PlanContext;
+use super::nodes::{FenceMethod, NodeAvailability, is_watchdog};
+use super::score::has_other_eligible_node;
 use crate::Verdict;
 use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
-use hafen_state::{Assigned, Attempt, ClaimKey, FenceOutcome, OverrideKind, PAUSE_BETWEEN_CYCLES_MS, Scope};
+use hafen_state::{
+    AssignedPlacement, ClaimKey, FenceAttempt, FenceOutcome, OverrideKind, OverrideScope, PAUSE_BETWEEN_CYCLES_MS,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,207 +42,245 @@ pub struct FenceDecision {
     pub reason: String,
 }
 
-pub fn decide(world: &World<'_>, placements: &BTreeMap<InstanceId, Option<Assigned>>) -> Vec<FenceDecision> {
-    let lost = |node: &usize| world.nodes[*node].unclean() && world.nodes[*node].ability == Ability::Attempt;
-    if !(0..world.nodes.len()).any(|node| lost(&node)) {
+pub fn decide_fencing(
+    ctx: &PlanContext<'_>,
+    placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
+) -> Vec<FenceDecision> {
+    let is_fenceable =
+        |node: &usize| ctx.nodes[*node].is_unclean() && ctx.nodes[*node].fence_method == FenceMethod::Device;
+    if !(0..ctx.nodes.len()).any(|node| is_fenceable(&node)) {
         return Vec::new();
     }
-    let depends = Depends::new(world, placements);
-    let doubts = Doubts::new(world);
-    (0..world.nodes.len())
-        .filter(lost)
-        .filter_map(|node| attempt(world, &depends, &doubts, node, needed(world, &depends, node)?))
+    let dependencies = NodeDependencies::new(ctx, placements);
+    let doubtful_devices = DoubtfulDevices::new(ctx);
+    (0..ctx.nodes.len())
+        .filter(is_fenceable)
+        .filter_map(|node| {
+            next_attempt(ctx, &dependencies, &doubtful_devices, node, fencing_reason(ctx, &dependencies, node)?)
+        })
         .collect()
 }
 
 /// Devices whose "off" is no evidence, and why.
-struct Doubts {
+struct DoubtfulDevices {
     untrusted: BTreeMap<DeviceId, String>,
     /// The untrusted devices that may switch off another node's machine.
-    shared: BTreeMap<DeviceId, String>,
+    shared_devices: BTreeMap<DeviceId, String>,
 }
 
-impl Doubts {
-    fn new(world: &World<'_>) -> Self {
-        let untrusted = world.state.untrusted_devices();
-        let shared = if untrusted.is_empty() { BTreeMap::new() } else { world.spec.shared_devices() };
-        Self { untrusted, shared }
+impl DoubtfulDevices {
+    fn new(ctx: &PlanContext<'_>) -> Self {
+        let untrusted = ctx.state.untrusted_devices();
+        let shared_devices = if untrusted.is_empty() { BTreeMap::new() } else { ctx.spec.shared_devices() };
+        Self { untrusted, shared_devices }
     }
 }
 
 /// All nodes that must be proven off by a fencing attempt, even if no attempt can start now.
-pub fn victims(world: &World<'_>, placements: &BTreeMap<InstanceId, Option<Assigned>>) -> BTreeSet<NodeId> {
-    let lost = |node: &usize| world.nodes[*node].unclean() && world.nodes[*node].ability == Ability::Attempt;
-    if !(0..world.nodes.len()).any(|node| lost(&node)) {
+pub fn nodes_to_fence(
+    ctx: &PlanContext<'_>,
+    placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
+) -> BTreeSet<NodeId> {
+    let is_fenceable =
+        |node: &usize| ctx.nodes[*node].is_unclean() && ctx.nodes[*node].fence_method == FenceMethod::Device;
+    if !(0..ctx.nodes.len()).any(|node| is_fenceable(&node)) {
         return BTreeSet::new();
     }
-    let depends = Depends::new(world, placements);
-    (0..world.nodes.len())
-        .filter(lost)
-        .filter(|node| needed(world, &depends, *node).is_some())
-        .map(|node| world.nodes[node].id.clone())
+    let dependencies = NodeDependencies::new(ctx, placements);
+    (0..ctx.nodes.len())
+        .filter(is_fenceable)
+        .filter(|node| fencing_reason(ctx, &dependencies, *node).is_some())
+        .map(|node| ctx.nodes[node].id.clone())
         .collect()
 }
 
 /// Silent nodes that must be proven off because something depends on them. Any kind of evidence counts.
-pub fn awaited(world: &World<'_>, placements: &BTreeMap<InstanceId, Option<Assigned>>) -> BTreeSet<NodeId> {
-    let silent = |node: &usize| world.nodes[*node].class == Class::Suspect;
-    if !(0..world.nodes.len()).any(|node| silent(&node)) {
+pub fn awaited_nodes(
+    ctx: &PlanContext<'_>,
+    placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
+) -> BTreeSet<NodeId> {
+    let is_silent = |node: &usize| ctx.nodes[*node].availability == NodeAvailability::Suspect;
+    if !(0..ctx.nodes.len()).any(|node| is_silent(&node)) {
         return BTreeSet::new();
     }
-    let depends = Depends::new(world, placements);
+    let dependencies = NodeDependencies::new(ctx, placements);
     // A node for which fencing was requested is awaited too, even if nothing depends on it.
-    let asked = |node: usize| world.state.fence_asked(world.nodes[node].id).is_some();
-    let waited = |node: &usize| asked(*node) || needed(world, &depends, *node).is_some();
-    let needed = (0..world.nodes.len()).filter(silent).filter(waited);
-    needed.map(|node| world.nodes[node].id.clone()).collect()
+    let is_requested = |node: usize| ctx.state.fence_request_reason(ctx.nodes[node].id).is_some();
+    let is_awaited = |node: &usize| is_requested(*node) || fencing_reason(ctx, &dependencies, *node).is_some();
+    let awaited = (0..ctx.nodes.len()).filter(is_silent).filter(is_awaited);
+    awaited.map(|node| ctx.nodes[node].id.clone()).collect()
 }
 
 /// What depends on each node. Collected in one pass.
-struct Depends<'a> {
+struct NodeDependencies<'a> {
     /// A claim on the node that another node could take over.
-    held: Vec<Option<&'a ClaimKey>>,
+    movable_claim: Vec<Option<&'a ClaimKey>>,
     /// A resource that is to start, but the node has not reported whether it runs there.
-    waits: Vec<Option<usize>>,
+    waiting_resource: Vec<Option<usize>>,
     /// How many claims the node holds.
-    load: Vec<usize>,
+    claim_count: Vec<usize>,
 }
 
-impl<'a> Depends<'a> {
-    fn new(world: &World<'a>, placements: &BTreeMap<InstanceId, Option<Assigned>>) -> Self {
-        let count = world.nodes.len();
-        let mut depends = Self { held: vec![None; count], waits: vec![None; count], load: vec![0; count] };
-        for (place, res) in world.res.iter().enumerate() {
-            for live in &res.claims {
-                depends.load[live.node] += 1;
-                if depends.held[live.node].is_none()
-                    && world.nodes[live.node].unclean()
-                    && has_alternative_to(world, place, live.node)
+impl<'a> NodeDependencies<'a> {
+    fn new(ctx: &PlanContext<'a>, placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>) -> Self {
+        let node_count = ctx.nodes.len();
+        let mut dependencies = Self {
+            movable_claim: vec![None; node_count],
+            waiting_resource: vec![None; node_count],
+            claim_count: vec![0; node_count],
+        };
+        for (resource, resource_info) in ctx.resources.iter().enumerate() {
+            for live_claim in &resource_info.claims {
+                dependencies.claim_count[live_claim.node] += 1;
+                if dependencies.movable_claim[live_claim.node].is_none()
+                    && ctx.nodes[live_claim.node].is_unclean()
+                    && has_other_eligible_node(ctx, resource, live_claim.node)
                 {
-                    depends.held[live.node] = Some(live.key);
+                    dependencies.movable_claim[live_claim.node] = Some(live_claim.key);
                 }
             }
         }
-        world.removed.iter().for_each(|live| depends.load[live.node] += 1);
-        for place in waiting_resources(world, placements) {
-            for node in &world.res[place].unprobed {
-                depends.waits[*node].get_or_insert(place);
+        ctx.orphan_claims.iter().for_each(|live_claim| dependencies.claim_count[live_claim.node] += 1);
+        for resource in waiting_resources(ctx, placements) {
+            for node in &ctx.resources[resource].unprobed_nodes {
+                dependencies.waiting_resource[*node].get_or_insert(resource);
             }
         }
-        depends
+        dependencies
     }
 }
 
 /// Why a node must be proven off; None: nothing depends on it.
-fn needed(world: &World<'_>, depends: &Depends<'_>, node: usize) -> Option<String> {
-    let info = &world.nodes[node];
-    if let Some(why) = &info.doomed {
-        return Some(why.clone());
+fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &NodeDependencies<'_>, node: usize) -> Option<String> {
+    let node_info = &ctx.nodes[node];
+    if let Some(reason) = &node_info.fence_reason {
+        return Some(reason.clone());
     }
-    let silent = || info.state.and_then(|state| state.suspicion.as_ref()).map_or("not heard", |s| &s.reason);
-    match world.spec.cluster.fencing.when {
-        FenceWhen::Always => return Some(silent().to_owned()),
+    let suspicion_reason = || {
+        node_info.state.and_then(|state| state.suspicion.as_ref()).map_or("not heard", |suspicion| &suspicion.reason)
+    };
+    match ctx.spec.cluster.fencing.when {
+        FenceWhen::Always => return Some(suspicion_reason().to_owned()),
         FenceWhen::Needed => {}
     }
-    if let Some(state) = info.state
-        && state.burnt.contains(&state.incarnation.boot)
+    if let Some(state) = node_info.state
+        && state.fenced_boots.contains(&state.incarnation.boot)
     {
         return Some("it was proven off, but sends heartbeats".into());
     }
-    if let Some(key) = depends.held[node] {
-        return Some(format!("{}; it may run {}", silent(), key.instance));
+    if let Some(key) = dependencies.movable_claim[node] {
+        return Some(format!("{}; it may run {}", suspicion_reason(), key.instance));
     }
-    let place = depends.waits[node]?;
-    Some(format!("{}; {} cannot start before it is certain that it does not run there", silent(), world.res[place].id))
+    let resource = dependencies.waiting_resource[node]?;
+    Some(format!(
+        "{}; {} cannot start before it is certain that it does not run there",
+        suspicion_reason(),
+        ctx.resources[resource].id
+    ))
 }
 
 /// Resources with an instance that should start.
-fn waiting_resources(world: &World<'_>, placements: &BTreeMap<InstanceId, Option<Assigned>>) -> BTreeSet<usize> {
+fn waiting_resources(
+    ctx: &PlanContext<'_>,
+    placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
+) -> BTreeSet<usize> {
     let mut waiting = BTreeSet::new();
     for (id, assigned) in placements {
-        let (Some(&place), Some(assigned)) = (world.res_ids.get(&id.resource), assigned) else { continue };
-        let there = world.claims_of(place, id.number).iter().any(|live| live.key.node == assigned.node);
-        if !there && world.res[place].managed {
-            waiting.insert(place);
+        let (Some(&resource), Some(assigned)) = (ctx.resource_indexes.get(&id.resource), assigned) else { continue };
+        let has_claim_there =
+            ctx.claims_of(resource, id.number).iter().any(|live_claim| live_claim.key.node == assigned.node);
+        if !has_claim_there && ctx.resources[resource].is_managed {
+            waiting.insert(resource);
         }
     }
     waiting
 }
 
-fn attempt(
-    world: &World<'_>,
-    depends: &Depends<'_>,
-    doubts: &Doubts,
+fn next_attempt(
+    ctx: &PlanContext<'_>,
+    dependencies: &NodeDependencies<'_>,
+    doubtful_devices: &DoubtfulDevices,
     node: usize,
     reason: String,
 ) -> Option<FenceDecision> {
-    let info = &world.nodes[node];
-    let state = info.state?;
-    let now_ms = world.state.now_ms;
+    let node_info = &ctx.nodes[node];
+    let state = node_info.state?;
+    let now_ms = ctx.state.now_ms;
     let boot = &state.incarnation.boot;
-    let kept = state.document.as_ref();
-    let levels = kept.map(|kept| &kept.node.fencing).or(info.document.map(|document| &document.fencing))?;
-    let tried: Vec<&Attempt> =
-        world.state.attempts.values().filter(|a| &a.node == info.id && &a.boot == boot).collect();
-    if tried.iter().any(|attempt| is_open(world, attempt)) {
+    let stored_document = state.document.as_ref();
+    let levels = stored_document
+        .map(|stored_document| &stored_document.node.fencing)
+        .or(node_info.document.map(|document| &document.fencing))?;
+    let attempts: Vec<&FenceAttempt> =
+        ctx.state.attempts.values().filter(|attempt| &attempt.node == node_info.id && &attempt.boot == boot).collect();
+    if attempts.iter().any(|attempt| is_attempt_open(ctx, attempt)) {
         return None;
     }
     // This level already reported this boot as off, but the boot was not proven off. A second try would prove nothing
     // either.
-    let lied = |level: usize| {
-        tried.iter().any(|attempt| attempt.level as usize == level && attempt.outcome == Some(FenceOutcome::Off))
+    let already_reported_off = |level: usize| {
+        attempts.iter().any(|attempt| attempt.level as usize == level && attempt.outcome == Some(FenceOutcome::Off))
     };
-    let tested = tested(world, info.id);
-    let usable = |level: usize| {
+    let level_under_test = tested_level(ctx, node_info.id);
+    let is_usable = |level: usize| {
         let devices = &levels[level];
-        tested.is_none_or(|tested| tested == level)
-            && !lied(level)
+        level_under_test.is_none_or(|level_under_test| level_under_test == level)
+            && !already_reported_off(level)
             && !devices.is_empty()
-            && !devices.iter().any(|device| doubts.shared.contains_key(device))
-            && !devices.iter().all(|d| is_watchdog(world.spec, kept.map(|k| &k.devices), d))
+            && !devices.iter().any(|device| doubtful_devices.shared_devices.contains_key(device))
+            && !devices
+                .iter()
+                .all(|device| is_watchdog(ctx.spec, stored_document.map(|document| &document.devices), device))
     };
     // The position of a level in one round through all levels: trusted levels first.
-    let turn = |level: usize| {
-        let doubted = levels.get(level).is_some_and(|all| all.iter().any(|d| doubts.untrusted.contains_key(d)));
-        (doubted, level)
+    let level_rank = |level: usize| {
+        let is_untrusted = levels
+            .get(level)
+            .is_some_and(|devices| devices.iter().any(|device| doubtful_devices.untrusted.contains_key(device)));
+        (is_untrusted, level)
     };
-    let mut round: Vec<usize> = (0..levels.len()).filter(|level| usable(*level)).collect();
-    round.sort_by_key(|level| turn(*level));
-    let last = tried.last();
+    let mut ordered_levels: Vec<usize> = (0..levels.len()).filter(|level| is_usable(*level)).collect();
+    ordered_levels.sort_by_key(|level| level_rank(*level));
+    let last_attempt = attempts.last();
     // If the executor was lost during an attempt, the attempt says nothing about the level. Another executor tries the
     // same level at once.
-    let lost = |attempt: &&&Attempt| attempt.outcome.is_none() && now_ms < attempt.deadline_ms;
-    let next = match (tested, last) {
-        (Some(_), _) | (None, None) => round.first(),
-        (None, Some(last)) => {
-            let (again, last) = (lost(&last), turn(last.level as usize));
-            round.iter().find(|level| turn(**level) > last || (again && turn(**level) == last))
+    let lost_its_executor = |attempt: &&&FenceAttempt| attempt.outcome.is_none() && now_ms < attempt.deadline_ms;
+    let next_level = match (level_under_test, last_attempt) {
+        (Some(_), _) | (None, None) => ordered_levels.first(),
+        (None, Some(last_attempt)) => {
+            let (retries_level, last_rank) =
+                (lost_its_executor(&last_attempt), level_rank(last_attempt.level as usize));
+            ordered_levels
+                .iter()
+                .find(|level| level_rank(**level) > last_rank || (retries_level && level_rank(**level) == last_rank))
         }
     };
-    let level = match (next, last) {
+    let level = match (next_level, last_attempt) {
         (Some(level), _) => *level,
         (None, None) => return None,
-        (None, Some(last)) => {
-            let ended_ms = if last.outcome.is_some() { last.ended_ms } else { last.deadline_ms };
+        (None, Some(last_attempt)) => {
+            let ended_ms =
+                if last_attempt.outcome.is_some() { last_attempt.ended_ms } else { last_attempt.deadline_ms };
             if now_ms < ended_ms.saturating_add(PAUSE_BETWEEN_CYCLES_MS) {
                 return None;
             }
-            *round.first()?
+            *ordered_levels.first()?
         }
     };
-    let failed =
-        tried.iter().rev().find(|attempt| attempt.level as usize == level).map(|attempt| &attempt.executor_node);
-    let executor = executor(world, depends, node, failed, &levels[level])?;
-    let policy = &world.spec.cluster.fencing;
-    let recent = state.fenced_ms.iter().filter(|at| at.saturating_add(HOUR_MS) > now_ms).count();
-    let action = if recent >= policy.max_fences as usize { FencingAction::Off } else { policy.action };
+    let failed_executor =
+        attempts.iter().rev().find(|attempt| attempt.level as usize == level).map(|attempt| &attempt.executor_node);
+    let executor = choose_executor(ctx, dependencies, node, failed_executor, &levels[level])?;
+    let policy = &ctx.spec.cluster.fencing;
+    let recent_fencings =
+        state.fence_times_ms.iter().filter(|fenced_ms| fenced_ms.saturating_add(HOUR_MS) > now_ms).count();
+    let action = if recent_fencings >= policy.max_fences as usize { FencingAction::Off } else { policy.action };
     Some(FenceDecision {
-        node: info.id.clone(),
+        node: node_info.id.clone(),
         boot: boot.clone(),
         level: level as u32,
         devices: levels[level].clone(),
-        executor: world.nodes[executor].id.clone(),
-        executor_incarnation: world.nodes[executor].state?.incarnation.clone(),
+        executor: ctx.nodes[executor].id.clone(),
+        executor_incarnation: ctx.nodes[executor].state?.incarnation.clone(),
         action,
         timeout_ms: policy.timeout.as_millis() as u64,
         reason,
@@ -248,92 +288,104 @@ fn attempt(
 }
 
 /// The level that an operator wants to test.
-fn tested(world: &World<'_>, node: &NodeId) -> Option<usize> {
-    world.state.overrides.values().find_map(|o| match (&o.scope, &o.kind) {
-        (Scope::Node(name), OverrideKind::TestFence { level }) if name == node => Some(*level as usize),
-        (Scope::Node(_) | Scope::Resource(_) | Scope::Cluster, _) => None,
+fn tested_level(ctx: &PlanContext<'_>, node: &NodeId) -> Option<usize> {
+    ctx.state.overrides.values().find_map(|override_entry| match (&override_entry.scope, &override_entry.kind) {
+        (OverrideScope::Node(name), OverrideKind::TestFence { level }) if name == node => Some(*level as usize),
+        (OverrideScope::Node(_) | OverrideScope::Resource(_) | OverrideScope::Cluster, _) => None,
     })
 }
 
 /// The verdict for instances on a node that is to be fenced.
-pub fn waits_for(world: &World<'_>, node: usize) -> Verdict {
-    let info = &world.nodes[node];
-    let boot = info.state.map(|state| &state.incarnation.boot);
-    let tried = || world.state.attempts.values().filter(|a| &a.node == info.id && Some(&a.boot) == boot);
-    let last = tried().next_back();
-    let node = info.id.clone();
-    if last.is_none()
-        && let Some(why) = only_shared(world, info.id)
+pub fn fencing_verdict(ctx: &PlanContext<'_>, node: usize) -> Verdict {
+    let node_info = &ctx.nodes[node];
+    let boot = node_info.state.map(|state| &state.incarnation.boot);
+    let attempts =
+        || ctx.state.attempts.values().filter(|attempt| &attempt.node == node_info.id && Some(&attempt.boot) == boot);
+    let last_attempt = attempts().next_back();
+    let node = node_info.id.clone();
+    if last_attempt.is_none()
+        && let Some(reason) = shared_devices_reason(ctx, node_info.id)
     {
-        return Verdict::Blocked(Reason::FencingFailed { node, why });
+        return Verdict::Blocked(Reason::FencingFailed { node, why: reason });
     }
-    match last.and_then(|last| last.outcome.as_ref()) {
-        Some(FenceOutcome::Failed(why) | FenceOutcome::Unknown(why)) => {
-            Verdict::Blocked(Reason::FencingFailed { node, why: why.clone() })
+    match last_attempt.and_then(|last_attempt| last_attempt.outcome.as_ref()) {
+        Some(FenceOutcome::Failed(reason) | FenceOutcome::Unknown(reason)) => {
+            Verdict::Blocked(Reason::FencingFailed { node, why: reason.clone() })
         }
         Some(FenceOutcome::Off) | None => Verdict::Wait(Reason::Fencing { node }),
     }
 }
 
 /// Why no attempt is made, if every level of the node may switch off another node's machine.
-fn only_shared(world: &World<'_>, node: &NodeId) -> Option<String> {
-    let doubts = Doubts::new(world);
-    let levels = &world.spec.nodes.get(node)?.fencing;
-    let shared = |level: &Vec<DeviceId>| {
-        level.iter().find_map(|device| Some(format!("{device} is not used: {}", doubts.shared.get(device)?)))
+fn shared_devices_reason(ctx: &PlanContext<'_>, node: &NodeId) -> Option<String> {
+    let doubtful_devices = DoubtfulDevices::new(ctx);
+    let levels = &ctx.spec.nodes.get(node)?.fencing;
+    let shared_device_of = |level: &Vec<DeviceId>| {
+        level
+            .iter()
+            .find_map(|device| Some(format!("{device} is not used: {}", doubtful_devices.shared_devices.get(device)?)))
     };
-    levels.iter().map(shared).collect::<Option<Vec<String>>>()?.into_iter().next()
+    levels.iter().map(shared_device_of).collect::<Option<Vec<String>>>()?.into_iter().next()
 }
 
 /// Whether an attempt may still succeed: it has no result yet, its deadline has not passed, and its executor is still
 /// there.
-pub fn is_open(world: &World<'_>, attempt: &Attempt) -> bool {
-    let there = world.node_ids.get(&attempt.executor_node).is_some_and(|node| {
-        let info = &world.nodes[*node];
-        info.class == Class::Online && info.state.is_some_and(|state| state.incarnation == attempt.executor)
+pub fn is_attempt_open(ctx: &PlanContext<'_>, attempt: &FenceAttempt) -> bool {
+    let is_executor_online = ctx.node_indexes.get(&attempt.executor_node).is_some_and(|node| {
+        let node_info = &ctx.nodes[*node];
+        node_info.availability == NodeAvailability::Online
+            && node_info.state.is_some_and(|state| state.incarnation == attempt.executor)
     });
-    attempt.outcome.is_none() && world.state.now_ms < attempt.deadline_ms && there
+    attempt.outcome.is_none() && ctx.state.now_ms < attempt.deadline_ms && is_executor_online
 }
 
 /// Chooses the executor, the node that runs the fence agents.
 ///
 /// It is never the victim. The planner prefers a node that is not to be fenced itself, did not fail with this level
 /// before, has no failed checks of these devices, runs resources, and holds few claims, in this order.
-fn executor(
-    world: &World<'_>,
-    depends: &Depends<'_>,
+fn choose_executor(
+    ctx: &PlanContext<'_>,
+    dependencies: &NodeDependencies<'_>,
     victim: usize,
-    failed: Option<&NodeId>,
+    failed_executor: Option<&NodeId>,
     devices: &[DeviceId],
 ) -> Option<usize> {
-    (0..world.nodes.len()).filter(|node| *node != victim && world.nodes[*node].class == Class::Online).min_by_key(
-        |node| {
-            let info = &world.nodes[*node];
-            let bad =
-                info.state.is_some_and(|state| devices.iter().any(|device| state.bad_devices.contains_key(device)));
-            (info.doomed.is_some(), failed == Some(info.id), bad, !info.may_have_run, depends.load[*node], *node)
-        },
-    )
+    (0..ctx.nodes.len())
+        .filter(|node| *node != victim && ctx.nodes[*node].availability == NodeAvailability::Online)
+        .min_by_key(|node| {
+            let node_info = &ctx.nodes[*node];
+            let has_failed_checks = node_info
+                .state
+                .is_some_and(|state| devices.iter().any(|device| state.bad_devices.contains_key(device)));
+            (
+                node_info.fence_reason.is_some(),
+                failed_executor == Some(node_info.id),
+                has_failed_checks,
+                !node_info.can_run_resources,
+                dependencies.claim_count[*node],
+                *node,
+            )
+        })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::assign;
-    use crate::testing::World;
+    use crate::testing::TestCluster;
     use hafen_state::SECTIONS_LEVEL;
     use std::sync::Arc;
 
     /// The devices of the first attempt against n2, which runs db and has two levels.
-    fn first(change: impl FnOnce(&mut World)) -> Option<Vec<DeviceId>> {
-        let mut w = World::new(&["n1", "n2", "n3"]);
-        w.resources(&["db"]).runs(&["db@n2"]);
+    fn first_attempt_devices(change: impl FnOnce(&mut TestCluster)) -> Option<Vec<DeviceId>> {
+        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
+        w.add_resources(&["db"]).add_running(&["db@n2"]);
         w.state.feature_level = SECTIONS_LEVEL;
-        let second = w.spec.devices["pdu-n2"].clone();
-        w.spec.devices.insert("bmc-n2".into(), second);
+        let second_device = w.spec.devices["pdu-n2"].clone();
+        w.spec.devices.insert("bmc-n2".into(), second_device);
         w.spec.nodes.get_mut("n2").unwrap().fencing = vec![vec!["pdu-n2".into()], vec!["bmc-n2".into()]];
         change(&mut w);
-        w.document("n2");
+        w.sync_document("n2");
         w.suspect("n2");
         w.state.specs.insert(Default::default(), Arc::new(w.spec.clone()));
         let (revision, accepted_at) = (hafen_model::Revision::new("a".repeat(40)), w.state.index);
@@ -343,29 +395,29 @@ mod tests {
         assign(&w.spec, &w.state).fence.into_iter().next().map(|decision| decision.devices)
     }
 
-    fn distrust(w: &mut World, devices: &[&str]) {
-        let lies = devices.iter().map(|name| (DeviceId::new(*name), "it reads off".to_owned()));
-        w.state.distrusted.insert("n3".into(), lies.collect());
+    fn distrust(w: &mut TestCluster, devices: &[&str]) {
+        let distrusted = devices.iter().map(|name| (DeviceId::new(*name), "it reads off".to_owned()));
+        w.state.distrusted_devices.insert("n3".into(), distrusted.collect());
     }
 
     #[test]
-    fn a_level_that_is_trusted_comes_first_and_another_is_better_than_none() {
-        assert_eq!(first(|_| {}), Some(vec!["pdu-n2".into()]));
-        assert_eq!(first(|w| distrust(w, &["pdu-n2"])), Some(vec!["bmc-n2".into()]));
-        assert_eq!(first(|w| distrust(w, &["pdu-n2", "bmc-n2"])), Some(vec!["pdu-n2".into()]));
+    fn trusted_levels_come_first_and_untrusted_ones_are_the_fallback() {
+        assert_eq!(first_attempt_devices(|_| {}), Some(vec!["pdu-n2".into()]));
+        assert_eq!(first_attempt_devices(|w| distrust(w, &["pdu-n2"])), Some(vec!["bmc-n2".into()]));
+        assert_eq!(first_attempt_devices(|w| distrust(w, &["pdu-n2", "bmc-n2"])), Some(vec!["pdu-n2".into()]));
     }
 
     /// A cluster may still run a manifest that was accepted before such devices were refused.
     #[test]
     fn a_device_that_switches_another_nodes_machine_is_never_used() {
-        let copied = |w: &mut World, names: &[&str]| {
+        let share_address = |w: &mut TestCluster, names: &[&str]| {
             for name in names {
                 let device = w.spec.devices.get_mut(*name).unwrap();
                 device.agent = "fence_ipmilan".into();
                 device.params.insert("ip".into(), "192.0.2.21".into());
             }
         };
-        assert_eq!(first(|w| copied(w, &["pdu-n1", "pdu-n2"])), Some(vec!["bmc-n2".into()]));
-        assert_eq!(first(|w| copied(w, &["pdu-n1", "pdu-n2", "bmc-n2"])), None);
+        assert_eq!(first_attempt_devices(|w| share_address(w, &["pdu-n1", "pdu-n2"])), Some(vec!["bmc-n2".into()]));
+        assert_eq!(first_attempt_devices(|w| share_address(w, &["pdu-n1", "pdu-n2", "bmc-n2"])), None);
     }
 }

@@ -7,65 +7,80 @@
 //! Input: the claims of a plain resource, or one claim of a clone. Output: the copy that is kept, and why; None: the
 //! scores decide.
 
-use super::instances::{Live, Res, World};
-use super::nodes::{Ability, Unfit};
-use super::placer::{Copy, Placer};
-use super::score::{What, has_alternative_to, parts, sticky_node};
+use super::instances::{LiveClaim, PlanContext, ResourceInfo};
+use super::nodes::{FenceMethod, UnavailableReason};
+use super::placer::{PlacedInstance, Placer};
+use super::score::{ScoreSource, has_other_eligible_node, sticky_node, visit_score_parts};
 use hafen_model::{ActionKind, ExecStatus, FenceWhen, MultipleActive, Reason, Role, Score};
 use hafen_state::{OverrideKind, Phase, SECTIONS_LEVEL};
 
-impl Res<'_> {
+impl ResourceInfo<'_> {
     /// Whether the resource can migrate live, and the log knows how to handle a failed migration (`state::migration`).
-    pub fn moves_live(&self, world: &World<'_>) -> bool {
-        let known = world.state.feature_level >= SECTIONS_LEVEL && !world.outline;
-        known && self.spec.migratable && self.clone.is_none()
+    pub fn can_migrate_live(&self, ctx: &PlanContext<'_>) -> bool {
+        let is_supported = ctx.state.feature_level >= SECTIONS_LEVEL && !ctx.pacemaker_preview;
+        is_supported && self.spec.migratable && self.clone.is_none()
     }
 }
 
-impl World<'_> {
+impl PlanContext<'_> {
     /// Whether to ignore a ban that comes only from a failed live migration. It is ignored if the resource runs on no
     /// other node, because a failed migration is no reason to leave a resource stopped.
-    pub fn is_forgiven(&self, place: usize, node: usize, what: &What<'_>) -> bool {
-        let res = &self.res[place];
-        let of_move = || res.history.iter().any(|(at, record)| *at == node && record.is_of_move());
-        matches!(what, What::StartFailed { .. } | What::Threshold(_))
-            && res.moves_live(self)
-            && !res.claims.iter().any(|live| live.node != node && self.runs_still(live))
-            && of_move()
+    pub fn is_ban_waived(&self, resource: usize, node: usize, source: &ScoreSource<'_>) -> bool {
+        let resource_info = &self.resources[resource];
+        let had_failed_migration = || {
+            resource_info.history.iter().any(|(record_node, record)| *record_node == node && record.is_migration_ban())
+        };
+        matches!(source, ScoreSource::StartFailed { .. } | ScoreSource::FailureThreshold(_))
+            && resource_info.can_migrate_live(self)
+            && !resource_info.claims.iter().any(|live_claim| live_claim.node != node && self.may_still_run(live_claim))
+            && had_failed_migration()
     }
 
     /// Whether the instance runs on a clean node, or a check after a failed migration is about to tell.
-    fn runs_still(&self, live: &Live<'_>) -> bool {
-        let looked = || self.state.is_to_be_looked_at(live.key);
-        !self.nodes[live.node].unclean() && (live.claim.is_running() || looked())
+    fn may_still_run(&self, live_claim: &LiveClaim<'_>) -> bool {
+        let awaits_check = || self.state.needs_source_probe(live_claim.key);
+        !self.nodes[live_claim.node].is_unclean() && (live_claim.claim.is_running() || awaits_check())
     }
 
     /// The home node of a plain resource, if it is not the one that its claims or its assignment suggest.
     ///
     /// Of several claims, the one that runs counts while the others end. A node where the resource failed to start or
     /// to arrive never was its home: then home is the node where it was stopped for that move.
-    fn true_home(&self, place: usize) -> Option<usize> {
-        let res = &self.res[place];
-        if self.state.feature_level < SECTIONS_LEVEL || self.outline || res.clone.is_some() || !res.managed {
+    fn effective_current_node(&self, resource: usize) -> Option<usize> {
+        let resource_info = &self.resources[resource];
+        if self.state.feature_level < SECTIONS_LEVEL
+            || self.pacemaker_preview
+            || resource_info.clone.is_some()
+            || !resource_info.is_managed
+        {
             return None;
         }
-        let arrival = |action| matches!(action, ActionKind::Start | ActionKind::MigrateFrom);
-        match res.claims.as_slice() {
-            [only] if only.claim.failure.as_ref().is_some_and(|failure| arrival(failure.action)) => {
+        let is_start_or_arrival = |action| matches!(action, ActionKind::Start | ActionKind::MigrateFrom);
+        match resource_info.claims.as_slice() {
+            [only_claim]
+                if only_claim.claim.failure.as_ref().is_some_and(|failure| is_start_or_arrival(failure.action)) =>
+            {
                 // A node where its last start failed too is not its home.
-                let ran = |node: usize| {
-                    let mut records = res.history.iter().filter(|(at, _)| *at == node);
+                let ran_cleanly = |node: usize| {
+                    let mut records = resource_info.history.iter().filter(|(record_node, _)| *record_node == node);
                     records.any(|(_, record)| record.fail_count == 0 && record.last_status == ExecStatus::Exited(0))
                 };
-                let others = (0..self.nodes.len()).filter(|node| *node != only.node && ran(*node));
-                others.filter_map(|node| Some((self.stopped_at(place, node)?, node))).max().map(|(_, node)| node)
+                let previous_nodes =
+                    (0..self.nodes.len()).filter(|node| *node != only_claim.node && ran_cleanly(*node));
+                previous_nodes
+                    .filter_map(|node| Some((self.stopped_at(resource, node)?, node)))
+                    .max()
+                    .map(|(_, node)| node)
             }
-            several @ [_, _, ..] if res.moves_live(self) => {
-                if let Some(source) = several.iter().find(|live| self.state.is_to_be_looked_at(live.key)) {
+            claims @ [_, _, ..] if resource_info.can_migrate_live(self) => {
+                if let Some(source) = claims.iter().find(|live_claim| self.state.needs_source_probe(live_claim.key)) {
                     return Some(source.node);
                 }
-                let mut sound = several.iter().filter(|live| !live.settling());
-                sound.next().filter(|live| live.claim.is_running() && sound.next().is_none()).map(|live| live.node)
+                let mut healthy_claims = claims.iter().filter(|live_claim| !live_claim.is_ending());
+                healthy_claims
+                    .next()
+                    .filter(|live_claim| live_claim.claim.is_running() && healthy_claims.next().is_none())
+                    .map(|live_claim| live_claim.node)
             }
             [] | [_] | [_, _, ..] => None,
         }
@@ -74,126 +89,157 @@ impl World<'_> {
 
 impl Placer<'_, '_> {
     /// Keeps a plain resource where it is if it may not be touched.
-    pub fn pinned(&self, place: usize) -> Option<Copy> {
-        let res = &self.world.res[place];
-        let keep = |node, why| Copy { number: None, node, running: 1, promoted: false, why, pinned: true, from: None };
-        let lasting = res.claims.iter().filter(|live| !self.is_left(place, live));
-        if let Some(copy) = lasting.clone().find_map(|live| self.pinned_claim(place, live)) {
-            return Some(copy);
-        }
-        let home = lasting.map(|live| live.node).next();
-        let assigned = || {
-            let assigned = self.world.assignment.get(&self.world.plain_instance(place))?;
-            self.world.node_ids.get(&assigned.to.node).copied()
+    pub fn pinned_placement(&self, resource: usize) -> Option<PlacedInstance> {
+        let resource_info = &self.ctx.resources[resource];
+        let pinned_at = |node, reason| PlacedInstance {
+            number: None,
+            node,
+            running_members: 1,
+            is_promoted: false,
+            reason,
+            is_pinned: true,
+            connection_node: None,
         };
-        let in_maintenance =
-            home.is_some_and(|node| self.world.nodes[node].maintenance) || self.world.maintained(place);
-        if !res.managed || in_maintenance {
-            return Some(keep(home.or_else(assigned), Reason::Unmanaged));
+        let lasting_claims =
+            resource_info.claims.iter().filter(|live_claim| !self.is_migrating_away(resource, live_claim));
+        if let Some(instance) = lasting_claims.clone().find_map(|live_claim| self.pin_for_claim(resource, live_claim)) {
+            return Some(instance);
         }
-        if let Some(node) = self.world.drift(place) {
+        let current_node = lasting_claims.map(|live_claim| live_claim.node).next();
+        let assigned_node = || {
+            let assignment = self.ctx.assignment.get(&self.ctx.primitive_instance(resource))?;
+            self.ctx.node_indexes.get(&assignment.to.node).copied()
+        };
+        let in_maintenance = current_node.is_some_and(|node| self.ctx.nodes[node].in_maintenance)
+            || self.ctx.is_frozen_by_maintenance(resource);
+        if !resource_info.is_managed || in_maintenance {
+            return Some(pinned_at(current_node.or_else(assigned_node), Reason::Unmanaged));
+        }
+        if let Some(node) = self.ctx.drifted_node(resource) {
             // A resource that is to be stopped has no assignment and gets none.
-            return Some(keep(assigned(), Reason::Drift { node: self.world.nodes[node].id.clone() }));
+            return Some(pinned_at(assigned_node(), Reason::Drift { node: self.ctx.nodes[node].id.clone() }));
         }
-        let block = self.world.several(place) && res.spec.multiple_active == MultipleActive::Block;
-        block.then(|| keep(assigned().or(home), Reason::MultipleActive))
+        let is_blocked =
+            self.ctx.is_multiply_active(resource) && resource_info.spec.multiple_active == MultipleActive::Block;
+        is_blocked.then(|| pinned_at(assigned_node().or(current_node), Reason::MultipleActive))
     }
 
     /// Whether the resource has left this claim's node, or is leaving it, by live migration. Its home is then the node
     /// where it arrives.
-    fn is_left(&self, place: usize, live: &Live<'_>) -> bool {
-        let arrives = |other: &Live<'_>| {
-            let sound = other.claim.failure.is_none() && !self.world.nodes[other.node].unclean();
-            let there = matches!(other.claim.phase, Phase::Running | Phase::MigratingFrom);
-            other.key != live.key && sound && there
+    fn is_migrating_away(&self, resource: usize, live_claim: &LiveClaim<'_>) -> bool {
+        let is_arrival = |other: &LiveClaim<'_>| {
+            let is_healthy = other.claim.failure.is_none() && !self.ctx.nodes[other.node].is_unclean();
+            let has_arrived = matches!(other.claim.phase, Phase::Running | Phase::MigratingFrom);
+            other.key != live_claim.key && is_healthy && has_arrived
         };
-        let leaves = live.claim.phase == Phase::Stopping || live.claim.phase.leaves();
-        let res = &self.world.res[place];
-        res.clone.is_none() && leaves && res.claims.iter().any(arrives)
+        let is_leaving = live_claim.claim.phase == Phase::Stopping || live_claim.claim.phase.is_migration_source();
+        let resource_info = &self.ctx.resources[resource];
+        resource_info.clone.is_none() && is_leaving && resource_info.claims.iter().any(is_arrival)
     }
 
     /// A resource's own scores, with its stickiness on its home node, and that node.
-    pub fn at_home(&mut self, unit: usize, place: usize, own: Vec<Score>) -> (Vec<Score>, Option<usize>) {
-        let world = self.world;
-        let sticky = sticky_node(world, place);
-        let Some(home) = world.true_home(place).filter(|home| sticky != Some(*home)) else {
-            return (own, sticky.or_else(|| world.home(place)));
+    pub fn stick_to_current_node(
+        &mut self,
+        unit: usize,
+        resource: usize,
+        own_scores: Vec<Score>,
+    ) -> (Vec<Score>, Option<usize>) {
+        let ctx = self.ctx;
+        let stuck_to_node = sticky_node(ctx, resource);
+        let Some(current_node) =
+            ctx.effective_current_node(resource).filter(|current_node| stuck_to_node != Some(*current_node))
+        else {
+            return (own_scores, stuck_to_node.or_else(|| ctx.current_node(resource)));
         };
-        let stickiness = Score::new(i64::from(world.res[place].spec.stickiness));
-        let mut parts = vec![Score::ZERO; own.len()];
-        parts[home] = stickiness;
-        if let Some(sticky) = sticky {
-            parts[sticky] = -stickiness;
+        let stickiness = Score::new(i64::from(ctx.resources[resource].spec.stickiness));
+        let mut deltas = vec![Score::ZERO; own_scores.len()];
+        deltas[current_node] = stickiness;
+        if let Some(stuck_to_node) = stuck_to_node {
+            deltas[stuck_to_node] = -stickiness;
         }
-        self.note(unit, &parts, &What::Stickiness);
-        (super::placer::add(&own, &parts), Some(home))
+        self.trace_deltas(unit, &deltas, &ScoreSource::Stickiness);
+        (super::placer::add_scores(&own_scores, &deltas), Some(current_node))
     }
 
-    /// The scores without the bans that `is_forgiven` ignores; None: there is no such ban.
-    pub fn forgiving(&self, place: usize) -> Option<Vec<Score>> {
-        if !self.world.res[place].history.iter().any(|(_, record)| record.is_of_move()) {
+    /// The scores without the bans that `is_ban_waived` ignores; None: there is no such ban.
+    pub fn scores_without_waived_bans(&self, resource: usize) -> Option<Vec<Score>> {
+        if !self.ctx.resources[resource].history.iter().any(|(_, record)| record.is_migration_ban()) {
             return None;
         }
-        let mut scores = vec![Score::ZERO; self.world.nodes.len()];
-        let mut any = false;
-        parts(self.world, place, &mut |node, part, what| match self.world.is_forgiven(place, node, &what) {
-            true => any = true,
-            false => scores[node] += part,
+        let mut scores = vec![Score::ZERO; self.ctx.nodes.len()];
+        let mut has_waived_ban = false;
+        visit_score_parts(self.ctx, resource, &mut |node, delta, source| match self
+            .ctx
+            .is_ban_waived(resource, node, &source)
+        {
+            true => has_waived_ban = true,
+            false => scores[node] += delta,
         });
-        any.then_some(scores)
+        has_waived_ban.then_some(scores)
     }
 
     /// Keeps a resource running where it is until the next try of a failed live migration, although it should leave.
     /// Called if no other node can take it now. Does not apply if its node goes down.
-    pub fn stays_for_now(&self, place: usize) -> Option<Copy> {
-        let res = &self.world.res[place];
-        let live = res.claims.iter().find(|live| self.world.runs_still(live))?;
-        let info = &self.world.nodes[live.node];
-        let goes_down = matches!(&info.unfit, Some(Unfit::Drained(o)) if o.kind != OverrideKind::Drain);
-        let failed =
-            res.history.iter().find(|(_, record)| record.is_of_move() && record.retry_ms > self.world.state.now_ms);
-        let (_, failed) = failed.filter(|(node, _)| *node != live.node)?;
-        let stays = !goes_down && res.moves_live(self.world);
-        let why = Reason::FailedBlocked { what: failed.last_failure.clone() };
-        let copy =
-            Copy { number: None, node: Some(live.node), running: 1, promoted: false, why, pinned: true, from: None };
-        stays.then_some(copy)
+    pub fn pin_until_migration_retry(&self, resource: usize) -> Option<PlacedInstance> {
+        let resource_info = &self.ctx.resources[resource];
+        let live_claim = resource_info.claims.iter().find(|live_claim| self.ctx.may_still_run(live_claim))?;
+        let node_info = &self.ctx.nodes[live_claim.node];
+        let is_node_going_down = matches!(&node_info.unavailability, Some(UnavailableReason::Drained(override_entry)) if override_entry.kind != OverrideKind::Drain);
+        let failed_migration = resource_info
+            .history
+            .iter()
+            .find(|(_, record)| record.is_migration_ban() && record.retry_ms > self.ctx.state.now_ms);
+        let (_, failure_record) = failed_migration.filter(|(node, _)| *node != live_claim.node)?;
+        let should_stay = !is_node_going_down && resource_info.can_migrate_live(self.ctx);
+        let reason = Reason::FailedBlocked { what: failure_record.last_failure.clone() };
+        let instance = PlacedInstance {
+            number: None,
+            node: Some(live_claim.node),
+            running_members: 1,
+            is_promoted: false,
+            reason,
+            is_pinned: true,
+            connection_node: None,
+        };
+        should_stay.then_some(instance)
     }
 
     /// Keeps a copy in place if nothing can end its claim now.
-    pub fn pinned_claim(&self, place: usize, live: &Live<'_>) -> Option<Copy> {
-        let info = &self.world.nodes[live.node];
-        if info.unclean() && self.fenced_anyway(live.node) {
+    pub fn pin_for_claim(&self, resource: usize, live_claim: &LiveClaim<'_>) -> Option<PlacedInstance> {
+        let node_info = &self.ctx.nodes[live_claim.node];
+        if node_info.is_unclean() && self.is_always_fenced(live_claim.node) {
             return None;
         }
-        let resets = self.world.is_mended_around(place, live);
-        let why = match (&live.claim.failure, &info.ability) {
-            (Some(failure), _) if failure.blocked || (failure.fence && !info.unclean() && !resets) => {
-                self.world.why_blocked(failure, live.node)
+        let is_fixed_by_container = self.ctx.is_fixed_by_container_restart(resource, live_claim);
+        let reason = match (&live_claim.claim.failure, &node_info.fence_method) {
+            (Some(failure), _)
+                if failure.blocked || (failure.fence && !node_info.is_unclean() && !is_fixed_by_container) =>
+            {
+                self.ctx.blocked_reason(failure, live_claim.node)
             }
-            (_, Ability::Impossible(why)) if info.unclean() => {
-                Reason::NotProvenOff { node: info.id.clone(), why: why.clone() }
+            (_, FenceMethod::Impossible(reason)) if node_info.is_unclean() => {
+                Reason::NotProvenOff { node: node_info.id.clone(), why: reason.clone() }
             }
             // No other node can take over, so the instance comes back with its node.
-            (_, _) if info.unclean() && !has_alternative_to(self.world, place, live.node) => {
-                Reason::NodeLost { node: info.id.clone() }
+            (_, _) if node_info.is_unclean() && !has_other_eligible_node(self.ctx, resource, live_claim.node) => {
+                Reason::NodeLost { node: node_info.id.clone() }
             }
             (_, _) => return None,
         };
-        let promoted = live.claim.role == Role::Promoted;
-        Some(Copy {
-            number: live.key.instance.number,
-            node: Some(live.node),
-            running: 1,
-            promoted,
-            why,
-            pinned: true,
-            from: None,
+        let is_promoted = live_claim.claim.role == Role::Promoted;
+        Some(PlacedInstance {
+            number: live_claim.key.instance.number,
+            node: Some(live_claim.node),
+            running_members: 1,
+            is_promoted,
+            reason,
+            is_pinned: true,
+            connection_node: None,
         })
     }
 
-    fn fenced_anyway(&self, node: usize) -> bool {
-        let always = self.world.spec.cluster.fencing.when == FenceWhen::Always;
-        always && self.world.nodes[node].ability == Ability::Attempt
+    fn is_always_fenced(&self, node: usize) -> bool {
+        let fences_always = self.ctx.spec.cluster.fencing.when == FenceWhen::Always;
+        fences_always && self.ctx.nodes[node].fence_method == FenceMethod::Device
     }
 }

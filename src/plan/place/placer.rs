@@ -1,6 +1,6 @@
 //! Chooses a node for every unit.
 //!
-//! Input: the [`World`]. Output: for every unit its [`struct@Copy`]s: node, role and reason. The order is Pacemaker's:
+//! Input: the [`PlanContext`]. Output: for every unit its [`struct@PlacedInstance`]s: node, role and reason. The order is Pacemaker's:
 //! by priority, and a unit comes after the units that it is colocated with. Equal ones follow the order of their
 //! documents, then their names.
 //!
@@ -15,10 +15,10 @@
 //! Deliberately absent: order constraints (see `needs`), and explanations beyond one [`Reason`] per copy (see
 //! `explain`).
 
-use super::instances::{Unit, World};
-use super::reservations::{Amounts, Reservations, add_amounts};
-use super::score::{Base, What, base};
-use super::ties::Tie;
+use super::instances::{PlacementUnit, PlanContext};
+use super::reservations::{CapacityAmounts, Reservations, add_amounts};
+use super::score::{BaseScores, ScoreSource, base_scores};
+use super::ties::ColocationEdge;
 use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score, Scoring};
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -26,76 +26,79 @@ use std::collections::BTreeMap;
 
 /// How far preferences travel along a chain of colocations. In a longer chain every unit is still placed, but the
 /// preferences of more distant units do not count. Bounds the recursion.
-const INFLUENCE_DEPTH: usize = 128;
+const MAX_INFLUENCE_DEPTH: usize = 128;
 
 /// How many indirect dependants may add their preferences to one unit's scores. Direct dependants always may. Without a
 /// limit, a long chain with many dependants would cost the square of its length, and a mesh far more.
-const FAR_WISHES: usize = 1_000;
+const MAX_INDIRECT_DEPENDANTS: usize = 1_000;
 
 /// One copy of a unit: an instance of each of its members.
 #[derive(Debug, Clone)]
-pub struct Copy {
+pub struct PlacedInstance {
     /// None: the unit is not a clone.
     pub number: Option<u32>,
     pub node: Option<usize>,
     /// How many of the unit's members run there, counted from the first.
-    pub running: usize,
-    pub promoted: bool,
-    pub why: Reason,
+    pub running_members: usize,
+    pub is_promoted: bool,
+    pub reason: Reason,
     /// The copy stays as it is: it is unmanaged, blocked, or on a node that cannot be proven off.
-    pub pinned: bool,
+    pub is_pinned: bool,
     /// The cluster node that holds the connection into the container, if the container itself runs on a remote node.
-    pub from: Option<usize>,
+    pub connection_node: Option<usize>,
 }
 
 /// One addition to a node's score: node, amount, cause.
-pub type Note<'a> = (usize, Score, What<'a>);
+pub type NodeScorePart<'a> = (usize, Score, ScoreSource<'a>);
 
 /// The additions that make up one score.
-pub type Parts<'a> = Vec<(Score, What<'a>)>;
+pub type ScoreParts<'a> = Vec<(Score, ScoreSource<'a>)>;
 
 /// How the scores of one unit came about, besides its own parts. Recorded for `explain`.
-pub struct Trace<'a> {
+pub struct ScoreTrace<'a> {
     pub unit: usize,
     /// What colocated units, capacity and stickiness added.
-    pub notes: Vec<Note<'a>>,
+    pub node_parts: Vec<NodeScorePart<'a>>,
     /// By the number of the copy: the parts of its promotion score.
-    pub promotion: Vec<(Option<u32>, Parts<'a>)>,
+    pub promotion_parts: Vec<(Option<u32>, ScoreParts<'a>)>,
     /// The final scores, before a clone distributes its copies. Tests compare `explain` with them.
     #[cfg(test)]
-    pub total: Vec<Score>,
+    pub final_scores: Vec<Score>,
 }
 
-impl Trace<'_> {
+impl ScoreTrace<'_> {
     fn new(unit: usize) -> Self {
         Self {
             unit,
-            notes: Vec::new(),
-            promotion: Vec::new(),
+            node_parts: Vec::new(),
+            promotion_parts: Vec::new(),
             #[cfg(test)]
-            total: Vec::new(),
+            final_scores: Vec::new(),
         }
     }
 }
 
 /// Limits a walk along colocations: the units on the current path, and how many more distant units may still add
 /// scores.
-pub struct Heard {
+pub struct ColocationWalk {
     path: Vec<usize>,
-    left: usize,
+    indirect_budget: usize,
 }
 
-impl Heard {
+impl ColocationWalk {
     pub fn new(unit: usize) -> Self {
-        Self { path: vec![unit], left: FAR_WISHES }
+        Self { path: vec![unit], indirect_budget: MAX_INDIRECT_DEPENDANTS }
     }
 
-    pub fn enter(&mut self, unit: usize) -> bool {
-        let far = self.path.len() > 1;
-        if self.path.contains(&unit) || self.path.len() > INFLUENCE_DEPTH || (far && self.left == 0) {
+    pub fn try_enter(&mut self, unit: usize) -> bool {
+        let is_indirect = self.path.len() > 1;
+        if self.path.contains(&unit)
+            || self.path.len() > MAX_INFLUENCE_DEPTH
+            || (is_indirect && self.indirect_budget == 0)
+        {
             return false;
         }
-        self.left -= usize::from(far);
+        self.indirect_budget -= usize::from(is_indirect);
         self.path.push(unit);
         true
     }
@@ -106,121 +109,138 @@ impl Heard {
 }
 
 pub struct Placer<'w, 'a> {
-    pub world: &'w World<'a>,
-    pub bases: Vec<Base>,
-    pub ties: Vec<Tie<'a>>,
+    pub ctx: &'w PlanContext<'a>,
+    pub base_scores: Vec<BaseScores>,
+    pub colocations: Vec<ColocationEdge<'a>>,
     /// Indexes into `ties`, by unit, the strongest first. `with`: the unit is the dependant. `dependants`: it is the
     /// primary.
-    pub with: Vec<Vec<usize>>,
-    pub dependants: Vec<Vec<usize>>,
+    pub primary_edges: Vec<Vec<usize>>,
+    pub dependant_edges: Vec<Vec<usize>>,
     /// By unit: how many of its ties in `with` need nothing to be placed any more.
-    looked: Vec<usize>,
-    pub placed: Vec<Option<Vec<Copy>>>,
+    resolved_edge_count: Vec<usize>,
+    pub placements: Vec<Option<Vec<PlacedInstance>>>,
     /// By unit: the nodes of a clone's copies, in the order in which they were chosen.
-    pub filled: Vec<Vec<usize>>,
+    pub clone_node_order: Vec<Vec<usize>>,
     /// By unit: the scores with which it was placed. Empty: it was not placed by its scores.
-    pub settled: Vec<Vec<Score>>,
+    pub final_scores: Vec<Vec<Score>>,
     /// How many instances each node has got so far.
-    pub load: Vec<u32>,
-    pub used: Vec<Amounts<'a>>,
-    pub reserved: Reservations<'a>,
+    pub instance_counts: Vec<u32>,
+    pub used_capacity: Vec<CapacityAmounts<'a>>,
+    pub reservations: Reservations<'a>,
     /// The units with an instance that has no node, and the nodes that would take it if they had room.
-    pub too_full: BTreeMap<usize, Vec<usize>>,
+    pub lacking_capacity: BTreeMap<usize, Vec<usize>>,
     /// The emptiest node, if no node has room for a unit together with everything that must run with it.
-    pub roomy: Option<usize>,
+    pub emptiest_node: Option<usize>,
     /// Set only for `explain`.
-    pub trace: Option<Trace<'a>>,
+    pub trace: Option<ScoreTrace<'a>>,
 }
 
 impl<'w, 'a> Placer<'w, 'a> {
-    pub fn new(world: &'w World<'a>, traced: Option<usize>) -> Self {
-        let units = world.units.len();
-        let ties = world.ties();
-        let (mut with, mut dependants) = (vec![Vec::new(); units], vec![Vec::new(); units]);
-        for (place, tie) in ties.iter().enumerate() {
-            with[tie.dependant].push(place);
-            dependants[tie.primary].push(place);
+    pub fn new(ctx: &'w PlanContext<'a>, traced_unit: Option<usize>) -> Self {
+        let unit_count = ctx.units.len();
+        let colocations = ctx.colocation_edges();
+        let (mut primary_edges, mut dependant_edges) = (vec![Vec::new(); unit_count], vec![Vec::new(); unit_count]);
+        for (edge, colocation) in colocations.iter().enumerate() {
+            primary_edges[colocation.dependant].push(edge);
+            dependant_edges[colocation.primary].push(edge);
         }
-        let of_group = |tie: &Tie<'_>| named(world, tie).is_some_and(|(_, with)| world.spec.groups.contains_key(with));
-        for (list, of_primary) in
-            with.iter_mut().map(|list| (list, false)).chain(dependants.iter_mut().map(|list| (list, true)))
+        let primary_is_group = |colocation: &ColocationEdge<'_>| {
+            colocation_ends(ctx, colocation).is_some_and(|(_, primary)| ctx.spec.groups.contains_key(primary))
+        };
+        for (edges, is_dependant_list) in primary_edges
+            .iter_mut()
+            .map(|edges| (edges, false))
+            .chain(dependant_edges.iter_mut().map(|edges| (edges, true)))
         {
-            list.sort_by_key(|tie| {
-                let tie = &ties[*tie];
-                let (dependant, primary) = (lead(world, tie.dependant), lead(world, tie.primary));
-                let priority = |lead: Option<usize>| lead.map(|lead| std::cmp::Reverse(world.res[lead].spec.priority));
-                let (strength, ranks) = match world.spec.cluster.scoring {
-                    Scoring::Plain => (tie.score.value().abs(), (world.rank(tie.dependant), world.rank(tie.primary))),
+            edges.sort_by_key(|edge| {
+                let colocation = &colocations[*edge];
+                let (dependant, primary) =
+                    (first_member_of_unit(ctx, colocation.dependant), first_member_of_unit(ctx, colocation.primary));
+                let priority_of = |first_member: Option<usize>| {
+                    first_member.map(|first_member| std::cmp::Reverse(ctx.resources[first_member].spec.priority))
+                };
+                let (strength, ranks) = match ctx.spec.cluster.scoring {
+                    Scoring::Plain => (
+                        colocation.score.value().abs(),
+                        (ctx.document_rank(colocation.dependant), ctx.document_rank(colocation.primary)),
+                    ),
                     Scoring::Pacemaker => (0, Default::default()),
                 };
                 // What depends on a whole group counts after what depends on its first member.
-                let names = match world.spec.cluster.scoring {
+                let names = match ctx.spec.cluster.scoring {
                     Scoring::Plain => Default::default(),
-                    Scoring::Pacemaker => (of_primary && of_group(tie), kinds_and_names(world, tie)),
+                    Scoring::Pacemaker => {
+                        (is_dependant_list && primary_is_group(colocation), pacemaker_sort_key(ctx, colocation))
+                    }
                 };
-                (std::cmp::Reverse(strength), priority(dependant), priority(primary), ranks, names)
+                (std::cmp::Reverse(strength), priority_of(dependant), priority_of(primary), ranks, names)
             });
         }
         Self {
-            world,
-            bases: (0..world.res.len()).map(|place| base(world, place)).collect(),
-            ties,
-            with,
-            dependants,
-            looked: vec![0; units],
-            placed: vec![None; units],
-            filled: vec![Vec::new(); units],
-            settled: vec![Vec::new(); units],
-            load: vec![0; world.nodes.len()],
-            used: vec![BTreeMap::new(); world.nodes.len()],
-            reserved: Reservations::default(),
-            too_full: BTreeMap::new(),
-            roomy: None,
-            trace: traced.map(Trace::new),
+            ctx,
+            base_scores: (0..ctx.resources.len()).map(|resource| base_scores(ctx, resource)).collect(),
+            colocations,
+            primary_edges,
+            dependant_edges,
+            resolved_edge_count: vec![0; unit_count],
+            placements: vec![None; unit_count],
+            clone_node_order: vec![Vec::new(); unit_count],
+            final_scores: vec![Vec::new(); unit_count],
+            instance_counts: vec![0; ctx.nodes.len()],
+            used_capacity: vec![BTreeMap::new(); ctx.nodes.len()],
+            reservations: Reservations::default(),
+            lacking_capacity: BTreeMap::new(),
+            emptiest_node: None,
+            trace: traced_unit.map(ScoreTrace::new),
         }
     }
 
     /// Places every unit. Connections come first, because a remote node is usable only if its connection runs.
-    pub fn run(&mut self) {
-        self.run_connections();
-        self.run_these((0..self.world.units.len()).collect());
+    pub fn place_all(&mut self) {
+        self.place_connections();
+        self.place_units((0..self.ctx.units.len()).collect());
     }
 
     /// Places only the connections to remote nodes, and the units that these are colocated with.
-    pub fn run_connections(&mut self) {
-        let connections = self.world.nodes.iter().filter_map(|info| info.reach?.connection);
-        self.run_these(connections.map(|place| self.world.unit_of[place]).collect());
+    pub fn place_connections(&mut self) {
+        let connections = self.ctx.nodes.iter().filter_map(|node_info| node_info.remote_access?.connection);
+        self.place_units(connections.map(|resource| self.ctx.unit_of_resource[resource]).collect());
     }
 
     /// Uses a stack of its own, so that a long chain of colocations cannot overflow the call stack.
-    fn run_these(&mut self, mut order: Vec<usize>) {
-        let world = self.world;
-        order.retain(|unit| self.placed[*unit].is_none());
-        if order.is_empty() {
+    fn place_units(&mut self, mut units: Vec<usize>) {
+        let ctx = self.ctx;
+        units.retain(|unit| self.placements[*unit].is_none());
+        if units.is_empty() {
             return;
         }
-        order.sort_by_cached_key(|unit| {
-            let lead = self.lead(*unit);
-            (std::cmp::Reverse(lead.map(|lead| world.priority(lead))), self.size(*unit), world.rank(*unit), lead)
+        units.sort_by_cached_key(|unit| {
+            let first_member = self.first_member_of_unit(*unit);
+            (
+                std::cmp::Reverse(first_member.map(|first_member| ctx.priority(first_member))),
+                self.capacity_sort_key(*unit),
+                ctx.document_rank(*unit),
+                first_member,
+            )
         });
-        let mut begun = vec![false; world.units.len()];
+        let mut visited = vec![false; ctx.units.len()];
         let mut stack = Vec::new();
-        for unit in order {
+        for unit in units {
             stack.push(unit);
-            while let Some(&top) = stack.last() {
-                begun[top] = true;
-                let before = self.before(top, &begun);
-                match before {
-                    _ if self.placed[top].is_some() => _ = stack.pop(),
+            while let Some(&current_unit) = stack.last() {
+                visited[current_unit] = true;
+                let prerequisite = self.next_prerequisite(current_unit, &visited);
+                match prerequisite {
+                    _ if self.placements[current_unit].is_some() => _ = stack.pop(),
                     Some(primary) => stack.push(primary),
                     None => {
-                        self.reserved.release(world, top);
-                        let copies = match world.units[top] {
-                            Unit::Plain(place) => vec![self.place_plain(top, place)],
-                            Unit::Clone(clone) => self.place_clone(top, clone),
+                        self.reservations.release(ctx, current_unit);
+                        let instances = match ctx.units[current_unit] {
+                            PlacementUnit::Primitive(resource) => vec![self.place_primitive(current_unit, resource)],
+                            PlacementUnit::Clone(clone) => self.place_clone(current_unit, clone),
                         };
-                        self.placed[top] = Some(copies);
-                        self.choose_roles(top);
+                        self.placements[current_unit] = Some(instances);
+                        self.choose_roles(current_unit);
                         stack.pop();
                     }
                 }
@@ -230,72 +250,94 @@ impl<'w, 'a> Placer<'w, 'a> {
 
     /// Finds a unit that must be placed before this one: a unit that it is colocated with, or another member of that
     /// unit's group.
-    fn before(&mut self, unit: usize, begun: &[bool]) -> Option<usize> {
-        let world = self.world;
-        let own_group = self.lead(unit).and_then(|lead| world.res[lead].group);
-        let missing = |primary: usize| {
-            let group = match world.units[primary] {
-                Unit::Plain(place) => world.res[place].group.filter(|group| own_group != Some(*group)),
-                Unit::Clone(_) => None,
+    fn next_prerequisite(&mut self, unit: usize, visited: &[bool]) -> Option<usize> {
+        let ctx = self.ctx;
+        let own_group = self.first_member_of_unit(unit).and_then(|first_member| ctx.resources[first_member].group);
+        let unvisited_unit = |primary: usize| {
+            let group = match ctx.units[primary] {
+                PlacementUnit::Primitive(resource) => {
+                    ctx.resources[resource].group.filter(|group| own_group != Some(*group))
+                }
+                PlacementUnit::Clone(_) => None,
             };
-            let Some(group) = group else { return (!begun[primary]).then_some(primary) };
-            let members: Vec<usize> = world.members(group).into_iter().map(|member| world.unit_of[member]).collect();
+            let Some(group) = group else { return (!visited[primary]).then_some(primary) };
+            let members: Vec<usize> =
+                ctx.members(group).into_iter().map(|member| ctx.unit_of_resource[member]).collect();
             // While a group is being placed, nothing waits for it. Otherwise its last member would be placed first.
-            let under_way = members.iter().any(|member| begun[*member] && self.placed[*member].is_none());
-            members.into_iter().find(|member| !begun[*member]).filter(|_| !under_way)
+            let is_being_placed = members.iter().any(|member| visited[*member] && self.placements[*member].is_none());
+            members.into_iter().find(|member| !visited[*member]).filter(|_| !is_being_placed)
         };
-        let done = |tie: &&usize| missing(self.ties[**tie].primary).is_none();
-        let looked = self.looked[unit];
-        let looked = looked + self.with[unit][looked..].iter().take_while(done).count();
-        let found = self.with[unit].get(looked).and_then(|tie| missing(self.ties[*tie].primary));
-        self.looked[unit] = looked;
-        found
+        let is_resolved = |edge: &&usize| unvisited_unit(self.colocations[**edge].primary).is_none();
+        let resolved_count = self.resolved_edge_count[unit];
+        let resolved_count =
+            resolved_count + self.primary_edges[unit][resolved_count..].iter().take_while(is_resolved).count();
+        let prerequisite = self.primary_edges[unit]
+            .get(resolved_count)
+            .and_then(|edge| unvisited_unit(self.colocations[*edge].primary));
+        self.resolved_edge_count[unit] = resolved_count;
+        prerequisite
     }
 
     /// The resource that represents a unit: its first member.
-    pub fn lead(&self, unit: usize) -> Option<usize> {
-        lead(self.world, unit)
+    pub fn first_member_of_unit(&self, unit: usize) -> Option<usize> {
+        first_member_of_unit(self.ctx, unit)
     }
 
-    fn place_plain(&mut self, unit: usize, place: usize) -> Copy {
-        if let Some(copy) = self.pinned(place) {
-            if let Some(node) = copy.node {
-                self.take(place, node);
+    fn place_primitive(&mut self, unit: usize, resource: usize) -> PlacedInstance {
+        if let Some(instance) = self.pinned_placement(resource) {
+            if let Some(node) = instance.node {
+                self.account_instance(resource, node);
             }
-            return copy;
+            return instance;
         }
-        let nowhere =
-            |why| Copy { number: None, node: None, running: 0, promoted: false, why, pinned: false, from: None };
-        let res = &self.world.res[place];
-        if let Some(why) = &res.stopped {
-            return nowhere(why.clone());
+        let unplaced = |reason| PlacedInstance {
+            number: None,
+            node: None,
+            running_members: 0,
+            is_promoted: false,
+            reason,
+            is_pinned: false,
+            connection_node: None,
+        };
+        let resource_info = &self.ctx.resources[resource];
+        if let Some(reason) = &resource_info.stop_reason {
+            return unplaced(reason.clone());
         }
-        if self.world.several(place) && res.spec.multiple_active == MultipleActive::StopOnly {
-            return nowhere(Reason::MultipleActive);
+        if self.ctx.is_multiply_active(resource) && resource_info.spec.multiple_active == MultipleActive::StopOnly {
+            return unplaced(Reason::MultipleActive);
         }
-        let own = self.forgiving(place).unwrap_or_else(|| self.bases[place].score.clone());
-        let (own, current) = self.at_home(unit, place, own);
-        let mut scores = self.scores(unit, own);
-        let mut chosen = self.choose(&scores, current);
-        if chosen.is_none()
-            && let Some(retry) = self.bases[place].retry.clone()
+        let own_scores =
+            self.scores_without_waived_bans(resource).unwrap_or_else(|| self.base_scores[resource].scores.clone());
+        let (own_scores, current_node) = self.stick_to_current_node(unit, resource, own_scores);
+        let mut scores = self.combined_scores(unit, own_scores);
+        let mut chosen_node = self.choose_node(&scores, current_node);
+        if chosen_node.is_none()
+            && let Some(retry_scores) = self.base_scores[resource].retry_scores.clone()
         {
             // No other node is left, so retry on the nodes where an earlier start failed.
-            scores = self.scores(unit, retry);
-            chosen = self.choose(&scores, current);
+            scores = self.combined_scores(unit, retry_scores);
+            chosen_node = self.choose_node(&scores, current_node);
         }
-        match chosen {
+        match chosen_node {
             Some(node) => {
-                self.take(place, node);
-                let why = self.why_here(place, node);
-                Copy { number: None, node: Some(node), running: 1, promoted: false, why, pinned: false, from: None }
-            }
-            None => match self.stays_for_now(place) {
-                Some(copy) => {
-                    copy.node.into_iter().for_each(|node| self.take(place, node));
-                    copy
+                self.account_instance(resource, node);
+                let reason = self.placement_reason(resource, node);
+                PlacedInstance {
+                    number: None,
+                    node: Some(node),
+                    running_members: 1,
+                    is_promoted: false,
+                    reason,
+                    is_pinned: false,
+                    connection_node: None,
                 }
-                None => nowhere(self.why_nowhere(unit, place)),
+            }
+            None => match self.pin_until_migration_retry(resource) {
+                Some(instance) => {
+                    instance.node.into_iter().for_each(|node| self.account_instance(resource, node));
+                    instance
+                }
+                None => unplaced(self.unplaced_reason(unit, resource)),
             },
         }
     }
@@ -305,81 +347,93 @@ impl<'w, 'a> Placer<'w, 'a> {
     /// Order: mandatory colocations before advisory ones; within each, first the units that this one is colocated with,
     /// then its dependants. Capacity comes last. With Pacemaker's scoring, strength does not matter, but the
     /// later members of a group come before advisory colocations.
-    pub fn scores(&mut self, unit: usize, own: Vec<Score>) -> Vec<Score> {
-        let mut scores = own;
-        let leads = match self.world.units[unit] {
-            Unit::Plain(place) if self.world.res[place].position == 0 => {
-                self.world.res[place].group.is_some_and(|group| self.world.members(group).len() > 1)
+    pub fn combined_scores(&mut self, unit: usize, own_scores: Vec<Score>) -> Vec<Score> {
+        let mut scores = own_scores;
+        let leads_group = match self.ctx.units[unit] {
+            PlacementUnit::Primitive(resource) if self.ctx.resources[resource].position_in_group == 0 => {
+                self.ctx.resources[resource].group.is_some_and(|group| self.ctx.members(group).len() > 1)
             }
-            Unit::Plain(_) | Unit::Clone(_) => false,
+            PlacementUnit::Primitive(_) | PlacementUnit::Clone(_) => false,
         };
         // Each round: the ties to primaries, then those to dependants.
-        let rounds: &[[Ties; 2]] = match self.world.spec.cluster.scoring {
-            Scoring::Plain => &[[Ties::Mandatory; 2], [Ties::Advisory; 2]],
-            Scoring::Pacemaker if leads => &[[Ties::Mandatory, Ties::Implied], [Ties::Advisory, Ties::Named]],
-            Scoring::Pacemaker => &[[Ties::All; 2]],
+        let rounds: &[[ColocationFilter; 2]] = match self.ctx.spec.cluster.scoring {
+            Scoring::Plain => &[[ColocationFilter::Mandatory; 2], [ColocationFilter::Advisory; 2]],
+            Scoring::Pacemaker if leads_group => &[
+                [ColocationFilter::Mandatory, ColocationFilter::Implied],
+                [ColocationFilter::Advisory, ColocationFilter::Explicit],
+            ],
+            Scoring::Pacemaker => &[[ColocationFilter::All; 2]],
         };
-        for &[primaries, dependants] in rounds {
-            scores = self.primaries(unit, scores, primaries);
-            scores = self.wishes(unit, scores, dependants);
+        for &[primary_filter, dependant_filter] in rounds {
+            scores = self.add_primary_scores(unit, scores, primary_filter);
+            scores = self.add_dependant_scores(unit, scores, dependant_filter);
         }
-        // A clone checks the room for each copy later (`choose_for`).
-        self.roomy = None;
-        if self.world.uses_capacity && matches!(self.world.units[unit], Unit::Plain(_)) {
-            let (parts, roomy) = self.room(unit, &scores);
-            self.note(unit, &parts, &What::Capacity);
-            self.note_too_full(unit, &scores, !self.any_node(&add(&scores, &parts)));
-            (scores, self.roomy) = (add(&scores, &parts), roomy);
+        // A clone checks the room for each copy later (`choose_node_for_instance`).
+        self.emptiest_node = None;
+        if self.ctx.uses_capacity && matches!(self.ctx.units[unit], PlacementUnit::Primitive(_)) {
+            let (deltas, emptiest_node) = self.capacity_bans(unit, &scores);
+            self.trace_deltas(unit, &deltas, &ScoreSource::Capacity);
+            self.record_capacity_shortage(unit, &scores, !self.has_allowed_node(&add_scores(&scores, &deltas)));
+            (scores, self.emptiest_node) = (add_scores(&scores, &deltas), emptiest_node);
         }
-        scores = self.spare_dependants(unit, scores);
+        scores = self.protect_dependants(unit, scores);
         #[cfg(test)]
         if let Some(trace) = self.trace.as_mut().filter(|trace| trace.unit == unit) {
-            trace.total = scores.clone();
+            trace.final_scores = scores.clone();
         }
-        self.settled[unit].clone_from(&scores);
+        self.final_scores[unit].clone_from(&scores);
         scores
     }
 
     /// Adds the effect of the primaries of a unit (the units that it is colocated with), as far as they are placed.
-    pub fn primaries(&mut self, unit: usize, scores: Vec<Score>, which: Ties) -> Vec<Score> {
-        let mut notes = Vec::new();
-        let traced = self.trace.as_ref().is_some_and(|trace| trace.unit == unit);
-        let scores = self.beside(&self.with[unit], scores, which, &mut |tie, parts| {
-            if traced {
-                notes.push((tie.name, parts));
+    pub fn add_primary_scores(&mut self, unit: usize, scores: Vec<Score>, filter: ColocationFilter) -> Vec<Score> {
+        let mut traced_deltas = Vec::new();
+        let is_traced = self.trace.as_ref().is_some_and(|trace| trace.unit == unit);
+        let scores = self.apply_colocations(&self.primary_edges[unit], scores, filter, &mut |colocation, deltas| {
+            if is_traced {
+                traced_deltas.push((colocation.name, deltas));
             }
         });
-        notes.into_iter().for_each(|(name, parts)| self.note(unit, &parts, &What::With(name)));
+        traced_deltas
+            .into_iter()
+            .for_each(|(name, deltas)| self.trace_deltas(unit, &deltas, &ScoreSource::Primary(name)));
         scores
     }
 
     /// Adds the effect of some ties to the scores of their dependant, and passes each addition to `sink`.
-    fn beside(
+    fn apply_colocations(
         &self,
-        ties: &[usize],
+        edges: &[usize],
         mut scores: Vec<Score>,
-        which: Ties,
-        sink: &mut impl FnMut(&Tie<'a>, Vec<Score>),
+        filter: ColocationFilter,
+        sink: &mut impl FnMut(&ColocationEdge<'a>, Vec<Score>),
     ) -> Vec<Score> {
-        for tie in ties.iter().map(|place| &self.ties[*place]) {
+        for colocation in edges.iter().map(|edge| &self.colocations[*edge]) {
             // Where a copy may not be promoted, Pacemaker rather places none, if it has the choice.
-            let of_role = tie.dependant_role == Some(Role::Promoted);
-            let copied = match self.world.units[tie.primary] {
-                Unit::Clone(clone) => self.world.clones[clone].bundle.is_none(),
-                Unit::Plain(_) => false,
+            let concerns_promotion = colocation.dependant_role == Some(Role::Promoted);
+            let primary_is_clone = match self.ctx.units[colocation.primary] {
+                PlacementUnit::Clone(clone) => self.ctx.clones[clone].bundle.is_none(),
+                PlacementUnit::Primitive(_) => false,
             };
-            let repels = tie.score < Score::ZERO || (tie.score.is_infinite() && copied);
-            let heeded = !of_role || (self.pacemaker() && which == Ties::All && repels);
-            let heeded = heeded && (tie.score < Score::ZERO || tie.score.is_infinite() || self.chooses(tie.dependant));
-            if !which.has(tie) || !heeded || self.placed[tie.primary].is_none() {
+            let is_repelling = colocation.score < Score::ZERO || (colocation.score.is_infinite() && primary_is_clone);
+            let applies = !concerns_promotion
+                || (self.uses_pacemaker_scoring() && filter == ColocationFilter::All && is_repelling);
+            let applies = applies
+                && (colocation.score < Score::ZERO
+                    || colocation.score.is_infinite()
+                    || self.has_node_choice(colocation.dependant));
+            if !filter.matches(colocation) || !applies || self.placements[colocation.primary].is_none() {
                 continue;
             }
-            for parts in self.shares(tie, &scores) {
-                let next = add(&scores, &parts);
+            for deltas in self.per_instance_deltas(colocation, &scores) {
+                let next_scores = add_scores(&scores, &deltas);
                 // An advisory colocation that would leave no node is dropped.
-                if (is_mandatory(tie.score) && !of_role) || self.any_node(&next) || !self.any_node(&scores) {
-                    sink(tie, parts);
-                    scores = next;
+                if (is_mandatory(colocation.score) && !concerns_promotion)
+                    || self.has_allowed_node(&next_scores)
+                    || !self.has_allowed_node(&scores)
+                {
+                    sink(colocation, deltas);
+                    scores = next_scores;
                 }
             }
         }
@@ -387,16 +441,16 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// What a placed primary adds to its dependant's score, per node.
-    pub fn tie_parts(&self, tie: &Tie<'_>) -> Vec<Score> {
-        let there = self.tie_nodes(tie);
-        let nowhere = !there.contains(&true);
-        there
+    pub fn colocation_deltas(&self, colocation: &ColocationEdge<'_>) -> Vec<Score> {
+        let satisfying_nodes = self.nodes_satisfying(colocation);
+        let primary_is_unplaced = !satisfying_nodes.contains(&true);
+        satisfying_nodes
             .into_iter()
-            .map(|there| match (there, nowhere) {
-                (true, _) if tie.score.is_infinite() => Score::ZERO,
-                (true, _) => tie.score,
-                (false, _) if tie.score.is_infinite() => Score::NEVER,
-                (false, true) if tie.score > Score::ZERO => -tie.score,
+            .map(|is_satisfied| match (is_satisfied, primary_is_unplaced) {
+                (true, _) if colocation.score.is_infinite() => Score::ZERO,
+                (true, _) => colocation.score,
+                (false, _) if colocation.score.is_infinite() => Score::NEVER,
+                (false, true) if colocation.score > Score::ZERO => -colocation.score,
                 (false, _) => Score::ZERO,
             })
             .collect()
@@ -406,339 +460,398 @@ impl<'w, 'a> Placer<'w, 'a> {
     ///
     /// For Pacemaker, each copy of a clone counts for itself, in the order in which they were placed. A copy without a
     /// node counts against every node. An interleaved clone heeds only one of them: the copy on its best node.
-    fn shares(&self, tie: &Tie<'_>, scores: &[Score]) -> Vec<Vec<Score>> {
-        let clone = match self.world.units[tie.primary] {
-            Unit::Clone(clone) if self.pacemaker() && !tie.score.is_infinite() => &self.world.clones[clone],
-            Unit::Clone(_) | Unit::Plain(_) => return vec![self.tie_parts(tie)],
-        };
-        if tie.primary_role.is_some() || tie.label.is_some() {
-            return vec![self.tie_parts(tie)];
-        }
-        let there = self.tie_nodes(tie);
-        let share = |at: usize| -> Vec<Score> {
-            (0..there.len()).map(|node| if node == at { tie.score } else { Score::ZERO }).collect()
-        };
-        let nodes: Vec<usize> = self.filled[tie.primary].iter().copied().filter(|node| there[*node]).collect();
-        match self.world.units[tie.dependant] {
-            Unit::Clone(dependant) if self.world.clones[dependant].spec.interleave => {
-                let best = nodes.into_iter().min_by(|a, b| self.compare(*a, *b, scores, None));
-                best.map(share).into_iter().collect()
+    fn per_instance_deltas(&self, colocation: &ColocationEdge<'_>, scores: &[Score]) -> Vec<Vec<Score>> {
+        let clone = match self.ctx.units[colocation.primary] {
+            PlacementUnit::Clone(clone) if self.uses_pacemaker_scoring() && !colocation.score.is_infinite() => {
+                &self.ctx.clones[clone]
             }
-            Unit::Clone(_) | Unit::Plain(_) => {
-                let homeless = if tie.score > Score::ZERO { clone.max.saturating_sub(nodes.len()) } else { 0 };
-                let against = std::iter::repeat_n(vec![-tie.score; there.len()], homeless);
-                nodes.into_iter().map(share).chain(against).collect()
+            PlacementUnit::Clone(_) | PlacementUnit::Primitive(_) => return vec![self.colocation_deltas(colocation)],
+        };
+        if colocation.primary_role.is_some() || colocation.node_label.is_some() {
+            return vec![self.colocation_deltas(colocation)];
+        }
+        let satisfying_nodes = self.nodes_satisfying(colocation);
+        let deltas_for_node = |primary_node: usize| -> Vec<Score> {
+            (0..satisfying_nodes.len())
+                .map(|node| if node == primary_node { colocation.score } else { Score::ZERO })
+                .collect()
+        };
+        let nodes: Vec<usize> =
+            self.clone_node_order[colocation.primary].iter().copied().filter(|node| satisfying_nodes[*node]).collect();
+        match self.ctx.units[colocation.dependant] {
+            PlacementUnit::Clone(dependant) if self.ctx.clones[dependant].spec.interleave => {
+                let best_node = nodes.into_iter().min_by(|a, b| self.compare_nodes(*a, *b, scores, None));
+                best_node.map(deltas_for_node).into_iter().collect()
+            }
+            PlacementUnit::Clone(_) | PlacementUnit::Primitive(_) => {
+                let unplaced_count =
+                    if colocation.score > Score::ZERO { clone.max_instances.saturating_sub(nodes.len()) } else { 0 };
+                let penalties = std::iter::repeat_n(vec![-colocation.score; satisfying_nodes.len()], unplaced_count);
+                nodes.into_iter().map(deltas_for_node).chain(penalties).collect()
             }
         }
     }
 
     /// The nodes that satisfy a tie: those where the primary runs or, if the tie names a label, all nodes with the same
     /// value.
-    pub fn tie_nodes(&self, tie: &Tie<'_>) -> Vec<bool> {
-        let there = self.nodes_of(tie.primary, tie.primary_res, tie.primary_role);
-        let Some(label) = tie.label else { return there };
+    pub fn nodes_satisfying(&self, colocation: &ColocationEdge<'_>) -> Vec<bool> {
+        let primary_nodes =
+            self.nodes_running(colocation.primary, colocation.primary_resource, colocation.primary_role);
+        let Some(label) = colocation.node_label else { return primary_nodes };
         // Nodes without the label count as having the same value.
-        let values: Vec<Option<&str>> =
-            (0..there.len()).filter(|node| there[*node]).map(|node| self.world.label(node, label)).collect();
-        (0..there.len()).map(|node| values.contains(&self.world.label(node, label))).collect()
+        let label_values: Vec<Option<&str>> = (0..primary_nodes.len())
+            .filter(|node| primary_nodes[*node])
+            .map(|node| self.ctx.label(node, label))
+            .collect();
+        (0..primary_nodes.len()).map(|node| label_values.contains(&self.ctx.label(node, label))).collect()
     }
 
     /// What draws the promoted role to a node: the preferences of the dependants, without their dislikes.
-    pub fn attraction(&self, unit: usize) -> Vec<Score> {
-        let mut sum = vec![Score::ZERO; self.world.nodes.len()];
-        for tie in self.dependants[unit].iter().map(|place| self.ties[*place]).filter(|tie| self.travels(tie)) {
-            let mut wishes = vec![Score::ZERO; sum.len()];
-            self.add_wish(true, &tie, factor(tie.score), &mut wishes, &mut Heard::new(unit));
-            sum.iter_mut().zip(wishes).for_each(|(sum, wish)| *sum += wish.max(Score::ZERO));
+    pub fn promotion_attraction(&self, unit: usize) -> Vec<Score> {
+        let mut sum = vec![Score::ZERO; self.ctx.nodes.len()];
+        for colocation in self.dependant_edges[unit]
+            .iter()
+            .map(|edge| self.colocations[*edge])
+            .filter(|colocation| self.passes_preferences(colocation))
+        {
+            let mut preferences = vec![Score::ZERO; sum.len()];
+            self.add_preferences(
+                true,
+                &colocation,
+                colocation_factor(colocation.score),
+                &mut preferences,
+                &mut ColocationWalk::new(unit),
+            );
+            sum.iter_mut().zip(preferences).for_each(|(sum, preference)| *sum += preference.max(Score::ZERO));
         }
         sum
     }
 
     /// Adds the preferences of a unit's dependants.
-    fn wishes(&mut self, unit: usize, mut scores: Vec<Score>, which: Ties) -> Vec<Score> {
-        let mut heard = Heard::new(unit);
-        let traced = self.trace.as_ref().is_some_and(|trace| trace.unit == unit);
-        for place in self.dependants[unit].clone() {
-            let tie = self.ties[place];
-            if !which.has(&tie) || (tie.score > Score::ZERO && !self.chooses(unit)) {
+    fn add_dependant_scores(&mut self, unit: usize, mut scores: Vec<Score>, filter: ColocationFilter) -> Vec<Score> {
+        let mut walk = ColocationWalk::new(unit);
+        let is_traced = self.trace.as_ref().is_some_and(|trace| trace.unit == unit);
+        for edge in self.dependant_edges[unit].clone() {
+            let colocation = self.colocations[edge];
+            if !filter.matches(&colocation) || (colocation.score > Score::ZERO && !self.has_node_choice(unit)) {
                 continue;
             }
-            let before = if traced { scores.clone() } else { Vec::new() };
-            self.wish(unit, &tie, factor(tie.score), &mut scores, &mut heard);
-            if !traced {
+            let scores_before = if is_traced { scores.clone() } else { Vec::new() };
+            self.add_one_dependant(unit, &colocation, colocation_factor(colocation.score), &mut scores, &mut walk);
+            if !is_traced {
                 continue;
             }
-            let parts: Vec<Score> =
-                scores.iter().zip(&before).map(|(after, before)| difference(*before, *after)).collect();
-            self.note(unit, &parts, &What::Dependant(tie.name));
+            let deltas: Vec<Score> = scores
+                .iter()
+                .zip(&scores_before)
+                .map(|(new_score, old_score)| score_delta(*old_score, *new_score))
+                .collect();
+            self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(colocation.name));
         }
         scores
     }
 
     /// Adds the scores of one dependant, scaled by the colocation, then those of the dependant's own dependants, scaled
     /// by both colocations. Skips an addition that would leave no node.
-    fn wish(&self, target: usize, tie: &Tie<'_>, factor: f64, scores: &mut Vec<Score>, heard: &mut Heard) {
+    fn add_one_dependant(
+        &self,
+        primary: usize,
+        colocation: &ColocationEdge<'_>,
+        factor: f64,
+        scores: &mut Vec<Score>,
+        walk: &mut ColocationWalk,
+    ) {
         // The nodes of a clone's copies are chosen already, and this only orders them (`copies`).
-        let orders = matches!(self.world.units[target], Unit::Clone(_)) && !self.pacemaker();
-        if self.travels(tie) {
-            self.add_wish(orders, tie, factor, scores, heard);
+        let only_ranks = matches!(self.ctx.units[primary], PlacementUnit::Clone(_)) && !self.uses_pacemaker_scoring();
+        if self.passes_preferences(colocation) {
+            self.add_preferences(only_ranks, colocation, factor, scores, walk);
         }
     }
 
     /// Does the work of `wish`. Unless it only `orders` the nodes, an addition that would leave no node is dropped.
-    pub fn add_wish(&self, orders: bool, tie: &Tie<'_>, factor: f64, scores: &mut Vec<Score>, heard: &mut Heard) {
-        let done = self.placed[tie.dependant].is_some();
-        if !tie.influence || done || !heard.enter(tie.dependant) {
+    pub fn add_preferences(
+        &self,
+        only_ranks: bool,
+        colocation: &ColocationEdge<'_>,
+        factor: f64,
+        scores: &mut Vec<Score>,
+        walk: &mut ColocationWalk,
+    ) {
+        let is_placed = self.placements[colocation.dependant].is_some();
+        if !colocation.has_influence || is_placed || !walk.try_enter(colocation.dependant) {
             return;
         }
-        let wish = self.wish_base(tie.dependant);
-        let fits = |node: &usize| !wish[*node].is_never() && self.world.nodes[*node].fit();
-        let single = matches!(self.world.units[tie.dependant], Unit::Plain(_));
-        let one_way = single && factor < 0.0 && (0..wish.len()).filter(fits).count() == 1;
-        let mut next = scores.clone();
-        for (node, score) in next.iter_mut().enumerate() {
-            *score += self.scaled(self.alike(tie, &wish, node), factor, one_way);
+        let dependant_scores = self.dependant_base_scores(colocation.dependant);
+        let is_eligible = |node: &usize| !dependant_scores[*node].is_never() && self.ctx.nodes[*node].is_available();
+        let is_primitive = matches!(self.ctx.units[colocation.dependant], PlacementUnit::Primitive(_));
+        let has_one_node = is_primitive && factor < 0.0 && (0..dependant_scores.len()).filter(is_eligible).count() == 1;
+        let mut next_scores = scores.clone();
+        for (node, score) in next_scores.iter_mut().enumerate() {
+            *score += self.scale_score(self.score_by_label(colocation, &dependant_scores, node), factor, has_one_node);
         }
         // A wish may move what has a good place elsewhere, and nothing else.
-        let good = |scores: &[Score]| {
-            (0..scores.len()).any(|node| scores[node] >= Score::ZERO && self.world.nodes[node].fit())
+        let has_good_node = |scores: &[Score]| {
+            (0..scores.len()).any(|node| scores[node] >= Score::ZERO && self.ctx.nodes[node].is_available())
         };
-        if orders || good(&next) || (!good(scores) && !self.pacemaker()) {
-            *scores = next;
-            for place in &self.dependants[tie.dependant] {
-                let further = self.ties[*place];
-                let along = match self.world.spec.cluster.scoring {
+        if only_ranks || has_good_node(&next_scores) || (!has_good_node(scores) && !self.uses_pacemaker_scoring()) {
+            *scores = next_scores;
+            for edge in &self.dependant_edges[colocation.dependant] {
+                let next_colocation = self.colocations[*edge];
+                let inherited_factor = match self.ctx.spec.cluster.scoring {
                     // Of the colocations on the way, Pacemaker only heeds whether they attract.
-                    Scoring::Pacemaker if further.name.is_some() => factor.signum(),
+                    Scoring::Pacemaker if next_colocation.name.is_some() => factor.signum(),
                     Scoring::Plain | Scoring::Pacemaker => factor,
                 };
-                if self.travels(&further) {
-                    self.add_wish(orders, &further, along * self::factor(further.score), scores, heard);
+                if self.passes_preferences(&next_colocation) {
+                    self.add_preferences(
+                        only_ranks,
+                        &next_colocation,
+                        inherited_factor * self::colocation_factor(next_colocation.score),
+                        scores,
+                        walk,
+                    );
                 }
             }
         }
-        heard.leave();
+        walk.leave();
     }
 
     /// A dependant's score as it counts for its primary: scaled by the colocation. Even the smallest preference counts.
-    pub fn scaled(&self, score: Score, by: f64, one_way: bool) -> Score {
-        if by < 0.0 && score < Score::ZERO && !one_way {
+    pub fn scale_score(&self, score: Score, factor: f64, has_one_node: bool) -> Score {
+        if factor < 0.0 && score < Score::ZERO && !has_one_node {
             // The two units avoid each other. A node that the dependant dislikes does not become more attractive for the
             // primary, unless the dependant has only one node to go to.
             return Score::ZERO;
         }
-        if by == 1.0 {
+        if factor == 1.0 {
             return score;
         }
-        let product = by * f64::from(score.value());
+        let product = factor * f64::from(score.value());
         let away_from_zero = if product < 0.0 { product.floor() } else { product.ceil() };
-        let whole = match self.world.spec.cluster.scoring {
+        let rounded = match self.ctx.spec.cluster.scoring {
             Scoring::Plain => away_from_zero,
             // Of the smallest preferences, Pacemaker only heeds whether the colocation attracts.
-            Scoring::Pacemaker if score != Score::ZERO && product.round() == 0.0 => by.signum(),
+            Scoring::Pacemaker if score != Score::ZERO && product.round() == 0.0 => factor.signum(),
             Scoring::Pacemaker => product.round(),
         };
-        Score::new(whole as i64)
+        Score::new(rounded as i64)
     }
 
     /// A dependant's score for a node. If the tie names a label, the best score of all nodes with the same value.
-    pub fn alike(&self, tie: &Tie<'_>, wish: &[Score], node: usize) -> Score {
-        let Some(label) = tie.label else { return wish[node] };
-        let value = self.world.label(node, label);
-        let alike = (0..wish.len()).filter(|other| self.world.label(*other, label) == value);
-        alike.map(|other| wish[other]).max().unwrap_or(Score::NEVER)
+    pub fn score_by_label(&self, colocation: &ColocationEdge<'_>, scores: &[Score], node: usize) -> Score {
+        let Some(label) = colocation.node_label else { return scores[node] };
+        let label_value = self.ctx.label(node, label);
+        let same_label_nodes = (0..scores.len()).filter(|other| self.ctx.label(*other, label) == label_value);
+        same_label_nodes.map(|other| scores[other]).max().unwrap_or(Score::NEVER)
     }
 
     /// The scores of a dependant as its primary hears them. With Pacemaker's scoring, a dependant that waits for this
     /// primary already heeds the primaries that were placed before.
-    fn wish_base(&self, unit: usize) -> Cow<'_, [Score]> {
-        let own = self.unit_base(unit);
-        match (self.world.spec.cluster.scoring, self.looked[unit]) {
-            (Scoring::Plain, _) | (Scoring::Pacemaker, 0) => own,
-            (Scoring::Pacemaker, looked) => {
-                Cow::Owned(self.beside(&self.with[unit][..looked], own.into_owned(), Ties::All, &mut |_, _| {}))
-            }
+    fn dependant_base_scores(&self, unit: usize) -> Cow<'_, [Score]> {
+        let own_scores = self.unit_base_scores(unit);
+        match (self.ctx.spec.cluster.scoring, self.resolved_edge_count[unit]) {
+            (Scoring::Plain, _) | (Scoring::Pacemaker, 0) => own_scores,
+            (Scoring::Pacemaker, resolved_count) => Cow::Owned(self.apply_colocations(
+                &self.primary_edges[unit][..resolved_count],
+                own_scores.into_owned(),
+                ColocationFilter::All,
+                &mut |_, _| {},
+            )),
         }
     }
 
     /// A unit's own scores. A stopped resource has no preferences: its scores are zero, except for Pacemaker.
-    pub fn unit_base(&self, unit: usize) -> Cow<'_, [Score]> {
-        match self.world.units[unit] {
-            Unit::Plain(place) if self.world.res[place].stopped.is_some() && !self.pacemaker() => {
-                Cow::Owned(vec![Score::ZERO; self.world.nodes.len()])
+    pub fn unit_base_scores(&self, unit: usize) -> Cow<'_, [Score]> {
+        match self.ctx.units[unit] {
+            PlacementUnit::Primitive(resource)
+                if self.ctx.resources[resource].stop_reason.is_some() && !self.uses_pacemaker_scoring() =>
+            {
+                Cow::Owned(vec![Score::ZERO; self.ctx.nodes.len()])
             }
-            Unit::Plain(place) => Cow::Borrowed(&self.bases[place].score),
-            Unit::Clone(clone) => Cow::Owned(self.clone_base(clone)),
+            PlacementUnit::Primitive(resource) => Cow::Borrowed(&self.base_scores[resource].scores),
+            PlacementUnit::Clone(clone) => Cow::Owned(self.clone_base_scores(clone)),
         }
     }
 
     /// Nodes on which a placed unit runs this resource, in this role if one is named.
-    pub fn nodes_of(&self, unit: usize, place: usize, role: Option<Role>) -> Vec<bool> {
-        let mut there = vec![false; self.world.nodes.len()];
-        let position = match self.world.units[unit] {
-            Unit::Plain(_) => 0,
-            Unit::Clone(clone) => self.world.clones[clone].members.iter().position(|m| *m == place).unwrap_or(0),
+    pub fn nodes_running(&self, unit: usize, resource: usize, role: Option<Role>) -> Vec<bool> {
+        let mut runs_on_node = vec![false; self.ctx.nodes.len()];
+        let position = match self.ctx.units[unit] {
+            PlacementUnit::Primitive(_) => 0,
+            PlacementUnit::Clone(clone) => {
+                self.ctx.clones[clone].members.iter().position(|member| *member == resource).unwrap_or(0)
+            }
         };
-        for copy in self.placed[unit].iter().flatten().filter(|copy| copy.running > position) {
-            let in_role = match role {
+        for instance in self.placements[unit].iter().flatten().filter(|instance| instance.running_members > position) {
+            let has_role = match role {
                 None | Some(Role::Started) => true,
-                Some(Role::Promoted) => copy.promoted,
-                Some(Role::Unpromoted) => !copy.promoted,
+                Some(Role::Promoted) => instance.is_promoted,
+                Some(Role::Unpromoted) => !instance.is_promoted,
             };
-            if let Some(node) = copy.node.filter(|_| in_role) {
-                there[node] = true;
+            if let Some(node) = instance.node.filter(|_| has_role) {
+                runs_on_node[node] = true;
             }
         }
-        there
+        runs_on_node
     }
 
-    fn choose(&self, scores: &[Score], current: Option<usize>) -> Option<usize> {
-        let best = (0..scores.len())
-            .filter(|node| self.world.nodes[*node].fit() && self.world.admits(scores[*node]))
-            .min_by(|a, b| self.compare(*a, *b, scores, current))?;
-        if let Some(roomy) = self.roomy.filter(|roomy| scores[*roomy] == scores[best]) {
-            return Some(roomy);
+    fn choose_node(&self, scores: &[Score], current_node: Option<usize>) -> Option<usize> {
+        let best_node = (0..scores.len())
+            .filter(|node| self.ctx.nodes[*node].is_available() && self.ctx.score_allows_placement(scores[*node]))
+            .min_by(|a, b| self.compare_nodes(*a, *b, scores, current_node))?;
+        if let Some(emptiest_node) =
+            self.emptiest_node.filter(|emptiest_node| scores[*emptiest_node] == scores[best_node])
+        {
+            return Some(emptiest_node);
         }
-        match current {
-            Some(current) if scores[current] == scores[best] && scores[best] > Score::ZERO => Some(current),
-            Some(_) | None => Some(best),
+        match current_node {
+            Some(current_node) if scores[current_node] == scores[best_node] && scores[best_node] > Score::ZERO => {
+                Some(current_node)
+            }
+            Some(_) | None => Some(best_node),
         }
     }
 
     /// Compares two nodes; the better one comes first. Criteria: score, room (only with `Balanced`), fewest instances,
     /// current node, name.
-    pub fn compare(&self, a: usize, b: usize, scores: &[Score], current: Option<usize>) -> Ordering {
-        let placement = self.world.spec.cluster.placement;
-        let room = || match placement {
-            Placement::Balanced => self.more_room(b, a).cmp(&self.more_room(a, b)),
+    pub fn compare_nodes(&self, a: usize, b: usize, scores: &[Score], current_node: Option<usize>) -> Ordering {
+        let placement = self.ctx.spec.cluster.placement;
+        let by_capacity = || match placement {
+            Placement::Balanced => self.count_kinds_with_more_free(b, a).cmp(&self.count_kinds_with_more_free(a, b)),
             Placement::Spread | Placement::Utilization | Placement::Minimal => Ordering::Equal,
         };
-        let load = || match placement {
+        let by_load = || match placement {
             Placement::Minimal => Ordering::Equal,
-            Placement::Spread | Placement::Utilization | Placement::Balanced => self.load[a].cmp(&self.load[b]),
+            Placement::Spread | Placement::Utilization | Placement::Balanced => {
+                self.instance_counts[a].cmp(&self.instance_counts[b])
+            }
         };
         // With `Minimal`, only the score and the name count.
-        let away = |node: usize| current != Some(node) && placement != Placement::Minimal;
+        let is_not_current = |node: usize| current_node != Some(node) && placement != Placement::Minimal;
         scores[b]
             .cmp(&scores[a])
-            .then_with(room)
-            .then_with(load)
-            .then_with(|| away(a).cmp(&away(b)))
+            .then_with(by_capacity)
+            .then_with(by_load)
+            .then_with(|| is_not_current(a).cmp(&is_not_current(b)))
             .then_with(|| a.cmp(&b))
     }
 
-    pub fn any_node(&self, scores: &[Score]) -> bool {
-        scores.iter().enumerate().any(|(node, score)| self.world.admits(*score) && self.world.nodes[node].fit())
+    pub fn has_allowed_node(&self, scores: &[Score]) -> bool {
+        scores
+            .iter()
+            .enumerate()
+            .any(|(node, score)| self.ctx.score_allows_placement(*score) && self.ctx.nodes[node].is_available())
     }
 
-    pub fn take(&mut self, place: usize, node: usize) {
-        self.load[node] += 1;
-        add_amounts(&mut self.used[node], self.world.utilization(place));
+    pub fn account_instance(&mut self, resource: usize, node: usize) {
+        self.instance_counts[node] += 1;
+        add_amounts(&mut self.used_capacity[node], self.ctx.utilization(resource));
     }
 
     /// Whether the dependant's preferences count for its primary. They do not if the colocation only concerns the
     /// dependant's promoted role, except with Pacemaker's scoring.
-    pub fn travels(&self, tie: &Tie<'_>) -> bool {
-        self.pacemaker() || tie.dependant_role != Some(Role::Promoted)
+    pub fn passes_preferences(&self, colocation: &ColocationEdge<'_>) -> bool {
+        self.uses_pacemaker_scoring() || colocation.dependant_role != Some(Role::Promoted)
     }
 
     /// Whether what attracts a unit counts. For Pacemaker it does not if a clone has a copy for each node.
-    fn chooses(&self, unit: usize) -> bool {
-        match self.world.units[unit] {
-            Unit::Clone(clone) => !self.pacemaker() || self.has_fewer_copies(clone),
-            Unit::Plain(_) => true,
+    fn has_node_choice(&self, unit: usize) -> bool {
+        match self.ctx.units[unit] {
+            PlacementUnit::Clone(clone) => !self.uses_pacemaker_scoring() || self.has_spare_nodes(clone),
+            PlacementUnit::Primitive(_) => true,
         }
     }
 
     /// Whether a clone has fewer copies than there are nodes.
-    pub fn has_fewer_copies(&self, clone: usize) -> bool {
-        self.world.clones[clone].max < self.world.nodes.iter().filter(|info| info.fit()).count()
+    pub fn has_spare_nodes(&self, clone: usize) -> bool {
+        self.ctx.clones[clone].max_instances
+            < self.ctx.nodes.iter().filter(|node_info| node_info.is_available()).count()
     }
 
-    pub fn pacemaker(&self) -> bool {
-        self.world.spec.cluster.scoring == Scoring::Pacemaker
+    pub fn uses_pacemaker_scoring(&self) -> bool {
+        self.ctx.spec.cluster.scoring == Scoring::Pacemaker
     }
 
     /// Records for `explain` what was added to the scores of a unit.
-    pub fn note(&mut self, unit: usize, parts: &[Score], what: &What<'a>) {
+    pub fn trace_deltas(&mut self, unit: usize, deltas: &[Score], source: &ScoreSource<'a>) {
         if let Some(trace) = self.trace.as_mut().filter(|trace| trace.unit == unit) {
-            let parts = parts.iter().enumerate().filter(|(_, part)| **part != Score::ZERO);
-            trace.notes.extend(parts.map(|(node, part)| (node, *part, what.clone())));
+            let deltas = deltas.iter().enumerate().filter(|(_, delta)| **delta != Score::ZERO);
+            trace.node_parts.extend(deltas.map(|(node, delta)| (node, *delta, source.clone())));
         }
     }
 }
 
 /// Which colocations count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ties {
+pub enum ColocationFilter {
     Mandatory,
     Advisory,
     /// Those within groups and containers.
     Implied,
     /// Those of the spec.
-    Named,
+    Explicit,
     All,
 }
 
-impl Ties {
-    fn has(self, tie: &Tie<'_>) -> bool {
+impl ColocationFilter {
+    fn matches(self, colocation: &ColocationEdge<'_>) -> bool {
         match self {
-            Self::Mandatory => is_mandatory(tie.score),
-            Self::Advisory => !is_mandatory(tie.score),
-            Self::Implied => tie.name.is_none(),
-            Self::Named => tie.name.is_some(),
+            Self::Mandatory => is_mandatory(colocation.score),
+            Self::Advisory => !is_mandatory(colocation.score),
+            Self::Implied => colocation.name.is_none(),
+            Self::Explicit => colocation.name.is_some(),
             Self::All => true,
         }
     }
 }
 
 /// The addition that turns `before` into `after`.
-pub fn difference(before: Score, after: Score) -> Score {
+pub fn score_delta(before: Score, after: Score) -> Score {
     match (before.is_never(), after.is_never()) {
         (false, true) => Score::NEVER,
         _ => Score::new(i64::from(after.value()) - i64::from(before.value())),
     }
 }
 
-pub fn add(a: &[Score], b: &[Score]) -> Vec<Score> {
+pub fn add_scores(a: &[Score], b: &[Score]) -> Vec<Score> {
     a.iter().zip(b).map(|(a, b)| *a + *b).collect()
 }
 
 /// The share of a dependant's scores that counts for its primary, from -1 to 1.
-pub fn factor(score: Score) -> f64 {
+pub fn colocation_factor(score: Score) -> f64 {
     f64::from(score.value()) / f64::from(Score::INFINITY.value())
 }
 
 /// The resource that represents a unit: its first member.
-fn lead(world: &World<'_>, unit: usize) -> Option<usize> {
-    match world.units[unit] {
-        Unit::Plain(place) => Some(place),
-        Unit::Clone(clone) => world.clones[clone].members.first().copied(),
+fn first_member_of_unit(ctx: &PlanContext<'_>, unit: usize) -> Option<usize> {
+    match ctx.units[unit] {
+        PlacementUnit::Primitive(resource) => Some(resource),
+        PlacementUnit::Clone(clone) => ctx.clones[clone].members.first().copied(),
     }
 }
 
 /// The ends of a colocation as the spec names them: the dependant and the primary. None: a group or a container
 /// implies the tie.
-fn named<'a>(world: &World<'a>, tie: &Tie<'_>) -> Option<(&'a ResourceId, &'a ResourceId)> {
-    let colocation = world.spec.colocations.get(tie.name?)?;
+fn colocation_ends<'a>(ctx: &PlanContext<'a>, edge: &ColocationEdge<'_>) -> Option<(&'a ResourceId, &'a ResourceId)> {
+    let colocation = ctx.spec.colocations.get(edge.name?)?;
     Some((&colocation.resource.resource, &colocation.with.resource))
 }
 
 /// Orders the ends of a tie as Pacemaker does: promotable clones, other clones, groups, single resources, each by name.
-fn kinds_and_names<'a>(world: &World<'a>, tie: &Tie<'_>) -> [(u8, &'a str); 2] {
-    let kind = |id: &'a ResourceId| match world.spec.clones.get(id) {
+fn pacemaker_sort_key<'a>(ctx: &PlanContext<'a>, colocation: &ColocationEdge<'_>) -> [(u8, &'a str); 2] {
+    let sort_key_of = |id: &'a ResourceId| match ctx.spec.clones.get(id) {
         Some(clone) if clone.promotable.is_some() => (0, id.as_str()),
         Some(_) => (1, id.as_str()),
-        None if world.spec.groups.contains_key(id) => (2, id.as_str()),
+        None if ctx.spec.groups.contains_key(id) => (2, id.as_str()),
         None => (3, id.as_str()),
     };
-    let implied = |unit: usize| match world.units[unit] {
-        Unit::Clone(clone) => kind(world.clones[clone].id),
-        Unit::Plain(place) => kind(world.res[place].id),
+    let sort_key_of_unit = |unit: usize| match ctx.units[unit] {
+        PlacementUnit::Clone(clone) => sort_key_of(ctx.clones[clone].id),
+        PlacementUnit::Primitive(resource) => sort_key_of(ctx.resources[resource].id),
     };
-    match named(world, tie) {
-        Some((dependant, primary)) => [dependant, primary].map(kind),
-        None => [tie.dependant, tie.primary].map(implied),
+    match colocation_ends(ctx, colocation) {
+        Some((dependant, primary)) => [dependant, primary].map(sort_key_of),
+        None => [colocation.dependant, colocation.primary].map(sort_key_of_unit),
     }
 }
 

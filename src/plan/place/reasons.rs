@@ -4,98 +4,110 @@
 //!
 //! Deliberately absent: the list of all contributions to a score (see `explain`).
 
-use super::instances::World;
-use super::nodes::Unfit;
+use super::instances::PlanContext;
+use super::nodes::UnavailableReason;
 use super::placer::Placer;
-use super::score::{What, parts};
+use super::score::{ScoreSource, visit_score_parts};
 use hafen_model::Reason;
 
 impl Placer<'_, '_> {
     /// Why an instance is assigned to this node.
-    pub fn why_here(&self, place: usize, node: usize) -> Reason {
-        let res = &self.world.res[place];
-        let asked = res.overrides.iter().find(
-            |o| matches!(&o.kind, hafen_state::OverrideKind::Move { to } if self.world.node_ids.get(to) == Some(&node)),
+    pub fn placement_reason(&self, resource: usize, node: usize) -> Reason {
+        let resource_info = &self.ctx.resources[resource];
+        let move_override = resource_info.overrides.iter().find(
+            |override_entry| matches!(&override_entry.kind, hafen_state::OverrideKind::Move { to: target } if self.ctx.node_indexes.get(target) == Some(&node)),
         );
-        match (asked, res.claims.first()) {
-            (Some(o), _) => Reason::Override { by: o.by.clone(), reason: o.reason.clone() },
-            (None, Some(live)) if live.node == node && live.claim.failure.is_some() => {
-                Reason::Recover { node: self.world.nodes[node].id.clone() }
+        match (move_override, resource_info.claims.first()) {
+            (Some(override_entry), _) => {
+                Reason::Override { by: override_entry.by.clone(), reason: override_entry.reason.clone() }
             }
-            (None, Some(live)) if live.node == node => Reason::InPlace,
-            (None, Some(live)) => self.why_not_there(place, live.node),
+            (None, Some(live_claim)) if live_claim.node == node && live_claim.claim.failure.is_some() => {
+                Reason::Recover { node: self.ctx.nodes[node].id.clone() }
+            }
+            (None, Some(live_claim)) if live_claim.node == node => Reason::InPlace,
+            (None, Some(live_claim)) => self.departure_reason(resource, live_claim.node),
             (None, None) => Reason::Placed,
         }
     }
 
     /// Why an instance leaves a node.
-    pub fn why_not_there(&self, place: usize, from: usize) -> Reason {
-        why_leaves(self.world, place, from)
+    pub fn departure_reason(&self, resource: usize, node: usize) -> Reason {
+        reason_for_leaving(self.ctx, resource, node)
     }
 
     /// Why no node may run a resource, with the reason for each node.
-    pub fn why_nowhere(&self, unit: usize, place: usize) -> Reason {
-        if let Some((node, until_ms)) = self.bases[place].backoff {
-            return Reason::Backoff { node: self.world.nodes[node].id.clone(), until_ms };
+    pub fn unplaced_reason(&self, unit: usize, resource: usize) -> Reason {
+        if let Some((node, until_ms)) = self.base_scores[resource].backoff {
+            return Reason::Backoff { node: self.ctx.nodes[node].id.clone(), until_ms };
         }
-        for tie in self.with[unit].iter().map(|tie| self.ties[*tie]).filter(|tie| tie.score.is_infinite()) {
-            if !self.tie_nodes(&tie).contains(&true) {
-                let other = self.world.res[tie.primary_res].id;
-                return Reason::without_partner(other, "runs nowhere");
+        for edge in
+            self.primary_edges[unit].iter().map(|edge| self.colocations[*edge]).filter(|edge| edge.score.is_infinite())
+        {
+            if !self.nodes_satisfying(&edge).contains(&true) {
+                let primary = self.ctx.resources[edge.primary_resource].id;
+                return Reason::colocation_partner_missing(primary, "runs nowhere");
             }
         }
-        let mut why: Vec<String> = Vec::new();
-        let mut told = vec![false; self.world.nodes.len()];
-        parts(self.world, place, &mut |node, part, what| {
-            if part.is_never() && !told[node] {
-                told[node] = true;
-                why.push(format!("{} {}", self.world.nodes[node].id, crate::explain::word(&what)));
+        let mut node_reasons: Vec<String> = Vec::new();
+        let mut has_reason = vec![false; self.ctx.nodes.len()];
+        visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
+            if delta.is_never() && !has_reason[node] {
+                has_reason[node] = true;
+                node_reasons.push(format!("{} {}", self.ctx.nodes[node].id, crate::explain::describe_source(&source)));
             }
         });
-        for (node, told) in told.iter().enumerate() {
-            if !told {
-                why.push(format!("{} is excluded by a colocation or its capacity", self.world.nodes[node].id));
+        for (node, has_reason) in has_reason.iter().enumerate() {
+            if !has_reason {
+                node_reasons.push(format!("{} is excluded by a colocation or its capacity", self.ctx.nodes[node].id));
             }
         }
-        Reason::NoNode { why: why.join(", ") }
+        Reason::NoNode { why: node_reasons.join(", ") }
     }
 }
 
 /// Why an instance leaves a node: the strongest reason against that node.
-pub fn why_leaves(world: &World<'_>, place: usize, from: usize) -> Reason {
-    let info = &world.nodes[from];
-    if info.unclean() {
-        return Reason::NodeLost { node: info.id.clone() };
+pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: usize, current_node: usize) -> Reason {
+    let node_info = &ctx.nodes[current_node];
+    if node_info.is_unclean() {
+        return Reason::NodeLost { node: node_info.id.clone() };
     }
-    let mut why = Reason::BetterNode { from: info.id.clone() };
-    let mut found = false;
-    parts(world, place, &mut |node, part, what| {
-        if node != from || !part.is_never() || found {
+    let mut reason = Reason::BetterNode { from: node_info.id.clone() };
+    let mut has_reason = false;
+    visit_score_parts(ctx, resource, &mut |node, delta, source| {
+        if node != current_node || !delta.is_never() || has_reason {
             return;
         }
-        found = true;
-        why = match what {
-            What::Unfit(Unfit::Drained(_) | Unfit::Unlisted) => Reason::Draining { node: info.id.clone() },
-            What::Override(o) => Reason::Override { by: o.by.clone(), reason: o.reason.clone() },
-            What::Threshold(failures) => Reason::Threshold { node: info.id.clone(), failures },
-            What::Moved | What::StartFailed { .. } => Reason::Threshold { node: info.id.clone(), failures: 1 },
-            What::Unfit(_)
-            | What::OptIn
-            | What::Location(_)
-            | What::Stickiness
-            | What::NotInstalled(_)
-            | What::FilesUnfit(_)
-            | What::AwaitsPrimary
-            | What::Diverged
-            | What::DiskBusy(_)
-            | What::CopyLacks(..)
-            | What::HasData
-            | What::Capacity
-            | What::With(_)
-            | What::Dependant(_)
-            | What::Promotion(_)
-            | What::NotPromoted(_) => Reason::BetterNode { from: info.id.clone() },
+        has_reason = true;
+        reason = match source {
+            ScoreSource::Unavailable(UnavailableReason::Drained(_) | UnavailableReason::Unlisted) => {
+                Reason::Draining { node: node_info.id.clone() }
+            }
+            ScoreSource::Override(override_entry) => {
+                Reason::Override { by: override_entry.by.clone(), reason: override_entry.reason.clone() }
+            }
+            ScoreSource::FailureThreshold(fail_count) => {
+                Reason::Threshold { node: node_info.id.clone(), failures: fail_count }
+            }
+            ScoreSource::MovedAfterFailure | ScoreSource::StartFailed { .. } => {
+                Reason::Threshold { node: node_info.id.clone(), failures: 1 }
+            }
+            ScoreSource::Unavailable(_)
+            | ScoreSource::OptIn
+            | ScoreSource::Location(_)
+            | ScoreSource::Stickiness
+            | ScoreSource::NotInstalled(_)
+            | ScoreSource::FilesInvalid(_)
+            | ScoreSource::AwaitsPrimary
+            | ScoreSource::Diverged
+            | ScoreSource::DiskBusy(_)
+            | ScoreSource::DiskReplicaUnusable(..)
+            | ScoreSource::HasData
+            | ScoreSource::Capacity
+            | ScoreSource::Primary(_)
+            | ScoreSource::Dependant(_)
+            | ScoreSource::PromotionScore(_)
+            | ScoreSource::PromotionBanned(_) => Reason::BetterNode { from: node_info.id.clone() },
         };
     });
-    why
+    reason
 }

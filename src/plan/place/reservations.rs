@@ -4,19 +4,19 @@
 //! healthy one whose turn comes later. The same holds for a node from which it would drive one by a `Forbidden`
 //! colocation.
 
-use super::instances::{Unit, World};
-use super::placer::{Placer, add};
-use super::score::What;
+use super::instances::{PlacementUnit, PlanContext};
+use super::placer::{Placer, add_scores};
+use super::score::ScoreSource;
 use hafen_model::Score;
 use std::collections::BTreeMap;
 
 /// Amounts of capacity, by their names.
-pub type Amounts<'a> = BTreeMap<&'a str, i64>;
+pub type CapacityAmounts<'a> = BTreeMap<&'a str, i64>;
 
 /// The room for one instance of a resource on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reservation {
-    pub place: usize,
+    pub resource: usize,
     pub node: usize,
 }
 
@@ -24,195 +24,216 @@ pub struct Reservation {
 #[derive(Default)]
 pub struct Reservations<'a> {
     by_unit: BTreeMap<usize, Vec<Reservation>>,
-    by_node: BTreeMap<usize, Amounts<'a>>,
+    by_node: BTreeMap<usize, CapacityAmounts<'a>>,
 }
 
 impl<'a> Reservations<'a> {
     /// How much of a node's capacity is reserved.
-    pub fn on(&self, node: usize, what: &str) -> i64 {
-        self.by_node.get(&node).and_then(|amounts| amounts.get(what)).copied().unwrap_or(0)
+    pub fn amount_on(&self, node: usize, kind: &str) -> i64 {
+        self.by_node.get(&node).and_then(|amounts| amounts.get(kind)).copied().unwrap_or(0)
     }
 
     /// How much these units have reserved, by node.
-    pub fn of_units(&self, world: &World<'a>, units: &[usize]) -> BTreeMap<usize, Amounts<'a>> {
+    pub fn amounts_of_units(&self, ctx: &PlanContext<'a>, units: &[usize]) -> BTreeMap<usize, CapacityAmounts<'a>> {
         let mut by_node = BTreeMap::new();
         for reservation in units.iter().filter_map(|unit| self.by_unit.get(unit)).flatten() {
-            add_amounts(by_node.entry(reservation.node).or_default(), world.utilization(reservation.place));
+            add_amounts(by_node.entry(reservation.node).or_default(), ctx.utilization(reservation.resource));
         }
         by_node
     }
 
     /// Ends the reservations of a unit, because it is being placed.
-    pub fn release(&mut self, world: &World<'a>, unit: usize) {
-        for Reservation { place, node } in self.by_unit.remove(&unit).unwrap_or_default() {
-            let negated = world.utilization(place).map(|(what, amount)| (what, amount.saturating_neg()));
+    pub fn release(&mut self, ctx: &PlanContext<'a>, unit: usize) {
+        for Reservation { resource, node } in self.by_unit.remove(&unit).unwrap_or_default() {
+            let negated = ctx.utilization(resource).map(|(kind, amount)| (kind, amount.saturating_neg()));
             add_amounts(self.by_node.entry(node).or_default(), negated);
         }
     }
 }
 
-pub fn add_amounts<'a>(sum: &mut Amounts<'a>, amounts: impl IntoIterator<Item = (&'a str, i64)>) {
-    for (what, amount) in amounts {
-        let sum = sum.entry(what).or_default();
+pub fn add_amounts<'a>(sum: &mut CapacityAmounts<'a>, amounts: impl IntoIterator<Item = (&'a str, i64)>) {
+    for (kind, amount) in amounts {
+        let sum = sum.entry(kind).or_default();
         *sum = sum.saturating_add(amount);
     }
 }
 
 impl Placer<'_, '_> {
     /// Makes these reservations in their order, as far as the nodes have room for them.
-    pub fn reserve(&mut self, wanted: &[Reservation]) {
-        for &reservation in wanted {
-            let Reservation { place, node } = reservation;
-            if self.has_room(place, node) {
-                self.reserved.by_unit.entry(self.world.unit_of[place]).or_default().push(reservation);
-                add_amounts(self.reserved.by_node.entry(node).or_default(), self.world.utilization(place));
+    pub fn reserve(&mut self, reservations: &[Reservation]) {
+        for &reservation in reservations {
+            let Reservation { resource, node } = reservation;
+            if self.has_capacity_for(resource, node) {
+                self.reservations.by_unit.entry(self.ctx.unit_of_resource[resource]).or_default().push(reservation);
+                add_amounts(self.reservations.by_node.entry(node).or_default(), self.ctx.utilization(resource));
             }
         }
     }
 
     /// The room of the instances that are assigned to a node or run there, and may stay. Those that cannot leave come
     /// first, then the more important ones.
-    pub fn present_room(&self) -> Vec<Reservation> {
-        let world = self.world;
-        let mut all = Vec::new();
-        for (instance, assignment) in world.assignment {
-            if let (Some(&place), Some(&node)) =
-                (world.res_ids.get(&instance.resource), world.node_ids.get(&assignment.to.node))
+    pub fn current_reservations(&self) -> Vec<Reservation> {
+        let ctx = self.ctx;
+        let mut reservations = Vec::new();
+        for (instance, assignment) in ctx.assignment {
+            if let (Some(&resource), Some(&node)) =
+                (ctx.resource_indexes.get(&instance.resource), ctx.node_indexes.get(&assignment.to.node))
             {
-                all.push(Reservation { place, node });
+                reservations.push(Reservation { resource, node });
             }
         }
-        for (place, res) in world.res.iter().enumerate() {
-            for live in res.claims.iter().filter(|live| !live.settling()) {
-                if !world.assignment.contains_key(&live.key.instance) {
-                    all.push(Reservation { place, node: live.node });
+        for (resource, resource_info) in ctx.resources.iter().enumerate() {
+            for live_claim in resource_info.claims.iter().filter(|live_claim| !live_claim.is_ending()) {
+                if !ctx.assignment.contains_key(&live_claim.key.instance) {
+                    reservations.push(Reservation { resource, node: live_claim.node });
                 }
             }
         }
-        all.retain(|&Reservation { place, node }| {
-            let may_stay = world.res[place].stopped.is_none() && !self.bases[place].score[node].is_never();
-            !world.res[place].spec.utilization.is_empty() && (may_stay || !world.res[place].managed)
+        reservations.retain(|&Reservation { resource, node }| {
+            let may_stay =
+                ctx.resources[resource].stop_reason.is_none() && !self.base_scores[resource].scores[node].is_never();
+            !ctx.resources[resource].spec.utilization.is_empty() && (may_stay || !ctx.resources[resource].is_managed)
         });
-        all.sort_by_key(|&Reservation { place, node }| {
-            (world.res[place].managed, std::cmp::Reverse(world.priority(place)), !world.runs_on(place, node))
+        reservations.sort_by_key(|&Reservation { resource, node }| {
+            (
+                ctx.resources[resource].is_managed,
+                std::cmp::Reverse(ctx.priority(resource)),
+                !ctx.runs_on(resource, node),
+            )
         });
-        all
+        reservations
     }
 
     /// Excludes the nodes on which a service runs that would have to leave because of this unit. The unit drives out
     /// only services that are not more important, only if no other node is as good, and not before it needs a node.
-    pub fn spare_dependants(&mut self, unit: usize, mut scores: Vec<Score>) -> Vec<Score> {
-        let world = self.world;
-        let Unit::Plain(place) = world.units[unit] else { return scores };
-        if self.pacemaker() {
+    pub fn protect_dependants(&mut self, unit: usize, mut scores: Vec<Score>) -> Vec<Score> {
+        let ctx = self.ctx;
+        let PlacementUnit::Primitive(resource) = ctx.units[unit] else { return scores };
+        if self.uses_pacemaker_scoring() {
             return scores;
         }
-        let mut driven_out = self.driven_out_by(unit, place);
+        let mut evicted = self.dependants_evicted_by(unit, resource);
         // An operator has asked for a node with an infinite score.
-        driven_out.retain(|(node, ..)| !scores[*node].is_infinite());
-        if driven_out.is_empty() || !self.any_node(&scores) {
+        evicted.retain(|(node, ..)| !scores[*node].is_infinite());
+        if evicted.is_empty() || !self.has_allowed_node(&scores) {
             return scores;
         }
-        let mut others = scores.clone();
-        for (node, ..) in &driven_out {
-            others[*node] = Score::NEVER;
+        let mut other_node_scores = scores.clone();
+        for (node, ..) in &evicted {
+            other_node_scores[*node] = Score::NEVER;
         }
-        if !world.awaits_fencing(place) {
+        if !ctx.awaits_fencing(resource) {
             // A node that it prefers by more than its stickiness would draw it there later anyway.
-            let runs = (0..scores.len()).any(|node| world.runs_on(place, node) && !scores[node].is_never());
-            let stickiness = Score::new(if runs { 0 } else { i64::from(world.res[place].spec.stickiness) });
-            let elsewhere = others.iter().max().map_or(Score::NEVER, |best| *best + stickiness);
-            let is_more_important = |dependant: usize| world.priority(dependant) > world.priority(place);
-            driven_out.retain(|(node, dependant, _)| is_more_important(*dependant) || scores[*node] <= elsewhere);
+            let is_running = (0..scores.len()).any(|node| ctx.runs_on(resource, node) && !scores[node].is_never());
+            let stickiness =
+                Score::new(if is_running { 0 } else { i64::from(ctx.resources[resource].spec.stickiness) });
+            let best_other_score = other_node_scores.iter().max().map_or(Score::NEVER, |best| *best + stickiness);
+            let is_more_important = |dependant: usize| ctx.priority(dependant) > ctx.priority(resource);
+            evicted.retain(|(node, dependant, _)| is_more_important(*dependant) || scores[*node] <= best_other_score);
         }
-        for (node, _, tie) in driven_out {
-            let mut parts = vec![Score::ZERO; scores.len()];
-            parts[node] = Score::NEVER;
-            self.note(unit, &parts, &What::Dependant(self.ties[tie].name));
-            scores = add(&scores, &parts);
+        for (node, _, edge) in evicted {
+            let mut deltas = vec![Score::ZERO; scores.len()];
+            deltas[node] = Score::NEVER;
+            self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(self.colocations[edge].name));
+            scores = add_scores(&scores, &deltas);
         }
-        if !self.any_node(&scores) {
-            self.too_full.insert(unit, Vec::new());
+        if !self.has_allowed_node(&scores) {
+            self.lacking_capacity.insert(unit, Vec::new());
         }
         scores
     }
 
     /// The running resources that must not share a node with this one and have no better node: node, resource and tie.
-    fn driven_out_by(&self, unit: usize, place: usize) -> Vec<(usize, usize, usize)> {
-        let world = self.world;
-        let mut found = Vec::new();
-        for &index in &self.dependants[unit] {
-            let tie = &self.ties[index];
-            let Unit::Plain(dependant) = world.units[tie.dependant] else { continue };
-            let is_open = self.placed[tie.dependant].is_none() && world.res[dependant].stopped.is_none();
-            if !tie.score.is_never() || tie.label.is_some() || !is_open {
+    fn dependants_evicted_by(&self, unit: usize, resource: usize) -> Vec<(usize, usize, usize)> {
+        let ctx = self.ctx;
+        let mut evicted = Vec::new();
+        for &edge in &self.dependant_edges[unit] {
+            let colocation = &self.colocations[edge];
+            let PlacementUnit::Primitive(dependant) = ctx.units[colocation.dependant] else { continue };
+            let is_unplaced =
+                self.placements[colocation.dependant].is_none() && ctx.resources[dependant].stop_reason.is_none();
+            if !colocation.score.is_never() || colocation.node_label.is_some() || !is_unplaced {
                 continue;
             }
-            let own = &self.bases[dependant].score;
-            for node in world.res[dependant].claims.iter().map(|live| live.node) {
-                let stays = !own[node].is_never() && own.iter().all(|other| *other <= own[node]);
-                if stays && world.runs_on(dependant, node) && !world.runs_on(place, node) {
-                    found.push((node, dependant, index));
+            let own_scores = &self.base_scores[dependant].scores;
+            for node in ctx.resources[dependant].claims.iter().map(|live_claim| live_claim.node) {
+                let is_on_best_node =
+                    !own_scores[node].is_never() && own_scores.iter().all(|score| *score <= own_scores[node]);
+                if is_on_best_node && ctx.runs_on(dependant, node) && !ctx.runs_on(resource, node) {
+                    evicted.push((node, dependant, edge));
                 }
             }
         }
-        found
+        evicted
     }
 
     /// Adds reservations for the plain resources that have none: the largest first, each on the fullest node with room.
-    pub fn pack_around(mut self, present: &[Reservation]) -> Vec<Reservation> {
-        let world = self.world;
-        self.reserve(present);
-        let mut all = present.to_vec();
-        let mut waiting: Vec<usize> = (0..world.res.len()).collect();
-        waiting.retain(|place| world.res[*place].clone.is_none() && world.res[*place].stopped.is_none());
-        waiting.retain(|place| world.size(*place) > 0 && !self.reserved.by_unit.contains_key(&world.unit_of[*place]));
-        waiting.sort_by_key(|place| std::cmp::Reverse((world.priority(*place), world.size(*place))));
-        for place in waiting {
-            let mut nodes: Vec<usize> = (0..world.nodes.len()).collect();
-            nodes.retain(|node| !self.bases[place].score[*node].is_never() && self.has_room(place, *node));
-            if let Some(node) = nodes.into_iter().min_by_key(|node| self.unreserved(*node)) {
-                self.reserve(&[Reservation { place, node }]);
-                all.push(Reservation { place, node });
+    pub fn pack_remaining(mut self, existing: &[Reservation]) -> Vec<Reservation> {
+        let ctx = self.ctx;
+        self.reserve(existing);
+        let mut reservations = existing.to_vec();
+        let mut unreserved_resources: Vec<usize> = (0..ctx.resources.len()).collect();
+        unreserved_resources.retain(|resource| {
+            ctx.resources[*resource].clone.is_none() && ctx.resources[*resource].stop_reason.is_none()
+        });
+        unreserved_resources.retain(|resource| {
+            ctx.total_utilization(*resource) > 0
+                && !self.reservations.by_unit.contains_key(&ctx.unit_of_resource[*resource])
+        });
+        unreserved_resources
+            .sort_by_key(|resource| std::cmp::Reverse((ctx.priority(*resource), ctx.total_utilization(*resource))));
+        for resource in unreserved_resources {
+            let mut nodes: Vec<usize> = (0..ctx.nodes.len()).collect();
+            nodes.retain(|node| {
+                !self.base_scores[resource].scores[*node].is_never() && self.has_capacity_for(resource, *node)
+            });
+            if let Some(node) = nodes.into_iter().min_by_key(|node| self.unreserved_capacity(*node)) {
+                self.reserve(&[Reservation { resource, node }]);
+                reservations.push(Reservation { resource, node });
             }
         }
-        all
+        reservations
     }
 
     /// A rough measure of a node's capacity that is not reserved, only for sorting.
-    fn unreserved(&self, node: usize) -> i64 {
-        let capacity = self.world.nodes[node].document.into_iter().flat_map(|document| &document.capacity);
-        capacity.fold(0, |sum, (what, amount)| sum.saturating_add(amount.saturating_sub(self.reserved.on(node, what))))
+    fn unreserved_capacity(&self, node: usize) -> i64 {
+        let capacity = self.ctx.nodes[node].document.into_iter().flat_map(|document| &document.capacity);
+        capacity.fold(0, |sum, (kind, amount)| {
+            sum.saturating_add(amount.saturating_sub(self.reservations.amount_on(node, kind)))
+        })
     }
 
     /// The room of all instances as this placer has placed them, in order.
-    pub fn placed_room(&self) -> Vec<Reservation> {
-        let mut all = Vec::new();
-        for (unit, copies) in self.placed.iter().enumerate() {
-            let members = self.world.members_of_unit(unit);
-            for copy in copies.iter().flatten() {
-                let Some(node) = copy.node else { continue };
-                all.extend(members.iter().take(copy.running).map(|&place| Reservation { place, node }));
+    pub fn placed_reservations(&self) -> Vec<Reservation> {
+        let mut reservations = Vec::new();
+        for (unit, instances) in self.placements.iter().enumerate() {
+            let members = self.ctx.members_of_unit(unit);
+            for instance in instances.iter().flatten() {
+                let Some(node) = instance.node else { continue };
+                reservations.extend(
+                    members.iter().take(instance.running_members).map(|&resource| Reservation { resource, node }),
+                );
             }
         }
-        all.sort();
-        all
+        reservations.sort();
+        reservations
     }
 }
 
-impl World<'_> {
+impl PlanContext<'_> {
     /// Whether an instance of the resource may still run on a lost node.
-    pub fn awaits_fencing(&self, place: usize) -> bool {
-        self.res[place].claims.iter().any(|live| self.nodes[live.node].unclean())
+    pub fn awaits_fencing(&self, resource: usize) -> bool {
+        self.resources[resource].claims.iter().any(|live_claim| self.nodes[live_claim.node].is_unclean())
     }
 
     /// A rough size, only for sorting.
-    pub fn size(&self, place: usize) -> i64 {
-        self.utilization(place).fold(0, |sum, (_, amount)| sum.saturating_add(amount))
+    pub fn total_utilization(&self, resource: usize) -> i64 {
+        self.utilization(resource).fold(0, |sum, (_, amount)| sum.saturating_add(amount))
     }
 
     /// Whether a healthy instance of the resource runs on this node.
-    pub fn runs_on(&self, place: usize, node: usize) -> bool {
-        self.res[place].claims.iter().any(|live| live.node == node && !live.settling()) && !self.nodes[node].unclean()
+    pub fn runs_on(&self, resource: usize, node: usize) -> bool {
+        self.resources[resource].claims.iter().any(|live_claim| live_claim.node == node && !live_claim.is_ending())
+            && !self.nodes[node].is_unclean()
     }
 }

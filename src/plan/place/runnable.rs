@@ -1,23 +1,28 @@
 //! Keeps a simulated cluster from counting on resources that a real one plans for, but never runs.
 
-use super::instances::{World, identity};
-use hafen_model::{Reading, Spec};
+use super::instances::{PlanContext, identity_digest};
+use hafen_model::{MonitorResult, Spec};
 use hafen_state::{Probe, ProbeKey, State};
 
 /// Records for each such resource that no node can run it.
 pub fn mark_not_runnable(spec: &Spec, state: &mut State) {
     let mut probes = Vec::new();
-    for res in World::new(spec, state).res.iter().filter(|res| !res.runs) {
-        let text = format!("hafen does not run {}", res.spec.unrun().unwrap_or_else(|| "bundles".to_owned()));
-        for (name, node) in &state.nodes {
+    for resource_info in
+        PlanContext::new(spec, state).resources.iter().filter(|resource_info| !resource_info.is_runnable)
+    {
+        let text = format!(
+            "hafen does not run {}",
+            resource_info.spec.unsupported_feature().unwrap_or_else(|| "bundles".to_owned())
+        );
+        for (name, node_state) in &state.nodes {
             let probe = Probe {
-                incarnation: node.incarnation.clone(),
-                identity: identity(res.spec),
-                reading: Reading::NotInstalled,
+                incarnation: node_state.incarnation.clone(),
+                identity: identity_digest(resource_info.spec),
+                reading: MonitorResult::NotInstalled,
                 at: state.index,
                 text: text.clone(),
             };
-            probes.push((ProbeKey { resource: res.id.clone(), node: name.clone() }, probe));
+            probes.push((ProbeKey { resource: resource_info.id.clone(), node: name.clone() }, probe));
         }
     }
     state.probes.extend(probes);

@@ -1,198 +1,220 @@
 //! Scores how well each node suits a resource, without regard to colocations.
 //!
-//! Input: the [`World`], a resource. Output: every part of its score on every node, passed to a callback (`sink`);
-//! [`base`] adds them up. `explain` passes another sink, so that `why` shows exactly what was added.
+//! Input: the [`PlanContext`], a resource. Output: every part of its score on every node, passed to a callback (`sink`);
+//! [`base_scores`] adds them up. `explain` passes another sink, so that `why` shows exactly what was added.
 //!
 //! Semantics as in Pacemaker Explained, "Scores", "Location" and "Failure": minus infinity beats everything. A
 //! `Required` location is stricter than Pacemaker's `INFINITY`: it excludes the nodes that it does not name.
 //!
 //! Deliberately absent: colocation (see `placer`) and promotion (see `roles`).
 
-use super::instances::World;
-use super::nodes::Unfit;
+use super::instances::PlanContext;
+use super::nodes::UnavailableReason;
 use hafen_model::{Discovery, DiskId, Role, Score, Scoring, Strength};
 use hafen_state::{Override, OverrideKind};
 
 /// One contribution to a score.
 #[derive(Debug, Clone)]
-pub enum What<'a> {
-    Unfit(Unfit<'a>),
+pub enum ScoreSource<'a> {
+    Unavailable(UnavailableReason<'a>),
     /// The cluster is opt-in (`symmetric: false`), and no location names the node.
     OptIn,
     Location(&'a str),
     Stickiness,
     Override(&'a Override),
-    Threshold(u32),
+    FailureThreshold(u32),
     StartFailed {
         retry_ms: u64,
     },
-    Moved,
+    MovedAfterFailure,
     /// The message of the probe.
     NotInstalled(&'a str),
     /// The node's report on the files of the resource.
-    FilesUnfit(&'a str),
+    FilesInvalid(&'a str),
     /// The copy must run `rejoin`, and no copy is promoted.
     AwaitsPrimary,
     /// The replica may have writes that the primary lacks, and waits for an operator.
     Diverged,
     DiskBusy(hafen_state::BusyDisk<'a>),
     /// The copy of this disk of a guest cannot be used, and why.
-    CopyLacks(&'a DiskId, &'static str),
+    DiskReplicaUnusable(&'a DiskId, &'static str),
     /// The promotion score that hafen gives.
     HasData,
     Capacity,
     /// The effect of a primary, by the name of the colocation; None: of the member before it in its group.
-    With(Option<&'a str>),
+    Primary(Option<&'a str>),
     /// The preference of a dependant, by the name of the colocation; None: the preference of the
     /// members after it in its group.
     Dependant(Option<&'a str>),
     /// The promotion score that the agent set, by the name of the attribute; None: the agent set none.
-    Promotion(Option<String>),
+    PromotionScore(Option<String>),
     /// Why the copy is never promoted, whatever the scores are.
-    NotPromoted(&'static str),
+    PromotionBanned(&'static str),
 }
 
 /// The sum of all parts of a resource's score, per node. Bans are included.
 #[derive(Debug, Clone)]
-pub struct Base {
-    pub score: Vec<Score>,
+pub struct BaseScores {
+    pub scores: Vec<Score>,
     /// The same without the bans for failed starts that may be retried now; None: there is no such ban.
-    pub retry: Option<Vec<Score>>,
+    pub retry_scores: Option<Vec<Score>>,
     /// The next retry of a failed start: node and time in milliseconds.
     pub backoff: Option<(usize, u64)>,
 }
 
-pub fn base(world: &World<'_>, place: usize) -> Base {
-    let count = world.nodes.len();
-    let mut score = vec![Score::ZERO; count];
-    let mut lenient = vec![Score::ZERO; count];
-    let mut due = false;
+pub fn base_scores(ctx: &PlanContext<'_>, resource: usize) -> BaseScores {
+    let node_count = ctx.nodes.len();
+    let mut scores = vec![Score::ZERO; node_count];
+    let mut retry_scores = vec![Score::ZERO; node_count];
+    let mut is_retry_due = false;
     let mut backoff: Option<(usize, u64)> = None;
-    parts(world, place, &mut |node, part, what| {
-        score[node] += part;
-        if let What::StartFailed { retry_ms } = what {
-            if retry_ms <= world.state.now_ms {
-                due = true;
+    visit_score_parts(ctx, resource, &mut |node, delta, source| {
+        scores[node] += delta;
+        if let ScoreSource::StartFailed { retry_ms } = source {
+            if retry_ms <= ctx.state.now_ms {
+                is_retry_due = true;
                 return;
             }
-            if backoff.is_none_or(|(_, earliest)| retry_ms < earliest) {
+            if backoff.is_none_or(|(_, earliest_ms)| retry_ms < earliest_ms) {
                 backoff = Some((node, retry_ms));
             }
         }
-        lenient[node] += part;
+        retry_scores[node] += delta;
     });
-    Base { score, retry: due.then_some(lenient), backoff }
+    BaseScores { scores, retry_scores: is_retry_due.then_some(retry_scores), backoff }
 }
 
 /// Passes every part of a resource's scores to the sink.
-pub fn parts<'a>(world: &World<'a>, place: usize, sink: &mut impl FnMut(usize, Score, What<'a>)) {
-    for (node, info) in world.nodes.iter().enumerate() {
-        if let Some(unfit) = &info.unfit {
-            sink(node, Score::NEVER, What::Unfit(unfit.clone()));
-        } else if info.reach.is_some() && world.res[place].cluster_only {
-            sink(node, Score::NEVER, What::Unfit(Unfit::Remote));
+pub fn visit_score_parts<'a>(
+    ctx: &PlanContext<'a>,
+    resource: usize,
+    sink: &mut impl FnMut(usize, Score, ScoreSource<'a>),
+) {
+    for (node, node_info) in ctx.nodes.iter().enumerate() {
+        if let Some(unavailability) = &node_info.unavailability {
+            sink(node, Score::NEVER, ScoreSource::Unavailable(unavailability.clone()));
+        } else if node_info.remote_access.is_some() && ctx.resources[resource].needs_cluster_node {
+            sink(node, Score::NEVER, ScoreSource::Unavailable(UnavailableReason::Remote));
         }
     }
-    location_parts(world, place, sink);
-    override_parts(world, place, sink);
-    failure_parts(world, place, sink);
-    world.set_parts(place, sink);
-    if let Some(node) = sticky_node(world, place) {
-        let stickiness = Score::new(i64::from(world.res[place].spec.stickiness));
+    visit_location_parts(ctx, resource, sink);
+    visit_override_parts(ctx, resource, sink);
+    visit_failure_parts(ctx, resource, sink);
+    ctx.visit_file_and_disk_parts(resource, sink);
+    if let Some(node) = sticky_node(ctx, resource) {
+        let stickiness = Score::new(i64::from(ctx.resources[resource].spec.stickiness));
         if stickiness != Score::ZERO {
-            sink(node, stickiness, What::Stickiness);
+            sink(node, stickiness, ScoreSource::Stickiness);
         }
     }
-    for (node, probe) in world.res[place].not_installed.iter().filter(|(node, _)| world.nodes[*node].fit()) {
-        sink(*node, Score::NEVER, What::NotInstalled(&probe.text));
+    for (node, probe) in
+        ctx.resources[resource].missing_agent_probes.iter().filter(|(node, _)| ctx.nodes[*node].is_available())
+    {
+        sink(*node, Score::NEVER, ScoreSource::NotInstalled(&probe.text));
     }
 }
 
 /// Whether the manifests alone let a resource run on more than one node. If not, no other node can take over.
-pub fn has_alternative(world: &World<'_>, place: usize) -> bool {
-    world.res[place].homes.get_or_init(|| homes(world, place)).len() > 1
+pub fn has_several_eligible_nodes(ctx: &PlanContext<'_>, resource: usize) -> bool {
+    ctx.resources[resource].eligible_nodes.get_or_init(|| eligible_nodes(ctx, resource)).len() > 1
 }
 
 /// Whether the manifests alone let a resource run on another node than this one.
-pub fn has_alternative_to(world: &World<'_>, place: usize, node: usize) -> bool {
-    world.res[place].homes.get_or_init(|| homes(world, place)).iter().any(|home| *home != node)
+pub fn has_other_eligible_node(ctx: &PlanContext<'_>, resource: usize, node: usize) -> bool {
+    ctx.resources[resource]
+        .eligible_nodes
+        .get_or_init(|| eligible_nodes(ctx, resource))
+        .iter()
+        .any(|eligible_node| *eligible_node != node)
 }
 
-fn homes(world: &World<'_>, place: usize) -> Vec<usize> {
-    let mut score = vec![Score::ZERO; world.nodes.len()];
-    location_parts(world, place, &mut |node, part, _| score[node] += part);
-    let listed = |node: usize| {
-        let info = &world.nodes[node];
+fn eligible_nodes(ctx: &PlanContext<'_>, resource: usize) -> Vec<usize> {
+    let mut scores = vec![Score::ZERO; ctx.nodes.len()];
+    visit_location_parts(ctx, resource, &mut |node, delta, _| scores[node] += delta);
+    let can_host = |node: usize| {
+        let node_info = &ctx.nodes[node];
         // A running cluster starts nothing on remote nodes.
-        let may = info.reach.is_none() || (!world.res[place].cluster_only && !world.state.is_acted_on());
-        may && world.spec.nodes.get(info.id).is_some_and(|document| document.role.runs_resources())
+        let is_usable = node_info.remote_access.is_none()
+            || (!ctx.resources[resource].needs_cluster_node && !ctx.state.is_from_live_cluster());
+        is_usable && ctx.spec.nodes.get(node_info.id).is_some_and(|document| document.role.runs_resources())
     };
-    (0..world.nodes.len()).filter(|node| listed(*node) && !score[*node].is_never()).collect()
+    (0..ctx.nodes.len()).filter(|node| can_host(*node) && !scores[*node].is_never()).collect()
 }
 
 /// The node to which the stickiness of a plain resource applies: where it runs, else where it is assigned.
-pub fn sticky_node(world: &World<'_>, place: usize) -> Option<usize> {
-    let res = &world.res[place];
+pub fn sticky_node(ctx: &PlanContext<'_>, resource: usize) -> Option<usize> {
+    let resource_info = &ctx.resources[resource];
     // An unmanaged resource keeps its stickiness, so that colocated resources stay. Pacemaker (`outline`) drops it.
-    if res.clone.is_some() || (!res.managed && world.outline) {
+    if resource_info.clone.is_some() || (!resource_info.is_managed && ctx.pacemaker_preview) {
         return None;
     }
-    if let Some((_, to)) = world.migrating(place) {
+    if let Some((_, target)) = ctx.active_migration(resource) {
         // For Pacemaker, the resource is at home nowhere until it has arrived.
-        let arrives = !world.outline || world.spec.cluster.scoring == Scoring::Plain;
-        return arrives.then_some(to);
+        let sticks_to_target = !ctx.pacemaker_preview || ctx.spec.cluster.scoring == Scoring::Plain;
+        return sticks_to_target.then_some(target);
     }
-    match res.claims.as_slice() {
-        [live] => Some(live.node),
+    match resource_info.claims.as_slice() {
+        [live_claim] => Some(live_claim.node),
         // If it runs on several nodes, only the assignment tells which of them is home. If it runs nowhere, it is at home
         // where it was stopped for a restart. An assignment alone counts for nothing: after a power failure, the first
         // node to boot would keep everything.
         claims => {
-            let assigned = world.assignment.get(&world.plain_instance(place))?;
-            let node = world.node_ids.get(&assigned.to.node).copied()?;
-            (!claims.is_empty() || world.stopped_at(place, node).is_some()).then_some(node)
+            let assignment = ctx.assignment.get(&ctx.primitive_instance(resource))?;
+            let node = ctx.node_indexes.get(&assignment.to.node).copied()?;
+            (!claims.is_empty() || ctx.stopped_at(resource, node).is_some()).then_some(node)
         }
     }
 }
 
-fn location_parts<'a>(world: &World<'a>, place: usize, sink: &mut impl FnMut(usize, Score, What<'a>)) {
-    let mut named = vec![world.spec.cluster.symmetric; world.nodes.len()];
-    let locations = || world.res[place].locations.iter().filter(|(_, location)| location.role != Some(Role::Promoted));
+fn visit_location_parts<'a>(
+    ctx: &PlanContext<'a>,
+    resource: usize,
+    sink: &mut impl FnMut(usize, Score, ScoreSource<'a>),
+) {
+    let mut is_named = vec![ctx.spec.cluster.symmetric; ctx.nodes.len()];
+    let locations =
+        || ctx.resources[resource].locations.iter().filter(|(_, location)| location.role != Some(Role::Promoted));
     // Several constraints with exclusive discovery allow the nodes of each of them.
-    let mut discovered = vec![false; world.nodes.len()];
+    let mut is_discovered = vec![false; ctx.nodes.len()];
     for (_, location) in locations().filter(|(_, location)| location.discovery == Discovery::Exclusive) {
-        for (discovered, (node, info)) in discovered.iter_mut().zip(world.nodes.iter().enumerate()) {
-            *discovered |= info.document.is_some_and(|document| world.selects(location, node, &document.labels));
+        for (is_discovered, (node, node_info)) in is_discovered.iter_mut().zip(ctx.nodes.iter().enumerate()) {
+            *is_discovered |=
+                node_info.document.is_some_and(|document| ctx.location_selects(location, node, &document.labels));
         }
     }
     for (name, location) in locations() {
-        for (node, info) in world.nodes.iter().enumerate() {
-            let Some(document) = info.document else { continue };
-            if world.selects(location, node, &document.labels) {
-                named[node] = true;
-                sink(node, location.score(|name| world.label(node, name)), What::Location(name));
+        for (node, node_info) in ctx.nodes.iter().enumerate() {
+            let Some(document) = node_info.document else { continue };
+            if ctx.location_selects(location, node, &document.labels) {
+                is_named[node] = true;
+                sink(node, location.score(|name| ctx.label(node, name)), ScoreSource::Location(name));
             } else if location.strength == Strength::Required
-                || (location.discovery == Discovery::Exclusive && !discovered[node])
+                || (location.discovery == Discovery::Exclusive && !is_discovered[node])
             {
-                sink(node, Score::NEVER, What::Location(name));
+                sink(node, Score::NEVER, ScoreSource::Location(name));
             }
         }
     }
-    for (node, named) in named.into_iter().enumerate() {
+    for (node, is_named) in is_named.into_iter().enumerate() {
         // Locations name only the first member of a group, and the other members follow it. Connections of guests
         // follow their container in the same way.
-        let res = &world.res[place];
-        let follows = res.position > 0 || (res.connects && res.inside.is_some());
-        if !named && !follows {
-            sink(node, Score::NEVER, What::OptIn);
+        let resource_info = &ctx.resources[resource];
+        let follows_another =
+            resource_info.position_in_group > 0 || (resource_info.is_connection && resource_info.container.is_some());
+        if !is_named && !follows_another {
+            sink(node, Score::NEVER, ScoreSource::OptIn);
         }
     }
 }
 
-fn override_parts<'a>(world: &World<'a>, place: usize, sink: &mut impl FnMut(usize, Score, What<'a>)) {
-    for o in &world.res[place].overrides {
-        let (node, score) = match &o.kind {
-            OverrideKind::Move { to } => (to, Score::INFINITY),
+fn visit_override_parts<'a>(
+    ctx: &PlanContext<'a>,
+    resource: usize,
+    sink: &mut impl FnMut(usize, Score, ScoreSource<'a>),
+) {
+    for override_entry in &ctx.resources[resource].overrides {
+        let (node, score) = match &override_entry.kind {
+            OverrideKind::Move { to: target } => (target, Score::INFINITY),
             OverrideKind::Ban { node } => (node, Score::NEVER),
             OverrideKind::Drain
             | OverrideKind::Shutdown
@@ -203,34 +225,41 @@ fn override_parts<'a>(world: &World<'a>, place: usize, sink: &mut impl FnMut(usi
             | OverrideKind::Stop
             | OverrideKind::Suspend => continue,
         };
-        if let Some(&node) = world.node_ids.get(node) {
-            sink(node, score, What::Override(o));
+        if let Some(&node) = ctx.node_indexes.get(node) {
+            sink(node, score, ScoreSource::Override(override_entry));
         }
     }
 }
 
-fn failure_parts<'a>(world: &World<'a>, place: usize, sink: &mut impl FnMut(usize, Score, What<'a>)) {
-    let res = &world.res[place];
-    let threshold = res.spec.failure.threshold;
-    let mut failures = vec![0_u32; world.nodes.len()];
+fn visit_failure_parts<'a>(
+    ctx: &PlanContext<'a>,
+    resource: usize,
+    sink: &mut impl FnMut(usize, Score, ScoreSource<'a>),
+) {
+    let resource_info = &ctx.resources[resource];
+    let threshold = resource_info.spec.failure.threshold;
+    let mut fail_counts = vec![0_u32; ctx.nodes.len()];
     // A failure inside a container counts as a failure of the container.
-    for filler in &res.fillers {
-        for (node, record) in world.res[*filler].history.iter().filter(|(_, record)| world.remembers(*filler, record)) {
-            failures[*node] = failures[*node].saturating_add(record.fail_count);
+    for contained in &resource_info.contained_resources {
+        for (node, record) in
+            ctx.resources[*contained].history.iter().filter(|(_, record)| ctx.is_failure_remembered(*contained, record))
+        {
+            fail_counts[*node] = fail_counts[*node].saturating_add(record.fail_count);
         }
     }
-    for (node, record) in res.history.iter().filter(|(_, record)| world.remembers(place, record)) {
-        failures[*node] = failures[*node].saturating_add(record.fail_count);
+    for (node, record) in resource_info.history.iter().filter(|(_, record)| ctx.is_failure_remembered(resource, record))
+    {
+        fail_counts[*node] = fail_counts[*node].saturating_add(record.fail_count);
         if record.moved {
-            sink(*node, Score::NEVER, What::Moved);
+            sink(*node, Score::NEVER, ScoreSource::MovedAfterFailure);
         }
         if record.start_failed {
-            sink(*node, Score::NEVER, What::StartFailed { retry_ms: record.retry_ms });
+            sink(*node, Score::NEVER, ScoreSource::StartFailed { retry_ms: record.retry_ms });
         }
     }
-    for (node, failures) in failures.into_iter().enumerate() {
-        if threshold > 0 && failures >= threshold {
-            sink(node, Score::NEVER, What::Threshold(failures));
+    for (node, fail_count) in fail_counts.into_iter().enumerate() {
+        if threshold > 0 && fail_count >= threshold {
+            sink(node, Score::NEVER, ScoreSource::FailureThreshold(fail_count));
         }
     }
 }

@@ -7,45 +7,45 @@
 //! - `[manifests]`: documents; `apiVersion`, the Cluster and the Nodes may be left out;
 //! - `[plan]`: the expected plan. `UPDATE_EXPECT=1` rewrites it; read the change before you commit it.
 
-use crate::testing::World;
-use crate::{Roles, transition};
+use crate::testing::TestCluster;
+use crate::{NodeRoles, transition};
 use expect_test::expect_file;
 use hafen_manifest::{Purpose, SourceFile, load_for};
 use hafen_model::{AgentCatalogue, NodeId, Role, Spec};
-use hafen_state::{FailureKind, Membership, OverrideKind, Phase, Scope};
+use hafen_state::{FailureKind, Membership, OverrideKind, OverrideScope, Phase};
 use std::fmt::Write;
 use std::path::Path;
 
 #[test]
 fn every_case_has_the_plan_it_shows() {
-    let folder = hafen_model::testing::repository_path("src/plan/cases");
-    let mut files: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let dir = hafen_model::testing::repository_path("src/plan/cases");
+    let mut files: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     assert!(!files.is_empty());
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
-        let (story, _) = text.split_once("[plan]\n").unwrap_or((&text, ""));
-        let plan = plan(story, &file);
-        expect_file![&file].assert_eq(&format!("{story}[plan]\n{plan}"));
+        let (input, _) = text.split_once("[plan]\n").unwrap_or((&text, ""));
+        let plan = plan_for(input, &file);
+        expect_file![&file].assert_eq(&format!("{input}[plan]\n{plan}"));
     }
 }
 
-fn plan(story: &str, file: &Path) -> String {
-    assert!(story.starts_with('#'), "{}: it begins with what it shows", file.display());
-    let (head, manifests) = story.split_once("[manifests]\n").unwrap_or_else(|| panic!("{}", file.display()));
+fn plan_for(input: &str, file: &Path) -> String {
+    assert!(input.starts_with('#'), "{}: it begins with what it shows", file.display());
+    let (head, manifests) = input.split_once("[manifests]\n").unwrap_or_else(|| panic!("{}", file.display()));
     let (_, state) = head.split_once("[state]\n").unwrap_or_else(|| panic!("{}", file.display()));
     let mut lines = state.lines().filter(|line| !line.trim().is_empty());
     let nodes: Vec<&str> = lines.next().and_then(|line| line.strip_prefix("nodes ")).unwrap().split(' ').collect();
-    let mut world = World::new(&nodes);
-    take_over(&mut world, spec(manifests, &nodes, file));
+    let mut world = TestCluster::new(&nodes);
+    use_spec(&mut world, load_spec(manifests, &nodes, file));
     world.probe_all();
     for line in lines {
-        tell(&mut world, line);
+        apply_state_line(&mut world, line);
     }
-    text(&transition(&world.spec, &world.state))
+    format_outcome(&transition(&world.spec, &world.state))
 }
 
-fn spec(manifests: &str, nodes: &[&str], file: &Path) -> Spec {
+fn load_spec(manifests: &str, nodes: &[&str], file: &Path) -> Spec {
     let mut documents: Vec<String> = manifests.split("---\n").map(str::to_owned).collect();
     if !manifests.contains("kind: Cluster") {
         documents.push("{ kind: Cluster, metadata: { name: test }, spec: {} }\n".into());
@@ -54,50 +54,50 @@ fn spec(manifests: &str, nodes: &[&str], file: &Path) -> Spec {
     if !manifests.contains(pdu) {
         documents.push(format!("{{ {pdu}, spec: {{ agent: fence_dummy }} }}\n"));
     }
-    for (at, name) in nodes.iter().enumerate() {
+    for (index, name) in nodes.iter().enumerate() {
         let head = format!("kind: Node, metadata: {{ name: {name} }}");
         let labelled = format!("kind: Node, metadata: {{ name: {name}, ");
         if !manifests.contains(&head) && !manifests.contains(&labelled) {
-            documents.push(format!("{{ {head}, spec: {{ addresses: [192.0.2.{}], fencing: [[pdu]] }} }}\n", at + 1));
+            documents.push(format!("{{ {head}, spec: {{ addresses: [192.0.2.{}], fencing: [[pdu]] }} }}\n", index + 1));
         }
     }
     let with_version = |document: &String| match document.trim_start().strip_prefix('{') {
         Some(rest) => format!("{{ apiVersion: hafen/v1alpha1,{rest}"),
         None => format!("apiVersion: hafen/v1alpha1\n{document}"),
     };
-    let all: Vec<String> = documents.iter().map(with_version).collect();
-    let bytes = all.join("---\n").into_bytes();
+    let versioned: Vec<String> = documents.iter().map(with_version).collect();
+    let bytes = versioned.join("---\n").into_bytes();
     let loaded = load_for(Purpose::Plan, &[SourceFile { path: "case.yaml".into(), bytes }], &AgentCatalogue::default());
     loaded.spec.unwrap_or_else(|| panic!("{}: {:#?}", file.display(), loaded.diagnostics))
 }
 
 /// Uses the spec, and copies its node documents into the state.
-fn take_over(world: &mut World, spec: Spec) {
+fn use_spec(world: &mut TestCluster, spec: Spec) {
     world.spec = spec;
     let nodes: Vec<NodeId> = world.state.nodes.keys().cloned().collect();
-    nodes.iter().for_each(|node| world.document(node.as_str()));
+    nodes.iter().for_each(|node| world.sync_document(node.as_str()));
 }
 
-fn tell(world: &mut World, line: &str) {
+fn apply_state_line(world: &mut TestCluster, line: &str) {
     let words: Vec<&str> = line.split_whitespace().collect();
     match words.as_slice() {
         ["run", key, rest @ ..] => {
-            world.runs(&[key]);
+            world.add_running(&[key]);
             for word in rest {
                 match *word {
-                    "promoted" => _ = world.promoted(key),
-                    "failed" => _ = world.failed(key, FailureKind::Failed),
-                    "blocked" => world.failed(key, FailureKind::Failed).blocked = true,
-                    "fence" => world.failed(key, FailureKind::Failed).fence = true,
-                    "leaving" => _ = world.claim(key, Phase::MigratingTo, Role::Started),
-                    "arriving" => _ = world.claim(key, Phase::MigratingFrom, Role::Started),
-                    "stopping" => _ = world.claim(key, Phase::Stopping, Role::Started),
-                    "starting" => _ = world.claim(key, Phase::Starting, Role::Started),
+                    "promoted" => _ = world.add_promoted(key),
+                    "failed" => _ = world.add_failure(key, FailureKind::Failed),
+                    "blocked" => world.add_failure(key, FailureKind::Failed).blocked = true,
+                    "fence" => world.add_failure(key, FailureKind::Failed).fence = true,
+                    "leaving" => _ = world.add_claim(key, Phase::MigratingTo, Role::Started),
+                    "arriving" => _ = world.add_claim(key, Phase::MigratingFrom, Role::Started),
+                    "stopping" => _ = world.add_claim(key, Phase::Stopping, Role::Started),
+                    "starting" => _ = world.add_claim(key, Phase::Starting, Role::Started),
                     other => panic!("a resource cannot be {other}"),
                 }
             }
         }
-        ["failures", key, count] => _ = world.record(key, count.parse().unwrap()),
+        ["failures", key, count] => _ = world.add_history(key, count.parse().unwrap()),
         ["node", node, "suspect"] => _ = world.suspect(node),
         ["node", node, class] => {
             world.state.nodes.get_mut(*node).unwrap().membership = match *class {
@@ -107,11 +107,11 @@ fn tell(world: &mut World, line: &str) {
                 other => panic!("a node cannot be {other}"),
             };
         }
-        ["attribute", node, name, value] => _ = world.attribute(node, name, value),
-        ["unprobed", resource, node] => _ = world.unprobe(resource, node),
-        ["drain", node] => _ = world.over(Scope::Node((*node).into()), OverrideKind::Drain),
-        ["ticket", name, how] => {
-            let (granted, standby) = match *how {
+        ["attribute", node, name, value] => _ = world.set_attribute(node, name, value),
+        ["unprobed", resource, node] => _ = world.remove_probe(resource, node),
+        ["drain", node] => _ = world.add_override(OverrideScope::Node((*node).into()), OverrideKind::Drain),
+        ["ticket", name, status] => {
+            let (granted, standby) = match *status {
                 "granted" => (true, false),
                 "standby" => (true, true),
                 "revoked" => (false, false),
@@ -120,38 +120,38 @@ fn tell(world: &mut World, line: &str) {
             world.state.tickets.insert((*name).into(), hafen_state::TicketState { granted, standby });
         }
         ["without-quorum"] => world.state.without_quorum = true,
-        ["maintenance", node] => _ = world.over(Scope::Node((*node).into()), OverrideKind::Maintenance),
-        ["maintenance"] => _ = world.over(Scope::Cluster, OverrideKind::Maintenance),
+        ["maintenance", node] => _ = world.add_override(OverrideScope::Node((*node).into()), OverrideKind::Maintenance),
+        ["maintenance"] => _ = world.add_override(OverrideScope::Cluster, OverrideKind::Maintenance),
         other => panic!("no such line: {other:?}"),
     }
 }
 
-fn text(outcome: &crate::Outcome) -> String {
+fn format_outcome(outcome: &crate::TransitionOutcome) -> String {
     let mut text = String::new();
     outcome.fenced.iter().for_each(|node| writeln!(text, "fence {node}").unwrap());
     for action in &outcome.actions {
         let op = format!("{:?}", action.op).to_lowercase();
-        let place = match (&action.from, &action.to) {
+        let nodes_text = match (&action.from, &action.to) {
             (Some(from), Some(to)) if from == to => format!("on {to}"),
             (Some(from), Some(to)) => format!("{from} -> {to}"),
             (Some(node), None) | (None, Some(node)) => format!("on {node}"),
             (None, None) => String::new(),
         };
         let blocked = if action.blocked { " (blocked)" } else { "" };
-        writeln!(text, "{op} {} {place}{blocked}", action.resource).unwrap();
+        writeln!(text, "{op} {} {nodes_text}{blocked}", action.resource).unwrap();
     }
     writeln!(text, "in the end").unwrap();
     for (name, nodes) in &outcome.placement {
-        let of_node = |(node, roles): (&NodeId, &Roles)| {
+        let format_node = |(node, roles): (&NodeId, &NodeRoles)| {
             let roles = match roles {
-                Roles::One(role) => vec![*role],
-                Roles::Several(roles) => roles.clone(),
+                NodeRoles::One(role) => vec![*role],
+                NodeRoles::Several(roles) => roles.clone(),
             };
             let marks: Vec<String> =
                 roles.iter().map(|role| format!("{node}{}", if *role == Role::Promoted { "*" } else { "" })).collect();
             marks.join(" ")
         };
-        let nodes: Vec<String> = nodes.iter().map(of_node).collect();
+        let nodes: Vec<String> = nodes.iter().map(format_node).collect();
         writeln!(text, "  {name}: {}", nodes.join(" ")).unwrap();
     }
     text

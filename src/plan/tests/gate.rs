@@ -1,17 +1,17 @@
 //! The checks of a new target ask the plan, so it does not matter which field causes a stop.
 
 use super::*;
-use crate::{Allowed, Proposal, TargetRefusal, check_target};
+use crate::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// Three services that run on n1, in a cluster whose commits may stop two.
-fn running() -> World {
-    let mut w = three();
+fn running_cluster() -> TestCluster {
+    let mut w = three_nodes();
     w.spec.cluster.max_removals = 2;
-    w.resources(&NAMES).runs(&["a@n1", "b@n1", "c@n1"]);
+    w.add_resources(&NAMES).add_running(&["a@n1", "b@n1", "c@n1"]);
     for name in NAMES {
-        w.resource(name).stickiness = 1;
+        w.resource_mut(name).stickiness = 1;
     }
     let digest = Digest::of(b"the present target");
     w.state.specs.insert(digest, w.spec.clone().into());
@@ -21,48 +21,48 @@ fn running() -> World {
     w
 }
 
-fn check(w: &World, allowed: Allowed) -> Result<(), TargetRefusal> {
-    check_target(Proposal { spec: &w.spec, allowed, via: None, now_ms: 0 }, &w.state)
+fn check(w: &TestCluster, waived: WaivedChecks) -> Result<(), TargetRefusal> {
+    check_target(TargetProposal { spec: &w.spec, waived, proposer: None, now_ms: 0 }, &w.state)
 }
 
 #[test]
 fn any_change_that_stops_too_much_is_refused() {
-    let changes: [fn(&mut World); 3] = [
+    let changes: [fn(&mut TestCluster); 3] = [
         |w| w.spec.resources.clear(),
         |w| w.spec.cluster.symmetric = false,
-        |w| w.spec.resources.values_mut().for_each(|it| _ = it.utilization.insert("memory".into(), 1)),
+        |w| w.spec.resources.values_mut().for_each(|resource| _ = resource.utilization.insert("memory".into(), 1)),
     ];
     for change in changes {
-        let mut w = running();
+        let mut w = running_cluster();
         change(&mut w);
-        assert_eq!(check(&w, Allowed::default()), Err(TargetRefusal::StopsTooMany(NAMES.map(Into::into).into())));
-        assert_eq!(check(&w, Allowed::ALL), Ok(()));
+        assert_eq!(check(&w, WaivedChecks::default()), Err(TargetRefusal::StopsTooMany(NAMES.map(Into::into).into())));
+        assert_eq!(check(&w, WaivedChecks::ALL), Ok(()));
     }
 }
 
 #[test]
 fn a_maintenance_only_delays_the_stops() {
-    let mut w = running();
-    w.over(Scope::Cluster, OverrideKind::Maintenance);
+    let mut w = running_cluster();
+    w.add_override(OverrideScope::Cluster, OverrideKind::Maintenance);
     w.spec.cluster.symmetric = false;
-    assert!(matches!(check(&w, Allowed::default()), Err(TargetRefusal::StopsTooMany(_))));
+    assert!(matches!(check(&w, WaivedChecks::default()), Err(TargetRefusal::StopsTooMany(_))));
 }
 
 #[test]
 fn moves_and_explicit_stops_pass() {
-    let mut w = running();
+    let mut w = running_cluster();
     for name in NAMES {
-        w.locate(name, "n2", Strength::Required, 0);
+        w.add_location(name, "n2", Strength::Required, 0);
     }
-    assert_eq!(check(&w, Allowed::default()), Ok(()));
-    w.spec.resources.values_mut().for_each(|it| it.target_role = TargetRole::Stopped);
-    assert_eq!(check(&w, Allowed::default()), Ok(()));
+    assert_eq!(check(&w, WaivedChecks::default()), Ok(()));
+    w.spec.resources.values_mut().for_each(|resource| resource.target_role = TargetRole::Stopped);
+    assert_eq!(check(&w, WaivedChecks::default()), Ok(()));
 }
 
 #[test]
-fn a_service_that_ran_before_the_commit_is_not_stopped_by_a_return() {
-    let mut w = running();
+fn a_rollback_does_not_stop_a_service_that_was_taken_over() {
+    let mut w = running_cluster();
     w.state.rollout.taken_over.insert("a".into());
     w.spec.resources.remove("a");
-    assert_eq!(check(&w, Allowed::default()), Err(TargetRefusal::StopsTakenOver(vec!["a".into()])));
+    assert_eq!(check(&w, WaivedChecks::default()), Err(TargetRefusal::StopsTakenOver(vec!["a".into()])));
 }

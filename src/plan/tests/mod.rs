@@ -14,19 +14,19 @@ mod placement;
 mod properties;
 mod upkeep;
 
-use super::testing::{Planning, World, id, key, show};
+use super::testing::{Planning, TestCluster, claim_key, format_step, instance_id};
 use super::{StepKind, Verdict};
 use hafen_model::*;
-use hafen_state::{FailureKind, FenceOutcome, Membership, OverrideKind, Phase, Scope};
+use hafen_state::{FailureKind, FenceOutcome, Membership, OverrideKind, OverrideScope, Phase};
 
-fn two() -> World {
-    World::new(&["n1", "n2"])
+fn two_nodes() -> TestCluster {
+    TestCluster::new(&["n1", "n2"])
 }
 
-fn three() -> World {
-    World::new(&["n1", "n2", "n3"])
+fn three_nodes() -> TestCluster {
+    TestCluster::new(&["n1", "n2", "n3"])
 }
 
-fn verdict(world: &World, instance: &str) -> Verdict {
-    world.graph().verdicts().get(&id(instance)).cloned().unwrap_or(Verdict::Keep)
+fn verdict(world: &TestCluster, instance: &str) -> Verdict {
+    world.graph().verdicts().get(&instance_id(instance)).cloned().unwrap_or(Verdict::Keep)
 }

@@ -9,79 +9,93 @@
 //! - a device that ever read "off" for a running node is not asked;
 //! - a device that fails to answer changes nothing.
 
-use crate::{Checked, Node};
+use crate::{DeviceCheckResult, Node};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{BootId, Detection, DeviceId, NodeId};
+use hafen_model::{BootId, DeviceId, FailureDetection, NodeId};
 use hafen_state::{Membership, SECTIONS_LEVEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// After so many missing heartbeats the devices are asked. One or two get lost in any network.
-const SILENT_BEATS: u32 = 3;
+const MISSED_BEATS_BEFORE_CHECK: u32 = 3;
 
 /// The nodes that this leader does not hear.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Silences(BTreeMap<NodeId, Silence>);
+pub(crate) struct SilentNodes(BTreeMap<NodeId, SilentNode>);
 
 #[derive(Debug, Clone)]
-struct Silence {
+struct SilentNode {
     boot: BootId,
     /// How long it had lasted at the last step. A shorter one is a new silence.
     age: Duration,
-    asked: BTreeSet<DeviceId>,
-    off: BTreeSet<DeviceId>,
+    checked_devices: BTreeSet<DeviceId>,
+    devices_reading_off: BTreeSet<DeviceId>,
 }
 
-impl Silences {
+impl SilentNodes {
     /// Takes the answer of a device to an early look.
-    pub fn answered(&mut self, node: &NodeId, device: &DeviceId, error: Option<&str>) {
-        let off = error.is_some_and(Checked::is_off) || planted(Planted::EarlyLookAlwaysOff);
-        if let Some(silence) = self.0.get_mut(node).filter(|silence| off && silence.asked.contains(device)) {
-            silence.off.insert(device.clone());
+    pub fn on_check_finished(&mut self, node: &NodeId, device: &DeviceId, error: Option<&str>) {
+        let reads_off =
+            error.is_some_and(DeviceCheckResult::is_reads_off_error) || planted(Planted::EarlyLookAlwaysOff);
+        if let Some(silence) =
+            self.0.get_mut(node).filter(|silence| reads_off && silence.checked_devices.contains(device))
+        {
+            silence.devices_reading_off.insert(device.clone());
         }
     }
 }
 
 impl Node {
     /// How long a node may be silent before its devices are asked.
-    pub(crate) fn look_after(&self) -> Duration {
-        self.state.spec().map_or(Detection::DEFAULT, |spec| spec.cluster.detection).heartbeat * SILENT_BEATS
+    pub(crate) fn early_check_delay(&self) -> Duration {
+        self.state.spec().map_or(FailureDetection::DEFAULT, |spec| spec.cluster.detection).heartbeat
+            * MISSED_BEATS_BEFORE_CHECK
     }
 
-    pub(crate) fn look_early(&mut self) {
+    pub(crate) fn run_early_power_checks(&mut self) {
         // Below this feature level the cluster does not remember which devices were wrong.
-        if !self.leadership.is_self || self.now < self.deaf_until || self.state.feature_level < SECTIONS_LEVEL {
-            return self.silences.0.clear();
+        if !self.leadership.is_self || self.now < self.stall_grace_until || self.state.feature_level < SECTIONS_LEVEL {
+            return self.silent_nodes.0.clear();
         }
-        let (state, look_after) = (self.state.clone(), self.look_after());
-        let mut before = std::mem::take(&mut self.silences.0);
+        let (state, check_delay) = (self.state.clone(), self.early_check_delay());
+        let mut previous = std::mem::take(&mut self.silent_nodes.0);
         for (name, node) in state.nodes.iter().filter(|(_, node)| !node.restarting) {
             let boot = &node.incarnation.boot;
-            let Some(age) = self.contacts.age(name, boot).filter(|age| *age > look_after) else { continue };
-            let new = || Silence { boot: boot.clone(), age, asked: BTreeSet::new(), off: BTreeSet::new() };
-            let mut silence =
-                before.remove(name).filter(|silence| silence.boot == *boot && silence.age <= age).unwrap_or_else(new);
+            let Some(age) = self.contacts.age(name, boot).filter(|age| *age > check_delay) else { continue };
+            let new_silence = || SilentNode {
+                boot: boot.clone(),
+                age,
+                checked_devices: BTreeSet::new(),
+                devices_reading_off: BTreeSet::new(),
+            };
+            let mut silence = previous
+                .remove(name)
+                .filter(|silence| silence.boot == *boot && silence.age <= age)
+                .unwrap_or_else(new_silence);
             silence.age = age;
             if node.membership == Membership::Online && age < self.suspect_after() {
-                let (untrusted, left) = (state.untrusted_devices(), self.suspect_after() - age);
-                let truthful =
-                    |device: &&DeviceId| !untrusted.contains_key(*device) && !state.once_distrusted.contains(*device);
-                for device in node.document.iter().flat_map(|document| document.devices.keys()).filter(truthful) {
-                    if !silence.asked.contains(device) && self.ask_early(device, name, left) {
-                        silence.asked.insert(device.clone());
+                let (untrusted, time_left) = (state.untrusted_devices(), self.suspect_after() - age);
+                let is_trusted = |device: &&DeviceId| {
+                    !untrusted.contains_key(*device) && !state.previously_distrusted.contains(*device)
+                };
+                for device in node.document.iter().flat_map(|document| document.devices.keys()).filter(is_trusted) {
+                    if !silence.checked_devices.contains(device) && self.start_early_check(device, name, time_left) {
+                        silence.checked_devices.insert(device.clone());
                     }
                 }
             }
-            self.silences.0.insert(name.clone(), silence);
+            self.silent_nodes.0.insert(name.clone(), silence);
         }
     }
 
     /// Whether a node is silent, and all devices of one of its fencing levels have read "off" since. One device of
     /// several is not enough, because a machine may have two power supplies.
     pub(crate) fn reads_off(&self, name: &NodeId) -> bool {
-        let Some(silence) = self.silences.0.get(name) else { return false };
+        let Some(silence) = self.silent_nodes.0.get(name) else { return false };
         let node = self.state.nodes.get(name).filter(|node| node.incarnation.boot == silence.boot);
-        let is_off = |level: &Vec<DeviceId>| !level.is_empty() && level.iter().all(|one| silence.off.contains(one));
+        let is_off = |level: &Vec<DeviceId>| {
+            !level.is_empty() && level.iter().all(|device| silence.devices_reading_off.contains(device))
+        };
         node.and_then(|node| node.document.as_ref()).is_some_and(|document| document.node.fencing.iter().any(is_off))
     }
 }

@@ -1,7 +1,7 @@
 //! The leader's statuses of commits, and when they are sent to the forge.
 //!
 //! Input: the newest state with its outbox, the verdicts of the plan, the trial of the target, the time. Output:
-//! `NoteStatus` if the target's status has changed, [`Effect::Report`] for one status at a time, and a command with the
+//! `NoteStatus` if the target's status has changed, [`Effect::SendCommitStatus`] for one status at a time, and a command with the
 //! result of sending it.
 //!
 //! Invariants:
@@ -13,11 +13,11 @@
 //!
 //! Deliberately absent: how a status is sent (`forge`), and what is stored (`state::outbox`).
 
-use super::trial::trouble;
+use super::trial::verdict_problem;
 use crate::{Effect, Node};
-use hafen_model::{CommitState, CommitStatus, Delivery, Revision};
+use hafen_model::{CommitState, CommitStatus, Revision, StatusDelivery};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Command, LONGEST_WORD, OUTBOX_LEVEL, Sent, State};
+use hafen_state::{Command, DeliveryState, MAX_STATUS_CHARS, OUTBOX_LEVEL, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -26,142 +26,155 @@ use std::time::Duration;
 const HEALTHY_WITHIN_MS: u64 = 10 * 60 * 1000;
 /// A new leader sends nothing for this time. A request of its predecessor ends within 25 s, and the predecessor begins
 /// no further one after it has noticed, within seconds, that it has no quorum.
-const HANDOVER: Duration = Duration::from_secs(30);
+const HANDOVER_DELAY: Duration = Duration::from_secs(30);
 /// The pause after the first failure. It doubles with each failure in a row.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
+const MIN_BACKOFF: Duration = Duration::from_secs(5);
 /// The longest pause. A repaired forge gets its statuses within ten minutes, and one request in ten minutes is no
 /// burden.
-const LONGEST_PAUSE: Duration = Duration::from_secs(600);
+const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// The longest pause that a forge can ask for.
-const LONGEST_RETRY_AFTER: Duration = Duration::from_secs(3600);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// After this time a request has ended, whatever became of it.
-const LOST: Duration = Duration::from_secs(120);
+const SEND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What this leader is sending to the forge.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Courier {
+pub(crate) struct StatusSender {
     /// The term to which all other fields belong.
     term: u64,
     /// The number of the status that is being sent, and since when.
-    sending: Option<(u64, Duration)>,
+    in_flight: Option<(u64, Duration)>,
     /// The result of sending a status. It is proposed until the state has it.
-    outcome: Option<(Revision, u64, Delivery)>,
+    unreported_result: Option<(Revision, u64, StatusDelivery)>,
     /// How often each status was sent. If the forge refuses a single status, it must not hold up the others.
-    tried: BTreeMap<u64, u32>,
+    send_counts: BTreeMap<u64, u32>,
     /// The number of failures in a row.
-    failures: u32,
+    consecutive_failures: u32,
     not_before: Duration,
 }
 
-impl Courier {
-    /// Takes the result of [`Effect::Report`].
-    pub fn came_back(&mut self, status: &CommitStatus, number: u64, delivery: Delivery, told: Retry) {
-        if self.sending.is_none_or(|(sent, _)| sent != number) {
+impl StatusSender {
+    /// Takes the result of [`Effect::SendCommitStatus`].
+    pub fn on_send_finished(&mut self, status: &CommitStatus, number: u64, delivery: StatusDelivery, retry: RetryHint) {
+        if self.in_flight.is_none_or(|(sent_number, _)| sent_number != number) {
             // The status was sent in an earlier term. The state says whether it must be sent again.
             return;
         }
-        self.sending = None;
+        self.in_flight = None;
         match &delivery {
-            Delivery::Acknowledged | Delivery::GivenUp(_) => (self.failures, self.not_before) = (0, told.now),
-            Delivery::Failing(_) => {
-                let pause = FIRST_PAUSE.saturating_mul(1 << self.failures.min(10)).min(LONGEST_PAUSE);
-                let asked = told.after.unwrap_or_default().min(LONGEST_RETRY_AFTER);
-                self.failures += 1;
-                self.not_before = told.now + pause.max(asked);
+            StatusDelivery::Acknowledged | StatusDelivery::GivenUp(_) => {
+                (self.consecutive_failures, self.not_before) = (0, retry.now)
+            }
+            StatusDelivery::Failing(_) => {
+                let backoff = MIN_BACKOFF.saturating_mul(1 << self.consecutive_failures.min(10)).min(MAX_BACKOFF);
+                let retry_after = retry.retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
+                self.consecutive_failures += 1;
+                self.not_before = retry.now + backoff.max(retry_after);
             }
         }
-        self.outcome = Some((status.revision.clone(), number, delivery));
+        self.unreported_result = Some((status.revision.clone(), number, delivery));
     }
 
     /// When the next status is sent. None: no status waits for its time.
     pub fn next_due(&self, state: &State, now: Duration) -> Option<Duration> {
-        let waits =
-            self.term > 0 && self.sending.is_none() && state.outbox.words.values().any(|w| w.told == Sent::NotYet);
-        Some(self.not_before).filter(|at| waits && *at > now)
+        let has_unsent = self.term > 0
+            && self.in_flight.is_none()
+            && state.outbox.statuses.values().any(|entry| entry.delivery == DeliveryState::NotYet);
+        Some(self.not_before).filter(|at| has_unsent && *at > now)
     }
 }
 
 /// When a result arrived, and the pause that the forge asked for.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Retry {
+pub(crate) struct RetryHint {
     pub now: Duration,
-    pub after: Option<Duration>,
+    pub retry_after: Option<Duration>,
 }
 
 impl Node {
     /// The leader's commands for the outbox: the status of the target, and the result of sending a status.
     ///
     /// `idle`: the plan changes nothing about where services run.
-    pub(crate) fn words(&mut self, idle: bool) -> Vec<Command> {
+    pub(crate) fn commit_status_commands(&mut self, is_plan_idle: bool) -> Vec<Command> {
         let term = self.leadership.term;
-        if self.courier.term != term {
+        if self.status_sender.term != term {
             // The first leader of a cluster has no predecessor.
-            let handover = if term > 1 && !self.state.outbox.words.is_empty() { HANDOVER } else { Duration::ZERO };
-            self.courier = Courier { term, not_before: self.now + handover, ..Courier::default() };
+            let handover =
+                if term > 1 && !self.state.outbox.statuses.is_empty() { HANDOVER_DELAY } else { Duration::ZERO };
+            self.status_sender = StatusSender { term, not_before: self.now + handover, ..StatusSender::default() };
         }
-        if self.state.report_to().is_none() || self.state.feature_level < OUTBOX_LEVEL {
-            self.courier.sending = None;
+        if self.state.forge_config().is_none() || self.state.feature_level < OUTBOX_LEVEL {
+            self.status_sender.in_flight = None;
             return Vec::new();
         }
-        let commands = self.word_of_target(idle).into_iter().chain(self.outcome_of_telling()).collect();
-        self.tell();
+        let commands = self.target_status_command(is_plan_idle).into_iter().chain(self.send_result_command()).collect();
+        self.send_next_status();
         commands
     }
 
-    fn word_of_target(&self, idle: bool) -> Option<Command> {
+    fn target_status_command(&self, is_plan_idle: bool) -> Option<Command> {
         let target = self.state.target.as_ref()?;
-        let say = |state, text: String| {
+        let note_status = |state, text: String| {
             let (leader, revision) = (self.config.incarnation.clone(), target.revision.clone());
             Some(Command::NoteStatus { leader, revision, state, text })
         };
-        let Some(word) = self.state.outbox.words.get(&target.revision) else {
-            return say(CommitState::Pending, "the cluster is on its way there".into());
+        let Some(entry) = self.state.outbox.statuses.get(&target.revision) else {
+            return note_status(CommitState::Pending, "the cluster is on its way there".into());
         };
         // After the cluster was healthy once, later failures are not the fault of the commit.
-        if word.state == CommitState::Success {
+        if entry.state == CommitState::Success {
             return None;
         }
-        let overdue = word.state == CommitState::Pending && self.state.now_ms >= word.since_ms + HEALTHY_WITHIN_MS;
+        let is_overdue = entry.state == CommitState::Pending && self.state.now_ms >= entry.since_ms + HEALTHY_WITHIN_MS;
         match &self.state.rollout.trial {
-            Trial::Passed { by, .. } => say(CommitState::Success, format!("confirmed: {by}")),
-            Trial::Failed { why, .. } if word.state == CommitState::Pending => say(CommitState::Failure, why.clone()),
+            Trial::Passed { by, .. } => note_status(CommitState::Success, format!("confirmed: {by}")),
+            Trial::Failed { reason, .. } if entry.state == CommitState::Pending => {
+                note_status(CommitState::Failure, reason.clone())
+            }
             // A trial has its own deadline.
             Trial::On { .. } | Trial::Failed { .. } => None,
-            Trial::Off => match self.ailment(idle) {
+            Trial::Off => match self.first_health_problem(is_plan_idle) {
                 None if self.state.rollout.untried.is_some() => None,
-                None => say(CommitState::Success, "the cluster is healthy with it".into()),
-                Some(what) if overdue => {
-                    say(CommitState::Failure, format!("not healthy after {} min: {what}", HEALTHY_WITHIN_MS / 60_000))
-                }
+                None => note_status(CommitState::Success, "the cluster is healthy with it".into()),
+                Some(problem) if is_overdue => note_status(
+                    CommitState::Failure,
+                    format!("not healthy after {} min: {problem}", HEALTHY_WITHIN_MS / 60_000),
+                ),
                 Some(_) => None,
             },
         }
     }
 
     /// Why the cluster is not healthy with its target, in one line. A trial uses the same rules. None: it is healthy.
-    fn ailment(&self, idle: bool) -> Option<String> {
-        let said = self.duties.watch.verdicts.iter().chain(self.graph.verdicts());
-        let by_hand = self.stopped_by_hand();
-        let mut troubles = said
-            .filter(|(instance, verdict)| by_hand.why(instance, verdict).is_none())
-            .filter_map(|(instance, verdict)| Some(format!("{instance}: {}", trouble(verdict)?)));
-        let files = || self.state.unsettled_files().iter().find(|files| files.is_behind()).map(ToString::to_string);
-        troubles.next().or_else(files).or_else(|| (!idle).then(|| "something is still to move".to_owned()))
+    fn first_health_problem(&self, is_plan_idle: bool) -> Option<String> {
+        let verdicts = self.leader_duties.trial.verdicts.iter().chain(self.graph.verdicts());
+        let manual_stops = self.stopped_by_hand();
+        let mut problems = verdicts
+            .filter(|(instance, verdict)| manual_stops.stop_of(instance, verdict).is_none())
+            .filter_map(|(instance, verdict)| Some(format!("{instance}: {}", verdict_problem(verdict)?)));
+        let file_problem =
+            || self.state.unsettled_files().iter().find(|files| files.is_behind()).map(ToString::to_string);
+        problems
+            .next()
+            .or_else(file_problem)
+            .or_else(|| (!is_plan_idle).then(|| "something is still to move".to_owned()))
     }
 
-    fn outcome_of_telling(&mut self) -> Option<Command> {
-        let (revision, number, delivery) = self.courier.outcome.as_ref()?;
-        let word = self.state.outbox.words.get(revision).filter(|word| word.number == *number);
-        let is_known = match delivery {
-            Delivery::Failing(why) => self.state.outbox.failing.as_ref().is_some_and(|failing| failing.why == *why),
-            Delivery::Acknowledged | Delivery::GivenUp(_) => {
+    fn send_result_command(&mut self) -> Option<Command> {
+        let (revision, number, delivery) = self.status_sender.unreported_result.as_ref()?;
+        let entry = self.state.outbox.statuses.get(revision).filter(|entry| entry.number == *number);
+        let is_recorded = match delivery {
+            StatusDelivery::Failing(reason) => {
+                self.state.outbox.failing.as_ref().is_some_and(|failing| failing.reason == *reason)
+            }
+            StatusDelivery::Acknowledged | StatusDelivery::GivenUp(_) => {
                 // If there is a newer status, this result does not matter. The next one shows whether the forge can be
                 // reached.
-                word.is_none_or(|word| word.told != Sent::NotYet)
+                entry.is_none_or(|entry| entry.delivery != DeliveryState::NotYet)
             }
         };
-        if is_known {
-            self.courier.outcome = None;
+        if is_recorded {
+            self.status_sender.unreported_result = None;
             return None;
         }
         let (leader, revision) = (self.config.incarnation.clone(), revision.clone());
@@ -169,36 +182,36 @@ impl Node {
     }
 
     /// Sends the next status, if there is one and its time has come.
-    fn tell(&mut self) {
-        let courier = &mut self.courier;
-        if courier.sending.is_some_and(|(_, since)| self.now.saturating_sub(since) > LOST) {
-            courier.sending = None;
+    fn send_next_status(&mut self) {
+        let sender = &mut self.status_sender;
+        if sender.in_flight.is_some_and(|(_, since)| self.now.saturating_sub(since) > SEND_TIMEOUT) {
+            sender.in_flight = None;
         }
-        let busy = courier.sending.is_some() || courier.outcome.is_some() || courier.not_before > self.now;
+        let is_busy = sender.in_flight.is_some() || sender.unreported_result.is_some() || sender.not_before > self.now;
         // Without a quorum, another node may already be the leader.
-        if busy || self.isolation.since.is_some() {
+        if is_busy || self.isolation.isolated_since.is_some() {
             return;
         }
-        let waiting = self.state.outbox.waiting();
-        courier.tried.retain(|number, _| waiting.iter().any(|(_, word)| word.number == *number));
-        let tries = |number: u64| courier.tried.get(&number).copied().unwrap_or(0);
-        let next = waiting.iter().min_by_key(|(_, word)| (tries(word.number), word.number));
-        let Some((revision, word)) = next else { return };
-        let Some(to) = self.state.report_to().cloned() else { return };
-        let (number, state, text) = (word.number, word.state, word.text.clone());
-        let status = CommitStatus { revision: (*revision).clone(), state, text };
-        *courier.tried.entry(number).or_default() += 1;
-        courier.sending = Some((number, self.now));
-        self.effects.push(Effect::Report { number, status, to });
+        let waiting = self.state.outbox.unsent();
+        sender.send_counts.retain(|number, _| waiting.iter().any(|(_, entry)| entry.number == *number));
+        let send_count = |number: u64| sender.send_counts.get(&number).copied().unwrap_or(0);
+        let next = waiting.iter().min_by_key(|(_, entry)| (send_count(entry.number), entry.number));
+        let Some((revision, entry)) = next else { return };
+        let Some(destination) = self.state.forge_config().cloned() else { return };
+        let (number, state, text) = (entry.number, entry.state, entry.text.clone());
+        let status = CommitStatus { revision: (*revision).clone(), state, description: text };
+        *sender.send_counts.entry(number).or_default() += 1;
+        sender.in_flight = Some((number, self.now));
+        self.effects.push(Effect::SendCommitStatus { number, status, destination });
     }
 }
 
 /// Cuts the reason to the length that the state stores, so that the two can be compared.
-pub(crate) fn cut(delivery: Delivery) -> Delivery {
-    let short = |why: String| why.chars().take(LONGEST_WORD).collect();
+pub(crate) fn truncate_reason(delivery: StatusDelivery) -> StatusDelivery {
+    let truncate = |reason: String| reason.chars().take(MAX_STATUS_CHARS).collect();
     match delivery {
-        Delivery::Acknowledged => Delivery::Acknowledged,
-        Delivery::GivenUp(why) => Delivery::GivenUp(short(why)),
-        Delivery::Failing(why) => Delivery::Failing(short(why)),
+        StatusDelivery::Acknowledged => StatusDelivery::Acknowledged,
+        StatusDelivery::GivenUp(reason) => StatusDelivery::GivenUp(truncate(reason)),
+        StatusDelivery::Failing(reason) => StatusDelivery::Failing(truncate(reason)),
     }
 }

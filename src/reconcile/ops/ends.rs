@@ -1,79 +1,79 @@
 //! What the end of an operation means: a command for the log, a further operation, or nothing.
 
-use super::exec_retries::Verdict;
-use super::{Op, Stage};
-use crate::node::Tag;
+use super::exec_retries::ExecRetryDecision;
+use super::{ClaimOp, OpStage};
+use crate::node::ProposalTag;
 use crate::{Node, OpId};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, ExecStatus, Operation, Outcome};
+use hafen_model::{ActionKind, AgentOutcome, ExecStatus, OperationSettings};
 use hafen_state::{Claim, ClaimKey, Command, NoticeAnswer, OpReport, Phase};
 
 /// The last line of an agent's output is cut to this many characters in the log.
-const MAX_TEXT: usize = 200;
+const MAX_OUTPUT_CHARS: usize = 200;
 
 /// An operation that has ended, and the claim that it ran under.
-struct Ended {
+struct FinishedOp {
     key: ClaimKey,
-    op: Op,
+    op: ClaimOp,
     claim: Claim,
-    outcome: Outcome,
+    outcome: AgentOutcome,
 }
 
-impl Ended {
+impl FinishedOp {
     /// Whether this is the end of the probe after a stop.
-    fn verifies(&self) -> bool {
-        matches!(self.op.stage, Stage::Verifying(_))
+    fn is_stop_verification(&self) -> bool {
+        matches!(self.op.stage, OpStage::VerifyingStop(_))
     }
 }
 
 impl Node {
-    pub(crate) fn op_finished(&mut self, id: OpId, outcome: Outcome) {
-        let Some(ended) = self.take_ended(id, outcome) else { return };
-        if let Some(command) = self.follow_up(&ended) {
-            self.ops.report(ended.key, ended.op, command);
+    pub(crate) fn on_op_finished(&mut self, id: OpId, outcome: AgentOutcome) {
+        let Some(finished) = self.take_finished_op(id, outcome) else { return };
+        if let Some(command) = self.handle_finished_op(&finished) {
+            self.ops.queue_report(finished.key, finished.op, command);
         }
     }
 
     /// Removes the operation from the running ones. None: this node no longer has the claim, so the end means nothing.
-    fn take_ended(&mut self, id: OpId, mut outcome: Outcome) -> Option<Ended> {
-        let is_it = |op: &Op| matches!(op.stage, Stage::Running(op) | Stage::Verifying(op) if op == id);
-        let key = self.ops.running.iter().find(|(_, op)| is_it(op)).map(|(key, _)| key.clone())?;
+    fn take_finished_op(&mut self, id: OpId, mut outcome: AgentOutcome) -> Option<FinishedOp> {
+        let has_id = |op: &ClaimOp| matches!(op.stage, OpStage::Running(op) | OpStage::VerifyingStop(op) if op == id);
+        let key = self.ops.running.iter().find(|(_, op)| has_id(op)).map(|(key, _)| key.clone())?;
         let op = self.ops.running.remove(&key)?;
         if planted(Planted::LeftoversReleased) && outcome.status == ExecStatus::Lingering {
-            outcome.status = ExecStatus::Exited(if matches!(op.stage, Stage::Verifying(_)) { 7 } else { 0 });
+            outcome.status = ExecStatus::Exited(if matches!(op.stage, OpStage::VerifyingStop(_)) { 7 } else { 0 });
         }
         let claim = self.own_claim(&key).filter(|claim| claim.epoch == op.epoch).cloned()?;
-        Some(Ended { key, op, claim, outcome })
+        Some(FinishedOp { key, op, claim, outcome })
     }
 
     /// The command that tells the log about an end. None: there is nothing to tell, or another operation has begun.
-    fn follow_up(&mut self, ended: &Ended) -> Option<Command> {
-        let Ended { key, op, claim, outcome } = ended;
+    fn handle_finished_op(&mut self, finished: &FinishedOp) -> Option<Command> {
+        let FinishedOp { key, op, claim, outcome } = finished;
         if outcome.status == ExecStatus::NotRun && !planted(Planted::NotRunFails) {
-            if self.take_unrun(key, claim, (op.kind, op.timeout), outcome) == Verdict::Again {
+            if self.on_exec_failed(key, claim, (op.kind, op.timeout), outcome) == ExecRetryDecision::Retry {
                 if op.kind == ActionKind::Monitor {
-                    self.monitor_later(key);
+                    self.postpone_monitor(key);
                     // The primary may well go on taking writes.
-                    return self.is_awaited_monitor(key, op.began).then(|| self.report_of(ended));
+                    return self.is_awaited_monitor(key, op.began_index).then(|| self.report_command(finished));
                 }
                 return None;
             }
-            if op.kind == ActionKind::Start && self.unrun.has_begun(key, op.epoch) {
-                return Some(self.advance(key.clone(), op.epoch, Phase::Stopping));
+            if op.kind == ActionKind::Start && self.exec_retries.was_start_executed(key, op.epoch) {
+                return Some(self.advance_command(key.clone(), op.epoch, Phase::Stopping));
             }
         } else {
-            self.unrun.ran(key, op.kind, op.epoch);
+            self.exec_retries.record_executed(key, op.kind, op.epoch);
         }
         match op.kind {
-            ActionKind::Stop => self.end_stop(ended),
-            ActionKind::Probe => self.end_probe(ended),
+            ActionKind::Stop => self.finish_stop(finished),
+            ActionKind::Probe => self.finish_probe(finished),
             ActionKind::Monitor => {
-                let expected = self.end_monitor(key, claim, outcome.reading());
-                (!expected || self.is_awaited_monitor(key, op.began)).then(|| self.report_of(ended))
+                let is_expected = self.finish_monitor(key, claim, outcome.monitor_result());
+                (!is_expected || self.is_awaited_monitor(key, op.began_index)).then(|| self.report_command(finished))
             }
-            ActionKind::Notify => self.answer_notice(ended),
+            ActionKind::Notify => self.notified_command(finished),
             ActionKind::Start if claim.phase == Phase::Running => {
-                self.restarted_alone(key.clone(), claim, outcome.succeeded(ActionKind::Start));
+                self.on_isolated_start_finished(key.clone(), claim, outcome.succeeded(ActionKind::Start));
                 None
             }
             ActionKind::Start
@@ -81,94 +81,97 @@ impl Node {
             | ActionKind::Demote
             | ActionKind::MigrateTo
             | ActionKind::MigrateFrom
-            | ActionKind::Reload => Some(self.report_of(ended)),
+            | ActionKind::Reload => Some(self.report_command(finished)),
         }
     }
 
     /// A claim is released only after a probe has seen the instance stopped.
-    fn end_stop(&mut self, ended: &Ended) -> Option<Command> {
-        let Ended { key, op, claim, outcome } = ended;
-        let ran = !ended.verifies() && outcome.succeeded(ActionKind::Stop);
-        let gone = ended.verifies() && outcome.reading().proves_stopped();
+    fn finish_stop(&mut self, finished: &FinishedOp) -> Option<Command> {
+        let FinishedOp { key, op, claim, outcome } = finished;
+        let stop_succeeded = !finished.is_stop_verification() && outcome.succeeded(ActionKind::Stop);
+        let is_proven_stopped = finished.is_stop_verification() && outcome.monitor_result().proves_stopped();
         // A stop that began without a commit also ends without one, even if the quorum came back in the meantime.
-        let alone = op.alone || self.isolation.since.is_some() || claim.phase != Phase::Stopping;
-        if alone && !ran {
-            self.end_stop_alone(ended, gone);
+        let is_uncommitted =
+            op.began_isolated || self.isolation.isolated_since.is_some() || claim.phase != Phase::Stopping;
+        if is_uncommitted && !stop_succeeded {
+            self.finish_isolated_stop(finished, is_proven_stopped);
             None
-        } else if gone || ran && planted(Planted::ReleasedUnseen) {
-            Some(self.release(key, claim))
-        } else if ran {
+        } else if is_proven_stopped || stop_succeeded && planted(Planted::ReleasedUnseen) {
+            Some(self.release_command(key, claim))
+        } else if stop_succeeded {
             let definition = self.state.definitions.get(&claim.definition).cloned()?;
-            let probe = self.run(key, Some(claim.epoch), ActionKind::Probe, &definition, claim.role);
-            self.ops.running.insert(key.clone(), Op { stage: Stage::Verifying(probe), ..op.clone() });
+            let probe = self.run_agent(key, Some(claim.epoch), ActionKind::Probe, &definition, claim.role);
+            self.ops.running.insert(key.clone(), ClaimOp { stage: OpStage::VerifyingStop(probe), ..op.clone() });
             None
         } else {
-            Some(self.report_of(ended))
+            Some(self.report_command(finished))
         }
     }
 
-    fn end_stop_alone(&mut self, ended: &Ended, gone: bool) {
-        let Ended { key, op, claim, .. } = ended;
-        let goes_on = self.goes_on_alone(key, claim);
+    fn finish_isolated_stop(&mut self, finished: &FinishedOp, is_proven_stopped: bool) {
+        let FinishedOp { key, op, claim, .. } = finished;
+        let should_restart = self.continue_isolated_restart(key, claim);
         match self.state.definitions.get(&claim.definition).cloned() {
-            Some(definition) if gone && goes_on => self.begin(key.clone(), claim, ActionKind::Start, &definition),
-            Some(_) | None => self.isolation.stopped(key, op.epoch, gone),
+            Some(definition) if is_proven_stopped && should_restart => {
+                self.begin_op(key.clone(), claim, ActionKind::Start, &definition)
+            }
+            Some(_) | None => self.isolation.stopped(key, op.epoch, is_proven_stopped),
         }
     }
 
-    fn end_probe(&mut self, ended: &Ended) -> Option<Command> {
-        let Ended { key, claim, outcome, .. } = ended;
+    fn finish_probe(&mut self, finished: &FinishedOp) -> Option<Command> {
+        let FinishedOp { key, claim, outcome, .. } = finished;
         if claim.failure.as_ref().is_some_and(|failure| failure.blocked) {
-            self.looks.saw_claimed(key, outcome, self.now);
+            self.reprobes.on_claimed_probe_finished(key, outcome, self.now);
             return None;
         }
-        // The probe before a stop (`looks_first`).
+        // The probe before a stop (`probe_before_stop`).
         if claim.phase == Phase::Stopping {
-            if !outcome.reading().proves_stopped() {
-                self.stop_alone(key.clone(), claim);
+            if !outcome.monitor_result().proves_stopped() {
+                self.stop_without_commit(key.clone(), claim);
                 return None;
             }
             if claim.never_arrived() {
-                return Some(self.release(key, claim));
+                return Some(self.release_command(key, claim));
             }
         }
-        Some(self.report_of(ended))
+        Some(self.report_command(finished))
     }
 
     /// Releases a blocked claim whose instance a probe has seen stopped. The release is proposed until the log answers,
     /// and nothing else runs under the claim meanwhile, even if a commit unblocks it.
     pub(crate) fn begin_release(&mut self, key: &ClaimKey, claim: &Claim) {
-        self.report_without_agent(key.clone(), claim, ActionKind::Stop, self.release(key, claim));
-        self.report_ops();
+        self.report_without_agent(key.clone(), claim, ActionKind::Stop, self.release_command(key, claim));
+        self.propose_op_reports();
     }
 
-    fn release(&self, key: &ClaimKey, claim: &Claim) -> Command {
+    fn release_command(&self, key: &ClaimKey, claim: &Claim) -> Command {
         Command::Release { key: key.clone(), epoch: claim.epoch, incarnation: self.config.incarnation.clone() }
     }
 
-    fn answer_notice(&self, ended: &Ended) -> Option<Command> {
-        let (notice, stage) = ended.op.round?;
+    fn notified_command(&self, finished: &FinishedOp) -> Option<Command> {
+        let (notice, stage) = finished.op.notice_round?;
         Some(Command::Notified(NoticeAnswer {
             notice,
             stage,
-            key: ended.key.clone(),
-            epoch: ended.op.epoch,
+            key: finished.key.clone(),
+            epoch: finished.op.epoch,
             incarnation: self.config.incarnation.clone(),
-            status: self.told_status(ended.outcome.status),
-            text: last_line(&ended.outcome.output),
+            status: self.compatible_status(finished.outcome.status),
+            text: last_line(&finished.outcome.output),
         }))
     }
 
-    fn report_of(&self, ended: &Ended) -> Command {
-        let Ended { key, op, outcome, .. } = ended;
-        let text = match ended.verifies() {
-            true => format!("the stop ended, but a probe still says {:?}", outcome.reading()),
+    fn report_command(&self, finished: &FinishedOp) -> Command {
+        let FinishedOp { key, op, outcome, .. } = finished;
+        let text = match finished.is_stop_verification() {
+            true => format!("the stop ended, but a probe still says {:?}", outcome.monitor_result()),
             false => last_line(&outcome.output),
         };
-        let status = match (ended.verifies(), outcome.status) {
+        let status = match (finished.is_stop_verification(), outcome.status) {
             // The stop returned 0, but the probe says that the instance did not stop. Report that as a failure.
             (true, ExecStatus::Exited(0)) => ExecStatus::Exited(1),
-            (_, status) => self.told_status(status),
+            (_, status) => self.compatible_status(status),
         };
         Command::Report(OpReport {
             key: key.clone(),
@@ -176,16 +179,22 @@ impl Node {
             incarnation: self.config.incarnation.clone(),
             action: op.kind,
             status,
-            reading: matches!(op.kind, ActionKind::Monitor | ActionKind::Probe).then(|| outcome.reading()),
-            began: op.began,
+            reading: matches!(op.kind, ActionKind::Monitor | ActionKind::Probe).then(|| outcome.monitor_result()),
+            began: op.began_index,
             duration_ms: outcome.duration.as_millis() as u64,
             text,
         })
     }
 
     /// Reports an operation as failed that never began.
-    pub(crate) fn fail_unbegun(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind, text: String) {
-        if self.is_proposed(&Tag::Op(key.clone())) {
+    pub(crate) fn report_failed_without_running(
+        &mut self,
+        key: ClaimKey,
+        claim: &Claim,
+        kind: ActionKind,
+        text: String,
+    ) {
+        if self.is_proposed(&ProposalTag::Op(key.clone())) {
             return;
         }
         let report = OpReport {
@@ -204,27 +213,38 @@ impl Node {
 
     /// Treats a command as the report of an operation, although no agent ran.
     fn report_without_agent(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind, command: Command) {
-        let stage = Stage::Reporting { command: Box::new(command), proposed: false };
-        let (began, timeout) = (self.state.index, Operation::TIMEOUT);
-        let op = Op { epoch: claim.epoch, kind, began, round: None, alone: false, timeout, stage };
+        let stage = OpStage::Reporting { command: Box::new(command), is_proposed: false };
+        let (began_index, timeout) = (self.state.index, OperationSettings::DEFAULT_TIMEOUT);
+        let op = ClaimOp {
+            epoch: claim.epoch,
+            kind,
+            began_index,
+            notice_round: None,
+            began_isolated: false,
+            timeout,
+            stage,
+        };
         self.ops.running.insert(key, op);
     }
 
-    pub(crate) fn report_ops(&mut self) {
-        let waiting: Vec<_> = self
+    pub(crate) fn propose_op_reports(&mut self) {
+        let unproposed: Vec<_> = self
             .ops
             .running
             .iter_mut()
             .filter_map(|(key, op)| match &mut op.stage {
-                Stage::Reporting { command, proposed } if !*proposed => Some((key.clone(), command.as_ref().clone())),
-                Stage::Reporting { .. } | Stage::Running(_) | Stage::Verifying(_) => None,
+                OpStage::Reporting { command, is_proposed } if !*is_proposed => {
+                    Some((key.clone(), command.as_ref().clone()))
+                }
+                OpStage::Reporting { .. } | OpStage::Running(_) | OpStage::VerifyingStop(_) => None,
             })
             .collect();
-        for (key, command) in waiting {
-            if self.propose_once(Tag::Op(key.clone()), command)
-                && let Some(Op { stage: Stage::Reporting { proposed, .. }, .. }) = self.ops.running.get_mut(&key)
+        for (key, command) in unproposed {
+            if self.propose_once(ProposalTag::Op(key.clone()), command)
+                && let Some(ClaimOp { stage: OpStage::Reporting { is_proposed, .. }, .. }) =
+                    self.ops.running.get_mut(&key)
             {
-                *proposed = true;
+                *is_proposed = true;
             }
         }
     }
@@ -232,5 +252,5 @@ impl Node {
 
 pub(crate) fn last_line(output: &str) -> String {
     let line = output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
-    line.trim().chars().take(MAX_TEXT).collect()
+    line.trim().chars().take(MAX_OUTPUT_CHARS).collect()
 }

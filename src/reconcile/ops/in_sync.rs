@@ -3,79 +3,83 @@
 //!
 //! A command that fails, hangs or cannot be run says no.
 
-use crate::node::Tag;
+use crate::node::ProposalTag;
 use crate::{Effect, Node};
 use hafen_model::{ActionKind, CommandLine, LogIndex, ResourceId, Role};
-use hafen_state::{Claim, ClaimKey, Command, Phase, Primary, STRICT_LEVEL, SyncCheck};
+use hafen_state::{Claim, ClaimKey, Command, Phase, PrimaryRecord, STRICT_LEVEL, SyncCheckTiming};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a replica is asked after a no. After a yes it is asked as often as it is monitored.
-const WHILE_BEHIND: Duration = Duration::from_secs(2);
+const RECHECK_WHILE_BEHIND: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Questions(BTreeMap<ResourceId, Question>);
+pub(crate) struct SyncChecks(BTreeMap<ResourceId, ReplicaSyncState>);
 
 #[derive(Debug, Clone, Default)]
-struct Question {
+struct ReplicaSyncState {
     /// The last run, which may not have ended.
-    asked: Option<Asked>,
-    answer: Option<Answer>,
+    last_run: Option<SyncCheckRun>,
+    last_result: Option<SyncCheckResult>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Asked {
-    at: Duration,
+struct SyncCheckRun {
+    started_at: Duration,
     /// The last entry that this node had applied.
-    began: LogIndex,
+    began_index: LogIndex,
     is_running: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Answer {
-    is_yes: bool,
-    began: LogIndex,
-    at: Duration,
+struct SyncCheckResult {
+    is_in_sync: bool,
+    began_index: LogIndex,
+    finished_at: Duration,
     /// When the first of the equal answers in a row came.
-    first_at: Duration,
+    unchanged_since: Duration,
 }
 
-impl Questions {
-    pub fn answered(&mut self, resource: &ResourceId, answer: Option<bool>, now: Duration) {
-        let Some(question) = self.0.get_mut(resource) else { return };
-        if let Some(asked) = &mut question.asked {
-            asked.is_running = false;
+impl SyncChecks {
+    pub fn on_check_finished(&mut self, resource: &ResourceId, in_sync: Option<bool>, now: Duration) {
+        let Some(sync_state) = self.0.get_mut(resource) else { return };
+        if let Some(run) = &mut sync_state.last_run {
+            run.is_running = false;
         }
-        question.note(answer == Some(true), now);
+        sync_state.record_result(in_sync == Some(true), now);
     }
 }
 
-impl Question {
+impl ReplicaSyncState {
     fn is_running(&self) -> bool {
-        self.asked.is_some_and(|asked| asked.is_running)
+        self.last_run.is_some_and(|run| run.is_running)
     }
 
-    fn note(&mut self, is_yes: bool, now: Duration) {
-        let Some(asked) = self.asked else { return };
-        let first_at = self.answer.filter(|last| last.is_yes == is_yes).map_or(now, |last| last.first_at);
-        self.answer = Some(Answer { is_yes, began: asked.began, at: now, first_at });
+    fn record_result(&mut self, is_in_sync: bool, now: Duration) {
+        let Some(run) = self.last_run else { return };
+        let unchanged_since =
+            self.last_result.filter(|last| last.is_in_sync == is_in_sync).map_or(now, |last| last.unchanged_since);
+        self.last_result =
+            Some(SyncCheckResult { is_in_sync, began_index: run.began_index, finished_at: now, unchanged_since });
     }
 
     /// Drops an answer that the log would refuse, and counts a run that takes too long as a no.
-    fn update(&mut self, valid_from: LogIndex, doubted_at: LogIndex, check: SyncCheck, now: Duration) {
-        if self.asked.is_some_and(|asked| asked.is_running && now >= asked.at + check.overdue) {
-            self.note(false, now);
+    fn expire(&mut self, valid_from: LogIndex, doubted_at: LogIndex, check: SyncCheckTiming, now: Duration) {
+        if self.last_run.is_some_and(|run| run.is_running && now >= run.started_at + check.overdue) {
+            self.record_result(false, now);
         }
-        self.answer.take_if(|answer| answer.began < valid_from || (answer.is_yes && answer.began < doubted_at));
+        self.last_result.take_if(|result| {
+            result.began_index < valid_from || (result.is_in_sync && result.began_index < doubted_at)
+        });
     }
 
-    fn is_due(&self, check: SyncCheck, now: Duration) -> bool {
-        match self.answer {
+    fn is_due(&self, check: SyncCheckTiming, now: Duration) -> bool {
+        match self.last_result {
             _ if self.is_running() => false,
             None => true,
-            Some(answer) if answer.is_yes => now >= answer.at + check.interval,
-            Some(answer) => now >= answer.at + check.interval.min(WHILE_BEHIND),
+            Some(result) if result.is_in_sync => now >= result.finished_at + check.interval,
+            Some(result) => now >= result.finished_at + check.interval.min(RECHECK_WHILE_BEHIND),
         }
     }
 }
@@ -88,39 +92,43 @@ impl Node {
         }
         let (state, me) = (Arc::clone(&self.state), self.config.node.clone());
         for (key, claim) in state.claims_on(&me).filter(|(key, _)| state.awaited_monitor(key).is_some()) {
-            if self.own_claim(key).is_some() && self.ops.is_free(key) && !self.is_pausing(key) {
+            if self.own_claim(key).is_some() && self.ops.is_free(key) && !self.is_claim_backing_off(key) {
                 self.start_op(key.clone(), claim, ActionKind::Monitor);
             }
         }
     }
 
-    pub(crate) fn ask_copies(&mut self) {
+    pub(crate) fn run_sync_checks(&mut self) {
         if self.state.primaries.is_empty() || self.is_isolated() {
             return;
         }
         let (state, me) = (Arc::clone(&self.state), self.config.node.clone());
         let Some(spec) = state.spec() else { return };
-        self.questions.0.retain(|resource, question| question.is_running() || state.primaries.contains_key(resource));
+        self.sync_checks
+            .0
+            .retain(|resource, sync_state| sync_state.is_running() || state.primaries.contains_key(resource));
         for (resource, primary) in &state.primaries {
-            let Some(command) = spec.files.of(resource).and_then(|set| set.promote_if.as_ref()) else { continue };
-            let Some(serving) = state.serving(resource) else { continue };
-            let Some((key, own)) = state.claims_of(resource).find(|(key, _)| key.node == me) else { continue };
-            if own.phase != Phase::Running || own.failure.is_some() {
+            let Some(command) = spec.files.of_resource(resource).and_then(|set| set.promote_if.as_ref()) else {
+                continue;
+            };
+            let Some(serving) = state.serving_primary(resource) else { continue };
+            let Some((key, own_claim)) = state.claims_of(resource).find(|(key, _)| key.node == me) else { continue };
+            if own_claim.phase != Phase::Running || own_claim.failure.is_some() {
                 continue;
             }
-            if own.role == Role::Promoted {
-                self.check_replicas(key, own, primary);
-            } else if let Some(answer) = self.ask(resource, command, own, serving.1, primary) {
-                self.report_answer(answer, serving.0, primary);
+            if own_claim.role == Role::Promoted {
+                self.check_replicas_as_primary(key, own_claim, primary);
+            } else if let Some(result) = self.run_sync_check_if_due(resource, command, own_claim, serving.1, primary) {
+                self.report_sync_result(result, serving.0, primary);
             }
         }
     }
 
     /// The primary's part.
-    fn check_replicas(&mut self, key: &ClaimKey, own: &Claim, primary: &Primary) {
+    fn check_replicas_as_primary(&mut self, key: &ClaimKey, own_claim: &Claim, primary: &PrimaryRecord) {
         let resource = &key.instance.resource;
-        if self.state.unsettled_doubt(key).is_some() && self.ops.is_free(key) && !self.is_pausing(key) {
-            self.start_op(key.clone(), own, ActionKind::Monitor);
+        if self.state.unsettled_doubt(key).is_some() && self.ops.is_free(key) && !self.is_claim_backing_off(key) {
+            self.start_op(key.clone(), own_claim, ActionKind::Monitor);
         }
         if self.state.feature_level >= STRICT_LEVEL {
             return;
@@ -128,59 +136,67 @@ impl Node {
         // Older programs do not notice by themselves that a replica which does not run misses writes.
         let is_gone = |node: &&_| self.state.claim_on(resource, node).is_none_or(|claim| claim.failure.is_some());
         if let Some(node) = primary.in_sync.iter().find(is_gone).cloned() {
-            let command = Command::InSync { resource: resource.clone(), node, began: self.state.index, is: false };
-            self.propose_once(Tag::InSync(resource.clone()), command);
+            let command = Command::InSync { resource: resource.clone(), node, began: self.state.index, in_sync: false };
+            self.propose_once(ProposalTag::InSync(resource.clone()), command);
         }
     }
 
     /// Runs `promoteIf` if that is due. Returns the last answer, if it is still valid.
-    fn ask(
+    fn run_sync_check_if_due(
         &mut self,
         resource: &ResourceId,
         command: &CommandLine,
-        own: &Claim,
+        own_claim: &Claim,
         serving: &Claim,
-        primary: &Primary,
-    ) -> Option<Answer> {
-        let check = SyncCheck::of(&self.state.definitions.get(&own.definition)?.resource);
+        primary: &PrimaryRecord,
+    ) -> Option<SyncCheckResult> {
+        let check = SyncCheckTiming::for_resource(&self.state.definitions.get(&own_claim.definition)?.resource);
         let doubted_at = primary.doubted_at.get(&self.config.node).copied().unwrap_or_default();
-        let question = self.questions.0.entry(resource.clone()).or_default();
-        question.update(own.changed_at.max(serving.changed_at), doubted_at, check, self.now);
-        if question.is_due(check, self.now) {
-            question.asked = Some(Asked { at: self.now, began: self.state.index, is_running: true });
+        let sync_state = self.sync_checks.0.entry(resource.clone()).or_default();
+        sync_state.expire(own_claim.changed_at.max(serving.changed_at), doubted_at, check, self.now);
+        if sync_state.is_due(check, self.now) {
+            sync_state.last_run =
+                Some(SyncCheckRun { started_at: self.now, began_index: self.state.index, is_running: true });
             let (resource, command) = (resource.clone(), command.clone());
-            self.effects.push(Effect::AskCopy { resource, command, timeout: check.timeout });
+            self.effects.push(Effect::CheckSync { resource, command, timeout: check.timeout });
         }
-        question.answer
+        sync_state.last_result
     }
 
     /// Proposes an answer that differs from what the log says.
-    fn report_answer(&mut self, answer: Answer, serving: &ClaimKey, primary: &Primary) {
+    fn report_sync_result(&mut self, result: SyncCheckResult, serving: &ClaimKey, primary: &PrimaryRecord) {
         let (resource, me) = (&serving.instance.resource, &self.config.node);
         let is_trusted = primary.in_sync.contains(me) && !primary.doubted_at.contains_key(me);
-        if answer.is_yes == is_trusted {
+        if result.is_in_sync == is_trusted {
             return;
         }
-        if !answer.is_yes && self.state.feature_level < STRICT_LEVEL && !self.outlasts_primary_death(answer, serving) {
+        if !result.is_in_sync
+            && self.state.feature_level < STRICT_LEVEL
+            && !self.outlasts_primary_death(result, serving)
+        {
             return;
         }
-        let command =
-            Command::InSync { resource: resource.clone(), node: me.clone(), began: answer.began, is: answer.is_yes };
-        self.propose_once(Tag::InSync(resource.clone()), command);
+        let command = Command::InSync {
+            resource: resource.clone(),
+            node: me.clone(),
+            began: result.began_index,
+            in_sync: result.is_in_sync,
+        };
+        self.propose_once(ProposalTag::InSync(resource.clone()), command);
     }
 
     /// Whether a no has lasted so long that the cluster would have noticed the death of the primary's node. Older
     /// programs let every no count at once.
-    fn outlasts_primary_death(&self, answer: Answer, serving: &ClaimKey) -> bool {
-        let silence = self.suspect_after();
+    fn outlasts_primary_death(&self, result: SyncCheckResult, serving: &ClaimKey) -> bool {
+        let suspect_after = self.suspect_after();
         let boot = self.state.nodes.get(&serving.node).map(|node| &node.incarnation.boot);
-        answer.at >= answer.first_at + 2 * silence
-            && boot.is_some_and(|boot| self.contacts.is_there(&serving.node, boot, silence))
+        result.finished_at >= result.unchanged_since + 2 * suspect_after
+            && boot.is_some_and(|boot| self.contacts.is_boot_heard(&serving.node, boot, suspect_after))
     }
 
     /// Whether the log waits for the result of a monitor that began after this entry, whatever that result is.
-    pub(crate) fn is_awaited_monitor(&self, key: &ClaimKey, began: LogIndex) -> bool {
+    pub(crate) fn is_awaited_monitor(&self, key: &ClaimKey, began_index: LogIndex) -> bool {
         let awaited = [self.state.unsettled_doubt(key), self.state.awaited_monitor(key)];
-        awaited.into_iter().flatten().any(|since| since <= began)
+        awaited.into_iter().flatten().any(|since| since <= began_index)
     }
 }

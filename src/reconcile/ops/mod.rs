@@ -15,144 +15,146 @@ pub(crate) mod notices;
 
 pub(super) use ends::last_line;
 
-use super::node::Tag;
-use super::{Config, Effect, Node, OpId};
+use super::node::ProposalTag;
+use super::{Effect, Node, OpId, ReconcilerConfig};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
-    ActionKind, AgentRequest, Definition, Epoch, InstanceId, LogIndex, OpName, Operation, Reading, Role,
+    ActionKind, AgentRequest, Epoch, InstanceDefinition, InstanceId, LogIndex, MonitorResult, OpName,
+    OperationSettings, Role,
 };
 use hafen_plan::StepKind;
-use hafen_state::{Claim, ClaimKey, Command, Phase, SEEN_LEVEL, State};
-use monitors::{Monitor, PAUSED, Terms, monitor_of};
-use notices::Round;
+use hafen_state::{Claim, ClaimKey, Command, Phase, SEEN_INDEX_LEVEL, State};
+use monitors::{ActionSettings, MonitorSchedule, PAUSED, monitor_for_role};
+use notices::NoticeRound;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// When a process of an instance ends, its monitor runs at once, but not sooner than this after the last monitor.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const MIN_MONITOR_GAP: Duration = Duration::from_millis(100);
 
 /// The operations of this node on the instances that it has claimed.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Ops {
-    running: BTreeMap<ClaimKey, Op>,
-    monitors: BTreeMap<ClaimKey, Monitor>,
+pub(super) struct ClaimOps {
+    running: BTreeMap<ClaimKey, ClaimOp>,
+    monitors: BTreeMap<ClaimKey, MonitorSchedule>,
     /// Instances whose processes are being watched.
     watched: BTreeMap<ClaimKey, Epoch>,
     /// For each instance that must migrate: since when its target is not heard. After a failed migration: when the
     /// source was last probed.
-    pub(super) unheard: BTreeMap<ClaimKey, Duration>,
+    pub(super) migration_timers: BTreeMap<ClaimKey, Duration>,
 }
 
 #[derive(Debug, Clone)]
-struct Op {
+struct ClaimOp {
     epoch: Epoch,
     kind: ActionKind,
-    began: LogIndex,
+    began_index: LogIndex,
     /// For a `notify`: the notice and its stage.
-    round: Option<Round>,
+    notice_round: Option<NoticeRound>,
     /// Begun without a quorum, so no commit asked for it.
-    alone: bool,
+    began_isolated: bool,
     /// The operation's time-out. If the operation cannot be run, it is also tried again for this long.
     timeout: Duration,
-    stage: Stage,
+    stage: OpStage,
 }
 
 #[derive(Debug, Clone)]
-enum Stage {
+enum OpStage {
     Running(OpId),
     /// The stop has ended. A probe checks that the instance is stopped.
-    Verifying(OpId),
+    VerifyingStop(OpId),
     /// The operation has ended. Its report is proposed until the log has answered.
     Reporting {
         command: Box<Command>,
-        proposed: bool,
+        is_proposed: bool,
     },
 }
 
-impl Ops {
+impl ClaimOps {
     pub fn is_idle(&self) -> bool {
         self.running.is_empty()
     }
 
     /// When the next monitor is due that can run now.
-    pub fn next_due(&self, is_held_up: impl Fn(&ClaimKey) -> bool) -> Option<Duration> {
-        let free = self.monitors.iter().filter(|(key, _)| !self.running.contains_key(key) && !is_held_up(key));
-        free.map(|(_, monitor)| monitor.next_due()).filter(|due| *due != PAUSED).min()
+    pub fn next_due(&self, is_blocked: impl Fn(&ClaimKey) -> bool) -> Option<Duration> {
+        let runnable = self.monitors.iter().filter(|(key, _)| !self.running.contains_key(key) && !is_blocked(key));
+        runnable.map(|(_, monitor)| monitor.next_due()).filter(|due| *due != PAUSED).min()
     }
 
     /// A process of this instance has ended, so its monitor is due now.
-    pub fn look_at(&mut self, instance: &InstanceId, now: Duration) {
+    pub fn monitor_now(&mut self, instance: &InstanceId, now: Duration) {
         for (key, monitor) in &mut self.monitors {
             if &key.instance == instance {
-                monitor.due = monitor.due.min(now.max(monitor.last + LOOK_PAUSE));
+                monitor.due_at = monitor.due_at.min(now.max(monitor.last_finished_at + MIN_MONITOR_GAP));
             }
         }
     }
 
     /// The log has answered a report, so the operation is over. If the report was refused, the state has changed in the
     /// meantime.
-    pub fn answered(&mut self, key: &ClaimKey) {
-        if matches!(self.running.get(key), Some(Op { stage: Stage::Reporting { proposed: true, .. }, .. })) {
+    pub fn on_report_answered(&mut self, key: &ClaimKey) {
+        if matches!(self.running.get(key), Some(ClaimOp { stage: OpStage::Reporting { is_proposed: true, .. }, .. })) {
             self.running.remove(key);
         }
     }
 
-    pub fn unanswered(&mut self, key: &ClaimKey) {
-        if let Some(Op { stage: Stage::Reporting { proposed, .. }, .. }) = self.running.get_mut(key) {
-            *proposed = false;
+    pub fn on_report_failed(&mut self, key: &ClaimKey) {
+        if let Some(ClaimOp { stage: OpStage::Reporting { is_proposed, .. }, .. }) = self.running.get_mut(key) {
+            *is_proposed = false;
         }
     }
 
     /// Drops the reports and monitors of claims that this node no longer has. Operations that still run are kept until
     /// they end.
-    pub fn forget_lost(&mut self, state: &State, config: &Config, effects: &mut Vec<Effect>) {
-        let held = |key: &ClaimKey, epoch: Epoch| {
+    pub fn forget_lost_claims(&mut self, state: &State, config: &ReconcilerConfig, effects: &mut Vec<Effect>) {
+        let is_held = |key: &ClaimKey, epoch: Epoch| {
             state.claims.get(key).is_some_and(|claim| claim.epoch == epoch && claim.incarnation == config.incarnation)
         };
-        self.running.retain(|key, op| held(key, op.epoch) || !matches!(op.stage, Stage::Reporting { .. }));
-        self.monitors.retain(|key, monitor| held(key, monitor.epoch));
+        self.running.retain(|key, op| is_held(key, op.epoch) || !matches!(op.stage, OpStage::Reporting { .. }));
+        self.monitors.retain(|key, monitor| is_held(key, monitor.epoch));
         self.watched.retain(|key, epoch| {
-            let keep = held(key, *epoch);
+            let keep = is_held(key, *epoch);
             if !keep {
-                effects.push(Effect::Unwatch { instance: key.instance.clone() });
+                effects.push(Effect::UnwatchProcesses { instance: key.instance.clone() });
             }
             keep
         });
     }
 
-    fn report(&mut self, key: ClaimKey, op: Op, command: Command) {
-        let stage = Stage::Reporting { command: Box::new(command), proposed: false };
-        self.running.insert(key, Op { stage, ..op });
+    fn queue_report(&mut self, key: ClaimKey, op: ClaimOp, command: Command) {
+        let stage = OpStage::Reporting { command: Box::new(command), is_proposed: false };
+        self.running.insert(key, ClaimOp { stage, ..op });
     }
 
     /// Whether a stop without a commit may begin: no agent works on this instance, and no release is under way.
-    pub fn may_stop_alone(&self, key: &ClaimKey) -> bool {
+    pub fn may_stop_in_isolation(&self, key: &ClaimKey) -> bool {
         match self.running.get(key).map(|op| &op.stage) {
             None => true,
-            Some(Stage::Running(_) | Stage::Verifying(_)) => false,
-            Some(Stage::Reporting { command, .. }) => !matches!(**command, Command::Release { .. }),
+            Some(OpStage::Running(_) | OpStage::VerifyingStop(_)) => false,
+            Some(OpStage::Reporting { command, .. }) => !matches!(**command, Command::Release { .. }),
         }
     }
 
     /// Whether a probe has seen this instance stopped, and only the commit of its release is missing.
     pub fn is_releasing(&self, key: &ClaimKey) -> bool {
-        matches!(self.running.get(key), Some(Op { stage: Stage::Reporting { command, .. }, .. })
+        matches!(self.running.get(key), Some(ClaimOp { stage: OpStage::Reporting { command, .. }, .. })
             if matches!(**command, Command::Release { .. }))
     }
 
     /// Whether a monitor has found a failure of this instance that could not be reported yet.
-    pub fn has_died(&self, key: &ClaimKey) -> bool {
-        let Some(Op { kind: ActionKind::Monitor, stage: Stage::Reporting { command, .. }, .. }) = self.running.get(key)
+    pub fn has_unreported_failure(&self, key: &ClaimKey) -> bool {
+        let Some(ClaimOp { kind: ActionKind::Monitor, stage: OpStage::Reporting { command, .. }, .. }) =
+            self.running.get(key)
         else {
             return false;
         };
         // A primary also reports that it is well, if a replica is in doubt.
-        !matches!(&**command, Command::Report(report) if report.reading == Some(Reading::RunningPromoted))
+        !matches!(&**command, Command::Report(report) if report.reading == Some(MonitorResult::RunningPromoted))
     }
 
     /// Whether the monitor that runs or begins now is the deep one.
-    fn looks_deep(&self, key: &ClaimKey) -> bool {
+    fn is_deep_monitor(&self, key: &ClaimKey) -> bool {
         self.monitors.get(key).is_some_and(|monitor| monitor.is_deep)
     }
 
@@ -164,34 +166,40 @@ impl Ops {
 
 impl Node {
     /// Continues every step of the graph that this node must do and that does not wait for another step.
-    pub(super) fn run_steps(&mut self) {
+    pub(super) fn run_ready_steps(&mut self) {
         let ready: Vec<_> =
             self.graph.ready(&self.config.node).map(|step| (step.kind.clone(), step.key.clone())).collect();
         let mut ready = ready;
-        let unordered = planted(Planted::OrderIgnored) || planted(Planted::StartsUntold);
-        if unordered {
-            let all =
+        let ignores_order = planted(Planted::OrderIgnored) || planted(Planted::StartsUntold);
+        if ignores_order {
+            let all_starts =
                 self.graph.steps().filter(|step| step.key.node == self.config.node && step.kind == StepKind::Start);
-            ready.extend(all.map(|step| (step.kind.clone(), step.key.clone())));
+            ready.extend(all_starts.map(|step| (step.kind.clone(), step.key.clone())));
         }
-        let sends = |key: &ClaimKey| ready.iter().any(|(kind, other)| *kind == StepKind::MigrateTo && other == key);
-        self.ops.unheard.retain(|key, _| sends(key));
-        let settling = self.isolation.is_settling() || self.stops_alone();
+        let is_migrating_out =
+            |key: &ClaimKey| ready.iter().any(|(kind, other)| *kind == StepKind::MigrateTo && other == key);
+        self.ops.migration_timers.retain(|key, _| is_migrating_out(key));
+        let has_uncommitted_stops = self.isolation.has_uncommitted_stops() || self.is_isolated_stop_running();
         for (kind, key) in ready {
-            let busy = self.ops.running.get(&key);
-            let over = |op: &Op| {
+            let running_op = self.ops.running.get(&key);
+            let is_finished = |op: &ClaimOp| {
                 planted(Planted::ActsAfterRelease)
                     && op.kind == ActionKind::Stop
-                    && matches!(op.stage, Stage::Reporting { proposed: true, .. })
+                    && matches!(op.stage, OpStage::Reporting { is_proposed: true, .. })
             };
-            if busy.is_some_and(|op| !over(op)) || self.isolation.since.is_some() || self.unrun.is_waiting(&key) {
+            if running_op.is_some_and(|op| !is_finished(op))
+                || self.isolation.isolated_since.is_some()
+                || self.exec_retries.is_waiting(&key)
+            {
                 continue;
             }
             // A service that was stopped without a quorum still looks as if it ran. So start and promote nothing before
             // the log knows about the stop, and do nothing else to that service. A node without a leader, or one that
             // has just found a leader, does not know either what has ended elsewhere.
-            let builds = matches!(kind, StepKind::Start | StepKind::Promote);
-            if builds && (settling || !self.knows_the_newest()) || self.isolation.has_stopped(&key) {
+            let is_start_or_promote = matches!(kind, StepKind::Start | StepKind::Promote);
+            if is_start_or_promote && (has_uncommitted_stops || !self.is_up_to_date())
+                || self.isolation.has_stopped(&key)
+            {
                 continue;
             }
             if kind != StepKind::Probe && self.waits_for_files(&kind, &key.instance.resource) {
@@ -199,20 +207,26 @@ impl Node {
             }
             let claim = self.own_claim(&key).cloned();
             match (kind, claim) {
-                (StepKind::Start, None) => self.claim(key),
+                (StepKind::Start, None) => self.request_claim(key),
                 (StepKind::Start, Some(claim)) if claim.phase == Phase::Starting => {
-                    if self.may_start_still(&claim) {
+                    if self.are_prerequisites_running(&claim) {
                         self.start_op(key, &claim, ActionKind::Start);
                     }
                 }
-                (StepKind::Stop, Some(claim)) => self.go(key, &claim, Phase::Stopping, ActionKind::Stop),
-                (StepKind::Promote, Some(claim)) => self.go(key, &claim, Phase::Promoting, ActionKind::Promote),
-                (StepKind::Demote, Some(claim)) => self.go(key, &claim, Phase::Demoting, ActionKind::Demote),
-                (StepKind::Reload, Some(claim)) => self.go(key, &claim, Phase::Reloading, ActionKind::Reload),
+                (StepKind::Stop, Some(claim)) => self.advance_then_run(key, &claim, Phase::Stopping, ActionKind::Stop),
+                (StepKind::Promote, Some(claim)) => {
+                    self.advance_then_run(key, &claim, Phase::Promoting, ActionKind::Promote)
+                }
+                (StepKind::Demote, Some(claim)) => {
+                    self.advance_then_run(key, &claim, Phase::Demoting, ActionKind::Demote)
+                }
+                (StepKind::Reload, Some(claim)) => {
+                    self.advance_then_run(key, &claim, Phase::Reloading, ActionKind::Reload)
+                }
                 (StepKind::Notify { notice }, Some(_)) => self.notify(key, notice),
-                (StepKind::MigrateTo, Some(claim)) => self.send(key, &claim),
+                (StepKind::MigrateTo, Some(claim)) => self.migrate_out(key, &claim),
                 (StepKind::MigrateFrom, Some(claim)) if claim.phase == Phase::MigratingFrom => {
-                    if self.state.has_left(&key.instance) {
+                    if self.state.has_source_sent(&key.instance) {
                         self.start_op(key, &claim, ActionKind::MigrateFrom);
                     }
                 }
@@ -232,15 +246,15 @@ impl Node {
                 ) => {}
             }
         }
-        if self.isolation.since.is_none() {
-            self.announce();
-            self.report_ops();
+        if self.isolation.isolated_since.is_none() {
+            self.announce_operations();
+            self.propose_op_reports();
         }
     }
 
     /// Whether a stop is running here that the log does not know about. It began without a quorum, and it goes on when
     /// the quorum is back.
-    fn stops_alone(&self) -> bool {
+    fn is_isolated_stop_running(&self) -> bool {
         self.ops.running.iter().any(|(key, op)| {
             let claim = self.own_claim(key).filter(|claim| claim.epoch == op.epoch);
             op.kind == ActionKind::Stop && claim.is_some_and(|claim| claim.phase != Phase::Stopping)
@@ -249,24 +263,26 @@ impl Node {
 
     /// Whether the instances that this claim was granted after still run. A new daemon repeats a start that an earlier
     /// one began. In the meantime another node may have stopped those instances without a quorum.
-    fn may_start_still(&self, claim: &Claim) -> bool {
-        let runs = |first: &InstanceId| {
-            let mut claims = self.state.claims_of(&first.resource).filter(|(key, _)| &key.instance == first);
+    fn are_prerequisites_running(&self, claim: &Claim) -> bool {
+        let is_running = |prerequisite: &InstanceId| {
+            let mut claims =
+                self.state.claims_of(&prerequisite.resource).filter(|(key, _)| &key.instance == prerequisite);
             claims.any(|(_, claim)| claim.is_running())
         };
-        claim.after.iter().all(runs) || planted(Planted::OrderIgnored)
+        claim.after.iter().all(is_running) || planted(Planted::OrderIgnored)
     }
 
     /// The claim on this key, if this incarnation has it.
     pub(super) fn own_claim(&self, key: &ClaimKey) -> Option<&Claim> {
-        let mine = |claim: &&Claim| {
-            let same = claim.incarnation.boot == self.config.incarnation.boot && planted(Planted::ActsBeforeJoin);
-            claim.incarnation == self.config.incarnation || same
+        let is_own = |claim: &&Claim| {
+            let is_same_boot =
+                claim.incarnation.boot == self.config.incarnation.boot && planted(Planted::ActsBeforeJoin);
+            claim.incarnation == self.config.incarnation || is_same_boot
         };
-        self.state.claims.get(key).filter(mine)
+        self.state.claims.get(key).filter(is_own)
     }
 
-    fn claim(&mut self, key: ClaimKey) {
+    fn request_claim(&mut self, key: ClaimKey) {
         let Some(assignment) = self.state.assignment.get(&key.instance) else { return };
         if self.is_leaving() {
             return;
@@ -276,34 +292,34 @@ impl Node {
             incarnation: self.config.incarnation.clone(),
             assignment: assignment.index,
         };
-        self.propose_once(Tag::Op(key), command);
+        self.propose_once(ProposalTag::Op(key), command);
     }
 
     /// First commits the phase, then starts the operation.
-    fn go(&mut self, key: ClaimKey, claim: &Claim, phase: Phase, kind: ActionKind) {
+    fn advance_then_run(&mut self, key: ClaimKey, claim: &Claim, phase: Phase, kind: ActionKind) {
         if claim.phase == phase
             && claim.failure.as_ref().is_none_or(|failure| failure.action != kind || kind == ActionKind::Stop)
         {
             self.start_op(key, claim, kind);
         } else {
-            let command = self.advance(key.clone(), claim.epoch, phase);
-            self.propose_once(Tag::Op(key), command);
+            let command = self.advance_command(key.clone(), claim.epoch, phase);
+            self.propose_once(ProposalTag::Op(key), command);
         }
     }
 
     /// The command that moves a claim of this node to another phase, decided from the newest state.
-    pub(super) fn advance(&self, key: ClaimKey, epoch: Epoch, to: Phase) -> Command {
-        let (incarnation, seen) = (self.config.incarnation.clone(), self.state.index);
-        match self.state.feature_level >= SEEN_LEVEL {
-            true => Command::AdvanceSeen { key, epoch, incarnation, seen, to },
+    pub(super) fn advance_command(&self, key: ClaimKey, epoch: Epoch, to: Phase) -> Command {
+        let (incarnation, seen_index) = (self.config.incarnation.clone(), self.state.index);
+        match self.state.feature_level >= SEEN_INDEX_LEVEL {
+            true => Command::AdvanceSeen { key, epoch, incarnation, seen_index, to },
             false => Command::Advance { key, epoch, incarnation, to },
         }
     }
 
     pub(super) fn start_op(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind) {
-        let kind = self.looks_first(&key, claim, kind);
+        let kind = self.probe_before_stop(&key, claim, kind);
         let definition = match kind {
-            ActionKind::Reload => self.state.reloading(&key),
+            ActionKind::Reload => self.state.reloading_definition(&key),
             ActionKind::Stop if planted(Planted::StopsWithNewParams) => {
                 self.state.current_definition(&key.instance.resource).map(|(_, definition)| definition)
             }
@@ -311,62 +327,73 @@ impl Node {
         };
         let Some(definition) = definition.cloned() else { return };
         // A command that changes this claim is under way. Wait for its outcome.
-        if self.is_proposed(&Tag::Op(key.clone())) && !planted(Planted::ActsAfterRelease) {
+        if self.is_proposed(&ProposalTag::Op(key.clone())) && !planted(Planted::ActsAfterRelease) {
             return;
         }
-        self.begin(key, claim, kind, &definition);
+        self.begin_op(key, claim, kind, &definition);
     }
 
     /// Stops an instance without waiting for a commit, because there is no quorum. No release of this claim may be
     /// under way.
-    pub(super) fn stop_alone(&mut self, key: ClaimKey, claim: &Claim) {
+    pub(super) fn stop_without_commit(&mut self, key: ClaimKey, claim: &Claim) {
         let Some(definition) = self.state.definitions.get(&claim.definition).cloned() else { return };
-        self.begin(key, claim, ActionKind::Stop, &definition);
+        self.begin_op(key, claim, ActionKind::Stop, &definition);
     }
 
-    fn begin(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind, definition: &Arc<Definition>) {
-        let op = self.run(&key, Some(claim.epoch), kind, definition, claim.role);
-        let began = self.state.index;
-        let timeout = self.terms(&key, definition, kind, claim.role).timeout;
-        let alone = self.isolation.since.is_some();
-        let op = Op { epoch: claim.epoch, kind, began, round: None, alone, timeout, stage: Stage::Running(op) };
+    fn begin_op(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind, definition: &Arc<InstanceDefinition>) {
+        let op = self.run_agent(&key, Some(claim.epoch), kind, definition, claim.role);
+        let began_index = self.state.index;
+        let timeout = self.action_settings(&key, definition, kind, claim.role).timeout;
+        let began_isolated = self.isolation.isolated_since.is_some();
+        let op = ClaimOp {
+            epoch: claim.epoch,
+            kind,
+            began_index,
+            notice_round: None,
+            began_isolated,
+            timeout,
+            stage: OpStage::Running(op),
+        };
         self.ops.running.insert(key, op);
     }
 
-    pub(super) fn begin_round(&mut self, key: ClaimKey, claim: &Claim, round: Round) {
+    pub(super) fn begin_notify(&mut self, key: ClaimKey, claim: &Claim, notice_round: NoticeRound) {
         let Some(definition) = self.state.definitions.get(&claim.definition).cloned() else { return };
-        let (kind, began) = (ActionKind::Notify, self.state.index);
-        let op = self.run_told(&key, Some(claim.epoch), kind, &definition, claim.role, Some(round));
-        let stage = Stage::Running(op);
-        let timeout = self.terms(&key, &definition, kind, claim.role).timeout;
-        let round = Some(round);
-        self.ops.running.insert(key, Op { epoch: claim.epoch, kind, began, round, alone: false, timeout, stage });
+        let (kind, began_index) = (ActionKind::Notify, self.state.index);
+        let op = self.run_agent_with_notice(&key, Some(claim.epoch), kind, &definition, claim.role, Some(notice_round));
+        let stage = OpStage::Running(op);
+        let timeout = self.action_settings(&key, &definition, kind, claim.role).timeout;
+        let notice_round = Some(notice_round);
+        self.ops.running.insert(
+            key,
+            ClaimOp { epoch: claim.epoch, kind, began_index, notice_round, began_isolated: false, timeout, stage },
+        );
     }
 
     /// Runs an agent and returns the number of the operation.
-    pub(super) fn run(
+    pub(super) fn run_agent(
         &mut self,
         key: &ClaimKey,
         epoch: Option<Epoch>,
         kind: ActionKind,
-        definition: &Arc<Definition>,
+        definition: &Arc<InstanceDefinition>,
         role: Role,
     ) -> OpId {
-        self.run_told(key, epoch, kind, definition, role, None)
+        self.run_agent_with_notice(key, epoch, kind, definition, role, None)
     }
 
-    fn run_told(
+    fn run_agent_with_notice(
         &mut self,
         key: &ClaimKey,
         epoch: Option<Epoch>,
         kind: ActionKind,
-        definition: &Arc<Definition>,
+        definition: &Arc<InstanceDefinition>,
         role: Role,
-        round: Option<Round>,
+        notice_round: Option<NoticeRound>,
     ) -> OpId {
-        let op = self.next_op();
-        let Terms { interval, timeout, depth } = self.terms(key, definition, kind, role);
-        let files = self.with_files(key, kind, definition);
+        let op = self.next_op_id();
+        let ActionSettings { interval, timeout, depth } = self.action_settings(key, definition, kind, role);
+        let files = self.files_for_action(key, kind, definition);
         let request = AgentRequest {
             kind,
             instance: key.instance.clone(),
@@ -376,21 +403,21 @@ impl Node {
             timeout,
             interval,
             depth,
-            peer: self.peer(key, kind),
-            notice: self.notice_view(key, kind, round),
+            peer: self.migration_peer(key, kind),
+            notice: self.notice_view(key, kind, notice_round),
             // In OCF 1.1, `reload` makes the service read its files again.
             legacy_reload: files.is_some() || self.reloads_by_ocf_1_0(definition),
             files,
         };
-        self.effects.push(Effect::Run { op, request });
+        self.effects.push(Effect::RunAgent { op, request });
         op
     }
 }
 
 /// The settings for an action in the manifest.
-fn operation_of(definition: &Definition, kind: ActionKind, role: Role) -> Option<&Operation> {
+fn operation_settings(definition: &InstanceDefinition, kind: ActionKind, role: Role) -> Option<&OperationSettings> {
     let name = match kind {
-        ActionKind::Monitor => return monitor_of(definition, role),
+        ActionKind::Monitor => return monitor_for_role(definition, role),
         ActionKind::Probe => OpName::Monitor,
         ActionKind::Start => OpName::Start,
         ActionKind::Stop => OpName::Stop,

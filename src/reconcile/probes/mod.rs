@@ -6,150 +6,160 @@
 
 pub(crate) mod reprobes;
 
-use super::node::Tag;
+use super::node::ProposalTag;
 use super::{Node, OpId};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, Digest, ExecStatus, LogIndex, Outcome, Reading, ResourceId, Role};
+use hafen_model::{ActionKind, AgentOutcome, Digest, ExecStatus, LogIndex, MonitorResult, ResourceId, Role};
 use hafen_plan::StepKind;
 use hafen_state::{ClaimKey, Command, ProbeReport, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// An unclear result, such as a failure, counts only after this many probes.
-const TRIES: u32 = 3;
-const PAUSE: Duration = Duration::from_millis(500);
+const MAX_TRIES: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How many probes run at a time for each processor. They are short shell scripts. More of them at once would not end
 /// sooner, and would delay the first one, which a start waits for.
-const FOR_EACH_CORE: usize = 2;
+const PROBES_PER_CORE: usize = 2;
 /// The lower limit on small machines, so that one slow probe does not stop the others.
-const LEAST_AT_ONCE: usize = 4;
+const MIN_CONCURRENT_PROBES: usize = 4;
 /// The upper limit. A hundred probes at once would starve the other processes.
-const MOST_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_PROBES: usize = 16;
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Probes {
-    running: BTreeMap<ResourceId, Probing>,
+pub(super) struct ProbeTracker {
+    pending: BTreeMap<ResourceId, PendingProbe>,
 }
 
 /// What may begin in this step.
-struct Room {
-    probes: usize,
+struct ProbeBudget {
+    free_slots: usize,
     /// Whether reports may be proposed: only if no earlier ones are under way.
-    reports: bool,
+    may_report: bool,
 }
 
 #[derive(Debug, Clone)]
-struct Probing {
+struct PendingProbe {
     identity: Digest,
-    began: LogIndex,
+    began_index: LogIndex,
     tries: u32,
-    stage: Stage,
+    stage: ProbeStage,
 }
 
 #[derive(Debug, Clone)]
-enum Stage {
+enum ProbeStage {
     Running(OpId),
     Waiting { until: Duration },
-    Reporting { reading: Reading, text: String, proposed: bool },
+    Reporting { reading: MonitorResult, text: String, is_proposed: bool },
 }
 
-impl Probes {
+impl ProbeTracker {
     /// Whether a probe has seen that the resource does not run here, and only its report is missing.
     pub fn saw_stopped(&self, resource: &ResourceId) -> bool {
-        self.running.get(resource).is_some_and(|probing| match &probing.stage {
-            Stage::Reporting { reading, .. } => reading.proves_stopped(),
-            Stage::Running(_) | Stage::Waiting { .. } => false,
+        self.pending.get(resource).is_some_and(|probe| match &probe.stage {
+            ProbeStage::Reporting { reading, .. } => reading.proves_stopped(),
+            ProbeStage::Running(_) | ProbeStage::Waiting { .. } => false,
         })
     }
 
     pub fn next_due(&self) -> Option<Duration> {
-        self.running
+        self.pending
             .values()
-            .filter_map(|probing| match probing.stage {
-                Stage::Waiting { until } => Some(until),
-                Stage::Running(_) | Stage::Reporting { .. } => None,
+            .filter_map(|probe| match probe.stage {
+                ProbeStage::Waiting { until } => Some(until),
+                ProbeStage::Running(_) | ProbeStage::Reporting { .. } => None,
             })
             .min()
     }
 
     /// Takes the result of a probe. False if the operation belongs to another module.
-    pub fn finished(&mut self, op: OpId, outcome: &Outcome, now: Duration) -> bool {
-        let found = self.running.values_mut().find(|p| matches!(p.stage, Stage::Running(running) if running == op));
-        let Some(probing) = found else { return false };
-        let reading = outcome.reading();
+    pub fn on_op_finished(&mut self, op: OpId, outcome: &AgentOutcome, now: Duration) -> bool {
+        let matching = self
+            .pending
+            .values_mut()
+            .find(|candidate| matches!(candidate.stage, ProbeStage::Running(running_op) if running_op == op));
+        let Some(probe) = matching else { return false };
+        let reading = outcome.monitor_result();
         // The probe could not be run, so it gives no answer and does not count as a try.
         if outcome.status == ExecStatus::NotRun && !planted(Planted::NotRunFails) {
-            probing.stage = Stage::Waiting { until: now + PAUSE };
+            probe.stage = ProbeStage::Waiting { until: now + RETRY_DELAY };
             return true;
         }
-        probing.tries += 1;
-        let unsure = matches!(reading, Reading::Failed | Reading::FailedPromoted | Reading::Unknown);
-        probing.stage = if unsure && probing.tries < TRIES {
-            Stage::Waiting { until: now + PAUSE }
+        probe.tries += 1;
+        let is_inconclusive =
+            matches!(reading, MonitorResult::Failed | MonitorResult::FailedPromoted | MonitorResult::Unknown);
+        probe.stage = if is_inconclusive && probe.tries < MAX_TRIES {
+            ProbeStage::Waiting { until: now + RETRY_DELAY }
         } else {
             let line = outcome.output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
-            Stage::Reporting { reading, text: line.trim().chars().take(200).collect(), proposed: false }
+            ProbeStage::Reporting { reading, text: line.trim().chars().take(200).collect(), is_proposed: false }
         };
         true
     }
 
     /// The log has answered the report. If it was refused, the graph says whether another probe is needed.
-    pub fn answered(&mut self, resource: &ResourceId, _accepted: bool) {
-        self.running.remove(resource);
+    pub fn on_report_answered(&mut self, resource: &ResourceId, _accepted: bool) {
+        self.pending.remove(resource);
     }
 
-    pub fn unanswered(&mut self, resource: &ResourceId) {
-        if let Some(Probing { stage: Stage::Reporting { proposed, .. }, .. }) = self.running.get_mut(resource) {
-            *proposed = false;
+    pub fn on_report_failed(&mut self, resource: &ResourceId) {
+        if let Some(PendingProbe { stage: ProbeStage::Reporting { is_proposed, .. }, .. }) =
+            self.pending.get_mut(resource)
+        {
+            *is_proposed = false;
         }
     }
 }
 
 impl Node {
     pub(super) fn run_probes(&mut self) {
-        let wanted: Vec<ClaimKey> = self
+        let ready_probes: Vec<ClaimKey> = self
             .graph
             .ready(&self.config.node)
             .filter(|step| matches!(step.kind, StepKind::Probe))
             .map(|step| step.key.clone())
             .collect();
         // Drop results that no step needs any more. They would be too old later, and would keep waking this node up.
-        let asked = |resource: &ResourceId| wanted.iter().any(|key| &key.instance.resource == resource);
-        self.probes.running.retain(|resource, probing| match probing.stage {
-            Stage::Running(_) | Stage::Reporting { proposed: true, .. } => true,
-            Stage::Waiting { .. } | Stage::Reporting { proposed: false, .. } => asked(resource),
+        let is_wanted = |resource: &ResourceId| ready_probes.iter().any(|key| &key.instance.resource == resource);
+        self.probes.pending.retain(|resource, probe| match probe.stage {
+            ProbeStage::Running(_) | ProbeStage::Reporting { is_proposed: true, .. } => true,
+            ProbeStage::Waiting { .. } | ProbeStage::Reporting { is_proposed: false, .. } => is_wanted(resource),
         });
-        let running = self.probes.running.values().filter(|p| matches!(p.stage, Stage::Running(_))).count();
-        let at_once = (self.config.cores * FOR_EACH_CORE).clamp(LEAST_AT_ONCE, MOST_AT_ONCE);
-        let mut room = Room { probes: at_once.saturating_sub(running), reports: !self.has_probes_under_way() };
-        for key in wanted {
-            self.probe(key, &mut room);
+        let running_count =
+            self.probes.pending.values().filter(|candidate| matches!(candidate.stage, ProbeStage::Running(_))).count();
+        let max_concurrent = (self.config.cores * PROBES_PER_CORE).clamp(MIN_CONCURRENT_PROBES, MAX_CONCURRENT_PROBES);
+        let mut budget = ProbeBudget {
+            free_slots: max_concurrent.saturating_sub(running_count),
+            may_report: !self.has_probe_reports_in_flight(),
+        };
+        for key in ready_probes {
+            self.advance_probe(key, &mut budget);
         }
     }
 
-    fn probe(&mut self, key: ClaimKey, room: &mut Room) {
+    fn advance_probe(&mut self, key: ClaimKey, budget: &mut ProbeBudget) {
         let resource = &key.instance.resource;
-        let tries = match self.probes.running.get(resource) {
-            Some(probing) => match &probing.stage {
-                Stage::Running(_) | Stage::Reporting { proposed: true, .. } => return,
-                Stage::Waiting { until } if *until > self.now => return,
-                Stage::Waiting { .. } => probing.tries,
-                Stage::Reporting { reading, text, .. } => {
+        let tries = match self.probes.pending.get(resource) {
+            Some(probe) => match &probe.stage {
+                ProbeStage::Running(_) | ProbeStage::Reporting { is_proposed: true, .. } => return,
+                ProbeStage::Waiting { until } if *until > self.now => return,
+                ProbeStage::Waiting { .. } => probe.tries,
+                ProbeStage::Reporting { reading, text, .. } => {
                     let command = Command::Probe(ProbeReport {
                         resource: resource.clone(),
                         node: self.config.node.clone(),
                         incarnation: self.config.incarnation.clone(),
-                        identity: probing.identity,
+                        identity: probe.identity,
                         reading: *reading,
-                        began: probing.began,
+                        began: probe.began_index,
                         text: text.clone(),
                     });
-                    if room.reports
-                        && self.propose_once(Tag::Probe(resource.clone()), command)
-                        && let Some(Probing { stage: Stage::Reporting { proposed, .. }, .. }) =
-                            self.probes.running.get_mut(resource)
+                    if budget.may_report
+                        && self.propose_once(ProposalTag::Probe(resource.clone()), command)
+                        && let Some(PendingProbe { stage: ProbeStage::Reporting { is_proposed, .. }, .. }) =
+                            self.probes.pending.get_mut(resource)
                     {
-                        *proposed = true;
+                        *is_proposed = true;
                     }
                     return;
                 }
@@ -157,16 +167,16 @@ impl Node {
             None => 0,
         };
         // While an operation on this resource is under way here, a probe proves nothing.
-        if room.probes == 0 || !self.ops.is_free(&key) || self.waits_for_files(&StepKind::Probe, resource) {
+        if budget.free_slots == 0 || !self.ops.is_free(&key) || self.waits_for_files(&StepKind::Probe, resource) {
             return;
         }
         let Some((_, definition)) = self.state.current_definition(resource) else { return };
         let definition = definition.clone();
-        let identity = State::identity(&definition);
-        let op = self.run(&key, None, ActionKind::Probe, &definition, Role::Started);
-        let began = self.state.index;
-        let stage = Stage::Running(op);
-        self.probes.running.insert(key.instance.resource, Probing { identity, began, tries, stage });
-        room.probes -= 1;
+        let identity = State::identity_digest(&definition);
+        let op = self.run_agent(&key, None, ActionKind::Probe, &definition, Role::Started);
+        let began_index = self.state.index;
+        let stage = ProbeStage::Running(op);
+        self.probes.pending.insert(key.instance.resource, PendingProbe { identity, began_index, tries, stage });
+        budget.free_slots -= 1;
     }
 }

@@ -10,9 +10,9 @@
 //! - this module never starts or stops anything, and no start waits for it;
 //! - a claim that is blocked by `onFail: Block` stays blocked, unless a stop or a probe was the action that failed.
 
-use crate::node::Tag;
+use crate::node::ProposalTag;
 use crate::{Node, OpId};
-use hafen_model::{ActionKind, Digest, LogIndex, NodeId, Outcome, Reading, ResourceId, Role};
+use hafen_model::{ActionKind, AgentOutcome, Digest, LogIndex, MonitorResult, NodeId, ResourceId, Role};
 use hafen_plan as plan;
 use hafen_state::{ClaimKey, Command, Phase, Probe, ProbeKey, ProbeReport, State};
 use std::collections::BTreeMap;
@@ -20,110 +20,126 @@ use std::time::Duration;
 
 /// The pause before the first probe, and the longest pause. A probe costs little, and an admin expects a repaired
 /// service to recover within about a minute.
-const FIRST: Duration = Duration::from_secs(5);
-const LONGEST: Duration = Duration::from_secs(60);
+const MIN_BACKOFF: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// How many probes run at a time.
-const AT_ONCE: usize = 2;
+const MAX_CONCURRENT_PROBES: usize = 2;
 /// How often a node probes a service that runs elsewhere.
-const ROUND: Duration = Duration::from_secs(600);
+const STANDBY_PROBE_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Looks {
+pub(crate) struct Reprobes {
     /// When the next round over the services of other nodes begins.
-    round: Option<Duration>,
-    due: BTreeMap<Cause, Due>,
-    running: BTreeMap<OpId, Cause>,
+    next_standby_round: Option<Duration>,
+    schedules: BTreeMap<ReprobeCause, ReprobeSchedule>,
+    running: BTreeMap<OpId, ReprobeCause>,
 }
 
 /// What keeps a service from running on this node, or could.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Cause {
+enum ReprobeCause {
     /// A probe found that the agent or unit is not installed. The index is the entry of that reading.
-    Missing(ResourceId, LogIndex),
+    NotInstalled(ResourceId, LogIndex),
     /// The stop of this claim failed. The index is the last change of the claim.
-    Blocked(ClaimKey, LogIndex),
+    StopFailed(ClaimKey, LogIndex),
     /// It does not run here, but may. The index is the entry of the last reading.
-    Spare(ResourceId, LogIndex),
+    Standby(ResourceId, LogIndex),
 }
 
 #[derive(Debug, Clone)]
-struct Due {
-    next: Duration,
-    pause: Duration,
+struct ReprobeSchedule {
+    next_at: Duration,
+    backoff: Duration,
     /// The identity of the probed definition, and the applied index when the probe began.
-    asked: Option<(Digest, LogIndex)>,
+    probe_context: Option<(Digest, LogIndex)>,
     /// A reading that changes something. Kept until the log has it.
-    seen: Option<(Reading, String)>,
+    unreported_reading: Option<(MonitorResult, String)>,
 }
 
-impl Looks {
+impl Reprobes {
     pub fn next_due(&self) -> Option<Duration> {
         // While all places are taken, the end of a probe wakes this node up.
-        if self.running.len() >= AT_ONCE {
+        if self.running.len() >= MAX_CONCURRENT_PROBES {
             return None;
         }
-        let free = |due: &&Due| due.seen.is_none();
-        let due = self.due.iter().filter(|(cause, _)| !self.running.values().any(|other| other == *cause));
-        due.map(|(_, due)| due).filter(free).map(|due| due.next).chain(self.round).min()
+        let is_reported = |schedule: &&ReprobeSchedule| schedule.unreported_reading.is_none();
+        let idle_schedules =
+            self.schedules.iter().filter(|(cause, _)| !self.running.values().any(|other| other == *cause));
+        idle_schedules
+            .map(|(_, schedule)| schedule)
+            .filter(is_reported)
+            .map(|schedule| schedule.next_at)
+            .chain(self.next_standby_round)
+            .min()
     }
 
     /// Takes the result of a probe. False if the operation belongs to another module.
-    pub fn finished(&mut self, op: OpId, outcome: &Outcome, now: Duration) -> bool {
+    pub fn on_op_finished(&mut self, op: OpId, outcome: &AgentOutcome, now: Duration) -> bool {
         let Some(cause) = self.running.remove(&op) else { return false };
-        self.saw(&cause, outcome, now);
+        self.record_outcome(&cause, outcome, now);
         true
     }
 
     /// Takes the result of a probe under a claim, which `ops` has run.
-    pub fn saw_claimed(&mut self, key: &ClaimKey, outcome: &Outcome, now: Duration) {
-        let causes: Vec<Cause> = self.due.keys().cloned().collect();
-        for cause in causes.iter().filter(|cause| matches!(cause, Cause::Blocked(other, _) if other == key)) {
-            self.saw(cause, outcome, now);
+    pub fn on_claimed_probe_finished(&mut self, key: &ClaimKey, outcome: &AgentOutcome, now: Duration) {
+        let causes: Vec<ReprobeCause> = self.schedules.keys().cloned().collect();
+        for cause in causes.iter().filter(|cause| matches!(cause, ReprobeCause::StopFailed(other, _) if other == key)) {
+            self.record_outcome(cause, outcome, now);
         }
     }
 
-    fn saw(&mut self, cause: &Cause, outcome: &Outcome, now: Duration) {
-        let Some(due) = self.due.get_mut(cause) else { return };
-        due.pause = (due.pause * 2).min(LONGEST);
-        due.next = now + due.pause;
-        let reading = outcome.reading();
-        if matches!(cause, Cause::Spare(..)) && !matches!(reading, Reading::NotInstalled | Reading::Unknown) {
+    fn record_outcome(&mut self, cause: &ReprobeCause, outcome: &AgentOutcome, now: Duration) {
+        let Some(schedule) = self.schedules.get_mut(cause) else { return };
+        schedule.backoff = (schedule.backoff * 2).min(MAX_BACKOFF);
+        schedule.next_at = now + schedule.backoff;
+        let reading = outcome.monitor_result();
+        if matches!(cause, ReprobeCause::Standby(..))
+            && !matches!(reading, MonitorResult::NotInstalled | MonitorResult::Unknown)
+        {
             // All is well, until the next round.
-            self.due.remove(cause);
+            self.schedules.remove(cause);
             return;
         }
-        let news = match cause {
-            Cause::Missing(..) => !matches!(reading, Reading::NotInstalled | Reading::Unknown),
-            Cause::Blocked(..) => reading == Reading::Stopped,
-            Cause::Spare(..) => reading == Reading::NotInstalled,
+        let is_change = match cause {
+            ReprobeCause::NotInstalled(..) => !matches!(reading, MonitorResult::NotInstalled | MonitorResult::Unknown),
+            ReprobeCause::StopFailed(..) => reading == MonitorResult::Stopped,
+            ReprobeCause::Standby(..) => reading == MonitorResult::NotInstalled,
         };
-        due.seen = news.then(|| (reading, crate::ops::last_line(&outcome.output)));
+        schedule.unreported_reading = is_change.then(|| (reading, crate::ops::last_line(&outcome.output)));
     }
 }
 
 impl Node {
-    pub(crate) fn look_again(&mut self) {
-        let causes = self.causes();
+    pub(crate) fn run_reprobes(&mut self) {
+        let causes = self.reprobe_causes();
         let (state, me) = (&self.state, &self.config.node);
-        self.looks.due.retain(|cause, _| match cause {
-            Cause::Spare(resource, at) => spare(state, me, resource) == Some(*at),
-            Cause::Missing(..) | Cause::Blocked(..) => causes.contains(cause),
+        self.reprobes.schedules.retain(|cause, _| match cause {
+            ReprobeCause::Standby(resource, reading_index) => {
+                standby_reading_index(state, me, resource) == Some(*reading_index)
+            }
+            ReprobeCause::NotInstalled(..) | ReprobeCause::StopFailed(..) => causes.contains(cause),
         });
-        self.look_ahead();
+        self.schedule_standby_probes();
         for cause in causes {
-            let first = Due { next: self.now + FIRST, pause: FIRST, asked: None, seen: None };
-            self.looks.due.entry(cause).or_insert(first);
+            let initial_schedule = ReprobeSchedule {
+                next_at: self.now + MIN_BACKOFF,
+                backoff: MIN_BACKOFF,
+                probe_context: None,
+                unreported_reading: None,
+            };
+            self.reprobes.schedules.entry(cause).or_insert(initial_schedule);
         }
-        let due: Vec<(Cause, Due)> = self.looks.due.iter().map(|(cause, due)| (cause.clone(), due.clone())).collect();
-        for (cause, due) in due {
-            match due.seen {
-                Some((reading, text)) => self.tell_look(&cause, due.asked, reading, text),
-                None if due.next <= self.now && self.looks.running.len() < AT_ONCE => {
+        let schedules: Vec<(ReprobeCause, ReprobeSchedule)> =
+            self.reprobes.schedules.iter().map(|(cause, schedule)| (cause.clone(), schedule.clone())).collect();
+        for (cause, schedule) in schedules {
+            match schedule.unreported_reading {
+                Some((reading, text)) => self.report_reprobe(&cause, schedule.probe_context, reading, text),
+                None if schedule.next_at <= self.now && self.reprobes.running.len() < MAX_CONCURRENT_PROBES => {
                     // Set the next time even if the probe cannot begin now. Otherwise the due probe would keep waking
                     // this node up.
-                    let later = self.now + due.pause;
-                    self.looks.due.entry(cause.clone()).and_modify(|due| due.next = later);
-                    self.look(cause);
+                    let next_at = self.now + schedule.backoff;
+                    self.reprobes.schedules.entry(cause.clone()).and_modify(|schedule| schedule.next_at = next_at);
+                    self.start_reprobe(cause);
                 }
                 None => {}
             }
@@ -131,56 +147,70 @@ impl Node {
     }
 
     /// Begins to probe what this node may have to take over, if it is time.
-    fn look_ahead(&mut self) {
-        let next = *self.looks.round.get_or_insert(self.now + ROUND);
-        if next > self.now {
+    fn schedule_standby_probes(&mut self) {
+        let next_round = *self.reprobes.next_standby_round.get_or_insert(self.now + STANDBY_PROBE_INTERVAL);
+        if next_round > self.now {
             return;
         }
-        self.looks.round = Some(self.now + ROUND);
-        let Some(spec) = self.state.spec().filter(|_| self.isolation.since.is_none() && !self.is_leaving()) else {
+        self.reprobes.next_standby_round = Some(self.now + STANDBY_PROBE_INTERVAL);
+        let Some(spec) = self.state.spec().filter(|_| self.isolation.isolated_since.is_none() && !self.is_leaving())
+        else {
             return;
         };
-        for resource in plan::spares(spec, &self.state, &self.config.node) {
-            if let Some(at) = spare(&self.state, &self.config.node, &resource) {
-                let first = Due { next: self.now, pause: FIRST, asked: None, seen: None };
-                self.looks.due.entry(Cause::Spare(resource, at)).or_insert(first);
+        for resource in plan::standby_resources(spec, &self.state, &self.config.node) {
+            if let Some(reading_index) = standby_reading_index(&self.state, &self.config.node, &resource) {
+                let initial_schedule = ReprobeSchedule {
+                    next_at: self.now,
+                    backoff: MIN_BACKOFF,
+                    probe_context: None,
+                    unreported_reading: None,
+                };
+                self.reprobes
+                    .schedules
+                    .entry(ReprobeCause::Standby(resource, reading_index))
+                    .or_insert(initial_schedule);
             }
         }
     }
 
-    fn causes(&self) -> Vec<Cause> {
+    fn reprobe_causes(&self) -> Vec<ReprobeCause> {
         let me = &self.config.node;
-        let claimed = |name: &ResourceId| self.state.claims_of(name).any(|(key, _)| &key.node == me);
-        let missing = |(key, probe): &(&ProbeKey, &Probe)| {
-            &key.node == me && probe.reading == Reading::NotInstalled && !claimed(&key.resource)
+        let is_claimed = |name: &ResourceId| self.state.claims_of(name).any(|(key, _)| &key.node == me);
+        let not_installed = |(key, probe): &(&ProbeKey, &Probe)| {
+            &key.node == me && probe.reading == MonitorResult::NotInstalled && !is_claimed(&key.resource)
         };
-        let missing = self.state.probes.iter().filter(missing);
-        let missing = missing.map(|(key, probe)| Cause::Missing(key.resource.clone(), probe.at));
+        let not_installed = self.state.probes.iter().filter(not_installed);
+        let not_installed =
+            not_installed.map(|(key, probe)| ReprobeCause::NotInstalled(key.resource.clone(), probe.at));
         let blocked = self.state.claims_on(me).filter(|(key, claim)| {
-            let stop = |kind| matches!(kind, ActionKind::Stop | ActionKind::Probe);
-            self.own_claim(key).is_some() && claim.failure.as_ref().is_some_and(|f| f.blocked && stop(f.action))
+            let is_stop_or_probe = |kind| matches!(kind, ActionKind::Stop | ActionKind::Probe);
+            self.own_claim(key).is_some()
+                && claim.failure.as_ref().is_some_and(|failure| failure.blocked && is_stop_or_probe(failure.action))
         });
-        let blocked = blocked.map(|(key, claim)| Cause::Blocked(key.clone(), claim.changed_at));
-        missing.chain(blocked).collect()
+        let blocked = blocked.map(|(key, claim)| ReprobeCause::StopFailed(key.clone(), claim.changed_at));
+        not_installed.chain(blocked).collect()
     }
 
-    fn look(&mut self, cause: Cause) {
+    fn start_reprobe(&mut self, cause: ReprobeCause) {
         match &cause {
-            Cause::Missing(resource, _) | Cause::Spare(resource, _) => {
+            ReprobeCause::NotInstalled(resource, _) | ReprobeCause::Standby(resource, _) => {
                 let Some((_, definition)) = self.state.current_definition(resource) else { return };
-                let (definition, identity) = (definition.clone(), State::identity(definition));
+                let (definition, identity) = (definition.clone(), State::identity_digest(definition));
                 let number = definition.clone.as_ref().map(|_| 0);
                 let instance = hafen_model::InstanceId { resource: resource.clone(), number };
                 let key = ClaimKey { instance, node: self.config.node.clone() };
                 if !self.ops.is_free(&key) {
                     return;
                 }
-                let asked = Some((identity, self.state.index));
-                self.looks.due.entry(cause.clone()).and_modify(|due| due.asked = asked);
-                let op = self.run(&key, None, ActionKind::Probe, &definition, Role::Started);
-                self.looks.running.insert(op, cause);
+                let probe_context = Some((identity, self.state.index));
+                self.reprobes
+                    .schedules
+                    .entry(cause.clone())
+                    .and_modify(|schedule| schedule.probe_context = probe_context);
+                let op = self.run_agent(&key, None, ActionKind::Probe, &definition, Role::Started);
+                self.reprobes.running.insert(op, cause);
             }
-            Cause::Blocked(key, _) => {
+            ReprobeCause::StopFailed(key, _) => {
                 let Some(claim) = self.own_claim(key).cloned().filter(|_| self.ops.is_free(key)) else { return };
                 self.start_op(key.clone(), &claim, ActionKind::Probe);
             }
@@ -188,21 +218,34 @@ impl Node {
     }
 
     /// Proposes the command that follows from a probe. When the log has it, the cause is gone and these probes end.
-    fn tell_look(&mut self, cause: &Cause, asked: Option<(Digest, LogIndex)>, reading: Reading, text: String) {
+    fn report_reprobe(
+        &mut self,
+        cause: &ReprobeCause,
+        probe_context: Option<(Digest, LogIndex)>,
+        reading: MonitorResult,
+        text: String,
+    ) {
         match cause {
-            Cause::Missing(resource, _) | Cause::Spare(resource, _) => {
-                let Some((identity, began)) = asked else { return };
+            ReprobeCause::NotInstalled(resource, _) | ReprobeCause::Standby(resource, _) => {
+                let Some((identity, began_index)) = probe_context else { return };
                 let (node, incarnation) = (self.config.node.clone(), self.config.incarnation.clone());
-                let report =
-                    ProbeReport { resource: resource.clone(), node, incarnation, identity, reading, began, text };
-                self.propose_once(Tag::Probe(resource.clone()), Command::Probe(report));
+                let report = ProbeReport {
+                    resource: resource.clone(),
+                    node,
+                    incarnation,
+                    identity,
+                    reading,
+                    began: began_index,
+                    text,
+                };
+                self.propose_once(ProposalTag::Probe(resource.clone()), Command::Probe(report));
             }
-            Cause::Blocked(key, _) => {
+            ReprobeCause::StopFailed(key, _) => {
                 let Some(claim) = self.own_claim(key).cloned().filter(|_| self.ops.is_free(key)) else { return };
                 if claim.phase != Phase::Stopping {
-                    let command = self.advance(key.clone(), claim.epoch, Phase::Stopping);
-                    self.propose_once(Tag::Op(key.clone()), command);
-                } else if !self.is_proposed(&Tag::Op(key.clone())) {
+                    let command = self.advance_command(key.clone(), claim.epoch, Phase::Stopping);
+                    self.propose_once(ProposalTag::Op(key.clone()), command);
+                } else if !self.is_proposed(&ProposalTag::Op(key.clone())) {
                     self.begin_release(key, &claim);
                 }
             }
@@ -211,9 +254,9 @@ impl Node {
 }
 
 /// The entry of the last reading, if it says that the resource could start on this node and does not run there.
-fn spare(state: &State, node: &NodeId, resource: &ResourceId) -> Option<LogIndex> {
+fn standby_reading_index(state: &State, node: &NodeId, resource: &ResourceId) -> Option<LogIndex> {
     let key = ProbeKey { resource: resource.clone(), node: node.clone() };
-    let probe = state.probes.get(&key).filter(|probe| probe.reading == Reading::Stopped)?;
-    let claimed = || state.claims_of(resource).any(|(key, _)| &key.node == node);
-    (state.is_probed(resource, node) && !claimed()).then_some(probe.at)
+    let probe = state.probes.get(&key).filter(|probe| probe.reading == MonitorResult::Stopped)?;
+    let is_claimed = || state.claims_of(resource).any(|(key, _)| &key.node == node);
+    (state.is_probed(resource, node) && !is_claimed()).then_some(probe.at)
 }

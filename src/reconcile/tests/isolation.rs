@@ -1,68 +1,74 @@
 //! A node without a quorum: restarts in place, stops, and what happens when the quorum is back.
 
-use super::restarts::facts;
+use super::restarts::join_facts;
 use crate::*;
 use hafen_model::{ActionKind, BootId, Digest, ExecStatus, LogIndex, OpName, QuorumLoss, Revision, Role};
 use hafen_state::port::ProposeError;
-use hafen_state::testing::{self, World, key};
+use hafen_state::testing::{self, TestCluster, claim_key};
 use hafen_state::{Membership, Phase, Target};
 
-const BEGAN: Duration = Duration::from_secs(1000);
-const MONITORED: Duration = Duration::from_secs(60);
+const START: Duration = Duration::from_secs(1000);
+const MONITOR_INTERVAL: Duration = Duration::from_secs(60);
 
-/// n1, one of three voters, runs `log`. It hears no other node until [`Lone::meets_the_others`].
-struct Lone {
+/// n1, one of three voters, runs `log`. It hears no other node until [`IsolationFixture::regain_quorum`].
+struct IsolationFixture {
     node: Node,
     state: State,
     now: Duration,
-    heard: bool,
+    hears_peers: bool,
     /// Operations that agents were asked for and that have not ended.
-    asked: Vec<(OpId, ActionKind)>,
+    running_ops: Vec<(OpId, ActionKind)>,
     /// Proposals without an answer.
-    proposed: Vec<ProposalId>,
+    open_proposals: Vec<ProposalId>,
     /// All commands that the node has proposed.
-    said: Vec<Command>,
+    commands: Vec<Command>,
 }
 
-impl Lone {
+impl IsolationFixture {
     fn new() -> Self {
-        Self::of(|w| {
-            w.runs(&["log@n1"]);
+        Self::with_world(|world| {
+            world.add_running(&["log@n1"]);
         })
     }
 
     /// `claimed` says what the node runs.
-    fn of(claimed: impl FnOnce(&mut World)) -> Self {
-        let mut w = World::new(&["n1", "n2", "n3"]);
-        let log = w.resources(&["log"]).resource("log");
+    fn with_world(setup: impl FnOnce(&mut TestCluster)) -> Self {
+        let mut world = TestCluster::new(&["n1", "n2", "n3"]);
+        let log = world.add_resources(&["log"]).resource_mut("log");
         log.quorum_loss = QuorumLoss::Freeze;
-        log.operations.entry(OpName::Monitor).and_modify(|monitor| monitor.interval = MONITORED);
-        claimed(w.probe_all());
-        let mut state = w.state.clone();
-        state.specs.insert(Digest::default(), Arc::new(w.spec.clone()));
+        log.operations.entry(OpName::Monitor).and_modify(|monitor| monitor.interval = MONITOR_INTERVAL);
+        setup(world.probe_all());
+        let mut state = world.state.clone();
+        state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
         let revision = Revision::new("a".repeat(40));
         let (spec, by) = (Digest::default(), "ann".into());
         state.target = Some(Target { revision, spec, accepted_at: state.index, accepted_ms: 0, by });
-        let config = Config { node: "n1".into(), incarnation: testing::incarnation("n1"), facts: facts(), cores: 2 };
-        let node = Node::new(config, BEGAN);
-        let (asked, proposed, said) = (Vec::new(), Vec::new(), Vec::new());
-        let mut lone = Self { node, state: state.clone(), now: BEGAN, heard: false, asked, proposed, said };
+        let config = ReconcilerConfig {
+            node: "n1".into(),
+            incarnation: testing::incarnation("n1"),
+            facts: join_facts(),
+            cores: 2,
+        };
+        let node = Node::new(config, START);
+        let (running_ops, open_proposals, commands) = (Vec::new(), Vec::new(), Vec::new());
+        let mut fixture =
+            Self { node, state: state.clone(), now: START, hears_peers: false, running_ops, open_proposals, commands };
         let voters = ["n1", "n2", "n3"].map(NodeId::new).into();
-        lone.step(Event::Leadership(Leadership { voters, ..Leadership::default() }));
-        lone.step(Event::Committed(Arc::new(state)));
-        lone
+        fixture.step(Event::Leadership(Leadership { voters, ..Leadership::default() }));
+        fixture.step(Event::Committed(Arc::new(state)));
+        fixture
     }
 
-    /// Like [`Lone::of`], but `log` can migrate live.
-    fn with_guest(claimed: impl FnOnce(&mut World)) -> Self {
-        Self::of(|w| {
-            w.state.feature_level = hafen_state::FEATURE_LEVEL;
-            w.resource("log").migratable = true;
-            claimed(w);
+    /// Like [`IsolationFixture::with_world`], but `log` can migrate live.
+    fn with_guest(setup: impl FnOnce(&mut TestCluster)) -> Self {
+        Self::with_world(|world| {
+            world.state.feature_level = hafen_state::FEATURE_LEVEL;
+            world.resource_mut("log").migratable = true;
+            setup(world);
         })
     }
 
-    fn finds_a_leader(&mut self) {
+    fn elect_leader(&mut self) {
         let voters = ["n1", "n2", "n3"].map(NodeId::new).into();
         self.step(Event::Leadership(Leadership { voters, leader: Some("n2".into()), ..Leadership::default() }));
     }
@@ -70,10 +76,10 @@ impl Lone {
     fn step(&mut self, event: Event) {
         for effect in self.node.step(self.now, 0, event) {
             match effect {
-                Effect::Run { op, request } => self.asked.push((op, request.kind)),
+                Effect::RunAgent { op, request } => self.running_ops.push((op, request.kind)),
                 Effect::Propose { id, commands, .. } => {
-                    self.proposed.push(id);
-                    self.said.extend(commands);
+                    self.open_proposals.push(id);
+                    self.commands.extend(commands);
                 }
                 _ => {}
             }
@@ -81,54 +87,60 @@ impl Lone {
     }
 
     /// Lets time pass. Other nodes are heard or not, as set before.
-    fn pass(&mut self, ms: u64) {
+    fn advance(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             self.now += Duration::from_millis(100);
-            let sent = self.node.contacts.sent + 1;
+            let sent = self.node.contacts.last_sent_seq + 1;
             let contact = |node: &str| {
                 let boot = BootId::new(format!("boot-{node}"));
                 let (age, others) = (Duration::ZERO, Default::default());
-                (NodeId::new(node), Contact { boot, age, echoed: Some(sent), others, heard: Default::default() })
+                (
+                    NodeId::new(node),
+                    PeerContact { boot, age, echoed_seq: Some(sent), other_boots: others, reports: Default::default() },
+                )
             };
-            let peers = ["n2", "n3"].into_iter().filter(|_| self.heard).map(contact).collect();
-            self.step(Event::Contacts(Contacts { sent, peers }));
+            let peers = ["n2", "n3"].into_iter().filter(|_| self.hears_peers).map(contact).collect();
+            self.step(Event::Contacts(ContactSnapshot { last_sent_seq: sent, peers }));
         }
     }
 
-    fn loses_the_others(&mut self) {
-        self.heard = false;
-        self.pass(5_000);
+    fn lose_quorum(&mut self) {
+        self.hears_peers = false;
+        self.advance(5_000);
         assert!(self.node.is_isolated());
     }
 
-    fn meets_the_others(&mut self) {
-        self.heard = true;
-        self.pass(500);
+    fn regain_quorum(&mut self) {
+        self.hears_peers = true;
+        self.advance(500);
         assert!(!self.node.is_isolated());
     }
 
     /// Ends the only operation that is under way. It must be of this kind.
-    fn ends(&mut self, kind: ActionKind, code: i32) {
-        self.ends_as(kind, ExecStatus::Exited(code));
+    fn finish_op(&mut self, kind: ActionKind, code: i32) {
+        self.finish_op_with_status(kind, ExecStatus::Exited(code));
     }
 
-    fn ends_as(&mut self, kind: ActionKind, status: ExecStatus) {
-        let [(op, asked)] = self.asked[..] else { panic!("{kind:?} of {:?}", self.asked) };
-        assert_eq!(asked, kind);
-        self.asked.clear();
+    fn finish_op_with_status(&mut self, kind: ActionKind, status: ExecStatus) {
+        let [(op, running_kind)] = self.running_ops[..] else { panic!("{kind:?} of {:?}", self.running_ops) };
+        assert_eq!(running_kind, kind);
+        self.running_ops.clear();
         let output = String::new();
-        self.step(Event::Finished { op, outcome: hafen_model::Outcome { status, output, duration: Duration::ZERO } });
+        self.step(Event::OpFinished {
+            op,
+            outcome: hafen_model::AgentOutcome { status, output, duration: Duration::ZERO },
+        });
     }
 
     /// The service dies, and the monitor finds out.
-    fn dies(&mut self) {
-        self.step(Event::Died { instance: key("log@n1").instance });
-        self.pass(5_000);
-        self.ends(ActionKind::Monitor, 7);
+    fn kill_service(&mut self) {
+        self.step(Event::ProcessDied { instance: claim_key("log@n1").instance });
+        self.advance(5_000);
+        self.finish_op(ActionKind::Monitor, 7);
     }
 
     /// From here on, `log` must be stopped without a quorum.
-    fn learns_that_it_must_stop(&mut self) {
+    fn commit_quorum_loss_stop(&mut self) {
         self.state.index = LogIndex(self.state.index.0 + 1);
         for definition in self.state.definitions.values_mut() {
             Arc::make_mut(definition).resource.quorum_loss = QuorumLoss::Stop;
@@ -136,286 +148,291 @@ impl Lone {
         self.step(Event::Committed(Arc::new(self.state.clone())));
     }
 
-    fn kinds(&self) -> Vec<ActionKind> {
-        self.asked.iter().map(|(_, kind)| *kind).collect()
+    fn running_kinds(&self) -> Vec<ActionKind> {
+        self.running_ops.iter().map(|(_, kind)| *kind).collect()
     }
 }
 
 #[test]
-fn what_may_run_on_is_stopped_seen_and_started() {
-    let mut lone = Lone::new();
-    lone.loses_the_others();
-    lone.dies();
-    lone.ends(ActionKind::Stop, 0);
-    lone.ends(ActionKind::Probe, 7);
-    lone.ends(ActionKind::Start, 0);
+fn frozen_service_is_restarted_in_place_without_quorum() {
+    let mut fixture = IsolationFixture::new();
+    fixture.lose_quorum();
+    fixture.kill_service();
+    fixture.finish_op(ActionKind::Stop, 0);
+    fixture.finish_op(ActionKind::Probe, 7);
+    fixture.finish_op(ActionKind::Start, 0);
 }
 
 #[test]
-fn the_node_knows_what_it_has_stopped_before_the_log_does() {
-    let mut lone = Lone::new();
-    let known = |lone: &Lone| lone.node.uncommitted().get(&key("log@n1")).copied();
-    lone.learns_that_it_must_stop();
-    assert_eq!(known(&lone), None);
-    lone.loses_the_others();
-    assert!(lone.node.untold_since().is_some());
-    lone.ends(ActionKind::Monitor, 0);
-    assert_eq!(known(&lone), Some(Uncommitted::Stopping));
-    lone.ends(ActionKind::Stop, 0);
-    assert_eq!(known(&lone), Some(Uncommitted::Stopping), "nothing has looked yet");
-    lone.ends(ActionKind::Probe, 7);
-    assert_eq!(known(&lone), Some(Uncommitted::Stopped));
+fn node_reports_uncommitted_stops() {
+    let mut fixture = IsolationFixture::new();
+    let uncommitted_status = |fixture: &IsolationFixture| fixture.node.uncommitted().get(&claim_key("log@n1")).copied();
+    fixture.commit_quorum_loss_stop();
+    assert_eq!(uncommitted_status(&fixture), None);
+    fixture.lose_quorum();
+    assert!(fixture.node.untold_since().is_some());
+    fixture.finish_op(ActionKind::Monitor, 0);
+    assert_eq!(uncommitted_status(&fixture), Some(UncommittedPhase::Stopping));
+    fixture.finish_op(ActionKind::Stop, 0);
+    assert_eq!(uncommitted_status(&fixture), Some(UncommittedPhase::Stopping), "nothing has looked yet");
+    fixture.finish_op(ActionKind::Probe, 7);
+    assert_eq!(uncommitted_status(&fixture), Some(UncommittedPhase::Stopped));
 }
 
 #[test]
-fn a_stop_that_failed_leaves_no_mark_that_a_later_one_would_start_it_by() {
-    let mut lone = Lone::new();
-    lone.loses_the_others();
-    lone.dies();
-    lone.ends(ActionKind::Stop, 1);
-    lone.meets_the_others();
-    lone.learns_that_it_must_stop();
-    lone.loses_the_others();
-    lone.ends(ActionKind::Stop, 0);
-    lone.ends(ActionKind::Probe, 7);
-    lone.pass(1_000);
-    assert_eq!(lone.kinds(), []);
+fn failed_stop_cancels_the_restart_in_place() {
+    let mut fixture = IsolationFixture::new();
+    fixture.lose_quorum();
+    fixture.kill_service();
+    fixture.finish_op(ActionKind::Stop, 1);
+    fixture.regain_quorum();
+    fixture.commit_quorum_loss_stop();
+    fixture.lose_quorum();
+    fixture.finish_op(ActionKind::Stop, 0);
+    fixture.finish_op(ActionKind::Probe, 7);
+    fixture.advance(1_000);
+    assert_eq!(fixture.running_kinds(), []);
 }
 
 #[test]
-fn a_restart_that_the_quorum_cut_short_is_not_gone_on_with_when_it_is_lost_again() {
-    let mut lone = Lone::new();
-    lone.loses_the_others();
-    lone.dies();
-    lone.meets_the_others();
-    lone.loses_the_others();
-    lone.ends(ActionKind::Stop, 0);
-    lone.ends(ActionKind::Probe, 7);
-    lone.pass(1_000);
-    assert_eq!(lone.kinds(), [], "the log is asked first");
+fn restart_interrupted_by_quorum_is_not_resumed_after_the_next_loss() {
+    let mut fixture = IsolationFixture::new();
+    fixture.lose_quorum();
+    fixture.kill_service();
+    fixture.regain_quorum();
+    fixture.lose_quorum();
+    fixture.finish_op(ActionKind::Stop, 0);
+    fixture.finish_op(ActionKind::Probe, 7);
+    fixture.advance(1_000);
+    assert_eq!(fixture.running_kinds(), [], "the log is asked first");
 }
 
 #[test]
-fn what_must_be_stopped_by_the_time_it_is_stopped_stays_so() {
-    let mut lone = Lone::new();
-    lone.loses_the_others();
-    lone.dies();
-    lone.ends(ActionKind::Stop, 0);
-    lone.learns_that_it_must_stop();
-    lone.ends(ActionKind::Probe, 7);
-    lone.pass(1_000);
-    assert_eq!(lone.kinds(), []);
+fn restart_is_cancelled_if_the_policy_changes_to_stop_meanwhile() {
+    let mut fixture = IsolationFixture::new();
+    fixture.lose_quorum();
+    fixture.kill_service();
+    fixture.finish_op(ActionKind::Stop, 0);
+    fixture.commit_quorum_loss_stop();
+    fixture.finish_op(ActionKind::Probe, 7);
+    fixture.advance(1_000);
+    assert_eq!(fixture.running_kinds(), []);
 }
 
 /// The report of the reload may be committed or lost. The node has stopped the service since then, so it must commit
 /// that stop first.
 #[test]
-fn what_was_stopped_without_a_quorum_is_not_reloaded_because_an_answer_was_lost() {
-    let mut lone = Lone::of(|w| {
-        w.resource("log").quorum_loss = QuorumLoss::Stop;
-        w.assigned("log@n1", Role::Started).claim("log@n1", Phase::Reloading, Role::Started);
-        let digest = w.state.claims[&key("log@n1")].definition;
-        w.state.reloads.insert(key("log@n1"), digest);
+fn lost_answer_does_not_reload_a_service_stopped_without_quorum() {
+    let mut fixture = IsolationFixture::with_world(|world| {
+        world.resource_mut("log").quorum_loss = QuorumLoss::Stop;
+        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Reloading, Role::Started);
+        let digest = world.state.claims[&claim_key("log@n1")].definition;
+        world.state.reloads.insert(claim_key("log@n1"), digest);
     });
-    lone.meets_the_others();
-    lone.ends(ActionKind::Reload, 0);
-    lone.loses_the_others();
-    lone.ends(ActionKind::Stop, 0);
-    lone.ends(ActionKind::Probe, 7);
-    lone.meets_the_others();
-    for id in std::mem::take(&mut lone.proposed) {
-        lone.step(Event::Answered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
+    fixture.regain_quorum();
+    fixture.finish_op(ActionKind::Reload, 0);
+    fixture.lose_quorum();
+    fixture.finish_op(ActionKind::Stop, 0);
+    fixture.finish_op(ActionKind::Probe, 7);
+    fixture.regain_quorum();
+    for id in std::mem::take(&mut fixture.open_proposals) {
+        fixture.step(Event::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
     }
-    lone.pass(3_000);
-    assert_eq!(lone.kinds(), [], "it is settled first");
-    assert!(!lone.proposed.is_empty());
+    fixture.advance(3_000);
+    assert_eq!(fixture.running_kinds(), [], "it is settled first");
+    assert!(!fixture.open_proposals.is_empty());
 }
 
 /// The stop began without a quorum and still runs. A service that needs the stopped one must not start in the meantime.
 #[test]
-fn nothing_is_built_on_what_is_still_being_stopped_when_the_quorum_comes_back() {
+fn dependent_does_not_start_while_an_isolated_stop_still_runs() {
     let mut web = None;
-    let mut lone = Lone::of(|w| {
-        w.runs(&["log@n1"]).resource("log").quorum_loss = QuorumLoss::Stop;
-        w.resources(&["web"]).order("log", "web");
-        let digest = w.state.claims[&key("log@n1")].definition;
-        Arc::make_mut(w.state.definitions.get_mut(&digest).expect("it is claimed")).resource.quorum_loss =
+    let mut fixture = IsolationFixture::with_world(|world| {
+        world.add_running(&["log@n1"]).resource_mut("log").quorum_loss = QuorumLoss::Stop;
+        world.add_resources(&["web"]).add_order("log", "web");
+        let digest = world.state.claims[&claim_key("log@n1")].definition;
+        Arc::make_mut(world.state.definitions.get_mut(&digest).expect("it is claimed")).resource.quorum_loss =
             QuorumLoss::Stop;
-        w.probe_all().assigned("web@n1", Role::Started).claim("web@n1", Phase::Starting, Role::Started);
-        web = w.state.claims.remove(&key("web@n1"));
+        world.probe_all().add_assignment("web@n1", Role::Started).add_claim("web@n1", Phase::Starting, Role::Started);
+        web = world.state.claims.remove(&claim_key("web@n1"));
     });
-    lone.loses_the_others();
-    lone.ends(ActionKind::Monitor, 0);
-    assert_eq!(lone.kinds(), [ActionKind::Stop]);
-    lone.meets_the_others();
-    lone.state.index = LogIndex(lone.state.index.0 + 1);
-    lone.state.claims.insert(key("web@n1"), web.expect("it was claimed"));
-    lone.step(Event::Committed(Arc::new(lone.state.clone())));
-    lone.pass(1_000);
-    assert_eq!(lone.kinds(), [ActionKind::Stop]);
+    fixture.lose_quorum();
+    fixture.finish_op(ActionKind::Monitor, 0);
+    assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
+    fixture.regain_quorum();
+    fixture.state.index = LogIndex(fixture.state.index.0 + 1);
+    fixture.state.claims.insert(claim_key("web@n1"), web.expect("it was claimed"));
+    fixture.step(Event::Committed(Arc::new(fixture.state.clone())));
+    fixture.advance(1_000);
+    assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
 }
 
 /// The log may reach the node a moment before the heartbeats do.
 #[test]
-fn what_ran_through_a_maintenance_is_not_stopped_by_a_node_that_learns_late_of_its_end() {
-    use hafen_state::{OverrideKind, Scope};
-    let mut lone = Lone::of(|w| {
-        w.runs(&["log@n1"]).over(Scope::Cluster, OverrideKind::Maintenance);
+fn service_is_not_stopped_at_once_when_a_node_learns_late_that_maintenance_ended() {
+    use hafen_state::{OverrideKind, OverrideScope};
+    let mut fixture = IsolationFixture::with_world(|world| {
+        world.add_running(&["log@n1"]).add_override(OverrideScope::Cluster, OverrideKind::Maintenance);
     });
-    lone.learns_that_it_must_stop();
-    lone.loses_the_others();
-    lone.ends(ActionKind::Monitor, 0);
-    lone.pass(5_000);
-    assert_eq!(lone.kinds(), []);
-    lone.state.overrides.clear();
-    lone.learns_that_it_must_stop();
-    lone.pass(1_000);
-    assert!(!lone.kinds().contains(&ActionKind::Stop));
-    lone.pass(1_000);
-    assert!(lone.kinds().contains(&ActionKind::Stop), "the others are not there after all");
+    fixture.commit_quorum_loss_stop();
+    fixture.lose_quorum();
+    fixture.finish_op(ActionKind::Monitor, 0);
+    fixture.advance(5_000);
+    assert_eq!(fixture.running_kinds(), []);
+    fixture.state.overrides.clear();
+    fixture.commit_quorum_loss_stop();
+    fixture.advance(1_000);
+    assert!(!fixture.running_kinds().contains(&ActionKind::Stop));
+    fixture.advance(1_000);
+    assert!(fixture.running_kinds().contains(&ActionKind::Stop), "the others are not there after all");
 }
 
 #[test]
 fn a_stop_without_a_quorum_that_cannot_be_run_is_tried_again_after_a_pause() {
-    let mut lone = Lone::new();
-    lone.learns_that_it_must_stop();
-    lone.loses_the_others();
+    let mut fixture = IsolationFixture::new();
+    fixture.commit_quorum_loss_stop();
+    fixture.lose_quorum();
     // A monitor that could not be run does not delay the stop.
-    lone.ends_as(ActionKind::Monitor, ExecStatus::NotRun);
-    lone.ends_as(ActionKind::Stop, ExecStatus::NotRun);
-    assert_eq!(lone.kinds(), [], "at once would be for ever");
-    lone.pass(900);
-    assert_eq!(lone.kinds(), []);
-    lone.pass(200);
-    lone.ends_as(ActionKind::Monitor, ExecStatus::NotRun);
-    lone.ends(ActionKind::Stop, 0);
+    fixture.finish_op_with_status(ActionKind::Monitor, ExecStatus::NotRun);
+    fixture.finish_op_with_status(ActionKind::Stop, ExecStatus::NotRun);
+    assert_eq!(fixture.running_kinds(), [], "at once would be for ever");
+    fixture.advance(900);
+    assert_eq!(fixture.running_kinds(), []);
+    fixture.advance(200);
+    fixture.finish_op_with_status(ActionKind::Monitor, ExecStatus::NotRun);
+    fixture.finish_op(ActionKind::Stop, 0);
 }
 
 #[test]
-fn what_may_have_been_moved_by_hand_is_not_restarted_where_nobody_can_look_for_it() {
-    let mut lone = Lone::with_guest(|w| {
-        w.runs(&["log@n1"]);
+fn migratable_service_is_not_restarted_without_quorum() {
+    let mut fixture = IsolationFixture::with_guest(|world| {
+        world.add_running(&["log@n1"]);
     });
-    lone.loses_the_others();
-    lone.dies();
-    lone.pass(5_000);
-    assert!(!lone.kinds().contains(&ActionKind::Stop), "{:?}", lone.kinds());
+    fixture.lose_quorum();
+    fixture.kill_service();
+    fixture.advance(5_000);
+    assert!(!fixture.running_kinds().contains(&ActionKind::Stop), "{:?}", fixture.running_kinds());
 }
 
 /// The report of the start is lost, and then no agent can be run. So the service can neither be stopped nor started
 /// again.
 #[test]
-fn a_start_of_which_nobody_has_heard_is_not_said_to_have_never_begun() {
-    let mut lone = Lone::of(|w| {
-        w.resource("log").quorum_loss = QuorumLoss::Stop;
-        w.assigned("log@n1", Role::Started).claim("log@n1", Phase::Starting, Role::Started);
+fn start_with_a_lost_report_is_not_reported_as_never_run() {
+    let mut fixture = IsolationFixture::with_world(|world| {
+        world.resource_mut("log").quorum_loss = QuorumLoss::Stop;
+        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
     });
-    lone.finds_a_leader();
-    lone.meets_the_others();
-    lone.ends(ActionKind::Start, 0);
-    lone.loses_the_others();
-    lone.ends_as(ActionKind::Stop, ExecStatus::NotRun);
-    lone.meets_the_others();
-    for id in std::mem::take(&mut lone.proposed) {
-        lone.step(Event::Answered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
+    fixture.elect_leader();
+    fixture.regain_quorum();
+    fixture.finish_op(ActionKind::Start, 0);
+    fixture.lose_quorum();
+    fixture.finish_op_with_status(ActionKind::Stop, ExecStatus::NotRun);
+    fixture.regain_quorum();
+    for id in std::mem::take(&mut fixture.open_proposals) {
+        fixture.step(Event::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
     }
-    lone.said.clear();
+    fixture.commands.clear();
     for _ in 0..300 {
-        lone.pass(100);
-        if lone.kinds() == [ActionKind::Start] {
-            lone.ends_as(ActionKind::Start, ExecStatus::NotRun);
+        fixture.advance(100);
+        if fixture.running_kinds() == [ActionKind::Start] {
+            fixture.finish_op_with_status(ActionKind::Start, ExecStatus::NotRun);
         }
     }
-    let stops = |said: &Command| matches!(said, Command::Advance { to: Phase::Stopping, .. });
-    assert!(lone.said.iter().any(stops), "{:?}", lone.said);
-    assert!(!lone.said.iter().any(|said| matches!(said, Command::Report(_))), "{:?}", lone.said);
+    let is_advance_to_stopping = |command: &Command| matches!(command, Command::Advance { to: Phase::Stopping, .. });
+    assert!(fixture.commands.iter().any(is_advance_to_stopping), "{:?}", fixture.commands);
+    assert!(!fixture.commands.iter().any(|command| matches!(command, Command::Report(_))), "{:?}", fixture.commands);
 }
 
 /// The log may already say that the service runs elsewhere, and only a leader can tell this node.
 #[test]
 fn a_node_starts_nothing_as_long_as_it_has_no_leader() {
-    let mut lone = Lone::of(|w| {
-        w.assigned("log@n1", Role::Started).claim("log@n1", Phase::Starting, Role::Started);
+    let mut fixture = IsolationFixture::with_world(|world| {
+        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
     });
-    lone.meets_the_others();
-    lone.pass(2_000);
-    assert_eq!(lone.kinds(), []);
-    lone.finds_a_leader();
-    lone.pass(2_000);
-    assert_eq!(lone.kinds(), [ActionKind::Start]);
+    fixture.regain_quorum();
+    fixture.advance(2_000);
+    assert_eq!(fixture.running_kinds(), []);
+    fixture.elect_leader();
+    fixture.advance(2_000);
+    assert_eq!(fixture.running_kinds(), [ActionKind::Start]);
 }
 
 /// The migration failed. With a quorum, a probe and the log would decide what follows, but without one nothing can be
 /// committed.
 #[test]
-fn what_is_half_way_through_a_move_is_stopped_like_the_rest() {
-    let mut lone = Lone::with_guest(|w| {
-        w.assigned("log@n1", Role::Started).claim("log@n1", Phase::MigratingTo, Role::Started);
+fn migrating_service_is_stopped_without_quorum() {
+    let mut fixture = IsolationFixture::with_guest(|world| {
+        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::MigratingTo, Role::Started);
     });
-    lone.learns_that_it_must_stop();
-    lone.loses_the_others();
-    lone.ends(ActionKind::Probe, 0);
-    lone.pass(1_000);
-    assert_eq!(lone.kinds(), [ActionKind::Stop]);
+    fixture.commit_quorum_loss_stop();
+    fixture.lose_quorum();
+    fixture.finish_op(ActionKind::Probe, 0);
+    fixture.advance(1_000);
+    assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
 }
 
 /// The service may have been moved by hand before the stop. Then the successful stop proves nothing, and all nodes must
 /// look for the service.
 #[test]
 fn a_stop_that_was_begun_without_a_quorum_releases_nothing_when_it_ends_with_one() {
-    let mut lone = Lone::with_guest(|w| {
-        w.runs(&["log@n1"]);
+    let mut fixture = IsolationFixture::with_guest(|world| {
+        world.add_running(&["log@n1"]);
     });
-    lone.learns_that_it_must_stop();
-    lone.loses_the_others();
-    lone.ends(ActionKind::Monitor, 0);
-    assert_eq!(lone.kinds(), [ActionKind::Stop]);
-    lone.state.claims.get_mut(&key("log@n1")).expect("it is claimed").phase = Phase::Stopping;
-    lone.learns_that_it_must_stop();
-    lone.finds_a_leader();
-    lone.meets_the_others();
-    lone.said.clear();
-    lone.ends(ActionKind::Stop, 0);
-    lone.ends(ActionKind::Probe, 7);
-    lone.pass(1_000);
-    assert!(!lone.said.iter().any(|said| matches!(said, Command::Release { .. })), "{:?}", lone.said);
-    assert_eq!(lone.kinds(), [ActionKind::Probe]);
+    fixture.commit_quorum_loss_stop();
+    fixture.lose_quorum();
+    fixture.finish_op(ActionKind::Monitor, 0);
+    assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
+    fixture.state.claims.get_mut(&claim_key("log@n1")).expect("it is claimed").phase = Phase::Stopping;
+    fixture.commit_quorum_loss_stop();
+    fixture.elect_leader();
+    fixture.regain_quorum();
+    fixture.commands.clear();
+    fixture.finish_op(ActionKind::Stop, 0);
+    fixture.finish_op(ActionKind::Probe, 7);
+    fixture.advance(1_000);
+    assert!(
+        !fixture.commands.iter().any(|command| matches!(command, Command::Release { .. })),
+        "{:?}",
+        fixture.commands
+    );
+    assert_eq!(fixture.running_kinds(), [ActionKind::Probe]);
 }
 
 #[test]
-fn a_node_that_stood_still_starts_nothing_before_it_has_heard_the_others_again() {
-    let mut lone = Lone::of(|w| {
-        w.assigned("log@n1", Role::Started).claim("log@n1", Phase::Starting, Role::Started);
+fn stalled_node_starts_nothing_until_it_hears_its_peers_again() {
+    let mut fixture = IsolationFixture::with_world(|world| {
+        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
     });
-    lone.now += Duration::from_secs(5);
-    lone.finds_a_leader();
-    lone.meets_the_others();
-    assert_eq!(lone.kinds(), []);
-    lone.pass(2_000);
-    assert_eq!(lone.kinds(), [ActionKind::Start]);
+    fixture.now += Duration::from_secs(5);
+    fixture.elect_leader();
+    fixture.regain_quorum();
+    assert_eq!(fixture.running_kinds(), []);
+    fixture.advance(2_000);
+    assert_eq!(fixture.running_kinds(), [ActionKind::Start]);
 }
 
 #[test]
 fn a_start_that_never_began_needs_no_stop_without_a_quorum() {
-    let mut lone = Lone::of(|w| {
-        w.assigned("log@n1", Role::Started).claim("log@n1", Phase::Starting, Role::Started);
+    let mut fixture = IsolationFixture::with_world(|world| {
+        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
     });
-    lone.learns_that_it_must_stop();
-    lone.finds_a_leader();
-    lone.meets_the_others();
-    lone.ends_as(ActionKind::Start, ExecStatus::NotRun);
-    lone.loses_the_others();
-    assert_eq!(lone.kinds(), []);
+    fixture.commit_quorum_loss_stop();
+    fixture.elect_leader();
+    fixture.regain_quorum();
+    fixture.finish_op_with_status(ActionKind::Start, ExecStatus::NotRun);
+    fixture.lose_quorum();
+    assert_eq!(fixture.running_kinds(), []);
 }
 
 /// The daemon was started again while another node fences this one, and that attempt is still open.
 #[test]
 fn a_node_that_does_not_count_as_online_yet_stops_what_it_runs_without_a_quorum() {
-    let mut lone = Lone::of(|w| {
-        w.runs(&["log@n1"]).state.nodes.get_mut("n1").expect("it is a node").membership = Membership::Joining;
+    let mut fixture = IsolationFixture::with_world(|world| {
+        world.add_running(&["log@n1"]).state.nodes.get_mut("n1").expect("it is a node").membership =
+            Membership::Joining;
     });
-    lone.learns_that_it_must_stop();
-    lone.loses_the_others();
-    lone.ends(ActionKind::Monitor, 0);
-    assert_eq!(lone.kinds(), [ActionKind::Stop]);
+    fixture.commit_quorum_loss_stop();
+    fixture.lose_quorum();
+    fixture.finish_op(ActionKind::Monitor, 0);
+    assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
 }

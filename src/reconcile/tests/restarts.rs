@@ -3,18 +3,20 @@
 
 use crate::*;
 use hafen_model::{BootId, FencingAction, LogIndex};
-use hafen_state::{Attempt, Entry, FEATURE_LEVEL, FenceOutcome, Membership, OverrideKind, Refusal, Scope, SwitchOn};
+use hafen_state::{
+    Entry, FEATURE_LEVEL, FenceAttempt, FenceOutcome, Membership, OverrideKind, OverrideScope, Refusal, SwitchOnState,
+};
 
 use std::collections::BTreeMap;
 
-const BEGAN: Duration = Duration::from_secs(1000);
+const START: Duration = Duration::from_secs(1000);
 
 fn incarnation(boot: &str) -> Incarnation {
     Incarnation { boot: BootId::new(boot), counter: 1 }
 }
 
-pub(crate) fn facts() -> JoinFacts {
-    JoinFacts { addresses: Vec::new(), port: 7470, version: "0".into(), feature_level: FEATURE_LEVEL, recipient: None }
+pub(crate) fn join_facts() -> JoinInfo {
+    JoinInfo { addresses: Vec::new(), port: 7470, version: "0".into(), feature_level: FEATURE_LEVEL, recipient: None }
 }
 
 fn apply(state: &mut State, command: Command) {
@@ -27,9 +29,12 @@ fn apply(state: &mut State, command: Command) {
 fn three_nodes() -> State {
     let mut state = State::default();
     for (node, boot) in [("n1", "a"), ("n2", "b"), ("n3", "c")] {
-        let admitted = hafen_state::Admitted { addresses: Vec::new(), port: 7470 };
+        let admitted = hafen_state::AdmittedNode { addresses: Vec::new(), port: 7470 };
         state.admitted.insert(node.into(), admitted);
-        apply(&mut state, Command::Join { node: NodeId::new(node), incarnation: incarnation(boot), facts: facts() });
+        apply(
+            &mut state,
+            Command::Join { node: NodeId::new(node), incarnation: incarnation(boot), facts: join_facts() },
+        );
     }
     apply(&mut state, Command::LeaderStart { node: NodeId::new("n1"), incarnation: incarnation("a"), term: 1 });
     apply(&mut state, Command::Tick { leader: incarnation("a"), elapsed_ms: 0, wall_ms: 1 });
@@ -38,26 +43,27 @@ fn three_nodes() -> State {
 }
 
 /// No node has heard n2 for `silent_for`. All nodes hear n3.
-fn contacts(silent_for: Duration, sent: u64, echoed: Option<u64>) -> Contacts {
+fn contacts(silent_for: Duration, sent: u64, echoed: Option<u64>) -> ContactSnapshot {
     let heard = BTreeMap::from([(NodeId::new("n2"), (Some(BootId::new("b")), silent_for))]);
-    let contact = |boot: &str, age, echoed, heard| Contact {
+    let contact = |boot: &str, age, echoed, heard| PeerContact {
         boot: BootId::new(boot),
         age,
-        echoed,
-        others: BTreeMap::new(),
-        heard,
+        echoed_seq: echoed,
+        other_boots: BTreeMap::new(),
+        reports: heard,
     };
     let peers = BTreeMap::from([
         (NodeId::new("n2"), contact("b", silent_for, echoed, BTreeMap::new())),
         (NodeId::new("n3"), contact("c", Duration::ZERO, None, heard)),
     ]);
-    Contacts { sent, peers }
+    ContactSnapshot { last_sent_seq: sent, peers }
 }
 
-fn core(name: &str, boot: &str, state: State) -> Node {
-    let config = Config { node: NodeId::new(name), incarnation: incarnation(boot), facts: facts(), cores: 2 };
-    let mut node = Node::new(config, BEGAN);
-    node.step(BEGAN, 0, Event::Committed(Arc::new(state)));
+fn start_node(name: &str, boot: &str, state: State) -> Node {
+    let config =
+        ReconcilerConfig { node: NodeId::new(name), incarnation: incarnation(boot), facts: join_facts(), cores: 2 };
+    let mut node = Node::new(config, START);
+    node.step(START, 0, Event::Committed(Arc::new(state)));
     let leadership = Leadership {
         is_self: name == "n1",
         term: 1,
@@ -65,11 +71,11 @@ fn core(name: &str, boot: &str, state: State) -> Node {
         voters: ["n1", "n2", "n3"].map(NodeId::new).into(),
         ..Leadership::default()
     };
-    node.step(BEGAN, 0, Event::Leadership(leadership));
+    node.step(START, 0, Event::Leadership(leadership));
     node
 }
 
-fn proposed(effects: &[Effect]) -> Vec<Command> {
+fn proposed_commands(effects: &[Effect]) -> Vec<Command> {
     let commands = effects.iter().filter_map(|effect| match effect {
         Effect::Propose { commands, .. } => Some(commands.clone()),
         _ => None,
@@ -78,138 +84,145 @@ fn proposed(effects: &[Effect]) -> Vec<Command> {
 }
 
 /// What the leader proposes about n2 after this reading of the heartbeats. Its earlier proposals have been answered.
-fn says(node: &mut Node, contacts: Contacts) -> Vec<Command> {
-    let open: Vec<ProposalId> = (1..100).map(ProposalId).collect();
-    for id in open {
+fn suspicion_commands(node: &mut Node, contacts: ContactSnapshot) -> Vec<Command> {
+    let open_proposals: Vec<ProposalId> = (1..100).map(ProposalId).collect();
+    for id in open_proposals {
         let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
-        node.step(BEGAN, 0, Event::Answered { id, result });
+        node.step(START, 0, Event::ProposalAnswered { id, result });
     }
-    let effects = node.step(BEGAN + Duration::from_millis(300), 0, Event::Contacts(contacts));
-    let about = |command: &Command| matches!(command, Command::Suspect { .. } | Command::Contradiction { .. });
-    proposed(&effects).into_iter().filter(about).collect()
+    let effects = node.step(START + Duration::from_millis(300), 0, Event::Contacts(contacts));
+    let is_suspicion = |command: &Command| matches!(command, Command::Suspect { .. } | Command::Contradiction { .. });
+    proposed_commands(&effects).into_iter().filter(is_suspicion).collect()
 }
 
 #[test]
-fn a_daemon_that_said_it_restarts_may_be_silent_for_longer() {
-    let quiet = contacts(Duration::from_secs(3), 5, None);
-    let mut leader = core("n1", "a", three_nodes());
-    assert!(matches!(says(&mut leader, quiet.clone()).as_slice(), [Command::Suspect { .. }]));
+fn daemon_that_announced_its_restart_may_be_silent_for_longer() {
+    let short_silence = contacts(Duration::from_secs(3), 5, None);
+    let mut leader = start_node("n1", "a", three_nodes());
+    assert!(matches!(suspicion_commands(&mut leader, short_silence.clone()).as_slice(), [Command::Suspect { .. }]));
 
     let mut state = three_nodes();
     apply(&mut state, Command::Restarting { node: NodeId::new("n2"), incarnation: incarnation("b") });
-    let mut leader = core("n1", "a", state.clone());
-    assert_eq!(says(&mut leader, quiet), []);
-    let mut leader = core("n1", "a", state);
-    let gone = contacts(Duration::from_secs(11), 5, None);
-    assert!(matches!(says(&mut leader, gone).as_slice(), [Command::Suspect { .. }]), "for longer, not for ever");
+    let mut leader = start_node("n1", "a", state.clone());
+    assert_eq!(suspicion_commands(&mut leader, short_silence), []);
+    let mut leader = start_node("n1", "a", state);
+    let long_silence = contacts(Duration::from_secs(11), 5, None);
+    assert!(
+        matches!(suspicion_commands(&mut leader, long_silence).as_slice(), [Command::Suspect { .. }]),
+        "for longer, not for ever"
+    );
 }
 
 /// When, in ms after its start, n1 suspects n2 because n2 hears too few voters. n2 reports that it has heard only an
 /// earlier boot of n1, and that it no longer hears n3.
-fn deaf_at(n3_is_heard: bool) -> Vec<u64> {
-    let lost = |boot: &str| (Some(BootId::new(boot)), Duration::from_secs(60));
-    let heard = BTreeMap::from([(NodeId::new("n1"), lost("earlier")), (NodeId::new("n3"), lost("c"))]);
+fn suspicion_times_ms(n3_is_heard: bool) -> Vec<u64> {
+    let lost_boot = |boot: &str| (Some(BootId::new(boot)), Duration::from_secs(60));
+    let heard = BTreeMap::from([(NodeId::new("n1"), lost_boot("earlier")), (NodeId::new("n3"), lost_boot("c"))]);
     let (boot, others) = (BootId::new("b"), BTreeMap::new());
-    let n2 = Contact { boot, age: Duration::ZERO, echoed: None, others, heard };
+    let n2 = PeerContact { boot, age: Duration::ZERO, echoed_seq: None, other_boots: others, reports: heard };
     let age = if n3_is_heard { Duration::ZERO } else { Duration::from_secs(60) };
-    let n3 = Contact { boot: BootId::new("c"), age, heard: BTreeMap::new(), ..n2.clone() };
-    let contacts = Contacts { sent: 5, peers: BTreeMap::from([(NodeId::new("n2"), n2), (NodeId::new("n3"), n3)]) };
-    let mut leader = core("n1", "a", three_nodes());
-    let mut open: Vec<ProposalId> = (1..10).map(ProposalId).collect();
-    let mut says = |ms: &u64| {
-        let at = BEGAN + Duration::from_millis(*ms);
+    let n3 = PeerContact { boot: BootId::new("c"), age, reports: BTreeMap::new(), ..n2.clone() };
+    let contacts =
+        ContactSnapshot { last_sent_seq: 5, peers: BTreeMap::from([(NodeId::new("n2"), n2), (NodeId::new("n3"), n3)]) };
+    let mut leader = start_node("n1", "a", three_nodes());
+    let mut open_proposals: Vec<ProposalId> = (1..10).map(ProposalId).collect();
+    let mut suspects_n2_at = |ms: &u64| {
+        let at = START + Duration::from_millis(*ms);
         // The earlier proposals are answered, and change nothing.
-        let answers = std::mem::take(&mut open).into_iter().map(|id| {
+        let answers = std::mem::take(&mut open_proposals).into_iter().map(|id| {
             let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
-            Event::Answered { id, result }
+            Event::ProposalAnswered { id, result }
         });
         let effects = leader.step_all(at, 0, answers.chain([Event::Contacts(contacts.clone())]).collect::<Vec<_>>());
         let ids = effects.iter().filter_map(|effect| match effect {
             Effect::Propose { id, .. } => Some(*id),
             _ => None,
         });
-        open = ids.collect();
-        let suspect = |command: &Command| matches!(command, Command::Suspect { node, .. } if node.as_str() == "n2");
-        proposed(&effects).iter().any(suspect)
+        open_proposals = ids.collect();
+        let is_suspicion_of_n2 =
+            |command: &Command| matches!(command, Command::Suspect { node, .. } if node.as_str() == "n2");
+        proposed_commands(&effects).iter().any(is_suspicion_of_n2)
     };
-    (200..3_000).step_by(200).filter(|ms| says(ms)).collect()
+    (200..3_000).step_by(200).filter(|ms| suspects_n2_at(ms)).collect()
 }
 
 #[test]
-fn who_has_heard_only_the_earlier_boot_of_a_new_leader_is_not_deaf_yet() {
-    let first = deaf_at(true).first().copied();
+fn node_that_heard_only_the_previous_boot_of_the_leader_is_not_suspected_at_once() {
+    let first = suspicion_times_ms(true).first().copied();
     // In the first 1.5 s, n1 has just started, so n2 need not have heard it. After that, n2 must repeat its report for
     // a while.
     assert!(first.is_some_and(|ms| ms >= 2_200), "{first:?}");
 }
 
 #[test]
-fn nobody_is_deaf_on_whom_the_quorum_rests() {
-    assert_eq!(deaf_at(false), [] as [u64; 0]);
+fn node_needed_for_quorum_is_not_suspected_for_missing_voters() {
+    assert_eq!(suspicion_times_ms(false), [] as [u64; 0]);
 }
 
 #[test]
-fn only_an_answer_to_something_sent_after_the_proof_contradicts_it() {
+fn only_an_echo_of_a_later_heartbeat_contradicts_fencing() {
     let mut state = three_nodes();
     let (node, boot) = (NodeId::new("n2"), BootId::new("b"));
     let leader = incarnation("a");
     apply(&mut state, Command::Suspect { leader, node: node.clone(), boot: boot.clone(), reason: String::new() });
     apply(&mut state, Command::ConfirmOff { node, boot, by: "me".into(), reason: "seen".into() });
     assert_eq!(state.nodes[&NodeId::new("n2")].membership, Membership::Fenced);
-    let mut leader = core("n1", "a", state);
+    let mut leader = start_node("n1", "a", state);
     // Heartbeat 5 was sent before the proof, so an echo of it may have been under way.
-    assert_eq!(says(&mut leader, contacts(Duration::ZERO, 5, Some(4))), []);
-    assert_eq!(says(&mut leader, contacts(Duration::ZERO, 7, Some(5))), []);
-    let answered = says(&mut leader, contacts(Duration::ZERO, 8, Some(6)));
-    assert!(matches!(answered.as_slice(), [Command::Contradiction { .. }]), "{answered:?}");
+    assert_eq!(suspicion_commands(&mut leader, contacts(Duration::ZERO, 5, Some(4))), []);
+    assert_eq!(suspicion_commands(&mut leader, contacts(Duration::ZERO, 7, Some(5))), []);
+    let commands = suspicion_commands(&mut leader, contacts(Duration::ZERO, 8, Some(6)));
+    assert!(matches!(commands.as_slice(), [Command::Contradiction { .. }]), "{commands:?}");
 }
 
 #[test]
-fn a_daemon_that_is_to_end_tells_first_and_is_not_kept_by_a_silent_log() {
-    let mut node = core("n2", "b", three_nodes());
-    let told = proposed(&node.step(BEGAN, 0, Event::Restart));
-    assert!(told.iter().any(|command| matches!(command, Command::Restarting { .. })), "{told:?}");
-    let later = node.step(BEGAN + Duration::from_secs(2), 0, Event::Tick);
+fn restarting_daemon_announces_it_and_exits_without_an_answer() {
+    let mut node = start_node("n2", "b", three_nodes());
+    let commands = proposed_commands(&node.step(START, 0, Event::Restart));
+    assert!(commands.iter().any(|command| matches!(command, Command::Restarting { .. })), "{commands:?}");
+    let later = node.step(START + Duration::from_secs(2), 0, Event::Tick);
     assert!(later.iter().any(|effect| matches!(effect, Effect::Exit { clean: false })), "{later:?}");
 }
 
 /// The shutdown of the earlier daemon was committed after the next daemon had joined. If it stayed, no service would
 /// ever run on this node.
 #[test]
-fn a_daemon_takes_back_the_late_word_of_the_one_before_that_the_node_goes_down() {
+fn daemon_clears_a_late_shutdown_override_of_its_predecessor() {
     let mut state = three_nodes();
-    let (scope, kind) = (Scope::Node("n2".into()), OverrideKind::Shutdown);
+    let (scope, kind) = (OverrideScope::Node("n2".into()), OverrideKind::Shutdown);
     let (by, reason) = ("n2".into(), "the node goes down".into());
     apply(&mut state, Command::SetOverride { scope, kind, by, reason, expires_ms: None });
-    let config = || Config { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: facts(), cores: 2 };
+    let config =
+        || ReconcilerConfig { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: join_facts(), cores: 2 };
     let state = Arc::new(state);
-    let takes_back = |effects: &[Effect]| proposed(effects).iter().any(|c| matches!(c, Command::ClearOverride { .. }));
-    let mut node = Node::new(config(), BEGAN);
-    assert!(takes_back(&node.step(BEGAN, 0, Event::Committed(Arc::clone(&state)))));
-    let mut leaving = Node::new(config(), BEGAN);
-    leaving.step(BEGAN, 0, Event::Stop);
-    assert!(!takes_back(&leaving.step(BEGAN, 0, Event::Committed(state))), "its own word stays");
+    let clears_override =
+        |effects: &[Effect]| proposed_commands(effects).iter().any(|c| matches!(c, Command::ClearOverride { .. }));
+    let mut node = Node::new(config(), START);
+    assert!(clears_override(&node.step(START, 0, Event::Committed(Arc::clone(&state)))));
+    let mut leaving = Node::new(config(), START);
+    leaving.step(START, 0, Event::Stop);
+    assert!(!clears_override(&leaving.step(START, 0, Event::Committed(state))), "its own word stays");
 }
 
 #[test]
-fn a_burnt_boot_proposes_nothing() {
+fn fenced_boot_proposes_nothing() {
     let mut state = three_nodes();
     let node = state.nodes.get_mut(&NodeId::new("n2")).unwrap();
-    node.burnt.insert(BootId::new("b"));
+    node.fenced_boots.insert(BootId::new("b"));
     node.membership = Membership::Fenced;
-    let mut victim = core("n2", "b", state.clone());
-    assert_eq!(proposed(&victim.step(BEGAN, 0, Event::Contacts(contacts(Duration::ZERO, 1, None)))), []);
-    let mut burnt_leader = core("n1", "a", {
-        state.nodes.get_mut(&NodeId::new("n1")).unwrap().burnt.insert(BootId::new("a"));
+    let mut victim = start_node("n2", "b", state.clone());
+    assert_eq!(proposed_commands(&victim.step(START, 0, Event::Contacts(contacts(Duration::ZERO, 1, None)))), []);
+    let mut fenced_leader = start_node("n1", "a", {
+        state.nodes.get_mut(&NodeId::new("n1")).unwrap().fenced_boots.insert(BootId::new("a"));
         state
     });
-    assert_eq!(says(&mut burnt_leader, contacts(Duration::from_secs(9), 1, None)), []);
+    assert_eq!(suspicion_commands(&mut fenced_leader, contacts(Duration::from_secs(9), 1, None)), []);
 }
 
 #[test]
 fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_node_on() {
     let id = AttemptId(1);
-    let attempt = |outcome: Option<FenceOutcome>, on| Attempt {
+    let attempt = |outcome: Option<FenceOutcome>, on| FenceAttempt {
         node: NodeId::new("n1"),
         boot: BootId::new("a"),
         level: 0,
@@ -222,12 +235,12 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
         reason: "test".into(),
         outcome,
         ended_ms: 0,
-        on,
+        switch_on: on,
     };
     let mut state = three_nodes();
-    state.attempts.insert(id, attempt(None, SwitchOn::NotWanted));
-    let mut node = core("n3", "c", state.clone());
-    let effects = node.step(BEGAN, 0, Event::Fenced { attempt: id, outcome: FenceOutcome::Off });
+    state.attempts.insert(id, attempt(None, SwitchOnState::NotWanted));
+    let mut node = start_node("n3", "c", state.clone());
+    let effects = node.step(START, 0, Event::FenceFinished { attempt: id, outcome: FenceOutcome::Off });
     let reports = effects.iter().find_map(|effect| match effect {
         Effect::Propose { id, commands, .. } if commands.iter().any(|c| matches!(c, Command::FenceResult { .. })) => {
             Some(*id)
@@ -237,125 +250,153 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
     let proposal = reports.expect("the result is proposed");
     // The result was committed, but the node that would have answered is off.
     state.index = LogIndex(state.index.0 + 1);
-    state.attempts.insert(id, attempt(Some(FenceOutcome::Off), SwitchOn::Wanted));
-    let mut effects = node.step(BEGAN, 0, Event::Committed(Arc::new(state)));
-    let lost = Err(ProposeError::Unknown("no answer".into()));
-    effects.extend(node.step(BEGAN, 0, Event::Answered { id: proposal, result: lost }));
-    let switched = effects.iter().any(|effect| matches!(effect, Effect::SwitchOn { attempt, .. } if *attempt == id));
-    assert!(switched, "{effects:?}");
+    state.attempts.insert(id, attempt(Some(FenceOutcome::Off), SwitchOnState::Wanted));
+    let mut effects = node.step(START, 0, Event::Committed(Arc::new(state)));
+    let lost_answer = Err(ProposeError::Unknown("no answer".into()));
+    effects.extend(node.step(START, 0, Event::ProposalAnswered { id: proposal, result: lost_answer }));
+    let is_switched = effects.iter().any(|effect| matches!(effect, Effect::SwitchOn { attempt, .. } if *attempt == id));
+    assert!(is_switched, "{effects:?}");
 }
 
 #[test]
-fn a_loop_that_stood_still_suspects_nobody_until_it_has_listened_again() {
+fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
     let suspected_after = |gap: Duration| {
-        let mut leader = core("n1", "a", three_nodes());
-        let mut now = BEGAN;
+        let mut leader = start_node("n1", "a", three_nodes());
+        let mut now = START;
         let mut silent_for = Duration::from_secs(3);
-        for pause in std::iter::once(gap).chain(std::iter::repeat_n(LONGEST_REST, 12)) {
+        for pause in std::iter::once(gap).chain(std::iter::repeat_n(MAX_POLL_INTERVAL, 12)) {
             now += pause;
             silent_for += pause;
             // The leader's earlier proposals are answered, so it can make further ones.
             for id in (1..100).map(ProposalId) {
                 let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
-                let effects = leader.step(now, 0, Event::Answered { id, result });
-                if proposed(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
-                    return Some(now - BEGAN - gap);
+                let effects = leader.step(now, 0, Event::ProposalAnswered { id, result });
+                if proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
+                    return Some(now - START - gap);
                 }
             }
             let effects = leader.step(now, 0, Event::Contacts(contacts(silent_for, 5, None)));
-            if proposed(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
-                return Some(now - BEGAN - gap);
+            if proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
+                return Some(now - START - gap);
             }
         }
         None
     };
-    assert_eq!(suspected_after(LONGEST_REST), Some(Duration::ZERO), "that is a rest");
-    assert_eq!(suspected_after(LONGEST_REST + Duration::from_millis(300)), Some(Duration::ZERO), "and a busy machine");
+    assert_eq!(suspected_after(MAX_POLL_INTERVAL), Some(Duration::ZERO), "that is a rest");
+    assert_eq!(
+        suspected_after(MAX_POLL_INTERVAL + Duration::from_millis(300)),
+        Some(Duration::ZERO),
+        "and a busy machine"
+    );
     for stall in [700, 1000, 5000] {
         let after = suspected_after(Duration::from_millis(stall)).expect("it suspects at last");
-        assert!(after >= hafen_model::Detection::DEFAULT.suspect_after, "{stall} ms: {after:?}");
+        assert!(after >= hafen_model::FailureDetection::DEFAULT.suspect_after, "{stall} ms: {after:?}");
     }
 }
 
 /// The `Rebooted` commands of the leader when the heartbeats of n2 and n3 are these. It has listened for long enough.
-fn rebooted(leader: &mut Node, contact: Contact, others: Contact) -> Vec<Command> {
+fn rebooted_commands(leader: &mut Node, contact: PeerContact, others: PeerContact) -> Vec<Command> {
     let peers = BTreeMap::from([(NodeId::new("n2"), contact), (NodeId::new("n3"), others)]);
-    let open: Vec<ProposalId> = (1..100).map(ProposalId).collect();
-    for id in open {
+    let open_proposals: Vec<ProposalId> = (1..100).map(ProposalId).collect();
+    for id in open_proposals {
         let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
-        leader.step(BEGAN, 0, Event::Answered { id, result });
+        leader.step(START, 0, Event::ProposalAnswered { id, result });
     }
     let mut effects = Vec::new();
     for (millis, sent) in [(300, 5), (600, 8)] {
-        let contacts = Contacts { sent, peers: peers.clone() };
-        effects = leader.step(BEGAN + Duration::from_millis(millis), 0, Event::Contacts(contacts));
-        assert!(millis > 500 || proposed(&effects).iter().all(|c| !matches!(c, Command::Rebooted { .. })), "too early");
+        let contacts = ContactSnapshot { last_sent_seq: sent, peers: peers.clone() };
+        effects = leader.step(START + Duration::from_millis(millis), 0, Event::Contacts(contacts));
+        assert!(
+            millis > 500 || proposed_commands(&effects).iter().all(|c| !matches!(c, Command::Rebooted { .. })),
+            "too early"
+        );
     }
-    proposed(&effects).into_iter().filter(|command| matches!(command, Command::Rebooted { .. })).collect()
+    proposed_commands(&effects).into_iter().filter(|command| matches!(command, Command::Rebooted { .. })).collect()
 }
 
 #[test]
 fn a_boot_is_over_when_another_one_answers_and_nobody_hears_the_old_one() {
-    let gone = Duration::from_secs(5);
-    let new = |old_age: Option<Duration>, echoed| Contact {
+    let long_ago = Duration::from_secs(5);
+    let new_boot_contact = |old_age: Option<Duration>, echoed| PeerContact {
         boot: BootId::new("b2"),
         age: Duration::ZERO,
-        echoed,
-        others: old_age.map(|age| (BootId::new("b"), age)).into_iter().collect(),
-        heard: BTreeMap::new(),
+        echoed_seq: echoed,
+        other_boots: old_age.map(|age| (BootId::new("b"), age)).into_iter().collect(),
+        reports: BTreeMap::new(),
     };
-    let n3 = |heard: &str, age| Contact {
+    let n3 = |heard: &str, age| PeerContact {
         boot: BootId::new("c"),
         age: Duration::ZERO,
-        echoed: Some(3),
-        others: BTreeMap::new(),
-        heard: BTreeMap::from([(NodeId::new("n2"), (Some(BootId::new(heard)), age))]),
+        echoed_seq: Some(3),
+        other_boots: BTreeMap::new(),
+        reports: BTreeMap::from([(NodeId::new("n2"), (Some(BootId::new(heard)), age))]),
     };
-    let quiet = || n3("b2", Duration::ZERO);
-    let ask = |contact, others| rebooted(&mut core("n1", "a", three_nodes()), contact, others).len();
-    assert_eq!(ask(new(Some(gone), Some(6)), quiet()), 1, "a reboot");
-    assert_eq!(ask(new(None, Some(6)), quiet()), 1, "a leader that never heard the old one");
-    assert_eq!(ask(new(Some(Duration::from_millis(900)), Some(6)), quiet()), 0, "the old one was heard just now");
-    assert_eq!(ask(new(Some(gone), Some(6)), n3("b", Duration::from_millis(100))), 0, "another voter hears it");
-    assert_eq!(ask(new(Some(gone), None), quiet()), 0, "what answers nothing may be a recording");
-    let late = "it was alive before the other one joined: its last words were long on their way";
-    assert_eq!(ask(new(None, Some(5)), quiet()), 0, "{late}");
+    let n3_hears_new_boot = || n3("b2", Duration::ZERO);
+    let count_reboots =
+        |contact, others| rebooted_commands(&mut start_node("n1", "a", three_nodes()), contact, others).len();
+    assert_eq!(count_reboots(new_boot_contact(Some(long_ago), Some(6)), n3_hears_new_boot()), 1, "a reboot");
+    assert_eq!(
+        count_reboots(new_boot_contact(None, Some(6)), n3_hears_new_boot()),
+        1,
+        "a leader that never heard the old one"
+    );
+    assert_eq!(
+        count_reboots(new_boot_contact(Some(Duration::from_millis(900)), Some(6)), n3_hears_new_boot()),
+        0,
+        "the old one was heard just now"
+    );
+    assert_eq!(
+        count_reboots(new_boot_contact(Some(long_ago), Some(6)), n3("b", Duration::from_millis(100))),
+        0,
+        "another voter hears it"
+    );
+    assert_eq!(
+        count_reboots(new_boot_contact(Some(long_ago), None), n3_hears_new_boot()),
+        0,
+        "what answers nothing may be a recording"
+    );
+    let explanation = "it was alive before the other one joined: its last words were long on their way";
+    assert_eq!(count_reboots(new_boot_contact(None, Some(5)), n3_hears_new_boot()), 0, "{explanation}");
 }
 
 #[test]
-fn two_live_machines_of_one_name_are_told_to_operators() {
-    let mut leader = core("n1", "a", three_nodes());
-    let twin = Contact {
+fn two_live_machines_with_one_identity_are_reported() {
+    let mut leader = start_node("n1", "a", three_nodes());
+    let twin = PeerContact {
         boot: BootId::new("b2"),
         age: Duration::ZERO,
-        echoed: Some(3),
-        others: BTreeMap::from([(BootId::new("b"), Duration::from_millis(50))]),
-        heard: BTreeMap::new(),
+        echoed_seq: Some(3),
+        other_boots: BTreeMap::from([(BootId::new("b"), Duration::from_millis(50))]),
+        reports: BTreeMap::new(),
     };
-    leader.step(BEGAN, 0, Event::Contacts(Contacts { sent: 5, peers: BTreeMap::from([(NodeId::new("n2"), twin)]) }));
+    leader.step(
+        START,
+        0,
+        Event::Contacts(ContactSnapshot { last_sent_seq: 5, peers: BTreeMap::from([(NodeId::new("n2"), twin)]) }),
+    );
     assert_eq!(leader.troubles(), ["two machines have the identity of n2: boots b2 and b are heard"]);
 }
 
 #[test]
-fn a_joiner_that_is_kept_out_by_its_old_boot_says_so_after_a_while() {
-    let mut node = core("n2", "b2", three_nodes());
+fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
+    let mut node = start_node("n2", "b2", three_nodes());
     let refusal = Refusal::OldBootCounts { node: "n2".into(), boot: BootId::new("b") };
-    let answer = |id| Event::Answered {
+    let answer = |id| Event::ProposalAnswered {
         id: ProposalId(id),
         result: Ok(Applied { index: LogIndex(0), answers: vec![Err(refusal.clone())] }),
     };
-    node.step(BEGAN, 0, answer(1));
+    node.step(START, 0, answer(1));
     assert!(node.troubles().is_empty(), "a fast reboot meets its own echo");
-    node.step(BEGAN + Duration::from_secs(11), 0, Event::Tick);
-    let told = node.troubles();
-    assert!(told[0].contains("another machine with the identity of n2 is alive (boot b)"), "{told:?}");
+    node.step(START + Duration::from_secs(11), 0, Event::Tick);
+    let problems = node.troubles();
+    assert!(problems[0].contains("another machine with the identity of n2 is alive (boot b)"), "{problems:?}");
 }
 
 #[test]
-fn a_daemon_that_starts_on_a_burnt_boot_looks_around_and_names_what_it_may_not_touch() {
-    let mut w = hafen_state::testing::World::new(&["n1", "n2"]);
-    w.resources(&["db", "web"]);
-    let (digest, chunks) = hafen_state::deploy::target::spec_to_chunks(&w.spec);
+fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
+    let mut world = hafen_state::testing::TestCluster::new(&["n1", "n2"]);
+    world.add_resources(&["db", "web"]);
+    let (digest, chunks) = hafen_state::deploy::target::spec_to_chunks(&world.spec);
     let mut state = three_nodes();
     for (number, bytes) in chunks.iter().enumerate() {
         let (number, total, bytes) = (number as u32, chunks.len() as u32, bytes.clone());
@@ -364,69 +405,75 @@ fn a_daemon_that_starts_on_a_burnt_boot_looks_around_and_names_what_it_may_not_t
     let revision = hafen_model::Revision::new("a".repeat(40));
     apply(&mut state, Command::SetTarget { revision, parent: None, spec: digest, by: "ann".into() });
     let member = state.nodes.get_mut(&NodeId::new("n2")).unwrap();
-    member.burnt.insert(BootId::new("b"));
+    member.fenced_boots.insert(BootId::new("b"));
     member.membership = Membership::Fenced;
-    let config = Config { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: facts(), cores: 2 };
-    let mut node = Node::new(config, BEGAN);
-    let effects = node.step(BEGAN, 0, Event::Committed(Arc::new(state)));
+    let config =
+        ReconcilerConfig { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: join_facts(), cores: 2 };
+    let mut node = Node::new(config, START);
+    let effects = node.step(START, 0, Event::Committed(Arc::new(state)));
     let probes: Vec<_> = effects
         .iter()
         .filter_map(|effect| match effect {
-            Effect::Run { op, request } => Some((*op, request.kind, request.instance.to_string())),
+            Effect::RunAgent { op, request } => Some((*op, request.kind, request.instance.to_string())),
             _ => None,
         })
         .collect();
     assert_eq!(probes.len(), 2, "{effects:?}");
     assert!(probes.iter().all(|(_, kind, _)| *kind == hafen_model::ActionKind::Probe), "nothing is stopped blindly");
-    let mut noted = Vec::new();
+    let mut later_effects = Vec::new();
     for (op, _, name) in probes {
         let status = hafen_model::ExecStatus::Exited(if name == "db" { 0 } else { 7 });
-        let outcome = Outcome { status, output: String::new(), duration: Duration::ZERO };
-        noted.extend(node.step(BEGAN, 0, Event::Finished { op, outcome }));
+        let outcome = AgentOutcome { status, output: String::new(), duration: Duration::ZERO };
+        later_effects.extend(node.step(START, 0, Event::OpFinished { op, outcome }));
     }
-    assert_eq!(proposed(&noted), [], "nobody would listen");
-    let named = |effect: &Effect| match effect {
-        Effect::Note { key, .. } => key.as_ref().map(|key| key.instance.to_string()),
+    assert_eq!(proposed_commands(&later_effects), [], "nobody would listen");
+    let logged_instance = |effect: &Effect| match effect {
+        Effect::Log { key, .. } => key.as_ref().map(|key| key.instance.to_string()),
         _ => None,
     };
-    assert_eq!(noted.iter().filter_map(named).collect::<Vec<_>>(), ["db"]);
-    let told = node.troubles();
-    assert!(told[0].contains("reboot n2") && told[0].contains("not touched: db)"), "{told:?}");
+    assert_eq!(later_effects.iter().filter_map(logged_instance).collect::<Vec<_>>(), ["db"]);
+    let problems = node.troubles();
+    assert!(problems[0].contains("reboot n2") && problems[0].contains("not touched: db)"), "{problems:?}");
 }
 
 #[test]
-fn a_start_that_an_earlier_daemon_began_waits_for_what_it_rests_on() {
+fn start_resumed_from_an_earlier_daemon_waits_for_its_prerequisites() {
     use hafen_model::{ActionKind, Digest, Role};
     use hafen_state::Phase;
-    use hafen_state::testing::{self, World, id, key};
-    let mut w = World::new(&["n1", "n2"]);
-    w.resources(&["a", "b"]).runs(&["a@n1"]).order("a", "b");
-    w.claim("b@n2", Phase::Starting, Role::Started).after = vec![id("a")];
-    w.probe_all().assigned("a@n1", Role::Started).assigned("b@n2", Role::Started);
-    let started = |phase| {
-        let mut state = w.state.clone();
-        state.claims.get_mut(&key("a@n1")).unwrap().phase = phase;
-        state.specs.insert(Digest::default(), Arc::new(w.spec.clone()));
+    use hafen_state::testing::{self, TestCluster, claim_key, instance_id};
+    let mut world = TestCluster::new(&["n1", "n2"]);
+    world.add_resources(&["a", "b"]).add_running(&["a@n1"]).add_order("a", "b");
+    world.add_claim("b@n2", Phase::Starting, Role::Started).after = vec![instance_id("a")];
+    world.probe_all().add_assignment("a@n1", Role::Started).add_assignment("b@n2", Role::Started);
+    let starts_dependent = |phase| {
+        let mut state = world.state.clone();
+        state.claims.get_mut(&claim_key("a@n1")).unwrap().phase = phase;
+        state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
         let (revision, by) = (hafen_model::Revision::new("a".repeat(40)), "ann".into());
         let target =
             hafen_state::Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by };
         state.target = Some(target);
-        let config = Config { node: "n2".into(), incarnation: testing::incarnation("n2"), facts: facts(), cores: 2 };
-        let mut node = Node::new(config, BEGAN);
-        node.step(BEGAN, 0, Event::Leadership(Leadership { leader: Some("n1".into()), ..Leadership::default() }));
-        let effects = node.step(BEGAN, 0, Event::Committed(Arc::new(state)));
+        let config = ReconcilerConfig {
+            node: "n2".into(),
+            incarnation: testing::incarnation("n2"),
+            facts: join_facts(),
+            cores: 2,
+        };
+        let mut node = Node::new(config, START);
+        node.step(START, 0, Event::Leadership(Leadership { leader: Some("n1".into()), ..Leadership::default() }));
+        let effects = node.step(START, 0, Event::Committed(Arc::new(state)));
         let start =
-            |effect: &Effect| matches!(effect, Effect::Run { request, .. } if request.kind == ActionKind::Start);
+            |effect: &Effect| matches!(effect, Effect::RunAgent { request, .. } if request.kind == ActionKind::Start);
         effects.iter().any(start)
     };
-    assert!(started(Phase::Running));
-    assert!(!started(Phase::Stopping), "it was stopped by a node that was alone");
+    assert!(starts_dependent(Phase::Running));
+    assert!(!starts_dependent(Phase::Stopping), "it was stopped by a node that was alone");
 }
 
 #[test]
-fn a_voter_that_was_just_added_costs_no_quorum_before_it_could_be_heard() {
-    let mut node = core("n1", "a", three_nodes());
-    let led = |voters: &[&str]| {
+fn new_voter_does_not_cost_the_quorum_before_it_can_be_heard() {
+    let mut node = start_node("n1", "a", three_nodes());
+    let leadership_event = |voters: &[&str]| {
         let voters = voters.iter().map(|name| NodeId::new(*name)).collect();
         Event::Leadership(Leadership {
             is_self: true,
@@ -436,33 +483,41 @@ fn a_voter_that_was_just_added_costs_no_quorum_before_it_could_be_heard() {
             ..Default::default()
         })
     };
-    let mut now = BEGAN;
-    let mut pass = |node: &mut Node, voters: &[&str], ms: u64| {
+    let mut now = START;
+    let mut is_isolated_after = |node: &mut Node, voters: &[&str], ms: u64| {
         for _ in 0..ms / 100 {
             now += Duration::from_millis(100);
-            node.step_all(now, 0, [led(voters), Event::Contacts(Contacts::default())]);
+            node.step_all(now, 0, [leadership_event(voters), Event::Contacts(ContactSnapshot::default())]);
         }
         node.is_isolated()
     };
-    assert!(!pass(&mut node, &["n1"], 5_000), "it is all of them");
-    assert!(!pass(&mut node, &["n1", "n2"], 1_400), "the new one has not had the time");
-    assert!(pass(&mut node, &["n1", "n2"], 400), "it is not heard at all");
-    assert!(pass(&mut node, &["n1", "n2", "n3"], 400), "what is lost is not back because another one is added");
+    assert!(!is_isolated_after(&mut node, &["n1"], 5_000), "it is all of them");
+    assert!(!is_isolated_after(&mut node, &["n1", "n2"], 1_400), "the new one has not had the time");
+    assert!(is_isolated_after(&mut node, &["n1", "n2"], 400), "it is not heard at all");
+    assert!(
+        is_isolated_after(&mut node, &["n1", "n2", "n3"], 400),
+        "what is lost is not back because another one is added"
+    );
 }
 
 #[test]
-fn an_attempt_of_which_git_took_a_device_away_fails_and_switches_nothing() {
-    use hafen_state::testing::{self, World};
-    let fenced = |more: &[&str]| {
-        let mut w = World::new(&["n1", "n2", "n3"]);
-        w.suspect("n2");
-        w.attempt("n2", 0, "n1").devices.extend(more.iter().map(|name| (*name).into()));
-        let config = Config { node: "n1".into(), incarnation: testing::incarnation("n1"), facts: facts(), cores: 2 };
-        let effects = Node::new(config, BEGAN).step(BEGAN, 0, Event::Committed(Arc::new(w.state.clone())));
-        let failed = |command: &Command| matches!(command, Command::FenceResult { outcome: FenceOutcome::Failed(why), .. } if why.contains("other"));
-        let switched = effects.iter().any(|effect| matches!(effect, Effect::Fence { .. }));
-        (switched, proposed(&effects).iter().any(failed))
+fn attempt_with_a_removed_device_fails_and_switches_nothing() {
+    use hafen_state::testing::{self, TestCluster};
+    let run_attempt = |extra_devices: &[&str]| {
+        let mut world = TestCluster::new(&["n1", "n2", "n3"]);
+        world.suspect("n2");
+        world.add_fence_attempt("n2", 0, "n1").devices.extend(extra_devices.iter().map(|name| (*name).into()));
+        let config = ReconcilerConfig {
+            node: "n1".into(),
+            incarnation: testing::incarnation("n1"),
+            facts: join_facts(),
+            cores: 2,
+        };
+        let effects = Node::new(config, START).step(START, 0, Event::Committed(Arc::new(world.state.clone())));
+        let is_failed_result = |command: &Command| matches!(command, Command::FenceResult { outcome: FenceOutcome::Failed(reason), .. } if reason.contains("other"));
+        let is_switched = effects.iter().any(|effect| matches!(effect, Effect::Fence { .. }));
+        (is_switched, proposed_commands(&effects).iter().any(is_failed_result))
     };
-    assert_eq!(fenced(&[]), (true, false));
-    assert_eq!(fenced(&["other"]), (false, true), "a machine may have another supply");
+    assert_eq!(run_attempt(&[]), (true, false));
+    assert_eq!(run_attempt(&["other"]), (false, true), "a machine may have another supply");
 }

@@ -4,148 +4,158 @@
 use crate::*;
 use hafen_model::{ActionKind, ExecStatus, LogIndex};
 use hafen_state::deploy::target::spec_to_chunks;
-use hafen_state::testing::{World, incarnation};
+use hafen_state::testing::{TestCluster, incarnation};
 use hafen_state::{Entry, FEATURE_LEVEL, Membership};
 use std::collections::BTreeSet;
 
-const BEGAN: Duration = Duration::from_secs(1000);
+const START: Duration = Duration::from_secs(1000);
 
 /// Makes the spec of this world the target of its state.
-fn following(w: &mut World) {
-    let (digest, chunks) = spec_to_chunks(&w.spec);
+fn commit_spec_as_target(world: &mut TestCluster) {
+    let (digest, chunks) = spec_to_chunks(&world.spec);
     let total = chunks.len() as u32;
     let chunks = (0..).zip(chunks).map(|(number, bytes)| Command::SpecChunk { digest, number, total, bytes });
     let target = Command::SetTarget { revision: "1".into(), parent: None, spec: digest, by: "ann".into() };
     let entry = Entry { at_ms: 0, commands: chunks.chain([target]).collect() };
-    let (answers, _) = w.state.apply(LogIndex(w.state.index.0 + 1), &entry);
+    let (answers, _) = world.state.apply(LogIndex(world.state.index.0 + 1), &entry);
     assert!(answers.iter().all(Result::is_ok), "{answers:?}");
-    w.state.feature_level = FEATURE_LEVEL;
+    world.state.feature_level = FEATURE_LEVEL;
 }
 
 /// In the state of n2, n2 runs `db`, which `ip` needs. `web` runs on n3.
-fn world() -> World {
-    let mut w = World::new(&["n1", "n2", "n3"]);
-    w.resources(&["db", "ip", "web"]).order("db", "ip");
-    following(&mut w);
-    w.probe_all().runs(&["db@n2", "web@n3"]);
-    w
+fn three_node_world() -> TestCluster {
+    let mut world = TestCluster::new(&["n1", "n2", "n3"]);
+    world.add_resources(&["db", "ip", "web"]).add_order("db", "ip");
+    commit_spec_as_target(&mut world);
+    world.probe_all().add_running(&["db@n2", "web@n3"]);
+    world
 }
 
-fn core(name: &str, state: &State) -> Node {
-    let facts = super::restarts::facts();
-    let mut node = Node::new(Config { node: name.into(), incarnation: incarnation(name), facts, cores: 2 }, BEGAN);
-    node.step(BEGAN, 0, Event::Committed(Arc::new(state.clone())));
+fn start_node(name: &str, state: &State) -> Node {
+    let facts = super::restarts::join_facts();
+    let mut node =
+        Node::new(ReconcilerConfig { node: name.into(), incarnation: incarnation(name), facts, cores: 2 }, START);
+    node.step(START, 0, Event::Committed(Arc::new(state.clone())));
     node
 }
 
 /// n1 leads.
-fn leadership() -> Event {
+fn leadership_event() -> Event {
     let voters = ["n1", "n2", "n3"].map(NodeId::new).into();
     Event::Leadership(Leadership { is_self: true, term: 1, leader: Some("n1".into()), voters, ..Leadership::default() })
 }
 
 /// What a retired node does within a minute. `runs` has the services on its machine, and the first `fail` stops fail.
 /// Returns the successful stops and all other effects.
-fn live_on(
+fn run_retired_node(
     node: &mut Node,
-    why: Retirement,
-    runs: &mut BTreeSet<String>,
-    fail: &mut u32,
+    reason: RetirementReason,
+    running_services: &mut BTreeSet<String>,
+    failing_stops: &mut u32,
 ) -> (Vec<String>, Vec<Effect>) {
-    let (mut stops, mut others) = (Vec::new(), Vec::new());
-    let mut events = vec![Event::Retired(why)];
+    let (mut stops, mut other_effects) = (Vec::new(), Vec::new());
+    let mut events = vec![Event::Retired(reason)];
     for tick in 0..240 {
-        let effects = node.step_all(BEGAN + Duration::from_millis(tick * 250), 0, std::mem::take(&mut events));
+        let effects = node.step_all(START + Duration::from_millis(tick * 250), 0, std::mem::take(&mut events));
         events.push(Event::Tick);
         for effect in effects {
-            let Effect::Run { op, request } = effect else {
-                others.push(effect);
+            let Effect::RunAgent { op, request } = effect else {
+                other_effects.push(effect);
                 continue;
             };
             let name = request.instance.to_string();
             let status = match request.kind {
                 ActionKind::Probe | ActionKind::Monitor => {
-                    if runs.contains(&name) {
+                    if running_services.contains(&name) {
                         0
                     } else {
                         7
                     }
                 }
-                ActionKind::Stop if *fail > 0 => {
-                    *fail -= 1;
+                ActionKind::Stop if *failing_stops > 0 => {
+                    *failing_stops -= 1;
                     1
                 }
                 ActionKind::Stop => {
-                    runs.remove(&name);
+                    running_services.remove(&name);
                     stops.push(name);
                     0
                 }
                 other => panic!("{other:?} of {name}"),
             };
             let outcome =
-                Outcome { status: ExecStatus::Exited(status), output: String::new(), duration: Duration::ZERO };
-            events.push(Event::Finished { op, outcome });
+                AgentOutcome { status: ExecStatus::Exited(status), output: String::new(), duration: Duration::ZERO };
+            events.push(Event::OpFinished { op, outcome });
         }
     }
-    (stops, others)
+    (stops, other_effects)
 }
 
-fn ends(effects: &[Effect]) -> Vec<bool> {
-    let clean = |effect: &Effect| if let Effect::Exit { clean } = effect { Some(*clean) } else { None };
-    effects.iter().filter_map(clean).collect()
+fn exits(effects: &[Effect]) -> Vec<bool> {
+    let exit_is_clean = |effect: &Effect| if let Effect::Exit { clean } = effect { Some(*clean) } else { None };
+    effects.iter().filter_map(exit_is_clean).collect()
 }
 
 #[test]
-fn a_node_with_an_old_disk_stops_what_came_back_with_its_memory_and_ends() {
-    let mut node = core("n2", &world().state);
+fn node_with_an_old_disk_stops_restored_services_and_exits() {
+    let mut node = start_node("n2", &three_node_world().state);
     // `ip` was started after the copy of the disk was made, so the state does not know that it runs.
-    let mut runs = BTreeSet::from(["db".to_owned(), "ip".to_owned()]);
-    let (stops, others) = live_on(&mut node, Retirement::OldDisk, &mut runs, &mut 2);
+    let mut running_services = BTreeSet::from(["db".to_owned(), "ip".to_owned()]);
+    let (stops, other_effects) = run_retired_node(&mut node, RetirementReason::OldDisk, &mut running_services, &mut 2);
     assert_eq!(stops, ["ip", "db"], "in order, and again after a stop that failed");
-    assert_eq!(ends(&others), [false], "what the old state does not know may still run");
-    let acts = |effect: &&Effect| !matches!(effect, Effect::Exit { .. } | Effect::Note { .. } | Effect::Unwatch { .. });
-    assert_eq!(others.iter().find(acts).map(|effect| format!("{effect:?}")), None, "it proposes and pets nothing");
+    assert_eq!(exits(&other_effects), [false], "what the old state does not know may still run");
+    let is_action = |effect: &&Effect| {
+        !matches!(effect, Effect::Exit { .. } | Effect::Log { .. } | Effect::UnwatchProcesses { .. })
+    };
+    assert_eq!(
+        other_effects.iter().find(is_action).map(|effect| format!("{effect:?}")),
+        None,
+        "it proposes and pets nothing"
+    );
 }
 
 #[test]
-fn a_daemon_does_not_end_while_something_of_an_old_disk_still_runs() {
-    let mut runs = BTreeSet::from(["db".to_owned()]);
-    let mut node = core("n2", &world().state);
-    let (_, others) = live_on(&mut node, Retirement::OldDisk, &mut runs, &mut u32::MAX.clone());
-    assert_eq!((runs.len(), ends(&others)), (1, Vec::new()));
+fn node_with_an_old_disk_does_not_exit_while_a_service_runs() {
+    let mut running_services = BTreeSet::from(["db".to_owned()]);
+    let mut node = start_node("n2", &three_node_world().state);
+    let (_, other_effects) =
+        run_retired_node(&mut node, RetirementReason::OldDisk, &mut running_services, &mut u32::MAX.clone());
+    assert_eq!((running_services.len(), exits(&other_effects)), (1, Vec::new()));
 }
 
 #[test]
-fn a_leader_that_was_left_behind_stops_its_own_and_neither_leads_nor_fences() {
-    let mut w = world();
-    w.runs(&["ip@n1"]).suspect("n2").attempt("n2", 0, "n1");
-    let mut node = core("n1", &w.state);
-    node.step(BEGAN, 0, leadership());
-    let mut runs = BTreeSet::from(["ip".to_owned()]);
-    let (stops, others) = live_on(&mut node, Retirement::LeftBehind, &mut runs, &mut 0);
+fn leader_left_behind_stops_its_services_and_neither_leads_nor_fences() {
+    let mut world = three_node_world();
+    world.add_running(&["ip@n1"]).suspect("n2").add_fence_attempt("n2", 0, "n1");
+    let mut node = start_node("n1", &world.state);
+    node.step(START, 0, leadership_event());
+    let mut running_services = BTreeSet::from(["ip".to_owned()]);
+    let (stops, other_effects) =
+        run_retired_node(&mut node, RetirementReason::LeftBehind, &mut running_services, &mut 0);
     assert_eq!(stops, ["ip"]);
-    assert_eq!(ends(&others), [true]);
-    let acts =
+    assert_eq!(exits(&other_effects), [true]);
+    let is_action =
         |effect: &&Effect| matches!(effect, Effect::Propose { .. } | Effect::Fence { .. } | Effect::SwitchOn { .. });
-    assert_eq!(others.iter().find(acts).map(|effect| format!("{effect:?}")), None);
+    assert_eq!(other_effects.iter().find(is_action).map(|effect| format!("{effect:?}")), None);
 }
 
 #[test]
-fn a_node_that_says_that_its_disk_is_old_is_fenced_although_nothing_depended_on_it() {
-    let (mut state, mut commands) = (world().state, Vec::new());
+fn node_that_reports_an_old_disk_is_fenced_even_without_claims() {
+    let (mut state, mut commands) = (three_node_world().state, Vec::new());
     state.claims.retain(|key, _| key.node.as_str() != "n2");
-    let mut node = core("n1", &state);
+    let mut node = start_node("n1", &state);
     let boot = incarnation("n2").boot;
-    node.step(BEGAN, 0, Event::Reverted { node: "n2".into(), boot: "another".into(), why: "late".into() });
-    let mut events = vec![leadership(), Event::Reverted { node: "n2".into(), boot, why: "its disk is old".into() }];
+    node.step(START, 0, Event::DiskReverted { node: "n2".into(), boot: "another".into(), reason: "late".into() });
+    let mut events =
+        vec![leadership_event(), Event::DiskReverted { node: "n2".into(), boot, reason: "its disk is old".into() }];
     for tick in 0..40 {
-        for effect in node.step_all(BEGAN + Duration::from_millis(tick * 50), 1, std::mem::take(&mut events)) {
+        for effect in node.step_all(START + Duration::from_millis(tick * 50), 1, std::mem::take(&mut events)) {
             let Effect::Propose { id, commands: proposed, .. } = effect else { continue };
             let index = LogIndex(state.index.0 + 1);
             let (answers, _) = state.apply(index, &Entry { at_ms: 0, commands: proposed.clone() });
             commands.extend(proposed.into_iter().zip(answers.clone()));
             events.push(Event::Committed(Arc::new(state.clone())));
-            events.push(Event::Answered { id, result: Ok(Applied { index, answers }) });
+            events.push(Event::ProposalAnswered { id, result: Ok(Applied { index, answers }) });
         }
         events.push(Event::Tick);
     }
@@ -153,6 +163,7 @@ fn a_node_that_says_that_its_disk_is_old_is_fenced_although_nothing_depended_on_
     assert_eq!(condemned.map(|(_, answer)| answer.clone()).collect::<Vec<_>>(), [Ok(())], "once, and no other boot");
     assert_eq!(state.nodes["n2"].membership, Membership::Suspect);
     assert!(!state.is_probed(&"db".into(), &"n2".into()), "what it said counts no more");
-    let fences = |command: &Command| matches!(command, Command::FenceStart { node, .. } if node.as_str() == "n2");
-    assert!(commands.iter().any(|(command, answer)| fences(command) && answer.is_ok()), "{commands:#?}");
+    let is_fence_of_n2 =
+        |command: &Command| matches!(command, Command::FenceStart { node, .. } if node.as_str() == "n2");
+    assert!(commands.iter().any(|(command, answer)| is_fence_of_n2(command) && answer.is_ok()), "{commands:#?}");
 }

@@ -5,10 +5,13 @@ use crate::world::Sim;
 
 impl Sim {
     /// Checks a new leader that has this number of entries. All later entries are overwritten.
-    pub fn check_elected(&mut self, entries: usize) {
-        let committed = self.log.committed;
+    pub fn check_new_leader_log(&mut self, entries: usize) {
+        let committed = self.log.committed_len;
         if entries < committed {
-            self.violated(Invariant::Acknowledged, format!("{} committed entries are lost", committed - entries));
+            self.report_violation(
+                Invariant::Acknowledged,
+                format!("{} committed entries are lost", committed - entries),
+            );
         }
     }
 }

@@ -1,81 +1,100 @@
 //! Checks that every action has a claim that allows it, and that no new claim exceeds a limit, belongs to a burnt boot,
 //! or reuses an epoch.
 
-use super::{Act, Invariant};
+use super::{CheckedAction, Invariant};
 use crate::world::Sim;
 use hafen_model::ActionKind;
 use hafen_state::{Phase, State};
 
 impl Sim {
-    pub(super) fn check_claim(&mut self, act: &Act<'_>) {
-        let request = act.request;
-        match act.truth.claims.get(&act.key) {
-            Some(claim) if Some(claim.epoch) == request.epoch && claim.incarnation == act.incarnation => {}
+    pub(super) fn check_claim(&mut self, action: &CheckedAction<'_>) {
+        let request = action.request;
+        match action.committed_state.claims.get(&action.key) {
+            Some(claim) if Some(claim.epoch) == request.epoch && claim.incarnation == action.incarnation => {}
             // The node's lease has expired and the node released everything in time, so this second stop and the probe
             // after it do nothing.
-            _ if self.is_over(act) && matches!(request.kind, ActionKind::Stop | ActionKind::Probe) => return,
+            _ if self.is_lease_over(action) && matches!(request.kind, ActionKind::Stop | ActionKind::Probe) => return,
             // The claim has ended because of the node's own report, but the isolated node has not received the answer.
-            None if act.isolated && request.kind == ActionKind::Stop => return,
+            None if action.is_isolated && request.kind == ActionKind::Stop => return,
             // The host was wrongly reported as off, or the cluster continued without it. It stops its services once it
             // learns that.
-            _ if self.hosts[act.host].is_excused() => return,
-            other => return self.violated(Invariant::Claims, format!("{} without its claim: {other:?}", act.what)),
+            _ if self.hosts[action.host].is_exempt() => return,
+            other => {
+                return self.report_violation(
+                    Invariant::Claims,
+                    format!("{} without its claim: {other:?}", action.description),
+                );
+            }
         }
-        let phase = act.known.claims.get(&act.key).map(|claim| claim.phase);
-        let allowed = match request.kind {
+        let phase = action.local_state.claims.get(&action.key).map(|claim| claim.phase);
+        let is_allowed = match request.kind {
             // An isolated node may restart a service in place under its existing claim.
-            ActionKind::Start => phase == Some(Phase::Starting) || (act.isolated && phase == Some(Phase::Running)),
+            ActionKind::Start => {
+                phase == Some(Phase::Starting) || (action.is_isolated && phase == Some(Phase::Running))
+            }
             ActionKind::Promote => phase == Some(Phase::Promoting),
             ActionKind::Demote => phase == Some(Phase::Demoting),
             // A host that was left behind may learn that before the log has ended its claims.
             ActionKind::Stop => {
-                phase == Some(Phase::Stopping) || act.isolated || self.hosts[act.host].outcast.is_some()
+                phase == Some(Phase::Stopping) || action.is_isolated || self.hosts[action.host].exclusion.is_some()
             }
             ActionKind::Probe | ActionKind::Monitor => true,
             ActionKind::Notify => phase.is_some_and(|phase| phase != Phase::Stopping && phase != Phase::Starting),
             ActionKind::Reload => phase == Some(Phase::Reloading),
             ActionKind::MigrateTo => phase == Some(Phase::MigratingTo),
-            ActionKind::MigrateFrom => phase == Some(Phase::MigratingFrom) && act.known.has_left(&request.instance),
+            ActionKind::MigrateFrom => {
+                phase == Some(Phase::MigratingFrom) && action.local_state.has_source_sent(&request.instance)
+            }
         };
-        if !allowed {
-            self.violated(Invariant::Claims, format!("{} in phase {phase:?}", act.what));
+        if !is_allowed {
+            self.report_violation(Invariant::Claims, format!("{} in phase {phase:?}", action.description));
         }
-        let mine = |doing: &&crate::world::agents::Doing| {
-            doing.request.instance == request.instance && doing.request.epoch.is_some()
+        let is_same_instance = |running: &&crate::world::agents::RunningAction| {
+            running.request.instance == request.instance && running.request.epoch.is_some()
         };
-        if self.hosts[act.host].ops.values().any(|doing| mine(&doing)) {
-            self.violated(Invariant::Claims, format!("{} while another operation of it runs", act.what));
+        if self.hosts[action.host].running_actions.values().any(|running| is_same_instance(&running)) {
+            self.report_violation(
+                Invariant::Claims,
+                format!("{} while another operation of it runs", action.description),
+            );
         }
     }
 
-    fn is_over(&self, act: &Act<'_>) -> bool {
-        let node = act.truth.nodes.get(&act.key.node);
-        node.is_some_and(|node| node.lease_over.as_ref() == Some(&act.incarnation.boot))
+    fn is_lease_over(&self, action: &CheckedAction<'_>) -> bool {
+        let node = action.committed_state.nodes.get(&action.key.node);
+        node.is_some_and(|node| node.lease_expired_boot.as_ref() == Some(&action.incarnation.boot))
     }
 
     pub(super) fn check_grants(&mut self, before: &State, state: &State) {
         for (key, claim) in &state.claims {
-            let new = before.claims.get(key).is_none_or(|old| old.epoch != claim.epoch);
-            if !new {
+            let is_new = before.claims.get(key).is_none_or(|old| old.epoch != claim.epoch);
+            if !is_new {
                 continue;
             }
-            if !self.checks.epochs.insert(claim.epoch) {
-                self.violated(Invariant::Claims, format!("epoch {} of {key} was granted before", claim.epoch));
+            if !self.checker.granted_epochs.insert(claim.epoch) {
+                self.report_violation(Invariant::Claims, format!("epoch {} of {key} was granted before", claim.epoch));
             }
-            if !claim.found
-                && let Some(limit) = state.exceeded(&key.instance.resource)
+            if !claim.found_by_probe
+                && let Some(limit) = state.exceeded_limit(&key.instance.resource)
             {
-                self.violated(Invariant::Limits, format!("{key} was granted beyond the limit: {limit}"));
+                self.report_violation(Invariant::Limits, format!("{key} was granted beyond the limit: {limit}"));
             }
-            if state.nodes.get(&key.node).is_none_or(|node| node.burnt.contains(&claim.incarnation.boot)) {
-                self.violated(Invariant::Burnt, format!("{key} is claimed by a burnt boot"));
+            if state.nodes.get(&key.node).is_none_or(|node| node.fenced_boots.contains(&claim.incarnation.boot)) {
+                self.report_violation(Invariant::Burnt, format!("{key} is claimed by a burnt boot"));
             }
-            if !claim.found && state.open_attempt(&key.node).is_some() {
-                self.violated(Invariant::Claims, format!("{key} was granted although {} is being fenced", key.node));
+            if !claim.found_by_probe && state.open_attempt(&key.node).is_some() {
+                self.report_violation(
+                    Invariant::Claims,
+                    format!("{key} was granted although {} is being fenced", key.node),
+                );
             }
-            let assigned = state.assignment.get(&key.instance).is_some_and(|assignment| assignment.to.node == key.node);
-            if !claim.found && !assigned {
-                self.violated(Invariant::Claims, format!("{key} was granted although it is assigned elsewhere"));
+            let is_assigned =
+                state.assignment.get(&key.instance).is_some_and(|assignment| assignment.to.node == key.node);
+            if !claim.found_by_probe && !is_assigned {
+                self.report_violation(
+                    Invariant::Claims,
+                    format!("{key} was granted although it is assigned elsewhere"),
+                );
             }
         }
     }
@@ -83,19 +102,22 @@ impl Sim {
     /// Checks that a claim counts as running only after its start has ended.
     pub(super) fn check_started(&mut self, before: &State, state: &State) {
         for (key, claim) in state.claims.iter().filter(|(_, claim)| claim.phase == Phase::Running) {
-            let was = before.claims.get(key).filter(|old| old.epoch == claim.epoch);
-            if was.is_none_or(|old| old.phase != Phase::Starting) {
+            let previous_claim = before.claims.get(key).filter(|old| old.epoch == claim.epoch);
+            if previous_claim.is_none_or(|old| old.phase != Phase::Starting) {
                 continue;
             }
-            let host = self.host_of(&key.node);
-            let starts = self.hosts[host].ops.values().any(|doing| {
-                let request = &doing.request;
+            let host = self.host_index(&key.node);
+            let is_starting = self.hosts[host].running_actions.values().any(|running| {
+                let request = &running.request;
                 request.instance == key.instance
                     && request.kind == ActionKind::Start
                     && request.epoch == Some(claim.epoch)
             });
-            if starts {
-                self.violated(Invariant::Claims, format!("{key} counts as started, and its start is under way"));
+            if is_starting {
+                self.report_violation(
+                    Invariant::Claims,
+                    format!("{key} counts as started, and its start is under way"),
+                );
             }
         }
     }

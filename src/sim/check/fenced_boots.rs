@@ -1,29 +1,35 @@
 //! Checks burnt boots, which are boots that were proven off: such a boot starts nothing once it knows this, and it gets
 //! no claims.
 
-use super::{Act, Invariant};
+use super::{CheckedAction, Invariant};
 use crate::world::Sim;
 use hafen_model::ActionKind;
 use hafen_state::{Membership, State};
 
 impl Sim {
-    pub(super) fn check_burnt_act(&mut self, act: &Act<'_>) {
-        let boot = &act.incarnation.boot;
-        let knows = act.known.nodes.get(&act.key.node).is_some_and(|node| node.burnt.contains(boot));
-        let ends = matches!(act.request.kind, ActionKind::Stop | ActionKind::Demote);
-        if knows && !ends {
-            self.violated(Invariant::Burnt, format!("{} by {boot}, which knows that it was proven off", act.what));
+    pub(super) fn check_fenced_boot_action(&mut self, action: &CheckedAction<'_>) {
+        let boot = &action.incarnation.boot;
+        let knows_it_is_fenced =
+            action.local_state.nodes.get(&action.key.node).is_some_and(|node| node.fenced_boots.contains(boot));
+        let is_stop_or_demote = matches!(action.request.kind, ActionKind::Stop | ActionKind::Demote);
+        if knows_it_is_fenced && !is_stop_or_demote {
+            self.report_violation(
+                Invariant::Burnt,
+                format!("{} by {boot}, which knows that it was proven off", action.description),
+            );
         }
     }
 
     /// Checks that a burnt boot never becomes a member again.
-    pub(super) fn check_members(&mut self, state: &State) {
-        let member = |membership| matches!(membership, Membership::Online | Membership::Joining);
-        let back =
-            state.nodes.iter().find(|(_, node)| member(node.membership) && node.burnt.contains(&node.incarnation.boot));
-        if let Some((name, node)) = back {
-            let what = format!("{} of {name} was proven off, and is a member again", node.incarnation.boot);
-            self.violated(Invariant::Burnt, what);
+    pub(super) fn check_no_fenced_members(&mut self, state: &State) {
+        let is_member = |membership| matches!(membership, Membership::Online | Membership::Joining);
+        let rejoined = state
+            .nodes
+            .iter()
+            .find(|(_, node)| is_member(node.membership) && node.fenced_boots.contains(&node.incarnation.boot));
+        if let Some((name, node)) = rejoined {
+            let message = format!("{} of {name} was proven off, and is a member again", node.incarnation.boot);
+            self.report_violation(Invariant::Burnt, message);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Invariant;
 use crate::world::Sim;
-use hafen_model::{ActionKind, Reading};
+use hafen_model::{ActionKind, MonitorResult};
 use hafen_state::{Claim, ClaimKey, Command, Entry, FailureKind, Phase, Refusal, SECTIONS_LEVEL, State};
 
 impl Sim {
@@ -22,35 +22,39 @@ impl Sim {
         let reports =
             accepted.filter_map(|(command, _)| if let Command::Report(report) = command { Some(report) } else { None });
         for report in reports {
-            let (Some(was), Some(now)) = (before.claims.get(&report.key), state.claims.get(&report.key)) else {
+            let (Some(old_claim), Some(new_claim)) = (before.claims.get(&report.key), state.claims.get(&report.key))
+            else {
                 continue;
             };
-            let looked = matches!(report.action, ActionKind::Monitor | ActionKind::Probe);
-            let runs = looked && report.reading == Some(Reading::Running);
-            if was.phase == Phase::MigratingTo && runs && now.phase != Phase::Running {
+            let is_read_only = matches!(report.action, ActionKind::Monitor | ActionKind::Probe);
+            let is_running = is_read_only && report.reading == Some(MonitorResult::Running);
+            if old_claim.phase == Phase::MigratingTo && is_running && new_claim.phase != Phase::Running {
                 let text = format!("{} runs on after a move that failed, and is not left running", report.key);
-                self.violated(Invariant::Harmless, text);
+                self.report_violation(Invariant::Harmless, text);
             }
-            let elsewhere = |(key, claim): (&ClaimKey, &Claim)| key.node != report.key.node && claim.is_running();
-            let fenced = now.failure.as_ref().is_some_and(|failure| failure.fence);
-            let runs_on =
-                state.claims.iter().any(|(key, claim)| key.instance == report.key.instance && elsewhere((key, claim)));
-            if was.is_cleanup() && fenced && runs_on {
+            let is_running_elsewhere =
+                |(key, claim): (&ClaimKey, &Claim)| key.node != report.key.node && claim.is_running();
+            let requests_fencing = new_claim.failure.as_ref().is_some_and(|failure| failure.fence);
+            let runs_elsewhere = state
+                .claims
+                .iter()
+                .any(|(key, claim)| key.instance == report.key.instance && is_running_elsewhere((key, claim)));
+            if old_claim.is_migration_cleanup() && requests_fencing && runs_elsewhere {
                 let text = format!("{} is to be fenced for a move that failed", report.key.node);
-                self.violated(Invariant::Harmless, text);
+                self.report_violation(Invariant::Harmless, text);
             }
         }
     }
 
     /// Checks that an order to fence one boot of a node never fences another boot.
-    pub(super) fn check_orders(&mut self, before: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
+    pub(super) fn check_fence_targets_boot(&mut self, before: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
         for (command, _) in entry.commands.iter().zip(answers).filter(|(_, answer)| answer.is_ok()) {
             let Command::FenceBoot { node, boot, .. } = command else { continue };
-            let now = before.nodes.get(node).map(|node| &node.incarnation.boot);
-            if now.is_some_and(|now| now != boot) {
-                self.violated(
+            let current_boot = before.nodes.get(node).map(|node| &node.incarnation.boot);
+            if current_boot.is_some_and(|current_boot| current_boot != boot) {
+                self.report_violation(
                     Invariant::Harmless,
-                    format!("{node} is to be fenced for its boot {boot}, and runs {now:?}"),
+                    format!("{node} is to be fenced for its boot {boot}, and runs {current_boot:?}"),
                 );
             }
         }
@@ -58,18 +62,20 @@ impl Sim {
 
     /// Checks that a stop whose agent could not be run requests fencing only if the same claim had another failure
     /// before.
-    pub(super) fn check_harmless(&mut self, before: &State, state: &State) {
+    pub(super) fn check_exec_failure_fencing(&mut self, before: &State, state: &State) {
         for (key, claim) in &state.claims {
-            let asks = claim.failure.as_ref().is_some_and(|f| f.fence && f.kind == FailureKind::NotRun);
-            if !asks {
+            let requests_fencing =
+                claim.failure.as_ref().is_some_and(|failure| failure.fence && failure.kind == FailureKind::NotRun);
+            if !requests_fencing {
                 continue;
             }
             let old = before.claims.get(key).filter(|old| old.epoch == claim.epoch);
-            let failed =
-                old.and_then(|old| old.failure.as_ref()).is_some_and(|f| f.fence || f.kind != FailureKind::NotRun);
-            if !failed {
+            let had_failed = old
+                .and_then(|old| old.failure.as_ref())
+                .is_some_and(|failure| failure.fence || failure.kind != FailureKind::NotRun);
+            if !had_failed {
                 let text = format!("{} is to be fenced, since nothing could be run for {}", key.node, key.instance);
-                self.violated(Invariant::Harmless, text);
+                self.report_violation(Invariant::Harmless, text);
             }
         }
     }

@@ -26,7 +26,7 @@ mod replicas;
 mod trial;
 
 use super::world::Sim;
-use crate::world::agents::{Thing, thing_at};
+use crate::world::agents::{ServiceId, instance_service_id};
 use hafen_model::*;
 use hafen_reconcile::ProposalId;
 use hafen_state::port::{Applied, ProposeError};
@@ -95,169 +95,170 @@ impl fmt::Display for Invariant {
 /// A broken invariant, and when it was broken.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    pub at: u64,
+    pub at_ms: u64,
     pub invariant: Invariant,
-    pub what: String,
+    pub message: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} broken at {} ms: {}", self.invariant, self.at, self.what)
+        write!(f, "{} broken at {} ms: {}", self.invariant, self.at_ms, self.message)
     }
 }
 
 /// The memory of the checkers.
 #[derive(Debug, Clone, Default)]
-pub struct Checks {
+pub struct InvariantChecker {
     /// All epochs that were ever granted.
-    pub(super) epochs: BTreeSet<Epoch>,
+    pub(super) granted_epochs: BTreeSet<Epoch>,
     /// The releases that are in progress, by host and claim, with the index at which each was committed.
-    pub(super) releasing: BTreeMap<(usize, ClaimKey), (Epoch, Option<LogIndex>)>,
-    releases: BTreeMap<(usize, ProposalId), Vec<ClaimKey>>,
+    pub(super) pending_releases: BTreeMap<(usize, ClaimKey), (Epoch, Option<LogIndex>)>,
+    release_proposals: BTreeMap<(usize, ProposalId), Vec<ClaimKey>>,
     /// Things that ended without a request. The services that depend on them cannot know it yet.
-    pub(super) lost: BTreeSet<(usize, Thing)>,
+    pub(super) died_services: BTreeSet<(usize, ServiceId)>,
     /// The nodes that were ever notified before an operation, by resource and operation.
-    pub(super) told: BTreeMap<(ResourceId, ActionKind), BTreeSet<NodeId>>,
+    pub(super) notified_nodes: BTreeMap<(ResourceId, ActionKind), BTreeSet<NodeId>>,
     /// Since when each awake host has had no majority.
-    pub(super) alone: BTreeMap<usize, u64>,
+    pub(super) without_majority_since: BTreeMap<usize, u64>,
     /// When a leader wrote the entry that is now being applied.
-    pub written: u64,
+    pub entry_written_at: u64,
     /// The last second in which entries were refused, and their number in that second.
-    pub(super) refusals: (u64, u32),
+    pub(super) refusals_in_second: (u64, u32),
     /// How far the agreed time was ahead of the true time when a leader set it, ms.
-    pub(super) ahead: Option<i64>,
+    pub(super) agreed_time_offset_ms: Option<i64>,
     /// Things with a reload of unknown outcome. They may run with the old or the new parameters.
-    pub(super) half_reloaded: BTreeSet<(usize, Thing)>,
+    pub(super) uncertain_reloads: BTreeSet<(usize, ServiceId)>,
     /// Things whose stop, demotion or probe was made to fail on a host. Nobody can promise when such a thing is stopped
     /// there.
-    pub troubled: BTreeSet<(usize, Thing)>,
+    pub unreliable_stops: BTreeSet<(usize, ServiceId)>,
     /// The boot that was last fenced for a failed stop of each resource.
     fenced_for_stop: BTreeMap<ResourceId, (NodeId, BootId)>,
 }
 
-impl Checks {
-    pub fn proposed(&mut self, host: usize, id: ProposalId, commands: &[Command]) {
+impl InvariantChecker {
+    pub fn record_proposal(&mut self, host: usize, id: ProposalId, commands: &[Command]) {
         for command in commands {
             if let Command::Release { key, epoch, .. } = command {
-                self.releasing.insert((host, key.clone()), (*epoch, None));
-                self.releases.entry((host, id)).or_default().push(key.clone());
+                self.pending_releases.insert((host, key.clone()), (*epoch, None));
+                self.release_proposals.entry((host, id)).or_default().push(key.clone());
             }
         }
     }
 
-    pub fn answered(&mut self, host: usize, id: ProposalId, result: &Result<Applied, ProposeError>) {
-        let keys = self.releases.remove(&(host, id)).unwrap_or_default();
+    pub fn record_answer(&mut self, host: usize, id: ProposalId, result: &Result<Applied, ProposeError>) {
+        let keys = self.release_proposals.remove(&(host, id)).unwrap_or_default();
         for key in keys {
-            if let (Ok(applied), Some(entry)) = (result, self.releasing.get_mut(&(host, key))) {
+            if let (Ok(applied), Some(entry)) = (result, self.pending_releases.get_mut(&(host, key))) {
                 entry.1 = Some(applied.index);
             }
         }
     }
 
     /// Forgets the proposals of a daemon that has ended. They do not bind the next daemon.
-    pub fn forget(&mut self, host: usize) {
-        self.releasing.retain(|(other, _), _| *other != host);
-        self.releases.retain(|(other, _), _| *other != host);
-        self.alone.remove(&host);
+    pub fn forget_daemon(&mut self, host: usize) {
+        self.pending_releases.retain(|(other, _), _| *other != host);
+        self.release_proposals.retain(|(other, _), _| *other != host);
+        self.without_majority_since.remove(&host);
     }
 
     /// Notes a reload that failed, or whose outcome is unknown.
-    pub fn half_reloaded(&mut self, host: usize, thing: &Thing) {
-        self.half_reloaded.insert((host, Arc::clone(thing)));
+    pub fn record_uncertain_reload(&mut self, host: usize, service_id: &ServiceId) {
+        self.uncertain_reloads.insert((host, Arc::clone(service_id)));
     }
     /// Notes that a thing moved to another host while it ran.
-    pub fn moved(&mut self, from: usize, to: usize, thing: &Thing) {
-        self.half_reloaded.remove(&(to, Arc::clone(thing)));
-        if self.half_reloaded.remove(&(from, Arc::clone(thing))) {
-            self.half_reloaded(to, thing);
+    pub fn record_migration(&mut self, from: usize, to: usize, service_id: &ServiceId) {
+        self.uncertain_reloads.remove(&(to, Arc::clone(service_id)));
+        if self.uncertain_reloads.remove(&(from, Arc::clone(service_id))) {
+            self.record_uncertain_reload(to, service_id);
         }
     }
     /// Notes that a machine lost its power, and with it everything that ran there.
-    pub fn crashed(&mut self, host: usize) {
-        self.half_reloaded.retain(|(other, _)| *other != host);
-        self.troubled.retain(|(other, _)| *other != host);
+    pub fn record_crash(&mut self, host: usize) {
+        self.uncertain_reloads.retain(|(other, _)| *other != host);
+        self.unreliable_stops.retain(|(other, _)| *other != host);
     }
 
-    pub fn stopped(&mut self, host: usize, thing: &Thing) {
-        self.lost.remove(&(host, Arc::clone(thing)));
+    pub fn record_stop(&mut self, host: usize, service_id: &ServiceId) {
+        self.died_services.remove(&(host, Arc::clone(service_id)));
     }
     /// Notes that a thing starts again. At this point, all nodes that matter know that it had ended.
-    pub fn runs_again(&mut self, thing: &Thing) {
-        self.lost.retain(|(_, lost)| lost != thing);
+    pub fn record_restart(&mut self, service_id: &ServiceId) {
+        self.died_services.retain(|(_, died)| died != service_id);
     }
-    pub fn died(&mut self, host: usize, thing: &Thing) {
-        self.lost.insert((host, Arc::clone(thing)));
+    pub fn record_death(&mut self, host: usize, service_id: &ServiceId) {
+        self.died_services.insert((host, Arc::clone(service_id)));
     }
 }
 
 /// An action that an agent is about to run.
-pub(super) struct Act<'a> {
+pub(super) struct CheckedAction<'a> {
     pub host: usize,
     pub request: &'a AgentRequest,
     pub key: ClaimKey,
     /// The committed state; `known` is the part of it that this node has received.
-    pub truth: Arc<State>,
-    pub known: Arc<State>,
+    pub committed_state: Arc<State>,
+    pub local_state: Arc<State>,
     /// The state in which this action was granted, or `truth` if there is no claim.
-    pub granted: Arc<State>,
+    pub state_at_grant: Arc<State>,
     pub incarnation: Incarnation,
-    pub isolated: bool,
-    pub what: String,
+    pub is_isolated: bool,
+    pub description: String,
 }
 
-impl Act<'_> {
-    pub fn thing(&self) -> Thing {
-        thing_at(&self.request.instance, &self.request.definition)
+impl CheckedAction<'_> {
+    pub fn service_id(&self) -> ServiceId {
+        instance_service_id(&self.request.instance, &self.request.definition)
     }
 }
 
 impl Sim {
     /// Runs the checks for an action under a claim, before its agent runs.
-    pub fn check_run(&mut self, host: usize, request: &AgentRequest) {
+    pub fn check_action(&mut self, host: usize, request: &AgentRequest) {
         let Some(epoch) = request.epoch else { return };
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let key = ClaimKey { instance: request.instance.clone(), node: self.hosts[host].name.clone() };
-        let truth = self.newest();
-        let granted = truth.claims.get(&key).and_then(|claim| self.states.get(claim.changed_at.0 as usize));
-        let act = Act {
+        let committed_state = self.newest_state();
+        let state_at_grant =
+            committed_state.claims.get(&key).and_then(|claim| self.states.get(claim.changed_at.0 as usize));
+        let action = CheckedAction {
             host,
             request,
-            what: format!("{} of {key} with epoch {epoch}", request.kind),
+            description: format!("{} of {key} with epoch {epoch}", request.kind),
             key,
-            truth: Arc::clone(truth),
-            granted: Arc::clone(granted.unwrap_or(truth)),
-            known: Arc::clone(&self.states[daemon.seen]),
+            committed_state: Arc::clone(committed_state),
+            state_at_grant: Arc::clone(state_at_grant.unwrap_or(committed_state)),
+            local_state: Arc::clone(&self.states[daemon.state_index]),
             incarnation: daemon.incarnation.clone(),
-            isolated: daemon.node.is_isolated(),
+            is_isolated: daemon.node.is_isolated(),
         };
-        self.check_burnt_act(&act);
-        self.check_claim(&act);
-        self.check_release(&act);
-        self.check_pinned(&act);
-        self.check_quorum_act(&act);
-        self.check_data(host, request);
+        self.check_fenced_boot_action(&action);
+        self.check_claim(&action);
+        self.check_release(&action);
+        self.check_pinned_parameters(&action);
+        self.check_action_has_quorum(&action);
+        self.check_replica_data(host, request);
         self.check_stop_files(host, request);
-        if !act.isolated {
-            self.check_told(&act);
+        if !action.is_isolated {
+            self.check_notified(&action);
         }
         match request.kind {
             ActionKind::Start => {
-                self.check_start_limit(&act);
-                self.check_start_order(&act);
+                self.check_start_limit(&action);
+                self.check_start_order(&action);
                 // For a clone, other services wait for its promotion and not for its start.
                 if request.definition.clone.is_none() {
-                    self.checks.runs_again(&act.thing());
+                    self.checker.record_restart(&action.service_id());
                 }
-                self.checks.half_reloaded.remove(&(host, act.thing()));
+                self.checker.uncertain_reloads.remove(&(host, action.service_id()));
             }
             ActionKind::Promote => {
-                self.check_promote_limit(&act);
-                self.checks.runs_again(&act.thing());
+                self.check_promote_limit(&action);
+                self.checker.record_restart(&action.service_id());
             }
             ActionKind::Stop | ActionKind::Demote => {
-                self.check_stop_order(&act);
-                if act.isolated {
-                    self.checks.died(host, &act.thing());
+                self.check_stop_order(&action);
+                if action.is_isolated {
+                    self.checker.record_death(host, &action.service_id());
                 }
             }
             ActionKind::Probe
@@ -270,27 +271,27 @@ impl Sim {
     }
 
     /// Runs the checks for an applied entry, before any node receives the new state.
-    pub fn check_commit(&mut self, state: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
-        let before = Arc::clone(self.newest());
-        self.check_refused(&before, state, entry, answers);
+    pub fn check_applied_entry(&mut self, state: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
+        let before = Arc::clone(self.newest_state());
+        self.check_refusal_changes_nothing(&before, state, entry, answers);
         self.check_grants(&before, state);
-        self.check_ended(&before, state);
+        self.check_ended_claims(&before, state);
         self.check_proven_off(state);
-        self.check_members(state);
+        self.check_no_fenced_members(state);
         self.check_clock(&before, state);
         self.check_leader(&before, entry, answers);
         self.check_trial(&before, state, entry, answers);
         self.check_suspicions(&before, state);
         self.check_started(&before, state);
-        self.check_clean_slate(&before, state);
-        self.check_harmless(&before, state);
-        self.check_orders(&before, entry, answers);
+        self.check_failures_cleared(&before, state);
+        self.check_exec_failure_fencing(&before, state);
+        self.check_fence_targets_boot(&before, entry, answers);
         self.check_failed_moves(&before, state, entry, answers);
         self.check_overrides_follow(&before, state);
         for (command, _) in entry.commands.iter().zip(answers).filter(|(_, answer)| answer.is_ok()) {
-            self.check_judgement(&before, command);
+            self.check_trial_decision(&before, command);
             self.check_failed_stops(&before, command);
-            self.note_data_decision(command);
+            self.apply_data_decision(command);
         }
     }
 }

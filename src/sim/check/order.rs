@@ -1,116 +1,131 @@
 //! Checks the order of services: a service starts after the services that it needs, and stops before them.
 
-use super::{Act, Invariant};
+use super::{CheckedAction, Invariant};
 use crate::world::Sim;
-use crate::world::agents::thing_of;
+use crate::world::agents::resource_service_id;
 use hafen_model::{ActionKind, OrderAction, OrderStrength, ResourceId, Role, Spec};
 use hafen_state::{Claim, ClaimKey, Membership, Phase};
 use std::fmt;
 
 /// A condition that must hold before another resource starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct First {
+struct StartPrerequisite {
     resource: ResourceId,
     /// True: a copy of the resource must be promoted. False: the resource must run, and it is no clone.
-    promoted: bool,
+    must_be_promoted: bool,
 }
 
-impl fmt::Display for First {
+impl fmt::Display for StartPrerequisite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.resource, if self.promoted { "is promoted nowhere" } else { "does not run" })
+        write!(f, "{} {}", self.resource, if self.must_be_promoted { "is promoted nowhere" } else { "does not run" })
     }
 }
 
 /// The conditions for the start of a resource: the earlier members of its group run, and the first resources of its
 /// required orders run or are promoted. Does not check orders on the start of a clone: such a start waits for a copy on
 /// the same node, or for all copies.
-fn before(spec: &Spec, resource: &ResourceId) -> Vec<First> {
-    let mut firsts: Vec<First> = Vec::new();
+fn start_prerequisites(spec: &Spec, resource: &ResourceId) -> Vec<StartPrerequisite> {
+    let mut prerequisites: Vec<StartPrerequisite> = Vec::new();
     for group in spec.groups.values() {
-        if let Some(place) = group.members.iter().position(|member| member == resource) {
-            let members = group.members[..place].iter().cloned();
-            firsts.extend(members.map(|resource| First { resource, promoted: false }));
+        if let Some(index) = group.members.iter().position(|member| member == resource) {
+            let members = group.members[..index].iter().cloned();
+            prerequisites.extend(members.map(|resource| StartPrerequisite { resource, must_be_promoted: false }));
         }
     }
     for order in spec.orders.values() {
-        let starts =
+        let orders_this_start =
             order.then.action == OrderAction::Start && spec.primitives_of(&order.then.resource).contains(&resource);
-        let required = order.strength == OrderStrength::Required && order.or.is_empty();
-        let promoted = order.first.action == OrderAction::Promote;
-        if starts && required && (promoted || order.first.action == OrderAction::Start) {
-            let all = spec.primitives_of(&order.first.resource).into_iter().cloned();
-            firsts.extend(all.map(|resource| First { resource, promoted }));
+        let is_required = order.strength == OrderStrength::Required && order.alternatives.is_empty();
+        let must_be_promoted = order.first.action == OrderAction::Promote;
+        if orders_this_start && is_required && (must_be_promoted || order.first.action == OrderAction::Start) {
+            let primitives = spec.primitives_of(&order.first.resource).into_iter().cloned();
+            prerequisites.extend(primitives.map(|resource| StartPrerequisite { resource, must_be_promoted }));
         }
     }
-    let known = |first: &First| spec.resources.contains_key(&first.resource);
-    firsts.retain(|first| known(first) && (first.promoted || spec.clone_of(&first.resource).is_none()));
-    firsts
+    let is_in_spec = |prerequisite: &StartPrerequisite| spec.resources.contains_key(&prerequisite.resource);
+    prerequisites.retain(|prerequisite| {
+        is_in_spec(prerequisite) && (prerequisite.must_be_promoted || spec.clone_of(&prerequisite.resource).is_none())
+    });
+    prerequisites
 }
 
 impl Sim {
-    fn is_there(&self, spec: &Spec, first: &First) -> bool {
-        let Some(described) = spec.resources.get(&first.resource) else { return true };
-        let thing = thing_of(&first.resource, described);
-        let there = self.hosts.iter().filter_map(|host| host.services.get(&thing));
-        self.checks.lost.iter().any(|(_, lost)| *lost == thing)
-            || there.into_iter().any(|service| service.promoted || !first.promoted)
+    fn is_prerequisite_met(&self, spec: &Spec, prerequisite: &StartPrerequisite) -> bool {
+        let Some(document) = spec.resources.get(&prerequisite.resource) else { return true };
+        let service_id = resource_service_id(&prerequisite.resource, document);
+        let running = self.hosts.iter().filter_map(|host| host.services.get(&service_id));
+        self.checker.died_services.iter().any(|(_, died)| *died == service_id)
+            || running.into_iter().any(|service| service.promoted || !prerequisite.must_be_promoted)
     }
 
-    pub(super) fn check_start_order(&mut self, act: &Act<'_>) {
-        let Some(spec) = act.known.spec() else { return };
+    pub(super) fn check_start_order(&mut self, action: &CheckedAction<'_>) {
+        let Some(spec) = action.local_state.spec() else { return };
         // A node without a quorum may restart a service in place, and cannot ask other nodes whether the needed
         // services run.
-        if act.isolated {
+        if action.is_isolated {
             return;
         }
-        for first in before(spec, &act.request.instance.resource) {
-            if !self.is_there(spec, &first) {
-                self.violated(Invariant::Order, format!("{} although {first}", act.what));
+        for prerequisite in start_prerequisites(spec, &action.request.instance.resource) {
+            if !self.is_prerequisite_met(spec, &prerequisite) {
+                self.report_violation(Invariant::Order, format!("{} although {prerequisite}", action.description));
             }
         }
     }
 
     /// Checks the order for a stop or a demotion. Without a quorum, only services on the same host count, as far as the
     /// host knows them.
-    pub(super) fn check_stop_order(&mut self, act: &Act<'_>) {
-        let state = if act.isolated { &act.known } else { &act.truth };
+    pub(super) fn check_stop_order(&mut self, action: &CheckedAction<'_>) {
+        let state = if action.is_isolated { &action.local_state } else { &action.committed_state };
         let Some(spec) = state.spec() else { return };
-        let resource = &act.request.instance.resource;
-        let promoted = self.hosts[act.host].services.get(&act.thing()).is_some_and(|service| service.promoted);
+        let resource = &action.request.instance.resource;
+        let is_promoted =
+            self.hosts[action.host].services.get(&action.service_id()).is_some_and(|service| service.promoted);
         // Another node has taken the resource over, and may have failed to run it since. This action only ends it at its
         // previous place.
-        let goes_on = |(key, claim): (&ClaimKey, &Claim)| {
-            let there = matches!(claim.phase, Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading);
-            key.node != act.key.node && there && (!promoted || claim.role == Role::Promoted)
+        let is_taken_over = |(key, claim): (&ClaimKey, &Claim)| {
+            let is_active =
+                matches!(claim.phase, Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading);
+            key.node != action.key.node && is_active && (!is_promoted || claim.role == Role::Promoted)
         };
-        if !act.isolated && state.claims_of(resource).any(goes_on) {
+        if !action.is_isolated && state.claims_of(resource).any(is_taken_over) {
             return;
         }
         // The log has granted this action under a previous target, whose orders may have been different.
-        let granted_at = state.claims.get(&act.key).map(|claim| claim.changed_at);
-        if granted_at.zip(state.target.as_ref()).is_some_and(|(granted, target)| granted < target.accepted_at) {
+        let granted_at = state.claims.get(&action.key).map(|claim| claim.changed_at);
+        if granted_at
+            .zip(state.target.as_ref())
+            .is_some_and(|(granted_index, target)| granted_index < target.accepted_at)
+        {
             return;
         }
-        let runs_on = act.request.kind == ActionKind::Demote;
-        let ends = |first: &First| &first.resource == resource && if first.promoted { promoted } else { !runs_on };
-        for then in spec.resources.keys().filter(|then| before(spec, then).iter().any(ends)) {
-            let needs = state.claims_of(then).find(|(key, claim)| {
-                let other = self.host_of(&key.node);
-                let thing = thing_of(then, &spec.resources[then]);
+        let is_demote = action.request.kind == ActionKind::Demote;
+        let is_ended_by_action = |prerequisite: &StartPrerequisite| {
+            &prerequisite.resource == resource && if prerequisite.must_be_promoted { is_promoted } else { !is_demote }
+        };
+        for dependent in spec
+            .resources
+            .keys()
+            .filter(|dependent| start_prerequisites(spec, dependent).iter().any(is_ended_by_action))
+        {
+            let dependent_claim = state.claims_of(dependent).find(|(key, claim)| {
+                let claim_host = self.host_index(&key.node);
+                let service_id = resource_service_id(dependent, &spec.resources[dependent]);
                 // The order is not guaranteed for a service that an admin has started by hand after its stop.
-                let service = self.hosts[other].services.get(&thing);
-                let alive = self.hosts[other].up && service.is_some_and(|service| !service.is_nobodys());
-                let online = act.isolated || state.nodes[&key.node].membership == Membership::Online;
+                let service = self.hosts[claim_host].services.get(&service_id);
+                let is_alive =
+                    self.hosts[claim_host].is_up && service.is_some_and(|service| !service.is_outside_control());
+                let is_online = action.is_isolated || state.nodes[&key.node].membership == Membership::Online;
                 // Only check claims on the same node: this node may not know yet what the log has just granted to
                 // another one.
-                let settled = claim.phase == Phase::Running && claim.failure.is_none() && other == act.host;
+                let is_running_here =
+                    claim.phase == Phase::Running && claim.failure.is_none() && claim_host == action.host;
                 // Ignore services that were started before this order existed.
-                let ordered = claim.after.iter().any(|first| &first.resource == resource);
-                alive && online && settled && ordered
+                let is_ordered = claim.after.iter().any(|prerequisite| &prerequisite.resource == resource);
+                is_alive && is_online && is_running_here && is_ordered
             });
-            if let Some((key, _)) = needs {
-                let what = format!("{} although {key} still needs it", act.what);
-                return self.violated(Invariant::Order, what);
+            if let Some((key, _)) = dependent_claim {
+                let message = format!("{} although {key} still needs it", action.description);
+                return self.report_violation(Invariant::Order, message);
             }
         }
     }

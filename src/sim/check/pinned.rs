@@ -1,36 +1,50 @@
 //! Checks that a claim keeps its definition: a service is monitored, demoted and stopped with the parameters with which
 //! it was started.
 
-use super::{Act, Invariant};
+use super::{CheckedAction, Invariant};
 use crate::world::Sim;
 use hafen_model::ActionKind;
 use hafen_state::{Phase, State};
 
 impl Sim {
-    pub(super) fn check_pinned(&mut self, act: &Act<'_>) {
-        let request = act.request;
+    pub(super) fn check_pinned_parameters(&mut self, action: &CheckedAction<'_>) {
+        let request = action.request;
         if request.kind == ActionKind::Reload {
             self.stats.reloads += 1;
-            let wanted = act.truth.reloading(&act.key).map(|definition| &definition.resource.params);
-            if wanted != Some(&request.definition.resource.params) {
-                self.violated(Invariant::Pinned, format!("{} with other parameters than were committed", act.what));
+            let committed_params =
+                action.committed_state.reloading_definition(&action.key).map(|definition| &definition.resource.params);
+            if committed_params != Some(&request.definition.resource.params) {
+                self.report_violation(
+                    Invariant::Pinned,
+                    format!("{} with other parameters than were committed", action.description),
+                );
             }
             return;
         }
-        let thing = act.thing();
-        let Some(service) = self.hosts[act.host].services.get(&thing) else { return };
+        let service_id = action.service_id();
+        let Some(service) = self.hosts[action.host].services.get(&service_id) else { return };
         // After a failed reload, the service may have the old or the new parameters. The same holds until the end of a
         // reload is reported.
-        let reloading = |state: &State| state.claims.get(&act.key).is_some_and(|claim| claim.phase == Phase::Reloading);
-        let half = self.checks.half_reloaded.contains(&(act.host, thing));
-        let reloads = half || reloading(&act.truth) || reloading(&act.known);
+        let is_reloading =
+            |state: &State| state.claims.get(&action.key).is_some_and(|claim| claim.phase == Phase::Reloading);
+        let is_reload_uncertain = self.checker.uncertain_reloads.contains(&(action.host, service_id));
+        let may_have_reloaded =
+            is_reload_uncertain || is_reloading(&action.committed_state) || is_reloading(&action.local_state);
         // A service that was found running is monitored with the current parameters from git.
-        let found = act.known.claims.get(&act.key).is_some_and(|claim| claim.found);
-        let same = service.params.resource.params == request.definition.resource.params;
+        let was_found_running = action.local_state.claims.get(&action.key).is_some_and(|claim| claim.found_by_probe);
+        let has_same_params = service.definition.resource.params == request.definition.resource.params;
         // The cluster does not know the parameters of a service that an admin moved by hand.
-        let unknown = service.is_nobodys() || service.moved.is_some();
-        if !same && !found && !unknown && !reloads && request.kind != ActionKind::Start {
-            self.violated(Invariant::Pinned, format!("{} with other parameters than it was started with", act.what));
+        let are_params_unknown = service.is_outside_control() || service.moved_by_hand_at.is_some();
+        if !has_same_params
+            && !was_found_running
+            && !are_params_unknown
+            && !may_have_reloaded
+            && request.kind != ActionKind::Start
+        {
+            self.report_violation(
+                Invariant::Pinned,
+                format!("{} with other parameters than it was started with", action.description),
+            );
         }
     }
 }

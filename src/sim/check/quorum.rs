@@ -1,87 +1,92 @@
 //! Checks nodes without a quorum: they begin nothing new, and stop in time the services that need a quorum.
 
-use super::{Act, Invariant};
+use super::{CheckedAction, Invariant};
 use crate::world::Sim;
-use crate::world::agents::Service;
+use crate::world::agents::RunningService;
 use hafen_model::{ActionKind, QuorumLoss};
 use hafen_state::OverrideKind;
 
 /// The time in which a node without a majority must stop the services that need one, ms. It covers the detection, and
 /// stops of three seconds each for three services that depend on each other.
-const STOPPED_WITHIN: u64 = 14_000;
+const STOP_DEADLINE_MS: u64 = 14_000;
 
 impl Sim {
-    pub(super) fn check_quorum_act(&mut self, act: &Act<'_>) {
-        let kind = act.request.kind;
-        let migrates = matches!(kind, ActionKind::MigrateTo | ActionKind::MigrateFrom);
-        let begins = migrates || matches!(kind, ActionKind::Promote | ActionKind::Reload);
-        if act.isolated && begins {
-            self.violated(Invariant::Quorum, format!("{} without a quorum", act.what));
+    pub(super) fn check_action_has_quorum(&mut self, action: &CheckedAction<'_>) {
+        let kind = action.request.kind;
+        let is_migration = matches!(kind, ActionKind::MigrateTo | ActionKind::MigrateFrom);
+        let needs_quorum = is_migration || matches!(kind, ActionKind::Promote | ActionKind::Reload);
+        if action.is_isolated && needs_quorum {
+            self.report_violation(Invariant::Quorum, format!("{} without a quorum", action.description));
         }
     }
 
     /// Checks all hosts without a majority. Called once per heartbeat interval.
-    pub fn check_alone(&mut self) {
+    pub fn check_isolated_hosts(&mut self) {
         for host in 0..self.hosts.len() {
-            if !self.awake(host) || !self.hosts[host].votes || self.hears_majority(host) {
-                self.checks.alone.remove(&host);
+            if !self.is_awake(host) || !self.hosts[host].is_voter || self.hears_majority(host) {
+                self.checker.without_majority_since.remove(&host);
                 continue;
             }
-            let joined = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
-                let known = self.states[daemon.seen].nodes.get(&self.hosts[host].name);
-                known.is_some_and(|node| node.incarnation == daemon.incarnation)
+            let has_joined = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
+                let own_node = self.states[daemon.state_index].nodes.get(&self.hosts[host].name);
+                own_node.is_some_and(|node| node.incarnation == daemon.incarnation)
             });
-            if !joined {
+            if !has_joined {
                 // A daemon touches no service before it has joined, so the time counts from its join.
-                self.checks.alone.insert(host, self.now);
+                self.checker.without_majority_since.insert(host, self.now);
                 continue;
             }
-            let since = *self.checks.alone.entry(host).or_insert(self.now);
-            self.hosts[host].excuse_moved(since);
-            let hands_off = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
-                let overrides = &self.states[daemon.seen].overrides;
-                overrides.values().any(|o| matches!(o.kind, OverrideKind::Maintenance))
+            let since = *self.checker.without_majority_since.entry(host).or_insert(self.now);
+            self.hosts[host].exempt_recently_moved(since);
+            let in_maintenance = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
+                let overrides = &self.states[daemon.state_index].overrides;
+                overrides.values().any(|entry| matches!(entry.kind, OverrideKind::Maintenance))
             });
-            if hands_off {
+            if in_maintenance {
                 // During maintenance a daemon stops nothing, so the time counts from when it learns of the end.
-                self.checks.alone.insert(host, self.now);
+                self.checker.without_majority_since.insert(host, self.now);
                 continue;
             }
-            if self.now - since <= STOPPED_WITHIN || self.hosts[host].is_excused() {
+            if self.now - since <= STOP_DEADLINE_MS || self.hosts[host].is_exempt() {
                 continue;
             }
             let machine = &self.hosts[host];
-            let loss = |service: &Service| service.params.resource.quorum_loss;
+            let quorum_loss_of = |service: &RunningService| service.definition.resource.quorum_loss;
             // If one service keeps running without a quorum, the others may stay too, because it may need them.
-            if machine.services.values().any(|service| loss(service) != QuorumLoss::Stop) || self.holds_on(host) {
+            if machine.services.values().any(|service| quorum_loss_of(service) != QuorumLoss::Stop)
+                || self.has_claim_without_quorum(host)
+            {
                 continue;
             }
-            let keeps = machine.services.iter().find(|(_, service)| !service.is_nobodys());
+            let still_running = machine.services.iter().find(|(_, service)| !service.is_outside_control());
             // A daemon that started a short time ago has not had enough time to stop everything.
-            let failed = machine.daemon.as_ref().is_some_and(|daemon| self.now - daemon.started < STOPPED_WITHIN);
-            let trouble = self.checks.troubled.iter().any(|(other, _)| *other == host);
-            if let Some((thing, _)) = keeps.filter(|_| !failed && !trouble) {
-                let what = format!("{thing} runs on n{} after {} ms without a quorum", host + 1, self.now - since);
-                self.violated(Invariant::Quorum, what);
+            let is_daemon_new =
+                machine.daemon.as_ref().is_some_and(|daemon| self.now - daemon.started_at < STOP_DEADLINE_MS);
+            let has_unreliable_stop = self.checker.unreliable_stops.iter().any(|(other, _)| *other == host);
+            if let Some((service_id, _)) = still_running.filter(|_| !is_daemon_new && !has_unreliable_stop) {
+                let message =
+                    format!("{service_id} runs on n{} after {} ms without a quorum", host + 1, self.now - since);
+                self.report_violation(Invariant::Quorum, message);
             }
         }
     }
 
     fn hears_majority(&self, host: usize) -> bool {
-        let voters = (0..self.hosts.len()).filter(|other| self.hosts[*other].votes).count();
-        let heard = |other: &usize| {
-            self.hosts[*other].votes && (*other == host || (self.beats_reach(*other, host) && self.awake(*other)))
+        let voter_count = (0..self.hosts.len()).filter(|other| self.hosts[*other].is_voter).count();
+        let is_heard = |other: &usize| {
+            self.hosts[*other].is_voter
+                && (*other == host || (self.heartbeats_reach(*other, host) && self.is_awake(*other)))
         };
-        (0..self.hosts.len()).filter(heard).count() > voters / 2
+        (0..self.hosts.len()).filter(is_heard).count() > voter_count / 2
     }
 
     /// Whether a host knows of an own claim on a resource that keeps running without a quorum.
-    fn holds_on(&self, host: usize) -> bool {
+    fn has_claim_without_quorum(&self, host: usize) -> bool {
         let machine = &self.hosts[host];
         let Some(daemon) = &machine.daemon else { return false };
-        let known = &self.states[daemon.seen];
-        known.claims_on(&machine.name).any(|(_, claim)| {
-            let definition = known.definitions.get(&claim.definition);
+        let local_state = &self.states[daemon.state_index];
+        local_state.claims_on(&machine.name).any(|(_, claim)| {
+            let definition = local_state.definitions.get(&claim.definition);
             definition.is_some_and(|definition| definition.resource.quorum_loss != QuorumLoss::Stop)
         })
     }

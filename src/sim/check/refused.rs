@@ -5,10 +5,10 @@ use crate::world::Sim;
 use hafen_state::{Entry, Refusal, State};
 
 /// More refused entries than this in one second mean that a node proposes in a loop.
-const REFUSALS: u32 = 40;
+const MAX_REFUSALS_PER_SECOND: u32 = 40;
 
 impl Sim {
-    pub(super) fn check_refused(
+    pub(super) fn check_refusal_changes_nothing(
         &mut self,
         before: &State,
         state: &State,
@@ -16,23 +16,26 @@ impl Sim {
         answers: &[Result<(), Refusal>],
     ) {
         if !answers.is_empty() && answers.iter().all(Result::is_err) {
-            self.check_refusals();
+            self.check_refusal_rate();
             let unchanged = State { index: before.index, ..state.clone() };
             if unchanged != *before {
-                let what = format!("refused commands changed the state: {:?}", entry.commands);
-                self.violated(Invariant::Refused, what);
+                let message = format!("refused commands changed the state: {:?}", entry.commands);
+                self.report_violation(Invariant::Refused, message);
             }
         }
     }
 
     /// Checks how often commands are refused. A node must retry a refused command at growing intervals, because each
     /// attempt costs a log entry.
-    fn check_refusals(&mut self) {
+    fn check_refusal_rate(&mut self) {
         let second = self.now / 1_000;
-        let (last, count) = self.checks.refusals;
-        self.checks.refusals = (second, if last == second { count + 1 } else { 1 });
-        if self.checks.refusals.1 > REFUSALS {
-            self.violated(Invariant::Rest, format!("{REFUSALS} entries were refused within a second"));
+        let (last_second, count) = self.checker.refusals_in_second;
+        self.checker.refusals_in_second = (second, if last_second == second { count + 1 } else { 1 });
+        if self.checker.refusals_in_second.1 > MAX_REFUSALS_PER_SECOND {
+            self.report_violation(
+                Invariant::Rest,
+                format!("{MAX_REFUSALS_PER_SECOND} entries were refused within a second"),
+            );
         }
     }
 }

@@ -1,17 +1,21 @@
 //! Checks that a node which has proposed a release runs nothing under that claim until it knows the outcome.
 
-use super::{Act, Invariant};
+use super::{CheckedAction, Invariant};
 use crate::world::Sim;
 
 impl Sim {
-    pub(super) fn check_release(&mut self, act: &Act<'_>) {
-        let mine = (act.host, act.key.clone());
-        let Some((released, index)) = self.checks.releasing.get(&mine).cloned() else { return };
-        let known_since = index.is_some_and(|index| act.known.index >= index);
-        let over = act.known.claims.get(&act.key).is_none_or(|claim| claim.epoch != released);
-        if !known_since && !over {
-            return self.violated(Invariant::Release, format!("{} while its release is under way", act.what));
+    pub(super) fn check_release(&mut self, action: &CheckedAction<'_>) {
+        let release_key = (action.host, action.key.clone());
+        let Some((released_epoch, index)) = self.checker.pending_releases.get(&release_key).cloned() else { return };
+        let knows_outcome = index.is_some_and(|index| action.local_state.index >= index);
+        let has_claim_ended =
+            action.local_state.claims.get(&action.key).is_none_or(|claim| claim.epoch != released_epoch);
+        if !knows_outcome && !has_claim_ended {
+            return self.report_violation(
+                Invariant::Release,
+                format!("{} while its release is under way", action.description),
+            );
         }
-        self.checks.releasing.remove(&mine);
+        self.checker.pending_releases.remove(&release_key);
     }
 }

@@ -14,29 +14,33 @@ impl Sim {
         entry: &Entry,
         answers: &[Result<(), Refusal>],
     ) {
-        let revision = |state: &State| state.target.as_ref().map(|target| target.revision.clone());
-        let (was, is) = (revision(before), revision(state));
-        if was == is {
+        let revision_of = |state: &State| state.target.as_ref().map(|target| target.revision.clone());
+        let (old_revision, new_revision) = (revision_of(before), revision_of(state));
+        if old_revision == new_revision {
             return;
         }
-        let done = |wanted: fn(&Command) -> bool| {
-            entry.commands.iter().zip(answers).any(|(command, answer)| answer.is_ok() && wanted(command))
+        let was_accepted = |matches: fn(&Command) -> bool| {
+            entry.commands.iter().zip(answers).any(|(command, answer)| answer.is_ok() && matches(command))
         };
-        let by_leader = done(|command| matches!(command, Command::Overdue { .. }));
-        let by_hand = done(|command| matches!(command, Command::Rollback { .. }));
-        let pushed = done(|command| matches!(command, Command::SetTarget { .. }));
-        let good = before.last_good.as_ref().map(|target| target.revision.clone());
-        let what = match (pushed, by_leader || by_hand) {
+        let rolled_back_by_leader = was_accepted(|command| matches!(command, Command::Overdue { .. }));
+        let rolled_back_by_hand = was_accepted(|command| matches!(command, Command::Rollback { .. }));
+        let was_pushed = was_accepted(|command| matches!(command, Command::SetTarget { .. }));
+        let last_good = before.last_good.as_ref().map(|target| target.revision.clone());
+        let message = match (was_pushed, rolled_back_by_leader || rolled_back_by_hand) {
             (false, false) => "the target changed, and nobody asked for it".to_owned(),
-            (false, true) if is != good => format!("returned to {is:?}, and {good:?} was good"),
-            (false, true) if by_leader && matches!(before.rollout.trial, Trial::Passed { .. } | Trial::Off) => {
-                format!("{was:?} was returned from although it was good")
+            (false, true) if new_revision != last_good => {
+                format!("returned to {new_revision:?}, and {last_good:?} was good")
             }
-            (true, false) if state.spec().is_some_and(|spec| state.rollout.hold_on(spec).is_some()) => {
-                format!("{is:?} is followed although it is held")
+            (false, true)
+                if rolled_back_by_leader && matches!(before.rollout.trial, Trial::Passed { .. } | Trial::Off) =>
+            {
+                format!("{old_revision:?} was returned from although it was good")
+            }
+            (true, false) if state.spec().is_some_and(|spec| state.rollout.matching_hold(spec).is_some()) => {
+                format!("{new_revision:?} is followed although it is held")
             }
             (false | true, _) => return,
         };
-        self.violated(Invariant::Trial, what);
+        self.report_violation(Invariant::Trial, message);
     }
 }

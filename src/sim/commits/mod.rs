@@ -4,34 +4,34 @@
 #[cfg(test)]
 mod tests;
 
-use super::build::Builder;
+use super::build::SimSpecBuilder;
 use super::check::Invariant;
 use super::faults::Fault;
 use super::rng::Rng;
-use super::schedule::{CLUSTERS, FIRST, Planned, Schedule, fault, operations_of};
+use super::schedule::{CLUSTER_COUNT, FIRST_FAULT_MS, PlannedFault, Schedule, random_fault, shorten_timeouts};
 use super::world::Sim;
-use crate::world::agents::thing_of;
-use hafen_files::{facts, survey};
+use crate::world::agents::resource_service_id;
+use hafen_files::{analyze_file_sets, template_facts};
 use hafen_model::*;
-use hafen_plan::{Allowed, Proposal, check_target};
-use hafen_state::{Command, OverrideKind, Scope};
+use hafen_plan::{TargetProposal, WaivedChecks, check_target};
+use hafen_state::{Command, OverrideKind, OverrideScope};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of different clusters of this kind.
-const KINDS: u64 = 12;
+const CLUSTER_VARIANTS: u64 = 12;
 /// By this time, ms, the database has a primary and a replica that is in sync.
-const IN_SYNC: u64 = FIRST + 2_500;
+const IN_SYNC_BY_MS: u64 = FIRST_FAULT_MS + 2_500;
 /// The services of the cluster, by the parameter that they keep under every name.
-const DATABASE: &str = "/run/pg";
-const MEMBERS: [&str; 2] = ["/run/app", "/run/vip"];
-const LONER: &str = "/run/cron";
-const LONER_CONF: &str = "/etc/cron.conf";
+const DATABASE_ID: &str = "/run/pg";
+const GROUP_MEMBER_IDS: [&str; 2] = ["/run/app", "/run/vip"];
+const STANDALONE_ID: &str = "/run/cron";
+const STANDALONE_CONF: &str = "/etc/cron.conf";
 
 /// One change in a commit. Each one toggles, so that any number of them can follow each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum ManifestChange {
     RenameDatabase,
     RenameClone,
     RenameGroup,
@@ -48,7 +48,7 @@ pub enum Change {
     AddServices,
 }
 
-impl Change {
+impl ManifestChange {
     const ALL: [Self; 11] = [
         Self::RenameDatabase,
         Self::RenameClone,
@@ -66,233 +66,287 @@ impl Change {
 
 /// The manifests: what every commit keeps, and which changes are in effect.
 #[derive(Debug, Clone)]
-pub struct Manifests {
+pub struct SimManifests {
     base: Spec,
-    changes: Vec<Change>,
+    changes: Vec<ManifestChange>,
     /// The changes that were in effect before the last commit.
-    previous: Vec<Change>,
+    previous_changes: Vec<ManifestChange>,
 }
 
-impl Manifests {
+impl SimManifests {
     fn new(spec: &Spec) -> Self {
         let mut base = spec.clone();
         (base.resources, base.groups, base.clones, base.locations, base.files) = Default::default();
-        Self { base, changes: Vec::new(), previous: Vec::new() }
+        Self { base, changes: Vec::new(), previous_changes: Vec::new() }
     }
 
-    fn has(&self, change: Change) -> bool {
-        self.changes.iter().filter(|made| **made == change).count() % 2 == 1
+    fn is_in_effect(&self, change: ManifestChange) -> bool {
+        self.changes.iter().filter(|applied| **applied == change).count() % 2 == 1
     }
 
-    fn name(&self, change: Change, names: [&'static str; 2]) -> &'static str {
-        names[usize::from(self.has(change))]
+    fn current_name(&self, change: ManifestChange, names: [&'static str; 2]) -> &'static str {
+        names[usize::from(self.is_in_effect(change))]
     }
 
     fn spec(&self) -> Spec {
-        let mut b = Builder { spec: self.base.clone() };
-        let app = self.name(Change::RenameMember, ["app", "store"]);
-        add(&mut b, app, MEMBERS[0]).params.insert("size".into(), self.name(Change::Parameters, ["1", "2"]).into());
-        add(&mut b, "vip", MEMBERS[1]);
-        let members = if self.has(Change::Regroup) { vec![app] } else { vec![app, "vip"] };
-        b.group(self.name(Change::RenameGroup, ["shop", "market"]), &members);
-        if !self.has(Change::RemoveLoner) {
-            add(&mut b, self.name(Change::RenameLoner, ["cron", "jobs"]), LONER);
+        let mut builder = SimSpecBuilder { spec: self.base.clone() };
+        let app = self.current_name(ManifestChange::RenameMember, ["app", "store"]);
+        add_resource(&mut builder, app, GROUP_MEMBER_IDS[0])
+            .params
+            .insert("size".into(), self.current_name(ManifestChange::Parameters, ["1", "2"]).into());
+        add_resource(&mut builder, "vip", GROUP_MEMBER_IDS[1]);
+        let members = if self.is_in_effect(ManifestChange::Regroup) { vec![app] } else { vec![app, "vip"] };
+        builder.group(self.current_name(ManifestChange::RenameGroup, ["shop", "market"]), &members);
+        if !self.is_in_effect(ManifestChange::RemoveLoner) {
+            add_resource(&mut builder, self.current_name(ManifestChange::RenameLoner, ["cron", "jobs"]), STANDALONE_ID);
         }
-        for name in ["extra1", "extra2", "extra3"].into_iter().filter(|_| self.has(Change::AddServices)) {
-            add(&mut b, name, &format!("/run/{name}"));
+        for name in
+            ["extra1", "extra2", "extra3"].into_iter().filter(|_| self.is_in_effect(ManifestChange::AddServices))
+        {
+            add_resource(&mut builder, name, &format!("/run/{name}"));
         }
-        if !self.has(Change::RemoveDatabase) {
-            self.add_database(&mut b);
+        if !self.is_in_effect(ManifestChange::RemoveDatabase) {
+            self.add_database(&mut builder);
         }
-        b.spec.files = Arc::new(self.files(&b.spec));
-        b.spec
+        builder.spec.files = Arc::new(self.file_sets(&builder.spec));
+        builder.spec
     }
 
     /// The `promoteIf` and `rejoin` of the database, and a Files document with the configuration of the lone service.
-    fn files(&self, spec: &Spec) -> FileSets {
-        let mut all = facts(spec, &BTreeMap::new());
+    fn file_sets(&self, spec: &Spec) -> FileSets {
+        let mut sets = template_facts(spec, &BTreeMap::new());
         for (name, resource) in &spec.resources {
-            let homes = all.services[name].homes.iter().map(|node| (node.clone(), Vec::new())).collect();
-            let thing = thing_of(name, resource);
-            if *thing == *DATABASE && !self.has(Change::DropPromoteIf) {
+            let eligible_nodes =
+                sets.services[name].eligible_nodes.iter().map(|node| (node.clone(), Vec::new())).collect();
+            let service_id = resource_service_id(name, resource);
+            if *service_id == *DATABASE_ID && !self.is_in_effect(ManifestChange::DropPromoteIf) {
                 let (promote_if, rejoin) = (Some(vec!["in-sync".into()]), Some(vec!["rejoin".into()]));
-                all.sets
-                    .insert(name.into(), FileSet { promotable: true, promote_if, rejoin, homes, ..FileSet::default() });
-            } else if *thing == *LONER {
-                all.templates.insert("conf".into(), format!("pid=/run/{name}.pid\n"));
+                sets.sets.insert(
+                    name.into(),
+                    FileSet { promotable: true, promote_if, rejoin, eligible_nodes, ..FileSet::default() },
+                );
+            } else if *service_id == *STANDALONE_ID {
+                sets.templates.insert("conf".into(), format!("pid=/run/{name}.pid\n"));
                 let files =
-                    [(LONER_CONF.into(), FileSource { template: "conf".into(), ..FileSource::default() })].into();
-                let (parts, service) = (vec![FilePart { files, ..FilePart::default() }], Some(name.clone()));
-                let set = FileSet { parts, service, homes, on_change: OnChange::Ignore, ..FileSet::default() };
-                all.sets.insert(SetId::Files(format!("{name}-conf")), set);
+                    [(STANDALONE_CONF.into(), FileSource { template: "conf".into(), ..FileSource::default() })].into();
+                let (parts, service) = (vec![FileSetPart { files, ..FileSetPart::default() }], Some(name.clone()));
+                let set = FileSet { parts, service, eligible_nodes, on_change: OnChange::Ignore, ..FileSet::default() };
+                sets.sets.insert(FileSetId::Files(format!("{name}-conf")), set);
             }
         }
-        assert!(survey(&mut all).values().all(Result::is_ok), "the template is right");
-        if all.is_empty() { FileSets::default() } else { all }
+        assert!(analyze_file_sets(&mut sets).values().all(Result::is_ok), "the template is right");
+        if sets.is_empty() { FileSets::default() } else { sets }
     }
 
-    fn add_database(&self, b: &mut Builder) {
-        let (name, pair) =
-            (self.name(Change::RenameDatabase, ["pg", "orders"]), self.name(Change::RenameClone, ["pgs", "pair"]));
-        add(b, name, DATABASE).agent = AgentRef::Ocf { provider: "test".into(), name: "Db".into() };
-        let clone = b.cloned(pair, name);
+    fn add_database(&self, builder: &mut SimSpecBuilder) {
+        let (name, clone_name) = (
+            self.current_name(ManifestChange::RenameDatabase, ["pg", "orders"]),
+            self.current_name(ManifestChange::RenameClone, ["pgs", "pair"]),
+        );
+        add_resource(builder, name, DATABASE_ID).agent = AgentRef::Ocf { provider: "test".into(), name: "Db".into() };
+        let clone = builder.add_clone(clone_name, name);
         (clone.max, clone.promotable) = (Some(2), Some(Promotable { max: 1, per_node: 1 }));
-        let on =
-            |nodes: &[&str]| Location::new(pair, NodeSelector::Names(nodes.iter().map(|it| (*it).into()).collect()));
-        let role =
-            Location { role: Some(Role::Promoted), strength: Strength::Preferred, weight: 10, ..on(&["n1", "n2"]) };
-        let first = Location { weight: 5, nodes: on(&["n1"]).nodes, ..role.clone() };
-        b.spec.locations = [("nodes".into(), on(&["n1", "n2"])), ("role".into(), role), ("first".into(), first)].into();
+        let location_on = |nodes: &[&str]| {
+            Location::new(clone_name, NodeSelector::Names(nodes.iter().map(|node| (*node).into()).collect()))
+        };
+        let promoted_location = Location {
+            role: Some(Role::Promoted),
+            strength: Strength::Preferred,
+            weight: 10,
+            ..location_on(&["n1", "n2"])
+        };
+        let preferred_primary = Location { weight: 5, nodes: location_on(&["n1"]).nodes, ..promoted_location.clone() };
+        builder.spec.locations = [
+            ("nodes".into(), location_on(&["n1", "n2"])),
+            ("role".into(), promoted_location),
+            ("first".into(), preferred_primary),
+        ]
+        .into();
     }
 }
 
-fn add<'b>(b: &'b mut Builder, name: &str, thing: &str) -> &'b mut Resource {
-    let resource = b.resource(name);
-    resource.params.insert("state".into(), thing.into());
-    operations_of(resource);
+fn add_resource<'b>(builder: &'b mut SimSpecBuilder, name: &str, service_id: &str) -> &'b mut Resource {
+    let resource = builder.resource(name);
+    resource.params.insert("state".into(), service_id.into());
+    shorten_timeouts(resource);
     resource
 }
 
-fn cluster(kind: u64) -> Spec {
+fn cluster_spec(variant: u64) -> Spec {
     let names = ["n1", "n2", "n3", "n4", "n5"];
-    let mut base = Builder::new(&names[..if kind.is_multiple_of(3) { 5 } else { 3 }]).spec;
+    let mut base = SimSpecBuilder::new(&names[..if variant.is_multiple_of(3) { 5 } else { 3 }]).spec;
     (base.cluster.fencing.timeout, base.cluster.fencing.max_fences) = (Duration::from_secs(5), 10);
     base.cluster.max_removals = 2;
     for device in base.devices.values_mut() {
         device.check = Duration::from_secs(5);
     }
-    if kind % 2 == 1 {
-        let (deadline, stable) = (Duration::from_secs(2 + kind / 2), Duration::from_secs(1));
-        base.cluster.confirmation = Some(Confirmation { deadline, stable, by: ConfirmedBy::Health });
+    if variant % 2 == 1 {
+        let (deadline, stable) = (Duration::from_secs(2 + variant / 2), Duration::from_secs(1));
+        base.cluster.confirmation = Some(CommitConfirmation { deadline, stable, by: ConfirmedBy::Health });
     }
-    Manifests::new(&base).spec()
+    SimManifests::new(&base).spec()
 }
 
-pub fn schedule(seed: u64) -> Schedule {
+pub fn commit_schedule(seed: u64) -> Schedule {
     let mut rng = Rng::new(seed);
-    let kind = rng.range(0, KINDS);
-    let (spec, levels) = (cluster(kind), BTreeMap::new());
-    let (mut at, mut faults) = (IN_SYNC, Vec::new());
+    let variant = rng.range(0, CLUSTER_VARIANTS);
+    let (spec, levels) = (cluster_spec(variant), BTreeMap::new());
+    let (mut at, mut faults) = (IN_SYNC_BY_MS, Vec::new());
     for _ in 0..rng.range(1, 6) {
         at += rng.range(50, 3_000);
-        for (after, fault) in episode(&spec, &mut rng) {
-            faults.push(Planned { at: at + after, fault });
+        for (delay_ms, fault) in random_episode(&spec, &mut rng) {
+            faults.push(PlannedFault { at_ms: at + delay_ms, fault });
         }
     }
-    Schedule { seed, cluster: 3 * CLUSTERS + kind, early: false, spec, levels, faults }
+    Schedule {
+        seed,
+        cluster_id: 3 * CLUSTER_COUNT + variant,
+        has_early_faults: false,
+        spec,
+        feature_levels: levels,
+        faults,
+    }
 }
 
-fn commit(rng: &mut Rng) -> Fault {
-    Fault::Commit((0..rng.range(1, 4)).map(|_| *rng.pick(&Change::ALL)).collect())
+fn random_commit(rng: &mut Rng) -> Fault {
+    Fault::Commit((0..rng.range(1, 4)).map(|_| *rng.pick(&ManifestChange::ALL)).collect())
 }
 
 /// A few faults that belong together, each with its delay in ms.
-fn episode(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
-    let (hosts, soon) = (spec.nodes.len(), rng.range(100, 4_000));
+fn random_episode(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
+    let (host_count, delay) = (spec.nodes.len(), rng.range(100, 4_000));
     let resource = ResourceId::new(*rng.pick(&["pg", "pgs", "shop", "app", "vip", "cron"]));
-    let wish = |scope, kind, rng: &mut Rng| Fault::Wish { scope, kind, ms: rng.range(3_000, 14_000) };
+    let override_fault = |scope, override_kind, rng: &mut Rng| Fault::Override {
+        scope,
+        kind: override_kind,
+        duration_ms: rng.range(3_000, 14_000),
+    };
     match rng.range(0, 12) {
-        0 | 1 => lose_primary(hosts, rng),
-        2 => vec![(0, wish(Scope::Resource(resource), OverrideKind::Maintenance, rng)), (soon, commit(rng))],
-        3 => vec![(0, wish(Scope::Resource(resource), OverrideKind::Stop, rng)), (soon, commit(rng))],
-        4 => vec![(0, wish(Scope::Cluster, OverrideKind::Maintenance, rng)), (soon, commit(rng))],
-        5 => vec![(0, commit(rng)), (soon, if rng.one_in(2) { Fault::Revert } else { Fault::Rollback })],
+        0 | 1 => primary_loss_episode(host_count, rng),
+        2 => vec![
+            (0, override_fault(OverrideScope::Resource(resource), OverrideKind::Maintenance, rng)),
+            (delay, random_commit(rng)),
+        ],
+        3 => vec![
+            (0, override_fault(OverrideScope::Resource(resource), OverrideKind::Stop, rng)),
+            (delay, random_commit(rng)),
+        ],
+        4 => vec![
+            (0, override_fault(OverrideScope::Cluster, OverrideKind::Maintenance, rng)),
+            (delay, random_commit(rng)),
+        ],
+        5 => vec![(0, random_commit(rng)), (delay, if rng.one_in(2) { Fault::Revert } else { Fault::Rollback })],
         6 => {
-            let broken = Fault::BrokenAgent { resource: "app".into(), stops: false, ms: rng.range(8_000, 14_000) };
-            let other = *rng.pick(&Change::ALL);
-            vec![(0, broken), (50, Fault::Commit(vec![Change::Parameters, other]))]
+            let broken_agent = Fault::BrokenAgent {
+                resource: "app".into(),
+                all_actions: false,
+                duration_ms: rng.range(8_000, 14_000),
+            };
+            let other = *rng.pick(&ManifestChange::ALL);
+            vec![(0, broken_agent), (50, Fault::Commit(vec![ManifestChange::Parameters, other]))]
         }
         7 => {
             let ms = rng.range(4_000, 14_000);
-            let broken = |name: &str| Fault::BrokenAgent { resource: name.into(), stops: true, ms };
-            vec![(0, broken("cron")), (soon, broken(rng.pick::<&str>(&["cron", "app"])))]
+            let broken_agent =
+                |name: &str| Fault::BrokenAgent { resource: name.into(), all_actions: true, duration_ms: ms };
+            vec![(0, broken_agent("cron")), (delay, broken_agent(rng.pick::<&str>(&["cron", "app"])))]
         }
-        8 => vec![(0, commit(rng))],
-        _ => match fault(spec, &BTreeMap::new(), hosts, rng) {
+        8 => vec![(0, random_commit(rng))],
+        _ => match random_fault(spec, &BTreeMap::new(), host_count, rng) {
             // These change the manifests of other clusters.
-            Fault::PushParams { .. } | Fault::PushMax => vec![(0, commit(rng))],
+            Fault::PushParams { .. } | Fault::PushHigherCloneMax => vec![(0, random_commit(rng))],
             other => vec![(0, other)],
         },
     }
 }
 
 /// A replica falls behind in one of several ways. Then the primary is lost, or a commit stops it.
-fn lose_primary(hosts: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
-    let long = rng.range(1_000, 22_000);
-    let ms = long + rng.range(3_000, 8_000);
+fn primary_loss_episode(host_count: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
+    let lag_ms = rng.range(1_000, 22_000);
+    let ms = lag_ms + rng.range(3_000, 8_000);
     let mut faults = match rng.range(0, 5) {
-        0 => vec![(0, Fault::Cut { host: 0, other: 1, both: true, ms })],
+        0 => vec![(0, Fault::LinkCut { host: 0, other: 1, both_directions: true, duration_ms: ms })],
         1 => vec![
-            (0, Fault::Alone { host: 1, ms: long }),
-            (0, Fault::Device { host: 1, mode: crate::world::agents::Mode::Fails, ms: long }),
+            (0, Fault::Isolated { host: 1, duration_ms: lag_ms }),
+            (0, Fault::DeviceMisbehaves { host: 1, mode: crate::world::agents::Behavior::Fails, duration_ms: lag_ms }),
         ],
-        2 => vec![(0, Fault::Commit(vec![Change::DropPromoteIf])), (long, Fault::Commit(vec![Change::DropPromoteIf]))],
+        2 => vec![
+            (0, Fault::Commit(vec![ManifestChange::DropPromoteIf])),
+            (lag_ms, Fault::Commit(vec![ManifestChange::DropPromoteIf])),
+        ],
         3 => vec![(0, Fault::Move { resource: "pgs".into(), host: 1 })],
         _ => Vec::new(),
     };
-    faults.push((rng.range(0, 2_000), Fault::Lags { ms, hangs: rng.one_in(3) }));
-    let back = rng.range(3_000, 12_000);
-    let end = match rng.range(0, 6) {
-        0 => Fault::Commit(vec![Change::RenameDatabase]),
-        1 => Fault::DiesWithDevice { host: rng.below(hosts.min(2)), ms: back },
-        2 => Fault::Dies { resource: "pg".into() },
-        _ => Fault::PrimaryPowerCut { back },
+    faults.push((rng.range(0, 2_000), Fault::ReplicasLag { duration_ms: ms, hangs: rng.one_in(3) }));
+    let downtime_ms = rng.range(3_000, 12_000);
+    let primary_loss = match rng.range(0, 6) {
+        0 => Fault::Commit(vec![ManifestChange::RenameDatabase]),
+        1 => Fault::PowerCutWithDevices { host: rng.index_below(host_count.min(2)), duration_ms: downtime_ms },
+        2 => Fault::ServiceDies { resource: "pg".into() },
+        _ => Fault::PrimaryPowerCut { duration_ms: downtime_ms },
     };
-    faults.push((long + rng.range(50, 1_500), end));
+    faults.push((lag_ms + rng.range(50, 1_500), primary_loss));
     if rng.one_in(2) {
-        faults.push((long + rng.range(3_000, 6_000), Fault::AcceptLoss));
+        faults.push((lag_ms + rng.range(3_000, 6_000), Fault::AcceptLoss));
     }
     faults
 }
 
 impl Sim {
     /// Pushes a commit with these changes.
-    pub fn commit_changes(&mut self, changes: &[Change]) {
-        let mut next = self.manifests.clone().unwrap_or_else(|| Manifests::new(&self.spec));
-        next.previous.clone_from(&next.changes);
+    pub fn commit_changes(&mut self, changes: &[ManifestChange]) {
+        let mut next = self.manifests.clone().unwrap_or_else(|| SimManifests::new(&self.spec));
+        next.previous_changes.clone_from(&next.changes);
         next.changes.extend(changes);
         self.push_manifests(next);
     }
 
     /// Pushes a commit that undoes the last one.
-    pub fn revert(&mut self) {
+    pub fn revert_last_commit(&mut self) {
         let Some(mut next) = self.manifests.clone() else { return };
-        std::mem::swap(&mut next.changes, &mut next.previous);
+        std::mem::swap(&mut next.changes, &mut next.previous_changes);
         self.push_manifests(next);
     }
 
     /// The operator gives up a commit that the cluster refuses.
-    fn push_manifests(&mut self, next: Manifests) {
+    fn push_manifests(&mut self, next: SimManifests) {
         let spec = next.spec();
-        if self.passes_gate(&spec) {
+        if self.passes_target_check(&spec) {
             (self.spec, self.manifests) = (spec, Some(next));
             self.push();
         }
     }
 
-    fn passes_gate(&mut self, spec: &Spec) -> bool {
-        let proposal = Proposal { spec, allowed: Allowed { held: false, ..Allowed::ALL }, via: None, now_ms: 0 };
-        let answer = check_target(proposal, self.newest());
+    fn passes_target_check(&mut self, spec: &Spec) -> bool {
+        let proposal = TargetProposal {
+            spec,
+            waived: WaivedChecks { held_revision: false, ..WaivedChecks::ALL },
+            proposer: None,
+            now_ms: 0,
+        };
+        let answer = check_target(proposal, self.newest_state());
         if let Err(refusal) = &answer {
-            self.told(|| format!("it is refused: {refusal}"));
+            self.trace_notable(|| format!("it is refused: {refusal}"));
         }
         answer.is_ok()
     }
 
     /// An operator runs `hafen rollback`.
     pub fn roll_back(&mut self) {
-        let state = Arc::clone(self.newest());
-        let (Some(target), Some(good)) = (&state.target, state.last_good_spec()) else { return };
-        if self.passes_gate(good) {
+        let state = Arc::clone(self.newest_state());
+        let (Some(target), Some(last_good)) = (&state.target, state.last_good_spec()) else { return };
+        if self.passes_target_check(last_good) {
             let (from, by, reason) = (target.revision.clone(), "ann".into(), "a test".into());
-            _ = self.operator(vec![Command::Rollback { from, by, reason }]);
+            _ = self.submit_as_operator(vec![Command::Rollback { from, by, reason }]);
         }
     }
 
     /// Gives up commits that were accepted one by one, but that the log refuses together because one of them got lost.
     pub fn drop_refused_commits(&mut self) {
-        let state = Arc::clone(self.newest());
-        if let Some(spec) = state.spec().filter(|_| self.manifests.is_some() && state.renames(&self.spec).is_err()) {
+        let state = Arc::clone(self.newest_state());
+        if let Some(spec) =
+            state.spec().filter(|_| self.manifests.is_some() && state.detect_renames(&self.spec).is_err())
+        {
             self.spec = Spec::clone(spec);
         }
     }
@@ -300,24 +354,30 @@ impl Sim {
     /// Checks that the lone service is stopped with the configuration that it was started with.
     pub fn check_stop_files(&mut self, host: usize, request: &AgentRequest) {
         let resource = &request.instance.resource;
-        if *thing_of(resource, &request.definition.resource) != *LONER {
+        if *resource_service_id(resource, &request.definition.resource) != *STANDALONE_ID {
             return;
         }
         let machine = &mut self.hosts[host];
-        let there = machine.disk.memory.read(LONER_CONF);
-        let runs = machine.services.get(LONER).is_some_and(|service| !service.is_nobodys());
+        let on_disk = machine.disk.memory.read_by_prefix(STANDALONE_CONF);
+        let is_running = machine.services.get(STANDALONE_ID).is_some_and(|service| !service.is_outside_control());
         match request.kind {
-            ActionKind::Start if !runs => _ = machine.disk.read.insert(resource.clone(), there),
-            ActionKind::Stop if runs && machine.disk.read.get(resource).is_some_and(|read| *read != there) => {
-                self.violated(Invariant::Files, format!("{resource} is stopped on n{} with {there:?}", host + 1));
+            ActionKind::Start if !is_running => _ = machine.disk.last_read.insert(resource.clone(), on_disk),
+            ActionKind::Stop
+                if is_running
+                    && machine.disk.last_read.get(resource).is_some_and(|read_at_start| *read_at_start != on_disk) =>
+            {
+                self.report_violation(
+                    Invariant::Files,
+                    format!("{resource} is stopped on n{} with {on_disk:?}", host + 1),
+                );
             }
             _ => {}
         }
     }
 
     /// The thing that a resource of the first commit runs, whatever it is called by now.
-    pub fn first_thing(&self, name: &ResourceId) -> Option<crate::world::agents::Thing> {
-        let first = Manifests::new(&self.spec).spec();
-        first.resources.get(name).map(|resource| thing_of(name, resource))
+    pub fn original_service_id(&self, name: &ResourceId) -> Option<crate::world::agents::ServiceId> {
+        let first_spec = SimManifests::new(&self.spec).spec();
+        first_spec.resources.get(name).map(|resource| resource_service_id(name, resource))
     }
 }

@@ -1,159 +1,175 @@
 //! Stories about replicas, renames and rollbacks, and that a commit does what its plan says.
 
 use super::*;
-use crate::world::agents::Mode;
+use crate::world::agents::Behavior;
 use hafen_plan::{PredictedKind, predict};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{ClaimKey, State};
 
 /// Kinds of clusters with three nodes: without and with the automatic rollback.
-const PLAIN: u64 = 2;
-const ON_TRIAL: u64 = 5;
+const WITHOUT_ROLLBACK: u64 = 2;
+const WITH_ROLLBACK: u64 = 5;
 
-fn at_rest(kind: u64) -> Sim {
-    let (spec, levels) = (cluster(kind), BTreeMap::new());
-    let mut sim = Sim::new(&Schedule { seed: 1, cluster: kind, early: false, spec, levels, faults: Vec::new() });
-    until(&mut sim, |sim| sim.unsettled().is_none() && is_in_sync(sim, "n2"));
-    wait(&mut sim, 1_000);
-    assert_eq!(primary(&sim), Some(0));
+fn converged_sim(variant: u64) -> Sim {
+    let (spec, levels) = (cluster_spec(variant), BTreeMap::new());
+    let mut sim = Sim::new(&Schedule {
+        seed: 1,
+        cluster_id: variant,
+        has_early_faults: false,
+        spec,
+        feature_levels: levels,
+        faults: Vec::new(),
+    });
+    run_until_condition(&mut sim, |sim| sim.convergence_problem().is_none() && is_in_sync(sim, "n2"));
+    run_for(&mut sim, 1_000);
+    assert_eq!(primary_host(&sim), Some(0));
     sim
 }
 
 #[track_caller]
-fn until(sim: &mut Sim, mut done: impl FnMut(&mut Sim) -> bool) {
+fn run_until_condition(sim: &mut Sim, mut is_done: impl FnMut(&mut Sim) -> bool) {
     let end = sim.now + 60_000;
-    while !done(sim) {
-        assert!(sim.now < end, "{:?}", sim.unsettled());
-        wait(sim, 100);
+    while !is_done(sim) {
+        assert!(sim.now < end, "{:?}", sim.convergence_problem());
+        run_for(sim, 100);
     }
 }
 
 #[track_caller]
-fn wait(sim: &mut Sim, ms: u64) {
+fn run_for(sim: &mut Sim, ms: u64) {
     sim.run_until(sim.now + ms).unwrap();
 }
 
 fn is_in_sync(sim: &Sim, node: &str) -> bool {
-    sim.newest().primaries.values().any(|primary| primary.in_sync.contains(node))
+    sim.newest_state().primaries.values().any(|primary| primary.in_sync.contains(node))
 }
 
-fn primary(sim: &Sim) -> Option<usize> {
-    sim.hosts.iter().position(|host| host.services.get(DATABASE).is_some_and(|service| service.promoted))
+fn primary_host(sim: &Sim) -> Option<usize> {
+    sim.hosts.iter().position(|host| host.services.get(DATABASE_ID).is_some_and(|service| service.promoted))
 }
 
-fn lose(sim: &mut Sim, host: usize) {
+fn power_off_for_good(sim: &mut Sim, host: usize) {
     sim.hosts[host].stays_off = true;
     sim.power_off(host);
 }
 
-fn set(sim: &mut Sim, name: &str, kind: OverrideKind) {
-    let (scope, by) = (Scope::Resource(name.into()), "ann".into());
-    assert!(sim.operator(vec![Command::SetOverride { scope, kind, by, reason: String::new(), expires_ms: None }]));
-    wait(sim, 500);
+fn set_override(sim: &mut Sim, name: &str, kind: OverrideKind) {
+    let (scope, by) = (OverrideScope::Resource(name.into()), "ann".into());
+    assert!(sim.submit_as_operator(vec![Command::SetOverride {
+        scope,
+        kind,
+        by,
+        reason: String::new(),
+        expires_ms: None
+    }]));
+    run_for(sim, 500);
 }
 
 #[test]
 fn a_replica_that_lags_or_hangs_is_promoted_only_when_an_operator_accepts_the_loss() {
     for hangs in [false, true] {
-        let mut sim = at_rest(PLAIN);
-        sim.now_happens(Fault::Lags { ms: 12_000, hangs });
-        wait(&mut sim, 11_000);
-        lose(&mut sim, 0);
-        wait(&mut sim, 20_000);
-        assert_eq!(primary(&sim), None);
+        let mut sim = converged_sim(WITHOUT_ROLLBACK);
+        sim.inject_fault(Fault::ReplicasLag { duration_ms: 12_000, hangs });
+        run_for(&mut sim, 11_000);
+        power_off_for_good(&mut sim, 0);
+        run_for(&mut sim, 20_000);
+        assert_eq!(primary_host(&sim), None);
 
-        sim.now_happens(Fault::AcceptLoss);
-        until(&mut sim, |sim| primary(sim) == Some(1));
+        sim.inject_fault(Fault::AcceptLoss);
+        run_until_condition(&mut sim, |sim| primary_host(sim) == Some(1));
         sim.hosts[0].stays_off = false;
         sim.power_on(0);
-        wait(&mut sim, 20_000);
-        assert!(!sim.hosts[0].services.contains_key(DATABASE), "the previous primary keeps its data");
+        run_for(&mut sim, 20_000);
+        assert!(!sim.hosts[0].services.contains_key(DATABASE_ID), "the previous primary keeps its data");
         sim.allow_rejoins();
-        until(&mut sim, |sim| is_in_sync(sim, "n1"));
+        run_until_condition(&mut sim, |sim| is_in_sync(sim, "n1"));
     }
 }
 
 #[test]
-fn a_no_that_comes_from_the_death_of_the_primary_does_not_block_the_failover() {
+fn failed_sync_check_caused_by_the_primary_dying_does_not_block_failover() {
     for delay in (0..3_000).step_by(500) {
-        let mut sim = at_rest(PLAIN);
-        wait(&mut sim, delay);
+        let mut sim = converged_sim(WITHOUT_ROLLBACK);
+        run_for(&mut sim, delay);
         // Only the service dies, nobody watches its process, and it cannot start again.
-        sim.hosts[0].always.insert((DATABASE.into(), ActionKind::Start), Mode::Fails);
-        sim.hosts[0].services.remove(DATABASE);
-        until(&mut sim, |sim| primary(sim) == Some(1));
+        sim.hosts[0].permanent_action_faults.insert((DATABASE_ID.into(), ActionKind::Start), Behavior::Fails);
+        sim.hosts[0].services.remove(DATABASE_ID);
+        run_until_condition(&mut sim, |sim| primary_host(sim) == Some(1));
     }
 }
 
 #[test]
 fn after_recover_only_a_primary_that_never_left_is_promoted() {
     for (host, promoted) in [(0, Some(0)), (1, None)] {
-        let mut sim = at_rest(PLAIN);
-        sim.now_happens(Fault::Recover { host, back: 100_000 });
-        wait(&mut sim, 30_000);
-        assert_eq!(sim.newest().generation, 1);
-        assert_eq!(sim.newest().serving(&"pg".into()).map(|(key, _)| sim.host_of(&key.node)), promoted);
+        let mut sim = converged_sim(WITHOUT_ROLLBACK);
+        sim.inject_fault(Fault::Recover { host, duration_ms: 100_000 });
+        run_for(&mut sim, 30_000);
+        assert_eq!(sim.newest_state().generation, 1);
+        assert_eq!(
+            sim.newest_state().serving_primary(&"pg".into()).map(|(key, _)| sim.host_index(&key.node)),
+            promoted
+        );
     }
 }
 
 #[test]
 fn a_renamed_service_stays_in_maintenance_and_is_probed_everywhere_afterwards() {
-    let mut sim = at_rest(PLAIN);
-    set(&mut sim, "shop", OverrideKind::Maintenance);
-    let from = sim.hosts.iter().position(|host| host.services.contains_key(MEMBERS[0])).unwrap();
+    let mut sim = converged_sim(WITHOUT_ROLLBACK);
+    set_override(&mut sim, "shop", OverrideKind::Maintenance);
+    let from = sim.hosts.iter().position(|host| host.services.contains_key(GROUP_MEMBER_IDS[0])).unwrap();
     let (to, starts) = ((from + 1) % 3, sim.stats.starts);
-    for thing in MEMBERS {
-        let service = sim.hosts[from].services.remove(thing).unwrap();
-        sim.hosts[to].services.insert(thing.into(), service);
+    for service_id in GROUP_MEMBER_IDS {
+        let service = sim.hosts[from].services.remove(service_id).unwrap();
+        sim.hosts[to].services.insert(service_id.into(), service);
     }
-    sim.commit_changes(&[Change::RenameGroup, Change::RenameMember, Change::Regroup]);
-    wait(&mut sim, 10_000);
-    let scopes: Vec<String> = sim.newest().overrides.values().map(|o| o.scope.to_string()).collect();
+    sim.commit_changes(&[ManifestChange::RenameGroup, ManifestChange::RenameMember, ManifestChange::Regroup]);
+    run_for(&mut sim, 10_000);
+    let scopes: Vec<String> = sim.newest_state().overrides.values().map(|entry| entry.scope.to_string()).collect();
     assert_eq!((scopes, sim.stats.starts), (vec!["resource market".to_owned(), "resource vip".to_owned()], starts));
 
     assert!(sim.clear_overrides(|_, _| true));
-    wait(&mut sim, 10_000);
-    until(&mut sim, |sim| sim.unsettled().is_none());
-    for thing in MEMBERS {
-        assert_eq!(sim.hosts.iter().filter(|host| host.services.contains_key(thing)).count(), 1);
+    run_for(&mut sim, 10_000);
+    run_until_condition(&mut sim, |sim| sim.convergence_problem().is_none());
+    for service_id in GROUP_MEMBER_IDS {
+        assert_eq!(sim.hosts.iter().filter(|host| host.services.contains_key(service_id)).count(), 1);
     }
 }
 
 #[test]
 fn a_trial_waits_for_a_maintenance_and_then_has_its_whole_time() {
-    let mut sim = at_rest(ON_TRIAL);
-    set(&mut sim, "shop", OverrideKind::Maintenance);
-    sim.commit_changes(&[Change::Parameters]);
-    wait(&mut sim, 10_000);
+    let mut sim = converged_sim(WITH_ROLLBACK);
+    set_override(&mut sim, "shop", OverrideKind::Maintenance);
+    sim.commit_changes(&[ManifestChange::Parameters]);
+    run_for(&mut sim, 10_000);
     let entries = sim.states.len();
-    wait(&mut sim, 10_000);
-    assert!(matches!(sim.newest().rollout.trial, Trial::On { returned: false, .. }));
+    run_for(&mut sim, 10_000);
+    assert!(matches!(sim.newest_state().rollout.trial, Trial::On { is_rollback: false, .. }));
     assert!(sim.states.len() <= entries + 1, "a trial that waits writes nothing to the log");
 
     assert!(sim.clear_overrides(|_, _| true));
-    until(&mut sim, |sim| matches!(sim.newest().rollout.trial, Trial::Passed { .. }));
-    assert!(sim.newest().rollout.held.is_empty());
+    run_until_condition(&mut sim, |sim| matches!(sim.newest_state().rollout.trial, Trial::Passed { .. }));
+    assert!(sim.newest_state().rollout.held.is_empty());
 }
 
 #[test]
 fn a_commit_that_never_ran_does_not_become_the_last_good_one() {
-    let mut sim = at_rest(PLAIN);
-    let first = sim.newest().target.clone();
-    sim.now_happens(Fault::BrokenAgent { resource: "app".into(), stops: false, ms: 60_000 });
-    for change in [Change::Parameters, Change::RemoveLoner] {
+    let mut sim = converged_sim(WITHOUT_ROLLBACK);
+    let first = sim.newest_state().target.clone();
+    sim.inject_fault(Fault::BrokenAgent { resource: "app".into(), all_actions: false, duration_ms: 60_000 });
+    for change in [ManifestChange::Parameters, ManifestChange::RemoveLoner] {
         sim.commit_changes(&[change]);
-        wait(&mut sim, 5_000);
+        run_for(&mut sim, 5_000);
     }
-    assert_eq!(sim.newest().last_good, first);
+    assert_eq!(sim.newest_state().last_good, first);
 }
 
 #[test]
 fn an_automatic_rollback_that_a_push_could_not_do_raises_an_alarm_instead() {
-    let mut sim = at_rest(ON_TRIAL);
-    sim.now_happens(Fault::BrokenAgent { resource: "app".into(), stops: false, ms: 60_000 });
-    sim.commit_changes(&[Change::Parameters, Change::AddServices]);
-    until(&mut sim, |sim| matches!(sim.newest().rollout.trial, Trial::Failed { .. }));
-    let alarm = &sim.newest().alarms.last().unwrap().text;
+    let mut sim = converged_sim(WITH_ROLLBACK);
+    sim.inject_fault(Fault::BrokenAgent { resource: "app".into(), all_actions: false, duration_ms: 60_000 });
+    sim.commit_changes(&[ManifestChange::Parameters, ManifestChange::AddServices]);
+    run_until_condition(&mut sim, |sim| matches!(sim.newest_state().rollout.trial, Trial::Failed { .. }));
+    let alarm = &sim.newest_state().alarms.last().unwrap().text;
     assert!(
         alarm.ends_with("the automatic rollback is refused: it stops 3 resources (extra1, extra2, extra3)"),
         "{alarm}"
@@ -163,17 +179,22 @@ fn an_automatic_rollback_that_a_push_could_not_do_raises_an_alarm_instead() {
 
 #[test]
 fn an_agent_that_is_broken_everywhere_fences_one_node() {
-    let mut sim = at_rest(PLAIN);
-    sim.now_happens(Fault::BrokenAgent { resource: "cron".into(), stops: true, ms: 60_000 });
-    wait(&mut sim, 50_000);
-    assert_eq!(sim.newest().attempts.len(), 1);
+    let mut sim = converged_sim(WITHOUT_ROLLBACK);
+    sim.inject_fault(Fault::BrokenAgent { resource: "cron".into(), all_actions: true, duration_ms: 60_000 });
+    run_for(&mut sim, 50_000);
+    assert_eq!(sim.newest_state().attempts.len(), 1);
     let name = "cron".into();
-    assert!(sim.newest().claims_of(&name).any(|(_, claim)| claim.failure.as_ref().is_some_and(|it| it.blocked)));
+    assert!(
+        sim.newest_state()
+            .claims_of(&name)
+            .any(|(_, claim)| claim.failure.as_ref().is_some_and(|failure| failure.blocked))
+    );
 }
 
 /// What happened to claims between two states, as the steps of a plan.
 fn steps_between(before: &State, after: &State) -> Vec<String> {
-    let is_promoted = |state: &State, key: &ClaimKey| state.claims.get(key).is_some_and(|it| it.role == Role::Promoted);
+    let is_promoted =
+        |state: &State, key: &ClaimKey| state.claims.get(key).is_some_and(|claim| claim.role == Role::Promoted);
     let mut steps = Vec::new();
     for key in before.claims.keys().chain(after.claims.keys().filter(|key| !before.claims.contains_key(*key))) {
         match (before.claims.contains_key(key), after.claims.contains_key(key)) {
@@ -193,7 +214,7 @@ fn steps_between(before: &State, after: &State) -> Vec<String> {
 /// The steps of the plan that a push of this spec prints.
 fn printed_steps(spec: &Spec, state: &State) -> Vec<String> {
     let mut state = state.clone();
-    state.foresee_new_beginning(spec);
+    state.preview_target_change(spec);
     let mut steps = Vec::new();
     for action in predict(spec, &state) {
         let (instance, node) = (action.instance.unwrap(), &action.node);
@@ -209,24 +230,25 @@ fn printed_steps(spec: &Spec, state: &State) -> Vec<String> {
 
 #[test]
 fn without_further_faults_a_commit_does_exactly_what_its_plan_says() {
-    let begun = at_rest(PLAIN);
+    let initial_sim = converged_sim(WITHOUT_ROLLBACK);
     for seed in 0..60 {
-        let (mut sim, mut rng) = (begun.clone(), Rng::new(seed));
+        let (mut sim, mut rng) = (initial_sim.clone(), Rng::new(seed));
         if rng.one_in(2) {
             let kind = rng.pick(&[OverrideKind::Maintenance, OverrideKind::Stop]).clone();
-            set(&mut sim, rng.pick::<&str>(&["shop", "cron", "pgs"]), kind);
-            wait(&mut sim, 2_000);
+            set_override(&mut sim, rng.pick::<&str>(&["shop", "cron", "pgs"]), kind);
+            run_for(&mut sim, 2_000);
         }
         for _ in 0..3 {
-            let (before, first, fault) = (Arc::clone(sim.newest()), sim.states.len() - 1, commit(&mut rng));
-            sim.now_happens(fault.clone());
-            wait(&mut sim, 8_000);
+            let (before, first_index, fault) =
+                (Arc::clone(sim.newest_state()), sim.states.len() - 1, random_commit(&mut rng));
+            sim.inject_fault(fault.clone());
+            run_for(&mut sim, 8_000);
             let mut printed = printed_steps(&sim.spec, &before);
-            let mut done: Vec<String> =
-                sim.states[first..].windows(2).flat_map(|pair| steps_between(&pair[0], &pair[1])).collect();
+            let mut performed: Vec<String> =
+                sim.states[first_index..].windows(2).flat_map(|pair| steps_between(&pair[0], &pair[1])).collect();
             printed.sort();
-            done.sort();
-            assert_eq!(done, printed, "seed {seed}: {fault}");
+            performed.sort();
+            assert_eq!(performed, printed, "seed {seed}: {fault}");
         }
     }
 }

@@ -2,17 +2,17 @@
 
 pub(crate) mod recovery;
 
-use super::commits::Change;
+use super::commits::ManifestChange;
 use super::guests::GuestFault;
-use super::schedule::operations_of;
-use super::world::{Sim, What};
-use crate::world::agents::{Mode, Service, Thing, thing_of};
+use super::schedule::shorten_timeouts;
+use super::world::{Sim, SimEvent};
+use crate::world::agents::{Behavior, RunningService, ServiceId, resource_service_id};
 use hafen_model::*;
 use hafen_reconcile::Event;
 use hafen_state::deploy::target::spec_to_chunks;
 use hafen_state::query::definition_of;
-use hafen_state::{Command, FEATURE_LEVEL, Membership, OverrideKind, SECTIONS_LEVEL, Scope};
-use recovery::Mend;
+use hafen_state::{Command, FEATURE_LEVEL, Membership, OverrideKind, OverrideScope, SECTIONS_LEVEL};
+use recovery::RecoveryStep;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
     Guest(GuestFault),
-    Commit(Vec<Change>),
+    Commit(Vec<ManifestChange>),
     /// A commit undoes the last one.
     Revert,
     /// An operator runs `hafen rollback`.
     Rollback,
     /// No replica follows its primary. `hangs`: its `promoteIf` does not answer.
-    Lags {
-        ms: u64,
+    ReplicasLag {
+        duration_ms: u64,
         hangs: bool,
     },
     /// An operator promotes a replica of each database that has no current one online.
@@ -36,126 +36,126 @@ pub enum Fault {
     /// The starts of a resource fail on all hosts. With `stops`, all its actions do.
     BrokenAgent {
         resource: ResourceId,
-        stops: bool,
-        ms: u64,
+        all_actions: bool,
+        duration_ms: u64,
     },
     /// A machine loses its power together with its fencing devices.
-    DiesWithDevice {
+    PowerCutWithDevices {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
     /// A commit changes the templates.
-    Edition(String),
+    TemplateChange(String),
     /// There is no room for files.
-    NoRoom {
+    DiskFull {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
     /// The daemon dies, or the machine, after so many steps of its work with files.
-    DiesWriting {
+    CrashWhileWriting {
         host: usize,
         steps: u32,
-        power: bool,
+        cuts_power: bool,
     },
     PowerCut {
         host: usize,
-        back: u64,
+        duration_ms: u64,
     },
     /// The power is cut on each host whose copy of a resource with `promoteIf` is the primary at that time.
     PrimaryPowerCut {
-        back: u64,
+        duration_ms: u64,
     },
     AllPowerCut {
-        back: u64,
+        duration_ms: u64,
     },
     DaemonKilled {
         host: usize,
-        back: u64,
+        duration_ms: u64,
     },
     DaemonRestart {
         host: usize,
     },
-    Paused {
+    MachinePaused {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
-    Stalled {
+    DaemonStalled {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
-    Alone {
+    Isolated {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
     /// No message from `host` reaches `other`. If `both` is set, the other direction is cut too.
-    Cut {
+    LinkCut {
         host: usize,
         other: usize,
-        both: bool,
-        ms: u64,
+        both_directions: bool,
+        duration_ms: u64,
     },
     /// The hosts whose bit is set in `sides` and the other hosts cannot reach each other.
-    Split {
-        sides: u64,
-        ms: u64,
+    Partition {
+        side_mask: u64,
+        duration_ms: u64,
     },
     /// The host sends messages but receives none.
-    Deaf {
+    InboundBlocked {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
-    Lossy {
+    PacketLoss {
         percent: u64,
-        ms: u64,
+        duration_ms: u64,
     },
-    Slow {
+    SlowLinks {
         host: usize,
-        by: u64,
-        ms: u64,
+        extra_delay_ms: u64,
+        duration_ms: u64,
     },
-    LeaderSteps,
+    LeaderStepsDown,
     LostReplies {
         count: u32,
     },
     DiskStalls {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
     OldDisk {
         host: usize,
         entries: usize,
-        back: u64,
+        duration_ms: u64,
     },
     ClockJumps {
         host: usize,
-        ms: i64,
+        jump_ms: i64,
     },
-    Dies {
+    ServiceDies {
         resource: ResourceId,
     },
-    Agent {
+    AgentMisbehaves {
         host: usize,
         resource: ResourceId,
         kind: ActionKind,
-        mode: Mode,
+        mode: Behavior,
     },
     /// Requests of the log do not reach the host or leave it, but heartbeats do.
-    NoTcp {
+    TcpBlocked {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
     /// No agent can be executed on the hosts whose bit is set in `hosts`, for example because their directory is
     /// missing or the disk is full.
-    NoAgents {
-        hosts: u64,
-        ms: u64,
+    AgentsUnavailable {
+        host_mask: u64,
+        duration_ms: u64,
     },
-    Device {
+    DeviceMisbehaves {
         host: usize,
-        mode: Mode,
-        ms: u64,
+        mode: Behavior,
+        duration_ms: u64,
     },
-    ByHand {
+    StartedByHand {
         host: usize,
         resource: ResourceId,
     },
@@ -165,43 +165,43 @@ pub enum Fault {
         resource: ResourceId,
     },
     /// The machine is set back to a snapshot of its memory and disk that is `ms` old.
-    SetBack {
+    SnapshotRestored {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
     /// An operator continues the cluster on one node alone. The other nodes come back after `back`.
     Recover {
         host: usize,
-        back: u64,
+        duration_ms: u64,
     },
     /// A voter becomes a learner for a while.
-    Learner {
+    BecomesLearner {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
     PushParams {
         resource: ResourceId,
     },
     PushRemoval {
-        back: u64,
+        duration_ms: u64,
     },
     PushRename,
-    PushMax,
+    PushHigherCloneMax,
     PushClone {
-        back: u64,
+        duration_ms: u64,
     },
     /// An operator sets an override, and removes it after `ms`.
-    Wish {
-        scope: Scope,
+    Override {
+        scope: OverrideScope,
         kind: OverrideKind,
-        ms: u64,
+        duration_ms: u64,
     },
     Move {
         resource: ResourceId,
         host: usize,
     },
     Cleanup,
-    FenceAsked {
+    FenceRequested {
         host: usize,
     },
     Leaves {
@@ -213,54 +213,58 @@ pub enum Fault {
 }
 
 /// The duration of a fault without an end, ms. Longer than any script.
-pub const FOREVER: u64 = 100_000_000;
+pub const FOREVER_MS: u64 = 100_000_000;
 
 impl Fault {
     /// The duration of the fault, ms.
-    pub fn lasts(&self) -> u64 {
+    pub fn duration_ms(&self) -> u64 {
         match self {
-            Self::NoRoom { ms, .. }
-            | Self::Guest(GuestFault::LibvirtHangs { ms, .. } | GuestFault::Unmounted { ms, .. }) => *ms,
-            Self::Lags { ms, .. } | Self::BrokenAgent { ms, .. } | Self::DiesWithDevice { ms, .. } => *ms,
+            Self::DiskFull { duration_ms, .. }
+            | Self::Guest(
+                GuestFault::LibvirtHangs { ms: duration_ms, .. } | GuestFault::Unmounted { ms: duration_ms, .. },
+            ) => *duration_ms,
+            Self::ReplicasLag { duration_ms, .. }
+            | Self::BrokenAgent { duration_ms, .. }
+            | Self::PowerCutWithDevices { duration_ms, .. } => *duration_ms,
             Self::Commit(_) | Self::Revert | Self::Rollback | Self::AcceptLoss => 0,
-            Self::Guest(_) | Self::Edition(_) | Self::DiesWriting { .. } => 0,
-            Self::PowerCut { back, .. }
-            | Self::PrimaryPowerCut { back }
-            | Self::AllPowerCut { back }
-            | Self::DaemonKilled { back, .. }
-            | Self::OldDisk { back, .. }
-            | Self::Recover { back, .. }
-            | Self::PushRemoval { back }
-            | Self::PushClone { back } => *back,
-            Self::Paused { ms, .. }
-            | Self::Stalled { ms, .. }
-            | Self::Alone { ms, .. }
-            | Self::Cut { ms, .. }
-            | Self::Split { ms, .. }
-            | Self::Deaf { ms, .. }
-            | Self::Lossy { ms, .. }
-            | Self::Slow { ms, .. }
-            | Self::DiskStalls { ms, .. }
-            | Self::SetBack { ms, .. }
-            | Self::Learner { ms, .. }
-            | Self::NoTcp { ms, .. }
-            | Self::NoAgents { ms, .. }
-            | Self::Device { ms, .. }
-            | Self::Wish { ms, .. } => *ms,
+            Self::Guest(_) | Self::TemplateChange(_) | Self::CrashWhileWriting { .. } => 0,
+            Self::PowerCut { duration_ms, .. }
+            | Self::PrimaryPowerCut { duration_ms }
+            | Self::AllPowerCut { duration_ms }
+            | Self::DaemonKilled { duration_ms, .. }
+            | Self::OldDisk { duration_ms, .. }
+            | Self::Recover { duration_ms, .. }
+            | Self::PushRemoval { duration_ms }
+            | Self::PushClone { duration_ms } => *duration_ms,
+            Self::MachinePaused { duration_ms, .. }
+            | Self::DaemonStalled { duration_ms, .. }
+            | Self::Isolated { duration_ms, .. }
+            | Self::LinkCut { duration_ms, .. }
+            | Self::Partition { duration_ms, .. }
+            | Self::InboundBlocked { duration_ms, .. }
+            | Self::PacketLoss { duration_ms, .. }
+            | Self::SlowLinks { duration_ms, .. }
+            | Self::DiskStalls { duration_ms, .. }
+            | Self::SnapshotRestored { duration_ms, .. }
+            | Self::BecomesLearner { duration_ms, .. }
+            | Self::TcpBlocked { duration_ms, .. }
+            | Self::AgentsUnavailable { duration_ms, .. }
+            | Self::DeviceMisbehaves { duration_ms, .. }
+            | Self::Override { duration_ms, .. } => *duration_ms,
             Self::DaemonRestart { .. }
-            | Self::LeaderSteps
+            | Self::LeaderStepsDown
             | Self::LostReplies { .. }
             | Self::ClockJumps { .. }
-            | Self::Dies { .. }
-            | Self::Agent { .. }
-            | Self::ByHand { .. }
+            | Self::ServiceDies { .. }
+            | Self::AgentMisbehaves { .. }
+            | Self::StartedByHand { .. }
             | Self::MovedByHand { .. }
             | Self::PushParams { .. }
             | Self::PushRename
-            | Self::PushMax
+            | Self::PushHigherCloneMax
             | Self::Move { .. }
             | Self::Cleanup
-            | Self::FenceAsked { .. }
+            | Self::FenceRequested { .. }
             | Self::Leaves { .. }
             | Self::Upgrade { .. } => 0,
         }
@@ -269,93 +273,169 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let n = |host: &usize| format!("n{}", host + 1);
-        let ms = |ms: &u64| if *ms >= FOREVER { String::new() } else { format!(" for {ms} ms") };
+        let host_name = |host: &usize| format!("n{}", host + 1);
+        let duration_suffix = |duration_ms: &u64| {
+            if *duration_ms >= FOREVER_MS { String::new() } else { format!(" for {duration_ms} ms") }
+        };
         match self {
-            Self::PowerCut { host, back } => write!(f, "{} loses its power{}", n(host), ms(back)),
-            Self::PrimaryPowerCut { back } => write!(f, "the primary loses its power for {back} ms"),
-            Self::AllPowerCut { back } => write!(f, "every node loses its power; they boot after {back} ms"),
-            Self::DaemonKilled { host, back } => write!(f, "the daemon of {} is killed for {back} ms", n(host)),
-            Self::DaemonRestart { host } => write!(f, "the daemon of {} is restarted", n(host)),
-            Self::Paused { host, ms: lasts } => write!(f, "{} stands still{}", n(host), ms(lasts)),
-            Self::Stalled { host, ms: lasts } => write!(f, "the daemon of {} stands still{}", n(host), ms(lasts)),
-            Self::Alone { host, ms: lasts } => write!(f, "{} loses its network{}", n(host), ms(lasts)),
-            Self::Cut { host, other, both: true, ms: lasts } => {
-                write!(f, "the link between {} and {} is cut{}", n(host), n(other), ms(lasts))
+            Self::PowerCut { host, duration_ms } => {
+                write!(f, "{} loses its power{}", host_name(host), duration_suffix(duration_ms))
             }
-            Self::Cut { host, other, both: false, ms: lasts } => {
-                write!(f, "nothing comes through from {} to {}{}", n(host), n(other), ms(lasts))
+            Self::PrimaryPowerCut { duration_ms } => write!(f, "the primary loses its power for {duration_ms} ms"),
+            Self::AllPowerCut { duration_ms } => {
+                write!(f, "every node loses its power; they boot after {duration_ms} ms")
             }
-            Self::Split { sides, ms: lasts } => {
-                write!(f, "the network splits{} (sides {:b})", ms(lasts), sides & 0x1FF)
+            Self::DaemonKilled { host, duration_ms } => {
+                write!(f, "the daemon of {} is killed for {duration_ms} ms", host_name(host))
             }
-            Self::Deaf { host, ms: lasts } => write!(f, "{} receives nothing{}", n(host), ms(lasts)),
-            Self::Lossy { percent, ms: lasts } => write!(f, "{percent} % of all messages are lost{}", ms(lasts)),
-            Self::Slow { host, by, ms: lasts } => write!(f, "the links of {} are {by} ms slower{}", n(host), ms(lasts)),
-            Self::LeaderSteps => write!(f, "the leader steps down"),
+            Self::DaemonRestart { host } => write!(f, "the daemon of {} is restarted", host_name(host)),
+            Self::MachinePaused { host, duration_ms } => {
+                write!(f, "{} stands still{}", host_name(host), duration_suffix(duration_ms))
+            }
+            Self::DaemonStalled { host, duration_ms } => {
+                write!(f, "the daemon of {} stands still{}", host_name(host), duration_suffix(duration_ms))
+            }
+            Self::Isolated { host, duration_ms } => {
+                write!(f, "{} loses its network{}", host_name(host), duration_suffix(duration_ms))
+            }
+            Self::LinkCut { host, other, both_directions: true, duration_ms } => {
+                write!(
+                    f,
+                    "the link between {} and {} is cut{}",
+                    host_name(host),
+                    host_name(other),
+                    duration_suffix(duration_ms)
+                )
+            }
+            Self::LinkCut { host, other, both_directions: false, duration_ms } => {
+                write!(
+                    f,
+                    "nothing comes through from {} to {}{}",
+                    host_name(host),
+                    host_name(other),
+                    duration_suffix(duration_ms)
+                )
+            }
+            Self::Partition { side_mask, duration_ms } => {
+                write!(f, "the network splits{} (sides {:b})", duration_suffix(duration_ms), side_mask & 0x1FF)
+            }
+            Self::InboundBlocked { host, duration_ms } => {
+                write!(f, "{} receives nothing{}", host_name(host), duration_suffix(duration_ms))
+            }
+            Self::PacketLoss { percent, duration_ms } => {
+                write!(f, "{percent} % of all messages are lost{}", duration_suffix(duration_ms))
+            }
+            Self::SlowLinks { host, extra_delay_ms, duration_ms } => write!(
+                f,
+                "the links of {} are {extra_delay_ms} ms slower{}",
+                host_name(host),
+                duration_suffix(duration_ms)
+            ),
+            Self::LeaderStepsDown => write!(f, "the leader steps down"),
             Self::LostReplies { count } => write!(f, "the next {count} answers of the log are lost"),
-            Self::DiskStalls { host, ms: lasts } => write!(f, "the disk of {} stalls{}", n(host), ms(lasts)),
-            Self::OldDisk { host, entries, back } => {
-                write!(f, "{} boots after {back} ms from a disk that is {entries} entries older", n(host))
+            Self::DiskStalls { host, duration_ms } => {
+                write!(f, "the disk of {} stalls{}", host_name(host), duration_suffix(duration_ms))
             }
-            Self::ClockJumps { host, ms } => write!(f, "the wall clock of {} jumps by {ms} ms", n(host)),
-            Self::Dies { resource } => write!(f, "{resource} dies"),
-            Self::Agent { host, resource, kind, mode } => {
-                write!(f, "the next {kind} of {resource} on {} will {mode}", n(host))
+            Self::OldDisk { host, entries, duration_ms } => {
+                write!(
+                    f,
+                    "{} boots after {duration_ms} ms from a disk that is {entries} entries older",
+                    host_name(host)
+                )
             }
-            Self::NoTcp { host, ms: lasts } => write!(f, "the TCP port of {} is closed{}", n(host), ms(lasts)),
-            Self::NoAgents { hosts, ms: lasts } => {
-                let bare: Vec<_> = (0..9).filter(|host| (hosts >> host) & 1 == 1).map(|host| n(&host)).collect();
-                write!(f, "no agent can be run on {}{}", bare.join(", "), ms(lasts))
+            Self::ClockJumps { host, jump_ms } => {
+                write!(f, "the wall clock of {} jumps by {jump_ms} ms", host_name(host))
             }
-            Self::Device { host, mode, ms: lasts } => write!(f, "the devices of {} {mode}{}", n(host), ms(lasts)),
-            Self::ByHand { host, resource } => write!(f, "somebody starts {resource} on {} by hand", n(host)),
-            Self::MovedByHand { host, resource } => write!(f, "somebody moves {resource} to {} by hand", n(host)),
-            Self::SetBack { host, ms } => write!(f, "a snapshot of {} is made, and restored after {ms} ms", n(host)),
-            Self::Recover { host, back } => {
-                write!(f, "{} is made to go on alone; the others are gone{}", n(host), ms(back))
+            Self::ServiceDies { resource } => write!(f, "{resource} dies"),
+            Self::AgentMisbehaves { host, resource, kind, mode } => {
+                write!(f, "the next {kind} of {resource} on {} will {mode}", host_name(host))
             }
-            Self::Learner { host, ms: lasts } => write!(f, "{} does not vote{}", n(host), ms(lasts)),
+            Self::TcpBlocked { host, duration_ms } => {
+                write!(f, "the TCP port of {} is closed{}", host_name(host), duration_suffix(duration_ms))
+            }
+            Self::AgentsUnavailable { host_mask, duration_ms } => {
+                let host_names: Vec<_> =
+                    (0..9).filter(|host| (host_mask >> host) & 1 == 1).map(|host| host_name(&host)).collect();
+                write!(f, "no agent can be run on {}{}", host_names.join(", "), duration_suffix(duration_ms))
+            }
+            Self::DeviceMisbehaves { host, mode, duration_ms } => {
+                write!(f, "the devices of {} {mode}{}", host_name(host), duration_suffix(duration_ms))
+            }
+            Self::StartedByHand { host, resource } => {
+                write!(f, "somebody starts {resource} on {} by hand", host_name(host))
+            }
+            Self::MovedByHand { host, resource } => {
+                write!(f, "somebody moves {resource} to {} by hand", host_name(host))
+            }
+            Self::SnapshotRestored { host, duration_ms } => {
+                write!(f, "a snapshot of {} is made, and restored after {duration_ms} ms", host_name(host))
+            }
+            Self::Recover { host, duration_ms } => {
+                write!(
+                    f,
+                    "{} is made to go on alone; the others are gone{}",
+                    host_name(host),
+                    duration_suffix(duration_ms)
+                )
+            }
+            Self::BecomesLearner { host, duration_ms } => {
+                write!(f, "{} does not vote{}", host_name(host), duration_suffix(duration_ms))
+            }
             Self::PushParams { resource } => write!(f, "git changes a parameter of {resource}"),
-            Self::PushRemoval { back } => write!(f, "git removes web, for {back} ms"),
+            Self::PushRemoval { duration_ms } => write!(f, "git removes web, for {duration_ms} ms"),
             Self::PushRename => write!(f, "git renames web"),
-            Self::PushMax => write!(f, "git allows one more copy of each clone"),
-            Self::PushClone { back } => write!(f, "git makes a clone of web, for {back} ms"),
-            Self::Wish { scope, kind, ms: lasts } => write!(f, "{}{}", Wished(scope, kind), ms(lasts)),
+            Self::PushHigherCloneMax => write!(f, "git allows one more copy of each clone"),
+            Self::PushClone { duration_ms } => write!(f, "git makes a clone of web, for {duration_ms} ms"),
+            Self::Override { scope, kind, duration_ms } => {
+                write!(f, "{}{}", DisplayOverride(scope, kind), duration_suffix(duration_ms))
+            }
             Self::Guest(fault) => write!(f, "the guest meets {fault:?}"),
             Self::Commit(changes) => write!(f, "a commit has the changes {changes:?}"),
             Self::Revert => write!(f, "a commit undoes the last one"),
             Self::Rollback => write!(f, "an operator rolls back"),
-            Self::Lags { ms: lasts, hangs: false } => write!(f, "the replicas lag{}", ms(lasts)),
-            Self::Lags { ms: lasts, hangs: true } => write!(f, "the replicas hang{}", ms(lasts)),
+            Self::ReplicasLag { duration_ms, hangs: false } => {
+                write!(f, "the replicas lag{}", duration_suffix(duration_ms))
+            }
+            Self::ReplicasLag { duration_ms, hangs: true } => {
+                write!(f, "the replicas hang{}", duration_suffix(duration_ms))
+            }
             Self::AcceptLoss => write!(f, "an operator accepts the loss of writes"),
-            Self::BrokenAgent { resource, stops, ms: lasts } => {
-                write!(f, "every {} of {resource} fails{}", if *stops { "action" } else { "start" }, ms(lasts))
+            Self::BrokenAgent { resource, all_actions, duration_ms } => {
+                write!(
+                    f,
+                    "every {} of {resource} fails{}",
+                    if *all_actions { "action" } else { "start" },
+                    duration_suffix(duration_ms)
+                )
             }
-            Self::DiesWithDevice { host, ms: lasts } => {
-                write!(f, "{} and its devices lose their power{}", n(host), ms(lasts))
+            Self::PowerCutWithDevices { host, duration_ms } => {
+                write!(f, "{} and its devices lose their power{}", host_name(host), duration_suffix(duration_ms))
             }
-            Self::Edition(text) => write!(f, "the templates say `{text}`"),
-            Self::NoRoom { host, ms } => write!(f, "{} has no room for files for {ms} ms", n(host)),
-            Self::DiesWriting { host, steps, .. } => write!(f, "{} will die after {steps} steps with files", n(host)),
-            Self::Move { resource, host } => write!(f, "{resource} is moved to {}", n(host)),
+            Self::TemplateChange(text) => write!(f, "the templates say `{text}`"),
+            Self::DiskFull { host, duration_ms } => {
+                write!(f, "{} has no room for files for {duration_ms} ms", host_name(host))
+            }
+            Self::CrashWhileWriting { host, steps, .. } => {
+                write!(f, "{} will die after {steps} steps with files", host_name(host))
+            }
+            Self::Move { resource, host } => write!(f, "{resource} is moved to {}", host_name(host)),
             Self::Cleanup => write!(f, "failures are cleaned up"),
-            Self::FenceAsked { host } => write!(f, "somebody asks for {} to be fenced", n(host)),
-            Self::Leaves { host } => write!(f, "{} is asked to leave", n(host)),
-            Self::Upgrade { host } => write!(f, "{} gets a newer program", n(host)),
+            Self::FenceRequested { host } => write!(f, "somebody asks for {} to be fenced", host_name(host)),
+            Self::Leaves { host } => write!(f, "{} is asked to leave", host_name(host)),
+            Self::Upgrade { host } => write!(f, "{} gets a newer program", host_name(host)),
         }
     }
 }
 
 /// Shows an override in the wording of the story.
-struct Wished<'a>(&'a Scope, &'a OverrideKind);
+struct DisplayOverride<'a>(&'a OverrideScope, &'a OverrideKind);
 
-impl fmt::Display for Wished<'_> {
+impl fmt::Display for DisplayOverride<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Scope::Cluster => write!(f, "the cluster ")?,
-            Scope::Node(node) => write!(f, "{node} ")?,
-            Scope::Resource(resource) => write!(f, "{resource} ")?,
+            OverrideScope::Cluster => write!(f, "the cluster ")?,
+            OverrideScope::Node(node) => write!(f, "{node} ")?,
+            OverrideScope::Resource(resource) => write!(f, "{resource} ")?,
         }
         match self.1 {
             OverrideKind::Drain => write!(f, "is drained"),
@@ -372,352 +452,380 @@ impl fmt::Display for Wished<'_> {
 }
 
 /// The group of a resource, or the resource itself if it has none. Only whole groups can be moved.
-fn whole(spec: &Spec, resource: &ResourceId) -> ResourceId {
+fn group_or_self(spec: &Spec, resource: &ResourceId) -> ResourceId {
     let group = spec.groups.iter().find(|(_, group)| group.members.contains(resource));
     group.map_or_else(|| resource.clone(), |(name, _)| name.clone())
 }
 
 impl Sim {
     /// Carries out a planned fault.
-    pub fn fault(&mut self, number: usize) {
-        let fault = self.faults[number].fault.clone();
-        self.told(|| format!("-- {fault}"));
+    pub fn apply_fault(&mut self, index: usize) {
+        let fault = self.faults[index].fault.clone();
+        self.trace_notable(|| format!("-- {fault}"));
         match fault {
-            Fault::PowerCut { host, back } => self.cut_power(host, back),
-            Fault::PrimaryPowerCut { back } => {
-                for host in self.writers() {
-                    self.cut_power(host, back);
+            Fault::PowerCut { host, duration_ms } => self.cut_power(host, duration_ms),
+            Fault::PrimaryPowerCut { duration_ms } => {
+                for host in self.last_writers() {
+                    self.cut_power(host, duration_ms);
                 }
             }
             Fault::Commit(changes) => self.commit_changes(&changes),
-            Fault::Revert => self.revert(),
+            Fault::Revert => self.revert_last_commit(),
             Fault::Rollback => self.roll_back(),
-            Fault::Lags { ms, hangs } => self.lag_replicas(ms, hangs),
+            Fault::ReplicasLag { duration_ms, hangs } => self.lag_replicas(duration_ms, hangs),
             Fault::AcceptLoss => self.accept_losses(),
-            Fault::BrokenAgent { resource, stops, ms } => self.break_agent_everywhere(&resource, stops, ms),
-            Fault::DiesWithDevice { host, ms } => {
-                self.hosts[host].device = Mode::Fails;
-                self.at(ms, What::Mend(Mend::Device(host)));
-                self.cut_power(host, ms);
+            Fault::BrokenAgent { resource, all_actions, duration_ms } => {
+                self.break_agent_everywhere(&resource, all_actions, duration_ms)
             }
-            Fault::AllPowerCut { back } => {
+            Fault::PowerCutWithDevices { host, duration_ms } => {
+                self.hosts[host].device_behavior = Behavior::Fails;
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::FixDevices(host)));
+                self.cut_power(host, duration_ms);
+            }
+            Fault::AllPowerCut { duration_ms } => {
                 for host in 0..self.hosts.len() {
-                    let late = self.rng.range(0, 2_000);
-                    self.cut_power(host, back + late);
+                    let extra_delay = self.rng.range(0, 2_000);
+                    self.cut_power(host, duration_ms + extra_delay);
                 }
             }
-            Fault::DaemonKilled { host, back } => {
+            Fault::DaemonKilled { host, duration_ms } => {
                 if self.hosts[host].daemon.is_some() {
                     self.kill_daemon(host);
-                    let boot = self.hosts[host].boot;
-                    self.at(back, What::DaemonStart { host, boot });
+                    let boot = self.hosts[host].boot_count;
+                    self.enqueue(duration_ms, SimEvent::DaemonStart { host, boot });
                 }
             }
-            Fault::DaemonRestart { host } => self.tell_daemon(host, Event::Restart),
-            Fault::Paused { host, ms } => self.hosts[host].paused_until = self.now + ms,
-            Fault::Stalled { host, ms } => self.hosts[host].stalled_until = self.now + ms,
-            Fault::Alone { host, ms } => self.sever(ms, |a, b| a == host || b == host),
-            Fault::Cut { host, other, both, ms } => {
-                self.sever(ms, |a, b| (a, b) == (host, other) || (both && (b, a) == (host, other)));
+            Fault::DaemonRestart { host } => self.send_to_daemon(host, Event::Restart),
+            Fault::MachinePaused { host, duration_ms } => self.hosts[host].paused_until = self.now + duration_ms,
+            Fault::DaemonStalled { host, duration_ms } => self.hosts[host].stalled_until = self.now + duration_ms,
+            Fault::Isolated { host, duration_ms } => self.cut_links_where(duration_ms, |a, b| a == host || b == host),
+            Fault::LinkCut { host, other, both_directions, duration_ms } => {
+                self.cut_links_where(duration_ms, |a, b| {
+                    (a, b) == (host, other) || (both_directions && (b, a) == (host, other))
+                });
             }
-            Fault::Split { sides, ms } => self.sever(ms, |a, b| (sides >> a) & 1 != (sides >> b) & 1),
-            Fault::Deaf { host, ms } => self.sever(ms, |_, b| b == host),
-            Fault::Lossy { percent, ms } => {
-                let pairs = self.pairs();
-                self.lossy = pairs.map(|pair| (pair, percent)).collect();
-                self.at(ms, What::Mend(Mend::Lossy));
+            Fault::Partition { side_mask, duration_ms } => {
+                self.cut_links_where(duration_ms, |a, b| (side_mask >> a) & 1 != (side_mask >> b) & 1)
             }
-            Fault::Slow { host, by, ms } => {
-                self.hosts[host].slow = by;
-                self.at(ms, What::Mend(Mend::Slow(host)));
+            Fault::InboundBlocked { host, duration_ms } => self.cut_links_where(duration_ms, |_, b| b == host),
+            Fault::PacketLoss { percent, duration_ms } => {
+                let pairs = self.host_pairs();
+                self.lossy_links = pairs.map(|pair| (pair, percent)).collect();
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::EndPacketLoss));
             }
-            Fault::LeaderSteps => self.drop_leader(),
-            Fault::LostReplies { count } => self.forgetful = count,
-            Fault::DiskStalls { host, ms } => self.hosts[host].disk_until = self.now + ms,
-            Fault::OldDisk { host, entries, back } => {
-                self.cut_power(host, back);
-                self.swap_disk(host, entries);
+            Fault::SlowLinks { host, extra_delay_ms, duration_ms } => {
+                self.hosts[host].extra_delay_ms = extra_delay_ms;
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::EndSlowLinks(host)));
             }
-            Fault::ClockJumps { host, ms } => {
+            Fault::LeaderStepsDown => self.drop_leader(),
+            Fault::LostReplies { count } => self.answers_to_lose = count,
+            Fault::DiskStalls { host, duration_ms } => self.hosts[host].disk_stalled_until = self.now + duration_ms,
+            Fault::OldDisk { host, entries, duration_ms } => {
+                self.cut_power(host, duration_ms);
+                self.restore_old_disk(host, entries);
+            }
+            Fault::ClockJumps { host, jump_ms } => {
                 let machine = &mut self.hosts[host];
-                machine.wall_off += ms;
-                machine.wall_ahead = machine.wall_ahead.max(machine.wall_off);
+                machine.clock_offset_ms += jump_ms;
+                machine.max_clock_offset_ms = machine.max_clock_offset_ms.max(machine.clock_offset_ms);
             }
-            Fault::Dies { resource } => {
-                if let Some(thing) = self.thing(&resource) {
-                    let runs = |host: &usize| self.hosts[*host].services.contains_key(&thing);
-                    let running: Vec<usize> = (0..self.hosts.len()).filter(runs).collect();
+            Fault::ServiceDies { resource } => {
+                if let Some(service_id) = self.spec_service_id(&resource) {
+                    let is_running = |host: &usize| self.hosts[*host].services.contains_key(&service_id);
+                    let running: Vec<usize> = (0..self.hosts.len()).filter(is_running).collect();
                     if !running.is_empty() {
                         let host = *self.rng.pick(&running);
-                        self.service_dies(host, &thing);
+                        self.kill_service(host, &service_id);
                     }
                 }
             }
-            Fault::Agent { host, resource, kind, mode } => {
-                if let Some(thing) = self.thing(&resource) {
-                    self.break_agent(host, thing, kind, mode);
+            Fault::AgentMisbehaves { host, resource, kind, mode } => {
+                if let Some(service_id) = self.spec_service_id(&resource) {
+                    self.break_agent(host, service_id, kind, mode);
                 }
             }
-            Fault::NoTcp { host, ms } => {
-                let pairs: Vec<_> = self.pairs().filter(|(a, b)| *a == host || *b == host).collect();
-                self.tcp_cut.extend(pairs.iter().copied());
-                self.at(ms, What::Mend(Mend::Tcp(pairs)));
+            Fault::TcpBlocked { host, duration_ms } => {
+                let pairs: Vec<_> = self.host_pairs().filter(|(a, b)| *a == host || *b == host).collect();
+                self.tcp_cut_links.extend(pairs.iter().copied());
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RestoreTcp(pairs)));
             }
-            Fault::NoAgents { hosts, ms } => {
-                for (_, host) in self.hosts.iter_mut().enumerate().filter(|(place, _)| (hosts >> place) & 1 == 1) {
-                    host.bare_until = host.bare_until.max(self.now + ms);
+            Fault::AgentsUnavailable { host_mask, duration_ms } => {
+                for (_, host) in self.hosts.iter_mut().enumerate().filter(|(index, _)| (host_mask >> index) & 1 == 1) {
+                    host.exec_fails_until = host.exec_fails_until.max(self.now + duration_ms);
                 }
             }
-            Fault::Device { host, mode, ms } => {
-                self.hosts[host].device = mode;
-                self.at(ms, What::Mend(Mend::Device(host)));
+            Fault::DeviceMisbehaves { host, mode, duration_ms } => {
+                self.hosts[host].device_behavior = mode;
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::FixDevices(host)));
             }
-            Fault::ByHand { host, resource } => self.start_by_hand(host, &resource),
+            Fault::StartedByHand { host, resource } => self.start_by_hand(host, &resource),
             Fault::MovedByHand { host, resource } => self.move_by_hand(&resource, host),
-            Fault::SetBack { host, ms } => self.copy_machine(host, ms),
-            Fault::Recover { host, back } => self.recover(host, back),
-            Fault::Learner { host, ms } => {
-                if self.hosts[host].votes && self.set_vote(host, false) {
-                    self.at(ms, What::Mend(Mend::Vote(host)));
+            Fault::SnapshotRestored { host, duration_ms } => self.snapshot_machine(host, duration_ms),
+            Fault::Recover { host, duration_ms } => self.recover_on_one_node(host, duration_ms),
+            Fault::BecomesLearner { host, duration_ms } => {
+                if self.hosts[host].is_voter && self.set_vote(host, false) {
+                    self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RestoreVote(host)));
                 }
             }
             Fault::PushParams { resource } => {
-                let stamp = self.now.to_string();
+                let unique_value = self.now.to_string();
                 if let Some(resource) = self.spec.resources.get_mut(&resource) {
-                    resource.params.insert("size".into(), stamp);
+                    resource.params.insert("size".into(), unique_value);
                 }
                 self.push();
             }
-            Fault::PushRemoval { back } => {
-                if let Some(old) = self.take_web() {
-                    self.at(back, What::Mend(Mend::Add("web".into(), Box::new(old))));
+            Fault::PushRemoval { duration_ms } => {
+                if let Some(removed) = self.remove_web() {
+                    self.enqueue(
+                        duration_ms,
+                        SimEvent::ApplyRecovery(RecoveryStep::AddResource("web".into(), Box::new(removed))),
+                    );
                     self.push();
                 }
             }
             Fault::PushRename => {
-                if let Some(old) = self.take_web() {
-                    self.spec.resources.insert("site".into(), old);
+                if let Some(removed) = self.remove_web() {
+                    self.spec.resources.insert("site".into(), removed);
                     self.push();
                 }
             }
             // Skip this below that feature level: older programs apply the limit under which the copies were granted.
-            Fault::PushMax if self.newest().feature_level < SECTIONS_LEVEL => {}
-            Fault::PushMax => {
+            Fault::PushHigherCloneMax if self.newest_state().feature_level < SECTIONS_LEVEL => {}
+            Fault::PushHigherCloneMax => {
                 self.spec.clones.values_mut().filter_map(|clone| clone.max.as_mut()).for_each(|max| *max += 1);
                 self.push();
             }
-            Fault::PushClone { back } => {
+            Fault::PushClone { duration_ms } => {
                 if self.spec.resources.contains_key("web") && !self.spec.clones.contains_key("webs") {
                     let mut clone = self
                         .spec
                         .clones
                         .get("ms")
                         .cloned()
-                        .unwrap_or_else(|| super::build::Builder::new(&[]).cloned("c", "web").clone());
+                        .unwrap_or_else(|| super::build::SimSpecBuilder::new(&[]).add_clone("c", "web").clone());
                     (clone.resource, clone.promotable, clone.notify) = ("web".into(), None, false);
                     self.spec.clones.insert("webs".into(), clone);
                     self.push();
-                    self.at(back, What::Mend(Mend::Unclone));
+                    self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RemoveClone));
                 }
             }
-            Fault::Wish { scope, kind, ms } => {
+            Fault::Override { scope, kind, duration_ms } => {
                 let scope = match scope {
-                    Scope::Resource(name) => Scope::Resource(whole(&self.spec, &name)),
-                    Scope::Cluster | Scope::Node(_) => scope,
+                    OverrideScope::Resource(name) => OverrideScope::Resource(group_or_self(&self.spec, &name)),
+                    OverrideScope::Cluster | OverrideScope::Node(_) => scope,
                 };
-                if self.override_now(scope.clone(), kind.clone()) {
-                    self.at(ms, What::Mend(Mend::Lift(scope, kind)));
+                if self.set_override(scope.clone(), kind.clone()) {
+                    self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::ClearOverride(scope, kind)));
                 }
             }
-            Fault::Guest(fault) => self.hit_guest(fault),
-            Fault::Edition(text) => {
-                super::files::edit(&mut self.spec, &text);
+            Fault::Guest(fault) => self.apply_guest_fault(fault),
+            Fault::TemplateChange(text) => {
+                super::files::set_template_text(&mut self.spec, &text);
                 self.push();
             }
-            Fault::NoRoom { host, ms } => self.hosts[host].disk.full_until = self.now + ms,
-            Fault::DiesWriting { host, steps, power } => {
+            Fault::DiskFull { host, duration_ms } => self.hosts[host].disk.full_until = self.now + duration_ms,
+            Fault::CrashWhileWriting { host, steps, cuts_power } => {
                 let disk = &mut self.hosts[host].disk;
-                (disk.memory.steps_left, disk.cuts_power) = (Some(steps), power);
+                (disk.memory.steps_left, disk.cuts_power) = (Some(steps), cuts_power);
             }
             Fault::Move { resource, host } => {
-                let (name, to) = (whole(&self.spec, &resource), self.hosts[host].name.clone());
-                _ = self.override_now(Scope::Resource(name), OverrideKind::Move { to });
+                let (name, to) = (group_or_self(&self.spec, &resource), self.hosts[host].name.clone());
+                _ = self.set_override(OverrideScope::Resource(name), OverrideKind::Move { to });
             }
-            Fault::Cleanup => self.cleanup(),
-            Fault::FenceAsked { host } => {
+            Fault::Cleanup => self.clear_failures(),
+            Fault::FenceRequested { host } => {
                 let node = self.hosts[host].name.clone();
-                if self.newest().feature_level < SECTIONS_LEVEL {
-                    _ = self.override_now(Scope::Node(node), OverrideKind::Fence);
+                if self.newest_state().feature_level < SECTIONS_LEVEL {
+                    _ = self.set_override(OverrideScope::Node(node), OverrideKind::Fence);
                 } else {
-                    let (boot, by, reason) = (self.boot_seen(host), "ann".into(), "a test".into());
-                    let order = Command::FenceBoot { node, boot, test: None, by, reason, expires_ms: None };
-                    _ = self.operator(vec![order]);
+                    let (boot, by, reason) = (self.boot_seen_by_operator(host), "ann".into(), "a test".into());
+                    let command = Command::FenceBoot { node, boot, test_level: None, by, reason, expires_ms: None };
+                    _ = self.submit_as_operator(vec![command]);
                 }
             }
-            Fault::Leaves { host } => self.tell_daemon(host, Event::Stop),
+            Fault::Leaves { host } => self.send_to_daemon(host, Event::Stop),
             Fault::Upgrade { host } => {
-                self.hosts[host].level = FEATURE_LEVEL;
-                self.tell_daemon(host, Event::Restart);
+                self.hosts[host].feature_level = FEATURE_LEVEL;
+                self.send_to_daemon(host, Event::Restart);
             }
         }
     }
 
-    fn break_agent_everywhere(&mut self, resource: &ResourceId, stops: bool, ms: u64) {
-        let Some(thing) = self.first_thing(resource) else { return };
-        let all = [ActionKind::Start, ActionKind::Stop, ActionKind::Monitor, ActionKind::Probe];
+    fn break_agent_everywhere(&mut self, resource: &ResourceId, all_actions: bool, duration_ms: u64) {
+        let Some(service_id) = self.original_service_id(resource) else { return };
+        let all_kinds = [ActionKind::Start, ActionKind::Stop, ActionKind::Monitor, ActionKind::Probe];
         for host in &mut self.hosts {
-            for kind in if stops { &all[..] } else { &all[..1] } {
-                host.always.insert((thing.clone(), *kind), Mode::Fails);
+            for kind in if all_actions { &all_kinds[..] } else { &all_kinds[..1] } {
+                host.permanent_action_faults.insert((service_id.clone(), *kind), Behavior::Fails);
             }
         }
-        self.at(ms, What::Mend(Mend::Agent(thing)));
+        self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::FixAgent(service_id)));
     }
 
-    fn tell_daemon(&mut self, host: usize, event: Event) {
-        if self.awake(host) {
-            self.step(host, [event]);
+    fn send_to_daemon(&mut self, host: usize, event: Event) {
+        if self.is_awake(host) {
+            self.step_daemon(host, [event]);
         }
     }
 
-    fn pairs(&self) -> impl Iterator<Item = (usize, usize)> + use<> {
+    fn host_pairs(&self) -> impl Iterator<Item = (usize, usize)> + use<> {
         let count = self.hosts.len();
         (0..count).flat_map(move |a| (0..count).filter(move |b| a != *b).map(move |b| (a, b)))
     }
 
-    fn sever(&mut self, ms: u64, which: impl Fn(usize, usize) -> bool) {
-        let pairs: Vec<_> = self.pairs().filter(|(a, b)| which(*a, *b)).collect();
-        pairs.iter().for_each(|pair| *self.cut.entry(*pair).or_default() += 1);
-        self.at(ms, What::Mend(Mend::Cut(pairs)));
+    fn cut_links_where(&mut self, duration_ms: u64, is_cut: impl Fn(usize, usize) -> bool) {
+        let pairs: Vec<_> = self.host_pairs().filter(|(a, b)| is_cut(*a, *b)).collect();
+        pairs.iter().for_each(|pair| *self.cut_links.entry(*pair).or_default() += 1);
+        self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RestoreLinks(pairs)));
     }
 
-    pub(super) fn cut_power(&mut self, host: usize, back: u64) {
-        if self.hosts[host].up {
+    pub(super) fn cut_power(&mut self, host: usize, duration_ms: u64) {
+        if self.hosts[host].is_up {
             self.crash(host);
-            let boot = self.hosts[host].boot;
-            self.at(back, What::Boot { host, boot });
+            let boot = self.hosts[host].boot_count;
+            self.enqueue(duration_ms, SimEvent::Boot { host, boot });
         }
     }
 
-    /// The [`Thing`] that a resource of the next push runs.
-    pub fn thing(&self, name: &ResourceId) -> Option<Thing> {
-        self.spec.resources.get(name).map(|resource| thing_of(name, resource))
+    /// The [`ServiceId`] that a resource of the next push runs.
+    pub fn spec_service_id(&self, name: &ResourceId) -> Option<ServiceId> {
+        self.spec.resources.get(name).map(|resource| resource_service_id(name, resource))
     }
 
     fn start_by_hand(&mut self, host: usize, resource: &ResourceId) {
-        let Some(thing) = self.thing(resource) else { return };
-        let Some(params) = definition_of(&self.spec, resource).map(Arc::new) else { return };
+        let Some(service_id) = self.spec_service_id(resource) else { return };
+        let Some(definition) = definition_of(&self.spec, resource).map(Arc::new) else { return };
         // The cluster never probes a witness, so it could not find the service there.
-        let asked = self.spec.nodes.get(&self.hosts[host].name).is_some_and(|node| node.role != NodeRole::Witness);
-        if self.hosts[host].up && asked {
-            let begun = Service { promoted: false, params, excused: false, by_hand: Some(self.now), moved: None };
-            self.hosts[host].services.entry(thing).or_insert(begun);
+        let is_probed = self.spec.nodes.get(&self.hosts[host].name).is_some_and(|node| node.role != NodeRole::Witness);
+        if self.hosts[host].is_up && is_probed {
+            let service = RunningService {
+                promoted: false,
+                definition,
+                is_exempt: false,
+                started_by_hand_at: Some(self.now),
+                moved_by_hand_at: None,
+            };
+            self.hosts[host].services.entry(service_id).or_insert(service);
         }
     }
 
     /// An admin migrates a running service without telling the cluster.
     fn move_by_hand(&mut self, resource: &ResourceId, to: usize) {
-        let Some(thing) = self.thing(resource) else { return };
-        let movable = self.spec.resources.get(resource).is_some_and(|resource| resource.migratable);
-        let state = self.newest();
+        let Some(service_id) = self.spec_service_id(resource) else { return };
+        let is_migratable = self.spec.resources.get(resource).is_some_and(|resource| resource.migratable);
+        let state = self.newest_state();
         // The cluster does not probe a node that has no running daemon or must not run resources.
-        let looked_at = |host: usize| {
+        let is_probed = |host: usize| {
             let name = &self.hosts[host].name;
             let node = state.nodes.get(name).filter(|node| node.membership == Membership::Online);
-            let here = node.is_some_and(|node| node.incarnation.boot == self.boot_id(host));
-            let role = self.spec.nodes.get(name).is_some_and(|node| node.role.runs_resources());
-            here && role && self.awake(host) && self.hosts[host].outcast.is_none()
+            let is_current_boot = node.is_some_and(|node| node.incarnation.boot == self.boot_id(host));
+            let runs_resources = self.spec.nodes.get(name).is_some_and(|node| node.role.runs_resources());
+            is_current_boot && runs_resources && self.is_awake(host) && self.hosts[host].exclusion.is_none()
         };
-        let busy = |host: usize| self.hosts[host].ops.values().any(|doing| doing.thing() == thing);
-        let there: Vec<usize> =
-            (0..self.hosts.len()).filter(|host| self.hosts[*host].services.contains_key(&thing)).collect();
-        let [from] = there[..] else { return };
-        let able = movable && from != to && looked_at(from) && looked_at(to) && !busy(from) && !busy(to);
-        let claimed = state.claims_of(resource).all(|(key, claim)| {
+        let is_busy =
+            |host: usize| self.hosts[host].running_actions.values().any(|action| action.service_id() == service_id);
+        let running_hosts: Vec<usize> =
+            (0..self.hosts.len()).filter(|host| self.hosts[*host].services.contains_key(&service_id)).collect();
+        let [from] = running_hosts[..] else { return };
+        let can_move =
+            is_migratable && from != to && is_probed(from) && is_probed(to) && !is_busy(from) && !is_busy(to);
+        let is_claimed_at_source = state.claims_of(resource).all(|(key, claim)| {
             key.node == self.hosts[from].name && claim.is_running() && key.instance.number.is_none()
         });
-        if !able || !claimed || state.feature_level < SECTIONS_LEVEL || !self.linked(from, to) {
+        if !can_move || !is_claimed_at_source || state.feature_level < SECTIONS_LEVEL || !self.can_reach(from, to) {
             return;
         }
-        if let Some(service) = self.hosts[from].services.remove(&thing) {
-            let moved = Some(self.now.max(self.hosts[from].bare_until));
-            self.hosts[to].services.insert(thing.clone(), Service { moved, ..service });
-            self.checks.moved(from, to, &thing);
-            self.checks.died(from, &thing);
+        if let Some(service) = self.hosts[from].services.remove(&service_id) {
+            let moved_at = Some(self.now.max(self.hosts[from].exec_fails_until));
+            self.hosts[to]
+                .services
+                .insert(service_id.clone(), RunningService { moved_by_hand_at: moved_at, ..service });
+            self.checker.record_migration(from, to, &service_id);
+            self.checker.record_death(from, &service_id);
         }
     }
 
-    fn take_web(&mut self) -> Option<Resource> {
-        let old = self.spec.resources.remove("web")?;
+    fn remove_web(&mut self) -> Option<Resource> {
+        let removed = self.spec.resources.remove("web")?;
         self.spec.orders.remove("db-web");
         self.spec.colocations.remove("web-with-db");
         self.spec.clones.remove("webs");
-        Some(old)
+        Some(removed)
     }
 
-    fn override_now(&mut self, scope: Scope, kind: OverrideKind) -> bool {
+    fn set_override(&mut self, scope: OverrideScope, kind: OverrideKind) -> bool {
         let (by, reason) = ("ann".into(), "a test".into());
-        self.operator(vec![Command::SetOverride { scope, kind, by, reason, expires_ms: None }])
+        self.submit_as_operator(vec![Command::SetOverride { scope, kind, by, reason, expires_ms: None }])
     }
 
     /// Removes the chosen overrides. False: no leader received the commands.
-    pub(super) fn clear_overrides(&mut self, which: impl Fn(&Scope, &OverrideKind) -> bool) -> bool {
-        let chosen = self.newest().overrides.iter().filter(|(_, o)| which(&o.scope, &o.kind)).map(|(id, _)| *id);
+    pub(super) fn clear_overrides(&mut self, matches: impl Fn(&OverrideScope, &OverrideKind) -> bool) -> bool {
+        let chosen = self
+            .newest_state()
+            .overrides
+            .iter()
+            .filter(|(_, entry)| matches(&entry.scope, &entry.kind))
+            .map(|(id, _)| *id);
         let commands: Vec<_> = chosen.map(|id| Command::ClearOverride { id, by: "ann".into() }).collect();
-        commands.is_empty() || self.operator(commands)
+        commands.is_empty() || self.submit_as_operator(commands)
     }
 
-    pub(super) fn cleanup(&mut self) {
-        self.touched = self.now + 500;
+    pub(super) fn clear_failures(&mut self) {
+        self.last_operator_action_at = self.now + 500;
         let mut commands = vec![Command::ClearFailures { resource: None, node: None, by: "ann".into() }];
-        commands.extend(self.scores());
-        _ = self.operator(commands);
+        commands.extend(self.promotion_score_commands());
+        _ = self.submit_as_operator(commands);
     }
 
     /// Pushes the current content of git as a new commit. Repeats this until the cluster follows it.
     pub fn push(&mut self) {
         for resource in self.spec.resources.values_mut() {
-            operations_of(resource);
+            shorten_timeouts(resource);
         }
-        super::files::renew(&mut self.spec);
+        super::files::refresh_file_sets(&mut self.spec);
         self.drop_refused_commits();
         let (digest, chunks) = spec_to_chunks(&self.spec);
-        self.pushed = Some(digest);
+        self.pushed_digest = Some(digest);
         let total = chunks.len() as u32;
-        let parent = self.newest().target.as_ref().map(|target| target.revision.clone());
-        let chunk = |(number, bytes)| Command::SpecChunk { digest, number: number as u32, total, bytes };
-        let mut commands: Vec<Command> = chunks.into_iter().enumerate().map(chunk).collect();
-        let revision = Revision::new(format!("{:010x}{:030x}", self.serial, 0));
-        commands.extend(self.scores());
-        let current = self.newest().target.as_ref().is_some_and(|target| target.spec == digest);
+        let parent = self.newest_state().target.as_ref().map(|target| target.revision.clone());
+        let chunk_command = |(number, bytes)| Command::SpecChunk { digest, number: number as u32, total, bytes };
+        let mut commands: Vec<Command> = chunks.into_iter().enumerate().map(chunk_command).collect();
+        let revision = Revision::new(format!("{:010x}{:030x}", self.last_serial, 0));
+        commands.extend(self.promotion_score_commands());
+        let is_current = self.newest_state().target.as_ref().is_some_and(|target| target.spec == digest);
         // Do not push if the cluster already follows this content, or has returned from it.
-        if current || self.newest().rollout.hold_on(&self.spec).is_some() {
+        if is_current || self.newest_state().rollout.matching_hold(&self.spec).is_some() {
             return;
         }
         commands.push(Command::SetTarget { revision, parent, spec: digest, by: "ann".into() });
-        if self.spec.files.is_empty() || self.newest().feature_level >= hafen_state::SECTIONS_LEVEL {
-            _ = self.operator(commands);
+        if self.spec.files.is_empty() || self.newest_state().feature_level >= hafen_state::SECTIONS_LEVEL {
+            _ = self.submit_as_operator(commands);
         }
         // The push may get lost with its leader, or another push may replace it. So check again later, and push again
         // if necessary.
-        self.at(1_000, What::Push);
+        self.enqueue(1_000, SimEvent::PushSpec);
     }
 
     /// The promotion scores that the agents of promotable resources report for each node.
-    pub fn scores(&self) -> Vec<Command> {
-        let nodes = self.newest().nodes.keys().enumerate();
-        let score = |(place, node): (usize, &NodeId)| Command::SetAttribute {
+    pub fn promotion_score_commands(&self) -> Vec<Command> {
+        let nodes = self.newest_state().nodes.keys().enumerate();
+        let score = |(index, node): (usize, &NodeId)| Command::SetAttribute {
             node: node.clone(),
             boot: None,
             name: "master-drbd".into(),
-            value: Some((10 + place).to_string()),
+            value: Some((10 + index).to_string()),
         };
         nodes.map(score).collect()
     }
 
-    pub fn members(&self, membership: Membership) -> BTreeMap<&NodeId, Option<Membership>> {
-        let state = self.newest();
-        let of = |host: &'_ crate::world::machines::Host| state.nodes.get(&host.name).map(|node| node.membership);
-        let there = self.hosts.iter().filter(|host| !host.stays_off && host.outcast.is_none());
-        there.map(|host| (&host.name, of(host))).filter(|(_, is)| *is != Some(membership)).collect()
+    pub fn hosts_not_in(&self, membership: Membership) -> BTreeMap<&NodeId, Option<Membership>> {
+        let state = self.newest_state();
+        let membership_of =
+            |host: &'_ crate::world::machines::SimHost| state.nodes.get(&host.name).map(|node| node.membership);
+        let active_hosts = self.hosts.iter().filter(|host| !host.stays_off && host.exclusion.is_none());
+        active_hosts
+            .map(|host| (&host.name, membership_of(host)))
+            .filter(|(_, actual)| *actual != Some(membership))
+            .collect()
     }
 }

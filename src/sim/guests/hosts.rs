@@ -1,225 +1,241 @@
 //! Answers the calls of the work on a guest from the simulated world.
 
-use super::drbd::Stored;
-use super::libvirt::Request;
-use super::tasks::{Job, PATIENCE, Reply, Run};
+use super::drbd::SimVolume;
+use super::libvirt::SimLibvirtRequest;
+use super::tasks::{GuestTaskKind, REPLY_TIMEOUT_MS, TaskReplay, TaskReply};
 use crate::check::Invariant;
 use crate::world::Sim;
-use hafen_guest::{Cluster, Done, Drbd, Found, Host, Libvirt, Move, Question, Replica, Stage, Unheard, Volume};
-use hafen_model::spec::guest::{Guest, Image, Size};
+use hafen_guest::{
+    DiskReportError, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest, GuestResult, GuestVolume,
+    LibvirtRequest, MigrationProgress, VolumeInfo, VolumeStage,
+};
+use hafen_model::spec::guest::{DiskImage, Guest, SizeMib};
 use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
 use hafen_state::{Command, DiskCommand, DiskReport, State};
 use std::sync::Arc;
 use std::time::Duration;
 
 impl Sim {
-    fn volume_at(&mut self, host: usize, volume: &Volume) -> &mut Option<Stored> {
-        if volume.record.place.is_pair() { &mut self.hypervisor(host).volume } else { &mut self.guests.shared }
+    fn volume_slot(&mut self, host: usize, volume: &GuestVolume) -> &mut Option<SimVolume> {
+        if volume.record.place.is_drbd_pair() {
+            &mut self.hypervisor(host).volume
+        } else {
+            &mut self.guests.shared_volume
+        }
     }
 
-    fn known(&self, host: usize) -> Arc<State> {
+    fn local_state(&self, host: usize) -> Arc<State> {
         Arc::clone(
-            &self.states[self.hosts[host].daemon.as_ref().map_or(self.hosts[host].applied, |daemon| daemon.seen)],
+            &self.states
+                [self.hosts[host].daemon.as_ref().map_or(self.hosts[host].applied_index, |daemon| daemon.state_index)],
         )
     }
 
-    fn check_unmade(&mut self, host: usize, what: &str) {
-        if self.newest().disks.values().any(|record| record.made) {
-            self.violated(Invariant::Guests, format!("n{} {what} a disk that is made", host + 1));
+    fn check_disk_not_created(&mut self, host: usize, verb: &str) {
+        if self.newest_state().disks.values().any(|record| record.created) {
+            self.report_violation(Invariant::Guests, format!("n{} {verb} a disk that is made", host + 1));
         }
     }
 }
 
-impl Run<'_> {
+impl TaskReplay<'_> {
     /// Waits for the reply to what the task has just sent. None: none came in time, or this run is over.
-    fn reply(&self) -> Option<Reply> {
-        let end = self.look(|sim| sim.now + PATIENCE).ok()?;
-        let came = self.call(|sim| match sim.guests.tasks.get(&self.task)?.reply.clone() {
-            _ if sim.now > end => Some(None),
-            Some(Reply::Log(Ok(applied))) if applied.index > sim.known(self.host).index => None,
+    fn await_reply(&self) -> Option<TaskReply> {
+        let deadline = self.query(|sim| sim.now + REPLY_TIMEOUT_MS).ok()?;
+        let received = self.replay_or_call(|sim| match sim.guests.tasks.get(&self.task_id)?.reply.clone() {
+            _ if sim.now > deadline => Some(None),
+            Some(TaskReply::Log(Ok(applied))) if applied.index > sim.local_state(self.host).index => None,
             reply => reply.map(Some),
         });
-        came.flatten()
+        received.flatten()
     }
 
-    fn tell(&self, request: Request) -> Done {
-        let (done, hangs) =
-            self.act(|sim| (sim.tell_libvirt(self.host, request), !sim.hypervisor(self.host).late.is_empty()))?;
+    fn call_libvirt(&self, request: SimLibvirtRequest) -> GuestResult {
+        let (result, hangs) = self.perform(|sim| {
+            (sim.run_libvirt_request(self.host, request), !sim.hypervisor(self.host).delayed_requests.is_empty())
+        })?;
         if hangs {
-            self.rest(700)?;
+            self.sleep(700)?;
         }
-        done
+        result
     }
 
-    fn change(&self, volume: &Volume, change: impl FnOnce(&mut Stored)) -> Done {
-        self.act(|sim| sim.volume_at(self.host, volume).as_mut().map(change).ok_or("it is not there".to_owned()))?
+    fn update_volume(&self, volume: &GuestVolume, update: impl FnOnce(&mut SimVolume)) -> GuestResult {
+        self.perform(|sim| sim.volume_slot(self.host, volume).as_mut().map(update).ok_or("it is not there".to_owned()))?
     }
 }
 
-impl Cluster for Run<'_> {
+impl GuestClusterView for TaskReplay<'_> {
     fn state(&self) -> Arc<State> {
-        self.look(|sim| sim.known(self.host)).unwrap_or_else(|_| self.newest())
+        self.query(|sim| sim.local_state(self.host)).unwrap_or_else(|_| self.newest_state())
     }
 
     fn is_isolated(&self) -> bool {
-        self.look(|sim| sim.hosts[self.host].daemon.as_ref().is_some_and(|it| it.node.is_isolated())).unwrap_or(true)
+        self.query(|sim| sim.hosts[self.host].daemon.as_ref().is_some_and(|daemon| daemon.node.is_isolated()))
+            .unwrap_or(true)
     }
 
-    fn report(&self, disk: &DiskId, report: DiskReport) -> Result<(), Unheard> {
-        let sent = self.act(|sim| {
+    fn report_disk(&self, disk: &DiskId, report: DiskReport) -> Result<(), DiskReportError> {
+        let sent = self.perform(|sim| {
             let (node, boot, id) =
-                (sim.hosts[self.host].name.clone(), sim.boot_id(self.host), sim.await_log(self.task));
+                (sim.hosts[self.host].name.clone(), sim.boot_id(self.host), sim.await_proposal(self.task_id));
             let command = Command::Disk(DiskCommand::Report { disk: disk.clone(), node, boot, report });
             sim.propose(self.host, 0, id, vec![command], None);
         });
-        match sent.ok().and_then(|()| self.reply()) {
-            Some(Reply::Log(Ok(applied))) => {
-                applied.answers.into_iter().try_for_each(|it| it.map_err(Unheard::Refused))
+        match sent.ok().and_then(|()| self.await_reply()) {
+            Some(TaskReply::Log(Ok(applied))) => {
+                applied.answers.into_iter().try_for_each(|answer| answer.map_err(DiskReportError::Refused))
             }
-            Some(Reply::Log(Err(_)) | Reply::Node(_)) | None => Err(Unheard::NoAnswer),
+            Some(TaskReply::Log(Err(_)) | TaskReply::Node(_)) | None => Err(DiskReportError::NoAnswer),
         }
     }
 
-    fn ask(&self, node: &NodeId, _: &ResourceId, question: Question) -> Result<Done, String> {
-        self.act(|sim| {
-            let other = sim.host_of(node);
-            sim.await_log(self.task);
-            if sim.linked(self.host, other) && sim.hosts[other].daemon.is_some() {
-                sim.begin_task(other, Job::Answer(self.task, question));
+    fn ask_peer(&self, node: &NodeId, _: &ResourceId, question: GuestPeerRequest) -> Result<GuestResult, String> {
+        self.perform(|sim| {
+            let other = sim.host_index(node);
+            sim.await_proposal(self.task_id);
+            if sim.can_reach(self.host, other) && sim.hosts[other].daemon.is_some() {
+                sim.begin_task(other, GuestTaskKind::AnswerPeer(self.task_id, question));
             }
         })?;
-        match self.reply() {
-            Some(Reply::Node(done)) => Ok(done),
-            Some(Reply::Log(_)) | None => Err("it does not answer".into()),
+        match self.await_reply() {
+            Some(TaskReply::Node(result)) => Ok(result),
+            Some(TaskReply::Log(_)) | None => Err("it does not answer".into()),
         }
     }
 }
 
-impl Host for Run<'_> {
+impl GuestHost for TaskReplay<'_> {
     fn now(&self) -> Duration {
-        Duration::from_millis(self.look(|sim| sim.now).unwrap_or_default())
+        Duration::from_millis(self.query(|sim| sim.now).unwrap_or_default())
     }
 
-    fn pause(&self, time: Duration) -> Done {
+    fn sleep(&self, time: Duration) -> GuestResult {
         // Nothing in this world changes faster, and each step repeats all earlier calls.
-        self.rest((time.as_millis() as u64).max(150))
+        self.sleep((time.as_millis() as u64).max(150))
     }
 
-    fn runs(&self, _: &Guest) -> Result<bool, String> {
-        self.look(|sim| sim.hypervisor(self.host).process.is_some())
+    fn has_process(&self, _: &Guest) -> Result<bool, String> {
+        self.query(|sim| sim.hypervisor(self.host).process.is_some())
     }
 
-    fn kill(&self, _: &Guest) -> Done {
-        self.act(|sim| sim.set_process(self.host, None))
+    fn kill(&self, _: &Guest) -> GuestResult {
+        self.perform(|sim| sim.set_process(self.host, None))
     }
 
-    fn is_marked(&self) -> Result<bool, String> {
-        self.look(|sim| sim.hypervisor(self.host).marked)
+    fn is_marked_unresumed(&self) -> Result<bool, String> {
+        self.query(|sim| sim.hypervisor(self.host).is_marked)
     }
 
-    fn mark(&self, marked: bool) -> Done {
-        self.act(|sim| sim.hypervisor(self.host).marked = marked)
+    fn set_unresumed_mark(&self, marked: bool) -> GuestResult {
+        self.perform(|sim| sim.hypervisor(self.host).is_marked = marked)
     }
 
-    fn make_room(&self, _: &Guest, _: bool) -> Done {
-        self.tell(Request::Ask)
+    fn prepare_host(&self, _: &Guest, _: bool) -> GuestResult {
+        self.call_libvirt(SimLibvirtRequest::Ask)
     }
 
-    fn libvirt(&self, _: &Guest, request: Libvirt<'_>) -> Done {
+    fn libvirt(&self, _: &Guest, request: LibvirtRequest<'_>) -> GuestResult {
         match request {
-            Libvirt::Create => self.tell(Request::Create),
-            Libvirt::Resume => self.tell(Request::Resume),
-            Libvirt::Shutdown => self.tell(Request::Shutdown),
-            Libvirt::AbortMove => self.tell(Request::AbortMove),
-            Libvirt::Resize(..) => self.tell(Request::Ask),
-            Libvirt::Undefine => Ok(()),
+            LibvirtRequest::Create => self.call_libvirt(SimLibvirtRequest::Create),
+            LibvirtRequest::Resume => self.call_libvirt(SimLibvirtRequest::Resume),
+            LibvirtRequest::Shutdown => self.call_libvirt(SimLibvirtRequest::Shutdown),
+            LibvirtRequest::AbortMove => self.call_libvirt(SimLibvirtRequest::AbortMove),
+            LibvirtRequest::Resize(..) => self.call_libvirt(SimLibvirtRequest::Ask),
+            LibvirtRequest::Undefine => Ok(()),
         }
     }
 
-    fn stands_still(&self, _: &Guest) -> Result<bool, String> {
-        self.tell(Request::Ask)?;
-        self.look(|sim| sim.hypervisor(self.host).process.map(|it| it.stands_still))?.ok_or("no such domain".into())
+    fn is_paused(&self, _: &Guest) -> Result<bool, String> {
+        self.call_libvirt(SimLibvirtRequest::Ask)?;
+        self.query(|sim| sim.hypervisor(self.host).process.map(|process| process.is_paused))?
+            .ok_or("no such domain".into())
     }
 
-    fn begin_move(&self, _: &Guest, to: &NodeId, ticket: LogIndex) -> Done {
-        self.act(|sim| sim.begin_transfer(self.host, sim.host_of(to), ticket))?
+    fn begin_migration(&self, _: &Guest, to: &NodeId, ticket: LogIndex) -> GuestResult {
+        self.perform(|sim| sim.begin_transfer(self.host, sim.host_index(to), ticket))?
     }
 
-    fn last_move(&self) -> Result<Option<(LogIndex, Move)>, String> {
-        self.look(|sim| sim.hypervisor(self.host).last_move.clone())
+    fn last_migration(&self) -> Result<Option<(LogIndex, MigrationProgress)>, String> {
+        self.query(|sim| sim.hypervisor(self.host).last_move.clone())
     }
 
-    fn forget_move(&self) -> Done {
-        self.look(|sim| sim.hypervisor(self.host).last_move = None)
+    fn forget_migration(&self) -> GuestResult {
+        self.query(|sim| sim.hypervisor(self.host).last_move = None)
     }
 
-    fn find(&self, volume: &Volume) -> Result<Option<Found>, String> {
-        self.look(|sim| {
+    fn find_volume(&self, volume: &GuestVolume) -> Result<Option<VolumeInfo>, String> {
+        self.query(|sim| {
             let is_mounted = sim.hosts[self.host].hypervisor.unmounted_until <= sim.now;
-            sim.volume_at(self.host, volume)
+            sim.volume_slot(self.host, volume)
                 .filter(|_| is_mounted)
-                .map(|it| Found { stage: Some(it.stage), size: it.size })
+                .map(|stored| VolumeInfo { stage: Some(stored.stage), size: stored.size })
         })
     }
 
-    fn make(&self, volume: &Volume, size: Size) -> Done {
-        self.act(|sim| {
-            if !volume.record.place.is_pair() {
-                sim.check_unmade(self.host, "makes");
+    fn create_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
+        self.perform(|sim| {
+            if !volume.record.place.is_drbd_pair() {
+                sim.check_disk_not_created(self.host, "makes");
             }
-            *sim.volume_at(self.host, volume) = Some(Stored::new(size));
+            *sim.volume_slot(self.host, volume) = Some(SimVolume::new(size));
         })
     }
 
-    fn set_stage(&self, volume: &Volume, stage: Stage) -> Done {
-        self.change(volume, |stored| stored.stage = stage)
+    fn set_stage(&self, volume: &GuestVolume, stage: VolumeStage) -> GuestResult {
+        self.update_volume(volume, |stored| stored.stage = stage)
     }
 
-    fn extend(&self, volume: &Volume, size: Size) -> Done {
-        self.change(volume, |stored| stored.size = stored.size.max(size))
+    fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
+        self.update_volume(volume, |stored| stored.size = stored.size.max(size))
     }
 
-    fn remove(&self, volume: &Volume) -> Done {
-        self.act(|sim| {
-            sim.check_unmade(self.host, "removes");
-            *sim.volume_at(self.host, volume) = None;
+    fn remove_volume(&self, volume: &GuestVolume) -> GuestResult {
+        self.perform(|sim| {
+            sim.check_disk_not_created(self.host, "removes");
+            *sim.volume_slot(self.host, volume) = None;
         })
     }
 
-    fn user_of(&self, _: &Volume, _: &[(hafen_model::ResourceId, String)]) -> Option<String> {
+    fn volume_user(&self, _: &GuestVolume, _: &[(hafen_model::ResourceId, String)]) -> Option<String> {
         None
     }
 
-    fn fetch(&self, _: &Image) -> Result<Size, String> {
-        Ok(Size(1))
+    fn fetch_image(&self, _: &DiskImage) -> Result<SizeMib, String> {
+        Ok(SizeMib(1))
     }
 
-    fn fill(&self, _: &Volume, _: &Image, _: &dyn Fn(u8)) -> Done {
-        self.rest(300)?;
-        self.act(|sim| {
-            if sim.guests.boots > 0 {
-                sim.violated(Invariant::Guests, format!("n{} fills a disk that a guest has used", self.host + 1));
+    fn write_image(&self, _: &GuestVolume, _: &DiskImage, _: &dyn Fn(u8)) -> GuestResult {
+        self.sleep(300)?;
+        self.perform(|sim| {
+            if sim.guests.boot_count > 0 {
+                sim.report_violation(
+                    Invariant::Guests,
+                    format!("n{} fills a disk that a guest has used", self.host + 1),
+                );
             }
         })
     }
 
-    fn leave_token(&self, _: &Volume, token: LogIndex) -> Done {
-        self.act(|sim| sim.guests.token = Some(token))
+    fn write_share_token(&self, _: &GuestVolume, token: LogIndex) -> GuestResult {
+        self.perform(|sim| sim.guests.storage_token = Some(token))
     }
 
-    fn read_token(&self, _: &Volume) -> Result<Option<LogIndex>, String> {
-        self.look(|sim| sim.guests.token.filter(|_| sim.hosts[self.host].hypervisor.unmounted_until <= sim.now))
+    fn read_share_token(&self, _: &GuestVolume) -> Result<Option<LogIndex>, String> {
+        self.query(|sim| {
+            sim.guests.storage_token.filter(|_| sim.hosts[self.host].hypervisor.unmounted_until <= sim.now)
+        })
     }
 
-    fn replica(&self, _: &Volume) -> Result<Option<Replica>, String> {
-        self.look(|sim| sim.replica(self.host))
+    fn drbd_status(&self, _: &GuestVolume) -> Result<Option<DrbdStatus>, String> {
+        self.query(|sim| sim.drbd_status(self.host))
     }
 
-    fn drbd(&self, _: &Volume, request: Drbd) -> Done {
-        self.act(|sim| {
-            let done = sim.tell_drbd(self.host, request);
-            sim.say(|| format!("n{} tells DRBD {request:?}: {done:?}", self.host + 1));
-            done
+    fn drbd(&self, _: &GuestVolume, request: DrbdRequest) -> GuestResult {
+        self.perform(|sim| {
+            let result = sim.run_drbd_request(self.host, request);
+            sim.trace_step(|| format!("n{} tells DRBD {request:?}: {result:?}", self.host + 1));
+            result
         })?
     }
 }

@@ -1,36 +1,43 @@
 //! Stories about a guest.
 
-use super::schedule::cluster;
+use super::schedule::guest_cluster;
 use super::*;
 use crate::faults::Fault;
 use crate::{Schedule, run};
-use hafen_model::spec::guest::Size;
-use hafen_state::{Command, DiskCommand, DiskOrder, OverrideKind, Scope};
+use hafen_model::spec::guest::SizeMib;
+use hafen_state::{Command, DiskCommand, DiskDecision, OverrideKind, OverrideScope};
 
 /// A cluster whose guest runs on n1, with both copies in sync.
-fn running(pair: bool) -> Sim {
-    let (spec, levels) = (cluster(pair, true), BTreeMap::new());
-    let mut sim = Sim::new(&Schedule { seed: 1, cluster: 1, early: false, spec, levels, faults: Vec::new() });
-    until(&mut sim, |sim| runs_on(sim).is_some() && sim.unsettled().is_none());
-    sim.now_happens(Fault::Move { resource: guest(), host: 0 });
-    until(&mut sim, |sim| runs_on(sim) == Some(0) && sim.unsettled().is_none());
+fn sim_with_running_guest(is_replicated: bool) -> Sim {
+    let (spec, levels) = (guest_cluster(is_replicated, true), BTreeMap::new());
+    let mut sim = Sim::new(&Schedule {
+        seed: 1,
+        cluster_id: 1,
+        has_early_faults: false,
+        spec,
+        feature_levels: levels,
+        faults: Vec::new(),
+    });
+    run_until_condition(&mut sim, |sim| guest_host(sim).is_some() && sim.convergence_problem().is_none());
+    sim.inject_fault(Fault::Move { resource: guest_id(), host: 0 });
+    run_until_condition(&mut sim, |sim| guest_host(sim) == Some(0) && sim.convergence_problem().is_none());
     sim
 }
 
-fn runs_on(sim: &Sim) -> Option<usize> {
-    sim.hosts.iter().position(|host| host.hypervisor.process.is_some_and(|process| !process.stands_still))
+fn guest_host(sim: &Sim) -> Option<usize> {
+    sim.hosts.iter().position(|host| host.hypervisor.process.is_some_and(|process| !process.is_paused))
 }
 
 #[track_caller]
-fn until(sim: &mut Sim, mut done: impl FnMut(&mut Sim) -> bool) {
+fn run_until_condition(sim: &mut Sim, mut is_done: impl FnMut(&mut Sim) -> bool) {
     let end = sim.now + 90_000;
-    while !done(sim) {
-        assert!(sim.now < end, "{:?} {:?}", sim.unsettled(), sim.newest().disks);
+    while !is_done(sim) {
+        assert!(sim.now < end, "{:?} {:?}", sim.convergence_problem(), sim.newest_state().disks);
         sim.run_until(sim.now + 10).unwrap();
     }
 }
 
-fn lose(sim: &mut Sim, host: usize) {
+fn power_off_for_good(sim: &mut Sim, host: usize) {
     sim.hosts[host].stays_off = true;
     sim.power_off(host);
 }
@@ -44,7 +51,7 @@ fn bring_back(sim: &mut Sim, host: usize) {
 fn guests_keep_their_promises_under_faults() {
     // In the last one the primary loses its disk, and then the link to the other copy.
     for seed in (7..).step_by(12).take(40).chain([652_473_007]) {
-        assert_eq!(run(&Schedule::of(seed)).err(), None, "seed {seed}");
+        assert_eq!(run(&Schedule::from_seed(seed)).err(), None, "seed {seed}");
     }
 }
 
@@ -54,79 +61,97 @@ fn no_failed_move_reboots_the_guest_or_fences_its_source() {
         Fault::Guest(GuestFault::LibvirtHangs { host: 0, ms: 5_000 }),
         // Less than the time-out of the arrival, after which the guest boots elsewhere.
         Fault::Guest(GuestFault::LibvirtHangs { host: 1, ms: 2_000 }),
-        Fault::DaemonKilled { host: 0, back: 300 },
-        Fault::DaemonKilled { host: 1, back: 300 },
+        Fault::DaemonKilled { host: 0, duration_ms: 300 },
+        Fault::DaemonKilled { host: 1, duration_ms: 300 },
         Fault::LostReplies { count: 3 },
     ];
-    for calm in [running(false), running(true)] {
-        for (fault, after) in faults.iter().flat_map(|fault| (0..12).map(move |step| (fault, step * 170))) {
-            let mut sim = calm.clone();
-            sim.now_happens(Fault::Move { resource: guest(), host: 1 });
-            sim.run_until(sim.now + after).unwrap();
-            sim.now_happens(fault.clone());
+    for converged in [sim_with_running_guest(false), sim_with_running_guest(true)] {
+        for (fault, delay_ms) in faults.iter().flat_map(|fault| (0..12).map(move |step| (fault, step * 170))) {
+            let mut sim = converged.clone();
+            sim.inject_fault(Fault::Move { resource: guest_id(), host: 1 });
+            sim.run_until(sim.now + delay_ms).unwrap();
+            sim.inject_fault(fault.clone());
             sim.run_until(sim.now + 6_000).unwrap();
-            until(&mut sim, |sim| sim.unsettled().is_none());
-            assert_eq!((sim.guests.boots, sim.stats.fences), (1, 0), "{fault} after {after} ms");
+            run_until_condition(&mut sim, |sim| sim.convergence_problem().is_none());
+            assert_eq!((sim.guests.boot_count, sim.stats.fences), (1, 0), "{fault} after {delay_ms} ms");
         }
     }
 }
 
 #[test]
-fn a_copy_that_is_behind_waits_for_the_other_one_or_for_an_operator() {
-    let mut sim = running(true);
-    lose(&mut sim, 1);
-    let before = sim.guests.acked;
-    until(&mut sim, |sim| sim.guests.acked > before + 3);
-    lose(&mut sim, 0);
+fn outdated_replica_waits_for_its_peer_or_for_an_operator() {
+    let mut sim = sim_with_running_guest(true);
+    power_off_for_good(&mut sim, 1);
+    let before = sim.guests.last_acked_write;
+    run_until_condition(&mut sim, |sim| sim.guests.last_acked_write > before + 3);
+    power_off_for_good(&mut sim, 0);
     bring_back(&mut sim, 1);
     sim.run_until(sim.now + 30_000).unwrap();
-    assert_eq!((runs_on(&sim), sim.newest().disks[DISK].lack(&"n2".into())), (None, Some("is behind")));
+    assert_eq!(
+        (guest_host(&sim), sim.newest_state().disks[DISK_NAME].unusable_reason(&"n2".into())),
+        (None, Some("is behind"))
+    );
 
-    let mut accepted = sim.clone();
+    let mut with_accepted_loss = sim.clone();
     bring_back(&mut sim, 0);
-    until(&mut sim, |sim| runs_on(sim) == Some(0) && sim.unsettled().is_none());
+    run_until_condition(&mut sim, |sim| guest_host(sim) == Some(0) && sim.convergence_problem().is_none());
 
-    let order = DiskCommand::Order { disk: disk(), by: "ann".into(), order: DiskOrder::Accept("n2".into()) };
-    assert!(accepted.operator(vec![Command::Disk(order)]));
-    accepted.guests.acked = before;
-    until(&mut accepted, |sim| runs_on(sim) == Some(1));
-    bring_back(&mut accepted, 0);
-    until(&mut accepted, |sim| sim.newest().disks[DISK].behind.is_empty() && sim.unsettled().is_none());
+    let order = DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: DiskDecision::Accept("n2".into()) };
+    assert!(with_accepted_loss.submit_as_operator(vec![Command::Disk(order)]));
+    with_accepted_loss.guests.last_acked_write = before;
+    run_until_condition(&mut with_accepted_loss, |sim| guest_host(sim) == Some(1));
+    bring_back(&mut with_accepted_loss, 0);
+    run_until_condition(&mut with_accepted_loss, |sim| {
+        sim.newest_state().disks[DISK_NAME].behind.is_empty() && sim.convergence_problem().is_none()
+    });
 }
 
 #[test]
-fn a_replaced_or_restored_host_gets_its_copy_anew() {
+fn replaced_or_restored_host_gets_a_full_resync() {
     for keeps_volume in [false, true] {
-        let mut sim = running(true);
-        lose(&mut sim, 0);
-        until(&mut sim, |sim| runs_on(sim) == Some(1));
+        let mut sim = sim_with_running_guest(true);
+        power_off_for_good(&mut sim, 0);
+        run_until_condition(&mut sim, |sim| guest_host(sim) == Some(1));
         sim.replace_machine(0).unwrap();
         let volume = &mut sim.hosts[0].hypervisor.volume;
         *volume = volume.filter(|_| keeps_volume);
-        until(&mut sim, |sim| sim.newest().disks[DISK].behind["n1"].doubted);
+        run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].behind["n1"].doubted);
         bring_back(&mut sim, 0);
-        until(&mut sim, |sim| sim.hosts[0].hypervisor.volume.is_some_and(|volume| volume.has == 0));
-        until(&mut sim, |sim| sim.newest().disks[DISK].behind.is_empty());
-        lose(&mut sim, 1);
-        until(&mut sim, |sim| runs_on(sim) == Some(0));
+        run_until_condition(&mut sim, |sim| {
+            sim.hosts[0].hypervisor.volume.is_some_and(|volume| volume.last_write == 0)
+        });
+        run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].behind.is_empty());
+        power_off_for_good(&mut sim, 1);
+        run_until_condition(&mut sim, |sim| guest_host(sim) == Some(0));
     }
 }
 
 #[test]
 fn a_disk_that_is_adopted_after_a_failed_fill_is_kept() {
-    const OWN_SIZE: Size = Size(99);
-    let (spec, levels) = (cluster(false, true), BTreeMap::new());
-    let mut sim = Sim::new(&Schedule { seed: 1, cluster: 1, early: false, spec, levels, faults: Vec::new() });
-    until(&mut sim, |sim| sim.guests.shared.is_some());
-    sim.now_happens(Fault::Wish { scope: Scope::Cluster, kind: OverrideKind::Maintenance, ms: 5_000 });
-    let filling = sim.host_of(&sim.newest().claims.keys().next().unwrap().node.clone());
-    lose(&mut sim, filling);
+    const OWN_SIZE: SizeMib = SizeMib(99);
+    let (spec, levels) = (guest_cluster(false, true), BTreeMap::new());
+    let mut sim = Sim::new(&Schedule {
+        seed: 1,
+        cluster_id: 1,
+        has_early_faults: false,
+        spec,
+        feature_levels: levels,
+        faults: Vec::new(),
+    });
+    run_until_condition(&mut sim, |sim| sim.guests.shared_volume.is_some());
+    sim.inject_fault(Fault::Override {
+        scope: OverrideScope::Cluster,
+        kind: OverrideKind::Maintenance,
+        duration_ms: 5_000,
+    });
+    let filling_host = sim.host_index(&sim.newest_state().claims.keys().next().unwrap().node.clone());
+    power_off_for_good(&mut sim, filling_host);
     // An operator copies a disk over the unfinished one, which leaves the mark of the attempt in place.
-    sim.guests.shared.as_mut().unwrap().size = OWN_SIZE;
-    let order = DiskCommand::Order { disk: disk(), by: "ann".into(), order: DiskOrder::Adopt };
-    until(&mut sim, |sim| sim.operator(vec![Command::Disk(order.clone())]));
-    until(&mut sim, |sim| runs_on(sim).is_some());
-    assert_eq!(sim.guests.shared.as_ref().unwrap().size, OWN_SIZE);
+    sim.guests.shared_volume.as_mut().unwrap().size = OWN_SIZE;
+    let order = DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: DiskDecision::Adopt };
+    run_until_condition(&mut sim, |sim| sim.submit_as_operator(vec![Command::Disk(order.clone())]));
+    run_until_condition(&mut sim, |sim| guest_host(sim).is_some());
+    assert_eq!(sim.guests.shared_volume.as_ref().unwrap().size, OWN_SIZE);
 }
 
 hafen_model::found_by!(
@@ -136,10 +161,10 @@ hafen_model::found_by!(
 );
 
 #[test]
-fn a_disk_that_was_grown_by_hand_is_not_cut() {
-    let mut sim = running(false);
-    sim.guests.shared.as_mut().unwrap().size = Size(999);
-    sim.now_happens(Fault::Guest(GuestFault::Grows));
-    until(&mut sim, |sim| sim.newest().disks[DISK].size > Some(Size(8)));
-    assert_eq!(sim.newest().disks[DISK].size, Some(Size(999)));
+fn disk_grown_by_hand_is_not_shrunk() {
+    let mut sim = sim_with_running_guest(false);
+    sim.guests.shared_volume.as_mut().unwrap().size = SizeMib(999);
+    sim.inject_fault(Fault::Guest(GuestFault::Grows));
+    run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].size > Some(SizeMib(8)));
+    assert_eq!(sim.newest_state().disks[DISK_NAME].size, Some(SizeMib(999)));
 }

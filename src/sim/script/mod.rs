@@ -21,100 +21,107 @@ mod act;
 mod expect;
 mod setup;
 
-use super::build::Builder;
-use super::schedule::{Schedule, operations_of};
-use super::world::{Sim, Weight};
+use super::build::SimSpecBuilder;
+use super::schedule::{Schedule, shorten_timeouts};
+use super::world::{Sim, TraceLevel};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// The time limit for a cluster to reach the state that its plan wants, ms.
-const SETTLES: u64 = 400_000;
+const CONVERGENCE_TIMEOUT_MS: u64 = 400_000;
 /// The interval at which `within` checks its condition, ms.
-const LOOK: u64 = 50;
+const POLL_INTERVAL_MS: u64 = 50;
 
 /// The current state of a script. First the script describes its cluster, then the cluster runs.
-pub(super) struct Stage {
-    builder: Builder,
+pub(super) struct ScriptRunner {
+    builder: SimSpecBuilder,
     sim: Option<Sim>,
     /// The number of lines of the story that were already shown.
-    shown: usize,
+    shown_lines: usize,
     /// When the last action happened. The story shows times relative to it.
-    since: u64,
+    last_action_at: u64,
     /// The hosts that are off at the beginning.
-    off: Vec<String>,
+    initially_off: Vec<String>,
     /// The number of starts and fencing attempts when the script last asked to remember them.
-    pub(super) remembered: Remembered,
+    pub(super) baseline: BaselineCounters,
 }
 
 #[derive(Default, Clone)]
-pub(super) struct Remembered {
+pub(super) struct BaselineCounters {
     pub starts: u64,
     pub fences: u64,
 }
 
 /// Runs a script. Returns its text with the new story, or the number of the wrong line and the reason.
 pub fn play(text: &str) -> Result<String, String> {
-    let mut stage = Stage::new();
-    let mut out = String::new();
+    let mut runner = ScriptRunner::new();
+    let mut output = String::new();
     for (number, line) in text.lines().enumerate() {
         if line.starts_with("  ") {
             continue;
         }
-        out.push_str(line);
-        out.push('\n');
+        output.push_str(line);
+        output.push('\n');
         let sentence = line.split_once(" #").map_or(line, |(sentence, _)| sentence).trim();
         if sentence.is_empty() || sentence.starts_with('#') {
             continue;
         }
-        let result = stage.say(sentence);
-        stage.show(&mut out);
-        if let Err(why) = result {
-            return Err(format!("line {}: {sentence}: {why}\n\n{out}", number + 1));
+        let result = runner.run_statement(sentence);
+        runner.append_trace(&mut output);
+        if let Err(error) = result {
+            return Err(format!("line {}: {sentence}: {error}\n\n{output}", number + 1));
         }
     }
-    Ok(out)
+    Ok(output)
 }
 
-impl Stage {
+impl ScriptRunner {
     fn new() -> Self {
-        let mut builder = Builder::new(&[]);
+        let mut builder = SimSpecBuilder::new(&[]);
         builder.spec.cluster.fencing.timeout = std::time::Duration::from_secs(20);
-        Self { builder, sim: None, shown: 0, since: 0, off: Vec::new(), remembered: Remembered::default() }
+        Self {
+            builder,
+            sim: None,
+            shown_lines: 0,
+            last_action_at: 0,
+            initially_off: Vec::new(),
+            baseline: BaselineCounters::default(),
+        }
     }
 
-    fn say(&mut self, sentence: &str) -> Result<(), String> {
+    fn run_statement(&mut self, sentence: &str) -> Result<(), String> {
         let words: Vec<&str> = sentence.split_whitespace().collect();
         match words.as_slice() {
-            ["begin"] => self.begin(),
-            ["begin", "cold"] => self.raise(),
+            ["begin"] => self.start_and_settle(),
+            ["begin", "cold"] => self.start_cold(),
             ["git:", rest @ ..] => {
                 // `git: a only on n1 ; b only on n2` makes both changes in one push.
                 for sentence in rest.split(|word| *word == ";") {
-                    self.describe(sentence)?;
+                    self.apply_setup(sentence)?;
                 }
-                self.finish();
+                self.finalize_spec();
                 let spec = self.builder.spec.clone();
-                let sim = self.running()?;
+                let sim = self.started_sim()?;
                 sim.spec = spec;
                 sim.push();
-                self.since = self.now();
+                self.last_action_at = self.now();
                 Ok(())
             }
-            ["within", number, "s", "expect", rest @ ..] => self.within(number, rest),
-            ["expect", rest @ ..] => match expect::holds(self, rest)? {
+            ["within", number, "s", "expect", rest @ ..] => self.expect_within(number, rest),
+            ["expect", rest @ ..] => match expect::check_expectation(self, rest)? {
                 None => Ok(()),
-                Some(why) => Err(why),
+                Some(error) => Err(error),
             },
-            _ if self.sim.is_none() => self.describe(&words),
+            _ if self.sim.is_none() => self.apply_setup(&words),
             _ => {
-                self.since = self.now();
-                act::act(self, &words)
+                self.last_action_at = self.now();
+                act::run_action(self, &words)
             }
         }
     }
 
     /// The simulated cluster, if it was started.
-    pub(super) fn running(&mut self) -> Result<&mut Sim, String> {
+    pub(super) fn started_sim(&mut self) -> Result<&mut Sim, String> {
         self.sim.as_mut().ok_or_else(|| "the cluster has not begun".to_owned())
     }
 
@@ -122,19 +129,20 @@ impl Stage {
         self.sim.as_ref().map_or(0, |sim| sim.now)
     }
 
-    fn describe(&mut self, words: &[&str]) -> Result<(), String> {
+    fn apply_setup(&mut self, words: &[&str]) -> Result<(), String> {
         if let ["off", nodes @ ..] = words {
-            self.off.extend(nodes.iter().map(|node| (*node).to_owned()));
+            self.initially_off.extend(nodes.iter().map(|node| (*node).to_owned()));
             return Ok(());
         }
-        setup::describe(&mut self.builder, words)
+        setup::apply_setup_statement(&mut self.builder, words)
     }
 
-    fn finish(&mut self) {
+    fn finalize_spec(&mut self) {
         for (rank, resource) in self.builder.spec.resources.values_mut().enumerate() {
-            let kept: BTreeMap<_, _> = resource.operations.iter().map(|(name, op)| (*name, op.on_fail)).collect();
-            operations_of(resource);
-            for (name, on_fail) in kept {
+            let on_fail_policies: BTreeMap<_, _> =
+                resource.operations.iter().map(|(name, op)| (*name, op.on_fail)).collect();
+            shorten_timeouts(resource);
+            for (name, on_fail) in on_fail_policies {
                 if let Some(operation) = resource.operations.get_mut(&name) {
                     operation.on_fail = on_fail;
                 }
@@ -144,89 +152,89 @@ impl Stage {
     }
 
     /// Switches the machines on.
-    fn raise(&mut self) -> Result<(), String> {
-        self.finish();
+    fn start_cold(&mut self) -> Result<(), String> {
+        self.finalize_spec();
         let schedule = Schedule {
             seed: 1,
-            cluster: 1,
-            early: false,
+            cluster_id: 1,
+            has_early_faults: false,
             spec: self.builder.spec.clone(),
-            levels: BTreeMap::new(),
+            feature_levels: BTreeMap::new(),
             faults: Vec::new(),
         };
         let mut sim = Sim::new(&schedule);
-        for name in &self.off {
-            let host = host(&sim, name)?;
+        for name in &self.initially_off {
+            let host = find_host(&sim, name)?;
             sim.hosts[host].stays_off = true;
         }
-        sim.tell();
+        sim.enable_trace();
         self.sim = Some(sim);
         Ok(())
     }
 
     /// Switches the machines on, and waits until everything runs on its assigned node. The story of this phase is not
     /// shown.
-    fn begin(&mut self) -> Result<(), String> {
-        self.raise()?;
-        let settled = self.settle();
-        if settled.is_ok() {
-            self.shown = self.running()?.story().len();
+    fn start_and_settle(&mut self) -> Result<(), String> {
+        self.start_cold()?;
+        let result = self.settle();
+        if result.is_ok() {
+            self.shown_lines = self.started_sim()?.trace().len();
         }
-        settled
+        result
     }
 
     /// Runs until the cluster has nothing left to do, and a moment longer.
     pub(super) fn settle(&mut self) -> Result<(), String> {
-        let sim = self.running()?;
-        let until = sim.now + SETTLES;
-        let mut quiet = 0;
+        let sim = self.started_sim()?;
+        let deadline = sim.now + CONVERGENCE_TIMEOUT_MS;
+        let mut stable_polls = 0;
         sim.run_until(sim.now + 1_500).map_err(|violation| violation.to_string())?;
-        while quiet < 4 {
+        while stable_polls < 4 {
             sim.run_until(sim.now + 250).map_err(|violation| violation.to_string())?;
-            let left = sim.unsettled();
-            quiet = if left.is_none() { quiet + 1 } else { 0 };
-            if let Some(left) = left.filter(|_| sim.now > until) {
-                return Err(format!("it does not come to rest: {left}"));
+            let problem = sim.convergence_problem();
+            stable_polls = if problem.is_none() { stable_polls + 1 } else { 0 };
+            if let Some(problem) = problem.filter(|_| sim.now > deadline) {
+                return Err(format!("it does not come to rest: {problem}"));
             }
         }
         Ok(())
     }
 
-    fn within(&mut self, number: &str, words: &[&str]) -> Result<(), String> {
-        let begun = self.now();
+    fn expect_within(&mut self, number: &str, words: &[&str]) -> Result<(), String> {
+        let started_at = self.now();
         let seconds: f64 = number.parse().map_err(|_| format!("`{number}` is no number of seconds"))?;
-        let until = self.since + (seconds * 1_000.0) as u64;
+        let deadline = self.last_action_at + (seconds * 1_000.0) as u64;
         loop {
-            let Some(why) = expect::holds(self, words)? else { return Ok(()) };
-            let sim = self.running()?;
-            if sim.now >= until {
-                return Err(format!("{why}, {} s after it began", (sim.now - begun) as f64 / 1_000.0));
+            let Some(error) = expect::check_expectation(self, words)? else { return Ok(()) };
+            let sim = self.started_sim()?;
+            if sim.now >= deadline {
+                return Err(format!("{error}, {} s after it began", (sim.now - started_at) as f64 / 1_000.0));
             }
-            sim.run_until(sim.now + LOOK).map_err(|violation| violation.to_string())?;
+            sim.run_until(sim.now + POLL_INTERVAL_MS).map_err(|violation| violation.to_string())?;
         }
     }
 
     /// Appends the new lines of the story.
-    fn show(&mut self, out: &mut String) {
+    fn append_trace(&mut self, output: &mut String) {
         let Some(sim) = &self.sim else { return };
-        for line in &sim.story()[self.shown..] {
-            if line.weight == Weight::Told {
-                let at = line.at.saturating_sub(self.since) as f64 / 1_000.0;
-                writeln!(out, "  {at:>6.1} s  {}", line.text.trim_start_matches("-- ")).expect("a string takes it");
+        for line in &sim.trace()[self.shown_lines..] {
+            if line.level == TraceLevel::Notable {
+                let at = line.at_ms.saturating_sub(self.last_action_at) as f64 / 1_000.0;
+                writeln!(output, "  {at:>6.1} s  {}", line.text.trim_start_matches("-- ")).expect("a string takes it");
             }
         }
-        self.shown = sim.story().len();
+        self.shown_lines = sim.trace().len();
     }
 }
 
 /// The index of the host with this name.
-pub(super) fn host(sim: &Sim, name: &str) -> Result<usize, String> {
-    let known = || sim.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
-    let found = sim.hosts.iter().position(|host| host.name.as_str() == name);
-    found.ok_or_else(|| format!("no node `{name}`, only {}", known()))
+pub(super) fn find_host(sim: &Sim, name: &str) -> Result<usize, String> {
+    let host_names = || sim.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
+    let index = sim.hosts.iter().position(|host| host.name.as_str() == name);
+    index.ok_or_else(|| format!("no node `{name}`, only {}", host_names()))
 }
 
 /// Converts seconds, such as `3` or `0.5`, to ms.
-pub(super) fn seconds(text: &str) -> Result<u64, String> {
-    text.parse::<f64>().map(|s| (s * 1_000.0) as u64).map_err(|_| format!("`{text}` is no number of seconds"))
+pub(super) fn parse_seconds_as_ms(text: &str) -> Result<u64, String> {
+    text.parse::<f64>().map(|value| (value * 1_000.0) as u64).map_err(|_| format!("`{text}` is no number of seconds"))
 }

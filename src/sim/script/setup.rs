@@ -1,26 +1,26 @@
 //! Sentences that describe the cluster: nodes, resources, placement and order.
 
-use crate::build::Builder;
+use crate::build::SimSpecBuilder;
 use hafen_model::*;
 use std::fmt::Debug;
 use std::time::Duration;
 
 /// Applies one sentence to the spec.
-pub fn describe(b: &mut Builder, words: &[&str]) -> Result<(), String> {
+pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Result<(), String> {
     match words {
-        ["nodes", names @ ..] => names.iter().for_each(|name| _ = b.node(name, NodeRole::Voter)),
-        ["witness", name] => _ = b.node(name, NodeRole::Witness),
-        ["agents", names @ ..] => names.iter().for_each(|name| _ = b.node(name, NodeRole::Agent)),
-        ["resources", names @ ..] => names.iter().for_each(|name| _ = b.resource(name)),
-        ["removes", name] => remove(b, name)?,
+        ["nodes", names @ ..] => names.iter().for_each(|name| _ = builder.node(name, NodeRole::Voter)),
+        ["witness", name] => _ = builder.node(name, NodeRole::Witness),
+        ["agents", names @ ..] => names.iter().for_each(|name| _ = builder.node(name, NodeRole::Agent)),
+        ["resources", names @ ..] => names.iter().for_each(|name| _ = builder.resource(name)),
+        ["removes", name] => remove_named(builder, name)?,
         ["renames", old, "to", new] => {
-            let resource = b.spec.resources.remove(*old).ok_or_else(|| format!("no resource `{old}`"))?;
-            b.spec.resources.insert((*new).into(), resource);
+            let resource = builder.spec.resources.remove(*old).ok_or_else(|| format!("no resource `{old}`"))?;
+            builder.spec.resources.insert((*new).into(), resource);
         }
-        ["group", name, "of", members @ ..] => b.group(name, members),
-        ["clone", name, "of", resource, rest @ ..] => clone(b, name, resource, rest)?,
+        ["group", name, "of", members @ ..] => builder.group(name, members),
+        ["clone", name, "of", resource, rest @ ..] => add_clone(builder, name, resource, rest)?,
         ["commits", "are", "reported"] => {
-            let report = ReportTo {
+            let report = ForgeReportTarget {
                 provider: Provider::Gitea,
                 url: "https://git.example.com".into(),
                 project: "ops/cluster".into(),
@@ -31,133 +31,150 @@ pub fn describe(b: &mut Builder, words: &[&str]) -> Result<(), String> {
             };
             let (branch, interval) = ("main".into(), Duration::from_secs(60));
             let (url, path, webhook) = (None, String::new(), None);
-            b.spec.cluster.source = Some(Source { url, branch, path, interval, webhook, report: Some(report) });
+            builder.spec.cluster.source =
+                Some(GitSource { url, branch, path, interval, webhook, report: Some(report) });
         }
-        ["no", "fencing"] => b.spec.cluster.fencing.enabled = false,
+        ["no", "fencing"] => builder.spec.cluster.fencing.enabled = false,
         ["fencing", "is", "enabled"] => {
-            b.spec.cluster.fencing.enabled = true;
-            b.spec.cluster.fencing.assume_off = None;
+            builder.spec.cluster.fencing.enabled = true;
+            builder.spec.cluster.fencing.assume_off = None;
         }
-        ["placement", what] => {
+        ["placement", option] => {
             use Placement::{Balanced, Minimal, Spread, Utilization};
-            b.spec.cluster.placement = word(what, &[Spread, Utilization, Balanced, Minimal])?;
+            builder.spec.cluster.placement = parse_variant(option, &[Spread, Utilization, Balanced, Minimal])?;
         }
         ["fencing", "assumes", "off", "after", number, "s"] => {
-            b.spec.cluster.fencing.enabled = false;
-            b.spec.cluster.fencing.assume_off = Some(Duration::from_millis(super::seconds(number)?));
+            builder.spec.cluster.fencing.enabled = false;
+            builder.spec.cluster.fencing.assume_off = Some(Duration::from_millis(super::parse_seconds_as_ms(number)?));
         }
-        ["drift", "is", "reported"] => b.spec.cluster.drift_policy = DriftPolicy::Report,
-        ["commits", "are", "confirmed", "within", number, "s"] => confirmed(b, number, ConfirmedBy::Health)?,
+        ["drift", "is", "reported"] => builder.spec.cluster.drift_policy = DriftPolicy::Report,
+        ["commits", "are", "confirmed", "within", number, "s"] => {
+            set_confirmation(builder, number, ConfirmedBy::Health)?
+        }
         ["commits", "are", "confirmed", "by", "an", "operator", "within", number, "s"] => {
-            confirmed(b, number, ConfirmedBy::Operator)?;
+            set_confirmation(builder, number, ConfirmedBy::Operator)?;
         }
-        ["fencing", "switches", "off"] => b.spec.cluster.fencing.action = FencingAction::Off,
-        ["fencing", "requires", "tests"] => b.spec.cluster.fencing.require_tested = true,
-        ["fencing", "at", "most", number] => b.spec.cluster.fencing.max_fences = parse(number)?,
-        ["opt-in"] => b.spec.cluster.symmetric = false,
-        ["quorum", "loss", what] => b.spec.cluster.quorum_loss = word(what, &QUORUM_LOSS)?,
-        [node, "has", number, "levels"] => b.levels(node, parse(number)?, false),
-        [node, "has", "a", "level", "of", number, "devices"] => b.levels(node, parse(number)?, true),
-        [node, "has", "a", "watchdog"] => b.watchdog(node),
-        [node, "has", number, what] => {
-            let amount = parse(number)?;
-            let node = b.spec.nodes.get_mut(*node).ok_or_else(|| format!("no node `{node}`"))?;
-            node.capacity.insert((*what).into(), amount);
+        ["fencing", "switches", "off"] => builder.spec.cluster.fencing.action = FencingAction::Off,
+        ["fencing", "requires", "tests"] => builder.spec.cluster.fencing.require_tested = true,
+        ["fencing", "at", "most", number] => builder.spec.cluster.fencing.max_fences = parse_number(number)?,
+        ["opt-in"] => builder.spec.cluster.symmetric = false,
+        ["quorum", "loss", option] => builder.spec.cluster.quorum_loss = parse_variant(option, &QUORUM_LOSS_POLICIES)?,
+        [node, "has", number, "levels"] => builder.set_fencing_levels(node, parse_number(number)?, false),
+        [node, "has", "a", "level", "of", number, "devices"] => {
+            builder.set_fencing_levels(node, parse_number(number)?, true)
         }
-        [resource, "takes", number, what] => {
-            let amount = parse(number)?;
-            self::resource(b, resource)?.utilization.insert((*what).into(), amount);
+        [node, "has", "a", "watchdog"] => builder.watchdog(node),
+        [node, "has", number, capacity_name] => {
+            let amount = parse_number(number)?;
+            let node = builder.spec.nodes.get_mut(*node).ok_or_else(|| format!("no node `{node}`"))?;
+            node.capacity.insert((*capacity_name).into(), amount);
         }
-        [first, "before", then] => _ = b.order(first, then),
-        [first, "promoted", "before", then] => _ = b.order(&format!("{first}.Promote"), then),
-        [first, "preferably", "before", then] => b.order(first, then).strength = OrderStrength::Advisory,
-        [a, "with", b_] => _ = b.colocate(a, b_, Strength::Required, 1),
-        [a, "with", b_, "promoted"] => {
-            b.colocate(a, b_, Strength::Required, 1).with.role = Some(Role::Promoted);
+        [resource, "takes", number, capacity_name] => {
+            let amount = parse_number(number)?;
+            self::resource_mut(builder, resource)?.utilization.insert((*capacity_name).into(), amount);
         }
-        [a, "rather", "with", b_] => _ = b.colocate(a, b_, Strength::Preferred, 100),
-        [a, "apart", "from", b_] => _ = b.colocate(a, b_, Strength::Forbidden, 1),
-        [a, "rather", "apart", "from", b_] => _ = b.colocate(a, b_, Strength::Avoid, 100),
-        [a, "rather", "on", node] => b.locate(a, node, Strength::Preferred, 100),
-        [a, "rather", "on", node, "by", weight] => b.locate(a, node, Strength::Preferred, parse(weight)?),
-        [a, "only", "on", nodes @ ..] => {
-            let names: Vec<String> = b.spec.nodes.keys().map(ToString::to_string).collect();
+        [first, "before", then] => _ = builder.order(first, then),
+        [first, "promoted", "before", then] => _ = builder.order(&format!("{first}.Promote"), then),
+        [first, "preferably", "before", then] => builder.order(first, then).strength = OrderStrength::Advisory,
+        [subject, "with", other] => _ = builder.colocate(subject, other, Strength::Required, 1),
+        [subject, "with", other, "promoted"] => {
+            builder.colocate(subject, other, Strength::Required, 1).with.role = Some(Role::Promoted);
+        }
+        [subject, "rather", "with", other] => _ = builder.colocate(subject, other, Strength::Preferred, 100),
+        [subject, "apart", "from", other] => _ = builder.colocate(subject, other, Strength::Forbidden, 1),
+        [subject, "rather", "apart", "from", other] => _ = builder.colocate(subject, other, Strength::Avoid, 100),
+        [subject, "rather", "on", node] => builder.locate(subject, node, Strength::Preferred, 100),
+        [subject, "rather", "on", node, "by", weight] => {
+            builder.locate(subject, node, Strength::Preferred, parse_number(weight)?)
+        }
+        [subject, "only", "on", nodes @ ..] => {
+            let names: Vec<String> = builder.spec.nodes.keys().map(ToString::to_string).collect();
             for node in names.iter().filter(|name| !nodes.contains(&name.as_str())) {
-                b.locate(a, node, Strength::Forbidden, 1);
+                builder.locate(subject, node, Strength::Forbidden, 1);
             }
         }
-        [a, "never", "on", node] => b.locate(a, node, Strength::Forbidden, 1),
-        [a, "sticks", "by", number] => resource(b, a)?.stickiness = parse(number)?,
-        [a, "priority", number] => resource(b, a)?.priority = parse(number)?,
-        [a, "is", "wanted", "stopped"] => resource(b, a)?.target_role = TargetRole::Stopped,
-        [a, "is", "wanted"] => resource(b, a)?.target_role = TargetRole::Started,
-        [a, "migrates", "live"] => crate::schedule::migrates(resource(b, a)?),
-        [a, "is", "unmanaged"] => resource(b, a)?.managed = false,
-        [a, "is", "managed"] => resource(b, a)?.managed = true,
-        [a, "parameter", name, "is", value] => {
-            _ = resource(b, a)?.params.insert((*name).into(), (*value).into());
+        [subject, "never", "on", node] => builder.locate(subject, node, Strength::Forbidden, 1),
+        [subject, "sticks", "by", number] => resource_mut(builder, subject)?.stickiness = parse_number(number)?,
+        [subject, "priority", number] => resource_mut(builder, subject)?.priority = parse_number(number)?,
+        [subject, "is", "wanted", "stopped"] => resource_mut(builder, subject)?.target_role = TargetRole::Stopped,
+        [subject, "is", "wanted"] => resource_mut(builder, subject)?.target_role = TargetRole::Started,
+        [subject, "migrates", "live"] => crate::schedule::make_migratable(resource_mut(builder, subject)?),
+        [subject, "is", "unmanaged"] => resource_mut(builder, subject)?.managed = false,
+        [subject, "is", "managed"] => resource_mut(builder, subject)?.managed = true,
+        [subject, "parameter", name, "is", value] => {
+            _ = resource_mut(builder, subject)?.params.insert((*name).into(), (*value).into());
         }
-        [a, "takes", "over", name, "while", "it", "runs"] => {
-            let agent = resource(b, a)?.agent.clone();
+        [subject, "takes", "over", name, "while", "it", "runs"] => {
+            let agent = resource_mut(builder, subject)?.agent.clone();
             let unique = [("state".to_owned(), ["state".to_owned()].into())].into();
-            let reload = Some(Reload { legacy: false, params: [(*name).to_owned()].into() });
-            b.spec.agents.insert(agent, AgentTraits { unique, reload });
+            let reload = Some(ReloadSupport { legacy: false, params: [(*name).to_owned()].into() });
+            builder.spec.agents.insert(agent, AgentTraits { unique, reload });
         }
-        [a, "fails", "at", "most", number, "times"] => resource(b, a)?.failure.threshold = parse(number)?,
-        [a, "forgets", "failures", "after", number, "s"] => {
-            resource(b, a)?.failure.timeout = Duration::from_millis(super::seconds(number)?);
+        [subject, "fails", "at", "most", number, "times"] => {
+            resource_mut(builder, subject)?.failure.threshold = parse_number(number)?
         }
-        [a, "on", "quorum", "loss", what] => resource(b, a)?.quorum_loss = word(what, &QUORUM_LOSS)?,
-        [a, "active", "twice", what] => {
+        [subject, "forgets", "failures", "after", number, "s"] => {
+            resource_mut(builder, subject)?.failure.timeout =
+                Duration::from_millis(super::parse_seconds_as_ms(number)?);
+        }
+        [subject, "on", "quorum", "loss", option] => {
+            resource_mut(builder, subject)?.quorum_loss = parse_variant(option, &QUORUM_LOSS_POLICIES)?
+        }
+        [subject, "active", "twice", option] => {
             use MultipleActive::{Block, StopOnly, StopStart, StopUnexpected};
-            resource(b, a)?.multiple_active = word(what, &[Block, StopOnly, StopStart, StopUnexpected])?;
+            resource_mut(builder, subject)?.multiple_active =
+                parse_variant(option, &[Block, StopOnly, StopStart, StopUnexpected])?;
         }
-        [a, "when", operation, "fails", what] => {
+        [subject, "when", operation, "fails", option] => {
             use OnFail::{Block, Demote, Fence, Ignore, Move, Restart, Standby, Stop};
-            let on_fail = word(what, &[Block, Demote, Fence, Ignore, Move, Restart, Standby, Stop])?;
+            let on_fail = parse_variant(option, &[Block, Demote, Fence, Ignore, Move, Restart, Standby, Stop])?;
             use OpName as Op;
-            let name = word(operation, &[Op::Start, Op::Stop, Op::Monitor, Op::Promote, Op::Demote])?;
-            let usual = Operation { interval: Duration::ZERO, timeout: Duration::from_secs(3), on_fail };
-            resource(b, a)?.operations.entry(name).or_insert(usual).on_fail = on_fail;
+            let name = parse_variant(operation, &[Op::Start, Op::Stop, Op::Monitor, Op::Promote, Op::Demote])?;
+            let default_operation =
+                OperationSettings { interval: Duration::ZERO, timeout: Duration::from_secs(3), on_fail };
+            resource_mut(builder, subject)?.operations.entry(name).or_insert(default_operation).on_fail = on_fail;
         }
         _ => return Err("nobody knows what this says of a cluster".to_owned()),
     }
     Ok(())
 }
 
-fn confirmed(b: &mut Builder, within: &str, by: ConfirmedBy) -> Result<(), String> {
-    let deadline = Duration::from_millis(super::seconds(within)?);
-    b.spec.cluster.confirmation = Some(Confirmation { deadline, stable: Duration::from_secs(1), by });
+fn set_confirmation(builder: &mut SimSpecBuilder, within: &str, by: ConfirmedBy) -> Result<(), String> {
+    let deadline = Duration::from_millis(super::parse_seconds_as_ms(within)?);
+    builder.spec.cluster.confirmation = Some(CommitConfirmation { deadline, stable: Duration::from_secs(1), by });
     Ok(())
 }
 
-const QUORUM_LOSS: [QuorumLoss; 4] = [QuorumLoss::Stop, QuorumLoss::Freeze, QuorumLoss::Demote, QuorumLoss::Fence];
+const QUORUM_LOSS_POLICIES: [QuorumLoss; 4] =
+    [QuorumLoss::Stop, QuorumLoss::Freeze, QuorumLoss::Demote, QuorumLoss::Fence];
 
-fn remove(b: &mut Builder, name: &str) -> Result<(), String> {
-    let spec = &mut b.spec;
-    let known = spec.resources.remove(name).is_some() | spec.nodes.remove(name).is_some();
+fn remove_named(builder: &mut SimSpecBuilder, name: &str) -> Result<(), String> {
+    let spec = &mut builder.spec;
+    let existed = spec.resources.remove(name).is_some() | spec.nodes.remove(name).is_some();
     spec.groups.retain(|_, group| {
         group.members.retain(|member| member.as_str() != name);
         !group.members.is_empty()
     });
-    spec.clones.retain(|own, clone| own.as_str() != name && clone.resource.as_str() != name);
+    spec.clones.retain(|clone_name, clone| clone_name.as_str() != name && clone.resource.as_str() != name);
     spec.orders.retain(|_, order| order.first.resource.as_str() != name && order.then.resource.as_str() != name);
-    spec.colocations.retain(|_, c| c.resource.resource.as_str() != name && c.with.resource.as_str() != name);
+    spec.colocations.retain(|_, colocation| {
+        colocation.resource.resource.as_str() != name && colocation.with.resource.as_str() != name
+    });
     spec.locations.retain(|_, location| location.resource.as_str() != name);
-    if known { Ok(()) } else { Err(format!("there is no `{name}`")) }
+    if existed { Ok(()) } else { Err(format!("there is no `{name}`")) }
 }
 
-fn clone(b: &mut Builder, name: &str, resource: &str, mut rest: &[&str]) -> Result<(), String> {
-    let clone = b.cloned(name, resource);
+fn add_clone(builder: &mut SimSpecBuilder, name: &str, resource: &str, mut rest: &[&str]) -> Result<(), String> {
+    let clone = builder.add_clone(name, resource);
     loop {
         rest = match rest {
             [] => return Ok(()),
             [number, "copies", rest @ ..] => {
-                clone.max = Some(parse(number)?);
+                clone.max = Some(parse_number(number)?);
                 rest
             }
             [number, "promoted", rest @ ..] => {
-                clone.promotable = Some(Promotable { max: parse(number)?, per_node: 1 });
+                clone.promotable = Some(Promotable { max: parse_number(number)?, per_node: 1 });
                 rest
             }
             ["notified", rest @ ..] => {
@@ -173,16 +190,16 @@ fn clone(b: &mut Builder, name: &str, resource: &str, mut rest: &[&str]) -> Resu
     }
 }
 
-fn resource<'a>(b: &'a mut Builder, name: &str) -> Result<&'a mut Resource, String> {
-    b.spec.resources.get_mut(name).ok_or_else(|| format!("no resource `{name}`"))
+fn resource_mut<'a>(builder: &'a mut SimSpecBuilder, name: &str) -> Result<&'a mut Resource, String> {
+    builder.spec.resources.get_mut(name).ok_or_else(|| format!("no resource `{name}`"))
 }
 
-fn parse<T: std::str::FromStr>(text: &str) -> Result<T, String> {
+fn parse_number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("`{text}` is no number"))
 }
 
 /// Parses a value by its name in manifests.
-fn word<T: Copy + Debug>(text: &str, all: &[T]) -> Result<T, String> {
-    let found = all.iter().find(|value| format!("{value:?}").eq_ignore_ascii_case(text)).copied();
-    found.ok_or_else(|| format!("`{text}` is none of {all:?}"))
+fn parse_variant<T: Copy + Debug>(text: &str, variants: &[T]) -> Result<T, String> {
+    let matching = variants.iter().find(|value| format!("{value:?}").eq_ignore_ascii_case(text)).copied();
+    matching.ok_or_else(|| format!("`{text}` is none of {variants:?}"))
 }

@@ -1,120 +1,137 @@
 //! Simulated fencing devices. They switch a host off, fail to do so, or report something false.
 
-use super::agents::Mode;
-use super::{Sim, What};
+use super::agents::Behavior;
+use super::{Sim, SimEvent};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, DeviceId, FencingDevice, NodeId};
-use hafen_reconcile::{Checked, Event};
+use hafen_reconcile::{DeviceCheckResult, Event};
 use hafen_state::FenceOutcome;
 use std::time::Duration;
 
 /// The longest duration of a fencing attempt, ms. A longer one would only delay the rest of the schedule.
-const LONGEST: u64 = 20_000;
+const MAX_ATTEMPT_MS: u64 = 20_000;
 
 /// The final report of the devices of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum DeviceReport {
     Off,
     /// The devices report "off" although the host runs.
-    Lie,
-    No,
+    FalseOff,
+    NotOff,
 }
 
 impl Sim {
     /// Carries out one fencing attempt: switches off every device of the level, then reads each one. Each device feeds
     /// one power supply of the host, so the host is off only when all of them are off.
-    pub fn fence(
+    pub fn run_fence_attempt(
         &mut self,
         host: usize,
-        life: u64,
+        daemon_id: u64,
         attempt: AttemptId,
         target: &NodeId,
         devices: &[(DeviceId, FencingDevice)],
         timeout: Duration,
     ) {
-        let target = self.host_of(target);
+        let target = self.host_index(target);
         let machine = &self.hosts[target];
-        let own = devices.iter().find_map(|(device, _)| machine.devices.get(device)).copied();
-        let mode = if devices.is_empty() { Mode::Fails } else { own.unwrap_or(machine.device) };
-        self.say(|| format!("n{} fences n{} (attempt {attempt}), whose devices: {mode}", host + 1, target + 1));
+        let device_behavior = devices.iter().find_map(|(device, _)| machine.device_overrides.get(device)).copied();
+        let mode =
+            if devices.is_empty() { Behavior::Fails } else { device_behavior.unwrap_or(machine.device_behavior) };
+        self.trace_step(|| format!("n{} fences n{} (attempt {attempt}), whose devices: {mode}", host + 1, target + 1));
         self.stats.fences += 1;
-        let timeout = (timeout.as_millis() as u64).min(LONGEST);
-        let off = self.rng.range(50, 500);
-        let read = off + self.rng.range(0, 200);
-        let (off, done, says_off) = match mode {
+        let timeout = (timeout.as_millis() as u64).min(MAX_ATTEMPT_MS);
+        let off_delay = self.rng.range(50, 500);
+        let read_delay = off_delay + self.rng.range(0, 200);
+        let (power_off_delay, done_delay, reports_off) = match mode {
             // The second of several devices fails, so a host with two power supplies keeps running.
-            Mode::Half if devices.len() > 1 => (None, read, planted(Planted::OneDeviceOfLevel)),
-            Mode::Works | Mode::Slow | Mode::Half => (Some(off), read, true),
-            Mode::Fails | Mode::Missing => (None, off, false),
-            Mode::Hangs => (None, timeout, false),
+            Behavior::PartlyWorks if devices.len() > 1 => (None, read_delay, planted(Planted::OneDeviceOfLevel)),
+            Behavior::Works | Behavior::Slow | Behavior::PartlyWorks => (Some(off_delay), read_delay, true),
+            Behavior::Fails | Behavior::NotInstalled => (None, off_delay, false),
+            Behavior::Hangs => (None, timeout, false),
             // The attempt is reported as failed, and the host is switched off after that.
-            Mode::Late => (Some(timeout + self.rng.range(0, 4_000)), timeout, false),
-            Mode::Lies => (None, read, true),
+            Behavior::TakesEffectLate => (Some(timeout + self.rng.range(0, 4_000)), timeout, false),
+            Behavior::ReportsFalsely => (None, read_delay, true),
         };
-        if let Some(delay) = off {
-            self.at(delay, What::PowerOff { target });
+        if let Some(delay) = power_off_delay {
+            self.enqueue(delay, SimEvent::PowerOff { target });
         }
-        let answer = match (says_off, mode) {
-            (true, Mode::Lies) => Answer::Lie,
-            (true, _) => Answer::Off,
-            (false, _) => Answer::No,
+        let report = match (reports_off, mode) {
+            (true, Behavior::ReportsFalsely) => DeviceReport::FalseOff,
+            (true, _) => DeviceReport::Off,
+            (false, _) => DeviceReport::NotOff,
         };
-        self.at(done, What::FenceDone { host, life, attempt, target, answer });
+        self.enqueue(done_delay, SimEvent::FenceDone { host, daemon_id, attempt, target, report });
     }
 
     /// Whether the log trusts the devices of an attempt. A false report of an untrusted device must have no effect.
-    fn is_believed(&self, attempt: AttemptId) -> bool {
-        let untrusted = self.newest().untrusted_devices();
-        let asked = self.newest().attempts.get(&attempt);
-        asked.is_none_or(|asked| !asked.devices.iter().any(|device| untrusted.contains_key(device)))
+    fn are_devices_trusted(&self, attempt: AttemptId) -> bool {
+        let untrusted = self.newest_state().untrusted_devices();
+        let attempt_record = self.newest_state().attempts.get(&attempt);
+        attempt_record
+            .is_none_or(|attempt_record| !attempt_record.devices.iter().any(|device| untrusted.contains_key(device)))
     }
 
-    pub fn fence_done(&mut self, host: usize, life: u64, attempt: AttemptId, target: usize, answer: Answer) {
-        if answer == Answer::Lie && self.is_believed(attempt) {
-            self.hosts[target].lied_off = Some(self.hosts[target].boot);
+    pub fn finish_fence_attempt(
+        &mut self,
+        host: usize,
+        daemon_id: u64,
+        attempt: AttemptId,
+        target: usize,
+        report: DeviceReport,
+    ) {
+        if report == DeviceReport::FalseOff && self.are_devices_trusted(attempt) {
+            self.hosts[target].falsely_fenced_boot = Some(self.hosts[target].boot_count);
         }
-        let says_off = answer != Answer::No;
-        let outcome = match says_off {
+        let reports_off = report != DeviceReport::NotOff;
+        let outcome = match reports_off {
             true => FenceOutcome::Off,
             false => FenceOutcome::Failed("it does not read off".into()),
         };
         // Another node has switched the host on again before the device was read.
-        let lies = answer == Answer::Lie;
-        let half = planted(Planted::OneDeviceOfLevel);
-        let outcome = match self.hosts[target].powered && !lies && !half && says_off {
+        let is_false_report = report == DeviceReport::FalseOff;
+        let one_device_suffices = planted(Planted::OneDeviceOfLevel);
+        let outcome = match self.hosts[target].is_powered && !is_false_report && !one_device_suffices && reports_off {
             true => FenceOutcome::Failed("it reads on".into()),
             false => outcome,
         };
-        self.say(|| format!("attempt {attempt} of n{} against n{}: {outcome:?}", host + 1, target + 1));
-        if self.daemon(host, life).is_some() {
-            self.step(host, [Event::Fenced { attempt, outcome }]);
+        self.trace_step(|| format!("attempt {attempt} of n{} against n{}: {outcome:?}", host + 1, target + 1));
+        if self.daemon(host, daemon_id).is_some() {
+            self.step_daemon(host, [Event::FenceFinished { attempt, outcome }]);
         }
     }
 
-    pub fn check_device(&mut self, host: usize, life: u64, device: DeviceId, target: &NodeId) {
-        let machine = &self.hosts[self.host_of(target)];
-        let error = match machine.mode_of(&device) {
-            Mode::Works | Mode::Slow | Mode::Late if machine.up => None,
+    pub fn check_device(&mut self, host: usize, daemon_id: u64, device: DeviceId, target: &NodeId) {
+        let machine = &self.hosts[self.host_index(target)];
+        let error = match machine.device_behavior_of(&device) {
+            Behavior::Works | Behavior::Slow | Behavior::TakesEffectLate if machine.is_up => None,
             // A lying device reports "off" here too, although the host runs.
-            Mode::Works | Mode::Slow | Mode::Late | Mode::Lies => Some(Checked::reads_off()),
-            Mode::Fails | Mode::Hangs | Mode::Half | Mode::Missing => Some("no answer".to_owned()),
+            Behavior::Works | Behavior::Slow | Behavior::TakesEffectLate | Behavior::ReportsFalsely => {
+                Some(DeviceCheckResult::reads_off_error())
+            }
+            Behavior::Fails | Behavior::Hangs | Behavior::PartlyWorks | Behavior::NotInstalled => {
+                Some("no answer".to_owned())
+            }
         };
         let delay = self.rng.range(100, 1_000);
-        self.at(delay, What::Checked { host, life, device, error });
+        self.enqueue(delay, SimEvent::DeviceChecked { host, daemon_id, device, error });
     }
 }
 
-impl super::machines::Host {
+impl super::machines::SimHost {
     /// The behaviour of a fencing device of this host.
-    fn mode_of(&self, device: &DeviceId) -> Mode {
-        self.devices.get(device).copied().unwrap_or(self.device)
+    fn device_behavior_of(&self, device: &DeviceId) -> Behavior {
+        self.device_overrides.get(device).copied().unwrap_or(self.device_behavior)
     }
 
     /// Whether a fencing device of this host passes a check while the host runs.
     pub fn device_works(&self, device: &DeviceId) -> bool {
-        match self.mode_of(device) {
-            Mode::Works | Mode::Slow | Mode::Late => true,
-            Mode::Lies | Mode::Fails | Mode::Hangs | Mode::Half | Mode::Missing => false,
+        match self.device_behavior_of(device) {
+            Behavior::Works | Behavior::Slow | Behavior::TakesEffectLate => true,
+            Behavior::ReportsFalsely
+            | Behavior::Fails
+            | Behavior::Hangs
+            | Behavior::PartlyWorks
+            | Behavior::NotInstalled => false,
         }
     }
 }
@@ -122,52 +139,60 @@ impl super::machines::Host {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::Builder;
+    use crate::build::SimSpecBuilder;
     use crate::faults::Fault;
     use crate::schedule::Schedule;
     use hafen_state::Membership;
 
     /// Three nodes that have checked their devices, and one of them that does not lead.
-    fn three(cluster: u64) -> (Sim, usize) {
-        let mut spec = Builder::new(&["n1", "n2", "n3"]).spec;
+    fn three_node_sim(cluster: u64) -> (Sim, usize) {
+        let mut spec = SimSpecBuilder::new(&["n1", "n2", "n3"]).spec;
         spec.cluster.detection.suspect_after = Duration::from_secs(5);
         spec.devices.values_mut().for_each(|device| device.check = Duration::from_secs(20));
         let (levels, faults) = Default::default();
-        let mut sim = Sim::new(&Schedule { seed: 1, cluster, early: false, spec, levels, faults });
+        let mut sim = Sim::new(&Schedule {
+            seed: 1,
+            cluster_id: cluster,
+            has_early_faults: false,
+            spec,
+            feature_levels: levels,
+            faults,
+        });
         sim.run_until(15_000).unwrap();
         let host = (sim.log.leader.unwrap() + 1) % 3;
         (sim, host)
     }
 
     /// The memberships that a node passes through in the next time.
-    fn passes(sim: &mut Sim, host: usize, ms: u64) -> Vec<Membership> {
-        let from = sim.states.len() - 1;
+    fn memberships_during(sim: &mut Sim, host: usize, ms: u64) -> Vec<Membership> {
+        let first_index = sim.states.len() - 1;
         sim.run_until(sim.now + ms).unwrap();
-        let mut all: Vec<_> = sim.states[from..].iter().map(|s| s.nodes[&sim.hosts[host].name].membership).collect();
-        all.dedup();
-        all
+        let mut memberships: Vec<_> =
+            sim.states[first_index..].iter().map(|state| state.nodes[&sim.hosts[host].name].membership).collect();
+        memberships.dedup();
+        memberships
     }
 
     #[test]
     fn a_node_without_power_is_suspect_early_and_one_without_network_is_not() {
         for cluster in 0..5 {
-            let (mut sim, host) = three(cluster);
-            sim.now_happens(Fault::Alone { host, ms: 3_000 });
-            assert_eq!(passes(&mut sim, host, 10_000), [Membership::Online]);
+            let (mut sim, host) = three_node_sim(cluster);
+            sim.inject_fault(Fault::Isolated { host, duration_ms: 3_000 });
+            assert_eq!(memberships_during(&mut sim, host, 10_000), [Membership::Online]);
             let host = (sim.log.leader.unwrap() + 1) % 3;
-            sim.now_happens(Fault::PowerCut { host, back: 60_000 });
-            let passed = passes(&mut sim, host, 3_000);
-            assert!(passed.len() > 1 && !passed[1..].contains(&Membership::Online), "{passed:?}");
+            sim.inject_fault(Fault::PowerCut { host, duration_ms: 60_000 });
+            let memberships = memberships_during(&mut sim, host, 3_000);
+            assert!(memberships.len() > 1 && !memberships[1..].contains(&Membership::Online), "{memberships:?}");
         }
     }
 
     #[test]
-    fn a_device_that_was_wrong_once_gets_no_early_look() {
-        let (mut sim, host) = three(1);
-        sim.now_happens(Fault::Device { host, mode: Mode::Lies, ms: 30_000 });
+    fn once_distrusted_device_gets_no_early_power_check() {
+        let (mut sim, host) = three_node_sim(1);
+        sim.inject_fault(Fault::DeviceMisbehaves { host, mode: Behavior::ReportsFalsely, duration_ms: 30_000 });
         sim.run_until(sim.now + 90_000).unwrap();
-        assert!(sim.newest().untrusted_devices().is_empty());
-        sim.now_happens(Fault::PowerCut { host, back: 60_000 });
-        assert_eq!(passes(&mut sim, host, 4_000), [Membership::Online]);
+        assert!(sim.newest_state().untrusted_devices().is_empty());
+        sim.inject_fault(Fault::PowerCut { host, duration_ms: 60_000 });
+        assert_eq!(memberships_during(&mut sim, host, 4_000), [Membership::Online]);
     }
 }

@@ -13,71 +13,71 @@ pub(crate) mod machines;
 pub(crate) mod replication;
 pub(crate) mod watchdogs;
 
-use super::check::{Checks, Invariant, Violation};
+use super::check::{Invariant, InvariantChecker, Violation};
 use super::faults::Fault;
 use super::rng::Rng;
-use super::schedule::{Planned, Schedule};
-use crate::faults::recovery::Mend;
-use agents::{Mode, Thing};
-use devices::Answer;
-use forge::Forge;
+use super::schedule::{PlannedFault, Schedule};
+use crate::faults::recovery::RecoveryStep;
+use agents::{Behavior, ServiceId};
+use devices::DeviceReport;
+use forge::SimForge;
 use hafen_model::*;
 use hafen_plan::{self as plan, Graph};
 use hafen_reconcile::{Event, ProposalId};
 use hafen_state::port::{Applied, ProposeError};
-use hafen_state::{Admitted, Command, State};
-use log::{Log, Proposer};
-use machines::Host;
+use hafen_state::{AdmittedNode, Command, State};
+use log::{Proposer, SimLog};
+use machines::SimHost;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The wall time at the beginning, ms.
-pub const WALL: u64 = 1_000_000_000;
+pub const START_WALL_MS: u64 = 1_000_000_000;
 /// The interval of heartbeats, ms. Long enough for a fast simulation, and short enough that no daemon mistakes the gap
 /// for a stall of its own.
-pub const BEAT: u64 = 400;
+pub const HEARTBEAT_INTERVAL_MS: u64 = 400;
 /// The time in which the cluster must reach its final state after the last fault, ms. Fencing may be in quarantine, and
 /// failures must expire.
-const PATIENCE: u64 = 150_000;
+const CONVERGENCE_TIMEOUT_MS: u64 = 150_000;
 /// The additional time if a machine is lost for good, ms. A node that nobody has heard since the start becomes suspect
 /// only after this grace period for joins.
-const GRACE: u64 = 120_000;
+const JOIN_GRACE_MS: u64 = 120_000;
 /// How long the cluster must stay in its final state, ms.
-const REST: u64 = 1_500;
-/// In this percentage of the seeds, the final state is watched for [`LONG_REST`]. In this time, the log may get at most
-/// [`IDLE_ENTRIES`].
-const LONG_RESTS: u64 = 4;
-const LONG_REST: u64 = 12_000;
+const STABLE_PERIOD_MS: u64 = 1_500;
+/// In this percentage of the seeds, the final state is watched for [`LONG_STABLE_PERIOD_MS`]. In this time, the log may get at most
+/// [`MAX_IDLE_ENTRIES`].
+const LONG_STABLE_PERCENT: u64 = 4;
+const LONG_STABLE_PERIOD_MS: u64 = 12_000;
 /// The log entries that an idle cluster may write: ticks, and late repetitions of a leader.
-const IDLE_ENTRIES: usize = 8;
+const MAX_IDLE_ENTRIES: usize = 8;
 
 #[derive(Debug, Clone)]
-pub enum What {
-    Beat,
-    Look,
-    Deliver {
+pub enum SimEvent {
+    SendHeartbeats,
+    PollDaemons,
+    DeliverState {
         host: usize,
-        life: u64,
+        daemon_id: u64,
     },
-    Wake {
+    WakeDaemon {
         host: usize,
-        life: u64,
+        daemon_id: u64,
     },
-    Arrive {
+    ProposalArrives {
         to: usize,
         commands: Vec<Command>,
         term: Option<u64>,
         proposer: Option<Proposer>,
     },
-    Stored {
+    EntriesStored {
         host: usize,
-        upto: usize,
+        entry_count: usize,
         term: u64,
-        synced: bool,
+        is_synced: bool,
     },
-    Answer {
+    ProposalAnswered {
         host: usize,
-        life: u64,
+        daemon_id: u64,
         id: ProposalId,
         result: Result<Applied, ProposeError>,
     },
@@ -86,19 +86,19 @@ pub enum What {
         boot: u64,
         serial: u64,
     },
-    ComesUp {
+    OrphanedStartCompletes {
         host: usize,
         boot: u64,
-        thing: Thing,
+        service_id: ServiceId,
     },
-    Died {
+    ProcessDied {
         host: usize,
-        life: u64,
+        daemon_id: u64,
         instance: InstanceId,
     },
-    Tell {
+    DeliverEvent {
         host: usize,
-        life: u64,
+        daemon_id: u64,
         event: Box<Event>,
     },
     PowerOff {
@@ -106,51 +106,51 @@ pub enum What {
     },
     FenceDone {
         host: usize,
-        life: u64,
+        daemon_id: u64,
         attempt: AttemptId,
         target: usize,
-        answer: Answer,
+        report: DeviceReport,
     },
     PowerOn {
         host: usize,
-        life: u64,
+        daemon_id: u64,
         attempt: AttemptId,
         target: usize,
     },
-    Checked {
+    DeviceChecked {
         host: usize,
-        life: u64,
+        daemon_id: u64,
         device: DeviceId,
         error: Option<String>,
     },
-    Report {
+    StatusArrivesAtForge {
         host: usize,
-        life: u64,
-        number: u64,
+        daemon_id: u64,
+        index: u64,
         status: CommitStatus,
     },
-    Reported {
+    ForgeAnswered {
         host: usize,
-        life: u64,
-        number: u64,
+        daemon_id: u64,
+        index: u64,
         status: CommitStatus,
-        delivery: Delivery,
+        delivery: StatusDelivery,
     },
-    Armed {
+    WatchdogArmed {
         host: usize,
-        life: u64,
-        facts: WatchdogFacts,
+        daemon_id: u64,
+        facts: WatchdogInfo,
     },
-    Fires {
+    WatchdogFires {
         host: usize,
         boot: u64,
-        word: u64,
+        pet_serial: u64,
     },
     Boot {
         host: usize,
         boot: u64,
     },
-    Outcast {
+    NotifyExcludedHost {
         host: usize,
         boot: u64,
     },
@@ -158,55 +158,55 @@ pub enum What {
         host: usize,
         boot: u64,
     },
-    Fault(usize),
-    Mend(Mend),
+    InjectFault(usize),
+    ApplyRecovery(RecoveryStep),
     /// The next step of work on a guest.
-    Guest {
+    GuestTaskStep {
         host: usize,
         task: u64,
     },
-    Push,
-    Heal,
+    PushSpec,
+    EndAllFaults,
 }
 
-impl What {
+impl SimEvent {
     /// The host that must be awake for this event. Otherwise the event is delayed until it is.
-    fn host(&self) -> Option<usize> {
+    fn required_host(&self) -> Option<usize> {
         match self {
-            Self::Deliver { host, .. }
-            | Self::Wake { host, .. }
-            | Self::Answer { host, .. }
+            Self::DeliverState { host, .. }
+            | Self::WakeDaemon { host, .. }
+            | Self::ProposalAnswered { host, .. }
             | Self::AgentDone { host, .. }
-            | Self::ComesUp { host, .. }
-            | Self::Died { host, .. }
-            | Self::Tell { host, .. }
-            | Self::Guest { host, .. }
+            | Self::OrphanedStartCompletes { host, .. }
+            | Self::ProcessDied { host, .. }
+            | Self::DeliverEvent { host, .. }
+            | Self::GuestTaskStep { host, .. }
             | Self::FenceDone { host, .. }
-            | Self::Stored { host, .. }
-            | Self::Armed { host, .. }
-            | Self::Reported { host, .. }
-            | Self::Checked { host, .. } => Some(*host),
-            Self::Arrive { to, .. } => Some(*to),
-            Self::Beat
-            | Self::Look
-            | Self::Report { .. }
+            | Self::EntriesStored { host, .. }
+            | Self::WatchdogArmed { host, .. }
+            | Self::ForgeAnswered { host, .. }
+            | Self::DeviceChecked { host, .. } => Some(*host),
+            Self::ProposalArrives { to, .. } => Some(*to),
+            Self::SendHeartbeats
+            | Self::PollDaemons
+            | Self::StatusArrivesAtForge { .. }
             | Self::PowerOff { .. }
             | Self::PowerOn { .. }
             | Self::Boot { .. }
-            | Self::Outcast { .. }
-            | Self::Fires { .. }
+            | Self::NotifyExcludedHost { .. }
+            | Self::WatchdogFires { .. }
             | Self::DaemonStart { .. }
-            | Self::Fault(_)
-            | Self::Mend(_)
-            | Self::Push
-            | Self::Heal => None,
+            | Self::InjectFault(_)
+            | Self::ApplyRecovery(_)
+            | Self::PushSpec
+            | Self::EndAllFaults => None,
         }
     }
 }
 
 /// Numbers about a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct RunStats {
     pub faults: u64,
     pub entries: u64,
     pub simulated_ms: u64,
@@ -214,7 +214,7 @@ pub struct Stats {
     pub starts: u64,
     /// Operations on clones with `notify` that ran after their copies had been notified. `reloads` counts reloads in
     /// place.
-    pub announced: u64,
+    pub notified_ops: u64,
     pub reloads: u64,
     pub contradictions: u64,
     /// Services that moved to another host without a stop.
@@ -226,241 +226,245 @@ pub struct Stats {
 pub struct Sim {
     pub rng: Rng,
     pub now: u64,
-    pub(super) serial: u64,
-    queue: BTreeMap<(u64, u64), What>,
-    pub hosts: Vec<Host>,
+    pub(super) last_serial: u64,
+    queue: BTreeMap<(u64, u64), SimEvent>,
+    pub hosts: Vec<SimHost>,
     pub(super) voter_names: Vec<NodeId>,
     /// When the set of voters last changed.
     pub(super) voters_since: u64,
     /// Directions (from, to) in which no message passes, with the number of faults that block each.
-    pub cut: BTreeMap<(usize, usize), usize>,
+    pub cut_links: BTreeMap<(usize, usize), usize>,
     /// Directions in which heartbeats pass but requests do not.
-    pub tcp_cut: BTreeSet<(usize, usize)>,
+    pub tcp_cut_links: BTreeSet<(usize, usize)>,
     /// Directions in which messages get lost, with the percentage.
-    pub lossy: BTreeMap<(usize, usize), u64>,
+    pub lossy_links: BTreeMap<(usize, usize), u64>,
     /// At least one node is fenced by its watchdog.
-    pub(super) watched: bool,
+    pub(super) has_watchdogs: bool,
     /// The number of proposals whose answers will still get lost.
-    pub forgetful: u32,
-    pub log: Log,
-    pub forge: Forge,
-    pub guests: super::guests::World,
-    pub databases: replication::Databases,
+    pub answers_to_lose: u32,
+    pub log: SimLog,
+    pub forge: SimForge,
+    pub guests: super::guests::GuestWorld,
+    pub databases: replication::SimDatabases,
     /// Set once a commit of `commits` was made.
-    pub manifests: Option<super::commits::Manifests>,
+    pub manifests: Option<super::commits::SimManifests>,
     /// The spec of the next push. `pushed` is the digest of the last one.
     pub spec: Spec,
-    pub(super) pushed: Option<Digest>,
+    pub(super) pushed_digest: Option<Digest>,
     pub states: Vec<Arc<State>>,
     pub(super) graphs: Vec<Option<Arc<Graph>>>,
-    pub(super) faults: Vec<Planned>,
-    pub checks: Checks,
-    pub stats: Stats,
-    wrong: Option<Violation>,
-    story: Option<Vec<Line>>,
+    pub(super) faults: Vec<PlannedFault>,
+    pub checker: InvariantChecker,
+    pub stats: RunStats,
+    first_violation: Option<Violation>,
+    trace: Option<Vec<TraceLine>>,
     /// From this time on, all faults and their repairs are over.
-    pub(super) calm_at: u64,
-    pub(super) healed: bool,
+    pub(super) faults_end_at: u64,
+    pub(super) have_faults_ended: bool,
     /// When an operator last did something after the end of the faults.
-    pub(super) touched: u64,
-    long_rest: bool,
+    pub(super) last_operator_action_at: u64,
+    uses_long_stable_period: bool,
 }
 
 /// The importance of a line of the story.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Weight {
+pub enum TraceLevel {
     /// Only useful for finding an error in the code.
     Detail,
     /// Intermediate steps: agents, elections and grants.
-    Aside,
+    Step,
     /// Events that an operator would report.
-    Told,
+    Notable,
 }
 
 /// A line of the story.
 #[derive(Debug, Clone)]
-pub struct Line {
-    pub at: u64,
+pub struct TraceLine {
+    pub at_ms: u64,
     pub text: String,
-    pub weight: Weight,
+    pub level: TraceLevel,
 }
 
 impl Sim {
     /// Creates a cluster, switches it on, and pushes its first commit. No fault happens yet. All schedules of the same
     /// cluster use the same random numbers here.
     pub fn new(schedule: &Schedule) -> Self {
-        let mut rng = Rng::new(schedule.cluster ^ 0x5EED);
-        let mut first = State { feature_level: 1, ..State::default() };
+        let mut rng = Rng::new(schedule.cluster_id ^ 0x5EED);
+        let mut initial_state = State { feature_level: 1, ..State::default() };
         for name in schedule.spec.nodes.keys() {
             // Nodes are admitted with tokens, which are not simulated.
-            first.admitted.insert(name.clone(), Admitted { addresses: Vec::new(), port: 7443 });
+            initial_state.admitted.insert(name.clone(), AdmittedNode { addresses: Vec::new(), port: 7443 });
         }
-        let hosts: Vec<Host> = schedule
+        let hosts: Vec<SimHost> = schedule
             .spec
             .nodes
             .iter()
             .map(|(name, node)| {
-                Host::new(name.clone(), node.role.votes(), schedule.levels.get(name).copied(), &mut rng)
+                SimHost::new(name.clone(), node.role.votes(), schedule.feature_levels.get(name).copied(), &mut rng)
             })
             .collect();
         let mut sim = Self {
             rng,
             now: 0,
-            serial: 0,
+            last_serial: 0,
             queue: BTreeMap::new(),
-            log: Log::of(hosts.len()),
-            voter_names: hosts.iter().filter(|host| host.votes).map(|host| host.name.clone()).collect(),
+            log: SimLog::new(hosts.len()),
+            voter_names: hosts.iter().filter(|host| host.is_voter).map(|host| host.name.clone()).collect(),
             voters_since: 0,
             hosts,
-            cut: BTreeMap::new(),
-            tcp_cut: BTreeSet::new(),
-            lossy: BTreeMap::new(),
-            forgetful: 0,
-            watched: schedule.spec.devices.values().any(FencingDevice::is_watchdog),
-            forge: Forge::default(),
+            cut_links: BTreeMap::new(),
+            tcp_cut_links: BTreeSet::new(),
+            lossy_links: BTreeMap::new(),
+            answers_to_lose: 0,
+            has_watchdogs: schedule.spec.devices.values().any(FencingDevice::is_watchdog),
+            forge: SimForge::default(),
             guests: Default::default(),
             databases: Default::default(),
             manifests: None,
             spec: schedule.spec.clone(),
-            pushed: None,
-            states: vec![Arc::new(first)],
+            pushed_digest: None,
+            states: vec![Arc::new(initial_state)],
             graphs: vec![None],
             faults: Vec::new(),
-            checks: Checks::default(),
-            stats: Stats::default(),
-            wrong: None,
-            story: None,
-            calm_at: 0,
-            healed: false,
-            touched: 0,
-            long_rest: false,
+            checker: InvariantChecker::default(),
+            stats: RunStats::default(),
+            first_violation: None,
+            trace: None,
+            faults_end_at: 0,
+            have_faults_ended: false,
+            last_operator_action_at: 0,
+            uses_long_stable_period: false,
         };
         for host in 0..sim.hosts.len() {
             let at = sim.rng.range(0, 500);
-            sim.at(at, What::Boot { host, boot: 0 });
+            sim.enqueue(at, SimEvent::Boot { host, boot: 0 });
         }
-        sim.at(0, What::Beat);
-        sim.at(1_200, What::Push);
+        sim.enqueue(0, SimEvent::SendHeartbeats);
+        sim.enqueue(1_200, SimEvent::PushSpec);
         sim
     }
 
     /// Starts to carry out the faults of a schedule.
-    pub fn follow(&mut self, schedule: &Schedule) {
+    pub fn schedule_faults(&mut self, schedule: &Schedule) {
         self.rng = Rng::new(schedule.seed ^ 0xFA17);
         self.faults = schedule.faults.clone();
         self.stats.faults = schedule.faults.len() as u64;
-        self.long_rest = self.rng.percent(LONG_RESTS);
+        self.uses_long_stable_period = self.rng.chance_percent(LONG_STABLE_PERCENT);
         let now = self.now;
-        for (number, planned) in schedule.faults.iter().enumerate() {
-            self.at(planned.at.saturating_sub(now), What::Fault(number));
+        for (index, planned) in schedule.faults.iter().enumerate() {
+            self.enqueue(planned.at_ms.saturating_sub(now), SimEvent::InjectFault(index));
         }
-        let last = schedule.faults.iter().map(|planned| planned.at + planned.fault.lasts()).max().unwrap_or(0);
-        self.calm_at = last.max(now) + 1_000;
-        self.at(self.calm_at - now, What::Heal);
+        let last_end =
+            schedule.faults.iter().map(|planned| planned.at_ms + planned.fault.duration_ms()).max().unwrap_or(0);
+        self.faults_end_at = last_end.max(now) + 1_000;
+        self.enqueue(self.faults_end_at - now, SimEvent::EndAllFaults);
     }
 
     /// Records the story from now on.
-    pub fn tell(&mut self) {
-        self.story = Some(Vec::new());
+    pub fn enable_trace(&mut self) {
+        self.trace = Some(Vec::new());
     }
-    pub fn story(&self) -> &[Line] {
-        self.story.as_deref().unwrap_or_default()
+    pub fn trace(&self) -> &[TraceLine] {
+        self.trace.as_deref().unwrap_or_default()
     }
-    pub fn say(&mut self, text: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
-            story.push(Line { at: self.now, text: text(), weight: Weight::Aside });
+    pub fn trace_step(&mut self, text: impl FnOnce() -> String) {
+        if let Some(trace) = &mut self.trace {
+            trace.push(TraceLine { at_ms: self.now, text: text(), level: TraceLevel::Step });
         }
     }
-    pub fn told(&mut self, text: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
-            story.push(Line { at: self.now, text: text(), weight: Weight::Told });
+    pub fn trace_notable(&mut self, text: impl FnOnce() -> String) {
+        if let Some(trace) = &mut self.trace {
+            trace.push(TraceLine { at_ms: self.now, text: text(), level: TraceLevel::Notable });
         }
     }
-    pub fn detail(&mut self, text: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
-            story.push(Line { at: self.now, text: text(), weight: Weight::Detail });
+    pub fn trace_detail(&mut self, text: impl FnOnce() -> String) {
+        if let Some(trace) = &mut self.trace {
+            trace.push(TraceLine { at_ms: self.now, text: text(), level: TraceLevel::Detail });
         }
     }
-    pub fn violated(&mut self, invariant: Invariant, what: String) {
-        self.told(|| format!("VIOLATED {invariant}: {what}"));
+    pub fn report_violation(&mut self, invariant: Invariant, message: String) {
+        self.trace_notable(|| format!("VIOLATED {invariant}: {message}"));
         let at = self.now;
-        self.wrong.get_or_insert(Violation { at, invariant, what });
+        self.first_violation.get_or_insert(Violation { at_ms: at, invariant, message });
     }
-    pub fn at(&mut self, delay: u64, what: What) {
-        self.serial += 1;
-        self.queue.insert((self.now + delay, self.serial), what);
+    pub fn enqueue(&mut self, delay_ms: u64, sim_event: SimEvent) {
+        self.last_serial += 1;
+        self.queue.insert((self.now + delay_ms, self.last_serial), sim_event);
     }
     /// Whether such a command has been sent and may still be committed.
-    pub(super) fn is_under_way(&self, is_meant: impl Fn(&Command) -> bool) -> bool {
-        let sent = self.queue.values().filter_map(|what| {
-            let What::Arrive { commands, .. } = what else { return None };
+    pub(super) fn is_command_in_flight(&self, matches: impl Fn(&Command) -> bool) -> bool {
+        let sent = self.queue.values().filter_map(|sim_event| {
+            let SimEvent::ProposalArrives { commands, .. } = sim_event else { return None };
             Some(commands)
         });
-        let written = self.log.slots[self.log.committed..].iter().map(|slot| &slot.entry.commands);
-        sent.chain(written).flatten().any(is_meant)
+        let written = self.log.slots[self.log.committed_len..].iter().map(|slot| &slot.entry.commands);
+        sent.chain(written).flatten().any(matches)
     }
-    pub fn newest(&self) -> &Arc<State> {
+    pub fn newest_state(&self) -> &Arc<State> {
         self.states.last().expect("there is always the first")
     }
-    pub fn host_of(&self, name: &NodeId) -> usize {
+    pub fn host_index(&self, name: &NodeId) -> usize {
         self.hosts.iter().position(|host| &host.name == name).expect("nodes are hosts")
     }
-    pub fn is_calm(&self) -> bool {
-        self.healed
+    pub fn are_faults_over(&self) -> bool {
+        self.have_faults_ended
     }
 
     /// The graph of a committed state. It is the same for every node, so it is computed only once.
-    pub fn graph(&mut self, place: usize) -> Arc<Graph> {
-        if let Some(graph) = &self.graphs[place] {
+    pub fn graph(&mut self, state_index: usize) -> Arc<Graph> {
+        if let Some(graph) = &self.graphs[state_index] {
             return Arc::clone(graph);
         }
-        let state = &self.states[place];
+        let state = &self.states[state_index];
         let graph = Arc::new(state.spec().map_or_else(Graph::default, |spec| plan::order(spec, state)));
-        self.graphs[place] = Some(Arc::clone(&graph));
+        self.graphs[state_index] = Some(Arc::clone(&graph));
         graph
     }
 
     /// Runs until the end: first the faults, then until the cluster has nothing left to do.
-    pub fn run(&mut self) -> Result<Stats, Violation> {
-        let mut settled: Option<(u64, usize)> = None;
-        while let Some(((at, _), what)) = self.queue.pop_first() {
+    pub fn run(&mut self) -> Result<RunStats, Violation> {
+        let mut stable_since: Option<(u64, usize)> = None;
+        while let Some(((at, _), sim_event)) = self.queue.pop_first() {
             self.now = at;
-            let beat = matches!(what, What::Beat);
-            self.happen(what);
-            if let Some(wrong) = self.wrong.take() {
-                return Err(wrong);
+            let is_heartbeat = matches!(sim_event, SimEvent::SendHeartbeats);
+            self.handle_event(sim_event);
+            if let Some(violation) = self.first_violation.take() {
+                return Err(violation);
             }
-            if !beat || !self.healed || self.now < self.calm_at + 1_000 {
+            if !is_heartbeat || !self.have_faults_ended || self.now < self.faults_end_at + 1_000 {
                 continue;
             }
-            let rest = if self.long_rest { LONG_REST } else { REST };
-            let settled_since = settled.filter(|(since, _)| *since >= self.touched);
-            match (self.unsettled(), settled_since) {
-                (None, None) => settled = Some((self.now, self.states.len())),
-                (None, Some((since, states))) if self.now > since + rest => {
-                    self.check_rest(self.states.len() - states, IDLE_ENTRIES);
+            let stable_period = if self.uses_long_stable_period { LONG_STABLE_PERIOD_MS } else { STABLE_PERIOD_MS };
+            let valid_stable_since = stable_since.filter(|(since, _)| *since >= self.last_operator_action_at);
+            match (self.convergence_problem(), valid_stable_since) {
+                (None, None) => stable_since = Some((self.now, self.states.len())),
+                (None, Some((since, state_count))) if self.now > since + stable_period => {
+                    self.check_idle_entries(self.states.len() - state_count, MAX_IDLE_ENTRIES);
                     self.check_replicas();
                     self.stats.entries = self.states.len() as u64;
                     self.stats.simulated_ms = self.now;
-                    return self.wrong.take().map_or_else(|| Ok(self.stats.clone()), Err);
+                    return self.first_violation.take().map_or_else(|| Ok(self.stats.clone()), Err);
                 }
                 (None, Some(_)) => {}
-                (Some(left), _) if self.now > self.calm_at + self.patience() => {
-                    let within = self.patience() / 1_000;
-                    self.violated(Invariant::Fixpoint, format!("no rest {within} s after the last fault: {left}"));
+                (Some(problem), _) if self.now > self.faults_end_at + self.convergence_timeout_ms() => {
+                    let timeout_s = self.convergence_timeout_ms() / 1_000;
+                    self.report_violation(
+                        Invariant::Fixpoint,
+                        format!("no rest {timeout_s} s after the last fault: {problem}"),
+                    );
                 }
-                (Some(_), _) => settled = None,
+                (Some(_), _) => stable_since = None,
             }
-            if let Some(wrong) = self.wrong.take() {
-                return Err(wrong);
+            if let Some(violation) = self.first_violation.take() {
+                return Err(violation);
             }
         }
-        Err(Violation { at: self.now, invariant: Invariant::Fixpoint, what: "the queue ran dry".into() })
+        Err(Violation { at_ms: self.now, invariant: Invariant::Fixpoint, message: "the queue ran dry".into() })
     }
 
-    fn patience(&self) -> u64 {
-        let lost = self.hosts.iter().any(|host| host.stays_off);
-        if lost { PATIENCE + GRACE } else { PATIENCE }
+    fn convergence_timeout_ms(&self) -> u64 {
+        let has_lost_host = self.hosts.iter().any(|host| host.stays_off);
+        if has_lost_host { CONVERGENCE_TIMEOUT_MS + JOIN_GRACE_MS } else { CONVERGENCE_TIMEOUT_MS }
     }
 
     /// Runs until the given time. For scripts. Returns an error if an invariant is broken.
@@ -469,104 +473,117 @@ impl Sim {
             if entry.key().0 > until {
                 break;
             }
-            let ((at, _), what) = entry.remove_entry();
+            let ((at, _), sim_event) = entry.remove_entry();
             self.now = at;
-            self.happen(what);
-            if let Some(wrong) = self.wrong.take() {
-                return Err(wrong);
+            self.handle_event(sim_event);
+            if let Some(violation) = self.first_violation.take() {
+                return Err(violation);
             }
         }
         self.now = self.now.max(until);
         Ok(())
     }
 
-    fn happen(&mut self, what: What) {
-        if let Some(host) = what.host() {
+    fn handle_event(&mut self, sim_event: SimEvent) {
+        if let Some(host) = sim_event.required_host() {
             let machine = &self.hosts[host];
             // If only the daemon of a host is suspended, its kernel continues: agents end, and the disk works.
-            let asleep = match &what {
-                What::AgentDone { .. } | What::ComesUp { .. } | What::Stored { .. } => machine.paused_until,
+            let suspended_until = match &sim_event {
+                SimEvent::AgentDone { .. }
+                | SimEvent::OrphanedStartCompletes { .. }
+                | SimEvent::EntriesStored { .. } => machine.paused_until,
                 _ => machine.paused_until.max(machine.stalled_until),
             };
-            if asleep > self.now {
-                return self.at(asleep - self.now, what);
+            if suspended_until > self.now {
+                return self.enqueue(suspended_until - self.now, sim_event);
             }
         }
-        match what {
-            What::Beat => {
-                self.beat();
+        match sim_event {
+            SimEvent::SendHeartbeats => {
+                self.send_heartbeats();
                 self.tick_guests();
                 self.write_data();
             }
-            What::Guest { task, .. } => self.step_task(task),
-            What::Look => self.look(),
-            What::Deliver { host, life } => self.deliver(host, life),
-            What::Wake { host, life } => self.wake(host, life),
-            What::Arrive { to, commands, term, proposer } => self.arrive(to, commands, term, proposer),
-            What::Stored { host, upto, term, synced } => self.stored(host, upto, term, synced),
-            What::Answer { host, life, id, result } => {
-                if !self.answer_task(id, &result) && self.daemon(host, life).is_some() {
-                    self.checks.answered(host, id, &result);
-                    self.step(host, [Event::Answered { id, result }]);
+            SimEvent::GuestTaskStep { task, .. } => self.step_task(task),
+            SimEvent::PollDaemons => self.poll_daemons(),
+            SimEvent::DeliverState { host, daemon_id } => self.deliver_state(host, daemon_id),
+            SimEvent::WakeDaemon { host, daemon_id } => self.wake_daemon(host, daemon_id),
+            SimEvent::ProposalArrives { to, commands, term, proposer } => {
+                self.receive_proposal(to, commands, term, proposer)
+            }
+            SimEvent::EntriesStored { host, entry_count, term, is_synced } => {
+                self.acknowledge_entries(host, entry_count, term, is_synced)
+            }
+            SimEvent::ProposalAnswered { host, daemon_id, id, result } => {
+                if !self.answer_task(id, &result) && self.daemon(host, daemon_id).is_some() {
+                    self.checker.record_answer(host, id, &result);
+                    self.step_daemon(host, [Event::ProposalAnswered { id, result }]);
                 }
             }
-            What::AgentDone { host, boot, serial } => self.agent_done(host, boot, serial),
-            What::ComesUp { host, boot, thing } => self.comes_up(host, boot, &thing),
-            What::Died { host, life, instance } => {
-                if self.daemon(host, life).is_some() {
-                    self.step(host, [Event::Died { instance }]);
+            SimEvent::AgentDone { host, boot, serial } => self.finish_action(host, boot, serial),
+            SimEvent::OrphanedStartCompletes { host, boot, service_id } => {
+                self.complete_orphaned_start(host, boot, &service_id)
+            }
+            SimEvent::ProcessDied { host, daemon_id, instance } => {
+                if self.daemon(host, daemon_id).is_some() {
+                    self.step_daemon(host, [Event::ProcessDied { instance }]);
                 }
             }
-            What::Tell { host, life, event } => {
-                if self.daemon(host, life).is_some() {
-                    self.step(host, [*event]);
+            SimEvent::DeliverEvent { host, daemon_id, event } => {
+                if self.daemon(host, daemon_id).is_some() {
+                    self.step_daemon(host, [*event]);
                 }
             }
-            What::PowerOff { target } => self.power_off(target),
-            What::FenceDone { host, life, attempt, target, answer } => {
-                self.fence_done(host, life, attempt, target, answer);
+            SimEvent::PowerOff { target } => self.power_off(target),
+            SimEvent::FenceDone { host, daemon_id, attempt, target, report } => {
+                self.finish_fence_attempt(host, daemon_id, attempt, target, report);
             }
-            What::PowerOn { host, life, attempt, target } => {
+            SimEvent::PowerOn { host, daemon_id, attempt, target } => {
                 self.power_on(target);
-                if self.daemon(host, life).is_some() {
-                    self.step(host, [Event::SwitchedOn { attempt, error: None }]);
+                if self.daemon(host, daemon_id).is_some() {
+                    self.step_daemon(host, [Event::SwitchedOn { attempt, error: None }]);
                 }
             }
-            What::Checked { host, life, device, error } => {
-                if self.daemon(host, life).is_some() {
-                    self.step(host, [Event::Checked { device, error }]);
+            SimEvent::DeviceChecked { host, daemon_id, device, error } => {
+                if self.daemon(host, daemon_id).is_some() {
+                    self.step_daemon(host, [Event::DeviceChecked { device, error }]);
                 }
             }
-            What::Report { host, life, number, status } => self.reported(host, life, number, status),
-            What::Reported { host, life, number, status, delivery } => {
-                if self.daemon(host, life).is_some() {
-                    self.step(host, [Event::Reported { number, status, delivery, after: None }]);
+            SimEvent::StatusArrivesAtForge { host, daemon_id, index, status } => {
+                self.receive_commit_status(host, daemon_id, index, status)
+            }
+            SimEvent::ForgeAnswered { host, daemon_id, index, status, delivery } => {
+                if self.daemon(host, daemon_id).is_some() {
+                    self.step_daemon(
+                        host,
+                        [Event::CommitStatusSent { number: index, status, delivery, retry_after: None }],
+                    );
                 }
             }
-            What::Armed { host, life, facts } => {
-                if self.daemon(host, life).is_some() {
-                    self.step(host, [Event::Armed(Ok(facts))]);
+            SimEvent::WatchdogArmed { host, daemon_id, facts } => {
+                if self.daemon(host, daemon_id).is_some() {
+                    self.step_daemon(host, [Event::WatchdogArmed(Ok(facts))]);
                 }
             }
-            What::Fires { host, boot, word } => self.fires(host, boot, word),
-            What::Boot { host, boot } => self.boot(host, boot),
-            What::Outcast { host, boot } => self.outcast(host, boot),
-            What::DaemonStart { host, boot } => self.start_daemon(host, boot),
-            What::Fault(number) => self.fault(number),
-            What::Mend(mend) => self.mend(mend),
-            What::Push => self.push(),
-            What::Heal => self.heal(),
+            SimEvent::WatchdogFires { host, boot, pet_serial } => self.fire_watchdog(host, boot, pet_serial),
+            SimEvent::Boot { host, boot } => self.boot_machine(host, boot),
+            SimEvent::NotifyExcludedHost { host, boot } => self.notify_excluded_host(host, boot),
+            SimEvent::DaemonStart { host, boot } => self.start_daemon(host, boot),
+            SimEvent::InjectFault(index) => self.apply_fault(index),
+            SimEvent::ApplyRecovery(recovery) => self.apply_recovery(recovery),
+            SimEvent::PushSpec => self.push(),
+            SimEvent::EndAllFaults => self.end_all_faults(),
         }
     }
 
     /// Makes the next action of this kind for a thing go wrong on a host.
-    pub fn break_agent(&mut self, host: usize, thing: Thing, kind: ActionKind, mode: Mode) {
-        self.hosts[host].broken.insert((thing, kind), mode);
+    pub fn break_agent(&mut self, host: usize, service_id: ServiceId, kind: ActionKind, mode: Behavior) {
+        self.hosts[host].next_action_faults.insert((service_id, kind), mode);
     }
 
     /// Adds a fault that happens immediately. For scripts.
-    pub fn now_happens(&mut self, fault: Fault) {
-        self.faults.push(Planned { at: self.now, fault });
-        self.fault(self.faults.len() - 1);
+    pub fn inject_fault(&mut self, fault: Fault) {
+        self.faults.push(PlannedFault { at_ms: self.now, fault });
+        self.apply_fault(self.faults.len() - 1);
     }
 }

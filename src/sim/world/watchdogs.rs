@@ -6,65 +6,71 @@
 //! pets it until a time that the daemon's core has set, and never longer. If the daemon is killed, the watchdog stays
 //! armed.
 
-use super::{Sim, What};
-use hafen_model::{WatchdogFacts, WatchdogKind};
+use super::{Sim, SimEvent};
+use hafen_model::{WatchdogInfo, WatchdogKind};
 use hafen_reconcile::Event;
 use std::time::Duration;
 
 /// An armed watchdog.
 #[derive(Debug, Clone)]
-pub struct Dog {
+pub struct SimWatchdog {
     timeout: Duration,
     /// The time until which it is petted, ms of the simulated world.
-    until: u64,
+    petted_until: u64,
     /// The number of the last order to pet it. An earlier order does not make it fire.
-    word: u64,
+    pet_serial: u64,
 }
 
 impl Sim {
-    pub fn arm(&mut self, host: usize, life: u64, timeout: Duration) {
-        let facts = WatchdogFacts { identity: "simulated".into(), timeout, kind: WatchdogKind::Hardware };
-        self.serial += 1;
-        self.hosts[host].watchdog = Some(Dog { timeout, until: u64::MAX, word: self.serial });
-        let now = self.hosts[host].monotonic(self.now);
-        self.pet(host, now);
-        self.at(5, What::Armed { host, life, facts });
+    pub fn arm_watchdog(&mut self, host: usize, daemon_id: u64, timeout: Duration) {
+        let facts = WatchdogInfo { identity: "simulated".into(), timeout, kind: WatchdogKind::Hardware };
+        self.last_serial += 1;
+        self.hosts[host].watchdog = Some(SimWatchdog { timeout, petted_until: u64::MAX, pet_serial: self.last_serial });
+        let now = self.hosts[host].monotonic_clock(self.now);
+        self.pet_watchdog(host, now);
+        self.enqueue(5, SimEvent::WatchdogArmed { host, daemon_id, facts });
     }
 
     /// Pets the watchdog until the time `until`.
-    pub fn pet(&mut self, host: usize, until: Duration) {
-        self.serial += 1;
-        let (word, boot) = (self.serial, self.hosts[host].boot);
+    pub fn pet_watchdog(&mut self, host: usize, until: Duration) {
+        self.last_serial += 1;
+        let (pet_serial, boot) = (self.last_serial, self.hosts[host].boot_count);
         let (now, until) = (self.now, self.hosts[host].true_time(until));
-        let Some(dog) = &mut self.hosts[host].watchdog else { return };
-        if dog.until.max(until) <= now {
+        let Some(watchdog) = &mut self.hosts[host].watchdog else { return };
+        if watchdog.petted_until.max(until) <= now {
             // Both the old and the new time are over, so nobody pets the watchdog now, and it fires as planned.
             return;
         }
         let until = until.max(now);
-        (dog.until, dog.word) = (until, word);
-        let timeout = dog.timeout.as_millis() as u64;
-        let fires = until + self.rng.range(timeout, 2 * timeout);
-        self.at(fires - self.now, What::Fires { host, boot, word });
+        (watchdog.petted_until, watchdog.pet_serial) = (until, pet_serial);
+        let timeout = watchdog.timeout.as_millis() as u64;
+        let fires_at = until + self.rng.range(timeout, 2 * timeout);
+        self.enqueue(fires_at - self.now, SimEvent::WatchdogFires { host, boot, pet_serial });
     }
 
-    pub fn fires(&mut self, host: usize, boot: u64, word: u64) {
+    pub fn fire_watchdog(&mut self, host: usize, boot: u64, pet_serial: u64) {
         let machine = &self.hosts[host];
-        let meant = machine.up && machine.boot == boot && machine.watchdog.as_ref().is_some_and(|dog| dog.word == word);
-        if meant {
-            self.told(|| format!("the watchdog of n{} resets it", host + 1));
+        let is_current = machine.is_up
+            && machine.boot_count == boot
+            && machine.watchdog.as_ref().is_some_and(|watchdog| watchdog.pet_serial == pet_serial);
+        if is_current {
+            self.trace_notable(|| format!("the watchdog of n{} resets it", host + 1));
             self.crash(host);
-            let back = self.rng.range(1_500, 4_000);
-            self.at(back, What::Boot { host, boot });
+            let downtime_ms = self.rng.range(1_500, 4_000);
+            self.enqueue(downtime_ms, SimEvent::Boot { host, boot });
         }
     }
 
     /// On a leader with a majority: the confirmation that it leads, with the newest heartbeats that it has heard.
-    pub fn confirm(&self, host: usize) -> Option<Event> {
-        let leads = self.log.leader == Some(host) && self.has_majority(host);
-        let daemon = self.hosts[host].daemon.as_ref().filter(|_| leads)?;
-        let began = self.hosts[host].monotonic(self.now);
-        Some(Event::Round { term: self.log.term, began, heard: daemon.table.contacts().newest() })
+    pub fn leadership_confirmation(&self, host: usize) -> Option<Event> {
+        let is_leader = self.log.leader == Some(host) && self.has_majority(host);
+        let daemon = self.hosts[host].daemon.as_ref().filter(|_| is_leader)?;
+        let started_at = self.hosts[host].monotonic_clock(self.now);
+        Some(Event::LeadershipConfirmed {
+            term: self.log.term,
+            started_at,
+            heartbeats: daemon.table.contacts().newest_beats(),
+        })
     }
 }
 
@@ -73,12 +79,12 @@ mod tests {
     use hafen_model::planted::{Planted, plant};
 
     #[test]
-    fn time_that_counts_in_maintenance_breaks_a_story() {
+    fn counting_a_lease_during_maintenance_violates_an_invariant() {
         let text = include_str!("../cases/maintenance-ends-while-cut-off.txt");
         plant(Some(Planted::MaintenanceElapses));
-        let told = crate::script::play(text);
+        let result = crate::script::play(text);
         plant(None);
-        let why = told.expect_err("n2 was proven off while it ran");
-        assert!(why.contains("VIOLATED"), "{why}");
+        let error = result.expect_err("n2 was proven off while it ran");
+        assert!(error.contains("VIOLATED"), "{error}");
     }
 }

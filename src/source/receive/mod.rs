@@ -19,16 +19,16 @@ mod protocol;
 mod updates;
 
 pub use options::PushOptions;
-pub use protocol::{ProcReceive, Report, read_request, write_report};
-pub use updates::{Asked, RefUpdate, asked, check_updates, parse_updates};
+pub use protocol::{ProcReceiveRequest, RefReport, read_request, write_report};
+pub use updates::{PlanQuery, RefUpdate, check_updates, parse_updates, plan_query};
 
 use std::io;
 
 /// The ref to which `hafen plan --remote` pushes. It never exists: the hook answers, and refuses the push.
 pub const PLAN_REF: &str = "refs/for-hafen/plan";
 /// How the line begins in which the hook answers.
-pub const PLAN_ANSWER: &str = "hafen-plan: ";
-/// The answer to [`Asked::Whether`].
+pub const PLAN_ANSWER_PREFIX: &str = "hafen-plan: ";
+/// The answer to [`PlanQuery::IsSupported`].
 pub const PLAN_READY: &str = "ready";
 
 /// Why a push cannot be processed. The pusher sees all these messages.
@@ -53,17 +53,17 @@ pub enum ReceiveError {
 }
 
 impl ReceiveError {
-    pub(super) fn malformed(what: impl Into<String>) -> Self {
-        Self::Malformed { what: what.into() }
+    pub(super) fn malformed(description: impl Into<String>) -> Self {
+        Self::Malformed { what: description.into() }
     }
 }
 
 /// Makes external text safe for one line of a terminal.
-pub(super) fn printable(text: &str, most: usize) -> String {
-    let spaced: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    let words = spaced.split_whitespace().collect::<Vec<_>>().join(" ");
-    match words.char_indices().nth(most) {
-        None => words,
-        Some((end, _)) => format!("{}…", &words[..end]),
+pub(super) fn printable(text: &str, max_chars: usize) -> String {
+    let without_controls: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    let single_line = without_controls.split_whitespace().collect::<Vec<_>>().join(" ");
+    match single_line.char_indices().nth(max_chars) {
+        None => single_line,
+        Some((end, _)) => format!("{}…", &single_line[..end]),
     }
 }

@@ -6,9 +6,9 @@ use hafen_model::text::suggest;
 
 /// More options than this are certainly a mistake.
 const MAX_OPTIONS: usize = 32;
-const LONGEST_SHOWN: usize = 60;
+const MAX_SHOWN_CHARS: usize = 60;
 /// The maximum length of a path on Linux (`PATH_MAX`).
-const LONGEST_PATH: usize = 4096;
+const MAX_PATH_BYTES: usize = 4096;
 
 /// The options of one push. All are off by default.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
@@ -53,9 +53,9 @@ impl PushOptions {
                 "outside-window" => parsed.outside_window = true,
                 "dry-run" => parsed.dry_run = true,
                 other => match other.split_once('=') {
-                    Some(("plan", id)) => parsed.plan = Some(plan_id(id)?),
-                    Some(("path", folder)) => parsed.path = Some(path(folder)?),
-                    Some(_) | None => return Err(unknown(other)),
+                    Some(("plan", id)) => parsed.plan = Some(parse_plan_id(id)?),
+                    Some(("path", directory)) => parsed.path = Some(parse_directory(directory)?),
+                    Some(_) | None => return Err(unknown_option_error(other)),
                 },
             }
         }
@@ -68,34 +68,36 @@ impl PushOptions {
         Self::from_variables(|name| std::env::var(name).ok())
     }
 
-    fn from_variables(get: impl Fn(&str) -> Option<String>) -> Result<Self, ReceiveError> {
-        let Some(count) = get("GIT_PUSH_OPTION_COUNT") else { return Ok(Self::default()) };
+    fn from_variables(get_variable: impl Fn(&str) -> Option<String>) -> Result<Self, ReceiveError> {
+        let Some(count) = get_variable("GIT_PUSH_OPTION_COUNT") else { return Ok(Self::default()) };
         let count: usize = count.parse().map_err(|_| ReceiveError::malformed("GIT_PUSH_OPTION_COUNT is no number"))?;
         if count > MAX_OPTIONS {
             return Err(ReceiveError::TooMany { what: "options", limit: MAX_OPTIONS });
         }
-        let options: Option<Vec<String>> = (0..count).map(|n| get(&format!("GIT_PUSH_OPTION_{n}"))).collect();
+        let options: Option<Vec<String>> = (0..count).map(|n| get_variable(&format!("GIT_PUSH_OPTION_{n}"))).collect();
         let options = options.ok_or_else(|| ReceiveError::malformed("a GIT_PUSH_OPTION_ variable is missing"))?;
         Self::parse(options.iter().map(String::as_str))
     }
 }
 
-fn plan_id(text: &str) -> Result<PlanId, ReceiveError> {
-    text.parse().map_err(|()| ReceiveError::NoPlanId { text: printable(text, LONGEST_SHOWN) })
+fn parse_plan_id(text: &str) -> Result<PlanId, ReceiveError> {
+    text.parse().map_err(|()| ReceiveError::NoPlanId { text: printable(text, MAX_SHOWN_CHARS) })
 }
 
 /// Parses the path of a folder in the repository.
-fn path(text: &str) -> Result<String, ReceiveError> {
+fn parse_directory(text: &str) -> Result<String, ReceiveError> {
     let parts: Vec<&str> = text.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
-    let odd =
-        text.len() > LONGEST_PATH || text.starts_with('/') || text.contains(char::is_control) || parts.contains(&"..");
-    match odd {
-        true => Err(ReceiveError::NoFolder { text: printable(text, LONGEST_SHOWN) }),
+    let is_invalid = text.len() > MAX_PATH_BYTES
+        || text.starts_with('/')
+        || text.contains(char::is_control)
+        || parts.contains(&"..");
+    match is_invalid {
+        true => Err(ReceiveError::NoFolder { text: printable(text, MAX_SHOWN_CHARS) }),
         false => Ok(parts.join("/")),
     }
 }
 
-fn unknown(option: &str) -> ReceiveError {
+fn unknown_option_error(option: &str) -> ReceiveError {
     let name = option.split('=').next().unwrap_or(option);
     if option == "plan" {
         return ReceiveError::NoPlanId { text: String::new() };
@@ -103,8 +105,8 @@ fn unknown(option: &str) -> ReceiveError {
     if name != option && PushOptions::NAMES.contains(&name) {
         return ReceiveError::OptionWithValue { option: name.to_owned() };
     }
-    let name = printable(name, LONGEST_SHOWN);
-    let hint = suggest::nearest(&name, PushOptions::NAMES).map(str::to_owned);
+    let name = printable(name, MAX_SHOWN_CHARS);
+    let hint = suggest::closest_match(&name, PushOptions::NAMES).map(str::to_owned);
     ReceiveError::UnknownOption { option: name, hint }
 }
 
@@ -113,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_one_of_the_repository() {
+    fn the_path_option_must_stay_inside_the_repository() {
         let path = |option| PushOptions::parse([option]).map(|options| options.path);
         assert_eq!(path("path=./clusters//prod/").unwrap(), Some("clusters/prod".into()));
         for wrong in ["path=/etc", "path=../x", "path=a/../..", "path=a\nb"] {
@@ -152,18 +154,18 @@ mod tests {
 
     #[test]
     fn the_environment_of_a_hook_is_read() {
-        let get = |name: &str| match name {
+        let get_variable = |name: &str| match name {
             "GIT_PUSH_OPTION_COUNT" => Some("2".to_owned()),
             "GIT_PUSH_OPTION_0" => Some("abandon".to_owned()),
             "GIT_PUSH_OPTION_1" => Some("allow-removals".to_owned()),
             _ => None,
         };
         let expected = PushOptions { abandon: true, allow_removals: true, ..PushOptions::default() };
-        assert_eq!(PushOptions::from_variables(get).unwrap(), expected);
+        assert_eq!(PushOptions::from_variables(get_variable).unwrap(), expected);
         assert_eq!(PushOptions::from_variables(|_| None).unwrap(), PushOptions::default());
-        let lying = |name: &str| (name == "GIT_PUSH_OPTION_COUNT").then(|| "3".to_owned());
-        assert!(PushOptions::from_variables(lying).is_err());
-        let huge = |name: &str| (name == "GIT_PUSH_OPTION_COUNT").then(|| usize::MAX.to_string());
-        assert!(PushOptions::from_variables(huge).is_err());
+        let missing_options = |name: &str| (name == "GIT_PUSH_OPTION_COUNT").then(|| "3".to_owned());
+        assert!(PushOptions::from_variables(missing_options).is_err());
+        let huge_count = |name: &str| (name == "GIT_PUSH_OPTION_COUNT").then(|| usize::MAX.to_string());
+        assert!(PushOptions::from_variables(huge_count).is_err());
     }
 }

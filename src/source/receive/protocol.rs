@@ -19,11 +19,11 @@ const MAX_PACKET_BYTES: usize = 65520;
 /// The maximum number of lines per section.
 const MAX_LINES: usize = 1000;
 /// The maximum length of a reason. It must fit into one line of the pusher's terminal.
-const LONGEST_REASON: usize = 300;
+const MAX_REASON_CHARS: usize = 300;
 
 /// The request that git sends to `proc-receive`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProcReceive {
+pub struct ProcReceiveRequest {
     pub updates: Vec<RefUpdate>,
     /// The options as the pusher wrote them. [`super::PushOptions::parse`] parses them.
     pub options: Vec<String>,
@@ -31,7 +31,7 @@ pub struct ProcReceive {
 
 /// The answer for one ref.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Report {
+pub enum RefReport {
     /// The update is done, and the daemon has moved the ref.
     Accepted { name: String },
     /// The update is not done, or its outcome is unknown.
@@ -39,7 +39,7 @@ pub enum Report {
 }
 
 /// Negotiates the version, then reads the updates and the options.
-pub fn read_request(input: &mut impl Read, output: &mut impl Write) -> Result<ProcReceive, ReceiveError> {
+pub fn read_request(input: &mut impl Read, output: &mut impl Write) -> Result<ProcReceiveRequest, ReceiveError> {
     let greeting = read_section(input)?;
     let greeting = greeting.first().ok_or_else(|| ReceiveError::malformed("no greeting"))?;
     let (version, features) = greeting.split_once('\0').unwrap_or((greeting, ""));
@@ -52,16 +52,16 @@ pub fn read_request(input: &mut impl Read, output: &mut impl Write) -> Result<Pr
 
     let updates = read_section(input)?.iter().map(|line| RefUpdate::parse(line)).collect::<Result<_, _>>()?;
     let options = if has_options { read_section(input)? } else { Vec::new() };
-    Ok(ProcReceive { updates, options })
+    Ok(ProcReceiveRequest { updates, options })
 }
 
 /// Writes the answers, in the order of the request. Each reason is cut to one line.
-pub fn write_report(output: &mut impl Write, reports: &[Report]) -> Result<(), ReceiveError> {
+pub fn write_report(output: &mut impl Write, reports: &[RefReport]) -> Result<(), ReceiveError> {
     for report in reports {
         match report {
-            Report::Accepted { name } => write_packet(output, &format!("ok {name}"))?,
-            Report::Refused { name, reason } => {
-                write_packet(output, &format!("ng {name} {}", printable(reason, LONGEST_REASON)))?;
+            RefReport::Accepted { name } => write_packet(output, &format!("ok {name}"))?,
+            RefReport::Refused { name, reason } => {
+                write_packet(output, &format!("ng {name} {}", printable(reason, MAX_REASON_CHARS)))?;
             }
         }
     }
@@ -121,8 +121,8 @@ mod tests {
     use super::*;
     use hafen_model::Revision;
 
-    const A: &str = "1111111111111111111111111111111111111111";
-    const B: &str = "2222222222222222222222222222222222222222";
+    const OLD_ID: &str = "1111111111111111111111111111111111111111";
+    const NEW_ID: &str = "2222222222222222222222222222222222222222";
 
     fn packets(sections: &[&[&str]]) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -137,19 +137,19 @@ mod tests {
 
     #[test]
     fn a_request_with_options_is_read() {
-        let update = format!("{A} {B} refs/heads/main");
+        let update = format!("{OLD_ID} {NEW_ID} refs/heads/main");
         let input = packets(&[&["version=1\0push-options atomic\n"], &[&update], &["allow-rewind", "dry-run"]]);
         let mut output = Vec::new();
         let request = read_request(&mut input.as_slice(), &mut output).unwrap();
         assert_eq!(output, b"001bversion=1\0push-options\n0000");
         let name = "refs/heads/main".to_owned();
-        let updates = vec![RefUpdate { old: Some(Revision::from(A)), new: Some(Revision::from(B)), name }];
-        assert_eq!(request, ProcReceive { updates, options: vec!["allow-rewind".into(), "dry-run".into()] });
+        let updates = vec![RefUpdate { old: Some(Revision::from(OLD_ID)), new: Some(Revision::from(NEW_ID)), name }];
+        assert_eq!(request, ProcReceiveRequest { updates, options: vec!["allow-rewind".into(), "dry-run".into()] });
     }
 
     #[test]
     fn a_request_without_options_has_no_third_section() {
-        let update = format!("{A} {B} refs/heads/main");
+        let update = format!("{OLD_ID} {NEW_ID} refs/heads/main");
         let input = packets(&[&["version=1\0atomic"], &[&update]]);
         let mut output = Vec::new();
         let request = read_request(&mut input.as_slice(), &mut output).unwrap();
@@ -161,17 +161,17 @@ mod tests {
     fn a_report_is_one_packet_per_ref_and_one_line_per_reason() {
         let name = "refs/heads/main".to_owned();
         let mut output = Vec::new();
-        let refused = Report::Refused { name: name.clone(), reason: "two\nlines \u{1b}[31m".into() };
-        write_report(&mut output, &[Report::Accepted { name }, refused]).unwrap();
+        let refused = RefReport::Refused { name: name.clone(), reason: "two\nlines \u{1b}[31m".into() };
+        write_report(&mut output, &[RefReport::Accepted { name }, refused]).unwrap();
         assert_eq!(output, b"0017ok refs/heads/main\n0026ng refs/heads/main two lines [31m\n0000");
         let mut output = Vec::new();
         let reason = "ä".repeat(100_000);
-        write_report(&mut output, &[Report::Refused { name: "r".into(), reason }]).unwrap();
+        write_report(&mut output, &[RefReport::Refused { name: "r".into(), reason }]).unwrap();
         assert!(output.len() < 1000);
     }
 
     #[test]
-    fn nonsense_is_an_error_and_never_waits_for_more_than_was_announced() {
+    fn malformed_input_is_an_error_and_never_reads_more_than_was_announced() {
         for input in [
             &b""[..],
             b"00",
@@ -191,7 +191,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_bytes_panic(input: Vec<u8>) {
+        fn arbitrary_input_never_panics(input: Vec<u8>) {
             let _ = read_request(&mut input.as_slice(), &mut Vec::new());
             let mut greeted = packets(&[&["version=1\0push-options"]]);
             greeted.extend(input);

@@ -4,13 +4,13 @@ use super::{PLAN_REF, ReceiveError, printable};
 use hafen_model::Revision;
 use std::io::{BufRead, Read};
 
-const MAIN: &str = "refs/heads/main";
+const MAIN_REF: &str = "refs/heads/main";
 /// The maximum number of updates. hafen accepts only one, so there is no need to read all refs of a `git push
 /// --mirror`.
 const MAX_UPDATES: usize = 1000;
 /// The name of a ref is a path of at most 4 KiB, and the two ids take 82 bytes.
 const MAX_LINE_BYTES: usize = 8 * 1024;
-const LONGEST_SHOWN: usize = 120;
+const MAX_SHOWN_CHARS: usize = 120;
 
 /// A request to move one ref. `old` is `None` if the ref does not exist yet; `new` is `None` if it is to be deleted.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -24,7 +24,7 @@ pub struct RefUpdate {
 impl RefUpdate {
     /// Parses `OLD NEW REF`, the format that both hooks receive.
     pub fn parse(line: &str) -> Result<Self, ReceiveError> {
-        let malformed = || ReceiveError::malformed(format!("`{}`", printable(line, LONGEST_SHOWN)));
+        let malformed = || ReceiveError::malformed(format!("`{}`", printable(line, MAX_SHOWN_CHARS)));
         let mut parts = line.splitn(3, ' ');
         let (Some(old), Some(new), Some(name)) = (parts.next(), parts.next(), parts.next()) else {
             return Err(malformed());
@@ -32,8 +32,8 @@ impl RefUpdate {
         if name.is_empty() {
             return Err(malformed());
         }
-        let id = |text: &str| revision(text).ok_or_else(malformed);
-        Ok(Self { old: id(old)?, new: id(new)?, name: name.to_owned() })
+        let parse_id = |text: &str| parse_revision(text).ok_or_else(malformed);
+        Ok(Self { old: parse_id(old)?, new: parse_id(new)?, name: name.to_owned() })
     }
 }
 
@@ -44,8 +44,8 @@ pub fn parse_updates(input: impl BufRead) -> Result<Vec<RefUpdate>, ReceiveError
     let mut input = input.take((MAX_UPDATES * MAX_LINE_BYTES) as u64);
     loop {
         let mut line = Vec::new();
-        let read = input.by_ref().take(MAX_LINE_BYTES as u64).read_until(b'\n', &mut line)?;
-        if read == 0 {
+        let bytes_read = input.by_ref().take(MAX_LINE_BYTES as u64).read_until(b'\n', &mut line)?;
+        if bytes_read == 0 {
             return Ok(updates);
         }
         if line.pop() != Some(b'\n') {
@@ -61,17 +61,19 @@ pub fn parse_updates(input: impl BufRead) -> Result<Vec<RefUpdate>, ReceiveError
 
 /// What a push to [`PLAN_REF`] asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked<'a> {
+pub enum PlanQuery<'a> {
     /// Whether this is a cluster that makes plans. Asked by a deletion, which changes nothing on any git server.
-    Whether,
+    IsSupported,
     /// The plan for this commit.
     Plan(&'a Revision),
 }
 
 /// Whether a push is a question. None: it is a real push.
-pub fn asked(updates: &[RefUpdate]) -> Option<Asked<'_>> {
+pub fn plan_query(updates: &[RefUpdate]) -> Option<PlanQuery<'_>> {
     match updates {
-        [update] if update.name == PLAN_REF => Some(update.new.as_ref().map_or(Asked::Whether, Asked::Plan)),
+        [update] if update.name == PLAN_REF => {
+            Some(update.new.as_ref().map_or(PlanQuery::IsSupported, PlanQuery::Plan))
+        }
         _ => None,
     }
 }
@@ -79,11 +81,12 @@ pub fn asked(updates: &[RefUpdate]) -> Option<Asked<'_>> {
 /// Returns the only update that hafen accepts: `main` to a commit. New tags may come with it, as with
 /// `push.followTags`: git keeps them on this node, where they mean nothing. Any other update makes the whole push fail.
 pub fn check_updates(updates: &[RefUpdate]) -> Result<(&RefUpdate, &Revision), ReceiveError> {
-    let has_main = updates.iter().any(|update| update.name == MAIN);
-    let follows = |update: &RefUpdate| has_main && update.old.is_none() && update.name.starts_with("refs/tags/");
-    let updates: Vec<&RefUpdate> = updates.iter().filter(|update| !follows(update)).collect();
+    let has_main = updates.iter().any(|update| update.name == MAIN_REF);
+    let is_accompanying_tag =
+        |update: &RefUpdate| has_main && update.old.is_none() && update.name.starts_with("refs/tags/");
+    let updates: Vec<&RefUpdate> = updates.iter().filter(|update| !is_accompanying_tag(update)).collect();
     for update in &updates {
-        if let Some(reason) = refusal(update) {
+        if let Some(reason) = refusal_reason(update) {
             return Err(ReceiveError::RefusedRef { name: update.name.clone(), reason });
         }
     }
@@ -93,14 +96,14 @@ pub fn check_updates(updates: &[RefUpdate]) -> Result<(&RefUpdate, &Revision), R
             None => Err(ReceiveError::malformed("a deletion")),
         },
         [] => Err(ReceiveError::malformed("a push without refs")),
-        _ => Err(ReceiveError::malformed(format!("`{MAIN}` twice"))),
+        _ => Err(ReceiveError::malformed(format!("`{MAIN_REF}` twice"))),
     }
 }
 
-fn refusal(update: &RefUpdate) -> Option<String> {
-    let shown = printable(&update.name, LONGEST_SHOWN);
-    let only = "only the branch `main` is accepted";
-    if update.name == MAIN {
+fn refusal_reason(update: &RefUpdate) -> Option<String> {
+    let printable_name = printable(&update.name, MAX_SHOWN_CHARS);
+    let only_main = "only the branch `main` is accepted";
+    if update.name == MAIN_REF {
         return update.new.is_none().then(|| {
             "`main` cannot be deleted: it is what the cluster runs; to stop everything push an empty tree with \
              `git push -o allow-removals`"
@@ -109,21 +112,21 @@ fn refusal(update: &RefUpdate) -> Option<String> {
     }
     Some(match update.name.split_once('/').map(|(_, rest)| rest.split_once('/')) {
         Some(Some(("heads", branch))) if update.new.is_some() => {
-            let branch = printable(branch, LONGEST_SHOWN);
-            format!("{only}, not `{branch}`; to run that branch: `git push REMOTE {branch}:main`")
+            let branch = printable(branch, MAX_SHOWN_CHARS);
+            format!("{only_main}, not `{branch}`; to run that branch: `git push REMOTE {branch}:main`")
         }
         Some(Some(("tags", tag))) => {
             format!(
-                "{only}, not the tag `{}`; push with `--no-follow-tags` and without `--tags`",
-                printable(tag, LONGEST_SHOWN)
+                "{only_main}, not the tag `{}`; push with `--no-follow-tags` and without `--tags`",
+                printable(tag, MAX_SHOWN_CHARS)
             )
         }
-        Some(Some(_) | None) | None => format!("{only}, not `{shown}`"),
+        Some(Some(_) | None) | None => format!("{only_main}, not `{printable_name}`"),
     })
 }
 
 /// Parses 40 hex digits; only zeros mean "none". The outer `None` means that the id is malformed.
-fn revision(text: &str) -> Option<Option<Revision>> {
+fn parse_revision(text: &str) -> Option<Option<Revision>> {
     let is_id = text.len() == 40 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     is_id.then(|| text.bytes().any(|byte| byte != b'0').then(|| Revision::new(text)))
 }
@@ -132,67 +135,73 @@ fn revision(text: &str) -> Option<Option<Revision>> {
 mod tests {
     use super::*;
 
-    const A: &str = "1111111111111111111111111111111111111111";
-    const B: &str = "2222222222222222222222222222222222222222";
-    const NONE: &str = "0000000000000000000000000000000000000000";
+    const OLD_ID: &str = "1111111111111111111111111111111111111111";
+    const NEW_ID: &str = "2222222222222222222222222222222222222222";
+    const ZERO_ID: &str = "0000000000000000000000000000000000000000";
 
     #[test]
     fn a_push_to_the_ref_for_plans_is_a_question() {
-        let read = |lines: &str| parse_updates(lines.as_bytes()).unwrap();
-        assert_eq!(asked(&read(&format!("{NONE} {NONE} {PLAN_REF}\n"))), Some(Asked::Whether));
-        assert_eq!(asked(&read(&format!("{NONE} {B} {PLAN_REF}\n"))), Some(Asked::Plan(&Revision::new(B))));
-        assert_eq!(asked(&read(&format!("{NONE} {B} {MAIN}\n"))), None);
-        let both = read(&format!("{NONE} {B} {PLAN_REF}\n{A} {B} {MAIN}\n"));
-        assert_eq!(asked(&both), None);
+        let parse = |lines: &str| parse_updates(lines.as_bytes()).unwrap();
+        assert_eq!(plan_query(&parse(&format!("{ZERO_ID} {ZERO_ID} {PLAN_REF}\n"))), Some(PlanQuery::IsSupported));
+        assert_eq!(
+            plan_query(&parse(&format!("{ZERO_ID} {NEW_ID} {PLAN_REF}\n"))),
+            Some(PlanQuery::Plan(&Revision::new(NEW_ID)))
+        );
+        assert_eq!(plan_query(&parse(&format!("{ZERO_ID} {NEW_ID} {MAIN_REF}\n"))), None);
+        let both = parse(&format!("{ZERO_ID} {NEW_ID} {PLAN_REF}\n{OLD_ID} {NEW_ID} {MAIN_REF}\n"));
+        assert_eq!(plan_query(&both), None);
         assert!(check_updates(&both).is_err(), "a question beside a push");
     }
 
-    fn refused(lines: &str) -> String {
+    fn refusal_message(lines: &str) -> String {
         let updates = parse_updates(lines.as_bytes()).unwrap();
         check_updates(&updates).unwrap_err().to_string()
     }
 
     #[test]
     fn main_is_accepted_also_the_first_time() {
-        for old in [A, NONE] {
-            let updates = parse_updates(format!("{old} {B} {MAIN}\n").as_bytes()).unwrap();
+        for old in [OLD_ID, ZERO_ID] {
+            let updates = parse_updates(format!("{old} {NEW_ID} {MAIN_REF}\n").as_bytes()).unwrap();
             let (update, new) = check_updates(&updates).unwrap();
-            assert_eq!(new.as_str(), B);
-            assert_eq!(update.old.is_none(), old == NONE);
+            assert_eq!(new.as_str(), NEW_ID);
+            assert_eq!(update.old.is_none(), old == ZERO_ID);
         }
     }
 
     #[test]
     fn everything_else_is_refused_and_says_what_is_allowed() {
         assert_eq!(
-            refused(&format!("{NONE} {B} refs/heads/test\n")),
+            refusal_message(&format!("{ZERO_ID} {NEW_ID} refs/heads/test\n")),
             "only the branch `main` is accepted, not `test`; to run that branch: `git push REMOTE test:main`"
         );
         assert_eq!(
-            refused(&format!("{NONE} {B} refs/tags/v1\n")),
+            refusal_message(&format!("{ZERO_ID} {NEW_ID} refs/tags/v1\n")),
             "only the branch `main` is accepted, not the tag `v1`; push with `--no-follow-tags` and without `--tags`"
         );
-        assert!(refused(&format!("{A} {NONE} {MAIN}\n")).contains("cannot be deleted"));
-        assert!(refused(&format!("{A} {NONE} refs/heads/x\n")).contains("not `refs/heads/x`"));
-        assert!(refused(&format!("{NONE} {B} refs/hafen/kept/{B}\n")).contains("not `refs/hafen/kept/"));
-        assert!(refused(&format!("{NONE} {B} \u{1b}[2J\n")).contains("not `[2J`"));
-        assert!(refused("").contains("without refs"));
+        assert!(refusal_message(&format!("{OLD_ID} {ZERO_ID} {MAIN_REF}\n")).contains("cannot be deleted"));
+        assert!(refusal_message(&format!("{OLD_ID} {ZERO_ID} refs/heads/x\n")).contains("not `refs/heads/x`"));
+        assert!(
+            refusal_message(&format!("{ZERO_ID} {NEW_ID} refs/hafen/kept/{NEW_ID}\n"))
+                .contains("not `refs/hafen/kept/")
+        );
+        assert!(refusal_message(&format!("{ZERO_ID} {NEW_ID} \u{1b}[2J\n")).contains("not `[2J`"));
+        assert!(refusal_message("").contains("without refs"));
     }
 
     #[test]
     fn malformed_lines_are_errors() {
         for line in [
             "\n".to_owned(),
-            format!("{A} {B}\n"),
-            format!("{A} {B} \n"),
-            format!("{A} {B} {MAIN}"),
-            format!("{A} zz {MAIN}\n"),
-            format!("{A} {} {MAIN}\n", "ä".repeat(20)),
+            format!("{OLD_ID} {NEW_ID}\n"),
+            format!("{OLD_ID} {NEW_ID} \n"),
+            format!("{OLD_ID} {NEW_ID} {MAIN_REF}"),
+            format!("{OLD_ID} zz {MAIN_REF}\n"),
+            format!("{OLD_ID} {} {MAIN_REF}\n", "ä".repeat(20)),
         ] {
             assert!(parse_updates(line.as_bytes()).is_err(), "{line:?}");
         }
         assert!(parse_updates("x".repeat(MAX_LINE_BYTES + 10).as_bytes()).is_err());
-        let many = format!("{A} {B} {MAIN}\n").repeat(MAX_UPDATES + 1);
+        let many = format!("{OLD_ID} {NEW_ID} {MAIN_REF}\n").repeat(MAX_UPDATES + 1);
         assert!(matches!(parse_updates(many.as_bytes()), Err(ReceiveError::TooMany { .. })));
     }
 }

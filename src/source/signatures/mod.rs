@@ -24,66 +24,71 @@
 
 mod verify;
 
-pub use verify::{Signature, Signer};
+pub use verify::{SignatureStatus, Signer};
 
 use super::error::SourceError;
-use super::repo::{Repo, oid};
+use super::repo::{Repo, parse_oid};
 use git2::Oid;
-use hafen_model::git::signing::Covered;
+use hafen_model::git::signing::SignedPathMatcher;
 use hafen_model::{Origin, Revision, SignatureKind, SignatureRule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
-use verify::Verifier;
+use verify::SignatureVerifier;
 
 /// The maximum number of commits that are checked in one push. A larger push must be split.
 const MAX_COMMITS: usize = 1000;
 /// The time limit for all signatures of one push; each takes about 10 ms. The git of the pusher waits for a minute.
-const JUDGE_TIME: Duration = Duration::from_secs(20);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum size of a file of signers; enough for thousands of keys.
 const MAX_SIGNERS_BYTES: usize = 1024 * 1024;
 /// How many paths a refusal names.
-const PATHS_TOLD: usize = 3;
+const MAX_PATHS_SHOWN: usize = 3;
 
-const GPG_BEGINS: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
-const GPG_ENDS: &str = "-----END PGP PUBLIC KEY BLOCK-----";
+const GPG_BEGIN_MARKER: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
+const GPG_END_MARKER: &str = "-----END PGP PUBLIC KEY BLOCK-----";
 
 /// The rules of a revision, with the content of its files of signers.
 #[derive(Debug, Clone, Default)]
-pub struct Policy {
-    rules: Vec<Rule>,
+pub struct SignaturePolicy {
+    rules: Vec<LoadedSignatureRule>,
     /// The files that contain the rules and their signers.
     files: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone)]
-struct Rule {
+struct LoadedSignatureRule {
     rule: SignatureRule,
     /// The paths that the rule applies to.
-    covered: Covered,
+    covered_paths: SignedPathMatcher,
     /// The SSH signers, in the format of an `allowed_signers` file.
-    ssh: String,
+    ssh_signers: String,
     /// The OpenPGP keys, ASCII-armored.
-    gpg: String,
+    gpg_keys: String,
 }
 
-impl Policy {
+impl SignaturePolicy {
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty()
     }
 
     /// The parts of the rules that decide about signatures. If they differ between two revisions, the rules have
     /// changed; the location of the rules does not matter.
-    fn meaning(&self) -> Vec<(&[String], SignatureKind, &str, &str)> {
-        let mut all = Vec::new();
+    fn comparison_key(&self) -> Vec<(&[String], SignatureKind, &str, &str)> {
+        let mut parts = Vec::new();
         for rule in &self.rules {
-            all.push((rule.rule.paths.as_slice(), rule.rule.require, rule.ssh.as_str(), rule.gpg.as_str()));
+            parts.push((
+                rule.rule.paths.as_slice(),
+                rule.rule.require,
+                rule.ssh_signers.as_str(),
+                rule.gpg_keys.as_str(),
+            ));
         }
-        all
+        parts
     }
 
-    fn uncovered(&self) -> Option<&String> {
-        let covered = |file: &&String| self.rules.iter().any(|rule| rule.covered.has(file.as_bytes()));
-        self.files.iter().find(|file| !covered(file))
+    fn first_uncovered_file(&self) -> Option<&String> {
+        let is_covered = |file: &&String| self.rules.iter().any(|rule| rule.covered_paths.matches(file.as_bytes()));
+        self.files.iter().find(|file| !is_covered(file))
     }
 }
 
@@ -95,7 +100,7 @@ pub struct PushedRules<'a> {
 }
 
 /// The paths that a commit touches.
-type Paths = BTreeSet<Vec<u8>>;
+type TouchedPaths = BTreeSet<Vec<u8>>;
 
 impl Repo {
     /// The rules of a revision, with the content of the files of signers in that revision.
@@ -103,30 +108,35 @@ impl Repo {
     /// # Errors
     ///
     /// A file of signers is missing, too large or not text.
-    pub fn policy(&self, revision: &Revision, rules: PushedRules<'_>) -> Result<Policy, SourceError> {
-        let mut policy = Policy::default();
+    pub fn load_policy(&self, revision: &Revision, rules: PushedRules<'_>) -> Result<SignaturePolicy, SourceError> {
+        let mut policy = SignaturePolicy::default();
         if rules.rules.is_empty() {
             return Ok(policy);
         }
         policy.files.extend(rules.cluster.map(|origin| origin.file.clone()));
         for rule in rules.rules {
-            let mut ssh = rule.signers.ssh.join("\n");
-            let mut gpg = rule.signers.gpg.join("\n");
+            let mut ssh_signers = rule.signers.ssh.join("\n");
+            let mut gpg_keys = rule.signers.gpg.join("\n");
             for file in &rule.signers.files {
-                let text = self.signers_file(revision, file)?;
-                let keys = armored(&text);
-                let to = if keys.is_empty() { &mut ssh } else { &mut gpg };
-                to.push('\n');
-                to.push_str(if keys.is_empty() { &text } else { &keys });
+                let text = self.read_signers_file(revision, file)?;
+                let keys = extract_armored_keys(&text);
+                let destination = if keys.is_empty() { &mut ssh_signers } else { &mut gpg_keys };
+                destination.push('\n');
+                destination.push_str(if keys.is_empty() { &text } else { &keys });
                 policy.files.insert(file.clone());
             }
             // If a rule requires one kind of signature, drop its signers of the other kind.
             match rule.require {
                 SignatureKind::Any => {}
-                SignatureKind::Ssh => gpg.clear(),
-                SignatureKind::Gpg => ssh.clear(),
+                SignatureKind::Ssh => gpg_keys.clear(),
+                SignatureKind::Gpg => ssh_signers.clear(),
             }
-            policy.rules.push(Rule { rule: rule.clone(), covered: rule.covered(), ssh, gpg });
+            policy.rules.push(LoadedSignatureRule {
+                rule: rule.clone(),
+                covered_paths: rule.path_matcher(),
+                ssh_signers,
+                gpg_keys,
+            });
         }
         Ok(policy)
     }
@@ -138,68 +148,69 @@ impl Repo {
     /// # Errors
     ///
     /// Git or a program that verifies signatures failed. The result is then unknown, and the push must not be accepted.
-    pub fn judge_signatures(
+    pub fn check_signatures(
         &self,
         target: Option<&Revision>,
-        now: PushedRules<'_>,
+        target_rules: PushedRules<'_>,
         tip: &Revision,
-        next: PushedRules<'_>,
+        tip_rules: PushedRules<'_>,
     ) -> Result<Option<String>, SourceError> {
-        let unreadable = |of: &str, error: SourceError| match error {
+        let unreadable = |subject: &str, error: SourceError| match error {
             SourceError::BadSigners { .. } => {
-                Ok(Some(format!("the rules about signatures of {of} cannot be read: {error}")))
+                Ok(Some(format!("the rules about signatures of {subject} cannot be read: {error}")))
             }
             error => Err(error),
         };
-        let now = match target {
-            Some(target) if !now.rules.is_empty() && !self.has(target)? => {
+        let target_policy = match target {
+            Some(target) if !target_rules.rules.is_empty() && !self.has_commit(target)? => {
                 return Ok(Some(
                     "this node has not got the objects of the target yet, so it cannot tell what is changed; \
                                 push again in a moment, or to another node"
                         .into(),
                 ));
             }
-            Some(target) => match self.policy(target, now) {
+            Some(target) => match self.load_policy(target, target_rules) {
                 Ok(policy) => policy,
                 Err(error) => return unreadable("the target", error),
             },
-            None => Policy::default(),
+            None => SignaturePolicy::default(),
         };
-        let next = match self.policy(tip, next) {
+        let tip_policy = match self.load_policy(tip, tip_rules) {
             Ok(policy) => policy,
             Err(error) => return unreadable("this push", error),
         };
-        if now.is_empty() && next.is_empty() {
+        if target_policy.is_empty() && tip_policy.is_empty() {
             return Ok(None);
         }
-        if let Some(file) = next.uncovered() {
-            let at = &next.rules[0].rule.origin;
+        if let Some(file) = tip_policy.first_uncovered_file() {
+            let origin = &tip_policy.rules[0].rule.origin;
             return Ok(Some(format!(
                 "no rule about signatures covers `{file}`, so whoever may push could change who must sign; add it to the \
-                 `paths` of a rule ({at})"
+                 `paths` of a rule ({origin})"
             )));
         }
-        let mut judge = Judge { repo: self, until: Instant::now() + JUDGE_TIME, verifiers: BTreeMap::new() };
-        let changes = now.meaning() != next.meaning();
-        if let Some(target) = target.filter(|_| !now.is_empty())
-            && let Some(refusal) = judge.by_the_target(target, &now, tip, changes)?
+        let mut checker =
+            SignatureChecker { repo: self, deadline: Instant::now() + VERIFY_TIMEOUT, verifiers: BTreeMap::new() };
+        let rules_changed = target_policy.comparison_key() != tip_policy.comparison_key();
+        if let Some(target) = target.filter(|_| !target_policy.is_empty())
+            && let Some(refusal) = checker.check_against_target(target, &target_policy, tip, rules_changed)?
         {
             return Ok(Some(refusal));
         }
-        if !changes {
+        if !rules_changed {
             return Ok(None);
         }
         // Apply the new rules too, to make sure that the new signers can sign.
-        let own: Paths = match target {
-            Some(_) => next.files.iter().map(|file| file.clone().into_bytes()).collect(),
+        let paths_to_sign: TouchedPaths = match target {
+            Some(_) => tip_policy.files.iter().map(|file| file.clone().into_bytes()).collect(),
             None => self.all_paths(tip)?,
         };
-        let refusal = judge.commit(tip, &own, &next, Which::Next)?;
-        Ok(refusal.map(|why| match target {
+        let refusal = checker.check_commit(tip, &paths_to_sign, &tip_policy, PolicyOrigin::Pushed)?;
+        Ok(refusal.map(|reason| match target {
             Some(_) => format!(
-                "{why}; a change of the rules must satisfy the new ones too, so that nobody is locked out by mistake"
+                "{reason}; a change of the rules must satisfy the new ones too, so that nobody is locked out by mistake"
             ),
-            None => why,
+            None => reason,
         }))
     }
 
@@ -207,124 +218,124 @@ impl Repo {
     ///
     /// # Errors
     ///
-    /// As [`Repo::judge_signatures`].
-    pub fn signature(
+    /// As [`Repo::check_signatures`].
+    pub fn commit_signature(
         &self,
         revision: &Revision,
-        policy: &Policy,
-        patience: Duration,
-    ) -> Result<Signature, SourceError> {
-        let until = Instant::now() + patience;
-        let mut found = Signature::None;
-        for (place, rule) in policy.rules.iter().enumerate() {
-            let verifier = Verifier::new(self, place, &rule.ssh, &rule.gpg)?;
-            found = verifier.verify(revision, until)?;
-            if matches!(found, Signature::Good(_) | Signature::None) {
+        policy: &SignaturePolicy,
+        timeout: Duration,
+    ) -> Result<SignatureStatus, SourceError> {
+        let deadline = Instant::now() + timeout;
+        let mut signature = SignatureStatus::None;
+        for (rule_index, rule) in policy.rules.iter().enumerate() {
+            let verifier = SignatureVerifier::new(self, rule_index, &rule.ssh_signers, &rule.gpg_keys)?;
+            signature = verifier.verify(revision, deadline)?;
+            if matches!(signature, SignatureStatus::Good(_) | SignatureStatus::None) {
                 break;
             }
         }
-        Ok(found)
+        Ok(signature)
     }
 
-    fn signers_file(&self, revision: &Revision, file: &str) -> Result<String, SourceError> {
-        let bad = |why: &str| SourceError::BadSigners { file: file.to_owned(), why: why.to_owned() };
-        let failed = |error| self.git_error("reading a file of signers", error);
-        let git = self.git()?;
-        let tree = self.commit(&git, revision)?.tree().map_err(failed)?;
-        let entry = tree.get_path(file.as_ref()).map_err(|_| bad("it is not in the repository"))?;
+    fn read_signers_file(&self, revision: &Revision, file: &str) -> Result<String, SourceError> {
+        let bad_signers = |reason: &str| SourceError::BadSigners { file: file.to_owned(), why: reason.to_owned() };
+        let to_error = |error| self.git_error("reading a file of signers", error);
+        let git = self.open_libgit2()?;
+        let tree = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
+        let entry = tree.get_path(file.as_ref()).map_err(|_| bad_signers("it is not in the repository"))?;
         let is_file = entry.kind() == Some(git2::ObjectType::Blob) && entry.filemode() != 0o120_000;
         if !is_file {
-            return Err(bad("it is no file"));
+            return Err(bad_signers("it is no file"));
         }
-        let (size, _) = git.odb().and_then(|odb| odb.read_header(entry.id())).map_err(failed)?;
+        let (size, _) = git.odb().and_then(|odb| odb.read_header(entry.id())).map_err(to_error)?;
         if size > MAX_SIGNERS_BYTES {
-            return Err(bad("it is larger than 1 MiB"));
+            return Err(bad_signers("it is larger than 1 MiB"));
         }
-        let blob = git.find_blob(entry.id()).map_err(failed)?;
-        String::from_utf8(blob.content().to_vec()).map_err(|_| bad("it is not text"))
+        let blob = git.find_blob(entry.id()).map_err(to_error)?;
+        String::from_utf8(blob.content().to_vec()).map_err(|_| bad_signers("it is not text"))
     }
 
-    fn all_paths(&self, tip: &Revision) -> Result<Paths, SourceError> {
-        let git = self.git()?;
-        let commit = self.commit(&git, tip)?;
-        self.differing(&git, None, &commit)
+    fn all_paths(&self, tip: &Revision) -> Result<TouchedPaths, SourceError> {
+        let git = self.open_libgit2()?;
+        let commit = self.find_commit(&git, tip)?;
+        self.changed_paths(&git, None, &commit)
     }
 
-    fn differing(
+    fn changed_paths(
         &self,
         git: &git2::Repository,
         old: Option<&git2::Commit<'_>>,
         new: &git2::Commit<'_>,
-    ) -> Result<Paths, SourceError> {
-        let failed = |error| self.git_error("comparing two revisions", error);
-        let old = old.map(git2::Commit::tree).transpose().map_err(failed)?;
-        let new = new.tree().map_err(failed)?;
-        let diff = git.diff_tree_to_tree(old.as_ref(), Some(&new), None).map_err(failed)?;
-        let both = |delta: git2::DiffDelta<'_>| {
+    ) -> Result<TouchedPaths, SourceError> {
+        let to_error = |error| self.git_error("comparing two revisions", error);
+        let old = old.map(git2::Commit::tree).transpose().map_err(to_error)?;
+        let new = new.tree().map_err(to_error)?;
+        let diff = git.diff_tree_to_tree(old.as_ref(), Some(&new), None).map_err(to_error)?;
+        let delta_paths = |delta: git2::DiffDelta<'_>| {
             [delta.old_file().path_bytes().map(<[u8]>::to_vec), delta.new_file().path_bytes().map(<[u8]>::to_vec)]
         };
-        Ok(diff.deltas().flat_map(both).flatten().collect())
+        Ok(diff.deltas().flat_map(delta_paths).flatten().collect())
     }
 }
 
 /// The armored OpenPGP keys in a text; empty if there are none.
-fn armored(text: &str) -> String {
-    let blocks = text.split(GPG_BEGINS).skip(1).filter_map(|rest| rest.split_once(GPG_ENDS));
-    blocks.map(|(body, _)| format!("{GPG_BEGINS}{body}{GPG_ENDS}\n")).collect()
+fn extract_armored_keys(text: &str) -> String {
+    let blocks = text.split(GPG_BEGIN_MARKER).skip(1).filter_map(|rest| rest.split_once(GPG_END_MARKER));
+    blocks.map(|(body, _)| format!("{GPG_BEGIN_MARKER}{body}{GPG_END_MARKER}\n")).collect()
 }
 
 /// Whether a rule comes from the target or from the push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Which {
+enum PolicyOrigin {
     Target,
-    Next,
+    Pushed,
 }
 
-struct Judge<'a> {
+struct SignatureChecker<'a> {
     repo: &'a Repo,
-    until: Instant,
-    verifiers: BTreeMap<(Which, usize), Verifier>,
+    deadline: Instant,
+    verifiers: BTreeMap<(PolicyOrigin, usize), SignatureVerifier>,
 }
 
-impl Judge<'_> {
-    fn by_the_target(
+impl SignatureChecker<'_> {
+    fn check_against_target(
         &mut self,
         target: &Revision,
-        policy: &Policy,
+        policy: &SignaturePolicy,
         tip: &Revision,
-        changes: bool,
+        rules_changed: bool,
     ) -> Result<Option<String>, SourceError> {
         let repo = self.repo;
-        let git = repo.git()?;
-        let of_rules = || policy.files.iter().map(|file| file.clone().into_bytes());
+        let git = repo.open_libgit2()?;
+        let rule_files = || policy.files.iter().map(|file| file.clone().into_bytes());
         if !repo.is_ancestor(target, tip)? {
-            let (old, new) = (repo.commit(&git, target)?, repo.commit(&git, tip)?);
-            let mut differing = repo.differing(&git, Some(&old), &new)?;
-            differing.extend(of_rules().filter(|_| changes));
-            let ruled = policy.rules.iter().find_map(|rule| {
-                let path = differing.iter().find(|path| rule.covered.has(path))?;
+            let (old, new) = (repo.find_commit(&git, target)?, repo.find_commit(&git, tip)?);
+            let mut changed_paths = repo.changed_paths(&git, Some(&old), &new)?;
+            changed_paths.extend(rule_files().filter(|_| rules_changed));
+            let covered_change = policy.rules.iter().find_map(|rule| {
+                let path = changed_paths.iter().find(|path| rule.covered_paths.matches(path))?;
                 Some((String::from_utf8_lossy(path).into_owned(), &rule.rule.origin))
             });
-            if let Some((path, at)) = ruled {
+            if let Some((path, origin)) = covered_change {
                 return Ok(Some(format!(
-                    "going back changes `{path}`, and who may change it must sign (rule at {at}): a signature on an old commit \
+                    "going back changes `{path}`, and who may change it must sign (rule at {origin}): a signature on an old commit \
                      does not say who wants to go back there; make a new commit (`git revert`) on top of {}, and sign it",
                     target.short()
                 )));
             }
         }
-        let commits = self.between(&git, target, tip)?;
+        let commits = self.commits_between(&git, target, tip)?;
         let Some(commits) = commits else {
             return Ok(Some(format!(
                 "more than {MAX_COMMITS} commits at once, and each signature is looked at; push them in parts"
             )));
         };
         for commit in commits {
-            let mut touched = self.touched(&git, &commit, target)?;
-            touched.extend(of_rules().filter(|_| changes));
+            let mut touched = self.touched_paths(&git, &commit, target)?;
+            touched.extend(rule_files().filter(|_| rules_changed));
             let revision = Revision::new(commit.id().to_string());
-            if let Some(mut refusal) = self.commit(&revision, &touched, policy, Which::Target)? {
-                if changes {
+            if let Some(mut refusal) = self.check_commit(&revision, &touched, policy, PolicyOrigin::Target)? {
+                if rules_changed {
                     refusal += "; the push changes the rules themselves, so each of its commits needs that: push the rest alone";
                 }
                 return Ok(Some(refusal));
@@ -334,106 +345,109 @@ impl Judge<'_> {
     }
 
     /// The commits that the push adds to the target, the oldest first. None: more than [`MAX_COMMITS`].
-    fn between<'g>(
+    fn commits_between<'g>(
         &self,
         git: &'g git2::Repository,
         target: &Revision,
         tip: &Revision,
     ) -> Result<Option<Vec<git2::Commit<'g>>>, SourceError> {
-        let failed = |error| self.repo.git_error("reading the history", error);
-        let mut walk = git.revwalk().map_err(failed)?;
-        walk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::REVERSE).map_err(failed)?;
-        walk.push(oid(tip)?).map_err(failed)?;
-        walk.hide(oid(target)?).map_err(failed)?;
-        let ids: Vec<Oid> = walk.take(MAX_COMMITS + 1).collect::<Result<_, _>>().map_err(failed)?;
+        let to_error = |error| self.repo.git_error("reading the history", error);
+        let mut walk = git.revwalk().map_err(to_error)?;
+        walk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::REVERSE).map_err(to_error)?;
+        walk.push(parse_oid(tip)?).map_err(to_error)?;
+        walk.hide(parse_oid(target)?).map_err(to_error)?;
+        let ids: Vec<Oid> = walk.take(MAX_COMMITS + 1).collect::<Result<_, _>>().map_err(to_error)?;
         if ids.len() > MAX_COMMITS {
             return Ok(None);
         }
-        ids.into_iter().map(|id| git.find_commit(id).map_err(failed)).collect::<Result<_, _>>().map(Some)
+        ids.into_iter().map(|id| git.find_commit(id).map_err(to_error)).collect::<Result<_, _>>().map(Some)
     }
 
-    fn touched(
+    fn touched_paths(
         &self,
         git: &git2::Repository,
         commit: &git2::Commit<'_>,
         target: &Revision,
-    ) -> Result<Paths, SourceError> {
-        let failed = |error| self.repo.git_error("reading the history", error);
-        let target = oid(target)?;
+    ) -> Result<TouchedPaths, SourceError> {
+        let to_error = |error| self.repo.git_error("reading the history", error);
+        let target = parse_oid(target)?;
         let parents: Vec<_> = commit.parents().collect();
         if parents.is_empty() {
-            return self.repo.differing(git, None, commit);
+            return self.repo.changed_paths(git, None, commit);
         }
-        let mut containing = Vec::new();
+        let mut parents_with_target = Vec::new();
         for parent in parents.iter().filter(|_| parents.len() > 1) {
-            let contains = parent.id() == target || git.graph_descendant_of(parent.id(), target).map_err(failed)?;
-            containing.extend(contains.then_some(parent));
+            let contains_target =
+                parent.id() == target || git.graph_descendant_of(parent.id(), target).map_err(to_error)?;
+            parents_with_target.extend(contains_target.then_some(parent));
         }
-        let against = match containing.as_slice() {
+        let compared_parents = match parents_with_target.as_slice() {
             [only] => vec![*only],
             _ => parents.iter().collect(),
         };
-        let mut touched = Paths::new();
-        for parent in against {
-            touched.extend(self.repo.differing(git, Some(parent), commit)?);
+        let mut touched = TouchedPaths::new();
+        for parent in compared_parents {
+            touched.extend(self.repo.changed_paths(git, Some(parent), commit)?);
         }
         Ok(touched)
     }
 
     /// Why a commit that touches these paths is refused. None: it is not refused.
-    fn commit(
+    fn check_commit(
         &mut self,
         revision: &Revision,
-        touched: &Paths,
-        policy: &Policy,
-        which: Which,
+        touched: &TouchedPaths,
+        policy: &SignaturePolicy,
+        policy_origin: PolicyOrigin,
     ) -> Result<Option<String>, SourceError> {
-        for (place, rule) in policy.rules.iter().enumerate() {
+        for (rule_index, rule) in policy.rules.iter().enumerate() {
             let paths: Vec<String> = touched
                 .iter()
-                .filter(|path| rule.covered.has(path))
+                .filter(|path| rule.covered_paths.matches(path))
                 .map(|path| String::from_utf8_lossy(path).replace(char::is_control, "\u{FFFD}"))
                 .collect();
             if paths.is_empty() {
                 continue;
             }
-            let verifier = match self.verifiers.entry((which, place)) {
-                std::collections::btree_map::Entry::Occupied(known) => known.into_mut(),
-                std::collections::btree_map::Entry::Vacant(free) => {
-                    free.insert(Verifier::new(self.repo, place, &rule.ssh, &rule.gpg)?)
+            let verifier = match self.verifiers.entry((policy_origin, rule_index)) {
+                std::collections::btree_map::Entry::Occupied(occupied) => occupied.into_mut(),
+                std::collections::btree_map::Entry::Vacant(vacant) => {
+                    vacant.insert(SignatureVerifier::new(self.repo, rule_index, &rule.ssh_signers, &rule.gpg_keys)?)
                 }
             };
-            let (fault, help) = match verifier.verify(revision, self.until)? {
-                Signature::Good(_) => continue,
-                Signature::None => ("is not signed".to_owned(), HELP_UNSIGNED),
-                Signature::Other(why) => (format!("is signed, but the signature does not count: {why}"), HELP_OTHER),
+            let (problem, help) = match verifier.verify(revision, self.deadline)? {
+                SignatureStatus::Good(_) => continue,
+                SignatureStatus::None => ("is not signed".to_owned(), HELP_UNSIGNED),
+                SignatureStatus::Untrusted(reason) => {
+                    (format!("is signed, but the signature does not count: {reason}"), HELP_UNTRUSTED)
+                }
             };
-            return Ok(Some(self.refusal(revision, &paths, &rule.rule, &fault, help)?));
+            return Ok(Some(self.refusal_message(revision, &paths, &rule.rule, &problem, help)?));
         }
         Ok(None)
     }
 
-    fn refusal(
+    fn refusal_message(
         &self,
         revision: &Revision,
         paths: &[String],
         rule: &SignatureRule,
-        fault: &str,
+        problem: &str,
         help: &str,
     ) -> Result<String, SourceError> {
         let info = self.repo.commit_info(revision)?;
-        let mut named = paths[..paths.len().min(PATHS_TOLD)].join("`, `");
-        named = format!("`{named}`");
-        if paths.len() > PATHS_TOLD {
-            named += &format!(" and {} more", paths.len() - PATHS_TOLD);
+        let mut path_list = paths[..paths.len().min(MAX_PATHS_SHOWN)].join("`, `");
+        path_list = format!("`{path_list}`");
+        if paths.len() > MAX_PATHS_SHOWN {
+            path_list += &format!(" and {} more", paths.len() - MAX_PATHS_SHOWN);
         }
-        let wanted = match rule.require {
+        let required_kind = match rule.require {
             SignatureKind::Any => "a signature",
             SignatureKind::Ssh => "an SSH signature",
             SignatureKind::Gpg => "an OpenPGP signature",
         };
         Ok(format!(
-            "commit {} ({}: {}) {fault}; it touches {named}, for which the rule at {} wants {wanted} of one of its signers; {help}",
+            "commit {} ({}: {}) {problem}; it touches {path_list}, for which the rule at {} wants {required_kind} of one of its signers; {help}",
             revision.short(),
             info.author,
             info.subject,
@@ -443,4 +457,4 @@ impl Judge<'_> {
 }
 
 const HELP_UNSIGNED: &str = "sign it (`git commit --amend -S --no-edit`; several: `git rebase --exec 'git commit --amend -S --no-edit' origin/main`) and push again";
-const HELP_OTHER: &str = "sign it with a key of one of them, or let one of them add yours, and push again";
+const HELP_UNTRUSTED: &str = "sign it with a key of one of them, or let one of them add yours, and push again";

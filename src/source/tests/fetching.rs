@@ -1,7 +1,7 @@
 //! Tests of fetches by url, and of hints about local commits.
 
 use super::super::{SourceError, watch_local};
-use super::{World, git};
+use super::{GitFixture, git};
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
@@ -9,32 +9,32 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_branch_is_fetched_from_a_path_and_from_a_file_url() {
-    let world = World::new();
+    let world = GitFixture::new();
     world.write("a.yaml", "1");
     let first = world.commit("first");
     let repo = world.repo();
-    let path = world.work().to_str().unwrap().to_owned();
+    let path = world.work_dir().to_str().unwrap().to_owned();
     let url = format!("file://{path}");
     assert_eq!(repo.fetch(&path, "main", TIMEOUT).unwrap(), first);
     world.write("a.yaml", "2");
     let second = world.commit("second");
     assert_eq!(repo.fetch(&url, "main", TIMEOUT).unwrap(), second);
     assert_eq!(repo.read_files(&second, "", Default::default()).unwrap()[0].1, b"2");
-    assert_eq!(repo.main().unwrap(), None);
+    assert_eq!(repo.main_tip().unwrap(), None);
     // If the branch goes back, the fetch returns the older commit.
-    git(&world.work(), &["reset", "--quiet", "--hard", "HEAD~1"]);
+    git(&world.work_dir(), &["reset", "--quiet", "--hard", "HEAD~1"]);
     assert_eq!(repo.fetch(&url, "main", TIMEOUT).unwrap(), first);
     assert!(!repo.is_ancestor(&second, &first).unwrap());
-    repo.keep(&first).unwrap();
+    repo.protect_from_gc(&first).unwrap();
     assert!(!repo.path().join("FETCH_HEAD").exists());
 }
 
 #[test]
-fn what_cannot_be_fetched_says_why() {
-    let world = World::new();
+fn a_failed_fetch_reports_its_reason() {
+    let world = GitFixture::new();
     world.commit("first");
     let repo = world.repo();
-    let path = world.work().to_str().unwrap().to_owned();
+    let path = world.work_dir().to_str().unwrap().to_owned();
     let error = repo.fetch(&path, "nope", TIMEOUT).unwrap_err();
     assert!(error.to_string().contains("couldn't find remote ref refs/heads/nope"), "{error}");
     let error = repo.fetch("/nonexistent/repo", "main", TIMEOUT).unwrap_err();
@@ -53,7 +53,7 @@ fn what_cannot_be_fetched_says_why() {
 
 #[test]
 fn a_fetch_that_hangs_is_killed_with_its_helpers() {
-    let world = World::new();
+    let world = GitFixture::new();
     let repo = world.repo();
     let ssh = world.path().join("ssh");
     let pids = world.path().join("pids");
@@ -66,7 +66,7 @@ fn a_fetch_that_hangs_is_killed_with_its_helpers() {
     std::fs::set_permissions(&ssh, std::fs::Permissions::from_mode(0o755)).unwrap();
     let start = Instant::now();
     let timeout = Duration::from_secs(2);
-    let error = repo.fetch_with("ssh://host/repo.git", "main", timeout, ssh.to_str()).unwrap_err();
+    let error = repo.fetch_with_ssh_command("ssh://host/repo.git", "main", timeout, ssh.to_str()).unwrap_err();
     assert!(matches!(error, SourceError::TimedOut { command: "fetch", after } if after == timeout), "{error}");
     assert!(start.elapsed() < Duration::from_secs(10));
     let pids = std::fs::read_to_string(pids).unwrap();
@@ -91,31 +91,31 @@ fn is_gone(pid: &str) -> bool {
 
 #[test]
 fn a_commit_in_a_local_repository_is_a_hint() {
-    let world = World::new();
+    let world = GitFixture::new();
     world.commit("first");
     let (sender, mut hints) = tokio::sync::mpsc::channel(1);
-    let path = world.work().to_str().unwrap().to_owned();
+    let path = world.work_dir().to_str().unwrap().to_owned();
     let watch = watch_local(&path, sender.clone()).unwrap().unwrap();
     assert!(watch_local("https://localhost/x.git", sender).unwrap().is_none());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let mut hinted = |within| {
+    let mut receives_hint = |within| {
         runtime.block_on(async { tokio::time::timeout(within, hints.recv()).await.is_ok_and(|hint| hint.is_some()) })
     };
     // A change in the working tree gives no hint.
     world.write("a.yaml", "1");
-    git(&world.work(), &["add", "--all"]);
-    assert!(!hinted(Duration::from_millis(100)));
+    git(&world.work_dir(), &["add", "--all"]);
+    assert!(!receives_hint(Duration::from_millis(100)));
     world.commit("second");
-    assert!(hinted(Duration::from_secs(5)));
-    git(&world.work(), &["checkout", "--quiet", "-b", "new/branch"]);
-    git(&world.work(), &["pack-refs", "--all"]);
-    assert!(hinted(Duration::from_secs(5)));
+    assert!(receives_hint(Duration::from_secs(5)));
+    git(&world.work_dir(), &["checkout", "--quiet", "-b", "new/branch"]);
+    git(&world.work_dir(), &["pack-refs", "--all"]);
+    assert!(receives_hint(Duration::from_secs(5)));
     drop(watch);
 }
 
 #[test]
 fn the_ssh_command_in_the_settings_counts() {
-    let world = World::new();
+    let world = GitFixture::new();
     let repo = world.repo();
     git(repo.path(), &["config", "core.sshCommand", "echo our own ssh >&2; false"]);
     let error = repo.fetch("ssh://127.0.0.1/x", "main", TIMEOUT).unwrap_err().to_string();
@@ -123,36 +123,40 @@ fn the_ssh_command_in_the_settings_counts() {
 }
 
 #[test]
-fn a_repository_that_cannot_be_read_is_told_with_its_cause() {
-    let world = World::new();
+fn an_unreadable_repository_is_reported_with_its_cause() {
+    let world = GitFixture::new();
     world.write("a.yaml", "1");
     let head = world.commit("first");
-    let at = |name: &str| world.path().join(name);
-    let told = |error: SourceError, words: &str| assert!(error.to_string().contains(words), "{error:?}");
-    let open = |name: &str| super::super::Place::of(&at(name));
-    let fetch = |name: &str| world.repo().fetch(at(name).to_str().unwrap(), "main", TIMEOUT).unwrap_err();
+    let path_of = |name: &str| world.path().join(name);
+    let assert_mentions =
+        |error: SourceError, expected: &str| assert!(error.to_string().contains(expected), "{error:?}");
+    let open = |name: &str| super::super::RepoLocation::discover(&path_of(name));
+    let fetch = |name: &str| world.repo().fetch(path_of(name).to_str().unwrap(), "main", TIMEOUT).unwrap_err();
 
     git(world.path(), &["init", "--quiet", "--initial-branch=main", "--object-format=sha256", "long"]);
-    git(&at("long"), &["commit", "--quiet", "--allow-empty", "--message=first"]);
-    told(open("long").unwrap_err(), "SHA-256");
-    told(fetch("long"), "SHA-256");
+    git(&path_of("long"), &["commit", "--quiet", "--allow-empty", "--message=first"]);
+    assert_mentions(open("long").unwrap_err(), "SHA-256");
+    assert_mentions(fetch("long"), "SHA-256");
 
-    git(&world.work(), &["config", "uploadpack.allowFilter", "true"]);
-    let url = format!("file://{}", world.work().display());
+    git(&world.work_dir(), &["config", "uploadpack.allowFilter", "true"]);
+    let url = format!("file://{}", world.work_dir().display());
     git(world.path(), &["clone", "--quiet", "--no-checkout", "--filter=blob:none", &url, "partial"]);
     let repo = open("partial").unwrap().repo;
-    told(repo.explain(repo.read_files(&head, "", Default::default()).unwrap_err()), "partial clone");
-    git(&at("partial"), &["fetch", "--quiet", "--refetch", "--no-filter"]);
+    assert_mentions(
+        repo.explain_missing_object(repo.read_files(&head, "", Default::default()).unwrap_err()),
+        "partial clone",
+    );
+    git(&path_of("partial"), &["fetch", "--quiet", "--refetch", "--no-filter"]);
     assert!(repo.read_files(&head, "", Default::default()).is_ok(), "the hint does not help");
 
-    git(&at("partial"), &["config", "extensions.refStorage", "reftable"]);
-    told(open("partial").unwrap_err(), "reftable");
+    git(&path_of("partial"), &["config", "extensions.refStorage", "reftable"]);
+    assert_mentions(open("partial").unwrap_err(), "reftable");
 }
 
 #[test]
 fn as_root_a_repository_of_another_user_is_named_as_such() {
-    let world = World::new();
-    std::os::unix::fs::chown(world.work(), Some(54_321), None).expect("this test needs root");
-    let error = super::super::Place::of(&world.work()).unwrap_err();
+    let world = GitFixture::new();
+    std::os::unix::fs::chown(world.work_dir(), Some(54_321), None).expect("this test needs root");
+    let error = super::super::RepoLocation::discover(&world.work_dir()).unwrap_err();
     assert!(error.to_string().contains("another user"), "{error:?}");
 }

@@ -14,11 +14,11 @@ use std::process::{Command, Output};
 use tempfile::TempDir;
 
 /// A directory with a node's repository (`repo.git`) and a clone of an administrator (`work`).
-struct World {
+struct GitFixture {
     directory: TempDir,
 }
 
-impl World {
+impl GitFixture {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let world = Self { directory };
@@ -30,7 +30,7 @@ impl World {
         self.directory.path()
     }
 
-    fn work(&self) -> PathBuf {
+    fn work_dir(&self) -> PathBuf {
         self.path().join("work")
     }
 
@@ -44,34 +44,34 @@ impl World {
     }
 
     fn write(&self, path: &str, content: impl AsRef<[u8]>) {
-        let path = self.work().join(path);
+        let path = self.work_dir().join(path);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, content).unwrap();
     }
 
     /// Commits all changes in the clone.
     fn commit(&self, message: &str) -> Revision {
-        git(&self.work(), &["add", "--all"]);
-        git(&self.work(), &["commit", "--quiet", "--allow-empty", "--message", message]);
+        git(&self.work_dir(), &["add", "--all"]);
+        git(&self.work_dir(), &["commit", "--quiet", "--allow-empty", "--message", message]);
         self.head()
     }
 
     fn head(&self) -> Revision {
-        Revision::new(git(&self.work(), &["rev-parse", "HEAD"]).trim())
+        Revision::new(git(&self.work_dir(), &["rev-parse", "HEAD"]).trim())
     }
 
     /// Copies a revision from the clone into a repository and keeps it there.
-    fn bring(&self, repo: &Repo, revision: &Revision) {
+    fn copy_revision(&self, repo: &Repo, revision: &Revision) {
         let pack = self.clone_as_repo().pack(revision, &[]).unwrap();
         repo.install_pack(&pack, revision).unwrap();
     }
 
     fn clone_as_repo(&self) -> Repo {
-        Repo::open(&self.work().join(".git")).unwrap()
+        Repo::open(&self.work_dir().join(".git")).unwrap()
     }
 }
 
-fn command(program: &str, directory: &Path) -> Command {
+fn isolated_command(program: &str, directory: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("GIT_")) {
         command.env_remove(name);
@@ -81,18 +81,18 @@ fn command(program: &str, directory: &Path) -> Command {
         .env("GIT_CONFIG_GLOBAL", "/dev/null")
         .env("GIT_CONFIG_SYSTEM", "/dev/null")
         .env("LC_ALL", "C");
-    for who in ["AUTHOR", "COMMITTER"] {
-        command.env(format!("GIT_{who}_NAME"), "Ada Admin").env(format!("GIT_{who}_EMAIL"), "ada@example.org");
+    for role in ["AUTHOR", "COMMITTER"] {
+        command.env(format!("GIT_{role}_NAME"), "Ada Admin").env(format!("GIT_{role}_EMAIL"), "ada@example.org");
     }
     command
 }
 
 fn git(directory: &Path, args: &[&str]) -> String {
-    let output = command("git", directory).args(args).output().unwrap();
-    assert!(output.status.success(), "git {args:?}: {}", text(&output));
+    let output = isolated_command("git", directory).args(args).output().unwrap();
+    assert!(output.status.success(), "git {args:?}: {}", combined_output(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn text(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }

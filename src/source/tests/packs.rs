@@ -1,14 +1,14 @@
 //! Tests of packs between two nodes, and of what survives gc.
 
-use super::super::{Arrived, PART_BYTES, Repo, SourceError};
-use super::disk::noise;
-use super::{World, git};
+use super::super::{PART_BYTES, PackProgress, Repo, SourceError};
+use super::disk::random_bytes;
+use super::{GitFixture, git};
 use hafen_model::Revision;
 use std::path::Path;
 use std::time::Duration;
 
 /// The packs and temporary files of a repository. Tests compare them to see that nothing was added.
-fn contents(repo: &Repo) -> Vec<String> {
+fn object_files(repo: &Repo) -> Vec<String> {
     let list = |path: &Path| -> Vec<String> {
         let Ok(entries) = std::fs::read_dir(path) else { return Vec::new() };
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
@@ -20,7 +20,7 @@ fn contents(repo: &Repo) -> Vec<String> {
     all
 }
 
-fn three_commits(world: &World) -> [Revision; 3] {
+fn three_commits(world: &GitFixture) -> [Revision; 3] {
     [1, 2, 3].map(|number| {
         world.write(&format!("dir/{number}.yaml"), format!("number: {number}\n").repeat(50));
         world.commit(&format!("commit {number}"))
@@ -29,19 +29,19 @@ fn three_commits(world: &World) -> [Revision; 3] {
 
 #[test]
 fn a_pack_brings_a_peer_up_to_date_and_holds_only_what_it_lacks() {
-    let world = World::new();
+    let world = GitFixture::new();
     let [first, second, third] = three_commits(&world);
     let (sender, receiver) = (world.repo_named("a.git"), world.repo_named("b.git"));
-    world.bring(&sender, &third);
-    world.bring(&receiver, &first);
+    world.copy_revision(&sender, &third);
+    world.copy_revision(&receiver, &first);
     let full = sender.pack(&third, &[]).unwrap();
     let unknown = Revision::new("1".repeat(40));
     let part = sender.pack(&third, &[first.clone(), unknown, Revision::from("nonsense")]).unwrap();
     assert!(part.len() < full.len(), "{} {}", part.len(), full.len());
     receiver.install_pack(&part, &third).unwrap();
     receiver.install_pack(&part, &third).unwrap();
-    assert!(receiver.has(&second).unwrap());
-    assert_eq!(receiver.kept().unwrap().len(), 2);
+    assert!(receiver.has_commit(&second).unwrap());
+    assert_eq!(receiver.protected_revisions().unwrap().len(), 2);
     let files = receiver.read_files(&third, "dir", Default::default()).unwrap();
     assert_eq!(files, sender.read_files(&third, "dir", Default::default()).unwrap());
     git(receiver.path(), &["fsck", "--strict", "--no-dangling"]);
@@ -49,16 +49,16 @@ fn a_pack_brings_a_peer_up_to_date_and_holds_only_what_it_lacks() {
     let nothing = sender.pack(&first, &[third]).unwrap();
     assert!(nothing.is_empty());
     receiver.install_pack(&nothing, &second).unwrap();
-    assert_eq!(receiver.kept().unwrap().len(), 3);
+    assert_eq!(receiver.protected_revisions().unwrap().len(), 3);
 }
 
 #[test]
 fn an_incomplete_pack_is_refused_and_leaves_nothing() {
-    let world = World::new();
+    let world = GitFixture::new();
     let [first, second, third] = three_commits(&world);
     let (sender, receiver) = (world.repo_named("a.git"), world.repo_named("b.git"));
-    world.bring(&sender, &third);
-    let before = contents(&receiver);
+    world.copy_revision(&sender, &third);
+    let before = object_files(&receiver);
     let part = sender.pack(&third, std::slice::from_ref(&second)).unwrap();
     match receiver.install_pack(&part, &third).unwrap_err() {
         SourceError::Incomplete { revision, missing } => {
@@ -71,24 +71,24 @@ fn an_incomplete_pack_is_refused_and_leaves_nothing() {
     let other = sender.pack(&first, &[]).unwrap();
     assert!(matches!(receiver.install_pack(&other, &third), Err(SourceError::Incomplete { .. })));
     assert!(matches!(receiver.install_pack(&[], &third), Err(SourceError::Incomplete { .. })));
-    let after: Vec<_> = contents(&receiver).into_iter().filter(|name| name != "hafen-incoming").collect();
+    let after: Vec<_> = object_files(&receiver).into_iter().filter(|name| name != "hafen-incoming").collect();
     assert_eq!(after, before);
-    assert!(receiver.kept().unwrap().is_empty());
-    assert!(!receiver.has(&third).unwrap());
+    assert!(receiver.protected_revisions().unwrap().is_empty());
+    assert!(!receiver.has_commit(&third).unwrap());
 }
 
 #[test]
 fn a_damaged_pack_is_refused_wherever_the_damage_is() {
-    let world = World::new();
+    let world = GitFixture::new();
     let [.., third] = three_commits(&world);
     let receiver = world.repo_named("b.git");
-    let before = contents(&receiver);
+    let before = object_files(&receiver);
     let pack = world.clone_as_repo().pack(&third, &[]).unwrap();
     let mut damaged: Vec<Vec<u8>> = [0, 7, 11, 12, pack.len() / 2, pack.len() - 1]
         .into_iter()
-        .map(|place| {
+        .map(|index| {
             let mut bytes = pack.clone();
-            bytes[place] ^= 0x41;
+            bytes[index] ^= 0x41;
             bytes
         })
         .collect();
@@ -101,50 +101,53 @@ fn a_damaged_pack_is_refused_wherever_the_damage_is() {
     for bytes in damaged {
         let error = receiver.install_pack(&bytes, &third).unwrap_err();
         assert!(matches!(error, SourceError::Corrupt { .. }), "{error}");
-        assert_eq!(contents(&receiver), before);
+        assert_eq!(object_files(&receiver), before);
     }
     receiver.install_pack(&pack, &third).unwrap();
 }
 
 #[test]
 fn kept_revisions_survive_gc_and_forgotten_ones_do_not() {
-    let world = World::new();
+    let world = GitFixture::new();
     let first = world.commit("first");
     world.write("a.yaml", "a");
     let second = world.commit("second");
     let repo = world.repo();
-    world.bring(&repo, &first);
-    world.bring(&repo, &second);
+    world.copy_revision(&repo, &first);
+    world.copy_revision(&repo, &second);
     repo.set_main(&first).unwrap();
     git(repo.path(), &["gc", "--quiet", "--prune=now"]);
     assert_eq!(repo.read_files(&second, "", Default::default()).unwrap().len(), 1);
-    assert_eq!(repo.main().unwrap(), Some(first.clone()));
+    assert_eq!(repo.main_tip().unwrap(), Some(first.clone()));
     let mut both = vec![first.clone(), second.clone()];
     both.sort();
-    assert_eq!(repo.kept().unwrap(), both);
-    repo.forget(&second).unwrap();
-    repo.forget(&second).unwrap();
+    assert_eq!(repo.protected_revisions().unwrap(), both);
+    repo.unprotect(&second).unwrap();
+    repo.unprotect(&second).unwrap();
     git(repo.path(), &["gc", "--quiet", "--prune=now"]);
-    assert!(!repo.has(&second).unwrap());
-    assert!(repo.has(&first).unwrap());
-    assert!(matches!(repo.keep(&second), Err(SourceError::NotFound { .. } | SourceError::Incomplete { .. })));
+    assert!(!repo.has_commit(&second).unwrap());
+    assert!(repo.has_commit(&first).unwrap());
+    assert!(matches!(
+        repo.protect_from_gc(&second),
+        Err(SourceError::NotFound { .. } | SourceError::Incomplete { .. })
+    ));
 }
 
 #[test]
 fn writers_of_the_same_ref_wait_for_each_other() {
-    let world = World::new();
+    let world = GitFixture::new();
     let first = world.commit("first");
     world.write("a.yaml", "a");
     let second = world.commit("second");
     let repo = world.repo();
-    world.bring(&repo, &first);
-    world.bring(&repo, &second);
+    world.copy_revision(&repo, &first);
+    world.copy_revision(&repo, &second);
     std::thread::scope(|scope| {
         for turn in 0..8 {
             let (repo, revision) = (&repo, if turn % 2 == 0 { &first } else { &second });
             scope.spawn(move || {
                 for _ in 0..50 {
-                    repo.keep(revision).unwrap();
+                    repo.protect_from_gc(revision).unwrap();
                     repo.set_main(revision).unwrap();
                 }
             });
@@ -155,12 +158,12 @@ fn writers_of_the_same_ref_wait_for_each_other() {
         std::thread::sleep(std::time::Duration::from_millis(50));
         std::fs::remove_file(&lock).unwrap();
     });
-    assert!([first, second].contains(&repo.main().unwrap().unwrap()));
+    assert!([first, second].contains(&repo.main_tip().unwrap().unwrap()));
 }
 
 #[test]
-fn tidying_joins_many_packs() {
-    let world = World::new();
+fn garbage_collection_joins_many_packs() {
+    let world = GitFixture::new();
     let repo = world.repo();
     let mut last = None;
     for number in 0..55 {
@@ -170,16 +173,16 @@ fn tidying_joins_many_packs() {
         repo.install_pack(&world.clone_as_repo().pack(&revision, &have).unwrap(), &revision).unwrap();
         last = Some(revision);
     }
-    repo.tidy(Duration::from_secs(60)).unwrap();
-    let packs = contents(&repo).iter().filter(|name| name.ends_with(".pack")).count();
+    repo.collect_garbage(Duration::from_secs(60)).unwrap();
+    let packs = object_files(&repo).iter().filter(|name| name.ends_with(".pack")).count();
     assert!(packs <= 2, "{packs}");
-    assert_eq!(repo.kept().unwrap().len(), 55);
+    assert_eq!(repo.protected_revisions().unwrap().len(), 55);
     assert_eq!(repo.log(&last.unwrap(), 100).unwrap().len(), 55);
 }
 
 /// A repository with two commits of files that do not compress.
-fn large(world: &World, bytes: usize) -> (Repo, [Revision; 2]) {
-    let noise = noise(bytes);
+fn large_repo(world: &GitFixture, bytes: usize) -> (Repo, [Revision; 2]) {
+    let noise = random_bytes(bytes);
     let (first, second) = noise.split_at(bytes / 3);
     let revisions = [first, second].map(|bytes| {
         world.write("pictures/a.png", bytes);
@@ -191,83 +194,83 @@ fn large(world: &World, bytes: usize) -> (Repo, [Revision; 2]) {
 #[test]
 fn a_large_pack_arrives_in_parts_and_goes_on_after_a_break() {
     const LIMIT: u64 = 64 << 10;
-    let world = World::new();
-    let (sender, [first, second]) = large(&world, 1 << 20);
+    let world = GitFixture::new();
+    let (sender, [first, second]) = large_repo(&world, 1 << 20);
     let receiver = world.repo_named("b.git");
-    let ask = |have: &[Revision]| sender.pack_part(&second, have, &receiver.arrived(), LIMIT).unwrap();
+    let request_part = |have: &[Revision]| sender.pack_part(&second, have, &receiver.pack_progress(), LIMIT).unwrap();
     let mut answers = 0;
     loop {
-        let answer = ask(&[]);
+        let answer = request_part(&[]);
         answers += 1;
         assert!(answer.len() as u64 <= LIMIT + 100, "{}", answer.len());
         if answers % 5 == 0 {
             // This answer is lost on its way. The next one has the same part.
-            assert_eq!(ask(&[]), answer);
+            assert_eq!(request_part(&[]), answer);
         }
-        assert!(!receiver.has(&second).unwrap(), "nothing is used before it is complete");
-        if receiver.take_part(&answer, &second).unwrap() {
+        assert!(!receiver.has_commit(&second).unwrap(), "nothing is used before it is complete");
+        if receiver.receive_part(&answer, &second).unwrap() {
             break;
         }
     }
     assert_eq!(answers, (1 << 20) / LIMIT + 1);
-    assert!(receiver.has(&first).unwrap() && receiver.kept().unwrap() == [second.clone()]);
-    assert_eq!(receiver.arrived(), Arrived::default());
+    assert!(receiver.has_commit(&first).unwrap() && receiver.protected_revisions().unwrap() == [second.clone()]);
+    assert_eq!(receiver.pack_progress(), PackProgress::default());
     git(receiver.path(), &["fsck", "--strict", "--no-dangling"]);
     assert_eq!(std::fs::read_dir(sender.path().join("hafen-outgoing")).unwrap().count(), 1, "the list of revisions");
     // A node that lacks nothing gets an empty pack, and a small pack comes whole, as in release 0.1.
-    assert_eq!(ask(std::slice::from_ref(&second)), b"");
+    assert_eq!(request_part(std::slice::from_ref(&second)), b"");
     world.write("a.yaml", "a: b\n");
     let third = world.commit("a small one");
-    let answer = sender.pack_part(&third, &[second], &receiver.arrived(), LIMIT).unwrap();
+    let answer = sender.pack_part(&third, &[second], &receiver.pack_progress(), LIMIT).unwrap();
     assert!(answer.starts_with(b"PACK"));
-    assert!(receiver.take_part(&answer, &third).unwrap());
+    assert!(receiver.receive_part(&answer, &third).unwrap());
 }
 
 #[test]
 fn parts_of_another_or_a_damaged_pack_are_dropped() {
     const LIMIT: u64 = 64 << 10;
-    let world = World::new();
-    let (sender, [first, second]) = large(&world, 300 << 10);
+    let world = GitFixture::new();
+    let (sender, [first, second]) = large_repo(&world, 300 << 10);
     let receiver = world.repo_named("b.git");
-    let ask = |wanted: &Revision| sender.pack_part(wanted, &[], &receiver.arrived(), LIMIT).unwrap();
-    assert!(!receiver.take_part(&ask(&first), &first).unwrap());
-    let begun = receiver.arrived();
-    assert_eq!(begun.bytes, LIMIT);
+    let request_part = |revision: &Revision| sender.pack_part(revision, &[], &receiver.pack_progress(), LIMIT).unwrap();
+    assert!(!receiver.receive_part(&request_part(&first), &first).unwrap());
+    let first_progress = receiver.pack_progress();
+    assert_eq!(first_progress.bytes, LIMIT);
     // The target has changed. The other pack begins at its start.
-    assert!(!receiver.take_part(&ask(&second), &second).unwrap());
-    assert_ne!(receiver.arrived().pack, begun.pack);
-    let next = ask(&second);
-    assert!(!receiver.take_part(&next, &second).unwrap());
-    assert!(matches!(receiver.take_part(&next, &second), Err(SourceError::Corrupt { .. })), "it is here already");
-    assert_eq!(receiver.arrived(), Arrived::default());
+    assert!(!receiver.receive_part(&request_part(&second), &second).unwrap());
+    assert_ne!(receiver.pack_progress().pack, first_progress.pack);
+    let next = request_part(&second);
+    assert!(!receiver.receive_part(&next, &second).unwrap());
+    assert!(matches!(receiver.receive_part(&next, &second), Err(SourceError::Corrupt { .. })), "it is here already");
+    assert_eq!(receiver.pack_progress(), PackProgress::default());
     let error = loop {
-        let mut answer = ask(&second);
+        let mut answer = request_part(&second);
         *answer.last_mut().unwrap() ^= 1;
-        match receiver.take_part(&answer, &second) {
+        match receiver.receive_part(&answer, &second) {
             Ok(done) => assert!(!done),
             Err(error) => break error,
         }
     };
     assert!(matches!(error, SourceError::Corrupt { .. }), "{error}");
-    assert_eq!(receiver.arrived(), Arrived::default());
-    assert!(!receiver.has(&second).unwrap());
-    while !receiver.take_part(&ask(&second), &second).unwrap() {}
+    assert_eq!(receiver.pack_progress(), PackProgress::default());
+    assert!(!receiver.has_commit(&second).unwrap());
+    while !receiver.receive_part(&request_part(&second), &second).unwrap() {}
 }
 
 #[test]
 #[ignore = "takes a minute: more than one answer between nodes can hold"]
 fn a_node_gets_past_the_longest_answer() {
-    let world = World::new();
-    let (sender, [_, second]) = large(&world, hafen_net::peers::MAX_ANSWER + (20 << 20));
+    let world = GitFixture::new();
+    let (sender, [_, second]) = large_repo(&world, hafen_net::peers::MAX_RESPONSE_BYTES + (20 << 20));
     let receiver = world.repo_named("b.git");
     let start = std::time::Instant::now();
     let mut answers = 0;
     while !receiver
-        .take_part(&sender.pack_part(&second, &[], &receiver.arrived(), PART_BYTES).unwrap(), &second)
+        .receive_part(&sender.pack_part(&second, &[], &receiver.pack_progress(), PART_BYTES).unwrap(), &second)
         .unwrap()
     {
         answers += 1;
     }
     println!("{answers} parts in {:?}", start.elapsed());
-    assert!(receiver.has(&second).unwrap());
+    assert!(receiver.has_commit(&second).unwrap());
 }

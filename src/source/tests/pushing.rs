@@ -2,9 +2,9 @@
 //!
 //! They verify the behaviour of git as well as that of hafen, with every git that is installed.
 
-use super::super::receive::{self, PushOptions, Report};
+use super::super::receive::{self, PushOptions, RefReport};
 use super::super::{ReadLimits, Repo};
-use super::{World, git, text};
+use super::{GitFixture, combined_output, git};
 use hafen_model::Revision;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -12,37 +12,37 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Names the hook that this process replaces. The script that the hooks call sets it.
-const HOOK: &str = "HAFEN_TEST_HOOK";
+const HOOK_ENV: &str = "HAFEN_TEST_HOOK";
 /// Makes `proc-receive` refuse the push, with this reason.
-const REFUSE: &str = "HAFEN_TEST_REFUSE";
+const REFUSE_ENV: &str = "HAFEN_TEST_REFUSE";
 
 /// The directories of the installed gits. `git push` and `git receive-pack` come from the same directory.
-fn gits() -> Vec<PathBuf> {
+fn installed_git_dirs() -> Vec<PathBuf> {
     let all = ["/usr/local/bin", "/usr/bin"].map(PathBuf::from);
-    let found: Vec<_> = all.into_iter().filter(|directory| directory.join("git").exists()).collect();
-    assert!(!found.is_empty());
-    found
+    let installed: Vec<_> = all.into_iter().filter(|directory| directory.join("git").exists()).collect();
+    assert!(!installed.is_empty());
+    installed
 }
 
-struct Pushed {
+struct PushOutcome {
     succeeded: bool,
     /// The output on the pusher's terminal.
     terminal: String,
 }
 
 struct Pusher<'a> {
-    world: &'a World,
+    world: &'a GitFixture,
     repo: Repo,
     git: &'a Path,
 }
 
 impl<'a> Pusher<'a> {
-    fn new(world: &'a World, git: &'a Path) -> Self {
+    fn new(world: &'a GitFixture, git: &'a Path) -> Self {
         // libtest prints to stdout, but stdout belongs to the protocol. So the script discards the output of libtest
         // and passes the real stdout as file descriptor 3.
         let script = format!(
             "#!/bin/sh\nexec 3>&1 >/dev/null\n[ \"$1\" = hook ] && [ \"$3\" = --socket ] || exit 9\n\
-             {HOOK}=\"$2\" exec '{}' --exact tests::pushing::stand_in_for_hafen --ignored --nocapture\n",
+             {HOOK_ENV}=\"$2\" exec '{}' --exact tests::pushing::stand_in_for_hafen --ignored --nocapture\n",
             std::env::current_exe().unwrap().display()
         );
         let binary = world.path().join("hafen stand-in");
@@ -53,12 +53,12 @@ impl<'a> Pusher<'a> {
         Self { world, repo, git }
     }
 
-    fn push(&self, args: &[&str]) -> Pushed {
+    fn push(&self, args: &[&str]) -> PushOutcome {
         self.push_with(args, &[])
     }
 
-    fn push_with(&self, args: &[&str], env: &[(&str, &str)]) -> Pushed {
-        let mut command = super::command(self.git.join("git").to_str().unwrap(), &self.world.work());
+    fn push_with(&self, args: &[&str], env: &[(&str, &str)]) -> PushOutcome {
+        let mut command = super::isolated_command(self.git.join("git").to_str().unwrap(), &self.world.work_dir());
         let output = command
             .env("PATH", format!("{}:/usr/bin:/bin", self.git.display()))
             .envs(env.iter().copied())
@@ -68,7 +68,7 @@ impl<'a> Pusher<'a> {
             .arg(args[args.len() - 1])
             .output()
             .unwrap();
-        Pushed { succeeded: output.status.success(), terminal: text(&output) }
+        PushOutcome { succeeded: output.status.success(), terminal: combined_output(&output) }
     }
 }
 
@@ -76,7 +76,7 @@ impl<'a> Pusher<'a> {
 #[test]
 #[ignore = "run by git through the hooks"]
 fn stand_in_for_hafen() {
-    let result = match std::env::var(HOOK).as_deref() {
+    let result = match std::env::var(HOOK_ENV).as_deref() {
         Ok("pre-receive") => pre_receive(),
         Ok("proc-receive") => proc_receive(),
         other => panic!("{other:?}"),
@@ -97,7 +97,7 @@ fn pre_receive() -> Result<(), Box<dyn std::error::Error>> {
     let files = repo.read_files(new, "", ReadLimits::default())?;
     let plain = Repo::open(Path::new("."))?;
     let daemon = Repo::open(&std::env::current_dir()?)?.with_quarantine(repo.quarantine().unwrap());
-    eprintln!("pre-receive: {} files, visible outside quarantine: {}", files.len(), plain.has(new)?);
+    eprintln!("pre-receive: {} files, visible outside quarantine: {}", files.len(), plain.has_commit(new)?);
     eprintln!("read by a daemon: {}", daemon.read_files(new, "", ReadLimits::default())? == files);
     eprintln!("\n  indented, after an empty line");
     if options.dry_run {
@@ -113,22 +113,22 @@ fn proc_receive() -> Result<(), Box<dyn std::error::Error>> {
     let (update, new) = receive::check_updates(&request.updates)?;
     let repo = Repo::open_in_hook()?;
     let quarantined = repo.quarantine().is_some() || std::env::var_os("GIT_QUARANTINE_PATH").is_some();
-    eprintln!("proc-receive: here: {}, quarantine: {quarantined}", repo.has(new)?);
+    eprintln!("proc-receive: here: {}, quarantine: {quarantined}", repo.has_commit(new)?);
     let is_rewind = match &update.old {
         Some(old) => !repo.is_ancestor(old, new)?,
         None => false,
     };
     let name = update.name.clone();
-    let report = if let Ok(reason) = std::env::var(REFUSE) {
-        Report::Refused { name, reason }
+    let report = if let Ok(reason) = std::env::var(REFUSE_ENV) {
+        RefReport::Refused { name, reason }
     } else if is_rewind && !options.allow_rewind {
-        Report::Refused { name, reason: "not built on the current revision; add -o allow-rewind".into() }
+        RefReport::Refused { name, reason: "not built on the current revision; add -o allow-rewind".into() }
     } else if std::env::var_os("HAFEN_TEST_LIE").is_some() {
-        Report::Accepted { name }
+        RefReport::Accepted { name }
     } else {
-        repo.keep(new)?;
+        repo.protect_from_gc(new)?;
         repo.set_main(new)?;
-        Report::Accepted { name }
+        RefReport::Accepted { name }
     };
     receive::write_report(&mut output, &[report])?;
     output.flush()?;
@@ -137,62 +137,62 @@ fn proc_receive() -> Result<(), Box<dyn std::error::Error>> {
 
 #[test]
 fn a_push_is_read_in_quarantine_accepted_after_it_and_moved_by_us() {
-    let world = World::new();
-    for git in &gits() {
+    let world = GitFixture::new();
+    for git in &installed_git_dirs() {
         let pusher = Pusher::new(&world, git);
         world.write("a.yaml", "1");
         let first = world.commit("first");
-        let pushed = pusher.push(&["main"]);
-        assert!(pushed.succeeded, "{}", pushed.terminal);
+        let outcome = pusher.push(&["main"]);
+        assert!(outcome.succeeded, "{}", outcome.terminal);
         for line in [
             "remote: pre-receive: 1 files, visible outside quarantine: false",
             "remote: read by a daemon: true",
             "remote: proc-receive: here: true, quarantine: false",
             "* [new branch]      main -> main",
         ] {
-            assert!(pushed.terminal.contains(line), "no `{line}` in:\n{}", pushed.terminal);
+            assert!(outcome.terminal.contains(line), "no `{line}` in:\n{}", outcome.terminal);
         }
         // The terminal shows every line separately, including empty and indented ones.
-        let lines: Vec<_> = pushed.terminal.lines().map(str::trim_end).collect();
+        let lines: Vec<_> = outcome.terminal.lines().map(str::trim_end).collect();
         let empty = lines.iter().position(|line| *line == "remote:").unwrap();
         assert_eq!(lines[empty + 1], "remote:   indented, after an empty line");
-        assert_eq!(pusher.repo.main().unwrap(), Some(first.clone()));
-        assert_eq!(pusher.repo.kept().unwrap(), [first]);
+        assert_eq!(pusher.repo.main_tip().unwrap(), Some(first.clone()));
+        assert_eq!(pusher.repo.protected_revisions().unwrap(), [first]);
     }
 }
 
 #[test]
-fn git_takes_the_word_of_the_hook_and_does_not_move_the_ref_itself() {
-    let world = World::new();
-    for git in &gits() {
+fn git_trusts_the_hook_and_does_not_move_the_ref_itself() {
+    let world = GitFixture::new();
+    for git in &installed_git_dirs() {
         let pusher = Pusher::new(&world, git);
         world.commit("first");
-        let pushed = pusher.push_with(&["main"], &[("HAFEN_TEST_LIE", "1")]);
-        assert!(pushed.succeeded && pushed.terminal.contains("[new branch]"), "{}", pushed.terminal);
-        assert_eq!(pusher.repo.main().unwrap(), None);
+        let outcome = pusher.push_with(&["main"], &[("HAFEN_TEST_LIE", "1")]);
+        assert!(outcome.succeeded && outcome.terminal.contains("[new branch]"), "{}", outcome.terminal);
+        assert_eq!(pusher.repo.main_tip().unwrap(), None);
     }
 }
 
 #[test]
 fn a_refusal_is_shown_with_its_reason_and_changes_nothing() {
-    let world = World::new();
-    for git in &gits() {
+    let world = GitFixture::new();
+    for git in &installed_git_dirs() {
         let pusher = Pusher::new(&world, git);
         let first = world.commit("first");
         assert!(pusher.push(&["main"]).succeeded);
         world.commit("second");
-        let pushed = pusher.push_with(&["main"], &[(REFUSE, "UNKNOWN, run\nhafen status")]);
-        assert!(!pushed.succeeded);
+        let outcome = pusher.push_with(&["main"], &[(REFUSE_ENV, "UNKNOWN, run\nhafen status")]);
+        assert!(!outcome.succeeded);
         let line = "! [remote rejected] main -> main (UNKNOWN, run hafen status)";
-        assert!(pushed.terminal.contains(line), "{}", pushed.terminal);
-        assert_eq!(pusher.repo.main().unwrap(), Some(first));
+        assert!(outcome.terminal.contains(line), "{}", outcome.terminal);
+        assert_eq!(pusher.repo.main_tip().unwrap(), Some(first));
     }
 }
 
 #[test]
 fn what_pre_receive_refuses_leaves_no_objects() {
-    let world = World::new();
-    for git in &gits() {
+    let world = GitFixture::new();
+    for git in &installed_git_dirs() {
         let pusher = Pusher::new(&world, git);
         let head = world.commit("first");
         for (args, reason) in [
@@ -201,60 +201,60 @@ fn what_pre_receive_refuses_leaves_no_objects() {
             (&["--push-option=dry-run", "main"], "dry run"),
             (&["--push-option=allow-rewnd", "main"], "did you mean `allow-rewind`?"),
         ] {
-            let pushed = pusher.push(args);
-            assert!(!pushed.succeeded);
-            assert!(pushed.terminal.contains("remote: refused: "), "{}", pushed.terminal);
-            assert!(pushed.terminal.contains(reason), "{}", pushed.terminal);
-            assert!(pushed.terminal.contains("(pre-receive hook declined)"), "{}", pushed.terminal);
-            assert!(!pusher.repo.has(&head).unwrap());
+            let outcome = pusher.push(args);
+            assert!(!outcome.succeeded);
+            assert!(outcome.terminal.contains("remote: refused: "), "{}", outcome.terminal);
+            assert!(outcome.terminal.contains(reason), "{}", outcome.terminal);
+            assert!(outcome.terminal.contains("(pre-receive hook declined)"), "{}", outcome.terminal);
+            assert!(!pusher.repo.has_commit(&head).unwrap());
         }
         assert!(pusher.push(&["main"]).succeeded);
-        let pushed = pusher.push(&[":main"]);
-        assert!(!pushed.succeeded && pushed.terminal.contains("`main` cannot be deleted"), "{}", pushed.terminal);
-        let pushed = pusher.push(&["main:refs/hafen/kept/x"]);
-        assert!(!pushed.succeeded, "{}", pushed.terminal);
-        assert_eq!(pusher.repo.main().unwrap(), Some(head));
+        let outcome = pusher.push(&[":main"]);
+        assert!(!outcome.succeeded && outcome.terminal.contains("`main` cannot be deleted"), "{}", outcome.terminal);
+        let outcome = pusher.push(&["main:refs/hafen/kept/x"]);
+        assert!(!outcome.succeeded, "{}", outcome.terminal);
+        assert_eq!(pusher.repo.main_tip().unwrap(), Some(head));
     }
 }
 
 #[test]
 fn going_back_needs_force_and_the_option() {
-    let world = World::new();
-    for directory in &gits() {
+    let world = GitFixture::new();
+    for directory in &installed_git_dirs() {
         let pusher = Pusher::new(&world, directory);
         let first = world.commit("first");
         let second = world.commit("second");
         assert!(pusher.push(&["main"]).succeeded);
-        git(&world.work(), &["reset", "--quiet", "--hard", first.as_str()]);
-        let pushed = pusher.push(&["main"]);
-        assert!(!pushed.succeeded && pushed.terminal.contains("non-fast-forward"), "{}", pushed.terminal);
-        let pushed = pusher.push(&["--force", "main"]);
-        assert!(!pushed.succeeded && pushed.terminal.contains("add -o allow-rewind)"), "{}", pushed.terminal);
-        assert_eq!(pusher.repo.main().unwrap(), Some(second));
-        let pushed = pusher.push(&["--force", "-oallow-rewind", "main"]);
-        assert!(pushed.succeeded && pushed.terminal.contains("(forced update)"), "{}", pushed.terminal);
-        assert_eq!(pusher.repo.main().unwrap(), Some(first));
+        git(&world.work_dir(), &["reset", "--quiet", "--hard", first.as_str()]);
+        let outcome = pusher.push(&["main"]);
+        assert!(!outcome.succeeded && outcome.terminal.contains("non-fast-forward"), "{}", outcome.terminal);
+        let outcome = pusher.push(&["--force", "main"]);
+        assert!(!outcome.succeeded && outcome.terminal.contains("add -o allow-rewind)"), "{}", outcome.terminal);
+        assert_eq!(pusher.repo.main_tip().unwrap(), Some(second));
+        let outcome = pusher.push(&["--force", "-oallow-rewind", "main"]);
+        assert!(outcome.succeeded && outcome.terminal.contains("(forced update)"), "{}", outcome.terminal);
+        assert_eq!(pusher.repo.main_tip().unwrap(), Some(first));
     }
 }
 
 #[test]
-fn a_missing_binary_is_said_to_the_pusher() {
-    let world = World::new();
+fn a_missing_binary_is_reported_to_the_pusher() {
+    let world = GitFixture::new();
     let pusher = Pusher::new(&world, Path::new("/usr/bin"));
     std::fs::remove_file(world.path().join("hafen stand-in")).unwrap();
     world.commit("first");
-    let pushed = pusher.push(&["main"]);
+    let outcome = pusher.push(&["main"]);
     assert!(
-        !pushed.succeeded && pushed.terminal.contains("hafen stand-in is missing: push refused"),
+        !outcome.succeeded && outcome.terminal.contains("hafen stand-in is missing: push refused"),
         "{}",
-        pushed.terminal
+        outcome.terminal
     );
 }
 
 /// Prints the measured times. The limits are generous, for a debug build on a busy machine.
 #[test]
 fn three_hundred_files_take_little_of_our_time() {
-    let world = World::new();
+    let world = GitFixture::new();
     for number in 0..300 {
         let content =
             format!("apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: r{number} }}\n").repeat(5);
@@ -264,31 +264,31 @@ fn three_hundred_files_take_little_of_our_time() {
     let repo = world.repo();
     let pack = world.clone_as_repo().pack(&revision, &[]).unwrap();
     let mut total = Duration::ZERO;
-    let mut step = |what: &str, act: &mut dyn FnMut()| {
+    let mut step = |label: &str, action: &mut dyn FnMut()| {
         let start = Instant::now();
-        act();
-        eprintln!("{what}: {:?}", start.elapsed());
+        action();
+        eprintln!("{label}: {:?}", start.elapsed());
         total += start.elapsed();
     };
     step("install on a peer, with git's index-pack", &mut || repo.install_pack(&pack, &revision).unwrap());
     step("read", &mut || assert_eq!(repo.read_files(&revision, "", ReadLimits::default()).unwrap().len(), 300));
     step("pack", &mut || assert!(!repo.pack(&revision, &[]).unwrap().is_empty()));
-    step("keep", &mut || repo.keep(&revision).unwrap());
+    step("keep", &mut || repo.protect_from_gc(&revision).unwrap());
     step("set main", &mut || repo.set_main(&revision).unwrap());
     assert!(total < Duration::from_millis(500), "{total:?}");
 }
 
 #[test]
 fn the_settings_of_a_person_do_not_break_a_push() {
-    let world = World::new();
+    let world = GitFixture::new();
     let settings = world.path().join("gitconfig");
     std::fs::write(&settings, "[core]\nhooksPath = /nonexistent\n[push]\nfollowTags = true\n").unwrap();
     let head = world.commit("first");
-    super::git(&world.work(), &["tag", "--message=one", "v1"]);
-    for git in &gits() {
+    super::git(&world.work_dir(), &["tag", "--message=one", "v1"]);
+    for git in &installed_git_dirs() {
         let pusher = Pusher::new(&world, git);
-        let pushed = pusher.push_with(&["main"], &[("GIT_CONFIG_GLOBAL", settings.to_str().unwrap())]);
-        assert!(pushed.succeeded && pushed.terminal.contains("[new tag]"), "{}", pushed.terminal);
-        assert_eq!(pusher.repo.kept().unwrap(), std::slice::from_ref(&head), "the hooks did not run");
+        let outcome = pusher.push_with(&["main"], &[("GIT_CONFIG_GLOBAL", settings.to_str().unwrap())]);
+        assert!(outcome.succeeded && outcome.terminal.contains("[new tag]"), "{}", outcome.terminal);
+        assert_eq!(pusher.repo.protected_revisions().unwrap(), std::slice::from_ref(&head), "the hooks did not run");
     }
 }

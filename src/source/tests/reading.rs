@@ -1,30 +1,30 @@
 //! Tests of reading a revision.
 
-use super::super::{ProblemKind, ReadLimits, Repo, SourceError};
-use super::{World, git};
+use super::super::{FileProblemKind, ReadLimits, Repo, SourceError};
+use super::{GitFixture, git};
 use hafen_model::Revision;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-fn names(files: &[(String, Vec<u8>)]) -> Vec<&str> {
+fn paths_of(files: &[(String, Vec<u8>)]) -> Vec<&str> {
     files.iter().map(|(path, _)| path.as_str()).collect()
 }
 
 #[test]
 fn manifests_below_a_directory_are_read_and_others_are_not() {
-    let world = World::new();
+    let world = GitFixture::new();
     for path in ["a.yaml", "x/b.yml", "x/y/c.yaml", "x/readme.md", ".github/ci.yaml", "x/.hidden.yaml", "yaml"] {
         world.write(path, path);
     }
     let revision = world.commit("files");
     let repo = world.clone_as_repo();
     let all = repo.read_files(&revision, "", ReadLimits::default()).unwrap();
-    assert_eq!(names(&all), ["a.yaml", "x/b.yml", "x/y/c.yaml"]);
+    assert_eq!(paths_of(&all), ["a.yaml", "x/b.yml", "x/y/c.yaml"]);
     assert_eq!(all[0].1, b"a.yaml");
     for subdir in ["x", "/x/", "./x//"] {
         assert_eq!(
-            names(&repo.read_files(&revision, subdir, ReadLimits::default()).unwrap()),
+            paths_of(&repo.read_files(&revision, subdir, ReadLimits::default()).unwrap()),
             ["x/b.yml", "x/y/c.yaml"]
         );
     }
@@ -36,52 +36,52 @@ fn manifests_below_a_directory_are_read_and_others_are_not() {
 
 #[test]
 fn files_that_would_silently_be_missing_are_named() {
-    let world = World::new();
+    let world = GitFixture::new();
     world.write("lfs.yaml", "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 1\n");
     world.write("dir/real.yaml", "a: b\n");
     world.write("big.yaml", vec![b'#'; 2000]);
     world.write("e\u{1b}[2J.yaml", "a: b\n");
-    let odd = std::ffi::OsStr::from_bytes(b"odd\xff");
-    std::fs::create_dir(world.work().join(odd)).unwrap();
-    std::fs::write(world.work().join(odd).join("x.yaml"), "a: b\n").unwrap();
+    let non_utf8_name = std::ffi::OsStr::from_bytes(b"odd\xff");
+    std::fs::create_dir(world.work_dir().join(non_utf8_name)).unwrap();
+    std::fs::write(world.work_dir().join(non_utf8_name).join("x.yaml"), "a: b\n").unwrap();
     world.write("docs/readme.md", "text\n");
-    let link = |target: &str, name: &str| std::os::unix::fs::symlink(target, world.work().join(name)).unwrap();
+    let link = |target: &str, name: &str| std::os::unix::fs::symlink(target, world.work_dir().join(name)).unwrap();
     link("dir/real.yaml", "link.yaml");
     link("dir", "linked-directory");
     link("../outside", "escapes");
     link("docs/readme.md", "README");
-    git(&world.work(), &["update-index", "--add", "--cacheinfo", &format!("160000,{},sub", "1".repeat(40))]);
+    git(&world.work_dir(), &["update-index", "--add", "--cacheinfo", &format!("160000,{},sub", "1".repeat(40))]);
     let revision = world.commit("a mess");
     // `git add --all` removes the submodule from the index, because it has no checkout. So add and commit it
     // separately.
-    git(&world.work(), &["update-index", "--add", "--cacheinfo", &format!("160000,{},sub", "1".repeat(40))]);
-    git(&world.work(), &["commit", "--quiet", "--message", "submodule"]);
+    git(&world.work_dir(), &["update-index", "--add", "--cacheinfo", &format!("160000,{},sub", "1".repeat(40))]);
+    git(&world.work_dir(), &["commit", "--quiet", "--message", "submodule"]);
     assert_ne!(world.head(), revision);
     let limits = ReadLimits { file_bytes: 1000, ..ReadLimits::default() };
     let error = world.clone_as_repo().read_files(&world.head(), "", limits).unwrap_err();
     assert!(error.is_refusal());
     let SourceError::Unusable { problems, .. } = error else { panic!("{error}") };
-    let mut found: Vec<_> = problems.iter().map(|problem| (problem.path.as_str(), problem.kind)).collect();
-    found.sort_by_key(|(path, _)| *path);
+    let mut actual: Vec<_> = problems.iter().map(|problem| (problem.path.as_str(), problem.kind)).collect();
+    actual.sort_by_key(|(path, _)| *path);
     assert_eq!(
-        found,
+        actual,
         [
-            ("big.yaml", ProblemKind::TooLarge { bytes: 2000, limit: 1000 }),
-            ("escapes", ProblemKind::Symlink),
-            ("e\u{FFFD}[2J.yaml", ProblemKind::BadName),
-            ("lfs.yaml", ProblemKind::LfsPointer),
-            ("link.yaml", ProblemKind::Symlink),
-            ("linked-directory", ProblemKind::Symlink),
-            ("odd\u{FFFD}/x.yaml", ProblemKind::BadName),
-            ("sub", ProblemKind::Submodule),
+            ("big.yaml", FileProblemKind::TooLarge { bytes: 2000, limit: 1000 }),
+            ("escapes", FileProblemKind::Symlink),
+            ("e\u{FFFD}[2J.yaml", FileProblemKind::BadName),
+            ("lfs.yaml", FileProblemKind::LfsPointer),
+            ("link.yaml", FileProblemKind::Symlink),
+            ("linked-directory", FileProblemKind::Symlink),
+            ("odd\u{FFFD}/x.yaml", FileProblemKind::BadName),
+            ("sub", FileProblemKind::Submodule),
         ]
     );
-    assert_eq!(problems[0].diagnostic("HA0000").line, 0);
+    assert_eq!(problems[0].to_diagnostic("HA0000").line, 0);
 }
 
 #[test]
-fn a_file_that_validate_takes_is_taken_in_a_push() {
-    let world = World::new();
+fn a_file_that_validate_accepts_is_accepted_in_a_push() {
+    let world = GitFixture::new();
     world.write("large.yaml", vec![b'#'; 5 << 20]);
     let revision = world.commit("large");
     let files = world.clone_as_repo().read_files(&revision, "", ReadLimits::default()).unwrap();
@@ -89,36 +89,36 @@ fn a_file_that_validate_takes_is_taken_in_a_push() {
 }
 
 #[test]
-fn every_limit_is_held() {
-    let world = World::new();
+fn every_limit_is_enforced() {
+    let world = GitFixture::new();
     for number in 0..5 {
         world.write(&format!("d{number}/{number}.yaml"), "0123456789");
     }
     let revision = world.commit("five");
     let repo = world.clone_as_repo();
     let read = |limits| repo.read_files(&revision, "", limits);
-    let fits = ReadLimits { files: 5, entries: 10, file_bytes: 10, total_bytes: 50 };
-    assert_eq!(read(fits).unwrap().len(), 5);
+    let exact_limits = ReadLimits { files: 5, entries: 10, file_bytes: 10, total_bytes: 50 };
+    assert_eq!(read(exact_limits).unwrap().len(), 5);
     for limits in [
-        ReadLimits { files: 4, ..fits },
-        ReadLimits { entries: 9, ..fits },
-        ReadLimits { file_bytes: 9, ..fits },
-        ReadLimits { total_bytes: 49, ..fits },
+        ReadLimits { files: 4, ..exact_limits },
+        ReadLimits { entries: 9, ..exact_limits },
+        ReadLimits { file_bytes: 9, ..exact_limits },
+        ReadLimits { total_bytes: 49, ..exact_limits },
     ] {
         assert!(read(limits).unwrap_err().is_refusal(), "{limits:?}");
     }
 }
 
 #[test]
-fn ancestry_history_and_changed_paths_are_told() {
-    let world = World::new();
+fn ancestry_history_and_changed_paths_are_reported() {
+    let world = GitFixture::new();
     world.write("a.yaml", "1");
     world.write("b.yaml", "1");
     let first = world.commit("first\n\nbody");
     world.write("a.yaml", "2");
-    std::fs::rename(world.work().join("b.yaml"), world.work().join("c.yaml")).unwrap();
+    std::fs::rename(world.work_dir().join("b.yaml"), world.work_dir().join("c.yaml")).unwrap();
     let second = world.commit("second");
-    git(&world.work(), &["checkout", "--quiet", "--orphan", "other"]);
+    git(&world.work_dir(), &["checkout", "--quiet", "--orphan", "other"]);
     let other = world.commit("unrelated");
     let repo = world.clone_as_repo();
     assert!(repo.is_ancestor(&first, &second).unwrap());
@@ -137,76 +137,76 @@ fn ancestry_history_and_changed_paths_are_told() {
 
 #[test]
 fn unknown_and_malformed_revisions_are_different_errors() {
-    let world = World::new();
+    let world = GitFixture::new();
     let first = world.commit("first");
     let repo = world.clone_as_repo();
     let absent = Revision::new("1".repeat(40));
-    assert!(!repo.has(&absent).unwrap());
-    assert!(repo.with_quarantine(&world.work().join(".git/objects/gone")).has(&first).unwrap());
-    assert!(repo.with_quarantine(world.path()).has(&first).is_err());
-    assert!(repo.has(&first).unwrap());
+    assert!(!repo.has_commit(&absent).unwrap());
+    assert!(repo.with_quarantine(&world.work_dir().join(".git/objects/gone")).has_commit(&first).unwrap());
+    assert!(repo.with_quarantine(world.path()).has_commit(&first).is_err());
+    assert!(repo.has_commit(&first).unwrap());
     assert!(matches!(repo.commit_info(&absent), Err(SourceError::NotFound { .. })));
     for text in ["main", "", "HEAD", &"A".repeat(40), &"1".repeat(39), "../../x", &"ä".repeat(20)] {
-        assert!(matches!(repo.has(&Revision::from(text)), Err(SourceError::BadRevision { .. })), "{text}");
-        assert!(repo.keep(&Revision::from(text)).is_err());
-        assert!(repo.forget(&Revision::from(text)).is_err());
+        assert!(matches!(repo.has_commit(&Revision::from(text)), Err(SourceError::BadRevision { .. })), "{text}");
+        assert!(repo.protect_from_gc(&Revision::from(text)).is_err());
+        assert!(repo.unprotect(&Revision::from(text)).is_err());
         assert!(repo.set_main(&Revision::from(text)).is_err());
     }
 }
 
 #[test]
 fn opening_again_repairs_settings_and_hooks_and_changes_nothing_else() {
-    let world = World::new();
+    let world = GitFixture::new();
     let revision = world.commit("first");
     let repo = world.repo();
-    world.bring(&repo, &revision);
-    assert_eq!(repo.main().unwrap(), None);
+    world.copy_revision(&repo, &revision);
+    assert_eq!(repo.main_tip().unwrap(), None);
     repo.set_main(&revision).unwrap();
     git(repo.path(), &["config", "receive.procReceiveRefs", "refs/for"]);
     git(repo.path(), &["symbolic-ref", "HEAD", "refs/heads/master"]);
     std::fs::write(repo.path().join("objects/pack/tmp_pack_x"), "half").unwrap();
     std::fs::create_dir_all(repo.path().join("hafen-incoming/1-1")).unwrap();
-    let again = Repo::open_or_init(repo.path(), Path::new("/opt/hafen"), Path::new("/s")).unwrap();
-    assert_eq!(again.main().unwrap(), Some(revision.clone()));
-    assert_eq!(again.kept().unwrap(), [revision]);
+    let reopened = Repo::open_or_init(repo.path(), Path::new("/opt/hafen"), Path::new("/s")).unwrap();
+    assert_eq!(reopened.main_tip().unwrap(), Some(revision.clone()));
+    assert_eq!(reopened.protected_revisions().unwrap(), [revision]);
     assert_eq!(git(repo.path(), &["config", "--get-all", "receive.procReceiveRefs"]).trim(), "refs/heads/main");
     assert_eq!(git(repo.path(), &["symbolic-ref", "HEAD"]).trim(), "refs/heads/main");
     assert!(std::fs::read_to_string(repo.path().join("hooks/pre-receive")).unwrap().contains("'/opt/hafen'"));
     assert!(!repo.path().join("objects/pack/tmp_pack_x").exists());
     assert!(!repo.path().join("hafen-incoming").exists());
     // git accepts all settings without a warning.
-    let output = super::command("git", repo.path()).args(["for-each-ref"]).output().unwrap();
+    let output = super::isolated_command("git", repo.path()).args(["for-each-ref"]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
 }
 
 #[test]
 fn a_repository_that_a_power_cut_emptied_is_made_whole_again() {
-    let world = World::new();
+    let world = GitFixture::new();
     let revision = world.commit("first");
     let repo = world.repo();
-    world.bring(&repo, &revision);
+    world.copy_revision(&repo, &revision);
     for name in ["HEAD", "config", "hafen-libgit2.config", "hooks/pre-receive"] {
         std::fs::write(repo.path().join(name), "").unwrap();
     }
-    let again = world.repo();
-    assert_eq!(again, repo);
-    assert_eq!(again.kept().unwrap(), std::slice::from_ref(&revision));
-    again.set_main(&revision).unwrap();
-    assert_eq!(git(again.path(), &["rev-parse", "HEAD"]).trim(), revision.as_str());
-    assert_eq!(git(again.path(), &["config", "core.bare"]).trim(), "true");
+    let reopened = world.repo();
+    assert_eq!(reopened, repo);
+    assert_eq!(reopened.protected_revisions().unwrap(), std::slice::from_ref(&revision));
+    reopened.set_main(&revision).unwrap();
+    assert_eq!(git(reopened.path(), &["rev-parse", "HEAD"]).trim(), revision.as_str());
+    assert_eq!(git(reopened.path(), &["config", "core.bare"]).trim(), "true");
     for name in ["HEAD", "objects", "refs"] {
         let path = repo.path().join(name);
         if path.is_dir() { std::fs::remove_dir_all(path).unwrap() } else { std::fs::remove_file(path).unwrap() }
     }
-    assert_eq!(world.repo().main().unwrap(), None);
+    assert_eq!(world.repo().main_tip().unwrap(), None);
 }
 
 #[test]
 fn locks_and_a_damaged_main_left_by_a_power_cut_stop_nothing() {
-    let world = World::new();
+    let world = GitFixture::new();
     let revision = world.commit("first");
     let repo = world.repo();
-    world.bring(&repo, &revision);
+    world.copy_revision(&repo, &revision);
     std::fs::write(repo.path().join("refs/heads/main"), "").unwrap();
     let locks = ["config.lock", "packed-refs.lock", "refs/heads/main.lock", "refs/hafen/kept/x.lock"];
     for name in locks {
@@ -224,13 +224,13 @@ fn locks_and_a_damaged_main_left_by_a_power_cut_stop_nothing() {
     }
     assert!(fresh.exists());
     repo.set_main(&revision).unwrap();
-    assert_eq!(repo.main().unwrap(), Some(revision));
+    assert_eq!(repo.main_tip().unwrap(), Some(revision));
 }
 
 #[test]
 fn each_line_is_blamed_on_the_commit_that_changed_it_last() {
-    let world = World::new();
-    let long = Duration::from_secs(60);
+    let world = GitFixture::new();
+    let timeout = Duration::from_secs(60);
     world.write("-a/web.yaml", "one\ntwo\nthree\n");
     let first = world.commit("first");
     world.write("-a/web.yaml", "one\n2\nthree\nfour");
@@ -238,17 +238,20 @@ fn each_line_is_blamed_on_the_commit_that_changed_it_last() {
     world.write("-a/web.yaml", "other\n2\nthree\nfour");
     world.commit("third");
     let repo = world.clone_as_repo();
-    let blame = |lines: &[u32]| repo.blame(&second, "-a/web.yaml", &lines.iter().copied().collect(), long);
-    let found = blame(&[1, 2, 4, 5, 0, u32::MAX]).unwrap();
-    let told: Vec<_> = found.iter().map(|(line, by)| (*line, by.revision.clone(), by.subject.as_str())).collect();
+    let blame = |lines: &[u32]| repo.blame(&second, "-a/web.yaml", &lines.iter().copied().collect(), timeout);
+    let commits_by_line = blame(&[1, 2, 4, 5, 0, u32::MAX]).unwrap();
+    let summary: Vec<_> = commits_by_line
+        .iter()
+        .map(|(line, commit)| (*line, commit.revision.clone(), commit.subject.as_str()))
+        .collect();
     let expected = [(1, first.clone(), "first"), (2, second.clone(), "second: of two lines")];
-    assert_eq!(told[..2], expected);
-    assert_eq!(told[2..], [(4, second.clone(), "second: of two lines")]);
-    assert_eq!(found[&1].author, "Ada Admin <ada@example.org>");
+    assert_eq!(summary[..2], expected);
+    assert_eq!(summary[2..], [(4, second.clone(), "second: of two lines")]);
+    assert_eq!(commits_by_line[&1].author, "Ada Admin <ada@example.org>");
     assert!(blame(&[7]).unwrap().is_empty());
-    assert!(repo.blame(&second, "nothing.yaml", &[1].into(), long).is_err());
-    let late = repo.blame(&second, "-a/web.yaml", &[1].into(), Duration::ZERO).unwrap_err();
-    assert!(matches!(late, SourceError::TimedOut { .. }), "{late}");
+    assert!(repo.blame(&second, "nothing.yaml", &[1].into(), timeout).is_err());
+    let timeout_error = repo.blame(&second, "-a/web.yaml", &[1].into(), Duration::ZERO).unwrap_err();
+    assert!(matches!(timeout_error, SourceError::TimedOut { .. }), "{timeout_error}");
     assert_eq!(repo.find_by_prefix(first.short()).unwrap().unwrap().revision, first);
     assert!(repo.find_by_prefix("0123456789").unwrap().is_none() && repo.find_by_prefix("main").unwrap().is_none());
 }

@@ -15,19 +15,19 @@ pub(crate) mod notices;
 pub(crate) mod reload;
 pub(crate) mod reports;
 
-use super::apply::Ctx;
-use super::query::Limits;
+use super::apply::ApplyContext;
+use super::query::ClaimLimits;
 use super::{
-    Assignment, Claim, ClaimKey, EventKind, Fact, FactPhase, Membership, Phase, Probe, ProbeKey, Refusal,
-    SECTIONS_LEVEL, State,
+    Assignment, Claim, ClaimKey, EventKind, Membership, Phase, Precondition, PreconditionPhase, Probe, ProbeKey,
+    Refusal, SECTIONS_LEVEL, State,
 };
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, Definition, Epoch, Incarnation, LogIndex, NodeId, Reading, Role};
+use hafen_model::{ActionKind, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, NodeId, Role};
 
 impl State {
     pub(super) fn apply_claim(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         key: &ClaimKey,
         incarnation: &Incarnation,
         assignment: LogIndex,
@@ -38,33 +38,36 @@ impl State {
             return Err(Refusal::AlreadyClaimed { key: key.clone() });
         }
         let is_current = |assigned: &&Assignment| assigned.to.node == key.node && assigned.index == assignment;
-        let assigned =
-            self.assignment.get(&key.instance).filter(|a| is_current(a) || planted(Planted::StaleAssignment));
+        let assigned = self
+            .assignment
+            .get(&key.instance)
+            .filter(|assignment_entry| is_current(assignment_entry) || planted(Planted::StaleAssignment));
         let Some(Assignment { to: assigned, .. }) = assigned else {
             return Err(Refusal::NotAssigned { key: key.clone() });
         };
         let Some((digest, definition)) = self.current_definition(resource) else {
             return Err(Refusal::UnknownResource { resource: resource.clone() });
         };
-        self.check_place(key, definition)?;
+        self.check_runnable(key, definition)?;
         let role = if definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some()) {
             Role::Unpromoted
         } else {
             Role::Started
         };
         self.check_not_renamed(key, definition)?;
-        if let Some(node) = self.unprobed(resource).filter(|_| !planted(Planted::ProbedByOne)) {
+        if let Some(node) = self.first_unprobed_node(resource).filter(|_| !planted(Planted::ProbedByOne)) {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
         }
-        self.check_room(key)?;
+        self.check_capacity(key)?;
         self.check_disks(key)?;
         if self.spec().is_some_and(|spec| self.has_diverged(spec, resource, &key.node)) {
-            return Err(Refusal::NotAllowed { why: format!("{key} may have writes that the primary lacks") });
+            return Err(Refusal::NotAllowed { reason: format!("{key} may have writes that the primary lacks") });
         }
-        self.check_facts(&assigned.after)?;
-        self.check_told(ActionKind::Start, key)?;
+        self.check_preconditions(&assigned.after)?;
+        self.check_notified(ActionKind::Start, key)?;
 
-        let after = assigned.after.iter().chain(&assigned.after_promote).map(|fact| fact.instance.clone()).collect();
+        let dependencies =
+            assigned.after.iter().chain(&assigned.after_promote).map(|fact| fact.instance.clone()).collect();
         let epoch = self.next_epoch();
         let claim = Claim {
             incarnation: incarnation.clone(),
@@ -75,128 +78,144 @@ impl State {
             granted_at: ctx.index,
             changed_at: ctx.index,
             since_ms: ctx.at_ms,
-            after,
-            found: false,
+            after: dependencies,
+            found_by_probe: false,
             failure: None,
         };
         self.claims.insert(key.clone(), claim);
         // `check_room` counted before the claim was inserted, and this counts afterwards. If they disagree, the claim
         // is taken back.
-        if let Some(limit) = self.exceeded(resource).filter(|_| !planted(Planted::GrantedPastLimit)) {
+        if let Some(limit) = self.exceeded_limit(resource).filter(|_| !planted(Planted::GrantedPastLimit)) {
             self.claims.remove(key);
-            self.alarm(ctx, format!("granting {key} would have broken a limit ({limit}); it was not granted"));
+            self.raise_alarm(ctx, format!("granting {key} would have broken a limit ({limit}); it was not granted"));
             return Err(Refusal::LimitReached { resource: resource.clone(), limit });
         }
-        ctx.event(EventKind::Claimed, Some(&key.node), Some(&key.instance), format!("{key} granted, epoch {epoch}"));
-        self.note_guest(ctx, key, false);
+        ctx.emit_event(
+            EventKind::Claimed,
+            Some(&key.node),
+            Some(&key.instance),
+            format!("{key} granted, epoch {epoch}"),
+        );
+        self.record_started_guest(ctx, key, false);
         Ok(())
     }
 
     /// Refuses resources that this version cannot run, and nodes where nothing may be started.
-    pub(super) fn check_place(&self, key: &ClaimKey, definition: &Definition) -> Result<(), Refusal> {
-        let bundle = self.spec().and_then(|spec| spec.unrun(&key.instance.resource, &definition.resource));
-        if let Some(what) = bundle.or_else(|| definition.resource.unrun()) {
-            return Err(Refusal::NotAllowed { why: format!("{what} can be planned, but this version cannot run it") });
+    pub(super) fn check_runnable(&self, key: &ClaimKey, definition: &InstanceDefinition) -> Result<(), Refusal> {
+        let unsupported_bundle = self.spec().and_then(|spec| spec.unrun(&key.instance.resource, &definition.resource));
+        if let Some(unsupported_feature) = unsupported_bundle.or_else(|| definition.resource.unsupported_feature()) {
+            return Err(Refusal::NotAllowed {
+                reason: format!("{unsupported_feature} can be planned, but this version cannot run it"),
+            });
         }
         if self.is_remote(&key.node) {
-            let why = format!("{} is a remote node, which can be planned, but this version cannot run it", key.node);
-            return Err(Refusal::NotAllowed { why });
+            let reason = format!("{} is a remote node, which can be planned, but this version cannot run it", key.node);
+            return Err(Refusal::NotAllowed { reason });
         }
         if self.is_disarmed(&key.node) {
-            let why = format!("the watchdog of {} is disarmed: nothing may be started there", key.node);
-            return Err(Refusal::NotAllowed { why });
+            let reason = format!("the watchdog of {} is disarmed: nothing may be started there", key.node);
+            return Err(Refusal::NotAllowed { reason });
         }
         Ok(())
     }
 
     /// Refuses a further claim if it would exceed a limit of the resource.
-    fn check_room(&self, key: &ClaimKey) -> Result<(), Refusal> {
+    fn check_capacity(&self, key: &ClaimKey) -> Result<(), Refusal> {
         let resource = &key.instance.resource;
         if planted(Planted::GrantedPastLimit) {
             return Ok(());
         }
-        if self.exceeded(resource).is_some() {
+        if self.exceeded_limit(resource).is_some() {
             return Err(Refusal::OverLimit { resource: resource.clone() });
         }
-        let Some(Limits { total, per_node, .. }) = self.limits(resource) else {
+        let Some(ClaimLimits { total, per_node, .. }) = self.limits(resource) else {
             return Err(Refusal::UnknownResource { resource: resource.clone() });
         };
-        let full = |limit: String| Err(Refusal::LimitReached { resource: resource.clone(), limit });
-        let (mut all, mut here) = (0, 0);
+        let limit_reached = |limit: String| Err(Refusal::LimitReached { resource: resource.clone(), limit });
+        let (mut total_claims, mut claims_on_node) = (0, 0);
         for (other, _) in self.claims_of(resource) {
             // A clone's copy number may have only one claim: a second one would run the same copy twice.
             if other.instance == key.instance {
-                return full(format!("{} is claimed by {}", key.instance, other.node));
+                return limit_reached(format!("{} is claimed by {}", key.instance, other.node));
             }
-            all += 1;
-            here += u32::from(other.node == key.node);
+            total_claims += 1;
+            claims_on_node += u32::from(other.node == key.node);
         }
-        if all + 1 > total {
-            return full(format!("{all} of at most {total}"));
+        if total_claims + 1 > total {
+            return limit_reached(format!("{total_claims} of at most {total}"));
         }
-        if here + 1 > per_node {
-            return full(format!("{here} on {} of at most {per_node}", key.node));
+        if claims_on_node + 1 > per_node {
+            return limit_reached(format!("{claims_on_node} on {} of at most {per_node}", key.node));
         }
         Ok(())
     }
 
     /// A renamed resource must wait until the claims under its old name are gone: both may use the same files or
     /// address.
-    fn check_not_renamed(&self, key: &ClaimKey, new: &Definition) -> Result<(), Refusal> {
-        let same = self.claims.iter().find(|(other, claim)| {
-            !self.current.contains_key(&other.instance.resource)
+    fn check_not_renamed(&self, key: &ClaimKey, new: &InstanceDefinition) -> Result<(), Refusal> {
+        let same_service_claim = self.claims.iter().find(|(other, claim)| {
+            !self.current_definitions.contains_key(&other.instance.resource)
                 && self.definitions.get(&claim.definition).is_some_and(|old| self.is_same_service(old, new))
         });
-        match same {
+        match same_service_claim {
             Some((old, _)) => Err(Refusal::NotAllowed {
-                why: format!("{} is the same service as {old}, which still has a claim", key.instance),
+                reason: format!("{} is the same service as {old}, which still has a claim", key.instance),
             }),
             None => Ok(()),
         }
     }
 
-    pub(super) fn check_facts(&self, facts: &[Fact]) -> Result<(), Refusal> {
-        match facts.iter().find(|fact| !self.holds(fact) && !planted(Planted::OrderIgnored)) {
+    pub(super) fn check_preconditions(&self, facts: &[Precondition]) -> Result<(), Refusal> {
+        match facts.iter().find(|fact| !self.is_satisfied(fact) && !planted(Planted::OrderIgnored)) {
             Some(fact) => {
-                let place = fact.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-                Err(Refusal::FactMissing { fact: format!("{} {:?}{place}", fact.instance, fact.phase) })
+                let node_suffix = fact.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+                Err(Refusal::FactMissing { fact: format!("{} {:?}{node_suffix}", fact.instance, fact.phase) })
             }
             None => Ok(()),
         }
     }
 
     /// Whether a fact is true in this state.
-    pub fn holds(&self, fact: &Fact) -> bool {
-        let mut claims = self
-            .claims_of(&fact.instance.resource)
-            .filter(|(key, _)| key.instance == fact.instance && fact.node.as_ref().is_none_or(|n| n == &key.node));
+    pub fn is_satisfied(&self, fact: &Precondition) -> bool {
+        let mut claims = self.claims_of(&fact.instance.resource).filter(|(key, _)| {
+            key.instance == fact.instance && fact.node.as_ref().is_none_or(|node| node == &key.node)
+        });
         match fact.phase {
-            FactPhase::Running => claims.any(|(_, claim)| claim.is_running()),
-            FactPhase::Promoted => {
-                claims.any(|(_, c)| c.role == Role::Promoted && c.phase == Phase::Running && c.failure.is_none())
-            }
-            FactPhase::Gone => claims.next().is_none(),
-            FactPhase::NotPromoted => claims.all(|(_, claim)| !claim.may_be_promoted()),
+            PreconditionPhase::Running => claims.any(|(_, claim)| claim.is_running()),
+            PreconditionPhase::Promoted => claims.any(|(_, claim)| {
+                claim.role == Role::Promoted && claim.phase == Phase::Running && claim.failure.is_none()
+            }),
+            PreconditionPhase::Gone => claims.next().is_none(),
+            PreconditionPhase::NotPromoted => claims.all(|(_, claim)| !claim.may_be_promoted()),
         }
     }
 
     /// Refuses to stop or demote a claim if the node decided that from an old state. `seen` is the entry that the node
     /// knew. The claim itself may have changed since then (a reload has begun), or a service that needs this one may
     /// have been granted or promoted.
-    pub(super) fn check_rested_on(&self, key: &ClaimKey, to: Phase, seen: LogIndex) -> Result<(), Refusal> {
-        if !matches!(to, Phase::Stopping | Phase::Demoting) {
+    pub(super) fn check_no_new_dependents(
+        &self,
+        key: &ClaimKey,
+        next_phase: Phase,
+        seen_index: LogIndex,
+    ) -> Result<(), Refusal> {
+        if !matches!(next_phase, Phase::Stopping | Phase::Demoting) {
             return Ok(());
         }
-        let rests = |(other, claim): (&ClaimKey, &Claim)| {
-            let granted = claim.granted_at > seen && claim.after.contains(&key.instance);
+        let is_new_dependent = |(other, claim): (&ClaimKey, &Claim)| {
+            let is_newly_granted = claim.granted_at > seen_index && claim.after.contains(&key.instance);
             let assigned = || self.assignment.get(&other.instance);
-            let promoted = claim.phase == Phase::Promoting && claim.changed_at > seen;
-            let after_promote =
-                || assigned().is_some_and(|a| a.to.after_promote.iter().any(|f| f.instance == key.instance));
-            other != key && (granted || (promoted && after_promote()))
+            let is_newly_promoting = claim.phase == Phase::Promoting && claim.changed_at > seen_index;
+            let is_needed_for_promotion = || {
+                assigned().is_some_and(|assignment_entry| {
+                    assignment_entry.to.after_promote.iter().any(|fact| fact.instance == key.instance)
+                })
+            };
+            other != key && (is_newly_granted || (is_newly_promoting && is_needed_for_promotion()))
         };
-        let changed = self.feature_level >= SECTIONS_LEVEL && self.claims.get(key).is_some_and(|c| c.changed_at > seen);
-        match changed || self.claims.iter().any(rests) {
+        let has_changed = self.feature_level >= SECTIONS_LEVEL
+            && self.claims.get(key).is_some_and(|claim| claim.changed_at > seen_index);
+        match has_changed || self.claims.iter().any(is_new_dependent) {
             true => Err(Refusal::StaleObservation),
             false => Ok(()),
         }
@@ -204,28 +223,28 @@ impl State {
 
     pub(super) fn apply_advance(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         key: &ClaimKey,
         epoch: Epoch,
         incarnation: &Incarnation,
-        to: Phase,
+        next_phase: Phase,
     ) -> Result<(), Refusal> {
-        if to == Phase::Reloading {
+        if next_phase == Phase::Reloading {
             self.check_owner(key, epoch, incarnation)?;
             self.begin_reload(key)?;
         }
         let claim = self.check_owner(key, epoch, incarnation)?;
-        let wrong = Err(Refusal::WrongPhase { key: key.clone() });
-        match to {
+        let wrong_phase = Err(Refusal::WrongPhase { key: key.clone() });
+        match next_phase {
             Phase::Stopping | Phase::Reloading => {}
             Phase::Demoting => {
                 if !claim.may_be_promoted() || claim.phase == Phase::Stopping {
-                    return wrong;
+                    return wrong_phase;
                 }
             }
             Phase::Promoting => {
                 if claim.phase != Phase::Running || claim.role != Role::Unpromoted || claim.failure.is_some() {
-                    return wrong;
+                    return wrong_phase;
                 }
                 self.check_online(&key.node, incarnation)?;
                 let Some(assigned) = self.assignment.get(&key.instance) else {
@@ -235,39 +254,44 @@ impl State {
                     return Err(Refusal::NotAssigned { key: key.clone() });
                 }
                 if !planted(Planted::PromotedPastLimit) {
-                    self.check_facts(&assigned.to.after_promote)?;
+                    self.check_preconditions(&assigned.to.after_promote)?;
                 }
-                if let Some(why) = self.spec().and_then(|spec| self.behind(spec, &key.instance.resource, &key.node)) {
-                    return Err(Refusal::NotAllowed { why: format!("{key} is not promoted: {why}") });
+                if let Some(reason) =
+                    self.spec().and_then(|spec| self.behind_reason(spec, &key.instance.resource, &key.node))
+                {
+                    return Err(Refusal::NotAllowed { reason: format!("{key} is not promoted: {reason}") });
                 }
-                self.check_told(ActionKind::Promote, key)?;
+                self.check_notified(ActionKind::Promote, key)?;
             }
             Phase::Starting | Phase::Running | Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated => {
-                return wrong;
+                return wrong_phase;
             }
         }
-        let before = claim.clone();
-        if before.phase.migrates() {
-            self.check_given_up(key, before.phase)?;
-            self.give_up_migration(key, before.phase);
+        let previous_claim = claim.clone();
+        if previous_claim.phase.is_migrating() {
+            self.check_source_done_sending(key, previous_claim.phase)?;
+            self.invalidate_migration_probes(key, previous_claim.phase);
         }
         let claim = self.claims.get_mut(key).expect("check_owner found it");
         // A promotion that failed, or whose result is unknown, may have worked. So the instance counts as promoted
         // until a demotion or a stop has succeeded.
-        if claim.phase == Phase::Promoting && to != Phase::Promoting {
+        if claim.phase == Phase::Promoting && next_phase != Phase::Promoting {
             claim.role = Role::Promoted;
         }
-        claim.phase = to;
+        claim.phase = next_phase;
         claim.changed_at = ctx.index;
         // The service is down from here on. `durations` measures the stop from this time.
-        if to == Phase::Stopping && before.phase != Phase::Stopping && self.feature_level >= reload::RELOAD_LEVEL {
+        if next_phase == Phase::Stopping
+            && previous_claim.phase != Phase::Stopping
+            && self.feature_level >= reload::RELOAD_LEVEL
+        {
             claim.since_ms = ctx.at_ms;
         }
-        if to == Phase::Promoting
-            && let Some(limit) = self.exceeded(&key.instance.resource)
+        if next_phase == Phase::Promoting
+            && let Some(limit) = self.exceeded_limit(&key.instance.resource)
             && !planted(Planted::PromotedPastLimit)
         {
-            self.claims.insert(key.clone(), before);
+            self.claims.insert(key.clone(), previous_claim);
             return Err(Refusal::LimitReached { resource: key.instance.resource.clone(), limit });
         }
         Ok(())
@@ -275,7 +299,7 @@ impl State {
 
     pub(super) fn apply_release(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         key: &ClaimKey,
         epoch: Epoch,
         incarnation: &Incarnation,
@@ -285,23 +309,23 @@ impl State {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
         let (claim, resource) = (claim.clone(), &key.instance.resource);
-        let identity = self.definitions.get(&claim.definition).map(|definition| Self::identity(definition));
-        self.keep_stop(resource, &claim, ctx.at_ms);
+        let identity = self.definitions.get(&claim.definition).map(|definition| Self::identity_digest(definition));
+        self.record_stop_duration(resource, &claim, ctx.at_ms);
         self.fenced_for_stop.remove(resource);
         self.claims.remove(key);
         if let Some(identity) = identity {
             let probe = Probe {
                 incarnation: incarnation.clone(),
                 identity,
-                reading: Reading::Stopped,
+                reading: MonitorResult::Stopped,
                 at: ctx.index,
                 text: Probe::RELEASED.into(),
             };
             self.probes.insert(probe_key(key), probe);
         }
-        self.forget_unreferenced();
+        self.prune_unreferenced();
         let text = format!("{} stopped on {}", key.instance, key.node);
-        ctx.event(EventKind::Stopped, Some(&key.node), Some(&key.instance), text);
+        ctx.emit_event(EventKind::Stopped, Some(&key.node), Some(&key.instance), text);
         Ok(())
     }
 
@@ -337,7 +361,7 @@ impl State {
         if state.incarnation != *incarnation {
             return Err(Refusal::StaleIncarnation { node: node.clone() });
         }
-        if state.burnt.contains(&incarnation.boot) {
+        if state.fenced_boots.contains(&incarnation.boot) {
             return Err(Refusal::BurntBoot { node: node.clone(), boot: incarnation.boot.clone() });
         }
         Ok(state)

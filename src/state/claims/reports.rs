@@ -8,30 +8,30 @@
 //! - a result is ignored if the operation began before the last change of the claim, or before the node joined;
 //! - a reading never ends a claim.
 
-use crate::apply::Ctx;
+use crate::apply::ApplyContext;
 use crate::{
-    Claim, ClaimKey, EventKind, Failure, FailureKind, OpRecord, OpReport, Phase, Probe, ProbeKey, ProbeReport, Refusal,
-    State,
+    Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, OpRecord, OpReport, Phase, Probe, ProbeKey, ProbeReport,
+    Refusal, State,
 };
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, Definition, ExecStatus, InstanceId, OnFail, OpName, Reading, Role};
+use hafen_model::{ActionKind, ExecStatus, InstanceDefinition, InstanceId, MonitorResult, OnFail, OpName, Role};
 
 /// The pause after a failed start, before the same node is tried again if no other node is left: 10 s, doubled after
 /// each further failure, at most 10 minutes. Pacemaker does not try again by itself in this case, and its users write
 /// scripts for that.
-const RETRY_FIRST_MS: u64 = 10_000;
-const RETRY_MOST_MS: u64 = 600_000;
+const MIN_RETRY_MS: u64 = 10_000;
+const MAX_RETRY_MS: u64 = 600_000;
 /// Output of agents is cut to this many characters in the log.
-const MAX_TEXT: usize = 240;
+const MAX_TEXT_CHARS: usize = 240;
 
 impl State {
-    pub(crate) fn apply_report(&mut self, ctx: &mut Ctx<'_>, report: &OpReport) -> Result<(), Refusal> {
+    pub(crate) fn apply_report(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) -> Result<(), Refusal> {
         let key = &report.key;
         let claim = self.check_owner(key, report.epoch, &report.incarnation)?;
         if report.began < claim.changed_at && !planted(Planted::KeyWithoutEpoch) {
             return Err(Refusal::StaleObservation);
         }
-        let expected = match report.action {
+        let is_expected = match report.action {
             ActionKind::Start => claim.phase == Phase::Starting,
             ActionKind::MigrateTo => claim.phase == Phase::MigratingTo && claim.failure.is_none(),
             ActionKind::MigrateFrom => claim.phase == Phase::MigratingFrom && claim.failure.is_none(),
@@ -42,19 +42,21 @@ impl State {
             ActionKind::Reload => claim.phase == Phase::Reloading,
             ActionKind::Notify => false,
         };
-        if !expected {
+        if !is_expected {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
-        let lost = report.action == ActionKind::MigrateTo && self.moves_to_old_copy(&key.instance.resource);
-        let (failed, was) = (failure_of(report, claim).or(lost.then_some(FailureKind::Failed)), claim.clone());
+        let has_stale_target =
+            report.action == ActionKind::MigrateTo && self.is_migrating_to_stale_disk(&key.instance.resource);
+        let (failure_kind, previous_claim) =
+            (failure_kind_of(report, claim).or(has_stale_target.then_some(FailureKind::Failed)), claim.clone());
         // A migration that could not be run is handled like one that failed (`migration`).
-        let moves = matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom);
-        if report.status == ExecStatus::NotRun && !moves && !planted(Planted::NotRunFails) {
-            self.take_unrun(ctx, report);
-            self.heed_moves(ctx, report, &was, failed);
+        let is_migration = matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom);
+        if report.status == ExecStatus::NotRun && !is_migration && !planted(Planted::NotRunFails) {
+            self.record_not_run(ctx, report);
+            self.update_migration(ctx, report, &previous_claim, failure_kind);
             return Ok(());
         }
-        if planted(Planted::ReleasedByMonitor) && failed == Some(FailureKind::Died) {
+        if planted(Planted::ReleasedByMonitor) && failure_kind == Some(FailureKind::Died) {
             self.claims.remove(key);
             return Ok(());
         }
@@ -63,31 +65,32 @@ impl State {
         record.last_status = report.status;
         record.at_ms = ctx.at_ms;
         record.duration_ms = report.duration_ms;
-        match failed {
-            None => self.succeed(ctx, report),
-            Some(kind) => self.fail(ctx, report, kind),
+        match failure_kind {
+            None => self.record_success(ctx, report),
+            Some(kind) => self.record_failure(ctx, report, kind),
         }
         // A promotion whose failure is ignored takes writes too.
-        let counts = failed.is_none() || report.action == ActionKind::Promote && self.runs_as_told(&key.instance);
-        if let Some(spec) = self.spec().filter(|_| counts).cloned() {
-            self.follow_role(&spec, key, report.action);
+        let counts_as_success =
+            failure_kind.is_none() || report.action == ActionKind::Promote && self.is_running_steadily(&key.instance);
+        if let Some(spec) = self.spec().filter(|_| counts_as_success).cloned() {
+            self.record_role_change(&spec, key, report.action);
         }
-        self.heed_moves(ctx, report, &was, failed);
+        self.update_migration(ctx, report, &previous_claim, failure_kind);
         Ok(())
     }
 
-    fn succeed(&mut self, ctx: &mut Ctx<'_>, report: &OpReport) {
-        self.keep_report(report);
+    fn record_success(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
+        self.record_action_duration(report);
         let key = &report.key;
         let Some(claim) = self.claims.get_mut(key) else { return };
         let (node, instance) = (Some(&key.node), Some(&key.instance));
-        let ms = report.duration_ms;
+        let duration_ms = report.duration_ms;
         match report.action {
             ActionKind::Start => {
                 claim.phase = Phase::Running;
                 claim.changed_at = ctx.index;
                 claim.since_ms = ctx.at_ms;
-                ctx.event(EventKind::Started, node, instance, format!("{key} started in {ms} ms"));
+                ctx.emit_event(EventKind::Started, node, instance, format!("{key} started in {duration_ms} ms"));
             }
             ActionKind::MigrateTo => {
                 claim.phase = Phase::Migrated;
@@ -97,30 +100,35 @@ impl State {
                 claim.phase = Phase::Running;
                 claim.changed_at = ctx.index;
                 claim.since_ms = ctx.at_ms;
-                ctx.event(EventKind::Started, node, instance, format!("{key} has arrived, running, in {ms} ms"));
-                self.settle_source(ctx, key);
+                ctx.emit_event(
+                    EventKind::Started,
+                    node,
+                    instance,
+                    format!("{key} has arrived, running, in {duration_ms} ms"),
+                );
+                self.stop_migration_source(ctx, key);
             }
             ActionKind::Promote => {
                 claim.phase = Phase::Running;
                 claim.role = Role::Promoted;
                 claim.changed_at = ctx.index;
                 claim.since_ms = ctx.at_ms;
-                ctx.event(EventKind::Promoted, node, instance, format!("{key} promoted in {ms} ms"));
+                ctx.emit_event(EventKind::Promoted, node, instance, format!("{key} promoted in {duration_ms} ms"));
             }
             ActionKind::Demote => {
                 claim.phase = Phase::Running;
                 claim.role = Role::Unpromoted;
                 claim.changed_at = ctx.index;
                 claim.since_ms = ctx.at_ms;
-                ctx.event(EventKind::Demoted, node, instance, format!("{key} demoted in {ms} ms"));
+                ctx.emit_event(EventKind::Demoted, node, instance, format!("{key} demoted in {duration_ms} ms"));
             }
             // The instance is promoted although the cluster did not promote it. The claim must say so, because the plan
             // has to know.
             ActionKind::Monitor | ActionKind::Probe => {
-                if report.reading == Some(Reading::RunningPromoted) && claim.role == Role::Unpromoted {
+                if report.reading == Some(MonitorResult::RunningPromoted) && claim.role == Role::Unpromoted {
                     claim.role = Role::Promoted;
                     claim.changed_at = ctx.index;
-                    ctx.event(EventKind::Found, node, instance, format!("{key} was found promoted"));
+                    ctx.emit_event(EventKind::Found, node, instance, format!("{key} was found promoted"));
                 }
             }
             // The claim pins the new definition only from here on. A stop during the reload would have used the old
@@ -130,8 +138,8 @@ impl State {
                 claim.phase = Phase::Running;
                 claim.definition = definition;
                 claim.changed_at = ctx.index;
-                ctx.event(EventKind::Reloaded, node, instance, format!("{key} reloaded in {ms} ms"));
-                self.forget_unreferenced();
+                ctx.emit_event(EventKind::Reloaded, node, instance, format!("{key} reloaded in {duration_ms} ms"));
+                self.prune_unreferenced();
             }
             ActionKind::Stop | ActionKind::Notify => {}
         }
@@ -139,11 +147,11 @@ impl State {
 
     /// An operation could not be run before its time-out. That says nothing about the service, so the claim returns to
     /// its earlier phase. This node or another one tries again.
-    fn take_unrun(&mut self, ctx: &mut Ctx<'_>, report: &OpReport) {
+    fn record_not_run(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
         let (key, now_ms) = (&report.key, self.now_ms);
-        let words = format!("{} of {key} {}: {}", report.action, words(FailureKind::NotRun), report.text);
-        let text: String = words.chars().take(MAX_TEXT).collect();
-        ctx.event(EventKind::Failed, Some(&key.node), Some(&key.instance), text.clone());
+        let message = format!("{} of {key} {}: {}", report.action, describe_failure(FailureKind::NotRun), report.text);
+        let text: String = message.chars().take(MAX_TEXT_CHARS).collect();
+        ctx.emit_event(EventKind::Failed, Some(&key.node), Some(&key.instance), text.clone());
         let record = self.history.entry(key.clone()).or_insert_with(|| OpRecord::new(report.action, report.status));
         (record.last_action, record.last_status) = (report.action, report.status);
         (record.at_ms, record.duration_ms) = (ctx.at_ms, report.duration_ms);
@@ -152,22 +160,25 @@ impl State {
         let Some(claim) = self.claims.get_mut(key) else { return };
         match report.action {
             ActionKind::Start => {
-                record.refuse_start(now_ms);
+                record.record_unrun_start(now_ms);
                 // An earlier daemon may have begun the start. Then the instance is stopped, as after any failed start.
                 if claim.granted_at == claim.changed_at {
                     self.claims.remove(key);
-                    self.forget_unreferenced();
+                    self.prune_unreferenced();
                     return;
                 }
-                claim.failure = Some(Failure::unrun(report.action, ctx.at_ms, text));
+                claim.failure = Some(ClaimFailure::not_run(report.action, ctx.at_ms, text));
             }
             ActionKind::Stop => {
                 // Do not fence a node for a service that still runs well. If the service had failed before, `onFail` of
                 // the stop decides.
-                let failed = claim.failure.as_ref().is_some_and(|failure| failure.kind != FailureKind::NotRun);
-                let on_fail = self.definitions.get(&claim.definition).map(|d| on_fail(d, report.action, claim.role));
-                let fence = failed && on_fail == Some(OnFail::Fence) && !claim.found;
-                claim.failure = Some(Failure { fence, ..Failure::unrun(report.action, ctx.at_ms, text) });
+                let had_failed = claim.failure.as_ref().is_some_and(|failure| failure.kind != FailureKind::NotRun);
+                let on_fail = self
+                    .definitions
+                    .get(&claim.definition)
+                    .map(|definition| on_fail_policy(definition, report.action, claim.role));
+                let fence = had_failed && on_fail == Some(OnFail::Fence) && !claim.found_by_probe;
+                claim.failure = Some(ClaimFailure { fence, ..ClaimFailure::not_run(report.action, ctx.at_ms, text) });
             }
             ActionKind::Promote | ActionKind::Demote => claim.phase = Phase::Running,
             ActionKind::Reload => {
@@ -185,27 +196,31 @@ impl State {
         }
     }
 
-    fn fail(&mut self, ctx: &mut Ctx<'_>, report: &OpReport, kind: FailureKind) {
+    fn record_failure(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport, kind: FailureKind) {
         let key = &report.key;
         let now_ms = self.now_ms;
         let Some(claim) = self.claims.get_mut(key) else { return };
         let definition = self.definitions.get(&claim.definition);
-        let on_fail = definition.map_or(OnFail::Restart, |definition| on_fail(definition, report.action, claim.role));
-        let text: String =
-            format!("{} of {key} {}: {}", report.action, words(kind), report.text).chars().take(MAX_TEXT).collect();
-        ctx.event(EventKind::Failed, Some(&key.node), Some(&key.instance), text.clone());
+        let on_fail =
+            definition.map_or(OnFail::Restart, |definition| on_fail_policy(definition, report.action, claim.role));
+        let text: String = format!("{} of {key} {}: {}", report.action, describe_failure(kind), report.text)
+            .chars()
+            .take(MAX_TEXT_CHARS)
+            .collect();
+        ctx.emit_event(EventKind::Failed, Some(&key.node), Some(&key.instance), text.clone());
 
         let record = self.history.entry(key.clone()).or_insert_with(|| OpRecord::new(report.action, report.status));
         record.fail_count = record.fail_count.saturating_add(1);
         record.last_failure_ms = now_ms;
         record.last_failure = text.clone();
         if matches!(report.action, ActionKind::Start | ActionKind::MigrateFrom) && on_fail != OnFail::Ignore {
-            record.ban_after_start(now_ms);
+            record.ban_after_failed_start(now_ms);
         }
-        let mut failure = Failure { action: report.action, kind, at_ms: ctx.at_ms, text, blocked: false, fence: false };
+        let mut failure =
+            ClaimFailure { action: report.action, kind, at_ms: ctx.at_ms, text, blocked: false, fence: false };
         if report.action == ActionKind::Stop {
             // A node is never fenced for an instance that was merely found running there.
-            failure.fence = on_fail == OnFail::Fence && !claim.found;
+            failure.fence = on_fail == OnFail::Fence && !claim.found_by_probe;
             failure.blocked = !failure.fence;
             claim.failure = Some(failure);
             claim.changed_at = ctx.index;
@@ -235,7 +250,7 @@ impl State {
             OnFail::Stop => record.stopped = true,
             OnFail::Demote => record.demoted = true,
             OnFail::Standby => record.standby = true,
-            OnFail::Fence => failure.fence = !claim.found,
+            OnFail::Fence => failure.fence = !claim.found_by_probe,
             OnFail::Move => record.moved = true,
         }
         claim.failure = Some(failure.clone());
@@ -245,33 +260,33 @@ impl State {
         }
     }
 
-    pub(crate) fn apply_probe(&mut self, ctx: &mut Ctx<'_>, report: &ProbeReport) -> Result<(), Refusal> {
+    pub(crate) fn apply_probe(&mut self, ctx: &mut ApplyContext<'_>, report: &ProbeReport) -> Result<(), Refusal> {
         let node = self.check_incarnation(&report.node, &report.incarnation)?;
         // A node repeats a report whose answer was lost. Refuse a report from before the node joined, from before the
         // service may have been moved by hand, and any from a boot whose disk went back in time.
-        let moved = self.asked_anew.get(&report.resource).is_some_and(|since| report.began < *since);
-        let condemned = self.condemned.get(&report.node).is_some_and(|node| node.boot == report.incarnation.boot);
-        if report.began < node.joined_at || moved || condemned {
+        let predates_reprobe = self.reprobe_since.get(&report.resource).is_some_and(|since| report.began < *since);
+        let is_condemned = self.condemned.get(&report.node).is_some_and(|node| node.boot == report.incarnation.boot);
+        if report.began < node.joined_at || predates_reprobe || is_condemned {
             return Err(Refusal::StaleObservation);
         }
         let Some((digest, definition)) = self.current_definition(&report.resource) else {
             return Err(Refusal::UnknownResource { resource: report.resource.clone() });
         };
-        if Self::identity(definition) != report.identity {
+        if Self::identity_digest(definition) != report.identity {
             return Err(Refusal::StaleObservation);
         }
-        let promotable = definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
-        let cloned = definition.clone.is_some();
+        let is_promotable = definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
+        let is_clone = definition.clone.is_some();
         if self.claims_of(&report.resource).any(|(key, _)| key.node == report.node) {
             return Err(Refusal::StaleObservation);
         }
         // The same service still has a claim on this node under its old name. The probe saw that instance.
-        let is_same = |(key, claim): (&ClaimKey, &Claim)| {
+        let is_renamed_service = |(key, claim): (&ClaimKey, &Claim)| {
             let pinned = self.definitions.get(&claim.definition);
-            !self.current.contains_key(&key.instance.resource)
+            !self.current_definitions.contains_key(&key.instance.resource)
                 && pinned.is_some_and(|pinned| self.is_same_service(pinned, definition))
         };
-        if !report.reading.proves_stopped() && self.claims_on(&report.node).any(is_same) {
+        if !report.reading.proves_stopped() && self.claims_on(&report.node).any(is_renamed_service) {
             return Err(Refusal::StaleObservation);
         }
         let key = ProbeKey { resource: report.resource.clone(), node: report.node.clone() };
@@ -285,24 +300,24 @@ impl State {
                 identity: report.identity,
                 reading: report.reading,
                 at: ctx.index,
-                text: report.text.chars().take(MAX_TEXT).collect(),
+                text: report.text.chars().take(MAX_TEXT_CHARS).collect(),
             },
         );
-        let (role, failed) = match report.reading {
-            Reading::Stopped | Reading::NotInstalled => return Ok(()),
-            Reading::Running if promotable => (Role::Unpromoted, false),
-            Reading::Running => (Role::Started, false),
-            Reading::RunningPromoted if promotable => (Role::Promoted, false),
-            Reading::RunningPromoted => (Role::Started, false),
-            Reading::FailedPromoted if promotable => (Role::Promoted, true),
-            Reading::Failed | Reading::Unknown if promotable => (Role::Unpromoted, true),
-            Reading::Failed | Reading::FailedPromoted | Reading::Unknown => (Role::Started, true),
+        let (role, has_failed) = match report.reading {
+            MonitorResult::Stopped | MonitorResult::NotInstalled => return Ok(()),
+            MonitorResult::Running if is_promotable => (Role::Unpromoted, false),
+            MonitorResult::Running => (Role::Started, false),
+            MonitorResult::RunningPromoted if is_promotable => (Role::Promoted, false),
+            MonitorResult::RunningPromoted => (Role::Started, false),
+            MonitorResult::FailedPromoted if is_promotable => (Role::Promoted, true),
+            MonitorResult::Failed | MonitorResult::Unknown if is_promotable => (Role::Unpromoted, true),
+            MonitorResult::Failed | MonitorResult::FailedPromoted | MonitorResult::Unknown => (Role::Started, true),
         };
-        let instance = self.free_number(report, cloned);
+        let instance = self.instance_for_found_service(report, is_clone);
         let key = ClaimKey { instance, node: report.node.clone() };
         let text = format!("{key} was found {:?} without a claim", report.reading);
-        ctx.event(EventKind::Found, Some(&key.node), Some(&key.instance), text.clone());
-        let failure = failed.then_some(Failure {
+        ctx.emit_event(EventKind::Found, Some(&key.node), Some(&key.instance), text.clone());
+        let failure = has_failed.then_some(ClaimFailure {
             action: ActionKind::Probe,
             kind: FailureKind::Failed,
             at_ms: ctx.at_ms,
@@ -320,55 +335,56 @@ impl State {
             changed_at: ctx.index,
             since_ms: ctx.at_ms,
             after: Vec::new(),
-            found: true,
+            found_by_probe: true,
             failure,
         };
         self.claims.insert(key.clone(), claim);
-        self.note_guest(ctx, &key, true);
-        self.note_taken_over(&report.resource, failed);
-        self.halt_if_several(ctx, &report.resource);
+        self.record_started_guest(ctx, &key, true);
+        self.record_taken_over(&report.resource, has_failed);
+        self.halt_if_multiple_active(ctx, &report.resource);
         Ok(())
     }
 
     /// The copy number for an instance of a clone that was found running: the number assigned to this node, or else the
     /// lowest number without a claim.
-    fn free_number(&self, report: &ProbeReport, cloned: bool) -> InstanceId {
-        if !cloned {
+    fn instance_for_found_service(&self, report: &ProbeReport, is_clone: bool) -> InstanceId {
+        if !is_clone {
             return InstanceId::plain(report.resource.clone());
         }
-        let taken = |instance: &InstanceId| self.claims_of(&report.resource).any(|(key, _)| &key.instance == instance);
-        let here = self.assignment.iter().find(|(instance, assignment)| {
-            instance.resource == report.resource && assignment.to.node == report.node && !taken(instance)
+        let is_claimed =
+            |instance: &InstanceId| self.claims_of(&report.resource).any(|(key, _)| &key.instance == instance);
+        let assigned_here = self.assignment.iter().find(|(instance, assignment)| {
+            instance.resource == report.resource && assignment.to.node == report.node && !is_claimed(instance)
         });
-        if let Some((instance, _)) = here {
+        if let Some((instance, _)) = assigned_here {
             return instance.clone();
         }
         let numbers = 0..=self.claims_of(&report.resource).count() as u32;
         numbers
             .map(|number| InstanceId::numbered(report.resource.clone(), number))
-            .find(|instance| !taken(instance))
+            .find(|instance| !is_claimed(instance))
             .expect("one number more than there are claims is free")
     }
 }
 
-impl Failure {
-    fn unrun(action: ActionKind, at_ms: u64, text: String) -> Self {
+impl ClaimFailure {
+    fn not_run(action: ActionKind, at_ms: u64, text: String) -> Self {
         Self { action, kind: FailureKind::NotRun, at_ms, text, blocked: false, fence: false }
     }
 }
 
 impl OpRecord {
     /// A start that could not be run here counts as a failed start, so that another node is tried.
-    fn refuse_start(&mut self, now_ms: u64) {
+    fn record_unrun_start(&mut self, now_ms: u64) {
         self.fail_count = self.fail_count.saturating_add(1);
-        self.ban_after_start(now_ms);
+        self.ban_after_failed_start(now_ms);
     }
 
     /// Bans the node for a while after a failed start.
-    fn ban_after_start(&mut self, now_ms: u64) {
+    fn ban_after_failed_start(&mut self, now_ms: u64) {
         self.start_failed = true;
-        let doubled = RETRY_FIRST_MS.saturating_mul(1 << self.fail_count.saturating_sub(1).min(10));
-        self.retry_ms = now_ms.saturating_add(doubled.min(RETRY_MOST_MS));
+        let backoff_ms = MIN_RETRY_MS.saturating_mul(1 << self.fail_count.saturating_sub(1).min(10));
+        self.retry_ms = now_ms.saturating_add(backoff_ms.min(MAX_RETRY_MS));
     }
 
     /// A record of which only the last operation is known.
@@ -392,8 +408,8 @@ impl OpRecord {
 }
 
 /// The kind of failure that a report shows. None: it shows success.
-fn failure_of(report: &OpReport, claim: &Claim) -> Option<FailureKind> {
-    let by_status = match report.status {
+fn failure_kind_of(report: &OpReport, claim: &Claim) -> Option<FailureKind> {
+    let status_failure = match report.status {
         ExecStatus::Exited(0) => None,
         ExecStatus::Exited(5) | ExecStatus::NotInstalled => Some(FailureKind::NotInstalled),
         ExecStatus::Exited(_) => Some(FailureKind::Failed),
@@ -405,14 +421,14 @@ fn failure_of(report: &OpReport, claim: &Claim) -> Option<FailureKind> {
     match report.action {
         ActionKind::Monitor | ActionKind::Probe => match report.reading? {
             // The claim says promoted, but the instance is not: somebody else demoted it.
-            Reading::Running if claim.role == Role::Promoted && claim.phase == Phase::Running => {
+            MonitorResult::Running if claim.role == Role::Promoted && claim.phase == Phase::Running => {
                 Some(FailureKind::Failed)
             }
-            Reading::Running | Reading::RunningPromoted => None,
-            Reading::Stopped => Some(FailureKind::Died),
-            Reading::NotInstalled => Some(FailureKind::NotInstalled),
-            Reading::Failed | Reading::FailedPromoted => Some(FailureKind::Failed),
-            Reading::Unknown => by_status.or(Some(FailureKind::Unknown)),
+            MonitorResult::Running | MonitorResult::RunningPromoted => None,
+            MonitorResult::Stopped => Some(FailureKind::Died),
+            MonitorResult::NotInstalled => Some(FailureKind::NotInstalled),
+            MonitorResult::Failed | MonitorResult::FailedPromoted => Some(FailureKind::Failed),
+            MonitorResult::Unknown => status_failure.or(Some(FailureKind::Unknown)),
         },
         ActionKind::Start
         | ActionKind::Stop
@@ -421,12 +437,12 @@ fn failure_of(report: &OpReport, claim: &Claim) -> Option<FailureKind> {
         | ActionKind::MigrateTo
         | ActionKind::MigrateFrom
         | ActionKind::Notify
-        | ActionKind::Reload => by_status,
+        | ActionKind::Reload => status_failure,
     }
 }
 
 /// What the manifest says about a failure of this action.
-fn on_fail(definition: &Definition, action: ActionKind, role: Role) -> OnFail {
+fn on_fail_policy(definition: &InstanceDefinition, action: ActionKind, role: Role) -> OnFail {
     let operation = definition.resource.operations.get(&op_name(action, role));
     operation.map_or(OnFail::Restart, |operation| operation.on_fail)
 }
@@ -447,7 +463,7 @@ fn op_name(action: ActionKind, role: Role) -> OpName {
     }
 }
 
-fn words(kind: FailureKind) -> &'static str {
+fn describe_failure(kind: FailureKind) -> &'static str {
     match kind {
         FailureKind::Died => "found it not running",
         FailureKind::Failed => "failed",

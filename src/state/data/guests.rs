@@ -1,9 +1,9 @@
 //! Guests: what each one was started with, and the rules that they add to claims, commits and maintenance.
 
-use crate::apply::Ctx;
-use crate::maintenance::{covers, is_unmanaged};
-use crate::{Claim, ClaimKey, Phase, Refusal, STRICT_LEVEL, Scope, State};
-use hafen_model::spec::guest::{Disk, Guest};
+use crate::apply::ApplyContext;
+use crate::maintenance::{is_unmanaged, scope_covers};
+use crate::{Claim, ClaimKey, OverrideScope, Phase, Refusal, STRICT_LEVEL, State};
+use hafen_model::spec::guest::{Guest, GuestDisk};
 use hafen_model::{DiskId, NodeId, ResourceId, Spec};
 use std::sync::Arc;
 
@@ -18,48 +18,49 @@ pub enum BusyDisk<'a> {
 
 impl State {
     /// A guest as it was started, or as it will be if it has no claim.
-    pub fn guest(&self, name: &ResourceId) -> Option<&Arc<Guest>> {
-        let started = self.started.get(name).filter(|_| self.claims_of(name).next().is_some());
+    pub fn effective_guest(&self, name: &ResourceId) -> Option<&Arc<Guest>> {
+        let started = self.started_guests.get(name).filter(|_| self.claims_of(name).next().is_some());
         started.or_else(|| self.spec()?.guests.all.get(name))
     }
 
     /// What a running guest gets from this spec only at its next start.
-    pub fn awaited(&self, spec: &Spec, name: &ResourceId) -> Option<String> {
+    pub fn pending_guest_changes(&self, spec: &Spec, name: &ResourceId) -> Option<String> {
         self.claims_of(name).next()?;
-        spec.guests.all.get(name)?.awaits(self.started.get(name)?)
+        spec.guests.all.get(name)?.pending_changes(self.started_guests.get(name)?)
     }
 
     pub fn claim_on<'a>(&'a self, resource: &'a ResourceId, node: &NodeId) -> Option<&'a Claim> {
         self.claims_of(resource).find(|(key, _)| key.node == *node).map(|(_, claim)| claim)
     }
 
-    pub fn is_moving(&self, resource: &ResourceId) -> bool {
-        self.claims_of(resource).any(|(_, claim)| claim.phase.migrates())
+    pub fn is_migrating(&self, resource: &ResourceId) -> bool {
+        self.claims_of(resource).any(|(_, claim)| claim.phase.is_migrating())
     }
 
     /// Whether the copy of one of a guest's disks is behind on this node.
-    fn is_behind(&self, name: &ResourceId, node: &NodeId) -> bool {
+    fn has_stale_disk_on(&self, name: &ResourceId, node: &NodeId) -> bool {
         let is_behind = |disk| self.disks.get(disk).is_some_and(|record| record.behind.contains_key(node));
-        self.guest(name).is_some_and(|guest| guest.pairs().any(is_behind))
+        self.effective_guest(name).is_some_and(|guest| guest.replicated_disks().any(is_behind))
     }
 
     /// Whether the target of a guest's move has missed writes, so that the guest must not go on there.
-    pub fn moves_to_old_copy(&self, name: &ResourceId) -> bool {
-        self.claims_of(name).any(|(key, claim)| claim.phase == Phase::MigratingFrom && self.is_behind(name, &key.node))
+    pub fn is_migrating_to_stale_disk(&self, name: &ResourceId) -> bool {
+        self.claims_of(name)
+            .any(|(key, claim)| claim.phase == Phase::MigratingFrom && self.has_stale_disk_on(name, &key.node))
     }
 
     /// Refuses a node that has no claim on a guest, or has the end of a move at which the guest stands still.
     pub(crate) fn check_writer(&self, guest: &ResourceId, node: &NodeId) -> Result<(), Refusal> {
-        let rank = |claim: &Claim| match claim.phase {
+        let write_priority = |claim: &Claim| match claim.phase {
             Phase::Migrated => 0,
             Phase::Stopping => 1,
             Phase::MigratingFrom => 2,
             _ => 3,
         };
-        let Some((key, own)) = self.claims_of(guest).find(|(key, _)| key.node == *node) else {
-            return Err(Refusal::NotAllowed { why: format!("{node} has no claim on {guest}") });
+        let Some((key, node_claim)) = self.claims_of(guest).find(|(key, _)| key.node == *node) else {
+            return Err(Refusal::NotAllowed { reason: format!("{node} has no claim on {guest}") });
         };
-        match self.claims_of(guest).any(|(_, other)| rank(other) > rank(own)) {
+        match self.claims_of(guest).any(|(_, other)| write_priority(other) > write_priority(node_claim)) {
             true => Err(Refusal::WrongPhase { key: key.clone() }),
             false => Ok(()),
         }
@@ -70,10 +71,10 @@ impl State {
         let name = &key.instance.resource;
         let Some(spec) = self.spec().filter(|spec| spec.guests.all.contains_key(name)) else { return Ok(()) };
         if let Some(busy) = self.busy_disk(spec, name) {
-            return Err(Refusal::NotAllowed { why: busy.to_string() });
+            return Err(Refusal::NotAllowed { reason: busy.to_string() });
         }
-        if self.is_behind(name, &key.node) {
-            return Err(Refusal::NotAllowed { why: format!("a copy of {name} on {} is behind", key.node) });
+        if self.has_stale_disk_on(name, &key.node) {
+            return Err(Refusal::NotAllowed { reason: format!("a copy of {name} on {} is behind", key.node) });
         }
         Ok(())
     }
@@ -81,85 +82,90 @@ impl State {
     /// Why a guest of this spec can start on no node before something else has let go of one of its disks.
     pub fn busy_disk<'a>(&'a self, spec: &'a Spec, name: &'a ResourceId) -> Option<BusyDisk<'a>> {
         let guest = spec.guests.all.get(name)?;
-        for (user, started) in &self.started {
-            let is_used = |(id, disk): (&DiskId, &Disk)| started.has_disk_at(&disk.place.source(id));
-            let shares = || {
+        for (user, started) in &self.started_guests {
+            let is_used = |(id, disk): (&DiskId, &GuestDisk)| started.has_disk_at(&disk.location.source_path(id));
+            let shares_disk = || {
                 started.shares_a_disk(guest) || self.feature_level >= STRICT_LEVEL && guest.disks.iter().any(is_used)
             };
-            if user != name && shares() && self.claims_of(user).next().is_some() {
+            if user != name && shares_disk() && self.claims_of(user).next().is_some() {
                 return Some(BusyDisk::InUse { user, guest: name });
             }
         }
-        let is_doomed = |disk: &&DiskId| self.disks.get(*disk).is_some_and(|record| !record.doomed.is_empty());
-        guest.disks.keys().find(is_doomed).map(BusyDisk::BeingDestroyed)
+        let is_being_destroyed =
+            |disk: &&DiskId| self.disks.get(*disk).is_some_and(|record| !record.destroy_pending_on.is_empty());
+        guest.disks.keys().find(is_being_destroyed).map(BusyDisk::BeingDestroyed)
     }
 
     /// Records the settings of a guest with a new claim. A guest that a probe `found` keeps its recorded settings.
-    pub(crate) fn note_guest(&mut self, ctx: &mut Ctx<'_>, key: &ClaimKey, found: bool) {
+    pub(crate) fn record_started_guest(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey, is_found_by_probe: bool) {
         let name = &key.instance.resource;
         let Some(guest) = self.spec().and_then(|spec| spec.guests.all.get(name)).cloned() else { return };
-        if !found {
+        if !is_found_by_probe {
             for disk in guest.disks.keys() {
                 self.disks.entry(disk.clone()).and_modify(|record| {
                     (record.guest, record.last_node) = (name.clone(), Some(key.node.clone()));
                 });
             }
-            self.started.remove(name);
+            self.started_guests.remove(name);
         }
-        self.started.entry(name.clone()).or_insert(guest);
+        self.started_guests.entry(name.clone()).or_insert(guest);
         let running: Vec<_> =
             self.claims_of(name).filter(|(_, claim)| claim.is_running()).map(|(key, _)| key).collect();
-        if let [one, other, ..] = running[..] {
-            let text = format!("{name} runs on {} and on {}; both may have written to its disks", one.node, other.node);
-            self.alarm(ctx, text);
+        if let [first, second, ..] = running[..] {
+            let text =
+                format!("{name} runs on {} and on {}; both may have written to its disks", first.node, second.node);
+            self.raise_alarm(ctx, text);
         }
     }
 
     /// Why a commit is refused: it would restart a guest, leave one standing in a move, or lose sight of a disk.
-    pub fn harm_to_guests(&self, next: &Spec) -> Option<String> {
-        let moved = |(id, disk): (&DiskId, &Disk)| {
-            let record = self.disks.get(id).filter(|record| record.place != disk.place)?;
-            let why = format!("the disk {id} lies {}, and a commit does not move it", record.place);
-            (record.is_settled() || self.is_in_use(id)).then(|| why + "; give a new disk another name")
+    pub fn guest_change_refusal(&self, next_spec: &Spec) -> Option<String> {
+        let moved_disk_refusal = |(id, disk): (&DiskId, &GuestDisk)| {
+            let record = self.disks.get(id).filter(|record| record.place != disk.location)?;
+            let reason = format!("the disk {id} lies {}, and a commit does not move it", record.place);
+            (record.holds_data() || self.is_disk_in_use(id)).then(|| reason + "; give a new disk another name")
         };
-        let mut guests = next.guests.all.keys().chain(self.started.keys());
-        let running =
-            guests.find_map(|name| self.claims_of(name).find_map(|(key, claim)| self.harm_to(key, claim, next)));
-        running.or_else(|| next.guests.all.values().flat_map(|guest| &guest.disks).find_map(moved))
+        let mut guests = next_spec.guests.all.keys().chain(self.started_guests.keys());
+        let running_refusal = guests.find_map(|name| {
+            self.claims_of(name).find_map(|(key, claim)| self.running_guest_refusal(key, claim, next_spec))
+        });
+        running_refusal
+            .or_else(|| next_spec.guests.all.values().flat_map(|guest| &guest.disks).find_map(moved_disk_refusal))
     }
 
-    fn harm_to(&self, key: &ClaimKey, claim: &Claim, next: &Spec) -> Option<String> {
+    fn running_guest_refusal(&self, key: &ClaimKey, claim: &Claim, next_spec: &Spec) -> Option<String> {
         let (name, node) = (&key.instance.resource, &key.node);
-        let (old, new) = (&self.definitions.get(&claim.definition)?.resource, next.resources.get(name)?);
-        let is_elsewhere = |(_, disk): &(&DiskId, &Disk)| !disk.place.is_reached_by(node);
+        let (old, new) = (&self.definitions.get(&claim.definition)?.resource, next_spec.resources.get(name)?);
+        let is_unreachable = |(_, disk): &(&DiskId, &GuestDisk)| !disk.location.is_accessible_from(node);
         if old.agent != new.agent {
             let steps = "push it with `managed: false`, push without it (`-o abandon`), then push the new document";
             Some(format!("{name} runs with `{}`, and would be restarted; {steps}", old.agent))
-        } else if let Some(uuid) = old.params.get("uuid").filter(|_| !old.is_told_the_same(new)) {
+        } else if let Some(uuid) = old.params.get("uuid").filter(|_| !old.has_same_agent_and_params(new)) {
             Some(format!("{name} runs with another UUID; write `uuid: {uuid}`, or stop it first"))
-        } else if claim.phase.migrates() && is_unmanaged(next, name) {
+        } else if claim.phase.is_migrating() && is_unmanaged(next_spec, name) {
             Some(format!("{name} is moving; push again when it has arrived"))
         } else {
-            let (id, disk) = next.guests.all.get(name)?.disks.iter().find(is_elsewhere)?;
-            Some(format!("{name} runs on {node}, and its disk {id} would lie {}; move or stop it first", disk.place))
+            let (id, disk) = next_spec.guests.all.get(name)?.disks.iter().find(is_unreachable)?;
+            Some(format!("{name} runs on {node}, and its disk {id} would lie {}; move or stop it first", disk.location))
         }
     }
 
     /// Whether the disks with which a guest runs let it move live between these nodes.
-    pub fn lets_move(&self, name: &ResourceId, from: &NodeId, to: &NodeId) -> bool {
-        let reaches = |guest: &Arc<Guest>| guest.disks.values().all(|disk| disk.place.is_reached_by(to));
-        self.guest(name).is_none_or(reaches) && !self.is_behind(name, from)
+    pub fn disks_allow_migration(&self, name: &ResourceId, from: &NodeId, to: &NodeId) -> bool {
+        let reaches_all_disks =
+            |guest: &Arc<Guest>| guest.disks.values().all(|disk| disk.location.is_accessible_from(to));
+        self.effective_guest(name).is_none_or(reaches_all_disks) && !self.has_stale_disk_on(name, from)
     }
 
     /// Refuses a maintenance that would leave a guest standing still in the middle of its move.
-    pub(crate) fn check_no_guest_moves(&self, scope: &Scope) -> Result<(), Refusal> {
+    pub(crate) fn check_no_guest_migrating(&self, scope: &OverrideScope) -> Result<(), Refusal> {
         let Some(spec) = self.spec() else { return Ok(()) };
-        let mut claims = self.started.keys().flat_map(|name| self.claims_of(name));
-        match claims
-            .find(|(key, claim)| claim.phase.migrates() && covers(spec, scope, &key.instance.resource, &key.node))
-        {
+        let mut claims = self.started_guests.keys().flat_map(|name| self.claims_of(name));
+        match claims.find(|(key, claim)| {
+            claim.phase.is_migrating() && scope_covers(spec, scope, &key.instance.resource, &key.node)
+        }) {
             Some((key, _)) => {
-                Err(Refusal::NotAllowed { why: format!("{} is moving; `hafen wait`, then try again", key.instance) })
+                Err(Refusal::NotAllowed { reason: format!("{} is moving; `hafen wait`, then try again", key.instance) })
             }
             None => Ok(()),
         }

@@ -1,7 +1,7 @@
 //! Replicated data after the newest of it is lost or unknown: `hafen promote --accept-loss`, `hafen rejoin`, and what
 //! `hafen recover` leaves of the records. Only an operator decides to lose writes.
 
-use crate::apply::Ctx;
+use crate::apply::ApplyContext;
 use crate::{EventKind, Refusal, STRICT_LEVEL, State};
 use hafen_model::{InstanceId, NodeId, ResourceId, Role, Spec};
 use std::sync::Arc;
@@ -10,79 +10,80 @@ impl State {
     /// Makes the replica on this node the primary, although it may lack writes.
     pub(crate) fn apply_accept_loss(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         resource: &ResourceId,
         node: &NodeId,
-        by: &str,
+        actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
         let spec = self.check_replicated(resource, node)?;
         // A command whose answer was lost must not be applied twice.
-        if self.behind(&spec, resource, node).is_none() {
+        if self.behind_reason(&spec, resource, node).is_none() {
             return Err(Refusal::NothingToDo);
         }
         if let Some((key, _)) = self.claims_of(resource).find(|(_, claim)| claim.may_be_promoted()) {
-            let why = format!("{resource} may still be the primary on {}, and take writes there", key.node);
-            return Err(Refusal::NotAllowed { why });
+            let message = format!("{resource} may still be the primary on {}, and take writes there", key.node);
+            return Err(Refusal::NotAllowed { reason: message });
         }
-        self.begin_primary(&spec, resource, node);
+        self.record_promotion(&spec, resource, node);
         let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-        let text = format!("{by} accepts the loss of the writes of {resource} that {node} does not have{reason}");
-        ctx.event(EventKind::InSync, Some(node), Some(&InstanceId::plain(resource.clone())), text);
+        let text = format!("{actor} accepts the loss of the writes of {resource} that {node} does not have{reason}");
+        ctx.emit_event(EventKind::InSync, Some(node), Some(&InstanceId::plain(resource.clone())), text);
         Ok(())
     }
 
     /// Lets a replica that has diverged start again. Its `rejoin` drops the writes that only it has.
     pub(crate) fn apply_allow_rejoin(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         resource: &ResourceId,
         node: &NodeId,
-        by: &str,
+        actor: &str,
     ) -> Result<(), Refusal> {
         self.check_replicated(resource, node)?;
         if !self.primaries.get_mut(resource).is_some_and(|primary| primary.diverged.remove(node)) {
             return Err(Refusal::NothingToDo);
         }
-        let text = format!("{by} lets {resource} on {node} rejoin, and gives up the writes that only {node} has");
-        ctx.event(EventKind::InSync, Some(node), Some(&InstanceId::plain(resource.clone())), text);
+        let text = format!("{actor} lets {resource} on {node} rejoin, and gives up the writes that only {node} has");
+        ctx.emit_event(EventKind::InSync, Some(node), Some(&InstanceId::plain(resource.clone())), text);
         Ok(())
     }
 
     /// Refuses anything but an eligible node of a resource with `promoteIf`. Returns the target.
     fn check_replicated(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
         if self.feature_level < STRICT_LEVEL {
-            return Err(Refusal::NotAllowed { why: "this needs this version of hafen on every node".into() });
+            return Err(Refusal::NotAllowed { reason: "this needs this version of hafen on every node".into() });
         }
         let Some(spec) = self.spec().filter(|spec| spec.files.has_promote_if(resource)) else {
-            return Err(Refusal::NotAllowed { why: format!("{resource} has no `promoteIf`") });
+            return Err(Refusal::NotAllowed { reason: format!("{resource} has no `promoteIf`") });
         };
-        if !spec.files.of(resource).is_some_and(|set| set.homes.contains_key(node)) {
-            return Err(Refusal::NotAllowed { why: format!("the manifests do not let {resource} run on {node}") });
+        if !spec.files.of_resource(resource).is_some_and(|file_set| file_set.eligible_nodes.contains_key(node)) {
+            return Err(Refusal::NotAllowed { reason: format!("the manifests do not let {resource} run on {node}") });
         }
         Ok(Arc::clone(spec))
     }
 
     /// The log of a node that goes on alone may be old, so it proves nothing about data that others could change.
-    pub(crate) fn distrust_replicas_after_recover(&mut self, ctx: &Ctx<'_>, me: &NodeId) {
+    pub(crate) fn distrust_replicas_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
         if self.feature_level < STRICT_LEVEL {
             return;
         }
         let resources: Vec<ResourceId> = self.primaries.keys().cloned().collect();
         for resource in resources {
-            let is_promoted = self.claim_on(&resource, me).is_some_and(|claim| claim.role == Role::Promoted);
-            let is_still_primary = is_promoted && self.has_kept_its_claims(me);
+            let is_promoted =
+                self.claim_on(&resource, surviving_node).is_some_and(|claim| claim.role == Role::Promoted);
+            let is_still_primary = is_promoted && self.are_claims_still_valid(surviving_node);
             let Some(primary) = self.primaries.get_mut(&resource) else { continue };
-            let node = primary.node.take_if(|node| is_still_primary && node == me);
+            let node = primary.node.take_if(|node| is_still_primary && node == surviving_node);
             primary.distrust();
             primary.node = node;
         }
-        self.distrust_pairs_after_recover(ctx, me);
+        self.distrust_pairs_after_recover(ctx, surviving_node);
     }
 
     /// Whether the claims that this log shows for a node cannot have ended in entries that the log lacks. Fencing would
     /// have ended the boot, and the daemon applies that before it recovers. A lease ends without a reboot.
-    pub(crate) fn has_kept_its_claims(&self, me: &NodeId) -> bool {
-        !self.is_leased(me) && self.spec().is_none_or(|spec| spec.cluster.fencing.assume_off.is_none())
+    pub(crate) fn are_claims_still_valid(&self, surviving_node: &NodeId) -> bool {
+        !self.is_leased(surviving_node) && self.spec().is_none_or(|spec| spec.cluster.fencing.assume_off.is_none())
     }
 }

@@ -9,10 +9,12 @@
 //! `promoteIf` also fails when the primary has just died, which is when the last yes is needed. So a no is only a doubt
 //! at first. It counts when a later monitor shows that the primary still serves.
 
-use crate::apply::Ctx;
+use crate::apply::ApplyContext;
 use crate::{Claim, ClaimKey, EventKind, OpReport, Phase, Refusal, STRICT_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, Digest, FileSet, LogIndex, NodeId, OpName, Operation, Resource, ResourceId, Role, Spec};
+use hafen_model::{
+    ActionKind, Digest, FileSet, LogIndex, NodeId, OpName, OperationSettings, Resource, ResourceId, Role, Spec,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +25,7 @@ const MIN_ANSWER_TIME: Duration = Duration::from_secs(5);
 /// The last promotion of a resource, and how the other replicas stand to it. It outlives boots.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Primary {
+pub struct PrimaryRecord {
     /// None: that machine's disk is gone, or the cluster cannot know which node was promoted last.
     pub node: Option<NodeId>,
     pub since: LogIndex,
@@ -50,7 +52,7 @@ pub struct Primary {
     pub left_git: bool,
 }
 
-impl Primary {
+impl PrimaryRecord {
     /// Whether the node is known to have all writes.
     pub fn is_current(&self, node: &NodeId) -> bool {
         self.node.as_ref() == Some(node) || self.in_sync.contains(node)
@@ -58,11 +60,14 @@ impl Primary {
 
     /// The replicas that are in sync although they were doubted, with the entry of each doubt.
     fn open_doubts(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
-        self.doubted_at.iter().filter(|(node, _)| self.in_sync.contains(*node)).map(|(node, at)| (node, *at))
+        self.doubted_at
+            .iter()
+            .filter(|(node, _)| self.in_sync.contains(*node))
+            .map(|(node, doubted_at)| (node, *doubted_at))
     }
 
     pub(crate) fn forget(&mut self, node: &NodeId) {
-        self.node.take_if(|own| own == node);
+        self.node.take_if(|primary_node| primary_node == node);
         self.in_sync.remove(node);
         self.joined.remove(node);
         self.current_until_ms.remove(node);
@@ -77,7 +82,7 @@ impl Primary {
 
 /// The timing of the `promoteIf` of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SyncCheck {
+pub struct SyncCheckTiming {
     /// The pause after a yes.
     pub interval: Duration,
     /// Without an answer after this time, the command counts as a no.
@@ -86,13 +91,13 @@ pub struct SyncCheck {
     pub timeout: Duration,
 }
 
-impl SyncCheck {
-    pub fn of(resource: &Resource) -> Self {
+impl SyncCheckTiming {
+    pub fn for_resource(resource: &Resource) -> Self {
         let monitor = resource.operations.get(&OpName::Monitor);
-        let timeout = monitor.map_or(Operation::TIMEOUT, |monitor| monitor.timeout);
+        let timeout = monitor.map_or(OperationSettings::DEFAULT_TIMEOUT, |monitor| monitor.timeout);
         let interval = match monitor {
             Some(monitor) if !monitor.interval.is_zero() => monitor.interval,
-            Some(_) | None => Operation::INTERVAL,
+            Some(_) | None => OperationSettings::DEFAULT_INTERVAL,
         };
         Self { interval, overdue: interval.max(MIN_ANSWER_TIME).min(timeout), timeout }
     }
@@ -105,8 +110,8 @@ impl SyncCheck {
 
 impl State {
     /// Whether `rejoin` must run before the replica on this node starts.
-    pub fn owes_rejoin(&self, set: &FileSet, resource: &ResourceId, node: &NodeId) -> bool {
-        set.rejoin.is_some() && self.primaries.get(resource).is_some_and(|primary| !primary.joined.contains(node))
+    pub fn needs_rejoin(&self, file_set: &FileSet, resource: &ResourceId, node: &NodeId) -> bool {
+        file_set.rejoin.is_some() && self.primaries.get(resource).is_some_and(|primary| !primary.joined.contains(node))
     }
 
     /// Whether the replica on this node must stay stopped, because it may have writes that the primary lacks.
@@ -116,27 +121,28 @@ impl State {
     }
 
     /// Why the replica on this node may lack data, so that it must not be promoted.
-    pub fn behind(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> Option<&'static str> {
-        let (primary, set) = (self.primaries.get(resource)?, spec.files.of(resource)?);
+    pub fn behind_reason(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> Option<&'static str> {
+        let (primary, file_set) = (self.primaries.get(resource)?, spec.files.of_resource(resource)?);
         if self.has_diverged(spec, resource, node) {
             return Some("it has diverged: another replica was promoted without all of its writes");
         }
-        if self.owes_rejoin(set, resource, node) {
+        if self.needs_rejoin(file_set, resource, node) {
             return Some("it is behind: its `rejoin` has not run since another copy was promoted");
         }
-        set.promote_if.as_ref()?;
+        file_set.promote_if.as_ref()?;
         if primary.node.is_none() && primary.in_sync.is_empty() {
             return Some("it may be behind: the cluster does not know which node has the newest data");
         }
         if !primary.is_current(node) {
             return Some("it is behind: its `promoteIf` has not said that it has caught up");
         }
-        let is_doubted = primary.open_doubts().any(|(doubted, _)| doubted == node);
-        (is_doubted && self.serving(resource).is_some()).then_some("it may be behind: its `promoteIf` has just said no")
+        let is_doubted = primary.open_doubts().any(|(doubted_node, _)| doubted_node == node);
+        (is_doubted && self.serving_primary(resource).is_some())
+            .then_some("it may be behind: its `promoteIf` has just said no")
     }
 
     /// A promoted replica that is well, as far as the log knows.
-    pub fn serving<'a>(&'a self, resource: &'a ResourceId) -> Option<(&'a ClaimKey, &'a Claim)> {
+    pub fn serving_primary<'a>(&'a self, resource: &'a ResourceId) -> Option<(&'a ClaimKey, &'a Claim)> {
         self.claims_of(resource).find(|(key, claim)| {
             self.is_online(&key.node)
                 && claim.role == Role::Promoted
@@ -148,21 +154,21 @@ impl State {
     /// The oldest doubt about a replica that a monitor under this claim would settle.
     pub fn unsettled_doubt(&self, key: &ClaimKey) -> Option<LogIndex> {
         let resource = &key.instance.resource;
-        let oldest = self.primaries.get(resource)?.open_doubts().map(|(_, at)| at).min()?;
-        self.serving(resource).filter(|(serving, _)| *serving == key).map(|_| oldest)
+        let oldest = self.primaries.get(resource)?.open_doubts().map(|(_, doubted_at)| doubted_at).min()?;
+        self.serving_primary(resource).filter(|(serving_key, _)| *serving_key == key).map(|_| oldest)
     }
 
     /// Notes an action that has succeeded.
-    pub fn follow_role(&mut self, spec: &Spec, key: &ClaimKey, action: ActionKind) {
+    pub fn record_role_change(&mut self, spec: &Spec, key: &ClaimKey, action: ActionKind) {
         let (resource, node) = (&key.instance.resource, &key.node);
         if !self.tracks_primary(spec, resource) {
             return;
         }
-        let granted = self.claims.get(key).map(|claim| claim.granted_at);
+        let granted_at = self.claims.get(key).map(|claim| claim.granted_at);
         match (action, self.primaries.get_mut(resource)) {
-            (ActionKind::Promote, _) => self.begin_primary(spec, resource, node),
+            (ActionKind::Promote, _) => self.record_promotion(spec, resource, node),
             (ActionKind::Demote, Some(primary)) => primary.demoted |= primary.node.as_ref() == Some(node),
-            (ActionKind::Start, Some(primary)) if granted >= Some(primary.since) => {
+            (ActionKind::Start, Some(primary)) if granted_at >= Some(primary.since) => {
                 primary.joined.insert(node.clone());
                 primary.diverged.remove(node);
             }
@@ -172,17 +178,18 @@ impl State {
 
     /// A record is kept up even while the resource has no set, because a later commit may rely on it again.
     fn tracks_primary(&self, spec: &Spec, resource: &ResourceId) -> bool {
-        spec.files.of(resource).is_some_and(|set| set.promotable)
+        spec.files.of_resource(resource).is_some_and(|file_set| file_set.promotable)
             || (self.feature_level >= STRICT_LEVEL && self.primaries.contains_key(resource))
     }
 
-    pub(crate) fn begin_primary(&mut self, spec: &Spec, resource: &ResourceId, node: &NodeId) {
+    pub(crate) fn record_promotion(&mut self, spec: &Spec, resource: &ResourceId, node: &NodeId) {
         let old = self.primaries.remove(resource);
-        let mut new = Primary { node: Some(node.clone()), since: self.index, ..Primary::default() };
+        let mut new = PrimaryRecord { node: Some(node.clone()), since: self.index, ..PrimaryRecord::default() };
         for (key, claim) in self.claims_of(resource).filter(|(_, claim)| claim.failure.is_none()) {
-            let follows =
-                |old: &Primary| old.joined.contains(&key.node) && (old.demoted || old.node.as_ref() != Some(&key.node));
-            if claim.role == Role::Promoted || old.as_ref().is_none_or(follows) {
+            let was_following = |old: &PrimaryRecord| {
+                old.joined.contains(&key.node) && (old.demoted || old.node.as_ref() != Some(&key.node))
+            };
+            if claim.role == Role::Promoted || old.as_ref().is_none_or(was_following) {
                 new.joined.insert(key.node.clone());
             }
             if claim.role == Role::Promoted && key.node != *node {
@@ -191,33 +198,33 @@ impl State {
         }
         new.joined.insert(node.clone());
         if self.feature_level >= STRICT_LEVEL {
-            new.definition = self.current.get(resource).copied();
+            new.definition = self.current_definitions.get(resource).copied();
             if let Some(old) = old {
-                inherit(&mut new, old, spec, resource);
+                inherit_primary_record(&mut new, old, spec, resource);
             }
         }
         self.primaries.insert(resource.clone(), new);
     }
 
     /// Notes a promotion that hafen did not make: by hand in a maintenance, or before the resource had a set.
-    pub(crate) fn find_primary(&mut self, resource: &ResourceId) {
+    pub(crate) fn detect_primary(&mut self, resource: &ResourceId) {
         let Some(spec) = self.spec().filter(|spec| self.tracks_primary(spec, resource)).cloned() else { return };
-        let Some((key, claim)) = self.serving(resource) else { return };
+        let Some((key, claim)) = self.serving_primary(resource) else { return };
         let node = key.node.clone();
-        let Some(old) = self.primaries.get(resource) else { return self.begin_primary(&spec, resource, &node) };
+        let Some(old) = self.primaries.get(resource) else { return self.record_promotion(&spec, resource, &node) };
         // A primary that somebody stopped or demoted in a maintenance keeps its claim, with a failure.
-        let alone = self
+        let is_sole_primary = self
             .claims_of(resource)
             .all(|(key, claim)| key.node == node || claim.role != Role::Promoted || claim.failure.is_some());
-        if !alone || old.node.as_ref() == Some(&node) {
+        if !is_sole_primary || old.node.as_ref() == Some(&node) {
             return;
         }
         // Such a replica takes writes already, and nothing says that another one should.
-        let is_unknown = claim.found && (old.left_git || (old.node.is_none() && old.in_sync.is_empty()));
-        let is_chosen = self.feature_level >= STRICT_LEVEL && (is_unknown || self.is_hands_off(resource, &node));
+        let is_unknown = claim.found_by_probe && (old.left_git || (old.node.is_none() && old.in_sync.is_empty()));
+        let is_chosen = self.feature_level >= STRICT_LEVEL && (is_unknown || self.is_unmanaged_on(resource, &node));
         let in_sync = old.in_sync.contains(&node) && old.joined.contains(&node);
-        if is_chosen || in_sync || self.behind(&spec, resource, &node).is_none() {
-            self.begin_primary(&spec, resource, &node);
+        if is_chosen || in_sync || self.behind_reason(&spec, resource, &node).is_none() {
+            self.record_promotion(&spec, resource, &node);
         }
     }
 
@@ -225,43 +232,48 @@ impl State {
     /// primary is lost.
     pub(crate) fn apply_in_sync(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         resource: &ResourceId,
         node: &NodeId,
         began: LogIndex,
-        is: bool,
+        is_in_sync: bool,
     ) -> Result<(), Refusal> {
-        let served = self.serving(resource).is_some_and(|(_, claim)| claim.changed_at <= began);
-        let copy = self.claim_on(resource, node);
-        let same = copy.map_or(!is, |claim| claim.changed_at <= began && claim.role != Role::Promoted);
+        let has_served_since = self.serving_primary(resource).is_some_and(|(_, claim)| claim.changed_at <= began);
+        let replica_claim = self.claim_on(resource, node);
+        let is_unchanged =
+            replica_claim.map_or(!is_in_sync, |claim| claim.changed_at <= began && claim.role != Role::Promoted);
         let is_strict = self.feature_level >= STRICT_LEVEL;
-        let is_kept_up = self.spec().is_some_and(|spec| spec.files.has_promote_if(resource));
-        let answered_ms = self.last_yes_ms(resource, self.present_ms(ctx));
-        let primary = self.primaries.get_mut(resource).filter(|_| served && same).ok_or(Refusal::StaleObservation)?;
-        if is_strict && !is {
+        let has_promote_if = self.spec().is_some_and(|spec| spec.files.has_promote_if(resource));
+        let answered_ms = self.earliest_sync_answer_ms(resource, self.proposal_time_ms(ctx));
+        let primary = self
+            .primaries
+            .get_mut(resource)
+            .filter(|_| has_served_since && is_unchanged)
+            .ok_or(Refusal::StaleObservation)?;
+        if is_strict && !is_in_sync {
             if !planted(Planted::DoubtIgnored) {
                 primary.doubted_at.entry(node.clone()).or_insert(ctx.index);
             }
             return Ok(());
         }
         if is_strict {
-            if !is_kept_up || primary.doubted_at.get(node).is_some_and(|doubted| began < *doubted) {
+            if !has_promote_if || primary.doubted_at.get(node).is_some_and(|doubted_at| began < *doubted_at) {
                 return Err(Refusal::StaleObservation);
             }
             primary.doubted_at.remove(node);
             primary.current_until_ms.insert(node.clone(), answered_ms);
         }
-        if !is {
-            end_in_sync(ctx, primary, resource, node);
+        if !is_in_sync {
+            mark_out_of_sync(ctx, primary, resource, node);
         } else if primary.in_sync.insert(node.clone()) {
             let text = format!("{resource} on {node} has caught up, and may be promoted");
-            ctx.event(EventKind::InSync, Some(node), None, text);
+            ctx.emit_event(EventKind::InSync, Some(node), None, text);
         }
         Ok(())
     }
 
     /// Lets the doubts count that a report shows not to come from the primary's death.
-    pub(crate) fn settle_doubts(&mut self, ctx: &mut Ctx<'_>, report: &OpReport) {
+    pub(crate) fn settle_doubts(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
         let resource = &report.key.instance.resource;
         let was_alive = match report.action {
             ActionKind::Monitor => self.unsettled_doubt(&report.key).is_some(),
@@ -269,36 +281,36 @@ impl State {
             _ => false,
         };
         let Some(primary) = self.primaries.get_mut(resource).filter(|_| was_alive) else { return };
-        let older = primary.open_doubts().filter(|(_, at)| *at <= report.began);
-        let older: Vec<NodeId> = older.map(|(node, _)| node.clone()).collect();
-        for node in &older {
-            end_in_sync(ctx, primary, resource, node);
+        let confirmed_doubts = primary.open_doubts().filter(|(_, doubted_at)| *doubted_at <= report.began);
+        let confirmed_doubts: Vec<NodeId> = confirmed_doubts.map(|(node, _)| node.clone()).collect();
+        for node in &confirmed_doubts {
+            mark_out_of_sync(ctx, primary, resource, node);
         }
     }
 
     /// Takes replicas out of sync that cannot be asked while their primary serves. Called after every accepted command.
-    pub(crate) fn expire_in_sync(&mut self, ctx: &mut Ctx<'_>) {
+    pub(crate) fn expire_in_sync(&mut self, ctx: &mut ApplyContext<'_>) {
         if self.feature_level < STRICT_LEVEL {
             return;
         }
-        let mut doubted = Vec::new();
+        let mut doubted_replicas = Vec::new();
         for (resource, primary) in &self.primaries {
             let is_unwatched = self.has_unwatched_primary(resource);
-            let serves = is_unwatched || self.serving(resource).is_some();
-            let claimed = self.claims_of(resource).map(|(key, _)| &key.node);
-            for node in claimed.chain(&primary.in_sync).filter(|node| primary.node.as_ref() != Some(*node)) {
+            let primary_serves = is_unwatched || self.serving_primary(resource).is_some();
+            let claimed_nodes = self.claims_of(resource).map(|(key, _)| &key.node);
+            for node in claimed_nodes.chain(&primary.in_sync).filter(|node| primary.node.as_ref() != Some(*node)) {
                 let is_silent = !self.is_online(node) && !planted(Planted::SuspectStaysInSync);
-                let runs = self.claim_on(resource, node).is_some_and(Claim::is_running);
-                if is_silent || is_unwatched || (serves && !runs) {
-                    doubted.push((resource.clone(), node.clone(), serves));
+                let is_running = self.claim_on(resource, node).is_some_and(Claim::is_running);
+                if is_silent || is_unwatched || (primary_serves && !is_running) {
+                    doubted_replicas.push((resource.clone(), node.clone(), primary_serves));
                 }
             }
         }
-        for (resource, node, serves) in doubted {
+        for (resource, node, primary_serves) in doubted_replicas {
             let Some(primary) = self.primaries.get_mut(&resource) else { continue };
             primary.doubted_at.insert(node.clone(), ctx.index);
-            if serves {
-                end_in_sync(ctx, primary, &resource, &node);
+            if primary_serves {
+                mark_out_of_sync(ctx, primary, &resource, &node);
             }
         }
     }
@@ -308,20 +320,22 @@ impl State {
     fn has_unwatched_primary(&self, resource: &ResourceId) -> bool {
         self.claims_of(resource).any(|(key, claim)| {
             let Some(failure) = claim.failure.as_ref().filter(|_| claim.role == Role::Promoted) else { return false };
-            let is_primary = self.primaries.get(resource).is_some_and(|it| it.node.as_ref() == Some(&key.node));
+            let is_primary =
+                self.primaries.get(resource).is_some_and(|primary| primary.node.as_ref() == Some(&key.node));
             let is_stuck = failure.blocked || (failure.fence && !self.may_fence_for_failure(&key.node));
-            is_primary && self.is_online(&key.node) && (is_stuck || self.is_hands_off(resource, &key.node))
+            is_primary && self.is_online(&key.node) && (is_stuck || self.is_unmanaged_on(resource, &key.node))
         })
     }
 
     /// Notes that the primaries, and the replicas that are in sync with them, have all writes up to about now.
-    pub(crate) fn note_current_replicas(&mut self) {
+    pub(crate) fn record_current_replicas(&mut self) {
         if self.feature_level < STRICT_LEVEL {
             return;
         }
-        let served: Vec<ResourceId> = self.primaries.keys().filter(|it| self.serving(it).is_some()).cloned().collect();
-        for resource in served {
-            let answered_ms = self.last_yes_ms(&resource, self.now_ms);
+        let served_resources: Vec<ResourceId> =
+            self.primaries.keys().filter(|resource| self.serving_primary(resource).is_some()).cloned().collect();
+        for resource in served_resources {
+            let answered_ms = self.earliest_sync_answer_ms(&resource, self.now_ms);
             let Some(primary) = self.primaries.get_mut(&resource) else { continue };
             for node in primary.node.iter().chain(&primary.in_sync) {
                 if !primary.doubted_at.contains_key(node) {
@@ -332,17 +346,18 @@ impl State {
     }
 
     /// The earliest time at which a replica that is in sync at `now_ms` was last asked.
-    fn last_yes_ms(&self, resource: &ResourceId, now_ms: u64) -> u64 {
+    fn earliest_sync_answer_ms(&self, resource: &ResourceId, now_ms: u64) -> u64 {
         let Some((_, definition)) = self.current_definition(resource) else { return 0 };
-        now_ms.saturating_sub(SyncCheck::of(&definition.resource).max_age().as_millis() as u64)
+        now_ms.saturating_sub(SyncCheckTiming::for_resource(&definition.resource).max_age().as_millis() as u64)
     }
 
     /// Adapts the records to a new target. No record may claim more than the cluster goes on checking.
-    pub(crate) fn follow_primaries(&mut self, spec: &Spec) {
+    pub(crate) fn reconcile_primaries(&mut self, spec: &Spec) {
         if self.feature_level < STRICT_LEVEL {
             // A resource that has left git may return, with its data.
             self.primaries.retain(|resource, _| {
-                !spec.resources.contains_key(resource) || spec.files.of(resource).is_some_and(|set| set.promotable)
+                !spec.resources.contains_key(resource)
+                    || spec.files.of_resource(resource).is_some_and(|file_set| file_set.promotable)
             });
             return;
         }
@@ -350,7 +365,7 @@ impl State {
             if !spec.files.has_promote_if(resource) && !planted(Planted::OldRecordReturns) {
                 primary.in_sync.clear();
             }
-            let Some(digest) = self.current.get(resource) else {
+            let Some(digest) = self.current_definitions.get(resource) else {
                 primary.left_git = true;
                 continue;
             };
@@ -363,20 +378,25 @@ impl State {
     }
 }
 
-fn end_in_sync(ctx: &mut Ctx<'_>, primary: &mut Primary, resource: &ResourceId, node: &NodeId) {
+fn mark_out_of_sync(ctx: &mut ApplyContext<'_>, primary: &mut PrimaryRecord, resource: &ResourceId, node: &NodeId) {
     if primary.in_sync.remove(node) {
         let text = format!("{resource} on {node} is behind, and is not promoted");
-        ctx.event(EventKind::InSync, Some(node), None, text);
+        ctx.emit_event(EventKind::InSync, Some(node), None, text);
     }
 }
 
 /// Carries over from the previous promotion what still holds, and notes the nodes that the new primary is behind.
-fn inherit(new: &mut Primary, old: Primary, spec: &Spec, resource: &ResourceId) {
+fn inherit_primary_record(new: &mut PrimaryRecord, old: PrimaryRecord, spec: &Spec, resource: &ResourceId) {
     let was_current = new.node.as_ref().is_some_and(|node| old.is_current(node));
     let mut diverged = old.diverged;
     if !was_current && !planted(Planted::RejoinAfterLoss) {
         if old.node.is_none() && old.in_sync.is_empty() {
-            diverged.extend(spec.files.of(resource).into_iter().flat_map(|set| set.homes.keys().cloned()));
+            diverged.extend(
+                spec.files
+                    .of_resource(resource)
+                    .into_iter()
+                    .flat_map(|file_set| file_set.eligible_nodes.keys().cloned()),
+            );
         }
         diverged.extend(old.node.into_iter().chain(old.in_sync));
     }

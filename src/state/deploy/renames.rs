@@ -6,7 +6,7 @@
 //!
 //! Invariant: a commit never takes a service out of a maintenance or a stop that an operator has set.
 
-use crate::{ClaimKey, Override, OverrideKind, STRICT_LEVEL, Scope, State};
+use crate::{ClaimKey, Override, OverrideKind, OverrideScope, STRICT_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{InstanceId, Resource, ResourceId, Role, Spec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ pub enum RenameError {
         "{old} {record}, and it is not certain whether {new} is the same service; rename {old} in a commit that \
          changes nothing else, or remove it in a commit of its own"
     )]
-    Uncertain { old: ResourceId, new: ResourceId, record: Record },
+    Uncertain { old: ResourceId, new: ResourceId, record: ServiceRecordKind },
     #[error(
         "{old} is replicated and in maintenance, so it cannot be renamed to {new}; end the maintenance, then push again"
     )]
@@ -32,7 +32,7 @@ pub enum RenameError {
 
 /// Knowledge about a service that must not be lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Record {
+pub enum ServiceRecordKind {
     #[error("has replicas of which only some have the newest data")]
     Replication,
     #[error("is in maintenance")]
@@ -43,24 +43,30 @@ pub enum Record {
 
 impl State {
     /// The resources that the next spec has under another name.
-    pub fn renames(&self, next: &Spec) -> Result<Renames, RenameError> {
+    pub fn detect_renames(&self, next_spec: &Spec) -> Result<Renames, RenameError> {
         let mut renames = Renames::new();
         let Some(spec) = self.spec().filter(|_| self.feature_level >= STRICT_LEVEL) else { return Ok(renames) };
         for (old, record) in self.resources_with_records(spec) {
             let Some(resource) = self.last_definition(spec, &old) else { continue };
-            if next.resources.get(&old).is_some_and(|now| next.is_same_service(resource, now)) {
+            if next_spec
+                .resources
+                .get(&old)
+                .is_some_and(|next_resource| next_spec.is_same_service(resource, next_resource))
+            {
                 continue;
             }
-            let candidates = same_services(spec, next, &old, resource);
-            let is_free = |new: &ResourceId| !spec.resources.contains_key(new) && !renames.values().any(|it| it == new);
+            let candidates = same_services(spec, next_spec, &old, resource);
+            let is_free = |new: &ResourceId| {
+                !spec.resources.contains_key(new) && !renames.values().any(|new_name| new_name == new)
+            };
             match (candidates.as_slice(), record) {
-                ([new], _) if is_free(new) && !next.resources.contains_key(&old) => {
+                ([new], _) if is_free(new) && !next_spec.resources.contains_key(&old) => {
                     self.check_renamable(&old, new)?;
                     renames.insert(old, (*new).clone());
                 }
                 ([new, ..], Some(record)) => return Err(RenameError::Uncertain { old, new: (*new).clone(), record }),
                 ([], Some(record)) => {
-                    if let Some(new) = possible_successor(spec, next, &old, record) {
+                    if let Some(new) = possible_successor(spec, next_spec, &old, record) {
                         return Err(RenameError::Uncertain { old, new: new.clone(), record });
                     }
                 }
@@ -71,29 +77,30 @@ impl State {
     }
 
     /// The resources about which something would follow a rename. None: nothing that is worth a refusal.
-    fn resources_with_records(&self, spec: &Spec) -> BTreeMap<ResourceId, Option<Record>> {
-        let failed = self.history.iter().filter(|(_, record)| record.fail_count > 0);
-        let failed = failed.map(|(key, _)| &key.instance.resource).chain(&self.halted);
-        let mut all: BTreeMap<ResourceId, Option<Record>> = failed.map(|name| (name.clone(), None)).collect();
-        for o in self.overrides.values() {
-            let Scope::Resource(name) = &o.scope else { continue };
-            let record = match o.kind {
-                OverrideKind::Maintenance => Some(Record::Maintenance),
-                OverrideKind::Stop => Some(Record::Stop),
+    fn resources_with_records(&self, spec: &Spec) -> BTreeMap<ResourceId, Option<ServiceRecordKind>> {
+        let failed_resources = self.history.iter().filter(|(_, record)| record.fail_count > 0);
+        let failed_resources = failed_resources.map(|(key, _)| &key.instance.resource).chain(&self.halted);
+        let mut records: BTreeMap<ResourceId, Option<ServiceRecordKind>> =
+            failed_resources.map(|name| (name.clone(), None)).collect();
+        for override_ in self.overrides.values() {
+            let OverrideScope::Resource(name) = &override_.scope else { continue };
+            let record = match override_.kind {
+                OverrideKind::Maintenance => Some(ServiceRecordKind::Maintenance),
+                OverrideKind::Stop => Some(ServiceRecordKind::Stop),
                 _ => None,
             };
             for member in spec.primitives_of(name) {
-                let known = all.entry(member.clone()).or_default();
-                *known = known.or(record);
+                let existing_record = records.entry(member.clone()).or_default();
+                *existing_record = existing_record.or(record);
             }
         }
         for name in self.primaries.keys() {
-            let known = all.entry(name.clone()).or_default();
+            let existing_record = records.entry(name.clone()).or_default();
             if spec.files.has_promote_if(name) {
-                *known = Some(Record::Replication);
+                *existing_record = Some(ServiceRecordKind::Replication);
             }
         }
-        all
+        records
     }
 
     /// A resource as the target has it, or as it was when it left git with its data.
@@ -108,7 +115,7 @@ impl State {
     /// The record of a replicated resource would miss a promotion that ends under the previous name.
     fn check_renamable(&self, old: &ResourceId, new: &ResourceId) -> Result<(), RenameError> {
         for (key, claim) in self.claims_of(old).filter(|_| self.primaries.contains_key(old)) {
-            if self.is_hands_off(old, &key.node) {
+            if self.is_unmanaged_on(old, &key.node) {
                 return Err(RenameError::InMaintenance { old: old.clone(), new: new.clone() });
             }
             if claim.may_be_promoted() && claim.role != Role::Promoted {
@@ -119,11 +126,11 @@ impl State {
     }
 
     /// Moves overrides and records to the names of the next spec. Call it while the previous spec is still the target.
-    pub(crate) fn follow_renames(&mut self, next: &Spec) {
+    pub(crate) fn apply_renames(&mut self, next_spec: &Spec) {
         let Some(spec) = self.spec().filter(|_| self.feature_level >= STRICT_LEVEL).cloned() else { return };
-        let renames = self.renames(next).unwrap_or_default();
+        let renames = self.detect_renames(next_spec).unwrap_or_default();
         if !planted(Planted::RenameEndsOverride) {
-            self.follow_overrides(&spec, next, &renames);
+            self.rename_overrides(&spec, next_spec, &renames);
         }
         for (old, new) in &renames {
             if !planted(Planted::RenameForgetsReplicas) {
@@ -135,8 +142,10 @@ impl State {
             if let Some(node) = self.fenced_for_stop.remove(old) {
                 self.fenced_for_stop.insert(new.clone(), node);
             }
-            let both = spec.resources.get(old).zip(next.resources.get(new));
-            if both.is_some_and(|(was, is)| was.is_run_the_same(is)) {
+            let resource_pair = spec.resources.get(old).zip(next_spec.resources.get(new));
+            if resource_pair
+                .is_some_and(|(old_resource, new_resource)| old_resource.has_same_run_settings(new_resource))
+            {
                 self.rename_history(old, new);
             }
         }
@@ -160,79 +169,92 @@ impl State {
         }
     }
 
-    fn follow_overrides(&mut self, spec: &Spec, next: &Spec, renames: &Renames) {
-        for (id, o) in self.overrides.clone() {
-            let Scope::Resource(name) = &o.scope else { continue };
+    fn rename_overrides(&mut self, spec: &Spec, next_spec: &Spec, renames: &Renames) {
+        for (id, override_) in self.overrides.clone() {
+            let OverrideScope::Resource(name) = &override_.scope else { continue };
             let members = spec.primitives_of(name).into_iter().map(|member| renames.get(member).unwrap_or(member));
             let members: BTreeSet<&ResourceId> = members.collect();
-            let successor = successor_of(spec, next, name, &members);
-            let covered = successor.map(|name| next.primitives_of(name)).unwrap_or_default();
+            let successor = successor_of(spec, next_spec, name, &members);
+            let covered = successor.map(|name| next_spec.primitives_of(name)).unwrap_or_default();
             let mut uncovered = Vec::new();
             for member in members.iter().filter(|member| !covered.contains(*member)) {
-                let is_left_alone = o.kind == OverrideKind::Maintenance && self.claims_of(member).next().is_some();
-                if next.resources.contains_key(*member) || is_left_alone {
+                let stays_in_maintenance =
+                    override_.kind == OverrideKind::Maintenance && self.claims_of(member).next().is_some();
+                if next_spec.resources.contains_key(*member) || stays_in_maintenance {
                     uncovered.push((*member).clone());
                 }
             }
             match successor {
                 Some(name) => {
-                    self.overrides.insert(id, Override { scope: Scope::Resource(name.clone()), ..o.clone() });
+                    self.overrides
+                        .insert(id, Override { scope: OverrideScope::Resource(name.clone()), ..override_.clone() });
                 }
                 // Everything has left git. The override waits for a rollback that brings it back.
                 None if uncovered.is_empty() || uncovered == [name.clone()] => continue,
                 None => _ = self.overrides.remove(&id),
             }
             // A move binds a group by its first member, so it says nothing about a member that leaves.
-            if !matches!(o.kind, OverrideKind::Move { .. }) {
+            if !matches!(override_.kind, OverrideKind::Move { .. }) {
                 for member in uncovered {
-                    self.add_override(Override { scope: Scope::Resource(member), ..o.clone() });
+                    self.add_override(Override { scope: OverrideScope::Resource(member), ..override_.clone() });
                 }
             }
         }
     }
 
-    fn add_override(&mut self, new: Override) {
-        if !self.overrides.values().any(|o| o.scope == new.scope && o.kind == new.kind) {
+    fn add_override(&mut self, new_override: Override) {
+        if !self
+            .overrides
+            .values()
+            .any(|override_| override_.scope == new_override.scope && override_.kind == new_override.kind)
+        {
             self.last_override.0 += 1;
-            self.overrides.insert(self.last_override, new);
+            self.overrides.insert(self.last_override, new_override);
         }
     }
 
     /// The name that this spec has for a service which still has a claim under a name that has left git.
-    pub fn new_name<'s>(&self, spec: &'s Spec, old: &ResourceId) -> Option<&'s ResourceId> {
+    pub fn renamed_to<'s>(&self, spec: &'s Spec, old: &ResourceId) -> Option<&'s ResourceId> {
         if spec.resources.contains_key(old) {
             return None;
         }
         let (_, claim) = self.claims_of(old).next()?;
         let pinned = &self.definitions.get(&claim.definition)?.resource;
-        let mut same = spec.resources.iter().filter(|(_, resource)| spec.is_same_service(pinned, resource));
-        same.find(|(name, _)| self.claims_of(name).next().is_none()).map(|(name, _)| name)
+        let mut same_services = spec.resources.iter().filter(|(_, resource)| spec.is_same_service(pinned, resource));
+        same_services.find(|(name, _)| self.claims_of(name).next().is_none()).map(|(name, _)| name)
     }
 }
 
 /// The other names under which the next spec brings this service. Equal parameters decide between several.
-fn same_services<'n>(spec: &Spec, next: &'n Spec, old: &ResourceId, resource: &Resource) -> Vec<&'n ResourceId> {
-    let mut same = Vec::new();
-    let mut equal = Vec::new();
-    for (name, new) in next.resources.iter().filter(|(name, _)| *name != old) {
-        let was_there = spec.resources.get(name).is_some_and(|was| next.is_same_service(was, new));
-        if !was_there && next.is_same_service(resource, new) {
-            same.push(name);
+fn same_services<'n>(spec: &Spec, next_spec: &'n Spec, old: &ResourceId, resource: &Resource) -> Vec<&'n ResourceId> {
+    let mut same_service_names = Vec::new();
+    let mut equal_param_names = Vec::new();
+    for (name, new) in next_spec.resources.iter().filter(|(name, _)| *name != old) {
+        let existed_before =
+            spec.resources.get(name).is_some_and(|old_resource| next_spec.is_same_service(old_resource, new));
+        if !existed_before && next_spec.is_same_service(resource, new) {
+            same_service_names.push(name);
             if new.params == resource.params {
-                equal.push(name);
+                equal_param_names.push(name);
             }
         }
     }
-    if equal.is_empty() { same } else { equal }
+    if equal_param_names.is_empty() { same_service_names } else { equal_param_names }
 }
 
 /// A new resource that may be a removed one with other parameters.
-fn possible_successor<'n>(spec: &Spec, next: &'n Spec, old: &ResourceId, record: Record) -> Option<&'n ResourceId> {
-    let agent = &spec.resources.get(old).filter(|_| !next.resources.contains_key(old))?.agent;
-    for (name, new) in next.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name)) {
-        let is_similar = new.agent == *agent || (record == Record::Replication && next.files.has_promote_if(name));
-        let mut removed = spec.resources.iter().filter(|(name, _)| !next.resources.contains_key(*name));
-        if is_similar && !removed.any(|(_, other)| next.is_same_service(other, new)) {
+fn possible_successor<'n>(
+    spec: &Spec,
+    next_spec: &'n Spec,
+    old: &ResourceId,
+    record: ServiceRecordKind,
+) -> Option<&'n ResourceId> {
+    let agent = &spec.resources.get(old).filter(|_| !next_spec.resources.contains_key(old))?.agent;
+    for (name, new) in next_spec.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name)) {
+        let is_similar =
+            new.agent == *agent || (record == ServiceRecordKind::Replication && next_spec.files.has_promote_if(name));
+        let mut removed = spec.resources.iter().filter(|(name, _)| !next_spec.resources.contains_key(*name));
+        if is_similar && !removed.any(|(_, other)| next_spec.is_same_service(other, new)) {
             return Some(name);
         }
     }
@@ -242,15 +264,16 @@ fn possible_successor<'n>(spec: &Spec, next: &'n Spec, old: &ResourceId, record:
 /// What a resource, group or clone is called in the next spec. `members`: its resources, by their next names.
 fn successor_of<'n>(
     spec: &Spec,
-    next: &'n Spec,
+    next_spec: &'n Spec,
     name: &ResourceId,
     members: &BTreeSet<&ResourceId>,
 ) -> Option<&'n ResourceId> {
-    let shares = |other: &&ResourceId| next.primitives_of(other).iter().any(|member| members.contains(member));
-    let groups = next.groups.keys().filter(shares);
-    let clones = next.clones.keys().filter(shares);
-    if let Some(same) = groups.clone().chain(clones.clone()).find(|other| *other == name) {
-        return Some(same);
+    let shares_member =
+        |other: &&ResourceId| next_spec.primitives_of(other).iter().any(|member| members.contains(member));
+    let groups = next_spec.groups.keys().filter(shares_member);
+    let clones = next_spec.clones.keys().filter(shares_member);
+    if let Some(same_name) = groups.clone().chain(clones.clone()).find(|other| *other == name) {
+        return Some(same_name);
     }
     if spec.groups.contains_key(name) {
         return groups.into_iter().find(|group| !spec.groups.contains_key(*group));
@@ -258,5 +281,5 @@ fn successor_of<'n>(
     if spec.clones.contains_key(name) {
         return clones.into_iter().find(|clone| !spec.clones.contains_key(*clone));
     }
-    next.resources.get_key_value(*members.first()?).map(|(name, _)| name)
+    next_spec.resources.get_key_value(*members.first()?).map(|(name, _)| name)
 }

@@ -14,11 +14,11 @@
 //!
 //! Deliberately absent: what healthy means (`reconcile` asks the leader's plan), and git (`daemon`).
 
-use super::target::Accepted;
-use crate::apply::Ctx;
+use super::target::AcceptedTarget;
+use crate::apply::ApplyContext;
 use crate::claims::reload::RELOAD_LEVEL;
 use crate::storage::sections::Sections;
-use crate::{Cause, EventKind, Override, OverrideKind, Refusal, STRICT_LEVEL, State, Target};
+use crate::{AlarmCause, EventKind, Override, OverrideKind, Refusal, STRICT_LEVEL, State, Target};
 use hafen_model::{ConfirmedBy, Digest, Incarnation, ResourceId, Revision, Spec, TargetRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,9 +32,10 @@ const MAX_HELD: usize = 16;
 pub struct Rollout {
     pub trial: Trial,
     /// The revisions from which the cluster returned, oldest first.
-    pub held: Vec<Held>,
+    pub held: Vec<HeldRevision>,
     /// The commit to which `main` in git points, if it is not the target.
-    pub tip: Option<Revision>,
+    #[serde(rename = "tip")]
+    pub git_tip: Option<Revision>,
     /// Set until the target has taken effect. It has the resources that do not count against the target. This field and
     /// those below are stored in a section (`sections`).
     #[serde(skip)]
@@ -61,7 +62,8 @@ pub enum Trial {
         /// against the target.
         excused: BTreeSet<ResourceId>,
         /// The cluster returned to this target. It was good before, and there is no earlier target to return to.
-        returned: bool,
+        #[serde(rename = "returned")]
+        is_rollback: bool,
     },
     Passed {
         by: String,
@@ -69,20 +71,23 @@ pub enum Trial {
     },
     /// The target was not confirmed in time, and the cluster could not return to a good one.
     Failed {
-        why: String,
+        #[serde(rename = "why")]
+        reason: String,
         excused: BTreeSet<ResourceId>,
     },
 }
 
 /// A revision from which the cluster returned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct HeldRevision {
     pub revision: Revision,
-    /// The digest of what its manifests mean ([`essence`]). Another commit with the same digest is refused too, because
+    /// The digest of what its manifests mean ([`semantic_digest`]). Another commit with the same digest is refused too, because
     /// an empty commit on top of a bad one repairs nothing.
-    pub essence: Digest,
+    #[serde(rename = "essence")]
+    pub semantic_digest: Digest,
     pub at_ms: u64,
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
 }
 
 impl Rollout {
@@ -111,12 +116,12 @@ impl Rollout {
     }
 
     /// The held revision whose manifests mean the same as this spec.
-    pub fn hold_on(&self, spec: &Spec) -> Option<&Held> {
+    pub fn matching_hold(&self, spec: &Spec) -> Option<&HeldRevision> {
         if self.held.is_empty() {
             return None;
         }
-        let essence = essence(spec);
-        self.held.iter().rev().find(|held| held.essence == essence)
+        let semantic_digest = semantic_digest(spec);
+        self.held.iter().rev().find(|held| held.semantic_digest == semantic_digest)
     }
 
     /// Whether the cluster may return to the current target after it was replaced.
@@ -126,17 +131,17 @@ impl Rollout {
         }
         match &self.trial {
             Trial::Off | Trial::Passed { .. } => true,
-            Trial::On { returned, .. } => *returned,
+            Trial::On { is_rollback, .. } => *is_rollback,
             Trial::Failed { .. } => false,
         }
     }
 }
 
 /// A digest of what manifests mean. It does not depend on the files and lines in which they are written.
-pub fn essence(spec: &Spec) -> Digest {
-    let bare = Spec { origins: BTreeMap::new(), ..spec.clone() };
-    let mut bytes = postcard::to_stdvec(&bare).expect("plain data always serialises");
-    let sections = Sections::of_spec(spec);
+pub fn semantic_digest(spec: &Spec) -> Digest {
+    let without_origins = Spec { origins: BTreeMap::new(), ..spec.clone() };
+    let mut bytes = postcard::to_stdvec(&without_origins).expect("plain data always serialises");
+    let sections = Sections::from_spec(spec);
     if !sections.is_empty() {
         bytes = postcard::to_extend(&sections, bytes).expect("plain data always serialises");
     }
@@ -145,66 +150,72 @@ pub fn essence(spec: &Spec) -> Digest {
 
 impl State {
     /// The commit to which `main` in git points.
-    pub fn tip(&self) -> Option<&Revision> {
-        self.rollout.tip.as_ref().or(self.target.as_ref().map(|target| &target.revision))
+    pub fn git_tip(&self) -> Option<&Revision> {
+        self.rollout.git_tip.as_ref().or(self.target.as_ref().map(|target| &target.revision))
     }
 
     /// Resources that should run, but do not. The next target is not blamed for them.
-    fn ailing(&self) -> BTreeSet<ResourceId> {
+    fn unhealthy_resources(&self) -> BTreeSet<ResourceId> {
         let Some(spec) = self.spec() else { return BTreeSet::new() };
-        let runs = |name: &ResourceId| {
-            let failed = self.claims_of(name).any(|(_, claim)| !claim.is_running());
-            !failed && self.claims_of(name).next().is_some()
+        let is_running = |name: &ResourceId| {
+            let has_failed = self.claims_of(name).any(|(_, claim)| !claim.is_running());
+            !has_failed && self.claims_of(name).next().is_some()
         };
-        let wanted = spec.resources.iter().filter(|(_, resource)| resource.target_role != TargetRole::Stopped);
-        let files = self.unsettled_files().into_iter().filter(|files| files.is_behind() && !files.is_under_way());
-        wanted
+        let enabled_resources =
+            spec.resources.iter().filter(|(_, resource)| resource.target_role != TargetRole::Stopped);
+        let broken_files = self
+            .unsettled_files()
+            .into_iter()
+            .filter(|broken_files| broken_files.is_behind() && !broken_files.is_under_way());
+        enabled_resources
             .map(|(name, _)| name)
-            .filter(|name| !runs(name))
+            .filter(|name| !is_running(name))
             .cloned()
-            .chain(files.map(|files| files.set.name().into()))
+            .chain(broken_files.map(|broken| broken.file_set.name().into()))
             .collect()
     }
 
     /// Called before the target is replaced: keeps it as the last good one if it is good. Returns the resources that do
     /// not run, with their current definitions.
-    pub(crate) fn before_trial(&mut self) -> Vec<(ResourceId, Option<Digest>)> {
-        let ailing = self.ailing().into_iter().map(|name| (self.current.get(&name).copied(), name));
-        let ailing = ailing.map(|(definition, name)| (name, definition)).collect();
+    pub(crate) fn retire_target(&mut self) -> Vec<(ResourceId, Option<Digest>)> {
+        let unhealthy_resources =
+            self.unhealthy_resources().into_iter().map(|name| (self.current_definitions.get(&name).copied(), name));
+        let unhealthy_resources = unhealthy_resources.map(|(definition, name)| (name, definition)).collect();
         if let Some(target) = self.target.take().filter(|_| self.rollout.is_good()) {
             self.last_good = Some(target);
             self.rollout.taken_over.clear();
         }
-        self.rollout.tip = None;
-        ailing
+        self.rollout.git_tip = None;
+        unhealthy_resources
     }
 
     /// Called after the target was replaced: starts the trial of the new one if it needs confirmation.
     pub(crate) fn begin_trial(
         &mut self,
-        ctx: &Ctx<'_>,
+        ctx: &ApplyContext<'_>,
         spec: &Spec,
-        ailing: Vec<(ResourceId, Option<Digest>)>,
-        returned: bool,
+        unhealthy_resources: Vec<(ResourceId, Option<Digest>)>,
+        is_rollback: bool,
     ) {
-        let unchanged = |(name, definition): &(ResourceId, Option<Digest>)| {
-            definition.is_some() && self.current.get(name) == definition.as_ref()
+        let is_unchanged = |(name, definition): &(ResourceId, Option<Digest>)| {
+            definition.is_some() && self.current_definitions.get(name) == definition.as_ref()
         };
-        let excused: BTreeSet<ResourceId> = ailing.into_iter().filter(unchanged).map(|(name, _)| name).collect();
+        let excused: BTreeSet<ResourceId> =
+            unhealthy_resources.into_iter().filter(is_unchanged).map(|(name, _)| name).collect();
         let is_strict = self.feature_level >= STRICT_LEVEL;
-        self.rollout.untried = (is_strict && !returned).then(|| excused.clone());
+        self.rollout.untried = (is_strict && !is_rollback).then(|| excused.clone());
         // Nodes with older versions do not store the trial.
-        let wanted = spec.cluster.confirmation.filter(|_| self.feature_level >= RELOAD_LEVEL);
-        self.rollout.trial = match wanted {
+        let confirmation = spec.cluster.confirmation.filter(|_| self.feature_level >= RELOAD_LEVEL);
+        self.rollout.trial = match confirmation {
             None => Trial::Off,
-            Some(wanted) => Trial::On {
-                until_ms: self.present_ms(ctx).saturating_add(wanted.deadline.as_millis() as u64),
-                by: if returned { ConfirmedBy::Health } else { wanted.by },
+            Some(confirmation) => Trial::On {
+                until_ms: self.proposal_time_ms(ctx).saturating_add(confirmation.deadline.as_millis() as u64),
+                by: if is_rollback { ConfirmedBy::Health } else { confirmation.by },
                 excused,
-                returned,
+                is_rollback,
             },
         };
-        self.rollout.deadline_pending = is_strict && wanted.is_some();
+        self.rollout.deadline_pending = is_strict && confirmation.is_some();
     }
 
     /// Lets the time of a trial begin now, if it waits for that.
@@ -219,16 +230,16 @@ impl State {
     }
 
     /// Gives a trial its whole time again when an override ends that may have kept the target from taking effect.
-    pub(crate) fn extend_trial_after(&mut self, over: &Override) {
-        let may_defer = matches!(over.kind, OverrideKind::Maintenance | OverrideKind::Stop);
+    pub(crate) fn extend_trial_after(&mut self, ended_override: &Override) {
+        let may_defer = matches!(ended_override.kind, OverrideKind::Maintenance | OverrideKind::Stop);
         if may_defer && self.rollout.untried.is_some() && self.rollout.until_ms().is_some() {
             self.rollout.deadline_pending = true;
         }
     }
 
     /// Notes a resource that a probe found running. A rollback must not stop what ran before the commit.
-    pub(crate) fn note_taken_over(&mut self, resource: &ResourceId, has_failed: bool) {
-        let is_new = self.last_good_spec().is_some_and(|good| !good.resources.contains_key(resource));
+    pub(crate) fn record_taken_over(&mut self, resource: &ResourceId, has_failed: bool) {
+        let is_new = self.last_good_spec().is_some_and(|last_good| !last_good.resources.contains_key(resource));
         if self.feature_level >= STRICT_LEVEL && is_new && !has_failed {
             self.rollout.taken_over.insert(resource.clone());
         }
@@ -247,10 +258,10 @@ impl State {
 
     pub(crate) fn apply_confirm(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         leader: Option<&Incarnation>,
         revision: &Revision,
-        by: &str,
+        actor: &str,
     ) -> Result<(), Refusal> {
         if let Some(leader) = leader {
             self.check_leader(leader)?;
@@ -260,34 +271,34 @@ impl State {
             Trial::On { .. } | Trial::Failed { .. } => {}
             Trial::Off | Trial::Passed { .. } => return Err(Refusal::NothingToDo),
         }
-        self.rollout.trial = Trial::Passed { by: by.to_owned(), at_ms: ctx.at_ms };
-        ctx.event(EventKind::Target, None, None, format!("{} is confirmed ({by})", revision.short()));
+        self.rollout.trial = Trial::Passed { by: actor.to_owned(), at_ms: ctx.at_ms };
+        ctx.emit_event(EventKind::Target, None, None, format!("{} is confirmed ({actor})", revision.short()));
         Ok(())
     }
 
     /// The deadline of a trial has passed.
     pub(crate) fn apply_overdue(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
         revision: &Revision,
-        why: &str,
+        reason: &str,
     ) -> Result<(), Refusal> {
-        let (excused, returned) = self.check_overdue(leader, revision)?;
-        if let Some(good) = self.last_good_spec().filter(|_| !returned) {
+        let (excused, is_rollback) = self.check_overdue(leader, revision)?;
+        if let Some(last_good) = self.last_good_spec().filter(|_| !is_rollback) {
             if self.feature_level >= STRICT_LEVEL {
-                self.check_followable(good)?;
+                self.check_followable(last_good)?;
             }
-            return self.go_back(ctx, why, "hafen");
+            return self.roll_back(ctx, reason, "hafen");
         }
-        let text = match returned {
-            true => format!("the cluster returned to {}, which is not healthy either: {why}", revision.short()),
-            false => format!("{} is not confirmed, and nothing was good before: {why}", revision.short()),
+        let text = match is_rollback {
+            true => format!("the cluster returned to {}, which is not healthy either: {reason}", revision.short()),
+            false => format!("{} is not confirmed, and nothing was good before: {reason}", revision.short()),
         };
-        self.alarm_about(ctx, Cause::Target, text);
-        self.rollout.trial = match returned {
+        self.raise_alarm_with_cause(ctx, AlarmCause::Target, text);
+        self.rollout.trial = match is_rollback {
             true => Trial::Off,
-            false => Trial::Failed { why: why.to_owned(), excused },
+            false => Trial::Failed { reason: reason.to_owned(), excused },
         };
         Ok(())
     }
@@ -295,16 +306,20 @@ impl State {
     /// The deadline of a trial has passed, and a return would do harm. The cluster stays as it is.
     pub(crate) fn apply_rollback_refused(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
         revision: &Revision,
-        why: &str,
+        reason: &str,
         refusal: &str,
     ) -> Result<(), Refusal> {
         let (excused, _) = self.check_overdue(leader, revision)?;
-        let why = format!("{why}; the automatic rollback is refused: {refusal}");
-        self.alarm_about(ctx, Cause::Target, format!("{} is not confirmed: {why}", revision.short()));
-        self.rollout.trial = Trial::Failed { why, excused };
+        let reason = format!("{reason}; the automatic rollback is refused: {refusal}");
+        self.raise_alarm_with_cause(
+            ctx,
+            AlarmCause::Target,
+            format!("{} is not confirmed: {reason}", revision.short()),
+        );
+        self.rollout.trial = Trial::Failed { reason, excused };
         Ok(())
     }
 
@@ -316,67 +331,84 @@ impl State {
     ) -> Result<(BTreeSet<ResourceId>, bool), Refusal> {
         self.check_leader(leader)?;
         self.check_target(revision)?;
-        let Trial::On { until_ms, excused, returned, .. } = &self.rollout.trial else {
+        let Trial::On { until_ms, excused, is_rollback, .. } = &self.rollout.trial else {
             return Err(Refusal::NothingToDo);
         };
         if *until_ms > self.now_ms || self.rollout.deadline_pending {
-            return Err(Refusal::NotAllowed { why: format!("{} has time left", revision.short()) });
+            return Err(Refusal::NotAllowed { reason: format!("{} has time left", revision.short()) });
         }
-        Ok((excused.clone(), *returned))
+        Ok((excused.clone(), *is_rollback))
     }
 
     /// A person returns the cluster to the last good target.
     pub(crate) fn apply_rollback(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         from: &Revision,
-        by: &str,
+        actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
         self.check_target(from)?;
-        if let Some(good) = self.last_good_spec() {
-            self.check_followable(good)?;
+        if let Some(last_good) = self.last_good_spec() {
+            self.check_followable(last_good)?;
         }
-        self.go_back(ctx, reason, by)
+        self.roll_back(ctx, reason, actor)
     }
 
-    fn go_back(&mut self, ctx: &mut Ctx<'_>, why: &str, by: &str) -> Result<(), Refusal> {
-        let nothing = || Refusal::NotAllowed { why: "there is no earlier target that was good".into() };
-        let (from, good) = (self.target.clone().ok_or_else(nothing)?, self.last_good.clone().ok_or_else(nothing)?);
-        let spec = self.specs.get(&good.spec).cloned().ok_or_else(nothing)?;
-        let (tip, before) = (self.tip().cloned(), from.revision.clone());
+    fn roll_back(&mut self, ctx: &mut ApplyContext<'_>, reason: &str, actor: &str) -> Result<(), Refusal> {
+        let no_good_target = || Refusal::NotAllowed { reason: "there is no earlier target that was good".into() };
+        let (bad_target, last_good) =
+            (self.target.clone().ok_or_else(no_good_target)?, self.last_good.clone().ok_or_else(no_good_target)?);
+        let spec = self.specs.get(&last_good.spec).cloned().ok_or_else(no_good_target)?;
+        let (git_tip, previous_revision) = (self.git_tip().cloned(), bad_target.revision.clone());
         if self.rollout.held.len() >= MAX_HELD {
             self.rollout.held.remove(0);
         }
-        let essence = self.spec().map(|spec| essence(spec)).ok_or_else(nothing)?;
-        let held = Held { revision: from.revision.clone(), essence, at_ms: ctx.at_ms, why: why.to_owned() };
-        let text = format!("returned from {} to {} ({by}): {why}", from.revision.short(), good.revision.short());
-        self.rollout.held.retain(|other| other.revision != held.revision && other.essence != held.essence);
+        let semantic_digest = self.spec().map(|spec| semantic_digest(spec)).ok_or_else(no_good_target)?;
+        let held = HeldRevision {
+            revision: bad_target.revision.clone(),
+            semantic_digest,
+            at_ms: ctx.at_ms,
+            reason: reason.to_owned(),
+        };
+        let text = format!(
+            "returned from {} to {} ({actor}): {reason}",
+            bad_target.revision.short(),
+            last_good.revision.short()
+        );
+        self.rollout
+            .held
+            .retain(|other| other.revision != held.revision && other.semantic_digest != held.semantic_digest);
         self.rollout.held.push(held);
-        let accepted = Accepted { revision: good.revision, digest: good.spec, by: by.to_owned(), returned: true };
-        self.take_target(ctx, accepted, spec);
+        let accepted = AcceptedTarget {
+            revision: last_good.revision,
+            digest: last_good.spec,
+            by: actor.to_owned(),
+            is_rollback: true,
+        };
+        self.switch_target(ctx, accepted, spec);
         // The target that was just left was not good, and no older one is kept.
         self.last_good = None;
-        self.forget_unreferenced();
-        self.rollout.tip = tip;
-        ctx.event(EventKind::Target, None, None, text);
-        self.note_target(ctx, Some(&before));
+        self.prune_unreferenced();
+        self.rollout.git_tip = git_tip;
+        ctx.emit_event(EventKind::Target, None, None, text);
+        self.update_commit_statuses(ctx, Some(&previous_revision));
         Ok(())
     }
 
     /// A person allows the held manifests again.
     pub(crate) fn apply_release_hold(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         revision: &Revision,
-        by: &str,
+        actor: &str,
     ) -> Result<(), Refusal> {
-        let before = self.rollout.held.len();
+        let held_count = self.rollout.held.len();
         self.rollout.held.retain(|held| held.revision != *revision);
-        if self.rollout.held.len() == before {
+        if self.rollout.held.len() == held_count {
             return Err(Refusal::NothingToDo);
         }
-        ctx.event(EventKind::Target, None, None, format!("{} may be tried again ({by})", revision.short()));
+        ctx.emit_event(EventKind::Target, None, None, format!("{} may be tried again ({actor})", revision.short()));
         Ok(())
     }
 

@@ -1,15 +1,15 @@
 //! What the cluster follows: specs that arrive in chunks, the target, the assignment.
 
-use crate::apply::Ctx;
+use crate::apply::ApplyContext;
 use crate::claims::reload::RELOAD_LEVEL;
 use crate::query::definition_of;
 use crate::storage::sections::{SECTIONS_LEVEL, Sections};
 use crate::{
-    AssignChange, Assignment, ClaimKey, EventKind, NodeDocument, OverrideKind, Phase, Refusal, STRICT_LEVEL, State,
-    Target, Upload,
+    AssignChange, Assignment, ClaimKey, EventKind, NodeDocument, OverrideKind, Phase, Refusal, STRICT_LEVEL,
+    SpecUpload, State, Target,
 };
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{Definition, Digest, Incarnation, LogIndex, ResourceId, Revision, SetId, Spec};
+use hafen_model::{Digest, FileSetId, Incarnation, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
@@ -24,52 +24,53 @@ const MAX_UPLOADS: usize = 4;
 const MAX_SPEC_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A target that the cluster is about to follow.
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedTarget {
     pub revision: Revision,
     pub digest: Digest,
     pub by: String,
     /// The cluster returns to this target because a later one was not good.
-    pub returned: bool,
+    pub is_rollback: bool,
 }
 
 /// Serialises a spec for sending: its digest and its compressed chunks.
 pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
     use flate2::{Compression, write::DeflateEncoder};
     use std::io::Write;
-    let mut raw = postcard::to_stdvec(spec).expect("plain data always serialises");
+    let mut uncompressed = postcard::to_stdvec(spec).expect("plain data always serialises");
     // These go behind the spec, because older programs ignore everything there.
-    let sections = Sections::of_spec(spec);
+    let sections = Sections::from_spec(spec);
     if !spec.agents.is_empty() || !sections.is_empty() {
-        raw = postcard::to_extend(&spec.agents, raw).expect("plain data always serialises");
+        uncompressed = postcard::to_extend(&spec.agents, uncompressed).expect("plain data always serialises");
     }
     if !sections.is_empty() {
-        raw = postcard::to_extend(&sections, raw).expect("plain data always serialises");
+        uncompressed = postcard::to_extend(&sections, uncompressed).expect("plain data always serialises");
     }
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
     // Writing to memory cannot fail.
-    encoder.write_all(&raw).expect("memory takes everything");
-    let packed = encoder.finish().expect("memory takes everything");
-    (Digest::of(&raw), packed.chunks(CHUNK_BYTES).map(<[u8]>::to_vec).collect())
+    encoder.write_all(&uncompressed).expect("memory takes everything");
+    let compressed = encoder.finish().expect("memory takes everything");
+    (Digest::of(&uncompressed), compressed.chunks(CHUNK_BYTES).map(<[u8]>::to_vec).collect())
 }
 
-fn spec_from_chunks(digest: Digest, upload: &Upload) -> Result<Spec, Refusal> {
-    let bad = |why: String| Refusal::BadSpec { why };
-    let packed: Vec<u8> = upload.chunks.values().flatten().copied().collect();
-    let mut raw = Vec::new();
-    flate2::read::DeflateDecoder::new(packed.as_slice())
+fn spec_from_chunks(digest: Digest, upload: &SpecUpload) -> Result<Spec, Refusal> {
+    let bad_spec = |reason: String| Refusal::BadSpec { reason };
+    let compressed: Vec<u8> = upload.chunks.values().flatten().copied().collect();
+    let mut uncompressed = Vec::new();
+    flate2::read::DeflateDecoder::new(compressed.as_slice())
         .take(MAX_SPEC_BYTES)
-        .read_to_end(&mut raw)
-        .map_err(|error| bad(error.to_string()))?;
-    if Digest::of(&raw) != digest {
-        return Err(bad("its digest differs".into()));
+        .read_to_end(&mut uncompressed)
+        .map_err(|error| bad_spec(error.to_string()))?;
+    if Digest::of(&uncompressed) != digest {
+        return Err(bad_spec("its digest differs".into()));
     }
-    let (mut spec, rest): (Spec, _) = postcard::take_from_bytes(&raw).map_err(|error| bad(error.to_string()))?;
+    let (mut spec, rest): (Spec, _) =
+        postcard::take_from_bytes(&uncompressed).map_err(|error| bad_spec(error.to_string()))?;
     if !rest.is_empty() {
-        let (agents, rest) = postcard::take_from_bytes(rest).map_err(|error| bad(error.to_string()))?;
+        let (agents, rest) = postcard::take_from_bytes(rest).map_err(|error| bad_spec(error.to_string()))?;
         spec.agents = agents;
         if !rest.is_empty() {
-            let sections: Sections = postcard::from_bytes(rest).map_err(|error| bad(error.to_string()))?;
-            sections.enter_spec(&mut spec).map_err(|error| bad(error.to_string()))?;
+            let sections: Sections = postcard::from_bytes(rest).map_err(|error| bad_spec(error.to_string()))?;
+            sections.restore_into_spec(&mut spec).map_err(|error| bad_spec(error.to_string()))?;
         }
     }
     Ok(spec)
@@ -78,55 +79,55 @@ fn spec_from_chunks(digest: Digest, upload: &Upload) -> Result<Spec, Refusal> {
 impl State {
     pub(crate) fn apply_spec_chunk(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         digest: Digest,
         number: u32,
         total: u32,
         bytes: &[u8],
     ) -> Result<(), Refusal> {
         if total == 0 || total > MAX_CHUNKS || number >= total || bytes.len() > CHUNK_BYTES {
-            return Err(Refusal::TooLarge { what: format!("chunk {number} of {total} of a spec") });
+            return Err(Refusal::TooLarge { subject: format!("chunk {number} of {total} of a spec") });
         }
         if self.specs.contains_key(&digest) {
             return Ok(());
         }
         if let Some(upload) = self.uploads.get(&digest) {
             if upload.total != total {
-                return Err(Refusal::BadSpec { why: "its chunks disagree about their number".into() });
+                return Err(Refusal::BadSpec { reason: "its chunks disagree about their number".into() });
             }
         } else if self.uploads.len() >= MAX_UPLOADS {
-            let oldest = self.uploads.iter().min_by_key(|(_, upload)| upload.touched).map(|(digest, _)| *digest);
+            let oldest = self.uploads.iter().min_by_key(|(_, upload)| upload.last_chunk_at).map(|(digest, _)| *digest);
             oldest.map(|digest| self.uploads.remove(&digest));
         }
-        let upload = self.uploads.entry(digest).or_insert_with(|| Upload {
+        let upload = self.uploads.entry(digest).or_insert_with(|| SpecUpload {
             total,
             chunks: Default::default(),
-            touched: ctx.index,
+            last_chunk_at: ctx.index,
         });
-        upload.touched = ctx.index;
+        upload.last_chunk_at = ctx.index;
         upload.chunks.insert(number, bytes.to_vec());
         Ok(())
     }
 
     pub(crate) fn apply_set_target(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         revision: &Revision,
         parent: Option<&Revision>,
         digest: Digest,
-        by: &str,
+        actor: &str,
     ) -> Result<(), Refusal> {
         let current = self.target.as_ref().map(|target| &target.revision);
         if current == Some(revision) {
             // Somebody reset `main` to the commit to which the cluster had returned.
-            self.rollout.tip = None;
+            self.rollout.git_tip = None;
             return Ok(());
         }
         if current != parent {
             return Err(Refusal::TargetMoved { current: current.cloned() });
         }
-        if let Some(suspended) = self.suspended() {
-            return Err(Refusal::NotAllowed { why: suspended });
+        if let Some(reason) = self.suspension_reason() {
+            return Err(Refusal::NotAllowed { reason });
         }
         let spec = match (self.specs.get(&digest), self.uploads.get(&digest)) {
             (Some(spec), _) => Arc::clone(spec),
@@ -141,53 +142,54 @@ impl State {
             }
             (None, _) => return Err(Refusal::IncompleteSpec { digest }),
         };
-        if let Some(held) = self.rollout.hold_on(&spec) {
-            return Err(Refusal::Held { revision: held.revision.clone(), why: held.why.clone() });
+        if let Some(held) = self.rollout.matching_hold(&spec) {
+            return Err(Refusal::Held { revision: held.revision.clone(), reason: held.reason.clone() });
         }
         self.check_followable(&spec)?;
         self.uploads.remove(&digest);
-        let before = self.target.as_ref().map(|target| target.revision.clone());
-        let accepted = Accepted { revision: revision.clone(), digest, by: by.to_owned(), returned: false };
-        self.take_target(ctx, accepted, spec);
-        ctx.event(EventKind::Target, None, None, format!("following {} ({by})", revision.short()));
-        self.note_target(ctx, before.as_ref());
+        let previous_revision = self.target.as_ref().map(|target| target.revision.clone());
+        let accepted = AcceptedTarget { revision: revision.clone(), digest, by: actor.to_owned(), is_rollback: false };
+        self.switch_target(ctx, accepted, spec);
+        ctx.emit_event(EventKind::Target, None, None, format!("following {} ({actor})", revision.short()));
+        self.update_commit_statuses(ctx, previous_revision.as_ref());
         Ok(())
     }
 
     /// Refuses a spec that the state could not follow without harm to a guest, or without losing a record.
-    pub fn check_followable(&self, next: &Spec) -> Result<(), Refusal> {
-        if let Some(why) = self.harm_to_guests(next) {
-            return Err(Refusal::NotAllowed { why });
+    pub fn check_followable(&self, next_spec: &Spec) -> Result<(), Refusal> {
+        if let Some(reason) = self.guest_change_refusal(next_spec) {
+            return Err(Refusal::NotAllowed { reason });
         }
-        match self.renames(next) {
+        match self.detect_renames(next_spec) {
             Ok(_) => Ok(()),
-            Err(error) => Err(Refusal::NotAllowed { why: error.to_string() }),
+            Err(error) => Err(Refusal::NotAllowed { reason: error.to_string() }),
         }
     }
 
     /// Why no new target is accepted. None: changes are not suspended.
-    pub fn suspended(&self) -> Option<String> {
-        let found = self.overrides.values().find(|o| matches!(o.kind, OverrideKind::Suspend))?;
-        let reason = if found.reason.is_empty() { String::new() } else { format!(": {}", found.reason) };
-        Some(format!("{} has suspended changes{reason}; `hafen resume` ends that", found.by))
+    pub fn suspension_reason(&self) -> Option<String> {
+        let suspension = self.overrides.values().find(|override_| matches!(override_.kind, OverrideKind::Suspend))?;
+        let reason_suffix =
+            if suspension.reason.is_empty() { String::new() } else { format!(": {}", suspension.reason) };
+        Some(format!("{} has suspended changes{reason_suffix}; `hafen resume` ends that", suspension.by))
     }
 
     /// Makes a spec the target.
-    pub(crate) fn take_target(&mut self, ctx: &mut Ctx<'_>, accepted: Accepted, spec: Arc<Spec>) {
-        let Accepted { revision, digest, by, returned } = accepted;
+    pub(crate) fn switch_target(&mut self, ctx: &mut ApplyContext<'_>, accepted: AcceptedTarget, spec: Arc<Spec>) {
+        let AcceptedTarget { revision, digest, by, is_rollback } = accepted;
         self.probe_newly_managed(&spec);
-        self.follow_renames(&spec);
-        self.remember_readers(&spec);
-        self.abandon(ctx, &spec);
-        let ailing = self.before_trial();
-        let old = self.spec().cloned();
+        self.apply_renames(&spec);
+        self.record_file_users(&spec);
+        self.abandon_unmanaged_claims(ctx, &spec);
+        let unhealthy_resources = self.retire_target();
+        let previous_spec = self.spec().cloned();
         self.target = Some(Target { revision, spec: digest, accepted_at: ctx.index, accepted_ms: ctx.at_ms, by });
-        self.follow(&spec, old.as_deref().unwrap_or(&spec));
-        self.follow_disks(ctx, &spec);
+        self.adopt_spec(&spec, previous_spec.as_deref().unwrap_or(&spec));
+        self.reconcile_disks(ctx, &spec);
         self.refuse_earlier_claims(ctx.index);
-        self.begin_trial(ctx, &spec, ailing, returned);
+        self.begin_trial(ctx, &spec, unhealthy_resources, is_rollback);
         self.specs.insert(digest, spec);
-        self.forget_unreferenced();
+        self.prune_unreferenced();
     }
 
     /// Makes the claims that nodes have proposed under the previous target stale. The new one may have other orders.
@@ -204,82 +206,96 @@ impl State {
 
     /// Ends the claims on unmanaged resources that the next spec does not have. Their instances go on running. If such a
     /// resource returns to git, every node must probe it before it can start anywhere.
-    fn abandon(&mut self, ctx: &mut Ctx<'_>, next: &Spec) {
-        let Some(now) = self.spec().cloned().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return };
+    fn abandon_unmanaged_claims(&mut self, ctx: &mut ApplyContext<'_>, next_spec: &Spec) {
+        let Some(current_spec) = self.spec().cloned().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return };
         let is_strict = self.feature_level >= STRICT_LEVEL;
-        for key in self.abandoned_claims(next) {
+        for key in self.abandoned_claims(next_spec) {
             self.claims.remove(&key);
             // It runs on, and people may promote any of its replicas.
             if let Some(primary) = self.primaries.get_mut(&key.instance.resource).filter(|_| is_strict) {
                 primary.distrust();
             }
-            let is_read = |id: &&SetId| {
-                let reader = if is_strict { self.reader_of(&now, id, &key.node) } else { id.resource() };
+            let is_used = |id: &&FileSetId| {
+                let reader =
+                    if is_strict { self.resource_using_files(&current_spec, id, &key.node) } else { id.resource() };
                 reader == Some(&key.instance.resource)
             };
-            let read: BTreeSet<SetId> = self.fits.keys().filter(is_read).cloned().collect();
-            self.void_fits(crate::Voided::Abandoned, |set, node| read.contains(set) && *node == key.node);
+            let used_file_sets: BTreeSet<FileSetId> = self.file_reports.keys().filter(is_used).cloned().collect();
+            self.invalidate_file_reports(crate::InvalidatedBy::Abandoned, |file_set, node| {
+                used_file_sets.contains(file_set) && *node == key.node
+            });
             let text = format!("{key} is left as it is: it was unmanaged, and is not in git any more");
-            ctx.event(EventKind::Target, Some(&key.node), Some(&key.instance), text);
+            ctx.emit_event(EventKind::Target, Some(&key.node), Some(&key.instance), text);
         }
     }
 
-    fn abandoned_claims(&self, next: &Spec) -> Vec<ClaimKey> {
-        let Some(now) = self.spec().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return Vec::new() };
+    fn abandoned_claims(&self, next_spec: &Spec) -> Vec<ClaimKey> {
+        let Some(current_spec) = self.spec().filter(|_| self.feature_level >= SECTIONS_LEVEL) else {
+            return Vec::new();
+        };
         let is_abandoned = |name: &ResourceId| {
-            !next.resources.contains_key(name) && now.resources.get(name).is_some_and(|resource| !resource.managed)
+            !next_spec.resources.contains_key(name)
+                && current_spec.resources.get(name).is_some_and(|resource| !resource.managed)
         };
         let running = self.claims.iter().filter(|(_, claim)| claim.phase == Phase::Running).map(|(key, _)| key);
         running.filter(|key| is_abandoned(&key.instance.resource)).cloned().collect()
     }
 
     /// Takes the definitions of resources and the `Node` documents from a spec. `old`: the spec before.
-    fn follow(&mut self, spec: &Spec, old: &Spec) {
-        let before = std::mem::take(&mut self.current);
+    fn adopt_spec(&mut self, spec: &Spec, previous_spec: &Spec) {
+        let previous_digests = std::mem::take(&mut self.current_definitions);
         for resource in spec.resources.keys() {
             let Some(definition) = definition_of(spec, resource) else { continue };
             let bytes = postcard::to_stdvec(&definition).expect("plain data always serialises");
             let digest = Digest::of(&bytes);
             self.definitions.entry(digest).or_insert_with(|| Arc::new(definition));
-            self.current.insert(resource.clone(), digest);
+            self.current_definitions.insert(resource.clone(), digest);
         }
-        self.begin_anew(&before, |resource| !old.has_same_extras(spec, resource));
-        self.take_settings();
-        self.follow_primaries(spec);
+        self.reset_changed_resources(&previous_digests, |resource| !previous_spec.has_same_extras(spec, resource));
+        self.apply_live_settings();
+        self.reconcile_primaries(spec);
         for (name, node) in &mut self.nodes {
             node.listed = spec.nodes.contains_key(name);
-            if let Some(document) = document_of(spec, name) {
+            if let Some(document) = node_document_of(spec, name) {
                 node.document = Some(Arc::new(document));
             }
         }
     }
 
     /// Forgets the failures of resources whose definition changes: they say nothing about the new definition.
-    fn begin_anew(&mut self, before: &BTreeMap<ResourceId, Digest>, extras_differ: impl Fn(&ResourceId) -> bool) {
+    fn reset_changed_resources(
+        &mut self,
+        previous_digests: &BTreeMap<ResourceId, Digest>,
+        extras_differ: impl Fn(&ResourceId) -> bool,
+    ) {
         if self.feature_level < SECTIONS_LEVEL || planted(Planted::FailuresOutliveChange) {
             return;
         }
-        let resource = |digest: &Digest| self.definitions.get(digest).map(|definition| &definition.resource);
-        let changed = |(name, now): &(&ResourceId, &Digest)| {
-            let old = before.get(*name).and_then(resource);
-            old.zip(resource(now)).is_some_and(|(old, new)| !old.is_run_the_same(new) || extras_differ(name))
+        let resource_of = |digest: &Digest| self.definitions.get(digest).map(|definition| &definition.resource);
+        let has_changed = |(name, digest_now): &(&ResourceId, &Digest)| {
+            let old = previous_digests.get(*name).and_then(resource_of);
+            old.zip(resource_of(digest_now))
+                .is_some_and(|(old, new)| !old.has_same_run_settings(new) || extras_differ(name))
         };
-        let changed: BTreeSet<ResourceId> = self.current.iter().filter(changed).map(|(name, _)| name.clone()).collect();
+        let changed: BTreeSet<ResourceId> =
+            self.current_definitions.iter().filter(has_changed).map(|(name, _)| name.clone()).collect();
         self.forget_failures_of(&changed);
     }
 
     /// Changes claims, failures, overrides and the records of replicas as a push of this spec would. For predictions.
-    pub fn foresee_new_beginning(&mut self, next: &Spec) {
-        self.follow_renames(next);
-        for key in self.abandoned_claims(next) {
+    pub fn preview_target_change(&mut self, next_spec: &Spec) {
+        self.apply_renames(next_spec);
+        for key in self.abandoned_claims(next_spec) {
             self.claims.remove(&key);
         }
-        let Some(old) = self.spec().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return };
-        let failed =
+        let Some(current_spec) = self.spec().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return };
+        let failed_resources =
             self.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| &key.instance.resource);
-        let changed = failed.filter(|name| {
-            let both = old.resources.get(*name).zip(next.resources.get(*name));
-            both.is_some_and(|(was, is)| !was.is_run_the_same(is) || !old.has_same_extras(next, name))
+        let changed = failed_resources.filter(|name| {
+            let resource_pair = current_spec.resources.get(*name).zip(next_spec.resources.get(*name));
+            resource_pair.is_some_and(|(old_resource, new_resource)| {
+                !old_resource.has_same_run_settings(new_resource) || !current_spec.has_same_extras(next_spec, name)
+            })
         });
         self.forget_failures_of(&changed.cloned().collect());
     }
@@ -296,39 +312,42 @@ impl State {
 
     /// Lets settings that do not concern the agent, such as time-outs and `onFail`, take effect on running instances.
     /// Changed parameters wait for a restart or a reload.
-    fn take_settings(&mut self) {
+    fn apply_live_settings(&mut self) {
         if self.feature_level < SECTIONS_LEVEL {
             return;
         }
-        let kind = |definition: &Definition| {
+        let clone_kind = |definition: &InstanceDefinition| {
             definition.clone.as_ref().map(|clone| (clone.promoted_max.is_some(), clone.globally_unique))
         };
         for (key, claim) in self.claims.iter_mut().filter(|(_, claim)| claim.phase != Phase::Reloading) {
-            let Some(current) = self.current.get(&key.instance.resource) else { continue };
-            let both = self.definitions.get(&claim.definition).zip(self.definitions.get(current));
-            if planted(Planted::OldLimitsCount) && both.is_some_and(|(old, new)| old.clone != new.clone) {
+            let Some(current) = self.current_definitions.get(&key.instance.resource) else { continue };
+            let definitions = self.definitions.get(&claim.definition).zip(self.definitions.get(current));
+            if planted(Planted::OldLimitsCount) && definitions.is_some_and(|(old, new)| old.clone != new.clone) {
                 continue;
             }
-            if both.is_some_and(|(old, new)| old.resource.is_told_the_same(&new.resource) && kind(old) == kind(new)) {
+            if definitions.is_some_and(|(old, new)| {
+                old.resource.has_same_agent_and_params(&new.resource) && clone_kind(old) == clone_kind(new)
+            }) {
                 claim.definition = *current;
             }
         }
     }
 
     /// Drops definitions, specs, probes and history that nothing refers to any more.
-    pub(crate) fn forget_unreferenced(&mut self) {
-        let wanted: Vec<Digest> = self.target.iter().chain(&self.last_good).map(|target| target.spec).collect();
-        self.specs.retain(|digest, _| wanted.contains(digest));
+    pub(crate) fn prune_unreferenced(&mut self) {
+        let needed_specs: Vec<Digest> = self.target.iter().chain(&self.last_good).map(|target| target.spec).collect();
+        self.specs.retain(|digest, _| needed_specs.contains(digest));
         let pinned = self.claims.values().map(|claim| claim.definition).chain(self.reloads.values().copied());
         let replicated = self.primaries.values().filter_map(|primary| primary.definition);
-        let used: BTreeSet<Digest> = pinned.chain(replicated).chain(self.current.values().copied()).collect();
+        let used: BTreeSet<Digest> =
+            pinned.chain(replicated).chain(self.current_definitions.values().copied()).collect();
         self.definitions.retain(|digest, _| used.contains(digest));
-        self.forget_durations();
-        let (current, claims) = (&self.current, &self.claims);
+        self.prune_durations();
+        let (current, claims) = (&self.current_definitions, &self.claims);
         self.probes.retain(|key, _| current.contains_key(&key.resource));
-        self.asked_anew.retain(|resource, _| current.contains_key(resource));
+        self.reprobe_since.retain(|resource, _| current.contains_key(resource));
         let has_claim = |name: &ResourceId| claims.keys().any(|key| key.instance.resource == *name);
-        self.started.retain(|name, _| current.contains_key(name) || has_claim(name));
+        self.started_guests.retain(|name, _| current.contains_key(name) || has_claim(name));
         self.fenced_for_stop.retain(|name, _| current.contains_key(name) || has_claim(name));
         self.rollout.taken_over.retain(|resource| current.contains_key(resource));
         self.halted.retain(|resource| current.contains_key(resource));
@@ -336,8 +355,8 @@ impl State {
     }
 
     /// Refuses a plan that was made before a node joined: the plan does not know what runs on that node.
-    pub(crate) fn check_seen(&self, seen: LogIndex) -> Result<(), Refusal> {
-        match self.nodes.values().any(|node| node.joined_at > seen) {
+    pub(crate) fn check_no_join_since(&self, seen_index: LogIndex) -> Result<(), Refusal> {
+        match self.nodes.values().any(|node| node.joined_at > seen_index) {
             true => Err(Refusal::StaleObservation),
             false => Ok(()),
         }
@@ -345,7 +364,7 @@ impl State {
 
     pub(crate) fn apply_assign(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
         changes: &[AssignChange],
     ) -> Result<(), Refusal> {
@@ -355,24 +374,27 @@ impl State {
                 None => {
                     if let Some(old) = self.assignment.remove(&change.instance) {
                         let text = format!("{} is to stop on {}", change.instance, old.to.node);
-                        ctx.event(EventKind::Assigned, Some(&old.to.node), Some(&change.instance), text);
+                        ctx.emit_event(EventKind::Assigned, Some(&old.to.node), Some(&change.instance), text);
                     }
                 }
-                Some(to) => {
-                    let moved = self
+                Some(placement) => {
+                    let has_moved = self
                         .assignment
                         .get(&change.instance)
-                        .is_none_or(|old| old.to.node != to.node || old.to.role != to.role);
-                    if moved {
-                        let text = format!("{} is to be {} on {}: {}", change.instance, to.role, to.node, to.reason);
-                        ctx.event(EventKind::Assigned, Some(&to.node), Some(&change.instance), text);
-                        ctx.because(&to.reason);
+                        .is_none_or(|old| old.to.node != placement.node || old.to.role != placement.role);
+                    if has_moved {
+                        let text = format!(
+                            "{} is to be {} on {}: {}",
+                            change.instance, placement.role, placement.node, placement.reason
+                        );
+                        ctx.emit_event(EventKind::Assigned, Some(&placement.node), Some(&change.instance), text);
+                        ctx.attach_reason(&placement.reason);
                     }
                     let since_ms = match self.assignment.get(&change.instance) {
-                        Some(old) if !moved => old.since_ms,
+                        Some(old) if !has_moved => old.since_ms,
                         _ => ctx.at_ms,
                     };
-                    let assignment = Assignment { to: to.clone(), index: ctx.index, since_ms };
+                    let assignment = Assignment { to: placement.clone(), index: ctx.index, since_ms };
                     self.assignment.insert(change.instance.clone(), assignment);
                 }
             }
@@ -382,7 +404,7 @@ impl State {
 }
 
 /// A `Node` document with its fencing devices. The state keeps it for the node.
-pub(crate) fn document_of(spec: &Spec, name: &hafen_model::NodeId) -> Option<NodeDocument> {
+pub(crate) fn node_document_of(spec: &Spec, name: &hafen_model::NodeId) -> Option<NodeDocument> {
     let node = spec.nodes.get(name)?.clone();
     let devices = node
         .fencing

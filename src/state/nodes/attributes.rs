@@ -18,12 +18,12 @@ impl State {
     ) -> Result<(), Refusal> {
         let state = self.nodes.get_mut(node).ok_or_else(|| Refusal::UnknownNode { node: node.clone() })?;
         // The next boot would inherit what a peer writes for one that is over.
-        let is_over = |boot| self.feature_level >= SECTIONS_LEVEL && state.burnt.contains(boot);
-        if boot.is_some_and(|boot| *boot != state.incarnation.boot || is_over(boot)) {
+        let is_fenced = |boot| self.feature_level >= SECTIONS_LEVEL && state.fenced_boots.contains(boot);
+        if boot.is_some_and(|boot| *boot != state.incarnation.boot || is_fenced(boot)) {
             return Err(Refusal::StaleIncarnation { node: node.clone() });
         }
         let attributes = if boot.is_some() { &mut state.attributes } else { &mut state.permanent_attributes };
-        set(attributes, node.as_str(), name, value)
+        set_attribute(attributes, node.as_str(), name, value)
     }
 
     /// A boot that was proven off may not write: databases keep the name of their primary here.
@@ -36,45 +36,51 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_cluster_attributes()?;
         self.check_boot(node, boot)?;
-        set(&mut self.cluster_attributes, "the cluster", name, value)
+        set_attribute(&mut self.cluster_attributes, "the cluster", name, value)
     }
 
     /// Whether every member can store attributes of the whole cluster.
     pub fn check_cluster_attributes(&self) -> Result<(), Refusal> {
         if self.feature_level < SECTIONS_LEVEL {
             let why = "attributes of the whole cluster need this version of hafen on every node".into();
-            return Err(Refusal::NotAllowed { why });
+            return Err(Refusal::NotAllowed { reason: why });
         }
         Ok(())
     }
 
     /// The number of a node, from 1. Agents use it as the key of SCSI reservations, so it never changes.
     pub fn node_number(&self, name: &NodeId) -> Option<u32> {
-        let place = || self.nodes.keys().zip(1..).find(|(other, _)| *other == name).map(|(_, number)| number);
-        self.node_numbers.get(name).copied().or_else(place)
+        let number_by_position =
+            || self.nodes.keys().zip(1..).find(|(other, _)| *other == name).map(|(_, number)| number);
+        self.node_numbers.get(name).copied().or_else(number_by_position)
     }
 
     /// Stores the numbers before this node is added or removed. Until the first such change, a node's number is its
     /// place in the order of names, as in release 0.1. No other name ever gets the number of a removed node.
-    pub(crate) fn keep_node_numbers(&mut self, changed: &NodeId) {
+    pub(crate) fn pin_node_numbers(&mut self, changed_node: &NodeId) {
         if self.feature_level < SECTIONS_LEVEL {
             return;
         }
-        for name in self.nodes.keys().chain([changed]) {
-            let next = self.node_numbers.len() as u32 + 1;
-            self.node_numbers.entry(name.clone()).or_insert(next);
+        for name in self.nodes.keys().chain([changed_node]) {
+            let next_number = self.node_numbers.len() as u32 + 1;
+            self.node_numbers.entry(name.clone()).or_insert(next_number);
         }
     }
 }
 
-fn set(attributes: &mut BTreeMap<String, String>, owner: &str, name: &str, value: Option<&str>) -> Result<(), Refusal> {
+fn set_attribute(
+    attributes: &mut BTreeMap<String, String>,
+    owner: &str,
+    name: &str,
+    value: Option<&str>,
+) -> Result<(), Refusal> {
     let Some(value) = value else {
         attributes.remove(name);
         return Ok(());
     };
-    let fits = name.len() + value.len() <= MAX_ATTRIBUTE_BYTES;
-    if !fits || (attributes.len() >= MAX_ATTRIBUTES && !attributes.contains_key(name)) {
-        return Err(Refusal::TooLarge { what: format!("attribute `{name}` of {owner}") });
+    let is_within_limit = name.len() + value.len() <= MAX_ATTRIBUTE_BYTES;
+    if !is_within_limit || (attributes.len() >= MAX_ATTRIBUTES && !attributes.contains_key(name)) {
+        return Err(Refusal::TooLarge { subject: format!("attribute `{name}` of {owner}") });
     }
     attributes.insert(name.to_owned(), value.to_owned());
     Ok(())

@@ -5,7 +5,7 @@
 //! - the failed stops of one resource fence one node, until a stop succeeds, the resource changes or it is cleaned up;
 //! - a failed operation never fences a node without which the others have no quorum.
 
-use crate::{ClaimKey, Failure, STRICT_LEVEL, State};
+use crate::{ClaimFailure, ClaimKey, STRICT_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, NodeId};
 
@@ -16,25 +16,29 @@ impl State {
         if self.feature_level < STRICT_LEVEL || planted(Planted::FailedStopFencesAgain) {
             return;
         }
-        let pending = self
-            .claims_of(resource)
-            .find(|(other, claim)| other.node != key.node && claim.failure.as_ref().is_some_and(fences_for_stop));
-        let first = pending.map(|(other, _)| &other.node).or(self.fenced_for_stop.get(resource)).cloned();
+        let pending_fence = self.claims_of(resource).find(|(other, claim)| {
+            other.node != key.node && claim.failure.as_ref().is_some_and(is_fencing_stop_failure)
+        });
+        let first_fenced_node =
+            pending_fence.map(|(other, _)| &other.node).or(self.fenced_for_stop.get(resource)).cloned();
         let failure = self.claims.get_mut(key).and_then(|claim| claim.failure.as_mut());
-        if let (Some(first), Some(failure)) = (first, failure.filter(|failure| fences_for_stop(failure))) {
+        if let (Some(first_fenced_node), Some(failure)) =
+            (first_fenced_node, failure.filter(|failure| is_fencing_stop_failure(failure)))
+        {
             (failure.fence, failure.blocked) = (false, true);
             let text = failure.text.trim_end_matches([':', ' ']);
-            failure.text = format!("{text}; {} is not fenced, because the stop failed on {first} too", key.node);
+            failure.text =
+                format!("{text}; {} is not fenced, because the stop failed on {first_fenced_node} too", key.node);
         }
     }
 
     /// Remembers the failed stops for which a node is fenced. Call it before its claims end.
-    pub(crate) fn note_fenced_for_stop(&mut self, node: &NodeId) {
+    pub(crate) fn record_fenced_for_stop(&mut self, node: &NodeId) {
         if self.feature_level < STRICT_LEVEL {
             return;
         }
         for (key, claim) in self.claims.iter().filter(|(key, _)| key.node == *node) {
-            if claim.failure.as_ref().is_some_and(fences_for_stop) {
+            if claim.failure.as_ref().is_some_and(is_fencing_stop_failure) {
                 self.fenced_for_stop.insert(key.instance.resource.clone(), node.clone());
             }
         }
@@ -44,29 +48,30 @@ impl State {
     /// failures, the first by name are fenced, as long as a quorum is left.
     pub fn may_fence_for_failure(&self, node: &NodeId) -> bool {
         // A state from a document is planned as Pacemaker would.
-        if self.feature_level < STRICT_LEVEL || !self.is_acted_on() || planted(Planted::FailedStopLosesQuorum) {
+        if self.feature_level < STRICT_LEVEL || !self.is_from_live_cluster() || planted(Planted::FailedStopLosesQuorum)
+        {
             return true;
         }
         let voters = self.voters();
         if !voters.contains(&node) {
             return true;
         }
-        let mut remaining = 0;
+        let mut remaining_voters = 0;
         for other in voters.iter().filter(|other| **other != node && self.is_online(other)) {
-            let goes_first = *other < node && self.failure_that_fences(other).is_some();
-            if !goes_first && self.fence_ordered(other).is_none() {
-                remaining += 1;
+            let is_fenced_first = *other < node && self.failure_requiring_fence(other).is_some();
+            if !is_fenced_first && self.forced_fence_reason(other).is_none() {
+                remaining_voters += 1;
             }
         }
-        remaining > voters.len() / 2
+        remaining_voters > voters.len() / 2
     }
 
     /// A failure that asks for its node to be fenced.
-    pub(crate) fn failure_that_fences<'a>(&'a self, node: &'a NodeId) -> Option<&'a Failure> {
+    pub(crate) fn failure_requiring_fence<'a>(&'a self, node: &'a NodeId) -> Option<&'a ClaimFailure> {
         self.claims_on(node).find_map(|(_, claim)| claim.failure.as_ref().filter(|failure| failure.fence))
     }
 }
 
-fn fences_for_stop(failure: &Failure) -> bool {
+fn is_fencing_stop_failure(failure: &ClaimFailure) -> bool {
     failure.fence && failure.action == ActionKind::Stop
 }

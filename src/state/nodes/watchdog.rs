@@ -15,11 +15,11 @@
 //! Deliberately absent: waiting. The leader counts the time, and before that it stops acknowledging heartbeats
 //! (`reconcile::lease`).
 
-use super::members::Evidence;
-use crate::apply::Ctx;
+use super::members::BootEndEvidence;
+use crate::apply::ApplyContext;
 use crate::storage::sections::SECTIONS_LEVEL;
 use crate::{
-    EventKind, FenceOutcome, Membership, NodeState, OverrideKind, Phase, Refusal, Scope, State, WatchdogReport,
+    EventKind, FenceOutcome, Membership, NodeState, OverrideKind, OverrideScope, Phase, Refusal, State, WatchdogReport,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::watchdog::MIN_WATCHDOG_VOTERS;
@@ -30,7 +30,7 @@ use std::time::Duration;
 impl State {
     /// How long after its last acknowledged heartbeat the current boot of a node is over. The error says why time
     /// proves nothing for this node.
-    pub fn lease_evidence(&self, name: &NodeId) -> Result<Duration, String> {
+    pub fn lease_expiry_wait(&self, name: &NodeId) -> Result<Duration, String> {
         if self.watchdog_of(name).is_none() {
             return Err(format!("{name} has no level of fencing that is its watchdog alone"));
         }
@@ -41,7 +41,7 @@ impl State {
         if self.is_disarmed(name) {
             return Err(format!("the watchdog of {name} is disarmed"));
         }
-        if self.time_stands_still(name) {
+        if self.is_lease_evidence_paused(name) {
             return Err(format!("{name} is in maintenance, where nobody has to be off after a time"));
         }
         if let Some((key, _)) = self.claims_on(name).find(|(_, claim)| claim.phase == Phase::MigratingFrom) {
@@ -51,12 +51,14 @@ impl State {
             return Err(format!("{name} has not reported an armed watchdog"));
         };
         if report.facts.kind == WatchdogKind::SoftwareInGuest {
-            let what = &report.facts.identity;
-            return Err(format!("the watchdog of {name} ({what}) is a timer of a guest, which stands still with it"));
+            let identity = &report.facts.identity;
+            return Err(format!(
+                "the watchdog of {name} ({identity}) is a timer of a guest, which stands still with it"
+            ));
         }
-        let sum = report.timing.sum(report.facts.timeout);
-        if !sum.holds() {
-            return Err(format!("the lease of {name} is too short: {sum}"));
+        let timing_check = report.timing.inequality(report.facts.timeout);
+        if !timing_check.holds() {
+            return Err(format!("the lease of {name} is too short: {timing_check}"));
         }
         Ok(report.timing.lease_ttl.max(self.lease_timing().lease_ttl))
     }
@@ -69,12 +71,16 @@ impl State {
     /// The watchdog device that forms a whole fencing level of this node. The node's stored document decides, or the
     /// spec if there is none.
     pub fn watchdog_of(&self, name: &NodeId) -> Option<DeviceId> {
-        let kept = self.nodes.get(name).and_then(|node| node.document.as_ref());
+        let stored_document = self.nodes.get(name).and_then(|node| node.document.as_ref());
         let spec = self.spec().filter(|spec| spec.cluster.fencing.enabled)?;
-        let levels = kept.map(|kept| &kept.node.fencing).or(spec.nodes.get(name).map(|node| &node.fencing))?;
+        let levels = stored_document
+            .map(|stored_document| &stored_document.node.fencing)
+            .or(spec.nodes.get(name).map(|node| &node.fencing))?;
         let is_watchdog = |device: &DeviceId| {
-            let known = kept.and_then(|kept| kept.devices.get(device)).or_else(|| spec.devices.get(device));
-            known.is_some_and(FencingDevice::is_watchdog)
+            let definition = stored_document
+                .and_then(|stored_document| stored_document.devices.get(device))
+                .or_else(|| spec.devices.get(device));
+            definition.is_some_and(FencingDevice::is_watchdog)
         };
         levels.iter().find(|level| !level.is_empty() && level.iter().all(is_watchdog))?.first().cloned()
     }
@@ -88,48 +94,53 @@ impl State {
     /// can succeed, and a suspect node cannot arm it.
     pub fn may_be_proven_off(&self, name: &NodeId) -> bool {
         let document = self.nodes.get(name).and_then(|node| node.document.as_ref());
-        let switched = document.is_some_and(|document| {
+        let has_power_device = document.is_some_and(|document| {
             let mut devices = document.node.fencing.iter().flatten().filter_map(|device| document.devices.get(device));
             devices.any(|device| !device.is_watchdog())
         });
-        switched || self.lease_evidence(name).is_ok()
+        has_power_device || self.lease_expiry_wait(name).is_ok()
     }
 
     pub fn is_disarmed(&self, name: &NodeId) -> bool {
-        let scope = Scope::Node(name.clone());
-        self.overrides.values().any(|o| o.scope == scope && matches!(o.kind, OverrideKind::Disarm))
+        let scope = OverrideScope::Node(name.clone());
+        self.overrides
+            .values()
+            .any(|override_| override_.scope == scope && matches!(override_.kind, OverrideKind::Disarm))
     }
 
     /// Whether the whole node is in maintenance: through the cluster, the node, or each single resource.
-    pub fn is_maintained(&self, name: &NodeId) -> bool {
-        let begun = self.overrides.values().filter(|o| matches!(o.kind, OverrideKind::Maintenance));
-        let mut by_hand: BTreeSet<&ResourceId> = BTreeSet::new();
+    pub fn is_node_in_maintenance(&self, name: &NodeId) -> bool {
+        let maintenances =
+            self.overrides.values().filter(|override_| matches!(override_.kind, OverrideKind::Maintenance));
+        let mut overridden_resources: BTreeSet<&ResourceId> = BTreeSet::new();
         let Some(spec) = self.spec() else { return false };
-        for o in begun {
-            match &o.scope {
-                Scope::Cluster => return true,
-                Scope::Node(node) if node == name => return true,
-                Scope::Node(_) => {}
-                Scope::Resource(resource) => by_hand.extend(spec.primitives_of(resource)),
+        for override_ in maintenances {
+            match &override_.scope {
+                OverrideScope::Cluster => return true,
+                OverrideScope::Node(node) if node == name => return true,
+                OverrideScope::Node(_) => {}
+                OverrideScope::Resource(resource) => overridden_resources.extend(spec.primitives_of(resource)),
             }
         }
         !spec.resources.is_empty()
-            && spec.resources.iter().all(|(name, resource)| resource.maintenance || by_hand.contains(name))
+            && spec.resources.iter().all(|(name, resource)| resource.maintenance || overridden_resources.contains(name))
     }
 
     /// Whether time proves nothing because the node is in maintenance. Programs of the last release do not have this
     /// rule.
-    fn time_stands_still(&self, name: &NodeId) -> bool {
-        self.feature_level >= SECTIONS_LEVEL && self.is_maintained(name) && !planted(Planted::MaintenanceElapses)
+    fn is_lease_evidence_paused(&self, name: &NodeId) -> bool {
+        self.feature_level >= SECTIONS_LEVEL
+            && self.is_node_in_maintenance(name)
+            && !planted(Planted::MaintenanceElapses)
     }
 
     /// Deletes watchdog reports when maintenance begins: they prove nothing, and nodes must report again afterwards. A
     /// suspect node keeps its report, because it may never learn of the maintenance and still keeps to its lease.
-    pub(crate) fn withdraw_watchdogs(&mut self) {
-        let heard = |node: &NodeState| node.watchdog.is_some() && node.membership != Membership::Suspect;
+    pub(crate) fn clear_watchdog_reports(&mut self) {
+        let is_armed_and_heard = |node: &NodeState| node.watchdog.is_some() && node.membership != Membership::Suspect;
         let names: Vec<NodeId> =
-            self.nodes.iter().filter(|(_, node)| heard(node)).map(|(name, _)| name.clone()).collect();
-        for name in names.into_iter().filter(|name| self.time_stands_still(name)).collect::<Vec<_>>() {
+            self.nodes.iter().filter(|(_, node)| is_armed_and_heard(node)).map(|(name, _)| name.clone()).collect();
+        for name in names.into_iter().filter(|name| self.is_lease_evidence_paused(name)).collect::<Vec<_>>() {
             if let Some(node) = self.nodes.get_mut(&name) {
                 node.watchdog = None;
             }
@@ -139,38 +150,40 @@ impl State {
     /// A node reports the watchdog that it has armed, and its lease times. None: it could not arm one.
     pub(crate) fn apply_watchdog(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         name: &NodeId,
         incarnation: &Incarnation,
         report: Option<&WatchdogReport>,
     ) -> Result<(), Refusal> {
         self.check_incarnation(name, incarnation)?;
-        if report.is_some() && self.time_stands_still(name) {
-            return Err(Refusal::NotAllowed { why: format!("{name} is in maintenance: its watchdog proves nothing") });
+        if report.is_some() && self.is_lease_evidence_paused(name) {
+            return Err(Refusal::NotAllowed {
+                reason: format!("{name} is in maintenance: its watchdog proves nothing"),
+            });
         }
         let Some(node) = self.nodes.get_mut(name) else { return Err(Refusal::UnknownNode { node: name.clone() }) };
         if node.watchdog.as_ref() == report {
             return Err(Refusal::NothingToDo);
         }
         node.watchdog = report.cloned();
-        let proves = self.lease_evidence(name);
-        let but = proves.err().map(|why| format!("; it proves nothing: {why}")).unwrap_or_default();
+        let evidence = self.lease_expiry_wait(name);
+        let caveat = evidence.err().map(|reason| format!("; it proves nothing: {reason}")).unwrap_or_default();
         let text = match report {
             Some(report) => format!(
-                "{name} has armed its watchdog ({}, {} s), lease {} ms{but}",
+                "{name} has armed its watchdog ({}, {} s), lease {} ms{caveat}",
                 report.facts.identity,
                 report.facts.timeout.as_secs(),
                 report.timing.lease_ttl.as_millis()
             ),
             None => format!("{name} has no armed watchdog"),
         };
-        ctx.event(EventKind::FenceCheck, Some(name), None, text);
+        ctx.emit_event(EventKind::FenceCheck, Some(name), None, text);
         Ok(())
     }
 
     pub(crate) fn apply_watchdog_elapsed(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
         name: &NodeId,
         boot: &BootId,
@@ -182,27 +195,30 @@ impl State {
         if node.incarnation.boot != *boot {
             return Err(Refusal::StaleIncarnation { node: name.clone() });
         }
-        if node.burnt.contains(boot) {
+        if node.fenced_boots.contains(boot) {
             return Err(Refusal::BurntBoot { node: name.clone(), boot: boot.clone() });
         }
         // If the node was heard and lost again, this is a new suspicion, and the time counted for the old one does not
         // count.
-        let counted = node.suspicion.as_ref().is_some_and(|s| s.number == suspicion && s.boot == *boot);
-        if node.membership != Membership::Suspect || !counted {
-            return Err(Refusal::NotAllowed { why: format!("{name} was heard meanwhile") });
+        let is_same_suspicion =
+            node.suspicion.as_ref().is_some_and(|current| current.number == suspicion && current.boot == *boot);
+        if node.membership != Membership::Suspect || !is_same_suspicion {
+            return Err(Refusal::NotAllowed { reason: format!("{name} was heard meanwhile") });
         }
-        let lease = self.lease_evidence(name).map_err(|why| Refusal::NotAllowed { why })?;
+        let lease = self.lease_expiry_wait(name).map_err(|reason| Refusal::NotAllowed { reason })?;
         if u128::from(waited_ms) < lease.as_millis() {
-            let why = format!("the lease of {name} runs for {} ms, not {waited_ms}", lease.as_millis());
-            return Err(Refusal::NotAllowed { why });
+            let reason = format!("the lease of {name} runs for {} ms, not {waited_ms}", lease.as_millis());
+            return Err(Refusal::NotAllowed { reason });
         }
         // Open fencing attempts against this node do not matter any more: the proof is already here.
-        for attempt in self.attempts.values_mut().filter(|a| &a.node == name && a.outcome.is_none()) {
+        for attempt in
+            self.attempts.values_mut().filter(|candidate| &candidate.node == name && candidate.outcome.is_none())
+        {
             attempt.outcome = Some(FenceOutcome::Unknown("its watchdog was faster".into()));
         }
-        self.prove_off(ctx, name, boot, &Evidence::WatchdogElapsed { waited_ms });
+        self.end_boot(ctx, name, boot, &BootEndEvidence::WatchdogElapsed { waited_ms });
         if let Some(node) = self.nodes.get_mut(name) {
-            node.lease_over = Some(boot.clone());
+            node.lease_expired_boot = Some(boot.clone());
         }
         Ok(())
     }

@@ -16,13 +16,13 @@
 
 use super::export::TargetEntry;
 use crate::{
-    Assigned, Assignment, Attempt, BadDevice, Claim, ClaimKey, Durations, Failure, Leader, Membership, NodeDocument,
-    NodeState, OpRecord, Override, OverrideKind, Phase, Probe, ProbeKey, Scope, State, Suspicion, TicketState,
-    WatchdogReport,
+    AssignedPlacement, Assignment, Claim, ClaimFailure, ClaimKey, Durations, FenceAttempt, Leader, Membership,
+    NodeDocument, NodeState, OpRecord, Override, OverrideKind, OverrideScope, Phase, Probe, ProbeKey, State, Suspicion,
+    TicketState, UnusableDevice, WatchdogReport,
 };
 use hafen_model::{
-    ActionKind, AttemptId, BootId, Definition, DeviceId, Digest, Epoch, ExecStatus, Incarnation, InstanceId, LogIndex,
-    NodeId, OverrideId, Reading, ResourceId, Role, Spec,
+    ActionKind, AttemptId, BootId, DeviceId, Digest, Epoch, ExecStatus, Incarnation, InstanceDefinition, InstanceId,
+    LogIndex, MonitorResult, NodeId, OverrideId, ResourceId, Role, Spec,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ use std::sync::Arc;
 const API_VERSION: &str = "hafen/v1alpha1";
 const KIND: &str = "State";
 /// The default index of a state that never was in a log.
-const INDEX: LogIndex = LogIndex(1);
+const DEFAULT_INDEX: LogIndex = LogIndex(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DocumentError {
@@ -51,10 +51,10 @@ fn is_yes(value: &bool) -> bool {
     *value
 }
 fn index() -> LogIndex {
-    INDEX
+    DEFAULT_INDEX
 }
 fn is_index(value: &LogIndex) -> bool {
-    *value == INDEX
+    *value == DEFAULT_INDEX
 }
 fn one() -> u64 {
     1
@@ -106,7 +106,7 @@ documents! {
         #[serde(default, skip_serializing_if = "usual")]
         tickets: BTreeMap<String, TicketState>,
         #[serde(default, skip_serializing_if = "usual")]
-        attempts: BTreeMap<AttemptId, Attempt>,
+        attempts: BTreeMap<AttemptId, FenceAttempt>,
         /// Resources that were stopped because they ran more than once. They stay stopped until an operator cleans them
         /// up.
         #[serde(default, skip_serializing_if = "usual")]
@@ -162,7 +162,7 @@ documents! {
         #[serde(default, skip_serializing_if = "usual")]
         fenced_ms: Vec<u64>,
         #[serde(default, skip_serializing_if = "usual")]
-        bad_devices: BTreeMap<DeviceId, BadDevice>,
+        bad_devices: BTreeMap<DeviceId, UnusableDevice>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         watchdog: Option<WatchdogReport>,
         /// The last boot that was proven off because its lease ran out.
@@ -181,7 +181,7 @@ documents! {
         incarnation: Option<Incarnation>,
         /// The definition with which the instance was started. None: the one in the manifests.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        definition: Option<Definition>,
+        definition: Option<InstanceDefinition>,
         #[serde(default, skip_serializing_if = "usual")]
         since_ms: u64,
         #[serde(default = "index", skip_serializing_if = "is_index")]
@@ -193,15 +193,15 @@ documents! {
         #[serde(default, skip_serializing_if = "usual")]
         found: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        failure: Option<Failure>,
+        failure: Option<ClaimFailure>,
         /// The new definition, if a reload is under way.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        reload: Option<Definition>,
+        reload: Option<InstanceDefinition>,
     }
 
     struct AssignmentEntry {
         instance: InstanceId,
-        to: Assigned,
+        to: AssignedPlacement,
         index: LogIndex,
         #[serde(default, skip_serializing_if = "usual")]
         since_ms: u64,
@@ -239,11 +239,11 @@ documents! {
     struct ProbeEntry {
         resource: ResourceId,
         node: NodeId,
-        reading: Reading,
+        reading: MonitorResult,
         /// None: the current incarnation of the node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         incarnation: Option<Incarnation>,
-        /// [`State::identity`] of the definition that was probed. None: of the one in the manifests.
+        /// [`State::identity_digest`] of the definition that was probed. None: of the one in the manifests.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         identity: Option<Digest>,
         #[serde(default = "index", skip_serializing_if = "is_index")]
@@ -253,7 +253,7 @@ documents! {
     }
 
     struct OverrideEntry {
-        scope: Scope,
+        scope: OverrideScope,
         kind: OverrideKind,
         by: String,
         reason: String,
@@ -270,25 +270,25 @@ impl StateDocument {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase", default)]
         #[derive(Default)]
-        struct Header {
+        struct StateDocumentHeader {
             api_version: String,
             kind: String,
         }
-        let json = |error: serde_json::Error| DocumentError::Json(error.to_string());
-        let Header { api_version, kind } = serde_json::from_str(text).map_err(json)?;
+        let json_error = |error: serde_json::Error| DocumentError::Json(error.to_string());
+        let StateDocumentHeader { api_version, kind } = serde_json::from_str(text).map_err(json_error)?;
         if (api_version.as_str(), kind.as_str()) != (API_VERSION, KIND) {
             return Err(DocumentError::Kind { api_version, kind });
         }
-        serde_json::from_str(text).map_err(json)
+        serde_json::from_str(text).map_err(json_error)
     }
 
     /// The document as JSON text, one field per line.
-    pub fn text(&self) -> String {
+    pub fn to_json(&self) -> String {
         // JSON cannot hold maps whose keys are no strings, but this document has none.
         serde_json::to_string_pretty(self).expect("strings, numbers and words always serialise") + "\n"
     }
 
-    pub fn of(state: &State) -> Self {
+    pub fn from_state(state: &State) -> Self {
         Self {
             api_version: API_VERSION.into(),
             kind: KIND.into(),
@@ -297,13 +297,17 @@ impl StateDocument {
             feature_level: state.feature_level,
             index: state.index,
             last_epoch: state.last_epoch,
-            nodes: state.nodes.iter().map(|(name, node)| (name.clone(), NodeEntry::of(node))).collect(),
+            nodes: state.nodes.iter().map(|(name, node)| (name.clone(), NodeEntry::from_node(node))).collect(),
             leader: state.leader.as_ref().map(|leader| leader.node.clone()),
-            claims: state.claims.iter().map(|(key, claim)| ClaimEntry::of(state, key, claim)).collect(),
-            assignment: state.assignment.iter().map(AssignmentEntry::of).collect(),
-            history: state.history.iter().map(HistoryEntry::of).collect(),
-            probes: state.probes.iter().map(|(key, probe)| ProbeEntry::of(state, key, probe)).collect(),
-            overrides: state.overrides.iter().map(|(id, o)| (*id, OverrideEntry::of(o))).collect(),
+            claims: state.claims.iter().map(|(key, claim)| ClaimEntry::from_claim(state, key, claim)).collect(),
+            assignment: state.assignment.iter().map(AssignmentEntry::from_assignment).collect(),
+            history: state.history.iter().map(HistoryEntry::from_record).collect(),
+            probes: state.probes.iter().map(|(key, probe)| ProbeEntry::from_probe(state, key, probe)).collect(),
+            overrides: state
+                .overrides
+                .iter()
+                .map(|(id, override_)| (*id, OverrideEntry::from_override(override_)))
+                .collect(),
             tickets: state.tickets.clone(),
             attempts: state.attempts.clone(),
             halted: state.halted.clone(),
@@ -313,13 +317,13 @@ impl StateDocument {
     }
 
     /// The state that this document describes together with these manifests.
-    pub fn state(&self, spec: &Spec) -> State {
+    pub fn to_state(&self, spec: &Spec) -> State {
         let mut revealed = self.clone();
-        revealed.reveal(spec);
-        revealed.beside(spec)
+        revealed.restore_redacted(spec);
+        revealed.build_state(spec)
     }
 
-    fn beside(&self, spec: &Spec) -> State {
+    fn build_state(&self, spec: &Spec) -> State {
         let mut state = State {
             feature_level: self.feature_level,
             index: self.index,
@@ -334,27 +338,27 @@ impl StateDocument {
             durations: self.durations.clone(),
             ..State::default()
         };
-        let followed = self.target.as_ref().map(|target| target.enter(&mut state));
-        let spec = followed.as_ref().unwrap_or(spec);
+        let target_spec = self.target.as_ref().map(|target| target.insert_into(&mut state));
+        let spec = target_spec.as_ref().unwrap_or(spec);
         if self.target.is_none() {
-            state.define_all(spec);
+            state.store_spec_definitions(spec);
         }
-        state.nodes = self.nodes.iter().map(|(name, node)| (name.clone(), node.state(name, spec))).collect();
+        state.nodes = self.nodes.iter().map(|(name, node)| (name.clone(), node.to_node_state(name, spec))).collect();
         state.leader = self.leader.as_ref().map(|node| {
-            let (node, incarnation) = (node.clone(), state.own_incarnation(node));
+            let (node, incarnation) = (node.clone(), state.current_incarnation(node));
             Leader { node, incarnation, term: 0, may_set_clock: false }
         });
-        state.overrides = self.overrides.iter().map(|(id, entry)| (*id, entry.state())).collect();
+        state.overrides = self.overrides.iter().map(|(id, entry)| (*id, entry.to_override())).collect();
         for entry in &self.claims {
-            entry.enter(&mut state);
+            entry.insert_into(&mut state);
         }
         for entry in &self.assignment {
             let AssignmentEntry { instance, to, index, since_ms } = entry.clone();
             state.assignment.insert(instance, Assignment { to, index, since_ms });
         }
-        state.history = self.history.iter().map(HistoryEntry::state).collect();
+        state.history = self.history.iter().map(HistoryEntry::to_record).collect();
         for entry in &self.probes {
-            entry.enter(&mut state);
+            entry.insert_into(&mut state);
         }
         state
     }
@@ -362,29 +366,29 @@ impl StateDocument {
 
 impl State {
     /// Makes the definitions of a spec's resources the current ones.
-    pub fn define_all(&mut self, spec: &Spec) {
+    pub fn store_spec_definitions(&mut self, spec: &Spec) {
         for (name, resource) in &spec.resources {
-            let digest = self.define(Definition { resource: resource.clone(), clone: None });
-            self.current.insert(name.clone(), digest);
+            let digest = self.store_definition(InstanceDefinition { resource: resource.clone(), clone: None });
+            self.current_definitions.insert(name.clone(), digest);
         }
     }
 
     /// Stores a definition under its digest.
-    pub fn define(&mut self, definition: Definition) -> Digest {
+    pub fn store_definition(&mut self, definition: InstanceDefinition) -> Digest {
         let bytes = postcard::to_stdvec(&definition).expect("plain data always serialises");
         let digest = Digest::of(&bytes);
         self.definitions.entry(digest).or_insert_with(|| Arc::new(definition));
         digest
     }
 
-    fn own_incarnation(&self, node: &NodeId) -> Incarnation {
+    fn current_incarnation(&self, node: &NodeId) -> Incarnation {
         self.nodes.get(node).map(|node| node.incarnation.clone()).unwrap_or_default()
     }
 }
 
 impl NodeDocument {
     /// A node of a spec, with the fencing devices that its levels name. None: the spec has no such node.
-    pub fn of(spec: &Spec, name: &NodeId) -> Option<Arc<Self>> {
+    pub fn from_spec(spec: &Spec, name: &NodeId) -> Option<Arc<Self>> {
         let node = spec.nodes.get(name)?;
         let devices = node.fencing.iter().flatten();
         let devices = devices.filter_map(|name| Some((name.clone(), spec.devices.get(name)?.clone()))).collect();
@@ -393,7 +397,7 @@ impl NodeDocument {
 }
 
 impl NodeEntry {
-    fn of(node: &NodeState) -> Self {
+    fn from_node(node: &NodeState) -> Self {
         let node = node.clone();
         Self {
             membership: node.membership,
@@ -408,21 +412,21 @@ impl NodeEntry {
             recipient: node.recipient,
             attributes: node.attributes,
             permanent_attributes: node.permanent_attributes,
-            burnt: node.burnt,
-            contradicted: node.contradicted,
+            burnt: node.fenced_boots,
+            contradicted: node.contradicted_boots,
             restarting: node.restarting,
             suspicion: node.suspicion,
             last_suspicion: node.last_suspicion,
             listed: node.listed,
             document: node.document.filter(|_| !node.listed).map(Arc::unwrap_or_clone),
-            fenced_ms: node.fenced_ms,
+            fenced_ms: node.fence_times_ms,
             bad_devices: node.bad_devices,
             watchdog: node.watchdog,
-            lease_over: node.lease_over,
+            lease_over: node.lease_expired_boot,
         }
     }
 
-    fn state(&self, name: &NodeId, spec: &Spec) -> NodeState {
+    fn to_node_state(&self, name: &NodeId, spec: &Spec) -> NodeState {
         let entry = self.clone();
         NodeState {
             membership: entry.membership,
@@ -436,26 +440,27 @@ impl NodeEntry {
             recipient: entry.recipient,
             attributes: entry.attributes,
             permanent_attributes: entry.permanent_attributes,
-            burnt: entry.burnt,
-            contradicted: entry.contradicted,
+            fenced_boots: entry.burnt,
+            contradicted_boots: entry.contradicted,
             restarting: entry.restarting,
             suspicion: entry.suspicion,
             last_suspicion: entry.last_suspicion,
-            document: entry.document.map(Arc::new).or_else(|| NodeDocument::of(spec, name)),
+            document: entry.document.map(Arc::new).or_else(|| NodeDocument::from_spec(spec, name)),
             listed: entry.listed,
-            fenced_ms: entry.fenced_ms,
+            fence_times_ms: entry.fenced_ms,
             bad_devices: entry.bad_devices,
             watchdog: entry.watchdog,
-            lease_over: entry.lease_over,
+            lease_expired_boot: entry.lease_over,
         }
     }
 }
 
 impl ClaimEntry {
-    fn of(state: &State, key: &ClaimKey, claim: &Claim) -> Self {
-        let definition = |digest: &Digest| state.definitions.get(digest).map(|known| Definition::clone(known));
-        let is_current = state.current.get(&key.instance.resource) == Some(&claim.definition);
-        let own = state.own_incarnation(&key.node);
+    fn from_claim(state: &State, key: &ClaimKey, claim: &Claim) -> Self {
+        let definition_of =
+            |digest: &Digest| state.definitions.get(digest).map(|definition| InstanceDefinition::clone(definition));
+        let is_current = state.current_definitions.get(&key.instance.resource) == Some(&claim.definition);
+        let node_incarnation = state.current_incarnation(&key.node);
         let claim = claim.clone();
         Self {
             instance: key.instance.clone(),
@@ -463,28 +468,28 @@ impl ClaimEntry {
             phase: claim.phase,
             role: claim.role,
             epoch: claim.epoch,
-            incarnation: Some(claim.incarnation).filter(|incarnation| *incarnation != own),
-            definition: if is_current { None } else { definition(&claim.definition) },
+            incarnation: Some(claim.incarnation).filter(|incarnation| *incarnation != node_incarnation),
+            definition: if is_current { None } else { definition_of(&claim.definition) },
             since_ms: claim.since_ms,
             granted_at: claim.granted_at,
             changed_at: claim.changed_at,
             after: claim.after,
-            found: claim.found,
+            found: claim.found_by_probe,
             failure: claim.failure,
-            reload: state.reloads.get(key).and_then(definition),
+            reload: state.reloads.get(key).and_then(definition_of),
         }
     }
 
-    fn enter(&self, state: &mut State) {
+    fn insert_into(&self, state: &mut State) {
         let entry = self.clone();
-        let current = state.current.get(&entry.instance.resource).copied();
+        let current = state.current_definitions.get(&entry.instance.resource).copied();
         let definition = match entry.definition {
-            Some(definition) => state.define(definition),
+            Some(definition) => state.store_definition(definition),
             // The manifests do not know this resource, so its definition is unknown.
             None => current.unwrap_or_default(),
         };
         let claim = Claim {
-            incarnation: entry.incarnation.unwrap_or_else(|| state.own_incarnation(&entry.node)),
+            incarnation: entry.incarnation.unwrap_or_else(|| state.current_incarnation(&entry.node)),
             epoch: entry.epoch,
             definition,
             phase: entry.phase,
@@ -493,12 +498,12 @@ impl ClaimEntry {
             changed_at: entry.changed_at,
             since_ms: entry.since_ms,
             after: entry.after,
-            found: entry.found,
+            found_by_probe: entry.found,
             failure: entry.failure,
         };
         let key = ClaimKey { instance: entry.instance, node: entry.node };
         if let Some(definition) = entry.reload {
-            let digest = state.define(definition);
+            let digest = state.store_definition(definition);
             state.reloads.insert(key.clone(), digest);
         }
         state.claims.insert(key, claim);
@@ -506,14 +511,14 @@ impl ClaimEntry {
 }
 
 impl AssignmentEntry {
-    fn of((instance, assignment): (&InstanceId, &Assignment)) -> Self {
+    fn from_assignment((instance, assignment): (&InstanceId, &Assignment)) -> Self {
         let Assignment { to, index, since_ms } = assignment.clone();
         Self { instance: instance.clone(), to, index, since_ms }
     }
 }
 
 impl HistoryEntry {
-    fn of((key, record): (&ClaimKey, &OpRecord)) -> Self {
+    fn from_record((key, record): (&ClaimKey, &OpRecord)) -> Self {
         let (key, record) = (key.clone(), record.clone());
         Self {
             instance: key.instance,
@@ -534,7 +539,7 @@ impl HistoryEntry {
         }
     }
 
-    fn state(&self) -> (ClaimKey, OpRecord) {
+    fn to_record(&self) -> (ClaimKey, OpRecord) {
         let entry = self.clone();
         let record = OpRecord {
             last_action: entry.last_action,
@@ -556,24 +561,24 @@ impl HistoryEntry {
 }
 
 impl ProbeEntry {
-    fn of(state: &State, key: &ProbeKey, probe: &Probe) -> Self {
-        let own = state.own_incarnation(&key.node);
+    fn from_probe(state: &State, key: &ProbeKey, probe: &Probe) -> Self {
+        let node_incarnation = state.current_incarnation(&key.node);
         let current = state.current_identity(&key.resource);
         Self {
             resource: key.resource.clone(),
             node: key.node.clone(),
             reading: probe.reading,
-            incarnation: Some(probe.incarnation.clone()).filter(|incarnation| *incarnation != own),
+            incarnation: Some(probe.incarnation.clone()).filter(|incarnation| *incarnation != node_incarnation),
             identity: Some(probe.identity).filter(|identity| Some(*identity) != current),
             at: probe.at,
             text: probe.text.clone(),
         }
     }
 
-    fn enter(&self, state: &mut State) {
+    fn insert_into(&self, state: &mut State) {
         let key = ProbeKey { resource: self.resource.clone(), node: self.node.clone() };
         let probe = Probe {
-            incarnation: self.incarnation.clone().unwrap_or_else(|| state.own_incarnation(&self.node)),
+            incarnation: self.incarnation.clone().unwrap_or_else(|| state.current_incarnation(&self.node)),
             identity: self.identity.or_else(|| state.current_identity(&self.resource)).unwrap_or_default(),
             reading: self.reading,
             at: self.at,
@@ -584,12 +589,12 @@ impl ProbeEntry {
 }
 
 impl OverrideEntry {
-    fn of(entry: &Override) -> Self {
+    fn from_override(entry: &Override) -> Self {
         let Override { scope, kind, by, reason, since_ms, expires_ms } = entry.clone();
         Self { scope, kind, by, reason, since_ms, expires_ms }
     }
 
-    fn state(&self) -> Override {
+    fn to_override(&self) -> Override {
         let Self { scope, kind, by, reason, since_ms, expires_ms } = self.clone();
         Override { scope, kind, by, reason, since_ms, expires_ms }
     }

@@ -1,6 +1,6 @@
 //! Exports a running cluster as a document that may be given away: with its manifests, and without secrets.
 //!
-//! Input → output: a [`State`] and the documents of the target's manifests → a [`StateDocument`] in which [`HIDDEN`]
+//! Input → output: a [`State`] and the documents of the target's manifests → a [`StateDocument`] in which [`REDACTED`]
 //! replaces three things: every value whose name says that it is a secret, every password within an address or a
 //! setting, and every repetition of these anywhere else. And back: a hidden value is taken from the manifests that the
 //! document is read with, if the rest of its text matches.
@@ -12,11 +12,12 @@
 
 use crate::deploy::target::spec_to_chunks;
 use crate::query::definition_of;
-use crate::{DiskRecord, DocumentError, Fits, Primary, State, StateDocument, Target};
-use hafen_model::spec::guest::{Guest, Guests};
-use hafen_model::text::redact::{HIDDEN, Secrets};
+use crate::{DiskRecord, DocumentError, FileReports, PrimaryRecord, State, StateDocument, Target};
+use hafen_model::spec::guest::{Guest, GuestSpecs};
+use hafen_model::text::redact::{REDACTED, SecretRedactor};
 use hafen_model::{
-    AgentRef, AgentTraits, Definition, Depths, DiskId, FileSets, Listing, LogIndex, ResourceId, Revision, Spec,
+    AgentRef, AgentTraits, DiskId, FileSets, InstanceDefinition, LogIndex, ManifestListing, MonitorDepths, ResourceId,
+    Revision, Spec,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -24,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Names of fields with text from people or agents. Such text may repeat a secret.
-const WORDS: [&str; 10] =
+const FREE_TEXT_FIELDS: [&str; 10] =
     ["Unfit", "Refused", "text", "reason", "why", "lastFailure", "last_failure", "Failed", "Unknown", "by"];
 
 /// The target that a cluster follows, with its manifests.
@@ -42,16 +43,16 @@ pub struct TargetEntry {
     pub agents: BTreeMap<AgentRef, AgentTraits>,
     /// How deeply monitors look.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub depths: BTreeMap<ResourceId, Depths>,
+    pub depths: BTreeMap<ResourceId, MonitorDepths>,
     /// The sets of files, without their texts.
     #[serde(default, skip_serializing_if = "FileSets::is_empty")]
     pub files: FileSets,
     /// How these stand on each node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub fits: Fits,
+    pub fits: FileReports,
     /// Which copies have the data.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub primaries: BTreeMap<ResourceId, Primary>,
+    pub primaries: BTreeMap<ResourceId, PrimaryRecord>,
     /// What VirtualMachines say beyond their Resources.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub guests: BTreeMap<ResourceId, Arc<Guest>>,
@@ -63,25 +64,25 @@ pub struct TargetEntry {
     pub disks: BTreeMap<DiskId, DiskRecord>,
     /// The documents of the manifests as they are written, with their file positions.
     #[serde(default)]
-    pub documents: Listing,
+    pub documents: ManifestListing,
 }
 
 impl TargetEntry {
     /// Makes this the target of a state.
-    pub(crate) fn enter(&self, state: &mut State) -> Spec {
+    pub(crate) fn insert_into(&self, state: &mut State) -> Spec {
         let spec = Spec {
             agents: self.agents.clone(),
             depths: self.depths.clone(),
             files: Arc::new(self.files.clone()),
-            guests: Guests { all: self.guests.clone(), ..Guests::default() },
+            guests: GuestSpecs { all: self.guests.clone(), ..GuestSpecs::default() },
             ..self.spec.clone()
         };
-        (state.fits, state.primaries) = (self.fits.clone(), self.primaries.clone());
-        (state.started, state.disks) = (self.started.clone(), self.disks.clone());
+        (state.file_reports, state.primaries) = (self.fits.clone(), self.primaries.clone());
+        (state.started_guests, state.disks) = (self.started.clone(), self.disks.clone());
         for name in spec.resources.keys() {
             if let Some(definition) = definition_of(&spec, name) {
-                let digest = state.define(definition);
-                state.current.insert(name.clone(), digest);
+                let digest = state.store_definition(definition);
+                state.current_definitions.insert(name.clone(), digest);
             }
         }
         let (digest, _) = spec_to_chunks(&spec);
@@ -103,8 +104,8 @@ impl StateDocument {
     /// # Errors
     ///
     /// Hiding a secret has changed a text that must have a fixed form, so that the document cannot be read again.
-    pub fn export(state: &State, documents: &Listing) -> Result<Self, DocumentError> {
-        let mut document = Self::of(state);
+    pub fn export(state: &State, documents: &ManifestListing) -> Result<Self, DocumentError> {
+        let mut document = Self::from_state(state);
         document.target = state.target.as_ref().zip(state.spec()).map(|(target, spec)| TargetEntry {
             revision: target.revision.clone(),
             accepted_at: target.accepted_at,
@@ -113,11 +114,11 @@ impl StateDocument {
             spec: Spec::clone(spec),
             agents: spec.agents.clone(),
             depths: spec.depths.clone(),
-            files: spec.files.outline(),
-            fits: state.fits.clone(),
+            files: spec.files.for_planner(),
+            fits: state.file_reports.clone(),
             primaries: state.primaries.clone(),
             guests: spec.guests.all.clone(),
-            started: state.started.clone(),
+            started: state.started_guests.clone(),
             disks: state.disks.clone(),
             documents: documents.redacted(),
         });
@@ -125,84 +126,96 @@ impl StateDocument {
         let devices = state.spec().into_iter().flat_map(|spec| spec.devices.values());
         let pairs = params.chain(devices.flat_map(|device| &device.params));
         let fields = pairs.map(|(name, text)| (name.as_str(), text.as_str())).chain(documents.fields());
-        let secrets = Secrets::among(fields);
-        let json = |error: serde_json::Error| DocumentError::Json(error.to_string());
-        document.unseal();
-        let mut covered = serde_json::to_value(&document).map_err(json)?;
-        cover(&mut covered, "", Place::Field, &secrets);
-        serde_json::from_value(covered).map_err(json)
+        let secrets = SecretRedactor::from_fields(fields);
+        let json_error = |error: serde_json::Error| DocumentError::Json(error.to_string());
+        document.redact_encrypted_secrets();
+        let mut redacted = serde_json::to_value(&document).map_err(json_error)?;
+        redact_json(&mut redacted, "", JsonTextOrigin::Field, &secrets);
+        serde_json::from_value(redacted).map_err(json_error)
     }
 
     /// Removes encrypted secrets: somebody could keep them until a key is found. The part by which two secrets are
     /// compared stays.
-    fn unseal(&mut self) {
+    fn redact_encrypted_secrets(&mut self) {
         let definitions = self.claims.iter_mut().flat_map(|claim| claim.definition.iter_mut().chain(&mut claim.reload));
-        let claimed = definitions.map(|definition| &mut definition.resource.secrets);
+        let in_claims = definitions.map(|definition| &mut definition.resource.secrets);
         let specs = self.target.iter_mut().map(|target| &mut target.spec);
-        let followed = specs.flat_map(|spec| {
+        let in_target = specs.flat_map(|spec| {
             let resources = spec.resources.values_mut().map(|resource| &mut resource.secrets);
             resources.chain(spec.devices.values_mut().map(|device| &mut device.secrets))
         });
         let documents = self.nodes.values_mut().filter_map(|node| node.document.as_mut());
         let devices = documents.flat_map(|document| document.devices.values_mut().map(|device| &mut device.secrets));
-        for secret in claimed.chain(followed).chain(devices).flat_map(|secrets| secrets.values_mut()) {
+        for secret in in_claims.chain(in_target).chain(devices).flat_map(|secrets| secrets.values_mut()) {
             *secret = secret.redacted();
         }
     }
 
     /// Replaces hidden values with those of these manifests.
-    pub(crate) fn reveal(&mut self, spec: &Spec) {
+    pub(crate) fn restore_redacted(&mut self, spec: &Spec) {
         let definitions = self.claims.iter_mut().flat_map(|claim| {
             let name = claim.instance.resource.clone();
-            let all = claim.definition.iter_mut().chain(&mut claim.reload);
-            all.map(move |definition| (name.clone(), definition)).collect::<Vec<(_, &mut Definition)>>()
+            let claim_definitions = claim.definition.iter_mut().chain(&mut claim.reload);
+            claim_definitions
+                .map(move |definition| (name.clone(), definition))
+                .collect::<Vec<(_, &mut InstanceDefinition)>>()
         });
-        let claimed = definitions.map(|(name, definition)| (name, &mut definition.resource.params));
-        let followed = self.target.iter_mut().flat_map(|target| &mut target.spec.resources);
-        let followed = followed.map(|(name, resource)| (name.clone(), &mut resource.params));
-        for (name, params) in claimed.chain(followed) {
-            if let Some(now) = spec.resources.get(&name) {
-                reveal(params, &now.params);
+        let in_claims = definitions.map(|(name, definition)| (name, &mut definition.resource.params));
+        let in_target = self.target.iter_mut().flat_map(|target| &mut target.spec.resources);
+        let in_target = in_target.map(|(name, resource)| (name.clone(), &mut resource.params));
+        for (name, params) in in_claims.chain(in_target) {
+            if let Some(resource) = spec.resources.get(&name) {
+                restore_params(params, &resource.params);
             }
         }
         for (name, device) in self.target.iter_mut().flat_map(|target| &mut target.spec.devices) {
-            if let Some(now) = spec.devices.get(name) {
-                reveal(&mut device.params, &now.params);
+            if let Some(spec_device) = spec.devices.get(name) {
+                restore_params(&mut device.params, &spec_device.params);
             }
         }
     }
 }
 
-fn reveal(params: &mut BTreeMap<String, String>, now: &BTreeMap<String, String>) {
-    let secrets = Secrets::among(now.iter().map(|(name, text)| (name.as_str(), text.as_str())));
-    for (name, text) in params.iter_mut().filter(|(_, text)| text.contains(HIDDEN)) {
-        if let Some(known) = now.get(name).filter(|known| secrets.shown(name, known) == *text) {
-            *text = known.clone();
+fn restore_params(params: &mut BTreeMap<String, String>, spec_params: &BTreeMap<String, String>) {
+    let secrets = SecretRedactor::from_fields(spec_params.iter().map(|(name, text)| (name.as_str(), text.as_str())));
+    for (name, text) in params.iter_mut().filter(|(_, text)| text.contains(REDACTED)) {
+        if let Some(spec_value) =
+            spec_params.get(name).filter(|spec_value| secrets.redact_field(name, spec_value) == *text)
+        {
+            *text = spec_value.clone();
         }
     }
 }
 
 /// Where a text in a document comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum JsonTextOrigin {
     /// A field of a hafen type.
     Field,
     /// A value in a map such as `params`, whose keys and values come from people or agents.
-    Given,
+    UserMap,
 }
 
 /// Hides the secrets in a JSON value. The recursion is bounded, because hafen's types have a limited depth.
-fn cover(value: &mut Value, name: &str, place: Place, secrets: &Secrets) {
+fn redact_json(value: &mut Value, name: &str, origin: JsonTextOrigin, secrets: &SecretRedactor) {
     match value {
-        Value::String(text) if place == Place::Given || WORDS.contains(&name) => *text = secrets.shown(name, text),
+        Value::String(text) if origin == JsonTextOrigin::UserMap || FREE_TEXT_FIELDS.contains(&name) => {
+            *text = secrets.redact_field(name, text)
+        }
         // The other fields hold names, states and file positions. Only passwords in addresses and settings are hidden
         // there.
-        Value::String(text) => *text = hafen_model::text::redact::covered(text),
-        Value::Array(items) => items.iter_mut().for_each(|item| cover(item, name, place, secrets)),
+        Value::String(text) => *text = hafen_model::text::redact::redact(text),
+        Value::Array(items) => items.iter_mut().for_each(|item| redact_json(item, name, origin, secrets)),
         Value::Object(fields) => {
             for (key, value) in fields {
-                let given = matches!(name, "params" | "attributes" | "permanentAttributes" | "permanent_attributes");
-                cover(value, key, if given { Place::Given } else { Place::Field }, secrets);
+                let is_user_map =
+                    matches!(name, "params" | "attributes" | "permanentAttributes" | "permanent_attributes");
+                redact_json(
+                    value,
+                    key,
+                    if is_user_map { JsonTextOrigin::UserMap } else { JsonTextOrigin::Field },
+                    secrets,
+                );
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}

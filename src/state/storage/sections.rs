@@ -5,9 +5,11 @@
 //! the data that it cannot read. A section whose fields all have their defaults is not written.
 
 use super::snapshot::SnapshotError;
-use crate::{Cause, Condemned, DiskRecord, FEATURE_LEVEL, Fits, Primary, Rollout, STRICT_LEVEL, State};
-use hafen_model::spec::guest::{Guest, Guests};
-use hafen_model::{Depths, DeviceId, Digest, DiskId, LogIndex, NodeId, ResourceId, Scoring, Spec};
+use crate::{
+    AlarmCause, CondemnedBoot, DiskRecord, FEATURE_LEVEL, FileReports, PrimaryRecord, Rollout, STRICT_LEVEL, State,
+};
+use hafen_model::spec::guest::{Guest, GuestSpecs};
+use hafen_model::{DeviceId, Digest, DiskId, LogIndex, MonitorDepths, NodeId, ResourceId, Scoring, Spec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,11 +30,12 @@ struct Section {
 /// The section `evidence` of a state.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Evidence {
-    condemned: BTreeMap<NodeId, Condemned>,
+struct EvidenceSection {
+    condemned: BTreeMap<NodeId, CondemnedBoot>,
     distrusted: BTreeMap<NodeId, BTreeMap<DeviceId, String>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    asked_anew: BTreeMap<ResourceId, LogIndex>,
+    #[serde(rename = "asked_anew")]
+    reprobe_since: BTreeMap<ResourceId, LogIndex>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     once_distrusted: BTreeSet<DeviceId>,
 }
@@ -40,7 +43,7 @@ struct Evidence {
 /// The section `agents` of a state.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Agents {
+struct AgentsSection {
     attributes: BTreeMap<String, String>,
     node_numbers: BTreeMap<NodeId, u32>,
 }
@@ -48,23 +51,24 @@ struct Agents {
 /// The section `alarms` of a state, by the position of each alarm.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Alarms {
-    causes: BTreeMap<usize, Cause>,
+struct AlarmsSection {
+    causes: BTreeMap<usize, AlarmCause>,
     acknowledged: BTreeMap<usize, String>,
 }
 
 /// The section `files` of a state.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Files {
-    fits: Fits,
-    primaries: BTreeMap<ResourceId, Primary>,
+struct FilesSection {
+    #[serde(rename = "fits")]
+    file_reports: FileReports,
+    primaries: BTreeMap<ResourceId, PrimaryRecord>,
 }
 
 /// The section `guests` of a state.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Hosted {
+struct GuestsSection {
     disks: BTreeMap<DiskId, DiskRecord>,
     started: BTreeMap<ResourceId, Arc<Guest>>,
 }
@@ -72,7 +76,7 @@ struct Hosted {
 /// The section `rollout` of a state.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct RolloutProgress {
+struct RolloutSection {
     untried: Option<BTreeSet<ResourceId>>,
     deadline_pending: bool,
     taken_over: BTreeSet<ResourceId>,
@@ -81,35 +85,35 @@ struct RolloutProgress {
 /// The section `maintenance` of a state.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Maintenance {
+struct MaintenanceSection {
     awaited_monitors: BTreeMap<ResourceId, BTreeMap<NodeId, hafen_model::LogIndex>>,
 }
 
 /// The section `fencing` of a state.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Fencing {
+struct FencingSection {
     fenced_for_stop: BTreeMap<ResourceId, NodeId>,
 }
 
 /// The section `cluster` of a spec.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct ClusterSettings {
+struct ClusterSection {
     scoring: Scoring,
 }
 
 /// The section `monitors` of a spec.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Monitors {
-    depths: BTreeMap<ResourceId, Depths>,
+struct MonitorsSection {
+    depths: BTreeMap<ResourceId, MonitorDepths>,
 }
 
 /// The section `specs` of a state: the sections of each of its specs.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Specs {
+struct SpecsSection {
     sections: BTreeMap<Digest, Sections>,
 }
 
@@ -133,7 +137,7 @@ impl Sections {
     }
 
     /// Refuses sections that only a newer program can read.
-    fn check(&self) -> Result<(), SnapshotError> {
+    fn check_levels(&self) -> Result<(), SnapshotError> {
         match self.0.iter().find(|(_, section)| section.level > FEATURE_LEVEL) {
             Some((name, section)) => Err(SnapshotError::NewerSection { name: name.clone(), level: section.level }),
             None => Ok(()),
@@ -141,103 +145,116 @@ impl Sections {
     }
 
     /// Refuses sections with unknown names. Call it after all known sections were taken.
-    fn check_rest(&self) -> Result<(), SnapshotError> {
+    fn check_none_left(&self) -> Result<(), SnapshotError> {
         match self.0.keys().next() {
             Some(name) => Err(SnapshotError::Damaged(format!("no section is called {name}"))),
             None => Ok(()),
         }
     }
 
-    pub fn of_state(state: &State) -> Self {
+    pub fn from_state(state: &State) -> Self {
         let mut sections = Self::default();
-        let evidence = Evidence {
+        let evidence = EvidenceSection {
             condemned: state.condemned.clone(),
-            distrusted: state.distrusted.clone(),
-            asked_anew: state.asked_anew.clone(),
-            once_distrusted: state.once_distrusted.clone(),
+            distrusted: state.distrusted_devices.clone(),
+            reprobe_since: state.reprobe_since.clone(),
+            once_distrusted: state.previously_distrusted.clone(),
         };
         sections.put("evidence", SECTIONS_LEVEL, &evidence);
-        let agents = Agents { attributes: state.cluster_attributes.clone(), node_numbers: state.node_numbers.clone() };
+        let agents =
+            AgentsSection { attributes: state.cluster_attributes.clone(), node_numbers: state.node_numbers.clone() };
         sections.put("agents", SECTIONS_LEVEL, &agents);
         let alarms = || state.alarms.iter().enumerate();
-        let alarms = Alarms {
-            causes: alarms().filter_map(|(at, alarm)| Some((at, alarm.cause.clone()?))).collect(),
-            acknowledged: alarms().filter_map(|(at, alarm)| Some((at, alarm.acknowledged.clone()?))).collect(),
+        let alarms = AlarmsSection {
+            causes: alarms().filter_map(|(index, alarm)| Some((index, alarm.cause.clone()?))).collect(),
+            acknowledged: alarms().filter_map(|(index, alarm)| Some((index, alarm.acknowledged_by.clone()?))).collect(),
         };
         sections.put("alarms", SECTIONS_LEVEL, &alarms);
         // An older program would drop the newer fields of these records.
         let records_level = state.feature_level.clamp(SECTIONS_LEVEL, STRICT_LEVEL);
-        sections.put("files", records_level, &Files { fits: state.fits.clone(), primaries: state.primaries.clone() });
+        sections.put(
+            "files",
+            records_level,
+            &FilesSection { file_reports: state.file_reports.clone(), primaries: state.primaries.clone() },
+        );
         sections.put("sessions", SECTIONS_LEVEL, &state.sessions);
-        sections.put("guests", records_level, &Hosted { disks: state.disks.clone(), started: state.started.clone() });
+        sections.put(
+            "guests",
+            records_level,
+            &GuestsSection { disks: state.disks.clone(), started: state.started_guests.clone() },
+        );
         let Rollout { untried, deadline_pending, taken_over, .. } = state.rollout.clone();
-        sections.put("rollout", STRICT_LEVEL, &RolloutProgress { untried, deadline_pending, taken_over });
-        sections.put("maintenance", STRICT_LEVEL, &Maintenance { awaited_monitors: state.awaited_monitors.clone() });
-        sections.put("fencing", STRICT_LEVEL, &Fencing { fenced_for_stop: state.fenced_for_stop.clone() });
-        let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::of_spec(spec)));
-        let specs = Specs { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
+        sections.put("rollout", STRICT_LEVEL, &RolloutSection { untried, deadline_pending, taken_over });
+        sections.put(
+            "maintenance",
+            STRICT_LEVEL,
+            &MaintenanceSection { awaited_monitors: state.awaited_monitors.clone() },
+        );
+        sections.put("fencing", STRICT_LEVEL, &FencingSection { fenced_for_stop: state.fenced_for_stop.clone() });
+        let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::from_spec(spec)));
+        let specs = SpecsSection { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
         sections.put("specs", SECTIONS_LEVEL, &specs);
         sections
     }
 
-    pub fn enter_state(mut self, state: &mut State) -> Result<(), SnapshotError> {
-        self.check()?;
-        let evidence: Evidence = self.take("evidence")?;
-        (state.condemned, state.distrusted) = (evidence.condemned, evidence.distrusted);
-        (state.asked_anew, state.once_distrusted) = (evidence.asked_anew, evidence.once_distrusted);
-        let agents: Agents = self.take("agents")?;
+    pub fn restore_into_state(mut self, state: &mut State) -> Result<(), SnapshotError> {
+        self.check_levels()?;
+        let evidence: EvidenceSection = self.take("evidence")?;
+        (state.condemned, state.distrusted_devices) = (evidence.condemned, evidence.distrusted);
+        (state.reprobe_since, state.previously_distrusted) = (evidence.reprobe_since, evidence.once_distrusted);
+        let agents: AgentsSection = self.take("agents")?;
         (state.cluster_attributes, state.node_numbers) = (agents.attributes, agents.node_numbers);
-        let mut alarms: Alarms = self.take("alarms")?;
-        for (at, alarm) in state.alarms.iter_mut().enumerate() {
-            (alarm.cause, alarm.acknowledged) = (alarms.causes.remove(&at), alarms.acknowledged.remove(&at));
+        let mut alarms: AlarmsSection = self.take("alarms")?;
+        for (index, alarm) in state.alarms.iter_mut().enumerate() {
+            (alarm.cause, alarm.acknowledged_by) = (alarms.causes.remove(&index), alarms.acknowledged.remove(&index));
         }
-        let files: Files = self.take("files")?;
-        (state.fits, state.primaries) = (files.fits, files.primaries);
+        let files: FilesSection = self.take("files")?;
+        (state.file_reports, state.primaries) = (files.file_reports, files.primaries);
         state.sessions = self.take("sessions")?;
-        let hosted: Hosted = self.take("guests")?;
-        (state.disks, state.started) = (hosted.disks, hosted.started);
-        let RolloutProgress { untried, deadline_pending, taken_over } = self.take("rollout")?;
+        let guests: GuestsSection = self.take("guests")?;
+        (state.disks, state.started_guests) = (guests.disks, guests.started);
+        let RolloutSection { untried, deadline_pending, taken_over } = self.take("rollout")?;
         state.rollout = Rollout { untried, deadline_pending, taken_over, ..std::mem::take(&mut state.rollout) };
-        state.awaited_monitors = self.take::<Maintenance>("maintenance")?.awaited_monitors;
-        state.fenced_for_stop = self.take::<Fencing>("fencing")?.fenced_for_stop;
-        let specs: Specs = self.take("specs")?;
+        state.awaited_monitors = self.take::<MaintenanceSection>("maintenance")?.awaited_monitors;
+        state.fenced_for_stop = self.take::<FencingSection>("fencing")?.fenced_for_stop;
+        let specs: SpecsSection = self.take("specs")?;
         for (digest, sections) in specs.sections {
             if let Some(spec) = state.specs.get_mut(&digest) {
-                sections.enter_spec(Arc::make_mut(spec))?;
+                sections.restore_into_spec(Arc::make_mut(spec))?;
             }
         }
-        self.check_rest()
+        self.check_none_left()
     }
 
     /// The sections of a spec: its fields that format 1 does not have.
-    pub fn of_spec(spec: &Spec) -> Self {
+    pub fn from_spec(spec: &Spec) -> Self {
         let mut sections = Self::default();
-        sections.put("cluster", SECTIONS_LEVEL, &ClusterSettings { scoring: spec.cluster.scoring });
-        sections.put("monitors", SECTIONS_LEVEL, &Monitors { depths: spec.depths.clone() });
+        sections.put("cluster", SECTIONS_LEVEL, &ClusterSection { scoring: spec.cluster.scoring });
+        sections.put("monitors", SECTIONS_LEVEL, &MonitorsSection { depths: spec.depths.clone() });
         sections.put("files", SECTIONS_LEVEL, &spec.files);
         sections.put("guests", SECTIONS_LEVEL, &spec.guests);
         sections
     }
 
-    pub fn enter_spec(mut self, spec: &mut Spec) -> Result<(), SnapshotError> {
-        self.check()?;
-        let settings: ClusterSettings = self.take("cluster")?;
+    pub fn restore_into_spec(mut self, spec: &mut Spec) -> Result<(), SnapshotError> {
+        self.check_levels()?;
+        let settings: ClusterSection = self.take("cluster")?;
         spec.cluster.scoring = settings.scoring;
-        let monitors: Monitors = self.take("monitors")?;
+        let monitors: MonitorsSection = self.take("monitors")?;
         spec.depths = monitors.depths;
         spec.files = self.take("files")?;
         spec.guests = self.take("guests")?;
-        self.check_rest()
+        self.check_none_left()
     }
 }
 
 /// Clears the fields of a spec that a cluster of this feature level cannot store. A program that does not know a
 /// section would refuse the target, while others accept it.
-pub fn clear_newer(spec: &mut Spec, feature_level: u32) {
+pub fn clear_unsupported_fields(spec: &mut Spec, feature_level: u32) {
     if feature_level < SECTIONS_LEVEL {
         spec.cluster.scoring = Scoring::default();
         spec.depths.clear();
-        spec.guests = Guests::default();
+        spec.guests = GuestSpecs::default();
     }
 }
 
@@ -247,7 +264,7 @@ mod tests {
     use hafen_model::DeepMonitor;
     use std::time::Duration;
 
-    fn section(level: u32) -> Sections {
+    fn evidence_section(level: u32) -> Sections {
         let json = br#"{"condemned":{"n1":{"boot":"b1","why":"old","later":1}}}"#.to_vec();
         Sections([("evidence".to_owned(), Section { level, json })].into())
     }
@@ -255,26 +272,27 @@ mod tests {
     #[test]
     fn a_section_of_a_newer_program_halts_this_one() {
         let mut state = State::default();
-        let newer = section(FEATURE_LEVEL + 1).enter_state(&mut state);
-        assert_eq!(newer, Err(SnapshotError::NewerSection { name: "evidence".into(), level: FEATURE_LEVEL + 1 }));
+        let result = evidence_section(FEATURE_LEVEL + 1).restore_into_state(&mut state);
+        assert_eq!(result, Err(SnapshotError::NewerSection { name: "evidence".into(), level: FEATURE_LEVEL + 1 }));
         assert_eq!(state, State::default());
-        let mut spec = crate::testing::World::new(&["n1"]).spec;
-        assert!(section(FEATURE_LEVEL + 1).enter_spec(&mut spec).is_err());
+        let mut spec = crate::testing::TestCluster::new(&["n1"]).spec;
+        assert!(evidence_section(FEATURE_LEVEL + 1).restore_into_spec(&mut spec).is_err());
     }
 
     #[test]
     fn fields_that_a_section_lacks_take_their_defaults() {
         let mut state = State::default();
-        section(SECTIONS_LEVEL).enter_state(&mut state).unwrap();
-        assert_eq!(state.condemned["n1"].why, "old");
-        assert!(state.distrusted.is_empty());
+        evidence_section(SECTIONS_LEVEL).restore_into_state(&mut state).unwrap();
+        assert_eq!(state.condemned["n1"].reason, "old");
+        assert!(state.distrusted_devices.is_empty());
     }
 
     #[test]
     fn stored_sessions_files_and_guests_are_read_back() {
         let digest = serde_json::to_string(&Digest::default()).unwrap();
         let session = r#"{"user":"ann","node":"n1","author":"Ann <a@b>","may_act":true,"made_ms":1,"link_ends_ms":null,"ends_ms":9}"#;
-        let fit = format!(r#"{{"fit":{{"stamp":{digest},"epoch":3,"is":"Ready","note":""}},"since":4,"voided":null}}"#);
+        let file_report =
+            format!(r#"{{"fit":{{"stamp":{digest},"epoch":3,"is":"Ready","note":""}},"since":4,"voided":null}}"#);
         let primary = r#"{"node":"n2","since":5,"demoted":false,"in_sync":["n1"],"joined":[]}"#;
         let place = r#"{"Volume":{"group":"vg0","nodes":["n1","n2"]}}"#;
         let disk = format!(
@@ -286,33 +304,33 @@ mod tests {
         let stored = [
             ("guests", format!(r#"{{"disks":{{"root":{disk}}},"started":{{"vm":{guest}}}}}"#)),
             ("sessions", format!(r#"{{"all":{{{digest}:{session}}}}}"#)),
-            ("files", format!(r#"{{"fits":{{"Resource/db":{{"n1":{fit}}}}},"primaries":{{"db":{primary}}}}}"#)),
+            ("files", format!(r#"{{"fits":{{"Resource/db":{{"n1":{file_report}}}}},"primaries":{{"db":{primary}}}}}"#)),
         ];
         let section = |(name, json): (&str, String)| (name.to_owned(), Section { level: 3, json: json.into() });
         let (sections, mut state) = (Sections(stored.map(section).into()), State::default());
-        sections.clone().enter_state(&mut state).unwrap();
+        sections.clone().restore_into_state(&mut state).unwrap();
         assert!(state.sessions.get(&Digest::default(), 8).is_some_and(|session| session.may_act));
-        assert_eq!(Sections::of_state(&state), sections);
+        assert_eq!(Sections::from_state(&state), sections);
     }
 
     #[test]
     fn a_spec_keeps_the_fields_of_its_sections() {
-        let mut spec = crate::testing::World::new(&["n1"]).spec;
-        assert!(Sections::of_spec(&spec).is_empty(), "older programs can read a spec without newer settings");
+        let mut spec = crate::testing::TestCluster::new(&["n1"]).spec;
+        assert!(Sections::from_spec(&spec).is_empty(), "older programs can read a spec without newer settings");
         spec.cluster.scoring = Scoring::Pacemaker;
         let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-        spec.depths.insert("db".into(), Depths { monitor: Some(0), monitor_promoted: None, deep: Some(deep) });
-        let mut read: Spec = postcard::from_bytes(&postcard::to_stdvec(&spec).unwrap()).unwrap();
-        Sections::of_spec(&spec).enter_spec(&mut read).unwrap();
-        assert_eq!(read, spec);
-        clear_newer(&mut spec, SECTIONS_LEVEL - 1);
-        assert!(Sections::of_spec(&spec).is_empty());
+        spec.depths.insert("db".into(), MonitorDepths { monitor: Some(0), monitor_promoted: None, deep: Some(deep) });
+        let mut decoded: Spec = postcard::from_bytes(&postcard::to_stdvec(&spec).unwrap()).unwrap();
+        Sections::from_spec(&spec).restore_into_spec(&mut decoded).unwrap();
+        assert_eq!(decoded, spec);
+        clear_unsupported_fields(&mut spec, SECTIONS_LEVEL - 1);
+        assert!(Sections::from_spec(&spec).is_empty());
     }
 
     #[test]
-    fn a_section_without_a_meaning_is_no_section() {
+    fn a_section_with_an_unknown_name_is_rejected() {
         let unknown = Sections([("other".to_owned(), Section { level: SECTIONS_LEVEL, json: b"{}".to_vec() })].into());
-        assert!(matches!(unknown.enter_state(&mut State::default()), Err(SnapshotError::Damaged(_))));
-        assert!(Sections::of_state(&State::default()).is_empty());
+        assert!(matches!(unknown.restore_into_state(&mut State::default()), Err(SnapshotError::Damaged(_))));
+        assert!(Sections::from_state(&State::default()).is_empty());
     }
 }

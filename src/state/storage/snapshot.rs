@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// (`sections`) and needs no new format.
 ///
 /// - 1 is the first format.
-/// - 2 adds [`Later`] behind the state, and new commands behind the old ones.
+/// - 2 adds [`Format2Fields`] behind the state, and new commands behind the old ones.
 /// - 3 adds named sections behind format 2 (`sections`), and new variants at the ends of enums.
 /// - 4 adds commands. A state needs no new format, because its sections name their feature level.
 ///
@@ -39,7 +39,7 @@ pub enum SnapshotError {
 
 /// What format 2 adds to a state. It is stored behind the bytes of format 1.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
-struct Later {
+struct Format2Fields {
     notices: BTreeMap<Epoch, Notice>,
     reloads: BTreeMap<ClaimKey, Digest>,
     agents: BTreeMap<Digest, BTreeMap<AgentRef, AgentTraits>>,
@@ -52,7 +52,7 @@ struct Later {
 
 pub fn encode(state: &State) -> Vec<u8> {
     let agents = state.specs.iter().filter(|(_, spec)| !spec.agents.is_empty());
-    let later = Later {
+    let format2_fields = Format2Fields {
         notices: state.notices.clone(),
         reloads: state.reloads.clone(),
         agents: agents.map(|(digest, spec)| (*digest, spec.agents.clone())).collect(),
@@ -62,61 +62,64 @@ pub fn encode(state: &State) -> Vec<u8> {
         rollout: state.rollout.clone(),
         outbox: state.outbox.clone(),
     };
-    let new_phase = state.claims.values().any(|claim| matches!(claim.phase, Phase::Reloading | Phase::Migrated));
+    let has_format2_phase =
+        state.claims.values().any(|claim| matches!(claim.phase, Phase::Reloading | Phase::Migrated));
     let failures = state.claims.values().filter_map(|claim| claim.failure.as_ref());
-    let new_action = state.history.values().any(|record| record.last_action.format() > 1)
-        || failures.clone().any(|failure| failure.action.format() > 1);
-    let sections = Sections::of_state(state);
-    let newest = state.history.values().any(|record| record.last_status.format() > 2)
+    let has_format2_action = state.history.values().any(|record| record.last_action.min_storage_format() > 1)
+        || failures.clone().any(|failure| failure.action.min_storage_format() > 1);
+    let sections = Sections::from_state(state);
+    let needs_format_3 = state.history.values().any(|record| record.last_status.min_storage_format() > 2)
         || failures.clone().any(|failure| failure.kind == FailureKind::NotRun);
-    let format = if !sections.is_empty() || newest {
+    let format = if !sections.is_empty() || needs_format_3 {
         3
-    } else if later != Later::default() || new_phase || new_action {
+    } else if format2_fields != Format2Fields::default() || has_format2_phase || has_format2_action {
         2
     } else {
-        return write(1, state);
+        return encode_with_format(1, state);
     };
-    let body = append(write(format, state), &later);
+    let body = append(encode_with_format(format, state), &format2_fields);
     if format == 2 { body } else { append(body, &sections) }
 }
 
 pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
-    let (format, body) = open(bytes)?;
-    let (mut state, rest): (State, _) = read(body)?;
+    let (format, body) = split_format(bytes)?;
+    let (mut state, rest): (State, _) = decode_prefix(body)?;
     if hafen_model::planted::planted(hafen_model::planted::Planted::SnapshotForgets) {
         state.history.clear();
     }
     if format == 1 {
-        return all_read(rest).map(|()| state);
+        return check_fully_read(rest).map(|()| state);
     }
-    let (later, rest): (Later, _) = read(rest)?;
-    (state.notices, state.reloads, state.halted) = (later.notices, later.reloads, later.halted);
-    (state.tickets, state.durations, state.rollout) = (later.tickets, later.durations, later.rollout);
-    state.outbox = later.outbox;
-    for (digest, agents) in later.agents {
+    let (format2_fields, rest): (Format2Fields, _) = decode_prefix(rest)?;
+    (state.notices, state.reloads, state.halted) =
+        (format2_fields.notices, format2_fields.reloads, format2_fields.halted);
+    (state.tickets, state.durations, state.rollout) =
+        (format2_fields.tickets, format2_fields.durations, format2_fields.rollout);
+    state.outbox = format2_fields.outbox;
+    for (digest, agents) in format2_fields.agents {
         if let Some(spec) = state.specs.get_mut(&digest) {
             Arc::make_mut(spec).agents = agents;
         }
     }
     if format == 2 {
-        return all_read(rest).map(|()| state);
+        return check_fully_read(rest).map(|()| state);
     }
-    let (sections, rest): (Sections, _) = read(rest)?;
-    sections.enter_state(&mut state)?;
-    all_read(rest).map(|()| state)
+    let (sections, rest): (Sections, _) = decode_prefix(rest)?;
+    sections.restore_into_state(&mut state)?;
+    check_fully_read(rest).map(|()| state)
 }
 
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
-    write(entry.commands.iter().map(Command::format).max().unwrap_or(1), entry)
+    encode_with_format(entry.commands.iter().map(Command::required_format).max().unwrap_or(1), entry)
 }
 
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, SnapshotError> {
-    let (_, body) = open(bytes)?;
-    let (entry, rest) = read(body)?;
-    all_read(rest).map(|()| entry)
+    let (_, body) = split_format(bytes)?;
+    let (entry, rest) = decode_prefix(body)?;
+    check_fully_read(rest).map(|()| entry)
 }
 
-fn write(format: u8, value: &impl Serialize) -> Vec<u8> {
+fn encode_with_format(format: u8, value: &impl Serialize) -> Vec<u8> {
     append(vec![format], value)
 }
 
@@ -125,18 +128,18 @@ fn append(bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, bytes).expect("plain data always serialises")
 }
 
-fn open(bytes: &[u8]) -> Result<(u8, &[u8]), SnapshotError> {
+fn split_format(bytes: &[u8]) -> Result<(u8, &[u8]), SnapshotError> {
     match bytes.split_first() {
         Some((&format @ 1..=FORMAT, body)) => Ok((format, body)),
-        Some((&found, _)) => Err(SnapshotError::UnknownFormat { found }),
+        Some((&format, _)) => Err(SnapshotError::UnknownFormat { found: format }),
         None => Err(SnapshotError::Damaged("empty".into())),
     }
 }
 
-fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), SnapshotError> {
+fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), SnapshotError> {
     postcard::take_from_bytes(bytes).map_err(|error| SnapshotError::Damaged(error.to_string()))
 }
 
-fn all_read(rest: &[u8]) -> Result<(), SnapshotError> {
+fn check_fully_read(rest: &[u8]) -> Result<(), SnapshotError> {
     if rest.is_empty() { Ok(()) } else { Err(SnapshotError::Damaged("bytes are left over".into())) }
 }

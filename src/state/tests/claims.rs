@@ -4,46 +4,47 @@ use super::*;
 
 #[test]
 fn a_claim_is_granted_to_an_online_node_that_the_assignment_names() {
-    let mut case = Case::new();
-    case.assign("db@n1", Role::Started);
+    let mut case = StateFixture::new();
+    case.add_assignment("db@n1", Role::Started);
     case.claim("db@n1").unwrap();
-    let claim = case.held("db@n1");
-    assert_eq!((claim.phase, claim.role, claim.found), (Phase::Starting, Role::Started, false));
+    let claim = case.claim_at("db@n1");
+    assert_eq!((claim.phase, claim.role, claim.found_by_probe), (Phase::Starting, Role::Started, false));
     assert_eq!(claim.incarnation, incarnation("n1", 1, 1));
 }
 
 #[test]
 fn nothing_is_granted_without_the_assignment_it_names() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     assert!(matches!(case.claim("db@n1"), Err(Refusal::NotAssigned { .. })));
-    case.assign("db@n2", Role::Started);
+    case.add_assignment("db@n2", Role::Started);
     assert!(matches!(case.claim("db@n1"), Err(Refusal::NotAssigned { .. })));
-    case.assign("db@n1", Role::Started);
+    case.add_assignment("db@n1", Role::Started);
     let old = case.claim_command("db@n1");
-    case.assign("db@n1", Role::Started);
-    assert!(matches!(case.ask(old), Err(Refusal::NotAssigned { .. })), "an older assignment counts for nothing");
+    case.add_assignment("db@n1", Role::Started);
+    assert!(matches!(case.try_apply(old), Err(Refusal::NotAssigned { .. })), "an older assignment counts for nothing");
 }
 
 #[test]
 fn nothing_is_granted_to_a_stale_incarnation_or_a_node_that_is_not_online() {
-    let mut case = Case::new();
-    case.assign("db@n3", Role::Started);
+    let mut case = StateFixture::new();
+    case.add_assignment("db@n3", Role::Started);
     let old = case.claim_command("db@n3");
-    case.ok(Case::join("n3", 1, 2));
+    case.apply_ok(StateFixture::join_command("n3", 1, 2));
     case.probe_all();
-    assert!(matches!(case.ask(old), Err(Refusal::StaleIncarnation { .. })));
+    assert!(matches!(case.try_apply(old), Err(Refusal::StaleIncarnation { .. })));
     case.suspect("n3");
     assert!(matches!(case.claim("db@n3"), Err(Refusal::NotOnline { .. })));
-    let stranger = Command::Claim { key: key("db@n9"), incarnation: incarnation("n9", 1, 1), assignment: LogIndex(1) };
-    assert!(matches!(case.ask(stranger), Err(Refusal::UnknownNode { .. })));
+    let unknown_node_claim =
+        Command::Claim { key: claim_key("db@n9"), incarnation: incarnation("n9", 1, 1), assignment: LogIndex(1) };
+    assert!(matches!(case.try_apply(unknown_node_claim), Err(Refusal::UnknownNode { .. })));
 }
 
 #[test]
 fn an_exclusive_resource_is_granted_once() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.run("db@n1");
     assert!(matches!(case.claim("db@n1"), Err(Refusal::AlreadyClaimed { .. })));
-    case.assign("db@n2", Role::Started);
+    case.add_assignment("db@n2", Role::Started);
     assert!(matches!(case.claim("db@n2"), Err(Refusal::LimitReached { .. })));
     case.advance("db@n1", Phase::Stopping).unwrap();
     assert!(matches!(case.claim("db@n2"), Err(Refusal::LimitReached { .. })), "stopping is not stopped");
@@ -53,32 +54,32 @@ fn an_exclusive_resource_is_granted_once() {
 
 #[test]
 fn a_clone_is_granted_up_to_its_limits_and_no_number_twice() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.run("drbd:0@n1");
-    case.assign("drbd:0@n2", Role::Unpromoted);
+    case.add_assignment("drbd:0@n2", Role::Unpromoted);
     assert!(matches!(case.claim("drbd:0@n2"), Err(Refusal::LimitReached { .. })), "one number is one thing");
-    case.assign("drbd:1@n1", Role::Unpromoted);
+    case.add_assignment("drbd:1@n1", Role::Unpromoted);
     assert!(matches!(case.claim("drbd:1@n1"), Err(Refusal::LimitReached { .. })), "one on a node");
     case.run("drbd:1@n2");
-    case.assign("drbd:2@n3", Role::Unpromoted);
+    case.add_assignment("drbd:2@n3", Role::Unpromoted);
     assert!(matches!(case.claim("drbd:2@n3"), Err(Refusal::LimitReached { .. })), "two in all");
 }
 
 #[test]
 fn a_promotion_needs_the_assignment_the_limit_and_its_facts() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.run("drbd:0@n1");
     case.run("drbd:1@n2");
     assert!(matches!(case.advance("drbd:0@n1", Phase::Promoting), Err(Refusal::NotAssigned { .. })));
-    let fact = Fact { instance: id("db"), node: None, phase: FactPhase::Running };
+    let fact = Precondition { instance: instance_id("db"), node: None, phase: PreconditionPhase::Running };
     case.assign_after("drbd:0@n1", Role::Promoted, Vec::new(), vec![fact]);
     assert!(matches!(case.advance("drbd:0@n1", Phase::Promoting), Err(Refusal::FactMissing { .. })));
-    case.assign("drbd:0@n1", Role::Promoted);
-    case.assign("drbd:1@n2", Role::Promoted);
+    case.add_assignment("drbd:0@n1", Role::Promoted);
+    case.add_assignment("drbd:1@n2", Role::Promoted);
     case.advance("drbd:0@n1", Phase::Promoting).unwrap();
     assert!(matches!(case.advance("drbd:1@n2", Phase::Promoting), Err(Refusal::LimitReached { .. })));
     case.report("drbd:0@n1", ActionKind::Promote, 0).unwrap();
-    assert_eq!(case.held("drbd:0@n1").role, Role::Promoted);
+    assert_eq!(case.claim_at("drbd:0@n1").role, Role::Promoted);
     case.advance("drbd:0@n1", Phase::Demoting).unwrap();
     assert!(
         matches!(case.advance("drbd:1@n2", Phase::Promoting), Err(Refusal::LimitReached { .. })),
@@ -90,73 +91,76 @@ fn a_promotion_needs_the_assignment_the_limit_and_its_facts() {
 
 #[test]
 fn a_suspect_node_is_not_promoted() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.run("drbd:0@n2");
-    case.assign("drbd:0@n2", Role::Promoted);
+    case.add_assignment("drbd:0@n2", Role::Promoted);
     case.suspect("n2");
     assert!(matches!(case.advance("drbd:0@n2", Phase::Promoting), Err(Refusal::NotOnline { .. })));
 }
 
 #[test]
-fn every_node_that_could_have_run_it_must_have_been_asked() {
-    let mut case = Case::new();
+fn a_claim_waits_until_every_node_has_probed_the_resource() {
+    let mut case = StateFixture::new();
     case.reboot("n3", 2);
-    case.assign("db@n1", Role::Started);
+    case.add_assignment("db@n1", Role::Started);
     assert_eq!(case.claim("db@n1"), Err(Refusal::NotProbed { resource: "db".into(), node: "n3".into() }));
     case.suspect("n3");
     assert!(matches!(case.claim("db@n1"), Err(Refusal::NotProbed { .. })), "silence is no answer");
     let attempt = case.fence("n3", "n1");
-    case.result(attempt, FenceOutcome::Off).unwrap();
+    case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     case.claim("db@n1").unwrap();
 }
 
 #[test]
-fn a_node_that_left_is_not_asked_and_one_that_came_back_is() {
-    let mut case = Case::new();
-    case.ok(Command::Leave { node: "n3".into(), incarnation: incarnation("n3", 1, 1) });
+fn a_node_that_left_needs_no_probe_until_it_rejoins() {
+    let mut case = StateFixture::new();
+    case.apply_ok(Command::Leave { node: "n3".into(), incarnation: incarnation("n3", 1, 1) });
     case.run("db@n1");
     case.stop("db@n1");
-    case.ok(Case::join("n3", 1, 2));
+    case.apply_ok(StateFixture::join_command("n3", 1, 2));
     assert!(matches!(case.claim("db@n1"), Err(Refusal::NotProbed { .. })));
 }
 
 #[test]
-fn a_probe_of_other_parameters_is_no_answer() {
-    let mut case = Case::new();
-    case.world.resource("db").params.insert("port".into(), "1".into());
+fn a_probe_with_other_parameters_does_not_count() {
+    let mut case = StateFixture::new();
+    case.world.resource_mut("db").params.insert("port".into(), "1".into());
     case.push("2");
-    case.assign("db@n1", Role::Started);
+    case.add_assignment("db@n1", Role::Started);
     assert!(matches!(case.claim("db@n1"), Err(Refusal::NotProbed { .. })));
     case.probe_all();
     case.claim("db@n1").unwrap();
 }
 
 #[test]
-fn the_facts_of_the_assignment_must_hold() {
-    let mut case = Case::new();
-    let on = |phase| Fact { instance: id("db"), node: Some("n1".into()), phase };
-    case.assign_after("web@n2", Role::Started, vec![on(FactPhase::Running)], Vec::new());
+fn the_preconditions_of_the_assignment_must_hold() {
+    let mut case = StateFixture::new();
+    let db_on_n1 = |phase| Precondition { instance: instance_id("db"), node: Some("n1".into()), phase };
+    case.assign_after("web@n2", Role::Started, vec![db_on_n1(PreconditionPhase::Running)], Vec::new());
     assert!(matches!(case.claim("web@n2"), Err(Refusal::FactMissing { .. })));
-    case.assign("db@n1", Role::Started);
+    case.add_assignment("db@n1", Role::Started);
     case.claim("db@n1").unwrap();
     assert!(matches!(case.claim("web@n2"), Err(Refusal::FactMissing { .. })), "starting is not running");
     case.report("db@n1", ActionKind::Start, 0).unwrap();
-    case.monitor("db@n1", Reading::Stopped).unwrap();
+    case.monitor("db@n1", MonitorResult::Stopped).unwrap();
     assert!(matches!(case.claim("web@n2"), Err(Refusal::FactMissing { .. })), "failed is not running");
-    assert!(!case.state.holds(&on(FactPhase::Gone)));
+    assert!(!case.state.is_satisfied(&db_on_n1(PreconditionPhase::Gone)));
     case.stop("db@n1");
-    assert!(case.state.holds(&on(FactPhase::Gone)) && case.state.holds(&on(FactPhase::NotPromoted)));
+    assert!(
+        case.state.is_satisfied(&db_on_n1(PreconditionPhase::Gone))
+            && case.state.is_satisfied(&db_on_n1(PreconditionPhase::NotPromoted))
+    );
     case.run("db@n1");
     case.claim("web@n2").unwrap();
 }
 
 #[test]
 fn epochs_never_repeat_not_even_for_a_resource_that_was_removed_and_added_again() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     let mut epochs = Vec::new();
     for revision in ["a", "b", "c"] {
         case.run("db@n1");
-        epochs.push(case.held("db@n1").epoch);
+        epochs.push(case.claim_at("db@n1").epoch);
         case.stop("db@n1");
         let db = case.world.spec.resources.remove("db").unwrap();
         case.push(revision);
@@ -169,53 +173,62 @@ fn epochs_never_repeat_not_even_for_a_resource_that_was_removed_and_added_again(
 
 #[test]
 fn only_the_owner_releases_and_only_what_it_is_stopping() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.run("db@n1");
     assert!(matches!(case.release("db@n1"), Err(Refusal::WrongPhase { .. })));
     case.advance("db@n1", Phase::Stopping).unwrap();
-    let (k, epoch) = (key("db@n1"), case.held("db@n1").epoch);
-    let wrong = |epoch, incarnation| Command::Release { key: key("db@n1"), epoch, incarnation };
+    let (db_key, epoch) = (claim_key("db@n1"), case.claim_at("db@n1").epoch);
+    let release_command = |epoch, incarnation| Command::Release { key: claim_key("db@n1"), epoch, incarnation };
     let owner = incarnation("n1", 1, 1);
-    assert!(matches!(case.ask(wrong(Epoch(epoch.0 + 1), owner.clone())), Err(Refusal::WrongEpoch { .. })));
-    assert!(matches!(case.ask(wrong(epoch, incarnation("n1", 1, 2))), Err(Refusal::StaleIncarnation { .. })));
-    assert!(matches!(case.ask(wrong(epoch, incarnation("n2", 1, 1))), Err(Refusal::StaleIncarnation { .. })));
-    case.ok(wrong(epoch, owner.clone()));
-    assert_eq!(case.ask(wrong(epoch, owner)), Err(Refusal::NoClaim { key: k }));
+    assert!(matches!(
+        case.try_apply(release_command(Epoch(epoch.0 + 1), owner.clone())),
+        Err(Refusal::WrongEpoch { .. })
+    ));
+    assert!(matches!(
+        case.try_apply(release_command(epoch, incarnation("n1", 1, 2))),
+        Err(Refusal::StaleIncarnation { .. })
+    ));
+    assert!(matches!(
+        case.try_apply(release_command(epoch, incarnation("n2", 1, 1))),
+        Err(Refusal::StaleIncarnation { .. })
+    ));
+    case.apply_ok(release_command(epoch, owner.clone()));
+    assert_eq!(case.try_apply(release_command(epoch, owner)), Err(Refusal::NoClaim { key: db_key }));
 }
 
 #[test]
 fn an_old_epoch_changes_nothing_of_a_new_claim() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.run("db@n1");
-    let report = case.report_command("db@n1", ActionKind::Monitor, 7, Some(Reading::Stopped));
-    let epoch = case.held("db@n1").epoch;
+    let report = case.report_command("db@n1", ActionKind::Monitor, 7, Some(MonitorResult::Stopped));
+    let epoch = case.claim_at("db@n1").epoch;
     case.stop("db@n1");
     case.run("db@n1");
-    assert!(matches!(case.ask(report), Err(Refusal::WrongEpoch { .. })));
+    assert!(matches!(case.try_apply(report), Err(Refusal::WrongEpoch { .. })));
     let advance =
-        Command::Advance { key: key("db@n1"), epoch, incarnation: incarnation("n1", 1, 1), to: Phase::Stopping };
-    assert!(matches!(case.ask(advance), Err(Refusal::WrongEpoch { .. })));
+        Command::Advance { key: claim_key("db@n1"), epoch, incarnation: incarnation("n1", 1, 1), to: Phase::Stopping };
+    assert!(matches!(case.try_apply(advance), Err(Refusal::WrongEpoch { .. })));
 }
 
 #[test]
 fn observations_that_began_before_the_last_change_are_dropped() {
-    let mut case = Case::new();
-    let probe = case.probe_command("db", "n1", Reading::Stopped);
+    let mut case = StateFixture::new();
+    let probe = case.probe_command("db", "n1", MonitorResult::Stopped);
     case.run("db@n1");
-    assert_eq!(case.ask(probe.clone()), Err(Refusal::StaleObservation), "a claim is newer than the probe");
-    let monitor = case.report_command("db@n1", ActionKind::Monitor, 7, Some(Reading::Stopped));
+    assert_eq!(case.try_apply(probe.clone()), Err(Refusal::StaleObservation), "a claim is newer than the probe");
+    let monitor = case.report_command("db@n1", ActionKind::Monitor, 7, Some(MonitorResult::Stopped));
     case.advance("db@n1", Phase::Stopping).unwrap();
-    assert_eq!(case.ask(monitor), Err(Refusal::StaleObservation));
+    assert_eq!(case.try_apply(monitor), Err(Refusal::StaleObservation));
     case.release("db@n1").unwrap();
-    assert_eq!(case.ask(probe), Err(Refusal::StaleObservation), "the release is newer than the probe");
-    let before = case.probe_command("db", "n3", Reading::Stopped);
-    case.ok(Case::join("n3", 1, 2));
-    assert!(matches!(case.ask(before), Err(Refusal::StaleIncarnation { .. })));
+    assert_eq!(case.try_apply(probe), Err(Refusal::StaleObservation), "the release is newer than the probe");
+    let before = case.probe_command("db", "n3", MonitorResult::Stopped);
+    case.apply_ok(StateFixture::join_command("n3", 1, 2));
+    assert!(matches!(case.try_apply(before), Err(Refusal::StaleIncarnation { .. })));
 }
 
 #[test]
 fn a_report_counts_only_in_the_phase_that_asks_for_it() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.run("db@n1");
     for action in [ActionKind::Start, ActionKind::Stop, ActionKind::Promote, ActionKind::Demote, ActionKind::MigrateTo]
     {
@@ -227,59 +240,59 @@ fn a_report_counts_only_in_the_phase_that_asks_for_it() {
 }
 
 #[test]
-fn what_runs_without_a_claim_gets_one_and_blocks_every_grant_beyond_the_limit() {
-    let mut case = Case::new();
+fn an_instance_found_running_gets_a_claim_and_blocks_grants_beyond_the_limit() {
+    let mut case = StateFixture::new();
     case.run("db@n1");
-    let found = case.probe_command("db", "n2", Reading::Running);
-    case.ok(found);
-    assert!(case.held("db@n2").found && case.held("db@n2").phase == Phase::Running);
-    assert!(case.state.exceeded(&"db".into()).is_some());
-    case.assign("db@n3", Role::Started);
+    let probe = case.probe_command("db", "n2", MonitorResult::Running);
+    case.apply_ok(probe);
+    assert!(case.claim_at("db@n2").found_by_probe && case.claim_at("db@n2").phase == Phase::Running);
+    assert!(case.state.exceeded_limit(&"db".into()).is_some());
+    case.add_assignment("db@n3", Role::Started);
     assert!(matches!(case.claim("db@n3"), Err(Refusal::OverLimit { .. })));
-    case.ok(case.probe_command("drbd", "n1", Reading::RunningPromoted));
-    assert_eq!(case.held("drbd:0@n1").role, Role::Promoted);
-    case.ok(case.probe_command("drbd", "n2", Reading::Failed));
-    let failed = case.held("drbd:1@n2");
+    case.apply_ok(case.probe_command("drbd", "n1", MonitorResult::RunningPromoted));
+    assert_eq!(case.claim_at("drbd:0@n1").role, Role::Promoted);
+    case.apply_ok(case.probe_command("drbd", "n2", MonitorResult::Failed));
+    let failed = case.claim_at("drbd:1@n2");
     assert!(failed.failure.is_some() && failed.role == Role::Unpromoted);
 }
 
 #[test]
-fn a_stop_of_what_was_only_found_blocks_and_never_fences() {
-    let mut case = Case::new();
-    case.ok(case.probe_command("db", "n2", Reading::Running));
+fn a_failed_stop_of_a_found_instance_blocks_and_never_fences() {
+    let mut case = StateFixture::new();
+    case.apply_ok(case.probe_command("db", "n2", MonitorResult::Running));
     case.advance("db@n2", Phase::Stopping).unwrap();
     case.report("db@n2", ActionKind::Stop, 1).unwrap();
-    let failure = case.held("db@n2").failure.clone().unwrap();
+    let failure = case.claim_at("db@n2").failure.clone().unwrap();
     assert!(failure.blocked && !failure.fence);
-    assert!(case.state.fence_asked(&"n2".into()).is_none());
+    assert!(case.state.fence_request_reason(&"n2".into()).is_none());
 }
 
 #[test]
 fn a_failed_stop_keeps_the_claim_and_a_cleanup_lets_it_be_tried_again() {
-    let mut case = Case::new();
-    case.world.resource("db").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
+    let mut case = StateFixture::new();
+    case.world.resource_mut("db").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
     case.push("2");
     case.run("db@n2");
     case.advance("db@n2", Phase::Stopping).unwrap();
     case.report("db@n2", ActionKind::Stop, 1).unwrap();
-    assert!(case.held("db@n2").failure.as_ref().unwrap().fence);
-    assert!(case.state.fence_asked(&"n2".into()).is_some());
-    case.ok(Command::ClearFailures { resource: None, node: None, by: "ann".into() });
-    let failure = case.held("db@n2").failure.clone().unwrap();
+    assert!(case.claim_at("db@n2").failure.as_ref().unwrap().fence);
+    assert!(case.state.fence_request_reason(&"n2".into()).is_some());
+    case.apply_ok(Command::ClearFailures { resource: None, node: None, by: "ann".into() });
+    let failure = case.claim_at("db@n2").failure.clone().unwrap();
     assert!(!failure.blocked && !failure.fence, "where fencing is impossible this is the only way on");
 }
 
 #[test]
 fn a_renamed_resource_waits_for_the_old_name() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.run("db@n1");
     let db = case.world.spec.resources.remove("db").unwrap();
     case.world.spec.resources.insert("sql".into(), db);
     case.push("2");
     for node in ["n1", "n2", "n3"] {
-        case.ok(case.probe_command("sql", node, Reading::Stopped));
+        case.apply_ok(case.probe_command("sql", node, MonitorResult::Stopped));
     }
-    case.assign("sql@n2", Role::Started);
+    case.add_assignment("sql@n2", Role::Started);
     assert!(matches!(case.claim("sql@n2"), Err(Refusal::NotAllowed { .. })));
     case.stop("db@n1");
     case.claim("sql@n2").unwrap();
@@ -287,9 +300,9 @@ fn a_renamed_resource_waits_for_the_old_name() {
 
 #[test]
 fn a_claim_pins_the_definition_it_was_granted_under() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.run("db@n1");
-    let pinned = case.held("db@n1").definition;
+    let pinned = case.claim_at("db@n1").definition;
     case.world.spec.resources.remove("db");
     case.push("2");
     assert!(case.state.definitions.contains_key(&pinned));
@@ -300,97 +313,102 @@ fn a_claim_pins_the_definition_it_was_granted_under() {
 
 #[test]
 fn limits_are_the_strictest_of_git_and_of_what_runs() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.run("drbd:0@n1");
     case.run("drbd:1@n2");
-    case.world.cloned("ms", "drbd").max = Some(1);
+    case.world.add_clone("ms", "drbd").max = Some(1);
     case.push("2");
-    assert!(case.state.exceeded(&"drbd".into()).is_some());
-    case.world.cloned("ms", "drbd").max = Some(3);
+    assert!(case.state.exceeded_limit(&"drbd".into()).is_some());
+    case.world.add_clone("ms", "drbd").max = Some(3);
     case.push("3");
-    case.assign("drbd:2@n3", Role::Unpromoted);
+    case.add_assignment("drbd:2@n3", Role::Unpromoted);
     assert!(matches!(case.claim("drbd:2@n3"), Err(Refusal::LimitReached { .. })), "the two were granted as two");
 }
 
 #[test]
 fn failures_follow_on_fail() {
     for (on_fail, check) in [
-        (OnFail::Block, (|c: &Case| c.held("db@n1").failure.as_ref().unwrap().blocked) as fn(&Case) -> bool),
-        (OnFail::Fence, |c| c.held("db@n1").failure.as_ref().unwrap().fence),
-        (OnFail::Ignore, |c| c.held("db@n1").failure.is_none()),
-        (OnFail::Move, |c| c.state.history[&key("db@n1")].moved),
-        (OnFail::Stop, |c| c.state.history[&key("db@n1")].stopped),
-        (OnFail::Demote, |c| c.state.history[&key("db@n1")].demoted),
-        (OnFail::Standby, |c| c.state.history[&key("db@n1")].standby),
-        (OnFail::Restart, |c| c.held("db@n1").failure.is_some()),
+        (
+            OnFail::Block,
+            (|case: &StateFixture| case.claim_at("db@n1").failure.as_ref().unwrap().blocked)
+                as fn(&StateFixture) -> bool,
+        ),
+        (OnFail::Fence, |case| case.claim_at("db@n1").failure.as_ref().unwrap().fence),
+        (OnFail::Ignore, |case| case.claim_at("db@n1").failure.is_none()),
+        (OnFail::Move, |case| case.state.history[&claim_key("db@n1")].moved),
+        (OnFail::Stop, |case| case.state.history[&claim_key("db@n1")].stopped),
+        (OnFail::Demote, |case| case.state.history[&claim_key("db@n1")].demoted),
+        (OnFail::Standby, |case| case.state.history[&claim_key("db@n1")].standby),
+        (OnFail::Restart, |case| case.claim_at("db@n1").failure.is_some()),
     ] {
-        let mut case = Case::new();
-        case.world.resource("db").operations.get_mut(&OpName::Monitor).unwrap().on_fail = on_fail;
+        let mut case = StateFixture::new();
+        case.world.resource_mut("db").operations.get_mut(&OpName::Monitor).unwrap().on_fail = on_fail;
         case.push("2");
         case.run("db@n1");
-        case.monitor("db@n1", Reading::Failed).unwrap();
+        case.monitor("db@n1", MonitorResult::Failed).unwrap();
         assert!(check(&case), "{on_fail:?}");
-        assert_eq!(case.state.history[&key("db@n1")].fail_count, 1, "{on_fail:?}");
+        assert_eq!(case.state.history[&claim_key("db@n1")].fail_count, 1, "{on_fail:?}");
     }
 }
 
 #[test]
 fn an_ignored_promotion_counts_as_done_and_an_ignored_demotion_is_not_believed() {
-    let mut case = Case::new();
-    let ignored = Operation { interval: Default::default(), timeout: Default::default(), on_fail: OnFail::Ignore };
+    let mut case = StateFixture::new();
+    let ignored =
+        OperationSettings { interval: Default::default(), timeout: Default::default(), on_fail: OnFail::Ignore };
     for op in [OpName::Promote, OpName::Demote] {
-        case.world.resource("drbd").operations.insert(op, ignored.clone());
+        case.world.resource_mut("drbd").operations.insert(op, ignored.clone());
     }
     case.push("2");
     case.run("drbd:0@n1");
-    case.assign("drbd:0@n1", Role::Promoted);
+    case.add_assignment("drbd:0@n1", Role::Promoted);
     case.advance("drbd:0@n1", Phase::Promoting).unwrap();
     case.report("drbd:0@n1", ActionKind::Promote, 1).unwrap();
-    assert_eq!((case.held("drbd:0@n1").phase, case.held("drbd:0@n1").role), (Phase::Running, Role::Promoted));
+    assert_eq!((case.claim_at("drbd:0@n1").phase, case.claim_at("drbd:0@n1").role), (Phase::Running, Role::Promoted));
     // The ignored promotion counts as success, so it is not repeated forever. The next monitor sees an instance that is
     // not promoted, and that is a failure of its own.
-    case.monitor("drbd:0@n1", Reading::Running).unwrap();
-    assert!(case.held("drbd:0@n1").failure.is_some());
+    case.monitor("drbd:0@n1", MonitorResult::Running).unwrap();
+    assert!(case.claim_at("drbd:0@n1").failure.is_some());
 
     case.stop("drbd:0@n1");
-    case.assign("drbd:0@n1", Role::Unpromoted);
+    case.add_assignment("drbd:0@n1", Role::Unpromoted);
     case.probe_all();
     case.run("drbd:0@n1");
-    case.assign("drbd:0@n1", Role::Promoted);
+    case.add_assignment("drbd:0@n1", Role::Promoted);
     case.advance("drbd:0@n1", Phase::Promoting).unwrap();
     case.report("drbd:0@n1", ActionKind::Promote, 0).unwrap();
     case.advance("drbd:0@n1", Phase::Demoting).unwrap();
     case.report("drbd:0@n1", ActionKind::Demote, 1).unwrap();
-    assert!(case.held("drbd:0@n1").failure.is_some() && case.held("drbd:0@n1").may_be_promoted());
+    assert!(case.claim_at("drbd:0@n1").failure.is_some() && case.claim_at("drbd:0@n1").may_be_promoted());
 }
 
 #[test]
-fn what_ran_twice_under_stop_only_stays_stopped_until_a_cleanup() {
-    let mut case = Case::new();
+fn a_resource_that_ran_twice_under_stop_only_stays_stopped_until_a_cleanup() {
+    let mut case = StateFixture::new();
     case.state.feature_level = 2;
-    case.world.resource("db").multiple_active = MultipleActive::StopOnly;
+    case.world.resource_mut("db").multiple_active = MultipleActive::StopOnly;
     case.push("2");
     case.run("db@n1");
-    case.ok(case.probe_command("db", "n2", Reading::Running));
+    case.apply_ok(case.probe_command("db", "n2", MonitorResult::Running));
     assert!(case.state.halted.contains("db"));
     case.stop("db@n1");
     case.stop("db@n2");
-    let here = |node: Option<&str>| Command::ClearFailures {
+    let cleanup_command = |node: Option<&str>| Command::ClearFailures {
         resource: Some("db".into()),
         node: node.map(NodeId::from),
         by: "ann".into(),
     };
-    case.ok(here(Some("n1")));
+    case.apply_ok(cleanup_command(Some("n1")));
     assert!(case.state.halted.contains("db"), "it ran elsewhere too");
-    case.ok(here(None));
+    case.apply_ok(cleanup_command(None));
     assert!(case.state.halted.is_empty());
 }
 
 #[test]
-fn a_rename_is_told_by_what_the_agent_calls_unique() {
-    let mut case = Case::new();
+fn a_rename_is_detected_by_the_unique_parameters_of_the_agent() {
+    let mut case = StateFixture::new();
     case.state.feature_level = 2;
-    let agent = case.world.resource("db").agent.clone();
+    let agent = case.world.resource_mut("db").agent.clone();
     let unique = [("state".to_owned(), ["state".to_owned()].into())].into();
     case.world.spec.agents.insert(agent, AgentTraits { unique, reload: None });
     case.push("2");
@@ -401,9 +419,9 @@ fn a_rename_is_told_by_what_the_agent_calls_unique() {
     case.world.spec.resources.insert("dbx".into(), renamed);
     case.push("3");
     for node in ["n1", "n2", "n3"] {
-        case.ok(case.probe_command("dbx", node, Reading::Stopped));
+        case.apply_ok(case.probe_command("dbx", node, MonitorResult::Stopped));
     }
-    case.assign("dbx@n2", Role::Started);
+    case.add_assignment("dbx@n2", Role::Started);
     assert!(matches!(case.claim("dbx@n2"), Err(Refusal::NotAllowed { .. })));
     case.stop("db@n1");
     case.claim("dbx@n2").unwrap();
@@ -412,34 +430,34 @@ fn a_rename_is_told_by_what_the_agent_calls_unique() {
 /// The agent has no metadata. Then two resources with a common parameter may be the same service, and two without one
 /// are different.
 #[test]
-fn a_rename_with_other_parameters_waits_where_nobody_knows_what_is_unique() {
-    for (params, waits) in [(["state=/run/db", "size=9"], true), (["state=/run/other", "size=9"], false)] {
-        let mut case = Case::new();
-        let set = |resource: &mut Resource, params: [&str; 2]| {
+fn without_agent_metadata_a_rename_waits_if_a_parameter_is_shared() {
+    for (params, must_wait) in [(["state=/run/db", "size=9"], true), (["state=/run/other", "size=9"], false)] {
+        let mut case = StateFixture::new();
+        let set_params = |resource: &mut Resource, params: [&str; 2]| {
             let pairs = params.iter().filter_map(|pair| pair.split_once('='));
             resource.params = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         };
-        set(case.world.resource("db"), ["state=/run/db", "size=1"]);
+        set_params(case.world.resource_mut("db"), ["state=/run/db", "size=1"]);
         case.push("2");
         for node in ["n1", "n2", "n3"] {
-            case.ok(case.probe_command("db", node, Reading::Stopped));
+            case.apply_ok(case.probe_command("db", node, MonitorResult::Stopped));
         }
         case.run("db@n1");
         let mut renamed = case.world.spec.resources.remove("db").unwrap();
-        set(&mut renamed, params);
+        set_params(&mut renamed, params);
         case.world.spec.resources.insert("dbx".into(), renamed);
         case.push("3");
         for node in ["n1", "n2", "n3"] {
-            case.ok(case.probe_command("dbx", node, Reading::Stopped));
+            case.apply_ok(case.probe_command("dbx", node, MonitorResult::Stopped));
         }
-        case.assign("dbx@n2", Role::Started);
+        case.add_assignment("dbx@n2", Role::Started);
         let claimed = case.claim("dbx@n2");
-        assert_eq!(matches!(claimed, Err(Refusal::NotAllowed { .. })), waits, "{params:?}: {claimed:?}");
+        assert_eq!(matches!(claimed, Err(Refusal::NotAllowed { .. })), must_wait, "{params:?}: {claimed:?}");
     }
 }
 
 /// The resource `web` runs inside a container of the bundle `box`.
-fn bundled(case: &mut Case) {
+fn add_bundle(case: &mut StateFixture) {
     let bundle = Bundle {
         runtime: Runtime::Podman,
         image: "web".into(),
@@ -465,43 +483,43 @@ fn bundled(case: &mut Case) {
 
 #[test]
 fn nothing_that_belongs_to_a_bundle_is_granted() {
-    let mut case = Case::new();
-    bundled(&mut case);
+    let mut case = StateFixture::new();
+    add_bundle(&mut case);
     case.push("2");
     for (resource, instance) in [("box-podman", "box-podman:0@n1"), ("web", "web:0@n1")] {
         for node in ["n1", "n2", "n3"] {
-            let _ = case.ask(case.probe_command(resource, node, Reading::Stopped));
+            let _ = case.try_apply(case.probe_command(resource, node, MonitorResult::Stopped));
         }
-        case.assign(instance, Role::Started);
+        case.add_assignment(instance, Role::Started);
         assert!(matches!(case.claim(instance), Err(Refusal::NotAllowed { .. })), "{instance}");
     }
 }
 
 #[test]
-fn nothing_inside_of_something_else_is_granted() {
-    let mut case = Case::new();
+fn a_resource_inside_another_one_gets_no_claim() {
+    let mut case = StateFixture::new();
     case.world.spec.resources.get_mut("web").unwrap().inside = Some("db".into());
     case.push("2");
     case.probe_all();
-    case.assign("web@n1", Role::Started);
+    case.add_assignment("web@n1", Role::Started);
     assert!(matches!(case.claim("web@n1"), Err(Refusal::NotAllowed { .. })));
 }
 
 #[test]
 fn nothing_is_granted_to_a_remote_node_and_it_never_joins() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     let node = case.world.spec.nodes.get_mut("n3").unwrap();
     (node.role, node.connection) = (NodeRole::Remote, Some("web".into()));
     case.push("2");
     case.probe_all();
-    case.assign("db@n3", Role::Started);
+    case.add_assignment("db@n3", Role::Started);
     assert!(matches!(case.claim("db@n3"), Err(Refusal::NotAllowed { .. })));
-    assert!(matches!(case.ask(Case::join("n3", 1, 2)), Err(Refusal::NotAllowed { .. })));
+    assert!(matches!(case.try_apply(StateFixture::join_command("n3", 1, 2)), Err(Refusal::NotAllowed { .. })));
 }
 
 #[test]
-fn how_long_the_last_actions_took_is_kept_and_bounded() {
-    let mut case = Case::new();
+fn durations_of_the_last_actions_are_stored_and_bounded() {
+    let mut case = StateFixture::new();
     case.state.feature_level = 2;
     for _ in 0..9 {
         case.run("db@n1");
@@ -509,33 +527,43 @@ fn how_long_the_last_actions_took_is_kept_and_bounded() {
     }
     assert_eq!(case.state.durations["db"][&ActionKind::Start], [5; 5]);
     assert_eq!(case.state.durations["db"][&ActionKind::Stop].len(), 5);
-    assert_eq!(case.state.took(&"db".into(), ActionKind::Start), Some(std::time::Duration::from_millis(5)));
-    assert_eq!(case.state.took(&"db".into(), ActionKind::Promote), None);
+    assert_eq!(case.state.longest_duration(&"db".into(), ActionKind::Start), Some(std::time::Duration::from_millis(5)));
+    assert_eq!(case.state.longest_duration(&"db".into(), ActionKind::Promote), None);
     // The duration of a failed action is not kept.
-    case.assign("db@n1", Role::Started);
+    case.add_assignment("db@n1", Role::Started);
     case.claim("db@n1").unwrap();
     let before = case.state.durations.clone();
     case.report("db@n1", ActionKind::Start, 1).unwrap();
     assert_eq!(case.state.durations, before);
-    let kept = crate::storage::snapshot::decode(&crate::storage::snapshot::encode(&case.state)).unwrap();
-    assert_eq!(kept.durations, before);
+    let decoded = crate::storage::snapshot::decode(&crate::storage::snapshot::encode(&case.state)).unwrap();
+    assert_eq!(decoded.durations, before);
 }
 
 #[test]
-fn the_end_of_what_something_rests_on_since_then_is_refused() {
-    let fact = Fact { instance: id("db"), node: None, phase: FactPhase::Running };
+fn a_stop_is_refused_if_a_dependent_was_granted_after_it_was_decided() {
+    let fact = Precondition { instance: instance_id("db"), node: None, phase: PreconditionPhase::Running };
     for to in [Phase::Stopping, Phase::Demoting, Phase::Reloading] {
-        let mut case = Case::new();
+        let mut case = StateFixture::new();
         case.run("db@n1");
-        let seen = case.state.index;
+        let seen_index = case.state.index;
         case.assign_after("web@n1", Role::Started, vec![fact.clone()], Vec::new());
         case.claim("web@n1").unwrap();
-        let (epoch, incarnation) = (case.held("db@n1").epoch, incarnation("n1", 1, 1));
-        let ends = |seen| Command::AdvanceSeen { key: key("db@n1"), epoch, incarnation: incarnation.clone(), seen, to };
-        let refused = case.ask(ends(seen)) == Err(Refusal::StaleObservation);
+        let (epoch, incarnation) = (case.claim_at("db@n1").epoch, incarnation("n1", 1, 1));
+        let advance_command = |seen_index| Command::AdvanceSeen {
+            key: claim_key("db@n1"),
+            epoch,
+            incarnation: incarnation.clone(),
+            seen_index,
+            to,
+        };
+        let refused = case.try_apply(advance_command(seen_index)) == Err(Refusal::StaleObservation);
         assert_eq!(refused, to != Phase::Reloading, "{to:?}");
-        let now = case.state.index;
-        assert_ne!(case.ask(ends(now)), Err(Refusal::StaleObservation), "it was decided with that in view");
+        let current_index = case.state.index;
+        assert_ne!(
+            case.try_apply(advance_command(current_index)),
+            Err(Refusal::StaleObservation),
+            "it was decided with that in view"
+        );
     }
 }
 
@@ -543,33 +571,39 @@ fn the_end_of_what_something_rests_on_since_then_is_refused() {
 /// service instead.
 #[test]
 fn a_stop_that_was_decided_before_the_claim_changed_is_refused() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.state.feature_level = FEATURE_LEVEL;
-    let seen = case.state.index;
+    let seen_index = case.state.index;
     case.run("db@n1");
-    let (epoch, incarnation) = (case.held("db@n1").epoch, incarnation("n1", 1, 1));
+    let (epoch, incarnation) = (case.claim_at("db@n1").epoch, incarnation("n1", 1, 1));
     let to = Phase::Stopping;
-    let stop = |seen| Command::AdvanceSeen { key: key("db@n1"), epoch, incarnation: incarnation.clone(), seen, to };
-    assert_eq!(case.ask(stop(seen)), Err(Refusal::StaleObservation));
-    let now = case.state.index;
-    assert_eq!(case.ask(stop(now)), Ok(()));
+    let stop = |seen_index| Command::AdvanceSeen {
+        key: claim_key("db@n1"),
+        epoch,
+        incarnation: incarnation.clone(),
+        seen_index,
+        to,
+    };
+    assert_eq!(case.try_apply(stop(seen_index)), Err(Refusal::StaleObservation));
+    let current_index = case.state.index;
+    assert_eq!(case.try_apply(stop(current_index)), Ok(()));
 }
 
 #[test]
-fn what_people_did_during_maintenance_is_no_failure() {
-    let mut case = Case::new();
+fn failures_found_during_maintenance_are_cleared_when_it_ends() {
+    let mut case = StateFixture::new();
     case.state.feature_level = FEATURE_LEVEL;
     case.run("db@n1");
     case.run("web@n2");
-    case.monitor("web@n2", Reading::Stopped).unwrap();
+    case.monitor("web@n2", MonitorResult::Stopped).unwrap();
     case.tick(1_000);
-    let (scope, kind) = (Scope::Cluster, OverrideKind::Maintenance);
-    case.ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
-    case.monitor("db@n1", Reading::Stopped).unwrap();
-    assert!(case.held("db@n1").failure.is_some());
+    let (scope, kind) = (OverrideScope::Cluster, OverrideKind::Maintenance);
+    case.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
+    case.monitor("db@n1", MonitorResult::Stopped).unwrap();
+    assert!(case.claim_at("db@n1").failure.is_some());
     let id = *case.state.overrides.keys().next().unwrap();
-    case.ok(Command::ClearOverride { id, by: "ann".into() });
-    assert_eq!(case.held("db@n1").failure, None, "the next monitor tells");
-    assert!(!case.state.history.contains_key(&key("db@n1")));
-    assert!(case.held("web@n2").failure.is_some(), "it failed before");
+    case.apply_ok(Command::ClearOverride { id, by: "ann".into() });
+    assert_eq!(case.claim_at("db@n1").failure, None, "the next monitor tells");
+    assert!(!case.state.history.contains_key(&claim_key("db@n1")));
+    assert!(case.claim_at("web@n2").failure.is_some(), "it failed before");
 }

@@ -3,63 +3,69 @@
 use super::*;
 use crate::storage::snapshot::{FORMAT, SnapshotError, decode, decode_entry, encode, encode_entry};
 
-fn sample() -> (Entry, State) {
-    let mut case = Case::new();
+fn format1_sample() -> (Entry, State) {
+    let mut case = StateFixture::new();
     case.run("db@n1");
     case.run("drbd:0@n2");
-    case.assign("drbd:0@n2", Role::Promoted);
+    case.add_assignment("drbd:0@n2", Role::Promoted);
     case.advance("drbd:0@n2", Phase::Promoting).unwrap();
-    case.monitor("db@n1", Reading::Failed).unwrap();
+    case.monitor("db@n1", MonitorResult::Failed).unwrap();
     case.suspect("n3");
     let attempt = case.fence("n3", "n1");
-    case.result(attempt, FenceOutcome::Off).unwrap();
-    let scope = Scope::Resource("db".into());
+    case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
+    let scope = OverrideScope::Resource("db".into());
     let (by, reason) = ("ann".to_owned(), "a test".to_owned());
     let kind = OverrideKind::Move { to: "n2".into() };
-    case.ok(Command::SetOverride { scope, kind, by, reason, expires_ms: Some(5) });
+    case.apply_ok(Command::SetOverride { scope, kind, by, reason, expires_ms: Some(5) });
     let commands = vec![
         case.claim_command("db@n1"),
         case.release_command("db@n1"),
-        case.report_command("db@n1", ActionKind::Monitor, 7, Some(Reading::Stopped)),
-        case.probe_command("db", "n2", Reading::NotInstalled),
+        case.report_command("db@n1", ActionKind::Monitor, 7, Some(MonitorResult::Stopped)),
+        case.probe_command("db", "n2", MonitorResult::NotInstalled),
         case.fence_command("n3", "n1"),
         case.suspect_command("n2"),
-        Case::join("n3", 2, 1),
+        StateFixture::join_command("n3", 2, 1),
     ];
     (Entry { at_ms: 77, commands }, case.state)
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn bytes(line: &str) -> Vec<u8> {
-    (0..line.len() / 2).map(|place| u8::from_str_radix(&line[place * 2..place * 2 + 2], 16).unwrap()).collect()
+fn from_hex(line: &str) -> Vec<u8> {
+    (0..line.len() / 2).map(|index| u8::from_str_radix(&line[index * 2..index * 2 + 2], 16).unwrap()).collect()
 }
 
 /// An entry and a state that use what format 2 added.
-fn sample_2() -> (Entry, State) {
-    let mut case = super::notices::notifying();
-    case.ok(case.announce_command(ActionKind::Stop, &["drbd:1@n2", "drbd:0@n1"]));
-    let agent = case.world.resource("db").agent.clone();
-    let reload = Some(Reload { legacy: true, params: ["size".to_owned()].into() });
+fn format2_sample() -> (Entry, State) {
+    let mut case = super::notices::notifying_cluster();
+    case.apply_ok(case.announce_command(ActionKind::Stop, &["drbd:1@n2", "drbd:0@n1"]));
+    let agent = case.world.resource_mut("db").agent.clone();
+    let reload = Some(ReloadSupport { legacy: true, params: ["size".to_owned()].into() });
     let traits = AgentTraits { unique: [("state".to_owned(), ["state".to_owned()].into())].into(), reload };
     case.world.spec.agents.insert(agent, traits);
     case.push("3");
     case.run("db@n1");
-    case.change("4", "size");
+    case.change_param("4", "size");
     case.advance("db@n1", Phase::Reloading).unwrap();
     case.state.halted.insert("web".into());
-    let word = Word { number: 7, state: CommitState::Success, text: "healthy".into(), since_ms: 5, told: Sent::Never };
-    let failing = Some(Failing { since_ms: 6, why: "no route".into() });
-    case.state.outbox = Outbox { last: 9, words: [("4".into(), word)].into(), failing };
+    let status = CommitStatusEntry {
+        number: 7,
+        state: CommitState::Success,
+        text: "healthy".into(),
+        since_ms: 5,
+        delivery: DeliveryState::Never,
+    };
+    let failing = Some(OutboxFailure { since_ms: 6, reason: "no route".into() });
+    case.state.outbox = Outbox { last_number: 9, statuses: [("4".into(), status)].into(), failing };
     let notice = *case.state.notices.keys().next().unwrap();
     let incarnation = incarnation("n1", 1, 1);
     let commands = vec![
         case.announce_command(ActionKind::Promote, &["drbd:1@n2"]),
-        case.told_command("drbd:1@n2", ExecStatus::TimedOut),
+        case.notified_command("drbd:1@n2", ExecStatus::TimedOut),
         case.report_command("db@n1", ActionKind::Reload, 1, None),
-        Command::Withdraw { notice, key: key("drbd:0@n1"), incarnation: incarnation.clone() },
+        Command::Withdraw { notice, key: claim_key("drbd:0@n1"), incarnation: incarnation.clone() },
         Command::NoteStatus {
             leader: incarnation.clone(),
             revision: "4".into(),
@@ -70,37 +76,37 @@ fn sample_2() -> (Entry, State) {
             leader: incarnation,
             revision: "4".into(),
             number: 7,
-            delivery: Delivery::GivenUp("not known there".into()),
+            delivery: StatusDelivery::GivenUp("not known there".into()),
         },
     ];
     (Entry { at_ms: 78, commands }, case.state)
 }
 
-const CHANGED: &str = "a stored type changed: undo that, and put the new field into state/sections.rs";
+const CHANGED_TYPE_HINT: &str = "a stored type changed: undo that, and put the new field into state/sections.rs";
 
-fn check(format: u8, (entry, state): (Entry, State), stored: &str) {
+fn check_stored_format(format: u8, (entry, state): (Entry, State), stored: &str) {
     // Released versions stored these bytes, so no tool may rewrite them. A new format starts with an empty file.
     assert!(
         !stored.is_empty(),
         "put this into format{format}.hex:\n{}\n{}",
-        hex(&encode_entry(&entry)),
-        hex(&encode(&state))
+        to_hex(&encode_entry(&entry)),
+        to_hex(&encode(&state))
     );
     let mut lines = stored.lines();
-    let (stored_entry, stored_state) = (bytes(lines.next().unwrap()), bytes(lines.next().unwrap()));
+    let (stored_entry, stored_state) = (from_hex(lines.next().unwrap()), from_hex(lines.next().unwrap()));
     // Format 4 adds only commands and sections.
     assert_eq!((stored_entry[0], stored_state[0]), (format, format.min(3)));
-    assert_eq!(decode_entry(&stored_entry).unwrap(), entry, "{CHANGED}");
-    assert_eq!(decode(&stored_state).unwrap(), state, "{CHANGED}");
+    assert_eq!(decode_entry(&stored_entry).unwrap(), entry, "{CHANGED_TYPE_HINT}");
+    assert_eq!(decode(&stored_state).unwrap(), state, "{CHANGED_TYPE_HINT}");
     assert_eq!(encode(&state), stored_state);
 }
 
 /// An entry and a state that use what format 3 added.
-fn sample_3() -> (Entry, State) {
-    let (mut entry, state) = sample_2();
-    let mut case = Case { state, world: World::new(&["n1", "n2", "n3"]) };
+fn format3_sample() -> (Entry, State) {
+    let (mut entry, state) = format2_sample();
+    let mut case = StateFixture { state, world: TestCluster::new(&["n1", "n2", "n3"]) };
     let leader = case.leader();
-    let boot = |case: &Case, node: &str| case.state.nodes[node].incarnation.boot.clone();
+    let boot = |case: &StateFixture, node: &str| case.state.nodes[node].incarnation.boot.clone();
     let (node, device): (NodeId, DeviceId) = ("n1".into(), "pdu-n2".into());
     let incarnation = case.state.nodes["n1"].incarnation.clone();
     let commands = vec![
@@ -113,15 +119,15 @@ fn sample_3() -> (Entry, State) {
         Command::FenceBoot {
             node: "n2".into(),
             boot: boot(&case, "n2"),
-            test: Some(0),
+            test_level: Some(0),
             by: "ann".into(),
             reason: "a test".into(),
             expires_ms: Some(9),
         },
-        Command::Condemn { leader, node: "n2".into(), boot: boot(&case, "n2"), why: "its disk is old".into() },
+        Command::Condemn { leader, node: "n2".into(), boot: boot(&case, "n2"), reason: "its disk is old".into() },
     ];
-    commands.iter().for_each(|command| case.ok(command.clone()));
-    let not_run = case.told_command("drbd:1@n2", ExecStatus::NotRun);
+    commands.iter().for_each(|command| case.apply_ok(command.clone()));
+    let not_run = case.notified_command("drbd:1@n2", ExecStatus::NotRun);
     let verdict = DeviceVerdict::Unusable("no answer".into());
     entry.commands = commands;
     entry.commands.extend([not_run, Command::JudgeDevice { node, incarnation, device, verdict }]);
@@ -129,41 +135,41 @@ fn sample_3() -> (Entry, State) {
 }
 
 /// An entry and a state that use what feature level 4 added.
-fn sample_4() -> (Entry, State) {
-    let mut case = super::replicas::replicated();
-    case.answer(false);
+fn format4_sample() -> (Entry, State) {
+    let mut case = super::replicas::replicated_cluster();
+    case.report_in_sync(false);
     case.monitor_primary();
-    case.lose("n1");
-    case.ok(super::replicas::accept_loss());
+    case.fence_off("n1");
+    case.apply_ok(super::replicas::accept_loss_command());
     case.state.fenced_for_stop.insert("db".into(), "n1".into());
     case.state.rollout.taken_over.insert("web".into());
     let (leader, revision) = (case.leader(), Revision::from("2"));
     let commands = vec![
-        super::replicas::accept_loss(),
+        super::replicas::accept_loss_command(),
         Command::AllowRejoin { resource: "drbd".into(), node: "n1".into(), by: "ann".into() },
         Command::TargetRan { leader: leader.clone(), revision: revision.clone() },
-        Command::RollbackRefused { leader, revision, why: "db is down".into(), refusal: "it stops web".into() },
+        Command::RollbackRefused { leader, revision, reason: "db is down".into(), refusal: "it stops web".into() },
     ];
     (Entry { at_ms: 79, commands }, case.state)
 }
 
 #[test]
 fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
-    check(1, sample(), include_str!("format1.hex"));
-    check(2, sample_2(), include_str!("format2.hex"));
-    check(3, sample_3(), include_str!("format3.hex"));
-    check(4, sample_4(), include_str!("format4.hex"));
+    check_stored_format(1, format1_sample(), include_str!("format1.hex"));
+    check_stored_format(2, format2_sample(), include_str!("format2.hex"));
+    check_stored_format(3, format3_sample(), include_str!("format3.hex"));
+    check_stored_format(4, format4_sample(), include_str!("format4.hex"));
 }
 
 #[test]
 fn an_unknown_format_and_damaged_bytes_are_errors() {
-    let (_, state) = sample_2();
-    let good = encode(&state);
+    let (_, state) = format2_sample();
+    let valid_bytes = encode(&state);
     assert_eq!(decode(&[]), Err(SnapshotError::Damaged("empty".into())));
-    let mut newer = good.clone();
+    let mut newer = valid_bytes.clone();
     newer[0] = FORMAT + 1;
     assert_eq!(decode(&newer), Err(SnapshotError::UnknownFormat { found: FORMAT + 1 }));
-    assert!(matches!(decode(&good[..good.len() - 1]), Err(SnapshotError::Damaged(_))));
-    let longer = [good.as_slice(), &[0]].concat();
+    assert!(matches!(decode(&valid_bytes[..valid_bytes.len() - 1]), Err(SnapshotError::Damaged(_))));
+    let longer = [valid_bytes.as_slice(), &[0]].concat();
     assert!(matches!(decode(&longer), Err(SnapshotError::Damaged(_))));
 }

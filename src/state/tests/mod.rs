@@ -22,46 +22,46 @@ mod watchdog;
 
 use super::deploy::target::spec_to_chunks;
 use super::*;
-use crate::testing::{World, id, key};
+use crate::testing::{TestCluster, claim_key, instance_id};
 use hafen_model::*;
 
 /// Three nodes that have joined and were probed, a leader, and a commit with `db`, `web` and the promotable clone `ms`
 /// of `drbd` (two copies, one promoted).
-pub struct Case {
+pub struct StateFixture {
     pub state: State,
-    pub world: World,
+    pub world: TestCluster,
 }
 
 pub fn incarnation(node: &str, boot: u64, counter: u64) -> Incarnation {
     Incarnation { boot: BootId::new(format!("{node}-b{boot}")), counter }
 }
 
-pub fn facts() -> JoinFacts {
-    JoinFacts { addresses: Vec::new(), port: 7443, version: "1".into(), feature_level: 1, recipient: None }
+pub fn join_info() -> JoinInfo {
+    JoinInfo { addresses: Vec::new(), port: 7443, version: "1".into(), feature_level: 1, recipient: None }
 }
 
-impl Case {
+impl StateFixture {
     pub fn new() -> Self {
-        let mut world = World::new(&["n1", "n2", "n3"]);
-        world.resources(&["db", "drbd", "web"]);
-        let clone = world.cloned("ms", "drbd");
+        let mut world = TestCluster::new(&["n1", "n2", "n3"]);
+        world.add_resources(&["db", "drbd", "web"]);
+        let clone = world.add_clone("ms", "drbd");
         clone.max = Some(2);
         clone.promotable = Some(Promotable { max: 1, per_node: 1 });
         let mut case = Self { state: State { feature_level: 1, ..State::default() }, world };
         for node in ["n1", "n2", "n3"] {
-            let admitted = Admitted { addresses: Vec::new(), port: 7443 };
+            let admitted = AdmittedNode { addresses: Vec::new(), port: 7443 };
             case.state.admitted.insert(node.into(), admitted);
-            case.ok(Self::join(node, 1, 1));
+            case.apply_ok(Self::join_command(node, 1, 1));
         }
-        case.ok(Command::LeaderStart { node: "n1".into(), incarnation: incarnation("n1", 1, 1), term: 1 });
-        case.ok(Command::Tick { leader: incarnation("n1", 1, 1), elapsed_ms: 0, wall_ms: 1_000_000 });
+        case.apply_ok(Command::LeaderStart { node: "n1".into(), incarnation: incarnation("n1", 1, 1), term: 1 });
+        case.apply_ok(Command::Tick { leader: incarnation("n1", 1, 1), elapsed_ms: 0, wall_ms: 1_000_000 });
         case.push("1");
         case.probe_all();
         case
     }
 
     /// Applies one command as an entry of its own. Checks that a refused command changes nothing but the index.
-    pub fn ask(&mut self, command: Command) -> Result<(), Refusal> {
+    pub fn try_apply(&mut self, command: Command) -> Result<(), Refusal> {
         let before = self.state.clone();
         let index = LogIndex(self.state.index.0 + 1);
         let (answers, _) = self.state.apply(index, &Entry { at_ms: index.0 * 10, commands: vec![command] });
@@ -73,32 +73,32 @@ impl Case {
     }
 
     /// The events of a command.
-    pub fn events(&mut self, command: Command) -> Vec<Event> {
+    pub fn apply_for_events(&mut self, command: Command) -> Vec<Event> {
         let index = LogIndex(self.state.index.0 + 1);
         self.state.apply(index, &Entry { at_ms: index.0 * 10, commands: vec![command] }).1
     }
 
     #[track_caller]
-    pub fn ok(&mut self, command: Command) {
-        self.ask(command.clone()).unwrap_or_else(|refusal| panic!("{refusal}: {command:?}"));
+    pub fn apply_ok(&mut self, command: Command) {
+        self.try_apply(command.clone()).unwrap_or_else(|refusal| panic!("{refusal}: {command:?}"));
     }
 
-    pub fn join(node: &str, boot: u64, counter: u64) -> Command {
-        Command::Join { node: node.into(), incarnation: incarnation(node, boot, counter), facts: facts() }
+    pub fn join_command(node: &str, boot: u64, counter: u64) -> Command {
+        Command::Join { node: node.into(), incarnation: incarnation(node, boot, counter), facts: join_info() }
     }
 
     /// The leader no longer hears the node's old boot, and the node joins with this boot.
     #[track_caller]
     pub fn reboot(&mut self, node: &str, boot: u64) {
-        let old = self.state.nodes[node].incarnation.boot.clone();
-        self.ok(Command::Rebooted { leader: self.leader(), node: node.into(), boot: old });
-        self.ok(Self::join(node, boot, 1));
+        let old_boot = self.state.nodes[node].incarnation.boot.clone();
+        self.apply_ok(Command::Rebooted { leader: self.leader(), node: node.into(), boot: old_boot });
+        self.apply_ok(Self::join_command(node, boot, 1));
     }
 
     /// A `Join` of a program that supports the newest feature level.
-    pub fn join_newer(node: &str, boot: u64, counter: u64) -> Command {
-        let facts = JoinFacts { feature_level: FEATURE_LEVEL, ..facts() };
-        Command::Join { node: node.into(), incarnation: incarnation(node, boot, counter), facts }
+    pub fn latest_join_command(node: &str, boot: u64, counter: u64) -> Command {
+        let join_info = JoinInfo { feature_level: FEATURE_LEVEL, ..join_info() };
+        Command::Join { node: node.into(), incarnation: incarnation(node, boot, counter), facts: join_info }
     }
 
     pub fn leader(&self) -> Incarnation {
@@ -109,13 +109,18 @@ impl Case {
         let (digest, chunks) = spec_to_chunks(&self.world.spec);
         let total = chunks.len() as u32;
         for (number, bytes) in chunks.into_iter().enumerate() {
-            self.ok(Command::SpecChunk { digest, number: number as u32, total, bytes });
+            self.apply_ok(Command::SpecChunk { digest, number: number as u32, total, bytes });
         }
         let parent = self.state.target.as_ref().map(|target| target.revision.clone());
-        self.ok(Command::SetTarget { revision: Revision::from(revision), parent, spec: digest, by: "ann".into() });
+        self.apply_ok(Command::SetTarget {
+            revision: Revision::from(revision),
+            parent,
+            spec: digest,
+            by: "ann".into(),
+        });
     }
 
-    pub fn probe_command(&self, resource: &str, node: &str, reading: Reading) -> Command {
+    pub fn probe_command(&self, resource: &str, node: &str, reading: MonitorResult) -> Command {
         Command::Probe(ProbeReport {
             resource: resource.into(),
             node: node.into(),
@@ -130,42 +135,54 @@ impl Case {
     pub fn probe_all(&mut self) {
         for resource in ["db", "drbd", "web"] {
             for node in ["n1", "n2", "n3"] {
-                let _ = self.ask(self.probe_command(resource, node, Reading::Stopped));
+                let _ = self.try_apply(self.probe_command(resource, node, MonitorResult::Stopped));
             }
         }
     }
 
-    pub fn assign_after(&mut self, text: &str, role: Role, after: Vec<Fact>, after_promote: Vec<Fact>) {
-        let key = key(text);
-        let to = Assigned { node: key.node, role, reason: Reason::Placed, after, after_promote };
-        let changes = vec![AssignChange { instance: key.instance, to: Some(to) }];
-        self.ok(Command::Assign { leader: self.leader(), changes });
+    pub fn assign_after(
+        &mut self,
+        key_text: &str,
+        role: Role,
+        after: Vec<Precondition>,
+        after_promote: Vec<Precondition>,
+    ) {
+        let key = claim_key(key_text);
+        let placement = AssignedPlacement { node: key.node, role, reason: Reason::Placed, after, after_promote };
+        let changes = vec![AssignChange { instance: key.instance, to: Some(placement) }];
+        self.apply_ok(Command::Assign { leader: self.leader(), changes });
     }
 
-    pub fn assign(&mut self, text: &str, role: Role) {
-        self.assign_after(text, role, Vec::new(), Vec::new());
+    pub fn add_assignment(&mut self, key_text: &str, role: Role) {
+        self.assign_after(key_text, role, Vec::new(), Vec::new());
     }
 
-    pub fn claim_command(&self, text: &str) -> Command {
-        let key = key(text);
+    pub fn claim_command(&self, key_text: &str) -> Command {
+        let key = claim_key(key_text);
         let assignment = self.state.assignment.get(&key.instance).map_or(LogIndex(0), |assigned| assigned.index);
         let incarnation = self.state.nodes[&key.node].incarnation.clone();
         Command::Claim { key, incarnation, assignment }
     }
 
-    pub fn claim(&mut self, text: &str) -> Result<(), Refusal> {
-        let command = self.claim_command(text);
-        self.ask(command)
+    pub fn claim(&mut self, key_text: &str) -> Result<(), Refusal> {
+        let command = self.claim_command(key_text);
+        self.try_apply(command)
     }
 
-    pub fn held(&self, text: &str) -> &Claim {
-        &self.state.claims[&key(text)]
+    pub fn claim_at(&self, key_text: &str) -> &Claim {
+        &self.state.claims[&claim_key(key_text)]
     }
 
-    pub fn report_command(&self, text: &str, action: ActionKind, code: i32, reading: Option<Reading>) -> Command {
-        let claim = self.held(text);
+    pub fn report_command(
+        &self,
+        key_text: &str,
+        action: ActionKind,
+        code: i32,
+        reading: Option<MonitorResult>,
+    ) -> Command {
+        let claim = self.claim_at(key_text);
         Command::Report(OpReport {
-            key: key(text),
+            key: claim_key(key_text),
             epoch: claim.epoch,
             incarnation: claim.incarnation.clone(),
             action,
@@ -177,45 +194,45 @@ impl Case {
         })
     }
 
-    pub fn report(&mut self, text: &str, action: ActionKind, code: i32) -> Result<(), Refusal> {
-        let command = self.report_command(text, action, code, None);
-        self.ask(command)
+    pub fn report(&mut self, key_text: &str, action: ActionKind, code: i32) -> Result<(), Refusal> {
+        let command = self.report_command(key_text, action, code, None);
+        self.try_apply(command)
     }
 
-    pub fn monitor(&mut self, text: &str, reading: Reading) -> Result<(), Refusal> {
-        let command = self.report_command(text, ActionKind::Monitor, 0, Some(reading));
-        self.ask(command)
+    pub fn monitor(&mut self, key_text: &str, reading: MonitorResult) -> Result<(), Refusal> {
+        let command = self.report_command(key_text, ActionKind::Monitor, 0, Some(reading));
+        self.try_apply(command)
     }
 
-    pub fn advance(&mut self, text: &str, to: Phase) -> Result<(), Refusal> {
-        let claim = self.held(text);
+    pub fn advance(&mut self, key_text: &str, phase: Phase) -> Result<(), Refusal> {
+        let claim = self.claim_at(key_text);
         let (epoch, incarnation) = (claim.epoch, claim.incarnation.clone());
-        self.ask(Command::Advance { key: key(text), epoch, incarnation, to })
+        self.try_apply(Command::Advance { key: claim_key(key_text), epoch, incarnation, to: phase })
     }
 
-    pub fn release_command(&self, text: &str) -> Command {
-        let claim = self.held(text);
-        Command::Release { key: key(text), epoch: claim.epoch, incarnation: claim.incarnation.clone() }
+    pub fn release_command(&self, key_text: &str) -> Command {
+        let claim = self.claim_at(key_text);
+        Command::Release { key: claim_key(key_text), epoch: claim.epoch, incarnation: claim.incarnation.clone() }
     }
 
-    pub fn release(&mut self, text: &str) -> Result<(), Refusal> {
-        let command = self.release_command(text);
-        self.ask(command)
+    pub fn release(&mut self, key_text: &str) -> Result<(), Refusal> {
+        let command = self.release_command(key_text);
+        self.try_apply(command)
     }
 
     /// Assigns, claims and starts an instance.
     #[track_caller]
-    pub fn run(&mut self, text: &str) {
-        let role = if text.starts_with("drbd") { Role::Unpromoted } else { Role::Started };
-        self.assign(text, role);
-        self.claim(text).unwrap();
-        self.report(text, ActionKind::Start, 0).unwrap();
+    pub fn run(&mut self, key_text: &str) {
+        let role = if key_text.starts_with("drbd") { Role::Unpromoted } else { Role::Started };
+        self.add_assignment(key_text, role);
+        self.claim(key_text).unwrap();
+        self.report(key_text, ActionKind::Start, 0).unwrap();
     }
 
     #[track_caller]
-    pub fn stop(&mut self, text: &str) {
-        self.advance(text, Phase::Stopping).unwrap();
-        self.release(text).unwrap();
+    pub fn stop(&mut self, key_text: &str) {
+        self.advance(key_text, Phase::Stopping).unwrap();
+        self.release(key_text).unwrap();
     }
 
     pub fn suspect_command(&self, node: &str) -> Command {
@@ -224,7 +241,7 @@ impl Case {
     }
 
     pub fn suspect(&mut self, node: &str) {
-        self.ok(self.suspect_command(node));
+        self.apply_ok(self.suspect_command(node));
     }
 
     pub fn fence_command(&self, node: &str, executor: &str) -> Command {
@@ -243,17 +260,17 @@ impl Case {
     }
 
     pub fn fence(&mut self, node: &str, executor: &str) -> AttemptId {
-        self.ok(self.fence_command(node, executor));
+        self.apply_ok(self.fence_command(node, executor));
         self.state.last_attempt
     }
 
-    pub fn result(&mut self, attempt: AttemptId, outcome: FenceOutcome) -> Result<(), Refusal> {
+    pub fn report_fence_result(&mut self, attempt: AttemptId, outcome: FenceOutcome) -> Result<(), Refusal> {
         let executor = self.state.attempts[&attempt].executor.clone();
-        self.ask(Command::FenceResult { attempt, executor, outcome })
+        self.try_apply(Command::FenceResult { attempt, executor, outcome })
     }
 
     pub fn tick(&mut self, elapsed_ms: u64) {
-        self.ok(Command::Tick { leader: self.leader(), elapsed_ms, wall_ms: 0 });
+        self.apply_ok(Command::Tick { leader: self.leader(), elapsed_ms, wall_ms: 0 });
     }
 
     pub fn membership(&self, node: &str) -> Membership {

@@ -4,8 +4,8 @@ use super::*;
 use crate::storage::snapshot::encode;
 
 /// Both copies of `drbd` run, and operations on them must be announced.
-pub fn notifying() -> Case {
-    let mut case = Case::new();
+pub fn notifying_cluster() -> StateFixture {
+    let mut case = StateFixture::new();
     case.state.feature_level = 1;
     case.world.spec.clones.get_mut("ms").unwrap().notify = true;
     case.push("2");
@@ -17,9 +17,9 @@ pub fn notifying() -> Case {
     case
 }
 
-impl Case {
-    pub fn announce_command(&self, operation: ActionKind, texts: &[&str]) -> Command {
-        let keys: Vec<_> = texts.iter().map(|text| key(text)).collect();
+impl StateFixture {
+    pub fn announce_command(&self, operation: ActionKind, key_texts: &[&str]) -> Command {
+        let keys: Vec<_> = key_texts.iter().map(|key_text| claim_key(key_text)).collect();
         Command::Announce(Announcement {
             node: keys[0].node.clone(),
             incarnation: self.state.nodes[&keys[0].node].incarnation.clone(),
@@ -30,12 +30,12 @@ impl Case {
         })
     }
 
-    pub fn told_command(&self, text: &str, status: ExecStatus) -> Command {
-        let (claim, (number, notice)) = (self.held(text), self.state.notices.iter().next_back().unwrap());
+    pub fn notified_command(&self, key_text: &str, status: ExecStatus) -> Command {
+        let (claim, (number, notice)) = (self.claim_at(key_text), self.state.notices.iter().next_back().unwrap());
         Command::Notified(NoticeAnswer {
             notice: *number,
             stage: notice.stage,
-            key: key(text),
+            key: claim_key(key_text),
             epoch: claim.epoch,
             incarnation: claim.incarnation.clone(),
             status,
@@ -43,150 +43,150 @@ impl Case {
         })
     }
 
-    fn announce(&mut self, operation: ActionKind, texts: &[&str]) {
-        self.ok(self.announce_command(operation, texts));
+    fn announce(&mut self, operation: ActionKind, key_texts: &[&str]) {
+        self.apply_ok(self.announce_command(operation, key_texts));
     }
 
-    fn told(&mut self, text: &str) {
-        self.ok(self.told_command(text, ExecStatus::Exited(0)));
+    fn answer_notice(&mut self, key_text: &str) {
+        self.apply_ok(self.notified_command(key_text, ExecStatus::Exited(0)));
     }
 
     /// The stage of the only notice, and the copies that must still answer, such as `Before drbd:0@n1 drbd:1@n2`. Empty
     /// if there is no notice.
-    fn round(&self) -> String {
+    fn notice_summary(&self) -> String {
         assert!(self.state.notices.len() < 2);
         let Some(notice) = self.state.notices.values().next() else { return String::new() };
-        let owed: Vec<_> = notice.owed.keys().map(|key| format!(" {key}")).collect();
-        format!("{:?}{}", notice.stage, owed.concat())
+        let awaited: Vec<_> = notice.awaited_answers.keys().map(|key| format!(" {key}")).collect();
+        format!("{:?}{}", notice.stage, awaited.concat())
     }
 }
 
 #[test]
-fn a_promotion_is_told_to_every_active_copy_before_and_after_it() {
-    let mut case = notifying();
-    case.assign("drbd:0@n1", Role::Promoted);
+fn every_active_instance_is_notified_before_and_after_a_promotion() {
+    let mut case = notifying_cluster();
+    case.add_assignment("drbd:0@n1", Role::Promoted);
     case.announce(ActionKind::Promote, &["drbd:0@n1"]);
-    assert_eq!(case.round(), "Before drbd:0@n1 drbd:1@n2");
+    assert_eq!(case.notice_summary(), "Before drbd:0@n1 drbd:1@n2");
     let copies = &case.state.notices.values().next().unwrap().copies;
-    assert_eq!(copies.promote, [(id("drbd:0"), "n1".into())]);
+    assert_eq!(copies.promote, [(instance_id("drbd:0"), "n1".into())]);
     assert_eq!((copies.active.len(), copies.unpromoted.len(), copies.promoted.len()), (2, 2, 0));
-    case.told("drbd:1@n2");
-    assert_eq!(case.round(), "Before drbd:0@n1");
+    case.answer_notice("drbd:1@n2");
+    assert_eq!(case.notice_summary(), "Before drbd:0@n1");
     let early = case.advance("drbd:0@n1", Phase::Promoting);
     assert!(matches!(early, Err(Refusal::NotAllowed { .. })), "asked for before it was announced: {early:?}");
-    case.told("drbd:0@n1");
-    assert_eq!(case.round(), "Doing");
+    case.answer_notice("drbd:0@n1");
+    assert_eq!(case.notice_summary(), "Doing");
     case.advance("drbd:0@n1", Phase::Promoting).unwrap();
-    assert_eq!(case.round(), "Doing");
+    assert_eq!(case.notice_summary(), "Doing");
     case.report("drbd:0@n1", ActionKind::Promote, 0).unwrap();
-    assert_eq!(case.round(), "After drbd:0@n1 drbd:1@n2");
-    case.told("drbd:0@n1");
-    case.told("drbd:1@n2");
-    assert_eq!(case.round(), "");
+    assert_eq!(case.notice_summary(), "After drbd:0@n1 drbd:1@n2");
+    case.answer_notice("drbd:0@n1");
+    case.answer_notice("drbd:1@n2");
+    assert_eq!(case.notice_summary(), "");
 }
 
 #[test]
-fn a_start_is_told_to_the_others_before_and_to_all_after_it_and_a_stop_to_the_rest() {
-    let mut case = notifying();
+fn starts_and_stops_notify_the_instances_that_are_active_at_that_moment() {
+    let mut case = notifying_cluster();
     case.stop("drbd:1@n2");
     case.announce(ActionKind::Start, &["drbd:1@n2"]);
-    assert_eq!(case.round(), "Before drbd:0@n1");
-    assert_eq!(case.state.notices.values().next().unwrap().copies.inactive, [id("drbd:1")]);
+    assert_eq!(case.notice_summary(), "Before drbd:0@n1");
+    assert_eq!(case.state.notices.values().next().unwrap().copies.inactive, [instance_id("drbd:1")]);
     let early = case.claim("drbd:1@n2");
     assert!(matches!(early, Err(Refusal::NotAllowed { .. })), "asked for before it was announced: {early:?}");
-    case.told("drbd:0@n1");
+    case.answer_notice("drbd:0@n1");
     case.claim("drbd:1@n2").unwrap();
     case.report("drbd:1@n2", ActionKind::Start, 0).unwrap();
-    assert_eq!(case.round(), "After drbd:0@n1 drbd:1@n2");
-    case.told("drbd:0@n1");
-    case.told("drbd:1@n2");
+    assert_eq!(case.notice_summary(), "After drbd:0@n1 drbd:1@n2");
+    case.answer_notice("drbd:0@n1");
+    case.answer_notice("drbd:1@n2");
     case.announce(ActionKind::Stop, &["drbd:1@n2"]);
-    assert_eq!(case.round(), "Before drbd:0@n1 drbd:1@n2");
-    case.told("drbd:0@n1");
-    case.told("drbd:1@n2");
+    assert_eq!(case.notice_summary(), "Before drbd:0@n1 drbd:1@n2");
+    case.answer_notice("drbd:0@n1");
+    case.answer_notice("drbd:1@n2");
     case.stop("drbd:1@n2");
-    assert_eq!(case.round(), "After drbd:0@n1");
+    assert_eq!(case.notice_summary(), "After drbd:0@n1");
 }
 
 #[test]
-fn a_notify_that_failed_or_timed_out_holds_nothing_up_and_is_told() {
-    let mut case = notifying();
+fn a_notify_that_failed_or_timed_out_blocks_nothing_and_is_reported() {
+    let mut case = notifying_cluster();
     case.announce(ActionKind::Stop, &["drbd:1@n2"]);
     let index = LogIndex(case.state.index.0 + 1);
-    let late = case.told_command("drbd:0@n1", ExecStatus::TimedOut);
+    let late = case.notified_command("drbd:0@n1", ExecStatus::TimedOut);
     let (answers, events) = case.state.apply(index, &Entry { at_ms: 0, commands: vec![late.clone()] });
     assert_eq!(answers, [Ok(())]);
     assert_eq!(events[0].text, "notify before stop of drbd:0@n1 timed out: no");
-    assert_eq!(case.ask(late), Err(Refusal::NothingToDo), "an answer counts once");
-    case.ok(case.told_command("drbd:1@n2", ExecStatus::Exited(1)));
-    assert_eq!(case.round(), "Doing");
-    assert!(case.held("drbd:0@n1").failure.is_none());
+    assert_eq!(case.try_apply(late), Err(Refusal::NothingToDo), "an answer counts once");
+    case.apply_ok(case.notified_command("drbd:1@n2", ExecStatus::Exited(1)));
+    assert_eq!(case.notice_summary(), "Doing");
+    assert!(case.claim_at("drbd:0@n1").failure.is_none());
     assert!(case.state.history.values().all(|record| record.fail_count == 0));
 }
 
 #[test]
-fn who_is_lost_stops_or_is_left_alone_is_not_waited_for() {
-    let mut case = notifying();
+fn lost_stopped_and_unmanaged_instances_are_not_waited_for() {
+    let mut case = notifying_cluster();
     case.announce(ActionKind::Stop, &["drbd:1@n2"]);
-    let mut lost = Case { state: case.state.clone(), world: case.world.clone() };
+    let mut lost = StateFixture { state: case.state.clone(), world: case.world.clone() };
     lost.suspect("n2");
-    assert_eq!(lost.round(), "Before drbd:0@n1");
-    lost.told("drbd:0@n1");
+    assert_eq!(lost.notice_summary(), "Before drbd:0@n1");
+    lost.answer_notice("drbd:0@n1");
     let attempt = lost.fence("n2", "n1");
-    lost.result(attempt, FenceOutcome::Off).unwrap();
-    assert_eq!(lost.round(), "After drbd:0@n1", "a copy that was fenced does not run any more either");
+    lost.report_fence_result(attempt, FenceOutcome::Off).unwrap();
+    assert_eq!(lost.notice_summary(), "After drbd:0@n1", "a copy that was fenced does not run any more either");
 
-    let scope = Scope::Node("n1".into());
+    let scope = OverrideScope::Node("n1".into());
     let (kind, by, reason) = (OverrideKind::Maintenance, "ann".to_owned(), "disks".to_owned());
-    case.ok(Command::SetOverride { scope, kind, by, reason, expires_ms: None });
-    assert_eq!(case.round(), "Before drbd:1@n2");
-    case.monitor("drbd:1@n2", Reading::Stopped).unwrap();
-    assert_eq!(case.round(), "Doing", "what died cannot be told");
+    case.apply_ok(Command::SetOverride { scope, kind, by, reason, expires_ms: None });
+    assert_eq!(case.notice_summary(), "Before drbd:1@n2");
+    case.monitor("drbd:1@n2", MonitorResult::Stopped).unwrap();
+    assert_eq!(case.notice_summary(), "Doing", "what died cannot be told");
 }
 
 #[test]
 fn an_operation_that_fails_or_is_withdrawn_ends_its_notice() {
-    let mut case = notifying();
-    case.assign("drbd:0@n1", Role::Promoted);
+    let mut case = notifying_cluster();
+    case.add_assignment("drbd:0@n1", Role::Promoted);
     case.announce(ActionKind::Promote, &["drbd:0@n1"]);
     let number = *case.state.notices.keys().next().unwrap();
-    let mut failed = Case { state: case.state.clone(), world: case.world.clone() };
-    failed.told("drbd:0@n1");
-    failed.told("drbd:1@n2");
+    let mut failed = StateFixture { state: case.state.clone(), world: case.world.clone() };
+    failed.answer_notice("drbd:0@n1");
+    failed.answer_notice("drbd:1@n2");
     failed.advance("drbd:0@n1", Phase::Promoting).unwrap();
     failed.report("drbd:0@n1", ActionKind::Promote, 1).unwrap();
-    assert_eq!(failed.round(), "");
+    assert_eq!(failed.notice_summary(), "");
 
-    let withdraw = |incarnation| Command::Withdraw { notice: number, key: key("drbd:0@n1"), incarnation };
-    assert!(case.ask(withdraw(incarnation("n1", 1, 9))).is_err());
-    case.ok(withdraw(incarnation("n1", 1, 1)));
-    assert_eq!(case.round(), "");
-    assert_eq!(case.ask(withdraw(incarnation("n1", 1, 1))), Err(Refusal::NothingToDo));
+    let withdraw = |incarnation| Command::Withdraw { notice: number, key: claim_key("drbd:0@n1"), incarnation };
+    assert!(case.try_apply(withdraw(incarnation("n1", 1, 9))).is_err());
+    case.apply_ok(withdraw(incarnation("n1", 1, 1)));
+    assert_eq!(case.notice_summary(), "");
+    assert_eq!(case.try_apply(withdraw(incarnation("n1", 1, 1))), Err(Refusal::NothingToDo));
 }
 
 #[test]
-fn one_operation_is_announced_once_and_only_where_somebody_listens() {
-    let mut case = notifying();
+fn an_operation_is_announced_once_and_only_for_clones_with_notify() {
+    let mut case = notifying_cluster();
     let stop = case.announce_command(ActionKind::Stop, &["drbd:1@n2"]);
-    case.ok(stop.clone());
-    assert_eq!(case.ask(stop), Err(Refusal::NothingToDo));
+    case.apply_ok(stop.clone());
+    assert_eq!(case.try_apply(stop), Err(Refusal::NothingToDo));
     // These cannot be announced: a monitor, an operation on a copy that does not exist, and one on a resource without
     // `notify`.
     case.run("db@n1");
-    for (operation, text) in
+    for (operation, key_text) in
         [(ActionKind::Monitor, "drbd:0@n1"), (ActionKind::Promote, "drbd:1@n3"), (ActionKind::Stop, "db@n1")]
     {
-        let command = case.announce_command(operation, &[text]);
-        assert_eq!(case.ask(command), Err(Refusal::NothingToDo), "{operation} {text}");
+        let command = case.announce_command(operation, &[key_text]);
+        assert_eq!(case.try_apply(command), Err(Refusal::NothingToDo), "{operation} {key_text}");
     }
     case.state.feature_level = 1;
     let early = case.announce_command(ActionKind::Stop, &["drbd:0@n1"]);
-    assert!(matches!(case.ask(early), Err(Refusal::NotAllowed { .. })));
+    assert!(matches!(case.try_apply(early), Err(Refusal::NotAllowed { .. })));
 }
 
 #[test]
-fn what_needs_nothing_of_format_2_is_stored_as_format_1() {
-    let mut case = notifying();
+fn a_state_that_needs_nothing_of_format_2_is_stored_as_format_1() {
+    let mut case = notifying_cluster();
     case.state.durations.clear();
     assert_eq!(encode(&case.state)[0], 1);
     case.announce(ActionKind::Stop, &["drbd:1@n2"]);
@@ -194,76 +194,76 @@ fn what_needs_nothing_of_format_2_is_stored_as_format_1() {
 }
 
 #[test]
-fn what_was_withdrawn_is_refused_when_it_comes_late_and_what_is_under_way_is_not_announced_again() {
-    let mut case = notifying();
-    case.assign("drbd:0@n1", Role::Promoted);
-    let withdraw = |case: &Case| Command::Withdraw {
+fn a_withdrawn_operation_is_refused_and_a_running_one_is_not_announced_again() {
+    let mut case = notifying_cluster();
+    case.add_assignment("drbd:0@n1", Role::Promoted);
+    let withdraw = |case: &StateFixture| Command::Withdraw {
         notice: *case.state.notices.keys().next_back().unwrap(),
-        key: key("drbd:0@n1"),
+        key: claim_key("drbd:0@n1"),
         incarnation: case.state.nodes["n1"].incarnation.clone(),
     };
     case.announce(ActionKind::Promote, &["drbd:0@n1"]);
-    case.told("drbd:0@n1");
-    case.told("drbd:1@n2");
-    case.ok(withdraw(&case));
+    case.answer_notice("drbd:0@n1");
+    case.answer_notice("drbd:1@n2");
+    case.apply_ok(withdraw(&case));
     let late = case.advance("drbd:0@n1", Phase::Promoting);
-    assert!(matches!(&late, Err(Refusal::NotAllowed { why }) if why.contains("nobody announced")), "{late:?}");
+    assert!(matches!(&late, Err(Refusal::NotAllowed { reason: why }) if why.contains("nobody announced")), "{late:?}");
     case.announce(ActionKind::Promote, &["drbd:0@n1"]);
-    case.told("drbd:0@n1");
-    case.told("drbd:1@n2");
+    case.answer_notice("drbd:0@n1");
+    case.answer_notice("drbd:1@n2");
     case.advance("drbd:0@n1", Phase::Promoting).unwrap();
-    case.ok(withdraw(&case));
-    assert_eq!(case.ask(case.announce_command(ActionKind::Promote, &["drbd:0@n1"])), Err(Refusal::NothingToDo));
+    case.apply_ok(withdraw(&case));
+    assert_eq!(case.try_apply(case.announce_command(ActionKind::Promote, &["drbd:0@n1"])), Err(Refusal::NothingToDo));
 }
 
 #[test]
 fn a_primary_that_is_fenced_counts_as_demoted_and_stopped() {
-    let mut case = notifying();
+    let mut case = notifying_cluster();
     case.state.feature_level = SECTIONS_LEVEL;
-    case.state.claims.get_mut(&key("drbd:1@n2")).unwrap().role = Role::Promoted;
+    case.state.claims.get_mut(&claim_key("drbd:1@n2")).unwrap().role = Role::Promoted;
     case.suspect("n2");
     let attempt = case.fence("n2", "n1");
-    case.result(attempt, FenceOutcome::Off).unwrap();
+    case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     let operations: Vec<_> = case.state.notices.values().map(|notice| notice.operation).collect();
     assert_eq!(operations, [ActionKind::Demote, ActionKind::Stop]);
-    case.told("drbd:0@n1");
-    assert_eq!(case.round(), "After drbd:0@n1");
-    assert_eq!(case.state.notices.values().next().unwrap().copies.demote, [(id("drbd:1"), "n2".into())]);
+    case.answer_notice("drbd:0@n1");
+    assert_eq!(case.notice_summary(), "After drbd:0@n1");
+    assert_eq!(case.state.notices.values().next().unwrap().copies.demote, [(instance_id("drbd:1"), "n2".into())]);
 }
 
 #[test]
 fn a_maintenance_does_not_stand_in_for_the_notice_before_a_start() {
-    let mut case = notifying();
+    let mut case = notifying_cluster();
     case.state.feature_level = SECTIONS_LEVEL;
     case.stop("drbd:1@n2");
     case.announce(ActionKind::Start, &["drbd:1@n2"]);
     let (kind, by, reason) = (OverrideKind::Maintenance, "ann".to_owned(), "disks".to_owned());
-    case.ok(Command::SetOverride { scope: Scope::Cluster, kind, by, reason, expires_ms: None });
-    assert_eq!(case.round(), "");
+    case.apply_ok(Command::SetOverride { scope: OverrideScope::Cluster, kind, by, reason, expires_ms: None });
+    assert_eq!(case.notice_summary(), "");
 }
 
 #[test]
-fn of_a_start_and_a_promotion_that_were_announced_together_the_later_one_is_announced_anew() {
+fn of_a_start_and_a_promotion_announced_together_the_later_one_is_announced_again() {
     let (start, promotion) = ((ActionKind::Start, "drbd:1@n2"), (ActionKind::Promote, "drbd:0@n1"));
-    let begin = |case: &mut Case, (operation, text)| match operation {
-        ActionKind::Start => case.claim(text),
-        _ => case.advance(text, Phase::Promoting),
+    let begin = |case: &mut StateFixture, (operation, key_text)| match operation {
+        ActionKind::Start => case.claim(key_text),
+        _ => case.advance(key_text, Phase::Promoting),
     };
     for (first, later) in [(start, promotion), (promotion, start)] {
-        let mut case = notifying();
+        let mut case = notifying_cluster();
         case.state.feature_level = SECTIONS_LEVEL;
         case.stop("drbd:1@n2");
-        case.assign("drbd:0@n1", Role::Promoted);
-        for (operation, text) in [start, promotion] {
-            case.announce(operation, &[text]);
-            case.told("drbd:0@n1");
+        case.add_assignment("drbd:0@n1", Role::Promoted);
+        for (operation, key_text) in [start, promotion] {
+            case.announce(operation, &[key_text]);
+            case.answer_notice("drbd:0@n1");
         }
         begin(&mut case, first).unwrap();
         assert!(begin(&mut case, later).is_err());
-        assert!(case.ask(case.announce_command(later.0, &[later.1])).is_err());
+        assert!(case.try_apply(case.announce_command(later.0, &[later.1])).is_err());
         case.report(first.1, first.0, 0).unwrap();
         case.announce(later.0, &[later.1]);
-        let copies = &case.state.notice_of(later.0, &key(later.1)).unwrap().1.copies;
+        let copies = &case.state.notice_of(later.0, &claim_key(later.1)).unwrap().1.copies;
         assert_eq!((copies.promoted.len(), copies.active.len()), if later == start { (1, 1) } else { (0, 2) });
     }
 }

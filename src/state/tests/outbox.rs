@@ -5,10 +5,10 @@ use crate::storage::snapshot::{decode, encode};
 use proptest::prelude::*;
 
 /// A cluster of feature level 2 that sends statuses of commits, and follows commit `2`.
-fn reporting() -> Case {
-    let mut case = Case::new();
+fn reporting_cluster() -> StateFixture {
+    let mut case = StateFixture::new();
     case.state.feature_level = OUTBOX_LEVEL;
-    let report = ReportTo {
+    let report = ForgeReportTarget {
         provider: Provider::GitLab,
         url: "https://gitlab.com".into(),
         project: "ops/cluster".into(),
@@ -17,7 +17,7 @@ fn reporting() -> Case {
         target_url: None,
         ca: None,
     };
-    case.world.spec.cluster.source = Some(Source {
+    case.world.spec.cluster.source = Some(GitSource {
         url: None,
         branch: "main".into(),
         path: String::new(),
@@ -29,85 +29,95 @@ fn reporting() -> Case {
     case
 }
 
-fn note(case: &Case, revision: &str, state: CommitState, text: &str) -> Command {
+fn note_status_command(case: &StateFixture, revision: &str, state: CommitState, text: &str) -> Command {
     Command::NoteStatus { leader: case.leader(), revision: revision.into(), state, text: text.into() }
 }
 
-fn sent(case: &Case, revision: &str, number: u64, delivery: Delivery) -> Command {
+fn status_sent_command(case: &StateFixture, revision: &str, number: u64, delivery: StatusDelivery) -> Command {
     Command::StatusSent { leader: case.leader(), revision: revision.into(), number, delivery }
 }
 
-fn word<'a>(case: &'a Case, revision: &str) -> &'a Word {
-    &case.state.outbox.words[&Revision::from(revision)]
+fn status_of<'a>(case: &'a StateFixture, revision: &str) -> &'a CommitStatusEntry {
+    &case.state.outbox.statuses[&Revision::from(revision)]
 }
 
 #[test]
-fn a_target_is_pending_and_the_one_before_ends_as_what_it_was() {
-    let mut case = reporting();
-    assert_eq!(case.state.outbox.words.len(), 1, "nothing is said of what came before there was a report");
-    assert_eq!((word(&case, "2").state, word(&case, "2").told), (CommitState::Pending, Sent::NotYet));
-    case.world.resource("db").priority = 1;
+fn a_new_target_is_pending_and_the_previous_one_gets_a_final_status() {
+    let mut case = reporting_cluster();
+    assert_eq!(case.state.outbox.statuses.len(), 1, "nothing is said of what came before there was a report");
+    assert_eq!(
+        (status_of(&case, "2").state, status_of(&case, "2").delivery),
+        (CommitState::Pending, DeliveryState::NotYet)
+    );
+    case.world.resource_mut("db").priority = 1;
     case.push("3");
-    assert_eq!(word(&case, "2").state, CommitState::Superseded);
-    case.ok(note(&case, "3", CommitState::Success, "healthy"));
-    case.world.resource("db").priority = 2;
+    assert_eq!(status_of(&case, "2").state, CommitState::Superseded);
+    case.apply_ok(note_status_command(&case, "3", CommitState::Success, "healthy"));
+    case.world.resource_mut("db").priority = 2;
     case.push("4");
-    assert_eq!(word(&case, "3").state, CommitState::Success, "it was healthy, whatever came then");
+    assert_eq!(status_of(&case, "3").state, CommitState::Success, "it was healthy, whatever came then");
     // A return makes the status of the commit a failure, and the earlier commit is pending again.
     let (by, reason) = ("ann".to_owned(), "db does not start".to_owned());
-    case.ok(Command::Rollback { from: "4".into(), by, reason: reason.clone() });
-    assert_eq!((word(&case, "4").state, word(&case, "3").state), (CommitState::Failure, CommitState::Pending));
-    assert!(word(&case, "4").text.contains(&reason), "{}", word(&case, "4").text);
-    let order: Vec<&str> = case.state.outbox.waiting().iter().map(|(revision, _)| revision.as_str()).collect();
+    case.apply_ok(Command::Rollback { from: "4".into(), by, reason: reason.clone() });
+    assert_eq!(
+        (status_of(&case, "4").state, status_of(&case, "3").state),
+        (CommitState::Failure, CommitState::Pending)
+    );
+    assert!(status_of(&case, "4").text.contains(&reason), "{}", status_of(&case, "4").text);
+    let order: Vec<&str> = case.state.outbox.unsent().iter().map(|(revision, _)| revision.as_str()).collect();
     assert_eq!(order, ["2", "4", "3"], "oldest word first");
 }
 
 #[test]
-fn what_came_of_an_older_word_changes_nothing_about_a_newer_one() {
-    let mut case = reporting();
-    let old = word(&case, "2").number;
-    case.ok(note(&case, "2", CommitState::Success, "healthy"));
-    let new = word(&case, "2").number;
-    case.ok(sent(&case, "2", old, Delivery::Acknowledged));
-    case.ok(sent(&case, "2", old, Delivery::GivenUp("unknown".into())));
-    assert_eq!(word(&case, "2").told, Sent::NotYet);
-    case.ok(sent(&case, "2", new, Delivery::Acknowledged));
-    assert_eq!(word(&case, "2").told, Sent::Yes);
+fn the_delivery_of_an_older_status_changes_nothing_about_a_newer_one() {
+    let mut case = reporting_cluster();
+    let old = status_of(&case, "2").number;
+    case.apply_ok(note_status_command(&case, "2", CommitState::Success, "healthy"));
+    let new = status_of(&case, "2").number;
+    case.apply_ok(status_sent_command(&case, "2", old, StatusDelivery::Acknowledged));
+    case.apply_ok(status_sent_command(&case, "2", old, StatusDelivery::GivenUp("unknown".into())));
+    assert_eq!(status_of(&case, "2").delivery, DeliveryState::NotYet);
+    case.apply_ok(status_sent_command(&case, "2", new, StatusDelivery::Acknowledged));
+    assert_eq!(status_of(&case, "2").delivery, DeliveryState::Yes);
     // Results that come late, come twice, or name an unknown status change nothing.
     let before = case.state.outbox.clone();
     for (revision, number) in [("2", old), ("2", new), ("2", 99), ("nobody", 1)] {
-        case.ok(sent(&case, revision, number, Delivery::Acknowledged));
+        case.apply_ok(status_sent_command(&case, revision, number, StatusDelivery::Acknowledged));
     }
-    case.ok(note(&case, "2", CommitState::Success, "healthy"));
+    case.apply_ok(note_status_command(&case, "2", CommitState::Success, "healthy"));
     assert_eq!(case.state.outbox, before);
     let other = incarnation("n3", 1, 1);
     let stale =
         Command::NoteStatus { leader: other, revision: "2".into(), state: CommitState::Failure, text: "no".into() };
-    assert_eq!(case.ask(stale), Err(Refusal::NotLeader));
+    assert_eq!(case.try_apply(stale), Err(Refusal::NotLeader));
 }
 
 #[test]
-fn a_forge_that_takes_nothing_is_told_once_and_so_is_that_it_does_again() {
-    let mut case = reporting();
-    let number = word(&case, "2").number;
-    let failing = |why: &str| Delivery::Failing(why.into());
-    let first = case.events(sent(&case, "2", number, failing("no route")));
+fn an_outage_of_the_forge_and_its_end_each_cause_one_event() {
+    let mut case = reporting_cluster();
+    let number = status_of(&case, "2").number;
+    let failing = |reason: &str| StatusDelivery::Failing(reason.into());
+    let first = case.apply_for_events(status_sent_command(&case, "2", number, failing("no route")));
     assert_eq!(first.iter().map(|event| event.kind).collect::<Vec<_>>(), [EventKind::Report]);
     let since = case.state.outbox.failing.as_ref().unwrap().since_ms;
     case.tick(5_000);
-    assert_eq!(case.events(sent(&case, "2", number, failing(&"x".repeat(1_000)))), []);
-    let now = case.state.outbox.failing.clone().unwrap();
-    assert_eq!((now.since_ms, now.why.len()), (since, LONGEST_WORD), "another reason since the same time, in bounds");
-    let again = case.events(sent(&case, "2", number, Delivery::Acknowledged));
-    assert!(again.iter().any(|event| event.text.contains("again")), "{again:?}");
+    assert_eq!(case.apply_for_events(status_sent_command(&case, "2", number, failing(&"x".repeat(1_000)))), []);
+    let failure = case.state.outbox.failing.clone().unwrap();
+    assert_eq!(
+        (failure.since_ms, failure.reason.len()),
+        (since, MAX_STATUS_CHARS),
+        "another reason since the same time, in bounds"
+    );
+    let recovery_events = case.apply_for_events(status_sent_command(&case, "2", number, StatusDelivery::Acknowledged));
+    assert!(recovery_events.iter().any(|event| event.text.contains("again")), "{recovery_events:?}");
     assert_eq!(case.state.outbox.failing, None);
     // If the manifests remove `report`, the waiting statuses are dropped.
-    case.ok(sent(&case, "2", number, failing("no route")));
+    case.apply_ok(status_sent_command(&case, "2", number, failing("no route")));
     case.world.spec.cluster.source = None;
     case.push("5");
-    assert_eq!(case.state.outbox, Outbox { last: number, ..Outbox::default() });
-    case.ok(note(&case, "5", CommitState::Success, "healthy"));
-    assert!(case.state.outbox.words.is_empty());
+    assert_eq!(case.state.outbox, Outbox { last_number: number, ..Outbox::default() });
+    case.apply_ok(note_status_command(&case, "5", CommitState::Success, "healthy"));
+    assert!(case.state.outbox.statuses.is_empty());
 }
 
 proptest! {
@@ -116,31 +126,31 @@ proptest! {
     /// For any order of statuses and results: their number is bounded, the target's status is kept, and an event names
     /// every unsent status that is dropped.
     #[test]
-    fn words_are_bounded_and_none_is_forgotten_in_silence(dice in proptest::collection::vec((0..6_u8, 0..12_u8), 1..80)) {
-        let mut case = reporting();
+    fn statuses_are_bounded_and_none_is_dropped_without_an_event(steps in proptest::collection::vec((0..6_u8, 0..12_u8), 1..80)) {
+        let mut case = reporting_cluster();
         let states = [CommitState::Pending, CommitState::Success, CommitState::Failure, CommitState::Superseded];
-        for (what, which) in dice {
-            let revision = format!("r{which}");
+        for (step_kind, commit_number) in steps {
+            let revision = format!("r{commit_number}");
             let before = case.state.outbox.clone();
-            let number = before.words.get(revision.as_str()).map_or(1, |word| word.number);
-            let command = match what {
-                0 => sent(&case, &revision, number, Delivery::Acknowledged),
-                1 => sent(&case, &revision, number, Delivery::Failing("no".into())),
+            let number = before.statuses.get(revision.as_str()).map_or(1, |status| status.number);
+            let command = match step_kind {
+                0 => status_sent_command(&case, &revision, number, StatusDelivery::Acknowledged),
+                1 => status_sent_command(&case, &revision, number, StatusDelivery::Failing("no".into())),
                 2 => {
                     let spec = case.state.target.as_ref().unwrap().spec;
                     let parent = case.state.target.as_ref().map(|target| target.revision.clone());
                     Command::SetTarget { revision: revision.as_str().into(), parent, spec, by: "ann".into() }
                 }
-                _ => note(&case, &revision, states[usize::from(which) % 4], "x"),
+                _ => note_status_command(&case, &revision, states[usize::from(commit_number) % 4], "x"),
             };
-            let events = case.events(command);
-            let (now, target) = (&case.state.outbox, &case.state.target.as_ref().unwrap().revision);
-            prop_assert!(now.words.len() <= 8 && now.words.contains_key(target) && now.last >= before.last);
-            let forgotten = |(revision, word): &(&Revision, &Word)| {
-                word.told == Sent::NotYet && !now.words.contains_key(*revision)
+            let events = case.apply_for_events(command);
+            let (outbox, target) = (&case.state.outbox, &case.state.target.as_ref().unwrap().revision);
+            prop_assert!(outbox.statuses.len() <= 8 && outbox.statuses.contains_key(target) && outbox.last_number >= before.last_number);
+            let is_dropped_unsent = |(revision, status): &(&Revision, &CommitStatusEntry)| {
+                status.delivery == DeliveryState::NotYet && !outbox.statuses.contains_key(*revision)
             };
-            let lost = before.words.iter().filter(forgotten).count();
-            prop_assert_eq!(lost, events.iter().filter(|event| event.text.contains("never told")).count());
+            let dropped_count = before.statuses.iter().filter(is_dropped_unsent).count();
+            prop_assert_eq!(dropped_count, events.iter().filter(|event| event.text.contains("never told")).count());
             prop_assert_eq!(&decode(&encode(&case.state)).unwrap(), &case.state);
         }
     }

@@ -1,49 +1,55 @@
 //! Which replica may be promoted, also after commits that rename or regroup services.
 
 use super::*;
-use crate::deploy::renames::{Record, RenameError};
+use crate::deploy::renames::{RenameError, ServiceRecordKind};
 use std::sync::Arc;
 
 fn give_promote_if(spec: &mut Spec, resource: &str) {
-    let homes = ["n1", "n2"].map(|node| (node.into(), Vec::new())).into();
-    let set = FileSet { promotable: true, promote_if: Some(vec!["true".into()]), homes, ..FileSet::default() };
-    Arc::make_mut(&mut spec.files).sets = [(SetId::Resource(resource.into()), set)].into();
+    let eligible_nodes = ["n1", "n2"].map(|node| (node.into(), Vec::new())).into();
+    let file_set =
+        FileSet { promotable: true, promote_if: Some(vec!["true".into()]), eligible_nodes, ..FileSet::default() };
+    Arc::make_mut(&mut spec.files).sets = [(FileSetId::Resource(resource.into()), file_set)].into();
 }
 
 /// `drbd` has a `promoteIf`. It is promoted on n1, and in sync on n2.
-pub(super) fn replicated() -> Case {
-    let mut case = Case::new();
+pub(super) fn replicated_cluster() -> StateFixture {
+    let mut case = StateFixture::new();
     case.state.feature_level = FEATURE_LEVEL;
     case.run("drbd:0@n1");
     case.run("drbd:1@n2");
-    case.assign("drbd:0@n1", Role::Promoted);
+    case.add_assignment("drbd:0@n1", Role::Promoted);
     case.advance("drbd:0@n1", Phase::Promoting).unwrap();
     case.report("drbd:0@n1", ActionKind::Promote, 0).unwrap();
     give_promote_if(&mut case.world.spec, "drbd");
     case.push("2");
     case.monitor_primary();
-    case.answer(true);
+    case.report_in_sync(true);
     assert!(case.may_promote("drbd", "n2"));
     case
 }
 
-impl Case {
-    pub(super) fn answer(&mut self, is: bool) {
-        self.ok(Command::InSync { resource: "drbd".into(), node: "n2".into(), began: self.state.index, is });
+impl StateFixture {
+    pub(super) fn report_in_sync(&mut self, is_in_sync: bool) {
+        self.apply_ok(Command::InSync {
+            resource: "drbd".into(),
+            node: "n2".into(),
+            began: self.state.index,
+            in_sync: is_in_sync,
+        });
     }
 
     pub(super) fn monitor_primary(&mut self) {
-        self.ok(self.report_command("drbd:0@n1", ActionKind::Monitor, 8, Some(Reading::RunningPromoted)));
+        self.apply_ok(self.report_command("drbd:0@n1", ActionKind::Monitor, 8, Some(MonitorResult::RunningPromoted)));
     }
 
     fn may_promote(&self, resource: &str, node: &str) -> bool {
-        self.state.behind(self.state.spec().unwrap(), &resource.into(), &node.into()).is_none()
+        self.state.behind_reason(self.state.spec().unwrap(), &resource.into(), &node.into()).is_none()
     }
 
-    pub(super) fn lose(&mut self, node: &str) {
+    pub(super) fn fence_off(&mut self, node: &str) {
         self.suspect(node);
         let attempt = self.fence(node, "n3");
-        self.result(attempt, FenceOutcome::Off).unwrap();
+        self.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     }
 
     fn rename(&mut self, old: &str, new: &str) {
@@ -55,102 +61,105 @@ impl Case {
         }
     }
 
-    fn maintain(&mut self, name: &str) {
-        let (scope, kind) = (Scope::Resource(name.into()), OverrideKind::Maintenance);
-        self.ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
+    fn begin_maintenance(&mut self, name: &str) {
+        let (scope, kind) = (OverrideScope::Resource(name.into()), OverrideKind::Maintenance);
+        self.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
     }
 }
 
-pub(super) fn accept_loss() -> Command {
+pub(super) fn accept_loss_command() -> Command {
     Command::AcceptLoss { resource: "drbd".into(), node: "n2".into(), by: "ann".into(), reason: "a fire".into() }
 }
 
 #[test]
-fn a_no_counts_only_if_the_primary_outlives_it() {
-    for outlives in [false, true] {
-        let mut case = replicated();
-        case.answer(false);
+fn a_failed_promote_if_counts_only_if_the_primary_outlives_it() {
+    for primary_survives in [false, true] {
+        let mut case = replicated_cluster();
+        case.report_in_sync(false);
         assert!(!case.may_promote("drbd", "n2"), "not while the primary may serve");
-        if outlives {
+        if primary_survives {
             case.monitor_primary();
         }
-        case.lose("n1");
-        assert_eq!(case.may_promote("drbd", "n2"), !outlives);
+        case.fence_off("n1");
+        assert_eq!(case.may_promote("drbd", "n2"), !primary_survives);
     }
 }
 
 #[test]
 fn a_suspect_replica_is_behind_until_it_is_asked_again() {
-    let mut case = replicated();
+    let mut case = replicated_cluster();
     let began = case.state.index;
     case.suspect("n2");
     assert!(!case.may_promote("drbd", "n2"));
-    let old_yes = Command::InSync { resource: "drbd".into(), node: "n2".into(), began, is: true };
-    assert_eq!(case.ask(old_yes), Err(Refusal::StaleObservation));
+    let stale_in_sync = Command::InSync { resource: "drbd".into(), node: "n2".into(), began, in_sync: true };
+    assert_eq!(case.try_apply(stale_in_sync), Err(Refusal::StaleObservation));
 }
 
 #[test]
-fn a_loss_is_accepted_only_once_the_primary_is_off_and_its_data_then_waits() {
-    let mut case = replicated();
-    case.answer(false);
+fn data_loss_is_accepted_only_once_the_primary_is_off_which_then_counts_as_diverged() {
+    let mut case = replicated_cluster();
+    case.report_in_sync(false);
     case.monitor_primary();
-    assert!(matches!(case.ask(accept_loss()), Err(Refusal::NotAllowed { .. })));
-    case.lose("n1");
-    case.ok(accept_loss());
-    assert_eq!(case.ask(accept_loss()), Err(Refusal::NothingToDo));
-    let has_diverged = |case: &Case| case.state.has_diverged(&case.world.spec, &"drbd".into(), &"n1".into());
+    assert!(matches!(case.try_apply(accept_loss_command()), Err(Refusal::NotAllowed { .. })));
+    case.fence_off("n1");
+    case.apply_ok(accept_loss_command());
+    assert_eq!(case.try_apply(accept_loss_command()), Err(Refusal::NothingToDo));
+    let has_diverged = |case: &StateFixture| case.state.has_diverged(&case.world.spec, &"drbd".into(), &"n1".into());
     assert!(case.may_promote("drbd", "n2") && has_diverged(&case));
-    case.ok(Command::AllowRejoin { resource: "drbd".into(), node: "n1".into(), by: "ann".into() });
+    case.apply_ok(Command::AllowRejoin { resource: "drbd".into(), node: "n1".into(), by: "ann".into() });
     assert!(!has_diverged(&case) && !case.may_promote("drbd", "n1"));
 }
 
 #[test]
 fn the_record_follows_a_rename_unless_the_parameters_change_too() {
-    let mut case = replicated();
+    let mut case = replicated_cluster();
     case.rename("drbd", "disk");
     give_promote_if(&mut case.world.spec, "disk");
     let mut other = case.world.spec.clone();
     other.resources.get_mut("disk").unwrap().params = [("other".into(), "1".into())].into();
-    assert!(matches!(case.state.renames(&other), Err(RenameError::Uncertain { record: Record::Replication, .. })));
+    assert!(matches!(
+        case.state.detect_renames(&other),
+        Err(RenameError::Uncertain { record: ServiceRecordKind::Replication, .. })
+    ));
     case.push("3");
     assert!(case.may_promote("disk", "n1") && !case.may_promote("disk", "n2"));
 }
 
 #[test]
 fn a_replicated_service_is_not_renamed_in_maintenance() {
-    let mut case = replicated();
-    case.maintain("ms");
+    let mut case = replicated_cluster();
+    case.begin_maintenance("ms");
     case.rename("drbd", "disk");
-    assert!(matches!(case.state.renames(&case.world.spec), Err(RenameError::InMaintenance { .. })));
+    assert!(matches!(case.state.detect_renames(&case.world.spec), Err(RenameError::InMaintenance { .. })));
 }
 
 #[test]
 fn a_maintenance_follows_its_group_and_a_member_that_leaves_it() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.state.feature_level = FEATURE_LEVEL;
-    case.world.group("shop", &["db", "web"]);
+    case.world.add_group("shop", &["db", "web"]);
     case.push("2");
-    case.maintain("shop");
+    case.begin_maintenance("shop");
     case.world.spec.groups.clear();
     case.rename("web", "front");
-    case.world.group("store", &["db"]);
+    case.world.add_group("store", &["db"]);
     case.push("3");
-    let scopes: Vec<&Scope> = case.state.overrides.values().map(|o| &o.scope).collect();
-    assert_eq!(scopes, [&Scope::Resource("store".into()), &Scope::Resource("front".into())]);
+    let scopes: Vec<&OverrideScope> = case.state.overrides.values().map(|override_| &override_.scope).collect();
+    assert_eq!(scopes, [&OverrideScope::Resource("store".into()), &OverrideScope::Resource("front".into())]);
 }
 
 #[test]
-fn a_failed_primary_that_is_left_alone_may_take_writes_unseen() {
-    let mut case = replicated();
-    case.maintain("ms");
-    case.monitor("drbd:0@n1", Reading::Stopped).unwrap();
-    case.lose("n1");
+fn a_failed_primary_in_maintenance_puts_its_replicas_out_of_sync() {
+    let mut case = replicated_cluster();
+    case.begin_maintenance("ms");
+    case.monitor("drbd:0@n1", MonitorResult::Stopped).unwrap();
+    case.fence_off("n1");
     assert!(!case.may_promote("drbd", "n2"));
 }
 
 #[test]
 fn a_primary_that_is_found_after_a_time_outside_git_counts() {
-    let mut case = replicated();
+    let mut case = replicated_cluster();
     let spec = case.world.spec.clone();
     case.world.spec.resources.remove("drbd");
     (case.world.spec.clones, case.world.spec.files) = Default::default();
@@ -158,6 +167,6 @@ fn a_primary_that_is_found_after_a_time_outside_git_counts() {
     case.state.claims.clear();
     case.world.spec = spec;
     case.push("4");
-    case.ok(case.probe_command("drbd", "n2", Reading::RunningPromoted));
+    case.apply_ok(case.probe_command("drbd", "n2", MonitorResult::RunningPromoted));
     assert!(case.may_promote("drbd", "n2") && case.state.has_diverged(&case.world.spec, &"drbd".into(), &"n1".into()));
 }

@@ -7,8 +7,8 @@ fn incarnation(boot: &str, counter: u64) -> Incarnation {
     Incarnation { boot: BootId::new(boot), counter }
 }
 
-fn facts() -> JoinFacts {
-    JoinFacts { addresses: Vec::new(), port: 7470, version: "0".into(), feature_level: FEATURE_LEVEL, recipient: None }
+fn join_info() -> JoinInfo {
+    JoinInfo { addresses: Vec::new(), port: 7470, version: "0".into(), feature_level: FEATURE_LEVEL, recipient: None }
 }
 
 fn apply(state: &mut State, command: Command) -> Result<(), Refusal> {
@@ -18,8 +18,9 @@ fn apply(state: &mut State, command: Command) -> Result<(), Refusal> {
 }
 
 fn join(state: &mut State, node: &str, boot: &str, counter: u64) -> Result<(), Refusal> {
-    state.admitted.entry(node.into()).or_insert(Admitted { addresses: Vec::new(), port: 7443 });
-    let command = Command::Join { node: NodeId::new(node), incarnation: incarnation(boot, counter), facts: facts() };
+    state.admitted.entry(node.into()).or_insert(AdmittedNode { addresses: Vec::new(), port: 7443 });
+    let command =
+        Command::Join { node: NodeId::new(node), incarnation: incarnation(boot, counter), facts: join_info() };
     apply(state, command)
 }
 
@@ -34,7 +35,7 @@ fn two_nodes() -> State {
 }
 
 /// Like `two_nodes`, but an operator has confirmed that the boot `b` of n2 is off.
-fn one_declared_off() -> State {
+fn with_n2_confirmed_off() -> State {
     let mut state = two_nodes();
     let (node, boot) = (NodeId::new("n2"), BootId::new("b"));
     let leader = incarnation("a", 1);
@@ -45,7 +46,7 @@ fn one_declared_off() -> State {
 }
 
 /// The leader no longer hears the boot `b` of n2.
-fn rebooted(state: &mut State) {
+fn report_reboot(state: &mut State) {
     let command = Command::Rebooted { leader: incarnation("a", 1), node: NodeId::new("n2"), boot: BootId::new("b") };
     apply(state, command).unwrap();
 }
@@ -77,14 +78,14 @@ fn an_announced_restart_does_not_survive_the_proof_that_the_boot_is_off() {
     let mut state = two_nodes();
     let node = NodeId::new("n2");
     apply(&mut state, Command::Restarting { node: node.clone(), incarnation: incarnation("b", 1) }).unwrap();
-    rebooted(&mut state);
+    report_reboot(&mut state);
     join(&mut state, "n2", "c", 1).unwrap();
     assert!(!state.nodes[&node].restarting);
 }
 
 #[test]
-fn a_burnt_boot_that_lives_counts_as_running_anything_again() {
-    let mut state = one_declared_off();
+fn a_fenced_boot_that_is_heard_again_becomes_suspect() {
+    let mut state = with_n2_confirmed_off();
     let node = NodeId::new("n2");
     assert_eq!(state.nodes[&node].membership, Membership::Fenced);
     contradict(&mut state).unwrap();
@@ -97,7 +98,7 @@ fn a_burnt_boot_that_lives_counts_as_running_anything_again() {
     assert!(matches!(apply(&mut state, clear), Err(Refusal::BurntBoot { .. })));
     assert!(matches!(join(&mut state, "n2", "b", 2), Err(Refusal::BurntBoot { .. })));
     assert!(matches!(join(&mut state, "n2", "c", 1), Err(Refusal::OldBootCounts { .. })), "it lives");
-    rebooted(&mut state);
+    report_reboot(&mut state);
     join(&mut state, "n2", "c", 1).unwrap();
     assert_eq!(state.nodes[&node].membership, Membership::Online);
     assert_eq!(contradict(&mut state), Err(Refusal::NothingToDo));
@@ -105,24 +106,24 @@ fn a_burnt_boot_that_lives_counts_as_running_anything_again() {
 
 #[test]
 fn a_second_contradiction_of_the_same_boot_raises_no_second_alarm() {
-    let mut state = one_declared_off();
+    let mut state = with_n2_confirmed_off();
     contradict(&mut state).unwrap();
-    let off = Command::ConfirmOff {
+    let confirm_off = Command::ConfirmOff {
         node: NodeId::new("n2"),
         boot: BootId::new("b"),
         by: "me".into(),
         reason: "now really".into(),
     };
-    apply(&mut state, off).unwrap();
+    apply(&mut state, confirm_off).unwrap();
     contradict(&mut state).unwrap();
     assert_eq!(state.alarms.len(), 1, "{:?}", state.alarms);
 }
 
 #[test]
 fn the_level_that_lied_is_trusted_no_more() {
-    let mut state = one_declared_off();
+    let mut state = with_n2_confirmed_off();
     let node = NodeId::new("n2");
-    let attempt = Attempt {
+    let attempt = FenceAttempt {
         node: node.clone(),
         boot: BootId::new("b"),
         level: 0,
@@ -135,12 +136,12 @@ fn the_level_that_lied_is_trusted_no_more() {
         reason: String::new(),
         outcome: Some(FenceOutcome::Off),
         ended_ms: 0,
-        on: SwitchOn::NotWanted,
+        switch_on: SwitchOnState::NotWanted,
     };
     state.attempts.insert(AttemptId(1), attempt);
-    let key = |level| TrustKey { node: node.clone(), level, digest: Digest::of(b"pdu") };
+    let key = |level| LevelTrustKey { node: node.clone(), level, digest: Digest::of(b"pdu") };
     for level in [0, 1] {
-        state.trust.insert(key(level), Trust { by: "me".into(), reason: String::new(), at_ms: 0 });
+        state.trust.insert(key(level), LevelTrust { by: "me".into(), reason: String::new(), at_ms: 0 });
     }
     contradict(&mut state).unwrap();
     assert!(!state.trust.contains_key(&key(0)));
@@ -148,8 +149,8 @@ fn the_level_that_lied_is_trusted_no_more() {
 }
 
 #[test]
-fn a_contradiction_is_the_leaders_word() {
-    let mut state = one_declared_off();
+fn only_the_leader_reports_a_contradiction() {
+    let mut state = with_n2_confirmed_off();
     let command =
         Command::Contradiction { leader: incarnation("z", 1), node: NodeId::new("n2"), boot: BootId::new("b") };
     assert_eq!(apply(&mut state, command), Err(Refusal::NotLeader));

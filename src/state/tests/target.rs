@@ -5,95 +5,97 @@ use crate::deploy::target::CHUNK_BYTES;
 
 #[test]
 fn a_target_names_the_parent_it_was_checked_against() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     let spec = case.state.target.as_ref().unwrap().spec;
-    let set = |revision: &str, parent: Option<&str>| Command::SetTarget {
+    let set_target = |revision: &str, parent: Option<&str>| Command::SetTarget {
         revision: revision.into(),
         parent: parent.map(Revision::from),
         spec,
         by: "ann".into(),
     };
-    assert!(matches!(case.ask(set("2", None)), Err(Refusal::TargetMoved { .. })));
-    assert!(matches!(case.ask(set("2", Some("0"))), Err(Refusal::TargetMoved { .. })));
-    case.ok(set("1", Some("0")));
-    case.ok(set("2", Some("1")));
+    assert!(matches!(case.try_apply(set_target("2", None)), Err(Refusal::TargetMoved { .. })));
+    assert!(matches!(case.try_apply(set_target("2", Some("0"))), Err(Refusal::TargetMoved { .. })));
+    case.apply_ok(set_target("1", Some("0")));
+    case.apply_ok(set_target("2", Some("1")));
     assert_eq!(case.state.last_good.as_ref().unwrap().revision.as_str(), "1");
 }
 
 #[test]
 fn a_spec_must_be_complete_and_be_what_its_digest_says() {
-    let mut case = Case::new();
-    case.world.resource("db").priority = 7;
+    let mut case = StateFixture::new();
+    case.world.resource_mut("db").priority = 7;
     // Fields that are easy to forget must reach the nodes too, because they plan with this spec.
-    case.world.resource("db").rank = 9;
-    case.world.spec.clones.get_mut("ms").unwrap().enough = Some(1);
+    case.world.resource_mut("db").rank = 9;
+    case.world.spec.clones.get_mut("ms").unwrap().min_running = Some(1);
     let (digest, chunks) = spec_to_chunks(&case.world.spec);
     let bytes = chunks.concat();
-    let (a, b) = bytes.split_at(bytes.len() / 2);
+    let (first_half, second_half) = bytes.split_at(bytes.len() / 2);
     let chunk = |number, total, bytes: &[u8]| Command::SpecChunk { digest, number, total, bytes: bytes.to_vec() };
-    let set = Command::SetTarget { revision: "2".into(), parent: Some("1".into()), spec: digest, by: "ann".into() };
-    assert_eq!(case.ask(set.clone()), Err(Refusal::IncompleteSpec { digest }));
-    case.ok(chunk(1, 2, b));
-    assert_eq!(case.ask(set.clone()), Err(Refusal::IncompleteSpec { digest }));
-    assert!(matches!(case.ask(chunk(0, 3, a)), Err(Refusal::BadSpec { .. })));
-    case.ok(chunk(0, 2, b"rubbish"));
-    assert!(matches!(case.ask(set.clone()), Err(Refusal::BadSpec { .. })));
-    case.ok(chunk(0, 2, a));
-    case.ok(set);
+    let set_target =
+        Command::SetTarget { revision: "2".into(), parent: Some("1".into()), spec: digest, by: "ann".into() };
+    assert_eq!(case.try_apply(set_target.clone()), Err(Refusal::IncompleteSpec { digest }));
+    case.apply_ok(chunk(1, 2, second_half));
+    assert_eq!(case.try_apply(set_target.clone()), Err(Refusal::IncompleteSpec { digest }));
+    assert!(matches!(case.try_apply(chunk(0, 3, first_half)), Err(Refusal::BadSpec { .. })));
+    case.apply_ok(chunk(0, 2, b"rubbish"));
+    assert!(matches!(case.try_apply(set_target.clone()), Err(Refusal::BadSpec { .. })));
+    case.apply_ok(chunk(0, 2, first_half));
+    case.apply_ok(set_target);
     assert_eq!(**case.state.spec().unwrap(), case.world.spec);
     assert!(case.state.uploads.is_empty());
 }
 
 #[test]
 fn chunks_and_uploads_are_bounded() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     let chunk =
         |digest: Digest, number, total, size| Command::SpecChunk { digest, number, total, bytes: vec![0; size] };
     let digest = Digest::of(b"x");
     for (number, total, size) in [(0, 0, 1), (1, 1, 1), (0, 257, 1), (0, 1, CHUNK_BYTES + 1)] {
-        assert!(matches!(case.ask(chunk(digest, number, total, size)), Err(Refusal::TooLarge { .. })));
+        assert!(matches!(case.try_apply(chunk(digest, number, total, size)), Err(Refusal::TooLarge { .. })));
     }
     for upload in 0..9_u8 {
-        case.ok(chunk(Digest::of(&[upload]), 0, 2, 10));
+        case.apply_ok(chunk(Digest::of(&[upload]), 0, 2, 10));
     }
     assert_eq!(case.state.uploads.len(), 4);
     assert!(case.state.uploads.contains_key(&Digest::of(&[8])), "the newest stays");
 }
 
 #[test]
-fn what_was_planned_before_a_node_joined_is_refused() {
-    let mut case = Case::new();
+fn an_assignment_planned_before_a_node_joined_is_refused() {
+    let mut case = StateFixture::new();
     case.run("db@n1");
-    let (leader, seen) = (case.leader(), case.state.index);
-    let gone = vec![AssignChange { instance: key("db@n1").instance, to: None }];
+    let (leader, seen_index) = (case.leader(), case.state.index);
+    let unassign = vec![AssignChange { instance: claim_key("db@n1").instance, to: None }];
     case.suspect("n1");
-    case.ok(Case::join("n1", 1, 2));
-    let stale = Command::AssignSeen { leader: leader.clone(), seen, changes: gone.clone() };
-    assert_eq!(case.ask(stale), Err(Refusal::StaleObservation));
-    assert!(case.state.assignment.contains_key(&key("db@n1").instance), "it stays where it runs");
-    let seen = case.state.index;
-    case.ok(Command::AssignSeen { leader, seen, changes: gone });
+    case.apply_ok(StateFixture::join_command("n1", 1, 2));
+    let stale = Command::AssignSeen { leader: leader.clone(), seen_index, changes: unassign.clone() };
+    assert_eq!(case.try_apply(stale), Err(Refusal::StaleObservation));
+    assert!(case.state.assignment.contains_key(&claim_key("db@n1").instance), "it stays where it runs");
+    let seen_index = case.state.index;
+    case.apply_ok(Command::AssignSeen { leader, seen_index, changes: unassign });
     assert!(case.state.assignment.is_empty());
 }
 
 #[test]
 fn only_the_newest_leader_assigns() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     let assign = Command::Assign { leader: incarnation("n2", 1, 1), changes: Vec::new() };
-    assert_eq!(case.ask(assign), Err(Refusal::NotLeader));
+    assert_eq!(case.try_apply(assign), Err(Refusal::NotLeader));
 }
 
 #[test]
 fn settings_count_at_once_and_parameters_after_a_restart() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.state.feature_level = FEATURE_LEVEL;
     case.run("db@n1");
-    let db = case.world.resource("db");
-    db.operations.insert(OpName::Stop, Operation { on_fail: OnFail::Block, ..db.operations[&OpName::Stop].clone() });
+    let db = case.world.resource_mut("db");
+    db.operations
+        .insert(OpName::Stop, OperationSettings { on_fail: OnFail::Block, ..db.operations[&OpName::Stop].clone() });
     case.push("2");
-    let pinned = |case: &Case| case.state.definitions[&case.held("db@n1").definition].resource.clone();
+    let pinned = |case: &StateFixture| case.state.definitions[&case.claim_at("db@n1").definition].resource.clone();
     assert_eq!(pinned(&case).operations[&OpName::Stop].on_fail, OnFail::Block);
-    let db = case.world.resource("db");
+    let db = case.world.resource_mut("db");
     db.params.insert("state".into(), "/elsewhere".into());
     db.priority = 9;
     case.push("3");
@@ -102,18 +104,18 @@ fn settings_count_at_once_and_parameters_after_a_restart() {
 
 #[test]
 fn an_unmanaged_resource_that_leaves_git_goes_on_running() {
-    let mut case = Case::new();
+    let mut case = StateFixture::new();
     case.state.feature_level = FEATURE_LEVEL;
     case.run("db@n1");
     case.run("web@n2");
-    case.world.resource("db").managed = false;
+    case.world.resource_mut("db").managed = false;
     case.push("2");
     case.world.spec.resources.retain(|name, _| name.as_str() != "db" && name.as_str() != "web");
     case.push("3");
-    assert!(!case.state.claims.contains_key(&key("db@n1")), "nobody stops it");
-    assert!(case.state.claims.contains_key(&key("web@n2")), "it is stopped under its claim");
-    case.world.resources(&["db"]);
+    assert!(!case.state.claims.contains_key(&claim_key("db@n1")), "nobody stops it");
+    assert!(case.state.claims.contains_key(&claim_key("web@n2")), "it is stopped under its claim");
+    case.world.add_resources(&["db"]);
     case.push("4");
-    case.assign("db@n3", Role::Started);
+    case.add_assignment("db@n3", Role::Started);
     assert!(matches!(case.claim("db@n3"), Err(Refusal::NotProbed { .. })), "it may still run somewhere");
 }

@@ -1,7 +1,7 @@
 //! Tries every loss of up to a given number of parts: which resources would have no home, and when would the quorum be
 //! lost?
 //!
-//! Input: a spec, the state before, and the number of parts that may be lost ([`Terms`]). Output: a [`Survival`].
+//! Input: a spec, the state before, and the number of parts that may be lost ([`SurveyOptions`]). Output: a [`SurvivalReport`].
 //!
 //! The steps: list the parts that can be lost → for every combination, find the remaining nodes (`links`) → group
 //! losses with the same effect (`equal`) → plan one loss of each group → report the resources that lost their home,
@@ -12,14 +12,14 @@
 //! resource with an assigned node as running. A property test compares this with the full simulation (`play`) for every
 //! loss.
 //!
-//! The caller may run jobs in parallel ([`Runner`]). The result does not depend on it.
+//! The caller may run jobs in parallel ([`JobRunner`]). The result does not depend on it.
 
-use super::equal::{Classes, Effect};
-use super::homes::{Homeless, Homes, Lack};
-use super::inquiry::Inquiry;
-use super::links::{Broken, Reach, reach, working_levels};
-use hafen_model::scenario::Fault;
-use hafen_model::{DeviceId, FenceWhen, NodeId, NodeRole, Reading, ResourceId, Spec};
+use super::equal::{EquivalentNodes, LossEffect};
+use super::homes::{RunningResources, Shortfall, UnplacedResource};
+use super::inquiry::BlockerFinder;
+use super::links::{Connectivity, FailedComponents, connectivity_after, working_fence_levels};
+use hafen_model::scenario::ScenarioFault;
+use hafen_model::{DeviceId, FenceWhen, MonitorResult, NodeId, NodeRole, ResourceId, Spec};
 use hafen_plan as plan;
 use hafen_state::{Membership, State, Suspicion};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,11 +27,11 @@ use std::fmt;
 use std::sync::OnceLock;
 
 /// The most combinations. More would take too long.
-pub const MOST_LOSSES: u64 = 1_000_000;
+pub const MAX_LOSSES: u64 = 1_000_000;
 
 /// A part of the cluster that can fail as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum ClusterComponent {
     Node(NodeId),
     /// All nodes whose rack label has this value.
     Rack(String),
@@ -40,7 +40,7 @@ pub enum Part {
     Device(DeviceId),
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for ClusterComponent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(node) => write!(f, "node {node}"),
@@ -53,7 +53,7 @@ impl fmt::Display for Part {
 
 /// A kind of part that can be lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Among {
+pub enum ComponentKind {
     Nodes,
     Racks,
     Links,
@@ -62,350 +62,379 @@ pub enum Among {
 
 /// The question for a survey.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Terms {
+pub struct SurveyOptions {
     /// The most parts that are lost at the same time.
-    pub losses: usize,
-    pub among: BTreeSet<Among>,
+    pub max_losses: usize,
+    pub component_kinds: BTreeSet<ComponentKind>,
     /// The node label that contains the name of the rack.
     pub rack_label: String,
 }
 
-impl Terms {
+impl SurveyOptions {
     /// Up to `losses` parts of any kind. The label `rack` names the racks.
-    pub fn any(losses: usize) -> Self {
-        let among = [Among::Nodes, Among::Racks, Among::Links, Among::Devices].into();
-        Self { losses, among, rack_label: "rack".to_owned() }
+    pub fn all_kinds(max_losses: usize) -> Self {
+        let component_kinds =
+            [ComponentKind::Nodes, ComponentKind::Racks, ComponentKind::Links, ComponentKind::Devices].into();
+        Self { max_losses, component_kinds, rack_label: "rack".to_owned() }
     }
 }
 
-/// There would be more combinations than [`MOST_LOSSES`].
+/// There would be more combinations than [`MAX_LOSSES`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there are more than {MOST_LOSSES} losses of {losses} among {parts} things")]
-pub struct TooMany {
+#[error("there are more than {MAX_LOSSES} losses of {losses} among {parts} things")]
+pub struct TooManyLosses {
     pub losses: usize,
     pub parts: usize,
 }
 
 /// Runs `job(n)` for each n below the given number, in any order, in parallel or not.
-pub type Runner<'r> = &'r dyn Fn(usize, &(dyn Fn(usize) + Sync));
+pub type JobRunner<'r> = &'r dyn Fn(usize, &(dyn Fn(usize) + Sync));
 
 /// A runner that does all jobs on this thread, one after the other.
-pub fn one_by_one(jobs: usize, job: &(dyn Fn(usize) + Sync)) {
-    (0..jobs).for_each(job);
+pub fn run_sequentially(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
+    (0..job_count).for_each(job);
 }
 
 /// The result of a survey.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Survival {
+pub struct SurvivalReport {
     /// The number of combinations. `tried` says how many of them were planned.
-    pub losses: u64,
-    pub tried: u64,
+    pub loss_count: u64,
+    pub planned_count: u64,
     /// The resources that have no home even without a loss.
-    pub before: Vec<Homeless>,
+    pub already_unplaced: Vec<UnplacedResource>,
     /// The losses after which no majority of the voters remains. Larger losses that contain one of these are left out.
-    pub without_quorum: Vec<Vec<Part>>,
-    pub found: Vec<Found>,
+    pub quorum_losses: Vec<Vec<ClusterComponent>>,
+    pub harmful_losses: Vec<HarmfulLoss>,
 }
 
-impl Survival {
+impl SurvivalReport {
     /// Whether every loss leaves a quorum, and a home for every resource that ran before.
     pub fn survives(&self) -> bool {
-        self.without_quorum.is_empty() && self.found.is_empty()
+        self.quorum_losses.is_empty() && self.harmful_losses.is_empty()
     }
 }
 
 /// A loss after which resources have no home, although they have one after every smaller loss inside it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
-    pub lost: Vec<Part>,
+pub struct HarmfulLoss {
+    pub lost_components: Vec<ClusterComponent>,
     /// Other losses with the same effect.
-    pub same: Vec<Vec<Part>>,
-    pub homeless: Vec<Homeless>,
+    pub equivalent_losses: Vec<Vec<ClusterComponent>>,
+    pub unplaced: Vec<UnplacedResource>,
 }
 
 /// Tries every loss of up to the given number of parts.
-pub fn survey(spec: &Spec, state: &State, terms: &Terms, run: Runner<'_>) -> Result<Survival, TooMany> {
-    let survey = Survey::new(spec, state, terms)?;
-    let mut told = Survival {
-        before: super::homes::without_home(spec, state, &reach(spec, &survey.already)),
-        ..Survival::default()
+pub fn survey(
+    spec: &Spec,
+    state: &State,
+    options: &SurveyOptions,
+    runner: JobRunner<'_>,
+) -> Result<SurvivalReport, TooManyLosses> {
+    let survey = LossSurvey::new_shortfalls(spec, state, options)?;
+    let mut report = SurvivalReport {
+        already_unplaced: super::homes::unplaced_resources(
+            spec,
+            state,
+            &connectivity_after(spec, &survey.already_failed),
+        ),
+        ..SurvivalReport::default()
     };
-    let mut tried: Vec<Trial> = Vec::new();
-    let mut by_effect: BTreeMap<Effect, usize> = BTreeMap::new();
+    let mut cases: Vec<LossCase> = Vec::new();
+    let mut case_by_effect: BTreeMap<LossEffect, usize> = BTreeMap::new();
     // The result for each loss: None if no majority remains, otherwise the position of its trial.
-    let mut known: BTreeMap<Vec<usize>, Option<usize>> = BTreeMap::new();
-    for size in 1..=terms.losses.min(survey.parts.len()) {
-        let from = tried.len();
-        let mut level: Vec<Vec<usize>> = Vec::new();
-        for loss in combinations(survey.parts.len(), size) {
-            told.losses += 1;
-            if within(&loss).any(|smaller| known.get(&smaller) == Some(&None)) {
-                known.insert(loss, None);
+    let mut case_by_loss: BTreeMap<Vec<usize>, Option<usize>> = BTreeMap::new();
+    for size in 1..=options.max_losses.min(survey.components.len()) {
+        let first_new_case = cases.len();
+        let mut losses_of_size: Vec<Vec<usize>> = Vec::new();
+        for loss in combinations(survey.components.len(), size) {
+            report.loss_count += 1;
+            if smaller_losses(&loss).any(|smaller| case_by_loss.get(&smaller) == Some(&None)) {
+                case_by_loss.insert(loss, None);
                 continue;
             }
-            let reach = reach(spec, &survey.broken(&loss));
-            if !reach.quorum {
-                told.without_quorum.push(survey.names(&loss));
-                known.insert(loss, None);
+            let connectivity = connectivity_after(spec, &survey.failed_components_of(&loss));
+            if !connectivity.has_quorum {
+                report.quorum_losses.push(survey.components_of(&loss));
+                case_by_loss.insert(loss, None);
                 continue;
             }
-            let effect = survey.classes.effect(&reach);
-            let trial = *by_effect.entry(effect).or_insert_with(|| {
-                tried.push(Trial { broken: survey.broken(&loss), reach, lacking: OnceLock::new() });
-                tried.len() - 1
+            let effect = survey.equivalent_nodes.effect_of(&connectivity);
+            let case = *case_by_effect.entry(effect).or_insert_with(|| {
+                cases.push(LossCase {
+                    failed_components: survey.failed_components_of(&loss),
+                    connectivity,
+                    shortfalls: OnceLock::new(),
+                });
+                cases.len() - 1
             });
-            known.insert(loss.clone(), Some(trial));
-            level.push(loss);
+            case_by_loss.insert(loss.clone(), Some(case));
+            losses_of_size.push(loss);
         }
-        let fresh = &tried[from..];
-        run(fresh.len(), &|at| {
-            let _ = fresh[at].lacking.set(survey.lacking(&fresh[at]));
+        let new_cases = &cases[first_new_case..];
+        runner(new_cases.len(), &|index| {
+            let _ = new_cases[index].shortfalls.set(survey.shortfalls_after(&new_cases[index]));
         });
-        told.found.extend(survey.tell(&level, &tried, &known, run));
+        report.harmful_losses.extend(survey.report_losses(&losses_of_size, &cases, &case_by_loss, runner));
     }
-    told.tried = tried.len() as u64;
-    Ok(told)
+    report.planned_count = cases.len() as u64;
+    Ok(report)
 }
 
 /// A trial, and the resources to report for it.
-type Verdicts<'r> = (usize, Vec<(&'r ResourceId, Lack)>);
+type CaseShortfalls<'r> = (usize, Vec<(&'r ResourceId, Shortfall)>);
 
 /// One loss, which stands for all losses with the same effect.
-struct Trial {
-    broken: Broken,
-    reach: Reach,
+struct LossCase {
+    failed_components: FailedComponents,
+    connectivity: Connectivity,
     /// The resources without a home after this loss. Set when the loss has been planned.
-    lacking: OnceLock<BTreeMap<ResourceId, Lack>>,
+    shortfalls: OnceLock<BTreeMap<ResourceId, Shortfall>>,
 }
 
-struct Survey<'a> {
+struct LossSurvey<'a> {
     spec: &'a Spec,
     state: &'a State,
     /// The state without the probe results that `assign` does not need: it only uses those that say "not installed".
-    light: State,
-    before: Homes,
-    parts: Vec<Part>,
+    slim_state: State,
+    initially_running: RunningResources,
+    components: Vec<ClusterComponent>,
     racks: BTreeMap<String, BTreeSet<NodeId>>,
-    already: Broken,
-    classes: Classes,
+    already_failed: FailedComponents,
+    equivalent_nodes: EquivalentNodes,
     /// The resources that another node could take over. A node is fenced only if it runs one of these.
-    movable: BTreeSet<ResourceId>,
+    movable_resources: BTreeSet<ResourceId>,
 }
 
-impl<'a> Survey<'a> {
-    fn new(spec: &'a Spec, state: &'a State, terms: &Terms) -> Result<Self, TooMany> {
+impl<'a> LossSurvey<'a> {
+    fn new_shortfalls(spec: &'a Spec, state: &'a State, options: &SurveyOptions) -> Result<Self, TooManyLosses> {
         let members = || spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote);
-        let there = |name: &NodeId| state.nodes.get(name).is_some_and(|node| node.membership == Membership::Online);
-        let gone = members().map(|(name, _)| name).filter(|name| !there(name)).cloned().collect();
-        let racks = racks(spec, terms);
-        let parts = parts(spec, terms, &racks);
-        let count = (1..=terms.losses.min(parts.len())).try_fold(0_u64, |sum, size| {
-            sum.checked_add(choose(parts.len() as u64, size as u64)?).filter(|sum| *sum <= MOST_LOSSES)
+        let is_online = |name: &NodeId| state.nodes.get(name).is_some_and(|node| node.membership == Membership::Online);
+        let offline_nodes = members().map(|(name, _)| name).filter(|name| !is_online(name)).cloned().collect();
+        let racks = nodes_by_rack(spec, options);
+        let components = losable_components(spec, options, &racks);
+        let loss_count = (1..=options.max_losses.min(components.len())).try_fold(0_u64, |sum, size| {
+            sum.checked_add(binomial(components.len() as u64, size as u64)?).filter(|sum| *sum <= MAX_LOSSES)
         });
-        if count.is_none() {
-            return Err(TooMany { losses: terms.losses, parts: parts.len() });
+        if loss_count.is_none() {
+            return Err(TooManyLosses { losses: options.max_losses, parts: components.len() });
         }
-        let mut light = state.clone();
-        light.probes.retain(|_, probe| probe.reading == Reading::NotInstalled);
+        let mut slim_state = state.clone();
+        slim_state.probes.retain(|_, probe| probe.reading == MonitorResult::NotInstalled);
         Ok(Self {
             spec,
             state,
-            light,
-            before: Homes::now(state),
-            parts,
+            slim_state,
+            initially_running: RunningResources::from_state(state),
+            components,
             racks,
-            already: Broken { nodes: gone, ..Broken::default() },
-            classes: Classes::of(spec, state),
-            movable: plan::with_other_home(spec, state),
+            already_failed: FailedComponents { nodes: offline_nodes, ..FailedComponents::default() },
+            equivalent_nodes: EquivalentNodes::new(spec, state),
+            movable_resources: plan::resources_with_failover(spec, state),
         })
     }
 
-    fn names(&self, loss: &[usize]) -> Vec<Part> {
-        loss.iter().map(|part| self.parts[*part].clone()).collect()
+    fn components_of(&self, loss: &[usize]) -> Vec<ClusterComponent> {
+        loss.iter().map(|component| self.components[*component].clone()).collect()
     }
 
-    fn broken(&self, loss: &[usize]) -> Broken {
-        let mut broken = self.already.clone();
-        for part in loss {
-            match &self.parts[*part] {
-                Part::Node(node) => _ = broken.nodes.insert(node.clone()),
-                Part::Rack(rack) => broken.nodes.extend(self.racks.get(rack).into_iter().flatten().cloned()),
-                Part::Link(link) => _ = broken.links.insert(*link),
-                Part::Device(device) => _ = broken.devices.insert(device.clone()),
+    fn failed_components_of(&self, loss: &[usize]) -> FailedComponents {
+        let mut failed = self.already_failed.clone();
+        for component in loss {
+            match &self.components[*component] {
+                ClusterComponent::Node(node) => _ = failed.nodes.insert(node.clone()),
+                ClusterComponent::Rack(rack) => {
+                    failed.nodes.extend(self.racks.get(rack).into_iter().flatten().cloned())
+                }
+                ClusterComponent::Link(link) => _ = failed.links.insert(*link),
+                ClusterComponent::Device(device) => _ = failed.devices.insert(device.clone()),
             }
         }
-        broken
+        failed
     }
 
     /// The resources without a home after a loss.
-    fn lacking(&self, trial: &Trial) -> BTreeMap<ResourceId, Lack> {
-        let lost = trial.reach.lost().filter(|node| !self.already.nodes.contains(*node)).count();
-        if lost == 0 {
+    fn shortfalls_after(&self, case: &LossCase) -> BTreeMap<ResourceId, Shortfall> {
+        let lost_count =
+            case.connectivity.lost_nodes().filter(|node| !self.already_failed.nodes.contains(*node)).count();
+        if lost_count == 0 {
             return BTreeMap::new();
         }
-        if trial.reach.unproven.is_empty() {
-            let state = self.after(&self.light, &trial.reach);
-            let homes = Homes::planned(&plan::assign(self.spec, &state), &state, &BTreeSet::new());
-            let lacking = homes.lacking(self.spec, &self.before);
-            if lacking.is_empty() {
-                return lacking;
+        if case.connectivity.unfenceable.is_empty() {
+            let state = self.state_after_fencing(&self.slim_state, &case.connectivity);
+            let running = RunningResources::from_assignment(&plan::assign(self.spec, &state), &state, &BTreeSet::new());
+            let shortfalls = running.shortfalls_since(self.spec, &self.initially_running);
+            if shortfalls.is_empty() {
+                return shortfalls;
             }
         }
         // A resource with an assigned node may still wait for one without a node, or for more copies of a clone. Only
         // the order of the steps shows that.
-        let (spec, mut state) = (self.spec_after(trial), self.after(self.state, &trial.reach));
+        let (spec, mut state) = (self.spec_after_loss(case), self.state_after_fencing(self.state, &case.connectivity));
         let assignment = plan::assign(&spec, &state);
         assignment.commit(&mut state);
-        let stuck = plan::order_untold(&spec, &state).stuck();
-        let homes = Homes::planned(&assignment, &state, &stuck);
-        homes.lacking(self.spec, &self.before)
+        let stuck = plan::order_without_notices(&spec, &state).stuck();
+        let running = RunningResources::from_assignment(&assignment, &state, &stuck);
+        running.shortfalls_since(self.spec, &self.initially_running)
     }
 
     /// The state after fencing: a lost node is off if it can be proven off and something waits for that.
-    fn after(&self, state: &State, reach: &Reach) -> State {
-        let mut after = state.clone();
-        let always = self.spec.cluster.fencing.when == FenceWhen::Always;
-        let needed: BTreeSet<&NodeId> = state
+    fn state_after_fencing(&self, state: &State, connectivity: &Connectivity) -> State {
+        let mut next_state = state.clone();
+        let fences_always = self.spec.cluster.fencing.when == FenceWhen::Always;
+        let nodes_to_fence: BTreeSet<&NodeId> = state
             .claims
             .keys()
-            .filter(|key| always || self.movable.contains(&key.instance.resource))
+            .filter(|key| fences_always || self.movable_resources.contains(&key.instance.resource))
             .map(|key| &key.node)
             .collect();
-        for name in reach.lost() {
-            let Some(node) = after.nodes.get_mut(name) else { continue };
+        for name in connectivity.lost_nodes() {
+            let Some(node) = next_state.nodes.get_mut(name) else { continue };
             if matches!(node.membership, Membership::Left | Membership::Fenced) {
                 continue;
             }
-            if reach.unproven.contains_key(name) || !needed.contains(name) {
+            if connectivity.unfenceable.contains_key(name) || !nodes_to_fence.contains(name) {
                 node.membership = Membership::Suspect;
                 let boot = node.incarnation.boot.clone();
                 node.suspicion = Some(Suspicion { number: 1, boot, since_ms: 0, reason: "silent".into() });
             } else {
                 node.membership = Membership::Fenced;
                 node.suspicion = None;
-                after.claims.retain(|key, _| &key.node != name);
+                next_state.claims.retain(|key, _| &key.node != name);
             }
         }
-        after
+        next_state
     }
 
     /// The manifests without the fencing levels that no longer work.
-    fn spec_after(&self, trial: &Trial) -> Spec {
+    fn spec_after_loss(&self, case: &LossCase) -> Spec {
         let mut spec = self.spec.clone();
         for (name, node) in &mut spec.nodes {
-            node.fencing = working_levels(self.spec, name, &trial.broken.devices);
+            node.fencing = working_fence_levels(self.spec, name, &case.failed_components.devices);
         }
         spec.cluster.fencing.assume_off = None;
         spec
     }
 
     /// Reports the losses of one size after which more resources have no home than after any smaller loss inside them.
-    fn tell(
+    fn report_losses(
         &self,
-        level: &[Vec<usize>],
-        tried: &[Trial],
-        known: &BTreeMap<Vec<usize>, Option<usize>>,
-        run: Runner<'_>,
-    ) -> Vec<Found> {
-        let nothing = BTreeMap::new();
-        let lacking = |loss: &Vec<usize>| {
-            let trial = known.get(loss).copied().flatten();
-            trial.and_then(|trial| tried[trial].lacking.get()).unwrap_or(&nothing)
+        losses_of_size: &[Vec<usize>],
+        cases: &[LossCase],
+        case_by_loss: &BTreeMap<Vec<usize>, Option<usize>>,
+        runner: JobRunner<'_>,
+    ) -> Vec<HarmfulLoss> {
+        let no_shortfalls = BTreeMap::new();
+        let shortfalls_of = |loss: &Vec<usize>| {
+            let case = case_by_loss.get(loss).copied().flatten();
+            case.and_then(|case| cases[case].shortfalls.get()).unwrap_or(&no_shortfalls)
         };
         // Losses with the same effect become one entry of the report.
-        let mut groups: BTreeMap<Verdicts<'_>, Vec<&Vec<usize>>> = BTreeMap::new();
-        for loss in level {
-            let smaller: Vec<_> = within(loss).map(|smaller| lacking(&smaller).clone()).collect();
-            let new: Vec<(&ResourceId, Lack)> = lacking(loss)
+        let mut groups: BTreeMap<CaseShortfalls<'_>, Vec<&Vec<usize>>> = BTreeMap::new();
+        for loss in losses_of_size {
+            let smaller: Vec<_> = smaller_losses(loss).map(|smaller| shortfalls_of(&smaller).clone()).collect();
+            let new_shortfalls: Vec<(&ResourceId, Shortfall)> = shortfalls_of(loss)
                 .iter()
                 .filter(|(resource, _)| !smaller.iter().any(|smaller| smaller.contains_key(*resource)))
-                .map(|(resource, lack)| (resource, *lack))
+                .map(|(resource, shortfall)| (resource, *shortfall))
                 .collect();
-            if let (false, Some(Some(trial))) = (new.is_empty(), known.get(loss)) {
-                groups.entry((*trial, new)).or_default().push(loss);
+            if let (false, Some(Some(case))) = (new_shortfalls.is_empty(), case_by_loss.get(loss)) {
+                groups.entry((*case, new_shortfalls)).or_default().push(loss);
             }
         }
         let mut groups: Vec<_> = groups.into_iter().collect();
         groups.sort_by(|(_, a), (_, b)| a.cmp(b));
         // The reasons for one trial have most of their work in common.
-        let told: Vec<OnceLock<Vec<Homeless>>> = groups.iter().map(|_| OnceLock::new()).collect();
-        run(groups.len(), &|at| {
-            let (trial, new) = &groups[at].0;
-            let _ = told[at].set(self.explain(&tried[*trial], new));
+        let explanations: Vec<OnceLock<Vec<UnplacedResource>>> = groups.iter().map(|_| OnceLock::new()).collect();
+        runner(groups.len(), &|index| {
+            let (case, new_shortfalls) = &groups[index].0;
+            let _ = explanations[index].set(self.explain_unplaced(&cases[*case], new_shortfalls));
         });
-        let mut told = told.into_iter().filter_map(OnceLock::into_inner);
+        let mut explanations = explanations.into_iter().filter_map(OnceLock::into_inner);
         groups
             .into_iter()
             .map(|(_, losses)| {
-                let mut losses = losses.into_iter().map(|loss| self.names(loss));
-                Found {
-                    lost: losses.next().unwrap_or_default(),
-                    same: losses.collect(),
-                    homeless: told.next().unwrap_or_default(),
+                let mut losses = losses.into_iter().map(|loss| self.components_of(loss));
+                HarmfulLoss {
+                    lost_components: losses.next().unwrap_or_default(),
+                    equivalent_losses: losses.collect(),
+                    unplaced: explanations.next().unwrap_or_default(),
                 }
             })
             .collect()
     }
 
-    fn explain(&self, trial: &Trial, lacking: &[(&ResourceId, Lack)]) -> Vec<Homeless> {
-        let (spec, mut state) = (self.spec_after(trial), self.after(self.state, &trial.reach));
+    fn explain_unplaced(&self, case: &LossCase, shortfalls: &[(&ResourceId, Shortfall)]) -> Vec<UnplacedResource> {
+        let (spec, mut state) = (self.spec_after_loss(case), self.state_after_fencing(self.state, &case.connectivity));
         plan::assign(&spec, &state).commit(&mut state);
-        let inquiry = Inquiry::new(&spec, &state, &trial.reach);
-        lacking.iter().map(|(resource, lack)| inquiry.homeless(resource, *lack)).collect()
+        let finder = BlockerFinder::new(&spec, &state, &case.connectivity);
+        shortfalls.iter().map(|(resource, shortfall)| finder.explain_unplaced(resource, *shortfall)).collect()
     }
 }
 
 /// The parts that can be lost, in order: nodes, racks, links, devices.
 /// Each part that can be lost, with the faults that its loss is.
-pub fn single_losses(spec: &Spec) -> Vec<(Part, Vec<Fault>)> {
-    let terms = Terms::any(1);
-    let racks = racks(spec, &terms);
-    let faults = |part: &Part| match part {
-        Part::Node(node) => vec![Fault::NodeDown(node.clone())],
-        Part::Rack(rack) => racks[rack].iter().cloned().map(Fault::NodeDown).collect(),
-        Part::Link(link) => vec![Fault::LinkDown(*link)],
-        Part::Device(device) => vec![Fault::DeviceDown(device.clone())],
+pub fn single_losses(spec: &Spec) -> Vec<(ClusterComponent, Vec<ScenarioFault>)> {
+    let options = SurveyOptions::all_kinds(1);
+    let racks = nodes_by_rack(spec, &options);
+    let faults_of = |component: &ClusterComponent| match component {
+        ClusterComponent::Node(node) => vec![ScenarioFault::NodeDown(node.clone())],
+        ClusterComponent::Rack(rack) => racks[rack].iter().cloned().map(ScenarioFault::NodeDown).collect(),
+        ClusterComponent::Link(link) => vec![ScenarioFault::LinkDown(*link)],
+        ClusterComponent::Device(device) => vec![ScenarioFault::DeviceDown(device.clone())],
     };
-    parts(spec, &terms, &racks).iter().map(|part| (part.clone(), faults(part))).collect()
+    losable_components(spec, &options, &racks)
+        .iter()
+        .map(|component| (component.clone(), faults_of(component)))
+        .collect()
 }
 
-fn racks(spec: &Spec, terms: &Terms) -> BTreeMap<String, BTreeSet<NodeId>> {
+fn nodes_by_rack(spec: &Spec, options: &SurveyOptions) -> BTreeMap<String, BTreeSet<NodeId>> {
     let mut racks: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
     for (name, node) in spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote) {
-        if let Some(rack) = node.labels.get(&terms.rack_label) {
+        if let Some(rack) = node.labels.get(&options.rack_label) {
             racks.entry(rack.clone()).or_default().insert(name.clone());
         }
     }
     racks
 }
 
-fn parts(spec: &Spec, terms: &Terms, racks: &BTreeMap<String, BTreeSet<NodeId>>) -> Vec<Part> {
-    let mut parts = Vec::new();
+fn losable_components(
+    spec: &Spec,
+    options: &SurveyOptions,
+    racks: &BTreeMap<String, BTreeSet<NodeId>>,
+) -> Vec<ClusterComponent> {
+    let mut components = Vec::new();
     let members = || spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote);
-    for kind in &terms.among {
+    for kind in &options.component_kinds {
         match kind {
-            Among::Nodes => parts.extend(members().map(|(name, _)| Part::Node(name.clone()))),
-            Among::Racks => parts.extend(racks.keys().map(|rack| Part::Rack(rack.clone()))),
-            Among::Links => {
-                let links = members().map(|(_, node)| node.addresses.len()).max().unwrap_or(0);
-                parts.extend((0..links).map(Part::Link));
+            ComponentKind::Nodes => components.extend(members().map(|(name, _)| ClusterComponent::Node(name.clone()))),
+            ComponentKind::Racks => components.extend(racks.keys().map(|rack| ClusterComponent::Rack(rack.clone()))),
+            ComponentKind::Links => {
+                let link_count = members().map(|(_, node)| node.addresses.len()).max().unwrap_or(0);
+                components.extend((0..link_count).map(ClusterComponent::Link));
             }
             // A device for watchdogs stands for the watchdogs in all nodes. It cannot fail as a whole.
-            Among::Devices => {
+            ComponentKind::Devices => {
                 let used: BTreeSet<&DeviceId> = members().flat_map(|(_, node)| node.fencing.iter().flatten()).collect();
-                let is_one = |name: &DeviceId| spec.devices.get(name).is_some_and(|device| !device.is_watchdog());
-                parts.extend(used.into_iter().filter(|name| is_one(name)).map(|name| Part::Device(name.clone())));
+                let can_fail_as_whole =
+                    |name: &DeviceId| spec.devices.get(name).is_some_and(|device| !device.is_watchdog());
+                components.extend(
+                    used.into_iter()
+                        .filter(|name| can_fail_as_whole(name))
+                        .map(|name| ClusterComponent::Device(name.clone())),
+                );
             }
         }
     }
-    parts
+    components
 }
 
 /// All losses that contain one part less.
-fn within(loss: &[usize]) -> impl Iterator<Item = Vec<usize>> {
+fn smaller_losses(loss: &[usize]) -> impl Iterator<Item = Vec<usize>> {
     (0..loss.len()).filter(|_| loss.len() > 1).map(|left_out| {
-        let kept = loss.iter().enumerate().filter(|(at, _)| *at != left_out);
-        kept.map(|(_, part)| *part).collect()
+        let remaining = loss.iter().enumerate().filter(|(index, _)| *index != left_out);
+        remaining.map(|(_, component)| *component).collect()
     })
 }
 
@@ -413,21 +442,21 @@ fn within(loss: &[usize]) -> impl Iterator<Item = Vec<usize>> {
 fn combinations(bound: usize, size: usize) -> impl Iterator<Item = Vec<usize>> {
     let mut next: Option<Vec<usize>> = (size <= bound).then(|| (0..size).collect());
     std::iter::from_fn(move || {
-        let now = next.take()?;
-        let place = (0..size).rev().find(|place| now[*place] < bound - size + place);
-        next = place.map(|place| {
-            let mut then = now.clone();
-            then[place] += 1;
-            (place + 1..size).for_each(|later| then[later] = then[later - 1] + 1);
-            then
+        let current = next.take()?;
+        let position = (0..size).rev().find(|position| current[*position] < bound - size + position);
+        next = position.map(|position| {
+            let mut successor = current.clone();
+            successor[position] += 1;
+            (position + 1..size).for_each(|later| successor[later] = successor[later - 1] + 1);
+            successor
         });
-        Some(now)
+        Some(current)
     })
 }
 
 /// The number of ways to choose `size` of `of` parts. None: the number is too large for the type.
-fn choose(of: u64, size: u64) -> Option<u64> {
-    (0..size).try_fold(1_u64, |count, step| Some(count.checked_mul(of - step)? / (step + 1)))
+fn binomial(total: u64, size: u64) -> Option<u64> {
+    (0..size).try_fold(1_u64, |loss_count, step| Some(loss_count.checked_mul(total - step)? / (step + 1)))
 }
 
 #[cfg(test)]

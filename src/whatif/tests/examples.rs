@@ -1,13 +1,13 @@
 //! Checks the examples of `hafen explain CODE`. This test is here because some findings need a simulation.
 
 use hafen_manifest::codes::Code;
-use hafen_manifest::examples::{Example, Which, find};
-use hafen_manifest::testing::tree;
+use hafen_manifest::examples::{Example, ExampleKind, find};
+use hafen_manifest::testing::source_tree;
 use hafen_manifest::{SourceFile, agents_named, bundled, load_tree};
 use hafen_model::{AgentCatalogue, Diagnostic};
 
 /// Three voters with fencing. They have no findings of their own.
-const AROUND: &str = "\
+const BASE_CLUSTER: &str = "\
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: prod }
@@ -38,7 +38,7 @@ spec:
 ";
 
 /// A SOPS file for the examples. No test has its key.
-const SEALED: &str = "\
+const SOPS_FILE: &str = "\
 pdu:
     user_unencrypted: admin
     password: ENC[AES256_GCM,data:bcdflqWiRMkm8jc3TQ==,iv:AA==,tag:AA==,type:str]
@@ -54,52 +54,52 @@ sops:
 fn findings(example: Example) -> Vec<Diagnostic> {
     let times: usize = example.option("times").map_or(1, |times| times.parse().unwrap());
     let text = example.text.replace("\\t", "\t");
-    let copy = |number: usize| match number {
+    let repetition = |number: usize| match number {
         0 => format!("{text}\n"),
         _ => format!("---\n{}\n", text.replace("name: web", &format!("name: web{number}"))),
     };
-    let mut bytes: Vec<u8> = (0..times).map(copy).collect::<String>().into_bytes();
-    if let Some(place) = bytes.windows(4).position(|four| four == b"\\xe9") {
-        bytes.splice(place..place + 4, [0xe9]);
+    let mut bytes: Vec<u8> = (0..times).map(repetition).collect::<String>().into_bytes();
+    if let Some(offset) = bytes.windows(4).position(|window| window == b"\\xe9") {
+        bytes.splice(offset..offset + 4, [0xe9]);
     }
-    let named = |line: &[u8]| -> Option<String> {
+    let file_header_path = |line: &[u8]| -> Option<String> {
         let path = std::str::from_utf8(line).ok()?.strip_prefix("# ")?.trim_end().strip_suffix(':')?;
         [".yaml", ".yaml.txt", ".j2"].iter().any(|ending| path.ends_with(ending)).then(|| path.to_owned())
     };
     let mut files = vec![SourceFile { path: "example.yaml".into(), bytes: Vec::new() }];
     for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-        match named(line) {
+        match file_header_path(line) {
             Some(path) => files.push(SourceFile { path, bytes: Vec::new() }),
             None => files.last_mut().unwrap().bytes.extend(line),
         }
     }
     if example.option("alone").is_none() {
-        files.push(SourceFile { path: "around.yaml".into(), bytes: AROUND.into() });
-        files.push(SourceFile { path: "secrets.enc.yaml".into(), bytes: SEALED.into() });
+        files.push(SourceFile { path: "around.yaml".into(), bytes: BASE_CLUSTER.into() });
+        files.push(SourceFile { path: "secrets.enc.yaml".into(), bytes: SOPS_FILE.into() });
     }
     let installed = example.option("here").map(str::to_owned).into_iter().collect();
-    let here = AgentCatalogue { installed, ..AgentCatalogue::default() };
-    let catalogue = bundled::complete(here, &agents_named(&files));
-    let mut loaded = load_tree(&tree(files), &catalogue);
-    crate::check_promises(&mut loaded, &crate::one_by_one);
+    let installed_agents = AgentCatalogue { installed, ..AgentCatalogue::default() };
+    let catalogue = bundled::complete(installed_agents, &agents_named(&files));
+    let mut loaded = load_tree(&source_tree(files), &catalogue);
+    crate::check_promises(&mut loaded, &crate::run_sequentially);
     loaded.diagnostics
 }
 
 #[test]
 fn every_code_has_a_wrong_example_that_yields_it_and_a_right_one_without_findings() {
-    let mut faults = String::new();
+    let mut problems = String::new();
     for code in Code::ALL {
-        let (Some(wrong), Some(right)) = (find(*code, Which::Wrong), find(*code, Which::Right)) else {
-            faults += &format!("{code} has no examples\n");
+        let (Some(wrong), Some(right)) = (find(*code, ExampleKind::Wrong), find(*code, ExampleKind::Right)) else {
+            problems += &format!("{code} has no examples\n");
             continue;
         };
         let (wrong, right) = (findings(wrong), findings(right));
-        if !wrong.iter().any(|found| found.code == code.to_string()) {
-            faults += &format!("{code}: the wrong example yields {wrong:#?}\n");
+        if !wrong.iter().any(|diagnostic| diagnostic.code == code.to_string()) {
+            problems += &format!("{code}: the wrong example yields {wrong:#?}\n");
         }
         if !right.is_empty() {
-            faults += &format!("{code}: the right example yields {right:#?}\n");
+            problems += &format!("{code}: the right example yields {right:#?}\n");
         }
     }
-    assert!(faults.is_empty(), "{faults}");
+    assert!(problems.is_empty(), "{problems}");
 }

@@ -5,14 +5,14 @@ mod emulator;
 
 use std::time::{Duration, Instant};
 
-use hafen::agent::{Config, FenceReading, FenceReport, FenceRequest, Runner, Verb};
+use hafen::agent::{AgentRunner, FenceAgentAction, FenceAgentRequest, FenceReading, FenceReport, RunnerConfig};
 use hafen::model::{FencingDevice, SecretRef};
 
 use emulator::{Emulator, PASSWORD, USER, system};
 
 /// Runs fencing actions on one device, and holds the folder for its secrets.
 struct Fencer {
-    runner: Runner,
+    runner: AgentRunner,
     dir: tempfile::TempDir,
     device: FencingDevice,
 }
@@ -20,11 +20,11 @@ struct Fencer {
 impl Fencer {
     fn new(agent: &str, params: &[(&str, &str)]) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let config = Config::new(dir.path().join("data"), dir.path().join("run"), "n9".into());
+        let config = RunnerConfig::new(dir.path().join("data"), dir.path().join("run"), "n9".into());
         let (deaths, _) = tokio::sync::mpsc::channel(1);
         let params = params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let device = FencingDevice { params, ..FencingDevice::new(agent) };
-        let mut fencer = Self { runner: Runner::new(config, deaths).unwrap(), dir, device };
+        let mut fencer = Self { runner: AgentRunner::new(config, deaths).unwrap(), dir, device };
         fencer.password(PASSWORD);
         fencer
     }
@@ -35,15 +35,15 @@ impl Fencer {
         self.device.secrets.insert("password".into(), SecretRef::File { file: file.display().to_string() });
     }
 
-    async fn ask(&self, verb: Verb, seconds: u64) -> FenceReading {
+    async fn ask(&self, verb: FenceAgentAction, seconds: u64) -> FenceReading {
         let begin = Instant::now();
         let FenceReport { reading, output, .. } = self
             .runner
-            .fence(FenceRequest {
-                name: "bmc".into(),
+            .fence(FenceAgentRequest {
+                device_id: "bmc".into(),
                 device: self.device.clone(),
                 target: "n1".into(),
-                verb,
+                action: verb,
                 timeout: Duration::from_secs(seconds),
             })
             .await;
@@ -56,12 +56,12 @@ impl Fencer {
     /// Switches the machine off and on again, and reads its power state after each step.
     async fn works(&self) {
         use FenceReading::{Done, PoweredOff, PoweredOn};
-        assert_eq!(self.ask(Verb::Monitor, 30).await, Done);
-        assert_eq!(self.ask(Verb::Status, 30).await, PoweredOn);
-        assert_eq!(self.ask(Verb::Off, 60).await, PoweredOff);
-        assert_eq!(self.ask(Verb::Status, 30).await, PoweredOff);
-        assert!(matches!(self.ask(Verb::On, 60).await, Done | PoweredOn));
-        assert_eq!(self.ask(Verb::Status, 30).await, PoweredOn);
+        assert_eq!(self.ask(FenceAgentAction::Monitor, 30).await, Done);
+        assert_eq!(self.ask(FenceAgentAction::Status, 30).await, PoweredOn);
+        assert_eq!(self.ask(FenceAgentAction::Off, 60).await, PoweredOff);
+        assert_eq!(self.ask(FenceAgentAction::Status, 30).await, PoweredOff);
+        assert!(matches!(self.ask(FenceAgentAction::On, 60).await, Done | PoweredOn));
+        assert_eq!(self.ask(FenceAgentAction::Status, 30).await, PoweredOn);
     }
 }
 
@@ -78,20 +78,23 @@ async fn bmc_redfish_is_switched_natively_and_read_back() {
         FenceReading::Failed(why) => why,
         other => panic!("{other:?}"),
     };
-    let why = failed(with(&[("ca", &ca)]).ask(Verb::Off, 20).await);
+    let why = failed(with(&[("ca", &ca)]).ask(FenceAgentAction::Off, 20).await);
     assert!(why.contains("2 systems") && why.contains(&id), "{why}");
-    let why = failed(with(&[("ca", &ca), ("system", "nobody")]).ask(Verb::Off, 20).await);
+    let why = failed(with(&[("ca", &ca), ("system", "nobody")]).ask(FenceAgentAction::Off, 20).await);
     assert!(why.contains("no system `nobody`") && why.contains(&id), "{why}");
-    let why = failed(with(&[("system", &id)]).ask(Verb::Off, 20).await);
+    let why = failed(with(&[("system", &id)]).ask(FenceAgentAction::Off, 20).await);
     assert!(why.contains("is not trusted"), "{why}");
-    assert_eq!(with(&[("insecure", "true"), ("system", "n2")]).ask(Verb::Status, 20).await, FenceReading::PoweredOn);
+    assert_eq!(
+        with(&[("insecure", "true"), ("system", "n2")]).ask(FenceAgentAction::Status, 20).await,
+        FenceReading::PoweredOn
+    );
     let mut stranger = with(&[("ca", &ca), ("system", &id)]);
     stranger.password("wrong-password");
-    let why = failed(stranger.ask(Verb::Off, 20).await);
+    let why = failed(stranger.ask(FenceAgentAction::Off, 20).await);
     assert!(why.contains("401") && why.contains(USER), "{why}");
     let known = with(&[("ca", &ca), ("system", &id)]);
     bmc.freeze();
-    assert_eq!(known.ask(Verb::Off, 4).await, FenceReading::TimedOut, "a hung BMC proves nothing");
+    assert_eq!(known.ask(FenceAgentAction::Off, 4).await, FenceReading::TimedOut, "a hung BMC proves nothing");
     bmc.thaw();
 }
 
@@ -106,10 +109,10 @@ async fn bmc_redfish_is_switched_by_its_fence_agent() {
     );
     fencer.works().await;
     fencer.password("wrong-password");
-    assert!(matches!(fencer.ask(Verb::Off, 30).await, FenceReading::Failed(_)));
+    assert!(matches!(fencer.ask(FenceAgentAction::Off, 30).await, FenceReading::Failed(_)));
     fencer.password(PASSWORD);
     bmc.freeze();
-    assert_eq!(fencer.ask(Verb::Off, 4).await, FenceReading::TimedOut, "a hung BMC proves nothing");
+    assert_eq!(fencer.ask(FenceAgentAction::Off, 4).await, FenceReading::TimedOut, "a hung BMC proves nothing");
     bmc.thaw();
 }
 
@@ -120,17 +123,17 @@ async fn bmc_ipmi_ends_the_machine_behind_it() {
     let at = [("ip", "127.0.0.1"), ("ipport", port.as_str()), ("username", USER), ("lanplus", "1"), ("cipher", "3")];
     let mut fencer = Fencer::new("fence_ipmilan", &at);
     let first = bmc.machine().expect("is on");
-    assert_eq!(fencer.ask(Verb::Off, 60).await, FenceReading::PoweredOff);
+    assert_eq!(fencer.ask(FenceAgentAction::Off, 60).await, FenceReading::PoweredOff);
     assert_eq!(bmc.machine(), None, "its process has ended");
-    assert_eq!(fencer.ask(Verb::On, 60).await, FenceReading::Done);
+    assert_eq!(fencer.ask(FenceAgentAction::On, 60).await, FenceReading::Done);
     assert!(bmc.machine().is_some_and(|second| second != first), "another boot");
     fencer.works().await;
     fencer.password("wrong-password");
-    assert!(matches!(fencer.ask(Verb::Off, 30).await, FenceReading::Failed(_)));
+    assert!(matches!(fencer.ask(FenceAgentAction::Off, 30).await, FenceReading::Failed(_)));
     assert!(bmc.machine().is_some(), "nobody switched it off");
     fencer.password(PASSWORD);
     bmc.freeze();
-    let reading = fencer.ask(Verb::Off, 4).await;
+    let reading = fencer.ask(FenceAgentAction::Off, 4).await;
     bmc.thaw();
     assert_eq!(reading, FenceReading::TimedOut, "a hung BMC proves nothing");
 }

@@ -4,18 +4,18 @@
 //! `plan` and `State::apply` decide whether an attempt is made and whether it counts. This module only refuses requests
 //! that would never take effect, or that the operator would regret. Pure.
 
-use super::{known_node, refuse_loss_of_quorum, target_spec};
+use super::{refuse_loss_of_quorum, resolve_node, target_spec};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{FenceKind, FenceRequest};
 use hafen_model::{DeviceId, NodeId};
-use hafen_state::{Command, Membership, NodeState, OverrideKind, SECTIONS_LEVEL, Scope, State};
+use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, SECTIONS_LEVEL, State};
 
 /// The fence agent for a node's own watchdog. Other nodes cannot trigger it.
-const WATCHDOG: &str = "watchdog";
+const WATCHDOG_AGENT: &str = "watchdog";
 
 /// A request, ready to be proposed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReadyFence {
+pub struct PreparedFence {
     pub commands: Vec<Command>,
     /// The attempt to wait for. None if the request starts no attempt.
     pub attempt: Option<u64>,
@@ -23,37 +23,39 @@ pub struct ReadyFence {
 }
 
 /// Turns a request into commands, or refuses it if it can have no effect.
-pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<ReadyFence, ApiError> {
-    let name = known_node(state, &request.node)?;
+pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<PreparedFence, ApiError> {
+    let name = resolve_node(state, &request.node)?;
     let Some(node) = state.nodes.get(&name) else {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} never joined: there is nothing to fence")));
     };
-    let current = &node.incarnation.boot;
-    if let Some(seen) = request.boot.as_ref().filter(|seen| seen.as_str() != current.as_str()) {
-        let message = format!("{name} has booted since you looked: its boot is {current}, not {seen}");
+    let current_boot = &node.incarnation.boot;
+    if let Some(requested_boot) =
+        request.boot.as_ref().filter(|requested_boot| requested_boot.as_str() != current_boot.as_str())
+    {
+        let message = format!("{name} has booted since you looked: its boot is {current_boot}, not {requested_boot}");
         return Err(ApiError::new(ErrorCode::Refused, message).hint("look again: `hafen status`"));
     }
     let levels = node.document.as_ref().map_or(&[][..], |document| &document.node.fencing);
-    let asked_level = || {
+    let checked_level = || {
         if levels.is_empty() {
             let error = ApiError::new(ErrorCode::Unsafe, format!("{name} has no fencing devices"));
             return Err(error.hint("add `fencing:` to its Node document"));
         }
-        level(request, &name, levels)
+        requested_level(request, &name, levels)
     };
     match request.what {
-        FenceKind::Trust => trust(state, request, &name, asked_level()?, by),
+        FenceKind::Trust => trust(state, request, &name, checked_level()?, by),
         FenceKind::Fence => {
-            if let Some(summary) = is_over(node, &name)? {
-                return Ok(ReadyFence { commands: Vec::new(), attempt: None, summary });
+            if let Some(summary) = already_off_summary(node, &name)? {
+                return Ok(PreparedFence { commands: Vec::new(), attempt: None, summary });
             }
-            asked_level()?;
+            checked_level()?;
             refuse_impossible(state, &name)?;
             let summary = format!("{name} is to be powered off (boot {})", node.incarnation.boot);
             Ok(power_off(state, (&name, node), None, &request.reason, by, summary))
         }
         FenceKind::Test => {
-            let level = asked_level()?.unwrap_or(0);
+            let level = checked_level()?.unwrap_or(0);
             refuse_impossible(state, &name)?;
             refuse_untestable(state, &name, node)?;
             refuse_watchdog(node, &name, level)?;
@@ -69,23 +71,23 @@ pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<ReadyF
 }
 
 /// The requested level, counted from 0.
-fn level(request: &FenceRequest, name: &NodeId, levels: &[Vec<DeviceId>]) -> Result<Option<u32>, ApiError> {
+fn requested_level(request: &FenceRequest, name: &NodeId, levels: &[Vec<DeviceId>]) -> Result<Option<u32>, ApiError> {
     match request.level {
         None => Ok(None),
         Some(level) if level >= 1 && level as usize <= levels.len() => Ok(Some(level - 1)),
         Some(level) => {
-            let has = match levels.len() {
+            let level_count_text = match levels.len() {
                 1 => "one fencing level".to_owned(),
                 count => format!("{count} fencing levels"),
             };
-            Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} has {has}, not a level {level}")))
+            Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} has {level_count_text}, not a level {level}")))
         }
     }
 }
 
 /// If the node is already off, returns the text to show instead of powering it off. Fails if the node has left the
 /// cluster.
-fn is_over(node: &NodeState, name: &NodeId) -> Result<Option<String>, ApiError> {
+fn already_off_summary(node: &NodeState, name: &NodeId) -> Result<Option<String>, ApiError> {
     match node.membership {
         Membership::Joining | Membership::Online | Membership::Suspect => Ok(None),
         Membership::Fenced => {
@@ -107,39 +109,46 @@ fn is_over(node: &NodeState, name: &NodeId) -> Result<Option<String>, ApiError> 
 fn power_off(
     state: &State,
     (name, node): (&NodeId, &NodeState),
-    test: Option<u32>,
+    test_level: Option<u32>,
     reason: &str,
     by: &str,
     summary: String,
-) -> ReadyFence {
+) -> PreparedFence {
     if state.feature_level < SECTIONS_LEVEL {
-        let kind = test.map_or(OverrideKind::Fence, |level| OverrideKind::TestFence { level });
-        return wish(state, name, kind, reason, by, summary);
+        let kind = test_level.map_or(OverrideKind::Fence, |level| OverrideKind::TestFence { level });
+        return request_by_override(state, name, kind, reason, by, summary);
     }
     let (boot, by, reason) = (node.incarnation.boot.clone(), by.to_owned(), reason.to_owned());
-    let command = Command::FenceBoot { node: name.clone(), boot, test, by, reason, expires_ms: None };
-    ReadyFence { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
+    let command = Command::FenceBoot { node: name.clone(), boot, test_level, by, reason, expires_ms: None };
+    PreparedFence { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
 }
 
-fn wish(state: &State, name: &NodeId, kind: OverrideKind, reason: &str, by: &str, summary: String) -> ReadyFence {
-    let scope = Scope::Node(name.clone());
+fn request_by_override(
+    state: &State,
+    name: &NodeId,
+    kind: OverrideKind,
+    reason: &str,
+    by: &str,
+    summary: String,
+) -> PreparedFence {
+    let scope = OverrideScope::Node(name.clone());
     let (by, reason) = (by.to_owned(), reason.to_owned());
     let command = Command::SetOverride { scope, kind, by, reason, expires_ms: None };
-    ReadyFence { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
+    PreparedFence { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
 }
 
 /// Refuses a request if no attempt could be made, or if the attempt would cost the quorum.
 fn refuse_impossible(state: &State, name: &NodeId) -> Result<(), ApiError> {
-    let refused = |message: String, hint: &str| Err(ApiError::new(ErrorCode::Unsafe, message).hint(hint));
+    let refuse = |message: String, hint: &str| Err(ApiError::new(ErrorCode::Unsafe, message).hint(hint));
     if target_spec(state).is_some_and(|spec| !spec.cluster.fencing.enabled) {
-        return refused("fencing is disabled".into(), "set `fencing.enabled: true` in the Cluster document");
+        return refuse("fencing is disabled".into(), "set `fencing.enabled: true` in the Cluster document");
     }
     if let Some((attempt, _)) = state.open_attempt(name) {
-        return refused(format!("attempt {attempt} against {name} is going on"), "wait for it: `hafen status`");
+        return refuse(format!("attempt {attempt} against {name} is going on"), "wait for it: `hafen status`");
     }
-    let online = |(other, node): (&NodeId, &NodeState)| other != name && node.membership == Membership::Online;
-    if !state.nodes.iter().any(online) {
-        return refused(format!("no other node is online to switch {name} off"), "bring one up: `hafen status`");
+    let is_other_online = |(other, node): (&NodeId, &NodeState)| other != name && node.membership == Membership::Online;
+    if !state.nodes.iter().any(is_other_online) {
+        return refuse(format!("no other node is online to switch {name} off"), "bring one up: `hafen status`");
     }
     refuse_loss_of_quorum(state, name)
 }
@@ -155,7 +164,7 @@ fn refuse_untestable(state: &State, name: &NodeId, node: &NodeState) -> Result<(
         return Err(ApiError::new(ErrorCode::Unsafe, format!("{name} still runs {}", key.instance))
             .hint(format!("drain it first: hafen drain {name}")));
     }
-    if state.drained(name).is_none() && node.may_have_run() {
+    if state.drain_override(name).is_none() && node.may_run_resources() {
         return Err(ApiError::new(
             ErrorCode::Unsafe,
             format!("{name} is not drained: something may start there meanwhile"),
@@ -167,8 +176,9 @@ fn refuse_untestable(state: &State, name: &NodeId, node: &NodeState) -> Result<(
 
 fn refuse_watchdog(node: &NodeState, name: &NodeId, level: u32) -> Result<(), ApiError> {
     let Some(document) = &node.document else { return Ok(()) };
-    let watchdog = |device: &DeviceId| document.devices.get(device).is_some_and(|device| device.agent == WATCHDOG);
-    if document.node.fencing.get(level as usize).is_some_and(|devices| devices.iter().any(watchdog)) {
+    let is_watchdog =
+        |device: &DeviceId| document.devices.get(device).is_some_and(|device| device.agent == WATCHDOG_AGENT);
+    if document.node.fencing.get(level as usize).is_some_and(|devices| devices.iter().any(is_watchdog)) {
         let message = format!("level {} of {name} is its watchdog, which no other node can make fire", level + 1);
         return Err(ApiError::new(ErrorCode::Unsafe, message)
             .hint(format!("try it out there, then say so: hafen fence trust {name} --level {}", level + 1)));
@@ -182,33 +192,33 @@ fn trust(
     name: &NodeId,
     level: Option<u32>,
     by: &str,
-) -> Result<ReadyFence, ApiError> {
+) -> Result<PreparedFence, ApiError> {
     if request.reason.trim().is_empty() {
         return Err(ApiError::new(ErrorCode::Usage, "an empty reason").hint("say how you know that the devices work"));
     }
     let Some(node) = state.nodes.get(name) else {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} never joined")));
     };
-    let levels = node.document.as_ref().map_or(0, |document| document.node.fencing.len()) as u32;
-    let wanted = (0..levels).filter(|number| level.is_none_or(|level| level == *number));
-    let commands: Vec<Command> = wanted
+    let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len()) as u32;
+    let trusted_levels = (0..level_count).filter(|number| level.is_none_or(|level| level == *number));
+    let commands: Vec<Command> = trusted_levels
         .filter_map(|level| {
             let digest = State::level_digest(node, level)?;
             let (by, reason) = (by.to_owned(), request.reason.clone());
             Some(Command::Trust { node: name.clone(), level, digest, by, reason })
         })
         .collect();
-    let summary = match (level, levels) {
+    let summary = match (level, level_count) {
         (Some(level), _) => format!("{by} vouches for level {} of the fencing of {name}", level + 1),
         (None, 1) => format!("{by} vouches for the fencing of {name}"),
         (None, levels) => format!("{by} vouches for all {levels} fencing levels of {name}"),
     };
-    Ok(ReadyFence { commands, attempt: None, summary })
+    Ok(PreparedFence { commands, attempt: None, summary })
 }
 
 /// Withdraws a request to fence or test a node. An attempt that has begun goes on.
-fn cancel(state: &State, name: &NodeId, by: &str) -> Result<ReadyFence, ApiError> {
-    let commands = take_back(state, name, by, OverrideKind::is_fence);
+fn cancel(state: &State, name: &NodeId, by: &str) -> Result<PreparedFence, ApiError> {
+    let commands = clear_node_overrides(state, name, by, OverrideKind::is_fence);
     if commands.is_empty() {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("nobody asked to fence {name}")));
     }
@@ -216,18 +226,24 @@ fn cancel(state: &State, name: &NodeId, by: &str) -> Result<ReadyFence, ApiError
         Some((attempt, _)) => format!("no further attempt is made against {name}; attempt {attempt} is under way"),
         None => format!("{name} is no longer to be fenced"),
     };
-    Ok(ReadyFence { commands, attempt: None, summary })
+    Ok(PreparedFence { commands, attempt: None, summary })
 }
 
-fn take_back(state: &State, name: &NodeId, by: &str, is: impl Fn(&OverrideKind) -> bool) -> Vec<Command> {
-    let scope = Scope::Node(name.clone());
-    let set = state.overrides.iter().filter(|(_, o)| o.scope == scope && is(&o.kind));
-    set.map(|(id, _)| Command::ClearOverride { id: *id, by: by.to_owned() }).collect()
+fn clear_node_overrides(
+    state: &State,
+    name: &NodeId,
+    by: &str,
+    matches_kind: impl Fn(&OverrideKind) -> bool,
+) -> Vec<Command> {
+    let scope = OverrideScope::Node(name.clone());
+    let matching =
+        state.overrides.iter().filter(|(_, override_)| override_.scope == scope && matches_kind(&override_.kind));
+    matching.map(|(id, _)| Command::ClearOverride { id: *id, by: by.to_owned() }).collect()
 }
 
 /// Closes the watchdog of a node for maintenance work, so that it cannot reset the node. Without its watchdog nothing
 /// could end the node's claims, so the node must have none. Nothing is started there until the watchdog is armed again.
-fn disarm(state: &State, name: &NodeId, reason: &str, by: &str) -> Result<ReadyFence, ApiError> {
+fn disarm(state: &State, name: &NodeId, reason: &str, by: &str) -> Result<PreparedFence, ApiError> {
     if state.watchdog_of(name).is_none() {
         let message = format!("{name} has no level of fencing that is its watchdog alone");
         return Err(ApiError::new(ErrorCode::NoSuchObject, message));
@@ -239,16 +255,16 @@ fn disarm(state: &State, name: &NodeId, reason: &str, by: &str) -> Result<ReadyF
     }
     let summary =
         format!("the watchdog of {name} is disarmed; nothing is started there before `hafen fence arm {name}`");
-    let ready = wish(state, name, OverrideKind::Disarm, reason, by, summary);
-    Ok(ReadyFence { attempt: None, ..ready })
+    let prepared = request_by_override(state, name, OverrideKind::Disarm, reason, by, summary);
+    Ok(PreparedFence { attempt: None, ..prepared })
 }
 
-fn arm(state: &State, name: &NodeId, by: &str) -> Result<ReadyFence, ApiError> {
-    let commands = take_back(state, name, by, |kind| *kind == OverrideKind::Disarm);
+fn arm(state: &State, name: &NodeId, by: &str) -> Result<PreparedFence, ApiError> {
+    let commands = clear_node_overrides(state, name, by, |kind| *kind == OverrideKind::Disarm);
     if commands.is_empty() {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("nobody disarmed the watchdog of {name}")));
     }
-    Ok(ReadyFence { commands, attempt: None, summary: format!("{name} arms its watchdog again") })
+    Ok(PreparedFence { commands, attempt: None, summary: format!("{name} arms its watchdog again") })
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Predicts the result of an operation before it is committed: whether it can succeed, and which services it would
 //! stop.
 //!
-//! Input → output: the state, an operation and its commands → the [`Outlook`], or the reason for a refusal. The
+//! Input → output: the state, an operation and its commands → the [`PreflightResult`], or the reason for a refusal. The
 //! commands are applied to a copy of the state, and `plan::assign` computes the result. The leader will do the same, so
 //! this module needs no rules of its own. Without this prediction, an operator would wait for something that the
 //! planner knows will not happen.
@@ -16,8 +16,8 @@ use super::stopped_by_manifest;
 use crate::error::{ApiError, ErrorCode};
 use crate::types::Operation;
 use hafen_model::{Colocation, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role, Spec, Strength};
-use hafen_plan::{self as plan, Assignment, Dream, Ground, Obstacle, Verdict};
-use hafen_state::{Command, Entry, OverrideKind, Scope, State};
+use hafen_plan::{self as plan, Assignment, DryRun, ObstacleCause, PlacementObstacle, Verdict};
+use hafen_state::{Command, Entry, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -26,42 +26,47 @@ const MAX_REASONS: usize = 5;
 
 /// The predicted result of an operation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Outlook {
+pub struct PreflightResult {
     /// For a move: the instances that will be on the node. For a start: the instances that will run again.
     pub instances: Vec<String>,
     /// Services that will run nowhere, and why.
-    pub stops: Vec<String>,
+    pub stop_warnings: Vec<String>,
 }
 
 /// Asks the planner for the result of these commands.
-pub fn foresee(state: &State, operation: &Operation, commands: &[Command], force: bool) -> Result<Outlook, ApiError> {
+pub fn preflight(
+    state: &State,
+    operation: &Operation,
+    commands: &[Command],
+    force: bool,
+) -> Result<PreflightResult, ApiError> {
     let mut after = state.clone();
     let entry = Entry { at_ms: state.now_ms, commands: commands.to_vec() };
-    let (answers, _) = after.apply(LogIndex(state.index.0 + 1), &entry);
+    let (results, _) = after.apply(LogIndex(state.index.0 + 1), &entry);
     // If `apply` refuses a command here, predict nothing. The proposal will fail with the proper message.
-    let refused = answers.iter().any(Result::is_err);
-    let Some(spec) = after.spec().cloned().filter(|_| !refused) else { return Ok(Outlook::default()) };
-    let lasts = |command: &Command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. });
-    let lasts = commands.iter().any(lasts);
-    let outlook = Future { before: state, after: &after, spec };
+    let is_refused = results.iter().any(Result::is_err);
+    let Some(spec) = after.spec().cloned().filter(|_| !is_refused) else { return Ok(PreflightResult::default()) };
+    let has_expiry = |command: &Command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. });
+    let is_temporary = commands.iter().any(has_expiry);
+    let checker = PreflightChecker { before: state, after: &after, spec };
     if !force && matches!(operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. }) {
-        outlook.finds_its_files()?;
+        checker.check_files_usable()?;
     }
     match operation {
         Operation::Move { resource, to } => {
             let (resource, to) = (ResourceId::new(resource.as_str()), NodeId::new(to.as_str()));
-            let found = outlook.of_move(&resource, &to, force)?;
-            if !force && !lasts {
-                outlook.stays_there(&resource, &to)?;
+            let result = checker.predict_move(&resource, &to, force)?;
+            if !force && !is_temporary {
+                checker.check_move_persists(&resource, &to)?;
             }
-            Ok(found)
+            Ok(result)
         }
         Operation::Ban { resource, node } => {
-            outlook.of_ban(&ResourceId::new(resource.as_str()), &NodeId::new(node.as_str()), force)
+            checker.predict_ban(&ResourceId::new(resource.as_str()), &NodeId::new(node.as_str()), force)
         }
-        Operation::Drain { node } => outlook.of_drain(&NodeId::new(node.as_str()), force),
-        Operation::Stop { resource } => outlook.of_stop(&ResourceId::new(resource.as_str()), force),
-        Operation::Start { resource } => Ok(outlook.of_start(&ResourceId::new(resource.as_str()))),
+        Operation::Drain { node } => checker.predict_drain(&NodeId::new(node.as_str()), force),
+        Operation::Stop { resource } => checker.predict_stop(&ResourceId::new(resource.as_str()), force),
+        Operation::Start { resource } => Ok(checker.predict_start(&ResourceId::new(resource.as_str()))),
         Operation::Acknowledge { .. }
         | Operation::DestroyDisk { .. }
         | Operation::AcceptDisk { .. }
@@ -77,289 +82,343 @@ pub fn foresee(state: &State, operation: &Operation, commands: &[Command], force
         | Operation::Resume
         | Operation::Confirm { .. }
         | Operation::Rollback
-        | Operation::ConfirmOff { .. } => Ok(Outlook::default()),
+        | Operation::ConfirmOff { .. } => Ok(PreflightResult::default()),
     }
 }
 
-struct Future<'a> {
+struct PreflightChecker<'a> {
     before: &'a State,
     after: &'a State,
     spec: Arc<Spec>,
 }
 
-impl Future<'_> {
+impl PreflightChecker<'_> {
     /// Refuses to send a running service to a node that cannot use its files.
-    fn finds_its_files(&self) -> Result<(), ApiError> {
+    fn check_files_usable(&self) -> Result<(), ApiError> {
         if self.spec.files.is_empty() {
             return Ok(());
         }
-        for (InstanceId { resource, .. }, to) in &plan::assign(&self.spec, self.after).placements {
-            let Some(node) = to.as_ref().map(|to| &to.node) else { continue };
-            let set = resource.into();
-            let arrives = self.before.claims_of(resource).next().is_some() && self.before.user_of(&set, node).is_none();
-            let mut sets = self.spec.files.read_by(resource);
-            let why = sets.find_map(|set| self.before.why_unfit(&self.spec, set, node));
-            if let (Some(why), true) = (why, arrives) {
-                return Err(unsafe_(format!("{resource} would go to {node}, where its files cannot be used: {why}"))
-                    .hint("`--force` sends it there"));
+        for (InstanceId { resource, .. }, placement) in &plan::assign(&self.spec, self.after).placements {
+            let Some(node) = placement.as_ref().map(|placement| &placement.node) else { continue };
+            let file_set = resource.into();
+            let is_arriving = self.before.claims_of(resource).next().is_some()
+                && self.before.claim_using_files(&file_set, node).is_none();
+            let mut file_sets = self.spec.files.read_by(resource);
+            let reason = file_sets.find_map(|file_set| self.before.file_error(&self.spec, file_set, node));
+            if let (Some(reason), true) = (reason, is_arriving) {
+                return Err(unsafe_error(format!(
+                    "{resource} would go to {node}, where its files cannot be used: {reason}"
+                ))
+                .hint("`--force` sends it there"));
             }
         }
         Ok(())
     }
 
-    fn of_move(&self, resource: &ResourceId, to: &NodeId, force: bool) -> Result<Outlook, ApiError> {
+    fn predict_move(&self, resource: &ResourceId, to: &NodeId, force: bool) -> Result<PreflightResult, ApiError> {
         let plan = plan::assign(&self.spec, self.after);
         let mut instances = Vec::new();
-        let mut astray: Option<ResourceId> = None;
+        let mut misplaced_member: Option<ResourceId> = None;
         for member in self.spec.primitives_of(resource) {
-            let mut there = self.moved(&plan, member).filter(|(_, node)| *node == to).map(|(id, _)| id).peekable();
-            if there.peek().is_none() {
-                astray.get_or_insert_with(|| member.clone());
+            let mut instances_on_node =
+                self.moved_instances(&plan, member).filter(|(_, node)| *node == to).map(|(id, _)| id).peekable();
+            if instances_on_node.peek().is_none() {
+                misplaced_member.get_or_insert_with(|| member.clone());
             }
-            instances.extend(there);
+            instances.extend(instances_on_node);
         }
-        match astray {
-            Some(member) if !force => Err(self.no_move(resource, &member, to, &plan)),
-            Some(_) | None => Ok(Outlook { instances, stops: Vec::new() }),
+        match misplaced_member {
+            Some(member) if !force => Err(self.move_refusal(resource, &member, to, &plan)),
+            Some(_) | None => Ok(PreflightResult { instances, stop_warnings: Vec::new() }),
         }
     }
 
     /// The instances that a move of a resource is about, with their nodes.
-    fn moved<'p>(&self, plan: &'p Assignment, name: &'p ResourceId) -> impl Iterator<Item = (String, &'p NodeId)> {
+    fn moved_instances<'p>(
+        &self,
+        plan: &'p Assignment,
+        name: &'p ResourceId,
+    ) -> impl Iterator<Item = (String, &'p NodeId)> {
         let only_promoted = self.spec.files.decides_roles(name);
-        placed_as(plan, name, move |role| !only_promoted || role == Role::Promoted)
+        placed_instances_in_role(plan, name, move |role| !only_promoted || role == Role::Promoted)
     }
 
     /// Refuses a move that the manifests would reverse at once. A move without an end time is over when the resource
     /// has arrived.
-    fn stays_there(&self, resource: &ResourceId, to: &NodeId) -> Result<(), ApiError> {
-        let mut dream = Dream::new(&self.spec, self.after);
-        let ended = dream.finish();
-        let state = &mut dream.state;
-        let runs = |state: &State, member: &ResourceId| state.claims_of(member).any(|(key, _)| &key.node == to);
+    fn check_move_persists(&self, resource: &ResourceId, to: &NodeId) -> Result<(), ApiError> {
+        let mut dry_run = DryRun::new(&self.spec, self.after);
+        let has_settled = dry_run.finish();
+        let state = &mut dry_run.state;
+        let runs_on_target =
+            |state: &State, member: &ResourceId| state.claims_of(member).any(|(key, _)| &key.node == to);
         let members = self.spec.primitives_of(resource);
-        if !ended || !members.iter().all(|member| runs(state, member)) {
+        if !has_settled || !members.iter().all(|member| runs_on_target(state, member)) {
             return Ok(());
         }
-        let scope = Scope::Resource(resource.clone());
-        state.overrides.retain(|_, o| !(o.scope == scope && matches!(o.kind, OverrideKind::Move { .. })));
-        hafen_whatif::catch_up_copies(state);
-        let then = plan::assign(&self.spec, state);
-        let leaves = |member: &&&ResourceId| !self.moved(&then, member).any(|(_, node)| node == to);
-        let Some(member) = members.iter().find(leaves) else { return Ok(()) };
-        let back = self.moved(&then, member).next().map_or("no node".to_owned(), |(_, node)| node.to_string());
-        let message = format!("{resource} would not stay on {to}: the manifests prefer {back} for {member}");
-        Err(unsafe_(message)
+        let scope = OverrideScope::Resource(resource.clone());
+        state
+            .overrides
+            .retain(|_, override_| !(override_.scope == scope && matches!(override_.kind, OverrideKind::Move { .. })));
+        hafen_whatif::mark_replicas_in_sync(state);
+        let next_assignment = plan::assign(&self.spec, state);
+        let leaves_target =
+            |member: &&&ResourceId| !self.moved_instances(&next_assignment, member).any(|(_, node)| node == to);
+        let Some(member) = members.iter().find(leaves_target) else { return Ok(()) };
+        let preferred_node = self
+            .moved_instances(&next_assignment, member)
+            .next()
+            .map_or("no node".to_owned(), |(_, node)| node.to_string());
+        let message = format!("{resource} would not stay on {to}: the manifests prefer {preferred_node} for {member}");
+        Err(unsafe_error(message)
             .hint(format!("`hafen move {resource} --to {to} --until 2h` keeps it there for that time"))
-            .hint(format!("`hafen why {member}` shows what prefers {back}")))
+            .hint(format!("`hafen why {member}` shows what prefers {preferred_node}")))
     }
 
     /// Explains why a move would not reach its node.
-    fn no_move(&self, resource: &ResourceId, member: &ResourceId, to: &NodeId, plan: &Assignment) -> ApiError {
-        let found = plan::obstacles(&self.spec, self.after, resource, to);
-        if !found.is_empty() {
-            return refuse(format!("{resource} cannot go to {to}"), &found);
+    fn move_refusal(&self, resource: &ResourceId, member: &ResourceId, to: &NodeId, plan: &Assignment) -> ApiError {
+        let obstacles = plan::obstacles_on_node(&self.spec, self.after, resource, to);
+        if !obstacles.is_empty() {
+            return obstacle_refusal(format!("{resource} cannot go to {to}"), &obstacles);
         }
-        if let Some(why) = self.after.behind(&self.spec, member, to) {
-            return unsafe_(format!("{member} cannot be promoted on {to}: {why}"))
+        if let Some(reason) = self.after.behind_reason(&self.spec, member, to) {
+            return unsafe_error(format!("{member} cannot be promoted on {to}: {reason}"))
                 .hint(format!("`hafen why {member}`"));
         }
-        let mut all = plan.placements.keys().filter(|id| &id.resource == member);
-        let verdict = all.next().and_then(|id| plan.verdicts.get(id));
-        let (why, hint) = match verdict {
+        let mut instances = plan.placements.keys().filter(|id| &id.resource == member);
+        let verdict = instances.next().and_then(|id| plan.verdicts.get(id));
+        let (reason, hint) = match verdict {
             Some(Verdict::Blocked(Reason::Unmanaged)) => {
                 (Reason::Unmanaged.to_string(), "`hafen maintenance off` ends a maintenance".to_owned())
             }
-            Some(Verdict::Blocked(why) | Verdict::Wait(why)) => (why.to_string(), format!("`hafen why {member}`")),
-            Some(Verdict::Keep | Verdict::Act) | None => match self.moved(plan, member).next() {
+            Some(Verdict::Blocked(reason) | Verdict::Wait(reason)) => {
+                (reason.to_string(), format!("`hafen why {member}`"))
+            }
+            Some(Verdict::Keep | Verdict::Act) | None => match self.moved_instances(plan, member).next() {
                 Some((_, node)) => (format!("{node} is still the better node"), format!("`hafen why {member}`")),
                 None => ("it is to be stopped".to_owned(), format!("`hafen why {member}`")),
             },
         };
-        unsafe_(format!("{resource} would not go to {to}: {member}: {why}")).hint(hint)
+        unsafe_error(format!("{resource} would not go to {to}: {member}: {reason}")).hint(hint)
     }
 
-    fn of_ban(&self, resource: &ResourceId, node: &NodeId, force: bool) -> Result<Outlook, ApiError> {
+    fn predict_ban(&self, resource: &ResourceId, node: &NodeId, force: bool) -> Result<PreflightResult, ApiError> {
         let members: Vec<ResourceId> = self.spec.primitives_of(resource).into_iter().cloned().collect();
-        let what = format!("{resource} cannot leave {node}");
-        self.emptied(node, &what, |name| members.contains(name), force)
+        let summary = format!("{resource} cannot leave {node}");
+        self.predict_evacuation(node, &summary, |name| members.contains(name), force)
     }
 
     /// Names the services that need the stopped one. Nothing but the stopped one can be their reason.
-    fn of_stop(&self, resource: &ResourceId, force: bool) -> Result<Outlook, ApiError> {
-        let now = plan::assign(&self.spec, self.before);
-        let then = plan::assign(&self.spec, self.after);
+    fn predict_stop(&self, resource: &ResourceId, force: bool) -> Result<PreflightResult, ApiError> {
+        let current_assignment = plan::assign(&self.spec, self.before);
+        let next_assignment = plan::assign(&self.spec, self.after);
         let members = self.spec.primitives_of(resource);
-        let mut stays = then.placements.iter().filter(|(id, to)| members.contains(&&id.resource) && to.is_some());
-        if let Some((id, _)) = stays.next().filter(|_| !force) {
-            let why = match then.verdicts.get(id) {
-                Some(Verdict::Blocked(why) | Verdict::Wait(why)) => why.to_string(),
+        let mut still_placed = next_assignment
+            .placements
+            .iter()
+            .filter(|(id, placement)| members.contains(&&id.resource) && placement.is_some());
+        if let Some((id, _)) = still_placed.next().filter(|_| !force) {
+            let reason = match next_assignment.verdicts.get(id) {
+                Some(Verdict::Blocked(reason) | Verdict::Wait(reason)) => reason.to_string(),
                 Some(Verdict::Keep | Verdict::Act) | None => "it is still to run".to_owned(),
             };
-            return Err(unsafe_(format!("{resource} would not stop: {id}: {why}"))
+            return Err(unsafe_error(format!("{resource} would not stop: {id}: {reason}"))
                 .hint(format!("`hafen why {}`; `--force` stops it as soon as that is over", id.resource)));
         }
         let others = self.spec.resources.keys().filter(|name| !members.contains(name));
-        let lost = others.filter(|name| placed(&now, name).next().is_some() && placed(&then, name).next().is_none());
-        let stops = lost.map(|name| format!("{name} stops too: it needs {resource}")).collect();
-        Ok(Outlook { instances: Vec::new(), stops })
+        let also_stopped = others.filter(|name| {
+            placed_instances(&current_assignment, name).next().is_some()
+                && placed_instances(&next_assignment, name).next().is_none()
+        });
+        let stops = also_stopped.map(|name| format!("{name} stops too: it needs {resource}")).collect();
+        Ok(PreflightResult { instances: Vec::new(), stop_warnings: stops })
     }
 
     /// The instances that are to run after a start, and the members that stay stopped.
-    fn of_start(&self, resource: &ResourceId) -> Outlook {
-        let now = plan::assign(&self.spec, self.before);
-        let then = plan::assign(&self.spec, self.after);
-        let had_home = |id: &InstanceId| now.placements.get(id).is_some_and(Option::is_some);
-        let begins = then.placements.iter().filter(|(id, to)| to.is_some() && !had_home(id));
-        let mut instances: BTreeSet<String> = begins.map(|(id, _)| id.to_string()).collect();
+    fn predict_start(&self, resource: &ResourceId) -> PreflightResult {
+        let current_assignment = plan::assign(&self.spec, self.before);
+        let next_assignment = plan::assign(&self.spec, self.after);
+        let was_placed = |id: &InstanceId| current_assignment.placements.get(id).is_some_and(Option::is_some);
+        let newly_placed =
+            next_assignment.placements.iter().filter(|(id, placement)| placement.is_some() && !was_placed(id));
+        let mut instances: BTreeSet<String> = newly_placed.map(|(id, _)| id.to_string()).collect();
         let mut stops = Vec::new();
         for member in self.spec.primitives_of(resource) {
-            if let Some((_, at)) = stopped_by_manifest(&self.spec, [member]) {
-                stops.push(format!("{member} stays stopped: its manifest says `targetRole: Stopped`{at}"));
-            } else if placed(&then, member).next().is_none() {
+            if let Some((_, location)) = stopped_by_manifest(&self.spec, [member]) {
+                stops.push(format!("{member} stays stopped: its manifest says `targetRole: Stopped`{location}"));
+            } else if placed_instances(&next_assignment, member).next().is_none() {
                 // Its row in the status says why it has no node.
                 instances.insert(member.to_string());
             } else {
-                instances.extend(placed(&then, member).map(|(id, _)| id));
+                instances.extend(placed_instances(&next_assignment, member).map(|(id, _)| id));
             }
         }
-        Outlook { instances: instances.into_iter().collect(), stops }
+        PreflightResult { instances: instances.into_iter().collect(), stop_warnings: stops }
     }
 
-    fn of_drain(&self, node: &NodeId, force: bool) -> Result<Outlook, ApiError> {
-        self.emptied(node, &format!("{node} cannot be emptied"), |_| true, force)
+    fn predict_drain(&self, node: &NodeId, force: bool) -> Result<PreflightResult, ApiError> {
+        self.predict_evacuation(node, &format!("{node} cannot be emptied"), |_| true, force)
     }
 
     /// Predicts where these resources go when they must leave a node.
-    fn emptied(
+    fn predict_evacuation(
         &self,
         node: &NodeId,
-        what: &str,
-        meant: impl Fn(&ResourceId) -> bool,
+        summary: &str,
+        must_leave: impl Fn(&ResourceId) -> bool,
         force: bool,
-    ) -> Result<Outlook, ApiError> {
-        let now = self.before.spec().map(|spec| plan::assign(spec, self.before));
-        let then = plan::assign(&self.spec, self.after);
-        let on_node: BTreeSet<&ResourceId> =
-            self.before.claims_on(node).map(|(key, _)| &key.instance.resource).filter(|name| meant(name)).collect();
-        let stays = then
-            .placements
-            .iter()
-            .find(|(id, to)| on_node.contains(&id.resource) && to.as_ref().is_some_and(|to| &to.node == node));
-        if let Some((id, _)) = stays.filter(|_| !force) {
-            let why = match then.verdicts.get(id) {
-                Some(Verdict::Blocked(why) | Verdict::Wait(why)) => why.to_string(),
+    ) -> Result<PreflightResult, ApiError> {
+        let current_assignment = self.before.spec().map(|spec| plan::assign(spec, self.before));
+        let next_assignment = plan::assign(&self.spec, self.after);
+        let on_node: BTreeSet<&ResourceId> = self
+            .before
+            .claims_on(node)
+            .map(|(key, _)| &key.instance.resource)
+            .filter(|name| must_leave(name))
+            .collect();
+        let still_on_node = next_assignment.placements.iter().find(|(id, placement)| {
+            on_node.contains(&id.resource) && placement.as_ref().is_some_and(|placement| &placement.node == node)
+        });
+        if let Some((id, _)) = still_on_node.filter(|_| !force) {
+            let reason = match next_assignment.verdicts.get(id) {
+                Some(Verdict::Blocked(reason) | Verdict::Wait(reason)) => reason.to_string(),
                 Some(Verdict::Keep | Verdict::Act) | None => "it is still the best node".to_owned(),
             };
-            let error = unsafe_(format!("{what}: {id} stays there: {why}"));
+            let error = unsafe_error(format!("{summary}: {id} stays there: {reason}"));
             return Err(error.hint(format!("`hafen why {}`; `--force` goes on with the rest", id.resource)));
         }
         for name in on_node.iter().filter(|name| !force && self.spec.files.has_promote_if(name)) {
-            let is_here = self.before.serving(name).is_some_and(|(key, _)| key.node == *node);
-            let roles =
-                then.placements.iter().filter(|(id, _)| id.resource == **name).filter_map(|(_, to)| to.as_ref());
-            let roles: Vec<hafen_model::Role> = roles.map(|to| to.role).collect();
-            if is_here && !roles.is_empty() && !roles.contains(&hafen_model::Role::Promoted) {
-                let error = unsafe_(format!("{what}: no other replica of {name} could be promoted"));
+            let is_primary_here = self.before.serving_primary(name).is_some_and(|(key, _)| key.node == *node);
+            let roles = next_assignment
+                .placements
+                .iter()
+                .filter(|(id, _)| id.resource == **name)
+                .filter_map(|(_, placement)| placement.as_ref());
+            let roles: Vec<hafen_model::Role> = roles.map(|placement| placement.role).collect();
+            if is_primary_here && !roles.is_empty() && !roles.contains(&hafen_model::Role::Promoted) {
+                let error = unsafe_error(format!("{summary}: no other replica of {name} could be promoted"));
                 return Err(error.hint(format!("`hafen why {name}`; `--force` leaves it without a primary")));
             }
         }
-        let had_home = |name: &ResourceId| now.as_ref().is_some_and(|now| placed(now, name).next().is_some());
-        let homeless: Vec<&ResourceId> =
-            on_node.into_iter().filter(|name| had_home(name) && placed(&then, name).next().is_none()).collect();
-        let bound = self.bound(&homeless);
-        let lost: Vec<&ResourceId> = homeless.iter().copied().filter(|name| !bound.contains(name)).collect();
-        if !lost.is_empty() && !force {
-            let found: Vec<Obstacle> = lost.iter().flat_map(|name| self.against(name, node)).collect();
-            let names: Vec<&str> = lost.iter().map(|name| name.as_str()).collect();
-            let error = refuse(format!("{what}: {} would run nowhere", names.join(", ")), &found);
+        let was_placed = |name: &ResourceId| {
+            current_assignment
+                .as_ref()
+                .is_some_and(|current_assignment| placed_instances(current_assignment, name).next().is_some())
+        };
+        let unplaced: Vec<&ResourceId> = on_node
+            .into_iter()
+            .filter(|name| was_placed(name) && placed_instances(&next_assignment, name).next().is_none())
+            .collect();
+        let pinned = self.pinned_to_node(&unplaced);
+        let stranded: Vec<&ResourceId> = unplaced.iter().copied().filter(|name| !pinned.contains(name)).collect();
+        if !stranded.is_empty() && !force {
+            let obstacles: Vec<PlacementObstacle> =
+                stranded.iter().flat_map(|name| self.obstacles_elsewhere(name, node)).collect();
+            let names: Vec<&str> = stranded.iter().map(|name| name.as_str()).collect();
+            let error = obstacle_refusal(format!("{summary}: {} would run nowhere", names.join(", ")), &obstacles);
             return Err(error.hint("`--force` stops it"));
         }
-        let stop = |name: &&ResourceId| match bound.contains(name) {
+        let stop_warning = |name: &&ResourceId| match pinned.contains(name) {
             true => format!("{name} stops: no node but {node} may run it"),
             false => {
-                let found = self.against(name, node);
-                format!("{name} stops: {}", words(&found))
+                let obstacles = self.obstacles_elsewhere(name, node);
+                format!("{name} stops: {}", describe_obstacles(&obstacles))
             }
         };
-        Ok(Outlook { instances: Vec::new(), stops: homeless.iter().map(stop).collect() })
+        Ok(PreflightResult { instances: Vec::new(), stop_warnings: unplaced.iter().map(stop_warning).collect() })
     }
 
     /// Those of these resources that the manifests alone let run on no other node: by their own Locations, or because
     /// they must be where such a resource is.
-    fn bound<'a>(&self, homeless: &[&'a ResourceId]) -> BTreeSet<&'a ResourceId> {
-        let movable = plan::with_other_home(&self.spec, self.after);
-        let mut bound: BTreeSet<&ResourceId> =
-            homeless.iter().copied().filter(|name| !movable.contains(*name)).collect();
+    fn pinned_to_node<'a>(&self, unplaced: &[&'a ResourceId]) -> BTreeSet<&'a ResourceId> {
+        let movable = plan::resources_with_failover(&self.spec, self.after);
+        let mut pinned: BTreeSet<&ResourceId> =
+            unplaced.iter().copied().filter(|name| !movable.contains(*name)).collect();
         loop {
-            let more: Vec<&ResourceId> =
-                homeless.iter().copied().filter(|name| !bound.contains(name) && self.follows(name, &bound)).collect();
-            if more.is_empty() {
-                return bound;
+            let followers: Vec<&ResourceId> = unplaced
+                .iter()
+                .copied()
+                .filter(|name| !pinned.contains(name) && self.is_colocated_with(name, &pinned))
+                .collect();
+            if followers.is_empty() {
+                return pinned;
             }
-            bound.extend(more);
+            pinned.extend(followers);
         }
     }
 
     /// Whether a resource must be on the node of one of these: in their group, or by a colocation.
-    fn follows(&self, name: &ResourceId, others: &BTreeSet<&ResourceId>) -> bool {
-        let any = |of: &ResourceId| self.spec.primitives_of(of).iter().any(|member| others.contains(member));
-        let must = |c: &&Colocation| c.strength == Strength::Required && c.node_label.is_none();
-        let mine = |c: &&Colocation| self.spec.primitives_of(&c.resource.resource).contains(&name);
-        self.spec.group_of(name).is_some_and(any)
-            || self.spec.colocations.values().filter(must).filter(mine).any(|c| any(&c.with.resource))
+    fn is_colocated_with(&self, name: &ResourceId, others: &BTreeSet<&ResourceId>) -> bool {
+        let contains_other =
+            |parent: &ResourceId| self.spec.primitives_of(parent).iter().any(|member| others.contains(member));
+        let is_required =
+            |colocation: &&Colocation| colocation.strength == Strength::Required && colocation.node_label.is_none();
+        let is_about_resource =
+            |colocation: &&Colocation| self.spec.primitives_of(&colocation.resource.resource).contains(&name);
+        self.spec.group_of(name).is_some_and(contains_other)
+            || self
+                .spec
+                .colocations
+                .values()
+                .filter(is_required)
+                .filter(is_about_resource)
+                .any(|colocation| contains_other(&colocation.with.resource))
     }
 
     /// The obstacles that keep a resource off all nodes except the one that it leaves.
-    fn against(&self, resource: &ResourceId, leaves: &NodeId) -> Vec<Obstacle> {
-        let others = self.spec.resource_nodes().filter(|node| *node != leaves);
-        others.flat_map(|node| plan::obstacles(&self.spec, self.after, resource, node)).collect()
+    fn obstacles_elsewhere(&self, resource: &ResourceId, vacated_node: &NodeId) -> Vec<PlacementObstacle> {
+        let others = self.spec.resource_nodes().filter(|node| *node != vacated_node);
+        others.flat_map(|node| plan::obstacles_on_node(&self.spec, self.after, resource, node)).collect()
     }
 }
 
 /// The instances of a resource that have a node, with the node.
-fn placed<'a>(plan: &'a Assignment, name: &'a ResourceId) -> impl Iterator<Item = (String, &'a NodeId)> {
-    placed_as(plan, name, |_| true)
+fn placed_instances<'a>(plan: &'a Assignment, name: &'a ResourceId) -> impl Iterator<Item = (String, &'a NodeId)> {
+    placed_instances_in_role(plan, name, |_| true)
 }
 
-fn placed_as<'a>(
+fn placed_instances_in_role<'a>(
     plan: &'a Assignment,
     name: &'a ResourceId,
-    counts: impl Fn(Role) -> bool,
+    accepts_role: impl Fn(Role) -> bool,
 ) -> impl Iterator<Item = (String, &'a NodeId)> {
-    let mine = plan.placements.iter().filter(move |(id, _)| &id.resource == name);
-    mine.filter_map(move |(id, to)| to.as_ref().filter(|to| counts(to.role)).map(|to| (id.to_string(), &to.node)))
+    let placements = plan.placements.iter().filter(move |(id, _)| &id.resource == name);
+    placements.filter_map(move |(id, placement)| {
+        placement
+            .as_ref()
+            .filter(|placement| accepts_role(placement.role))
+            .map(|placement| (id.to_string(), &placement.node))
+    })
 }
 
-fn refuse(what: String, found: &[Obstacle]) -> ApiError {
-    let mut error = unsafe_(format!("{what}: {}", words(found)));
-    let mut told = BTreeSet::new();
-    for obstacle in telling(found).filter(|obstacle| told.insert(&obstacle.hint)).take(MAX_REASONS) {
+fn obstacle_refusal(summary: String, obstacles: &[PlacementObstacle]) -> ApiError {
+    let mut error = unsafe_error(format!("{summary}: {}", describe_obstacles(obstacles)));
+    let mut unique = BTreeSet::new();
+    for obstacle in root_obstacles(obstacles).filter(|obstacle| unique.insert(&obstacle.hint)).take(MAX_REASONS) {
         error = error.hint(obstacle.hint.clone());
     }
     error
 }
 
 /// The obstacles to show. Obstacles that only follow from others are left out, unless there are no others.
-fn telling(found: &[Obstacle]) -> impl Iterator<Item = &Obstacle> {
-    let any_own = found.iter().any(|obstacle| obstacle.of == Ground::Own);
-    found.iter().filter(move |obstacle| !any_own || obstacle.of == Ground::Own)
+fn root_obstacles(obstacles: &[PlacementObstacle]) -> impl Iterator<Item = &PlacementObstacle> {
+    let has_own_obstacle = obstacles.iter().any(|obstacle| obstacle.cause == ObstacleCause::Itself);
+    obstacles.iter().filter(move |obstacle| !has_own_obstacle || obstacle.cause == ObstacleCause::Itself)
 }
 
-fn words(found: &[Obstacle]) -> String {
-    let mut told = BTreeSet::new();
-    let all: Vec<String> = telling(found)
+fn describe_obstacles(obstacles: &[PlacementObstacle]) -> String {
+    let mut unique = BTreeSet::new();
+    let reasons: Vec<String> = root_obstacles(obstacles)
         .map(|obstacle| match &obstacle.origin {
-            Some(line) => format!("{} ({line})", obstacle.why),
-            None => obstacle.why.clone(),
+            Some(origin) => format!("{} ({origin})", obstacle.reason),
+            None => obstacle.reason.clone(),
         })
-        .filter(|why| told.insert(why.clone()))
+        .filter(|reason| unique.insert(reason.clone()))
         .take(MAX_REASONS)
         .collect();
-    if all.is_empty() { "no other node may run it".to_owned() } else { all.join("; ") }
+    if reasons.is_empty() { "no other node may run it".to_owned() } else { reasons.join("; ") }
 }
 
-fn unsafe_(message: String) -> ApiError {
+fn unsafe_error(message: String) -> ApiError {
     ApiError::new(ErrorCode::Unsafe, message)
 }
 

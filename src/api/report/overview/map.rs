@@ -11,19 +11,19 @@ use petgraph::visit::DfsPostOrder;
 use std::collections::BTreeMap;
 
 /// Parameters that say what a resource is, and that are never secret.
-const TELLING: [&str; 3] = ["ip", "directory", "drbd_resource"];
+const DESCRIPTIVE_PARAMS: [&str; 3] = ["ip", "directory", "drbd_resource"];
 
 /// The marks of all resources that have some.
-pub fn marks(state: &State) -> BTreeMap<String, Marks> {
-    let mut all: BTreeMap<String, Marks> = BTreeMap::new();
-    let mut put = |name: &ResourceId, node: &NodeId, mark| {
-        all.entry(name.to_string()).or_default().insert(node.to_string(), mark)
+pub fn current_marks(state: &State) -> BTreeMap<String, Marks> {
+    let mut marks: BTreeMap<String, Marks> = BTreeMap::new();
+    let mut set_mark = |name: &ResourceId, node: &NodeId, mark| {
+        marks.entry(name.to_string()).or_default().insert(node.to_string(), mark)
     };
     for (instance, assignment) in &state.assignment {
-        put(&instance.resource, &assignment.to.node, Mark::Waits);
+        set_mark(&instance.resource, &assignment.to.node, Mark::Waits);
     }
     for (key, _) in state.history.iter().filter(|(_, record)| record.fail_count > 0) {
-        put(&key.instance.resource, &key.node, Mark::Failed);
+        set_mark(&key.instance.resource, &key.node, Mark::Failed);
     }
     for (key, claim) in &state.claims {
         let mark = match () {
@@ -33,28 +33,29 @@ pub fn marks(state: &State) -> BTreeMap<String, Marks> {
             () if claim.role == Role::Promoted => Mark::Promoted,
             () => Mark::Runs,
         };
-        put(&key.instance.resource, &key.node, mark);
+        set_mark(&key.instance.resource, &key.node, mark);
     }
-    all
+    marks
 }
 
-pub fn map(state: &State, status: &StatusView) -> MapView {
+pub fn map_view(state: &State, status: &StatusView) -> MapView {
     let Some(spec) = state.spec() else { return MapView::default() };
-    let node = |name: &NodeId| MapNode {
+    let map_node = |name: &NodeId| MapNode {
         name: name.to_string(),
         lost: status.nodes.iter().any(|node| node.name == name.as_str() && is_lost(node)),
         rack: spec.nodes[name].labels.get("rack").cloned(),
-        capacity: scarcest(spec, state, name),
+        capacity: scarcest_capacity(spec, state, name),
     };
-    let mut map = MapView { nodes: spec.resource_nodes().map(node).collect(), rows: rows(spec) }.with(marks(state));
+    let mut map = MapView { nodes: spec.resource_nodes().map(map_node).collect(), rows: ordered_rows(spec) }
+        .with(current_marks(state));
     // The most urgent row of a resource comes first.
-    let told: BTreeMap<&str, &ResourceView> =
+    let row_by_resource: BTreeMap<&str, &ResourceView> =
         status.resources.iter().rev().map(|row| (resource_of(&row.instance), row)).collect();
     for row in &mut map.rows {
-        if told.get(row.name.as_str()).is_some_and(|told| told.verdict.held_up == HeldUp::NoQuorum) {
+        if row_by_resource.get(row.name.as_str()).is_some_and(|resource| resource.verdict.held_up == HeldUp::NoQuorum) {
             row.marks.insert(status.node.clone(), Mark::Gone);
         }
-        row.note = told.get(row.name.as_str()).and_then(|told| note(told, &row.marks));
+        row.note = row_by_resource.get(row.name.as_str()).and_then(|resource| row_note(resource, &row.marks));
     }
     map
 }
@@ -77,64 +78,73 @@ impl MapView {
     }
 }
 
-fn note(told: &ResourceView, marks: &Marks) -> Option<String> {
-    Some(match (told.verdict.verdict, &told.verdict.held_up) {
+fn row_note(resource: &ResourceView, marks: &Marks) -> Option<String> {
+    Some(match (resource.verdict.verdict, &resource.verdict.held_up) {
         (Verdict::Keep, _) if marks.values().any(|mark| mark.serves()) => return None,
         (Verdict::Keep, _) | (_, HeldUp::NoQuorum) => "is stopped".to_owned(),
         (Verdict::Act, _) => "is on its way".to_owned(),
-        (_, HeldUp::First(name) | HeldUp::Node { name, .. }) => format!("waits for {}", resource_of(name)),
+        (_, HeldUp::Dependency(name) | HeldUp::Node { name, .. }) => format!("waits for {}", resource_of(name)),
         (_, HeldUp::NoNode) => "has no node".to_owned(),
         (_, HeldUp::Failure(_)) => "has failed".to_owned(),
-        (_, HeldUp::ByItself) => "waits".to_owned(),
+        (_, HeldUp::Unrelated) => "waits".to_owned(),
     })
 }
 
-fn scarcest(spec: &Spec, state: &State, node: &NodeId) -> Option<CapacityView> {
-    let all = spec.nodes[node].capacity.iter().filter(|(_, of)| **of > 0).map(|(name, of)| {
-        let uses = state
+fn scarcest_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<CapacityView> {
+    let capacities = spec.nodes[node].capacity.iter().filter(|(_, total)| **total > 0).map(|(name, total)| {
+        let utilizations = state
             .claims_on(node)
             .filter_map(|(key, _)| spec.resources.get(&key.instance.resource)?.utilization.get(name));
-        CapacityView { name: name.clone(), used: uses.fold(0, |sum, one| one.saturating_add(sum)), of: *of }
+        CapacityView {
+            name: name.clone(),
+            used: utilizations.fold(0, |sum, amount| amount.saturating_add(sum)),
+            of: *total,
+        }
     });
-    all.max_by_key(|capacity| i128::from(capacity.used) * 1_000 / i128::from(capacity.of))
+    capacities.max_by_key(|capacity| i128::from(capacity.used) * 1_000 / i128::from(capacity.of))
 }
 
 /// In the order of the documents, except that what starts first stands first, and that a group stays together.
-fn rows(spec: &Spec) -> Vec<MapRow> {
-    let mut wholes: BTreeMap<&ResourceId, &ResourceId> = spec.resources.keys().map(|name| (name, name)).collect();
-    for whole in spec.groups.keys().chain(spec.clones.keys()) {
-        wholes.extend(spec.primitives_of(whole).into_iter().map(|member| (member, whole)));
+fn ordered_rows(spec: &Spec) -> Vec<MapRow> {
+    let mut top_level_of: BTreeMap<&ResourceId, &ResourceId> = spec.resources.keys().map(|name| (name, name)).collect();
+    for top_level in spec.groups.keys().chain(spec.clones.keys()) {
+        top_level_of.extend(spec.primitives_of(top_level).into_iter().map(|member| (member, top_level)));
     }
-    let mut written: Vec<_> = spec.resources.iter().collect();
-    written.sort_by_key(|(_, resource)| resource.rank);
-    let (mut graph, mut places) = (DiGraph::<&ResourceId, ()>::new(), BTreeMap::new());
-    for (name, _) in written {
-        places.entry(wholes[name]).or_insert_with(|| graph.add_node(wholes[name]));
+    let mut in_document_order: Vec<_> = spec.resources.iter().collect();
+    in_document_order.sort_by_key(|(_, resource)| resource.rank);
+    let (mut graph, mut graph_indexes) = (DiGraph::<&ResourceId, ()>::new(), BTreeMap::new());
+    for (name, _) in in_document_order {
+        graph_indexes.entry(top_level_of[name]).or_insert_with(|| graph.add_node(top_level_of[name]));
     }
-    let in_groups = spec.groups.values().flat_map(|group| group.members.iter().zip(group.members.iter().skip(1)));
-    let ordered = spec.orders.values().filter_map(|order| {
+    let group_pairs = spec.groups.values().flat_map(|group| group.members.iter().zip(group.members.iter().skip(1)));
+    let order_pairs = spec.orders.values().filter_map(|order| {
         spec.primitives_of(&order.first.resource).pop().zip(spec.primitives_of(&order.then.resource).first().copied())
     });
-    let mut after: BTreeMap<&ResourceId, Vec<String>> = BTreeMap::new();
-    for (first, then) in in_groups.chain(ordered) {
-        after.entry(then).or_default().push(first.to_string());
-        if let [Some(from), Some(to)] = [then, first].map(|name| places.get(wholes.get(name)?)) {
+    let mut predecessors: BTreeMap<&ResourceId, Vec<String>> = BTreeMap::new();
+    for (first, then) in group_pairs.chain(order_pairs) {
+        predecessors.entry(then).or_default().push(first.to_string());
+        if let [Some(from), Some(to)] = [then, first].map(|name| graph_indexes.get(top_level_of.get(name)?)) {
             graph.add_edge(*from, *to, ());
         }
     }
-    let (facts, nodes) = (hafen_files::facts(spec, &BTreeMap::new()), spec.resource_nodes().count());
+    let (facts, node_count) = (hafen_files::template_facts(spec, &BTreeMap::new()), spec.resource_nodes().count());
     let (mut rows, mut walk) = (Vec::new(), DfsPostOrder::empty(&graph));
     for start in graph.node_indices() {
         walk.move_to(start);
-        while let Some(whole) = walk.next(&graph).map(|place| graph[place]) {
-            rows.extend(spec.primitives_of(whole).into_iter().map(|name| {
-                let homes = facts.services.get(name).map(|service| &service.homes).filter(|homes| homes.len() < nodes);
+        while let Some(top_level) = walk.next(&graph).map(|index| graph[index]) {
+            rows.extend(spec.primitives_of(top_level).into_iter().map(|name| {
+                let eligible_nodes = facts
+                    .services
+                    .get(name)
+                    .map(|service| &service.eligible_nodes)
+                    .filter(|eligible_nodes| eligible_nodes.len() < node_count);
                 MapRow {
                     name: name.to_string(),
-                    moves_with: whole.to_string(),
-                    what: spec.resources.get(name).map(what).unwrap_or_default(),
-                    after: after.remove(name).unwrap_or_default(),
-                    homes: homes.map(|homes| homes.iter().map(ToString::to_string).collect()),
+                    moves_with: top_level.to_string(),
+                    what: spec.resources.get(name).map(describe_resource).unwrap_or_default(),
+                    after: predecessors.remove(name).unwrap_or_default(),
+                    homes: eligible_nodes
+                        .map(|eligible_nodes| eligible_nodes.iter().map(ToString::to_string).collect()),
                     ..MapRow::default()
                 }
             }));
@@ -143,8 +153,8 @@ fn rows(spec: &Spec) -> Vec<MapRow> {
     rows
 }
 
-fn what(resource: &Resource) -> String {
+fn describe_resource(resource: &Resource) -> String {
     let (AgentRef::Ocf { name, .. } | AgentRef::Foreign { name, .. } | AgentRef::Systemd { unit: name }) =
         &resource.agent;
-    TELLING.iter().find_map(|param| resource.params.get(*param)).unwrap_or(name).clone()
+    DESCRIPTIVE_PARAMS.iter().find_map(|param| resource.params.get(*param)).unwrap_or(name).clone()
 }

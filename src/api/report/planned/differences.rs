@@ -1,41 +1,50 @@
 //! Compares two trees of manifests, document by document and field by field.
 //!
-//! Input → output: two [`Listing`]s → their differences, with secrets hidden. Pure.
+//! Input → output: two [`ManifestListing`]s → their differences, with secrets hidden. Pure.
 //!
 //! A redacted listing has `(hidden)` in the place of each secret. Such a field cannot be compared, so it is listed as
 //! not compared, and not as equal. Deliberately absent: the effects of a difference (`plan`).
 
 use crate::types::{Change, ChangeKind, DiffView, FieldChange};
-use hafen_model::text::redact::HIDDEN;
-use hafen_model::{ListedField, ListedObject, Listing};
+use hafen_model::text::redact::REDACTED;
+use hafen_model::{ListedField, ListedObject, ManifestListing};
 use std::collections::BTreeMap;
 
 /// The changes from `old` to `new`. The caller fills in `from` and `to` of the view.
-pub fn differences(old: &Listing, new: &Listing) -> DiffView {
+pub fn differences(old: &ManifestListing, new: &ManifestListing) -> DiffView {
     let mut view = DiffView::default();
-    let (old_shown, new_shown) = (old.redacted(), new.redacted());
-    let nothing = BTreeMap::new();
+    let (old_redacted, new_redacted) = (old.redacted(), new.redacted());
+    let empty = BTreeMap::new();
     for kind in hafen_model::Kind::ALL {
-        let (was, is) = (old.objects.get(&kind).unwrap_or(&nothing), new.objects.get(&kind).unwrap_or(&nothing));
-        let mut names: Vec<&String> = was.keys().chain(is.keys()).collect();
+        let (old_objects, new_objects) =
+            (old.objects.get(&kind).unwrap_or(&empty), new.objects.get(&kind).unwrap_or(&empty));
+        let mut names: Vec<&String> = old_objects.keys().chain(new_objects.keys()).collect();
         names.sort_unstable();
         names.dedup();
         for name in names {
             let object = format!("{kind}/{name}");
-            let (was, is) = (was.get(name), is.get(name));
-            let old = Side { object: was, shown: old_shown.get(kind, name) };
-            let new = Side { object: is, shown: new_shown.get(kind, name) };
-            let fields = fields(old, new, &object, &mut view.not_compared);
-            let Some(change) = kind_of(was.is_some(), is.is_some(), !fields.is_empty()) else { continue };
-            let place = |side: Option<&ListedObject>| side.map(|object| object.at.to_string());
-            view.changes.push(Change { change, object, at: place(is), was_at: place(was), fields });
+            let (old_object, new_object) = (old_objects.get(name), new_objects.get(name));
+            let old = DiffSide { object: old_object, redacted: old_redacted.get(kind, name) };
+            let new = DiffSide { object: new_object, redacted: new_redacted.get(kind, name) };
+            let fields = field_changes(old, new, &object, &mut view.not_compared);
+            let Some(change) = change_kind(old_object.is_some(), new_object.is_some(), !fields.is_empty()) else {
+                continue;
+            };
+            let location = |side: Option<&ListedObject>| side.map(|object| object.at.to_string());
+            view.changes.push(Change {
+                change,
+                object,
+                at: location(new_object),
+                was_at: location(old_object),
+                fields,
+            });
         }
     }
     view
 }
 
-fn kind_of(was: bool, is: bool, differs: bool) -> Option<ChangeKind> {
-    match (was, is) {
+fn change_kind(in_old: bool, in_new: bool, differs: bool) -> Option<ChangeKind> {
+    match (in_old, in_new) {
         (false, true) => Some(ChangeKind::Added),
         (true, false) => Some(ChangeKind::Removed),
         (true, true) if differs => Some(ChangeKind::Changed),
@@ -45,44 +54,51 @@ fn kind_of(was: bool, is: bool, differs: bool) -> Option<ChangeKind> {
 
 /// A document of one tree, and the same document without its secrets.
 #[derive(Clone, Copy)]
-struct Side<'a> {
+struct DiffSide<'a> {
     object: Option<&'a ListedObject>,
-    shown: Option<&'a ListedObject>,
+    redacted: Option<&'a ListedObject>,
 }
 
-impl<'a> Side<'a> {
+impl<'a> DiffSide<'a> {
     fn field(self, path: &str) -> Option<&'a ListedField> {
         self.object?.fields.get(path)
     }
-    fn shown(self, path: &str) -> Option<&'a str> {
-        self.shown?.fields.get(path).map(|field| field.value.as_str())
+    fn redacted_value(self, path: &str) -> Option<&'a str> {
+        self.redacted?.fields.get(path).map(|field| field.value.as_str())
     }
     fn paths(self) -> impl Iterator<Item = &'a String> {
         self.object.into_iter().flat_map(|object| object.fields.keys())
     }
 }
 
-fn fields(old: Side<'_>, new: Side<'_>, object: &str, not_compared: &mut Vec<String>) -> Vec<FieldChange> {
+fn field_changes(
+    old: DiffSide<'_>,
+    new: DiffSide<'_>,
+    object: &str,
+    not_compared: &mut Vec<String>,
+) -> Vec<FieldChange> {
     let mut paths: Vec<&String> = old.paths().chain(new.paths()).collect();
     paths.sort_unstable();
     paths.dedup();
-    let mut all = Vec::new();
+    let mut changes = Vec::new();
     for path in paths {
-        let (was, is) = (old.field(path), new.field(path));
-        let differs = was.map(|field| &field.value) != is.map(|field| &field.value);
+        let (old_field, new_field) = (old.field(path), new.field(path));
+        let differs = old_field.map(|field| &field.value) != new_field.map(|field| &field.value);
         // Apart from hidden secrets both values are equal.
-        let unknown = was.is_some_and(|was| was.value.contains(HIDDEN) && new.shown(path) == Some(&was.value));
-        if differs && unknown {
+        let is_incomparable = old_field.is_some_and(|old_field| {
+            old_field.value.contains(REDACTED) && new.redacted_value(path) == Some(&old_field.value)
+        });
+        if differs && is_incomparable {
             not_compared.push(format!("{object} {path}"));
             continue;
         }
-        let Some(change) = kind_of(was.is_some(), is.is_some(), differs) else { continue };
-        let text = |side: Side<'_>| side.shown(path).map(str::to_owned);
-        let place = |side: Option<&ListedField>| side.map(|field| field.at.to_string());
-        let (path, from, to) = (path.clone(), text(old), text(new));
-        all.push(FieldChange { change, path, from, to, at: place(is), was_at: place(was) });
+        let Some(change) = change_kind(old_field.is_some(), new_field.is_some(), differs) else { continue };
+        let redacted_text = |side: DiffSide<'_>| side.redacted_value(path).map(str::to_owned);
+        let location = |side: Option<&ListedField>| side.map(|field| field.at.to_string());
+        let (path, from, to) = (path.clone(), redacted_text(old), redacted_text(new));
+        changes.push(FieldChange { change, path, from, to, at: location(new_field), was_at: location(old_field) });
     }
-    all
+    changes
 }
 
 #[cfg(test)]
@@ -90,7 +106,7 @@ mod tests {
     use super::*;
     use hafen_manifest::{SourceFile, listing};
 
-    fn read(text: &str) -> Listing {
+    fn listing_of(text: &str) -> ManifestListing {
         listing(&[SourceFile { path: "a.yaml".into(), bytes: text.as_bytes().to_vec() }])
     }
 
@@ -98,22 +114,23 @@ mod tests {
         format!("---\nkind: Resource\nmetadata: {{ name: {name} }}\nspec:\n  params: {{ {params} }}\n")
     }
 
-    fn told(old: &Listing, new: &Listing) -> Vec<String> {
+    fn diff_lines(old: &ManifestListing, new: &ManifestListing) -> Vec<String> {
         let view = differences(old, new);
         let fields = |change: &Change| {
-            let told = |f: &FieldChange| format!("{}: {:?} {:?} -> {:?} {:?}", f.path, f.was_at, f.from, f.to, f.at);
-            change.fields.iter().map(told).collect::<Vec<_>>().join("; ")
+            let describe =
+                |f: &FieldChange| format!("{}: {:?} {:?} -> {:?} {:?}", f.path, f.was_at, f.from, f.to, f.at);
+            change.fields.iter().map(describe).collect::<Vec<_>>().join("; ")
         };
         let changes = view.changes.iter().map(|c| format!("{:?} {} {}", c.change, c.object, fields(c)));
         changes.chain(view.not_compared.iter().map(|field| format!("? {field}"))).collect()
     }
 
     #[test]
-    fn what_was_added_changed_and_removed_is_told_with_both_places() {
-        let old = read(&(resource("a", "x: y") + &resource("b", "ip: one, gone: z")));
-        let new = read(&(resource("b", "ip: two") + &resource("c", "x: y")));
+    fn added_changed_and_removed_fields_are_reported_with_both_locations() {
+        let old = listing_of(&(resource("a", "x: y") + &resource("b", "ip: one, gone: z")));
+        let new = listing_of(&(resource("b", "ip: two") + &resource("c", "x: y")));
         assert_eq!(
-            told(&old, &new),
+            diff_lines(&old, &new),
             [
                 "Removed Resource/a params.x: Some(\"a.yaml:5:16\") Some(\"y\") -> None None",
                 "Changed Resource/b params.gone: Some(\"a.yaml:10:28\") Some(\"z\") -> None None; \
@@ -121,29 +138,30 @@ mod tests {
                 "Added Resource/c params.x: None None -> Some(\"y\") Some(\"a.yaml:10:16\")",
             ]
         );
-        assert_eq!(told(&new, &new), Vec::<String>::new());
+        assert_eq!(diff_lines(&new, &new), Vec::<String>::new());
     }
 
     #[test]
     fn a_secret_is_compared_but_never_shown() {
-        let (old, new) = (read(&resource("a", "password: s3cret1")), read(&resource("a", "password: s3cret2")));
-        let told = told(&old, &new);
-        assert_eq!(told.len(), 1, "it differs");
+        let (old, new) =
+            (listing_of(&resource("a", "password: s3cret1")), listing_of(&resource("a", "password: s3cret2")));
+        let lines = diff_lines(&old, &new);
+        assert_eq!(lines.len(), 1, "it differs");
         assert!(
-            told[0].contains("Some(\"(hidden)\") -> Some(\"(hidden)\")") && !told[0].contains("s3cret"),
-            "{told:?}"
+            lines[0].contains("Some(\"(hidden)\") -> Some(\"(hidden)\")") && !lines[0].contains("s3cret"),
+            "{lines:?}"
         );
     }
 
     #[test]
-    fn what_the_old_side_hides_is_not_called_equal() {
+    fn fields_redacted_on_the_old_side_are_listed_as_not_compared() {
         let text = "password: s3cret, options: \"user=a,password=s3cret\", ip: one";
-        let old = read(&resource("a", text)).redacted();
+        let old = listing_of(&resource("a", text)).redacted();
         assert_eq!(
-            told(&old, &read(&resource("a", text))),
+            diff_lines(&old, &listing_of(&resource("a", text))),
             ["? Resource/a params.options", "? Resource/a params.password"]
         );
-        let other = told(&old, &read(&resource("a", &text.replace("user=a", "user=b"))));
+        let other = diff_lines(&old, &listing_of(&resource("a", &text.replace("user=a", "user=b"))));
         assert!(other[0].contains("password=(hidden)\") -> Some(\"user=b,password=(hidden)"), "{other:?}");
     }
 }

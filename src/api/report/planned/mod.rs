@@ -10,32 +10,34 @@ pub mod simulation;
 
 use crate::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView, PlannedAction, Unplaced, Untouched};
 use hafen_model::{InstanceId, Kind, PlanId, Reason, ResourceId, Role, Spec};
-use hafen_plan::{self as plan, Assignment, Basis, Estimate, Outage, PredictedAction, PredictedKind};
+use hafen_plan::{
+    self as plan, Assignment, EstimateSource, PredictedAction, PredictedKind, PredictedOutage, TimeEstimate,
+};
 use hafen_state::{Command, Entry, Refusal, State};
 use std::collections::BTreeSet;
 
 /// The actions and the outages that a spec would cause.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
-    let (id, mut anew) = (plan_id(spec, state), state.clone());
-    anew.foresee_new_beginning(spec);
-    let state = &anew;
-    let words = Words { spec, state };
-    let plan::Prediction { actions, outages } = plan::foretell(spec, state);
+    let (id, mut prepared_state) = (plan_id(spec, state), state.clone());
+    prepared_state.preview_target_change(spec);
+    let state = &prepared_state;
+    let builder = PlanViewBuilder { spec, state };
+    let plan::Prediction { actions, outages } = plan::predict_with_outages(spec, state);
     let touched: BTreeSet<&ResourceId> =
         actions.iter().filter_map(|action| action.instance.as_ref()).map(|id| &id.resource).collect();
-    let (untouched, unchanged) = words.untouched(&touched);
+    let (untouched, unchanged) = builder.untouched_resources(&touched);
     let (files, mut warnings) = file_changes::file_changes(spec, state);
-    warnings.extend(super::guests::notes(spec, state));
+    warnings.extend(super::guests::change_notes(spec, state));
     PlanView {
         files,
         warnings,
         id: Some(id.to_string()),
         from: state.target.as_ref().map(|target| target.revision.to_string()),
-        actions: actions.iter().map(|action| words.action(action)).collect(),
-        outages: outages.iter().map(|outage| words.outage(outage)).collect(),
+        actions: actions.iter().map(|action| builder.action_view(action)).collect(),
+        outages: outages.iter().map(|outage| builder.outage_view(outage)).collect(),
         untouched,
         unchanged,
-        unplaced: words.unplaced(),
+        unplaced: builder.unplaced_instances(),
         ..PlanView::default()
     }
 }
@@ -43,30 +45,30 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
 /// The plan that follows from commands.
 pub fn predict(before: &State, commands: Vec<Command>, at_ms: u64) -> Result<PlanView, Refusal> {
     let mut state = before.clone();
-    let (answers, _) = state.apply(hafen_model::LogIndex(before.index.0 + 1), &Entry { at_ms, commands });
-    answers.into_iter().try_for_each(|answer| answer.map(drop))?;
+    let (results, _) = state.apply(hafen_model::LogIndex(before.index.0 + 1), &Entry { at_ms, commands });
+    results.into_iter().try_for_each(|result| result.map(drop))?;
     // A rollback changes the target, and is planned like a push.
-    let from = if state.target == before.target { &state } else { before };
-    Ok(state.spec().map(|spec| plan_view(spec, from)).unwrap_or_default())
+    let base_state = if state.target == before.target { &state } else { before };
+    Ok(state.spec().map(|spec| plan_view(spec, base_state)).unwrap_or_default())
 }
 
 /// The id of the plan for this spec and state.
 pub fn plan_id(spec: &Spec, state: &State) -> PlanId {
-    PlanId::of(state.target.as_ref().map(|target| &target.revision), spec, &plan::situation(state))
+    PlanId::compute(state.target.as_ref().map(|target| &target.revision), spec, &plan::situation(state))
 }
 
-struct Words<'a> {
+struct PlanViewBuilder<'a> {
     spec: &'a Spec,
     state: &'a State,
 }
 
-impl Words<'_> {
-    fn at(&self, kind: Kind, name: &str) -> Option<String> {
-        let old = || self.state.spec().and_then(|old| old.origin(kind, name));
-        self.spec.origin(kind, name).or_else(old).map(ToString::to_string)
+impl PlanViewBuilder<'_> {
+    fn location(&self, kind: Kind, name: &str) -> Option<String> {
+        let old_origin = || self.state.spec().and_then(|old_origin| old_origin.origin(kind, name));
+        self.spec.origin(kind, name).or_else(old_origin).map(ToString::to_string)
     }
 
-    fn action(&self, action: &PredictedAction) -> PlannedAction {
+    fn action_view(&self, action: &PredictedAction) -> PlannedAction {
         let impact = match action.kind {
             PredictedKind::Fence => Impact::Fence,
             PredictedKind::Start => Impact::Start,
@@ -79,8 +81,8 @@ impl Words<'_> {
             PredictedKind::Demote => Impact::Demote,
         };
         let at = match &action.instance {
-            Some(instance) => self.at(Kind::Resource, instance.resource.as_str()),
-            None => self.at(Kind::Node, action.node.as_str()),
+            Some(instance) => self.location(Kind::Resource, instance.resource.as_str()),
+            None => self.location(Kind::Node, action.node.as_str()),
         };
         PlannedAction {
             impact,
@@ -88,105 +90,113 @@ impl Words<'_> {
             node: Some(action.node.to_string()),
             from: action.from.as_ref().map(ToString::to_string),
             role: None,
-            reason: self.reason(action),
+            reason: self.action_reason(action),
             at,
-            takes: Some(estimate(action.takes)),
+            takes: Some(estimate_view(action.takes)),
             after: action.after.clone(),
         }
     }
 
-    fn reason(&self, action: &PredictedAction) -> String {
+    fn action_reason(&self, action: &PredictedAction) -> String {
         let resource = action.instance.as_ref().and_then(|instance| self.spec.resources.get(&instance.resource));
-        let lost = matches!(action.reason, Reason::NodeLost { .. });
+        let is_node_lost = matches!(action.reason, Reason::NodeLost { .. });
         match resource {
-            Some(resource) if resource.migratable && action.kind == PredictedKind::Move && !lost => {
+            Some(resource) if resource.migratable && action.kind == PredictedKind::Move && !is_node_lost => {
                 format!("{}; stopped and started: a live migration is not possible now", action.reason)
             }
             Some(_) | None => action.reason.to_string(),
         }
     }
 
-    fn outage(&self, outage: &Outage) -> OutageView {
+    fn outage_view(&self, outage: &PredictedOutage) -> OutageView {
         OutageView {
             object: outage.instance.to_string(),
             node: Some(outage.node.to_string()),
             role: (outage.role == Role::Promoted).then_some(Role::Promoted),
-            lasts: outage.lasts.map(estimate),
+            lasts: outage.lasts.map(estimate_view),
             returns: outage.lasts.is_some(),
-            at: self.at(Kind::Resource, outage.instance.resource.as_str()),
+            at: self.location(Kind::Resource, outage.instance.resource.as_str()),
         }
     }
 
     /// The changed resources for which nothing is done, and the number of unchanged resources.
-    fn untouched(&self, touched: &BTreeSet<&ResourceId>) -> (Vec<Untouched>, u32) {
+    fn untouched_resources(&self, touched: &BTreeSet<&ResourceId>) -> (Vec<Untouched>, u32) {
         let (mut untouched, mut unchanged) = (Vec::new(), 0);
-        let Some(old) = self.state.spec() else { return (untouched, unchanged) };
-        for (name, is) in self.spec.resources.iter().filter(|(name, _)| !touched.contains(name)) {
-            let Some(was) = old.resources.get(name) else { continue };
+        let Some(old_spec) = self.state.spec() else { return (untouched, unchanged) };
+        for (name, new_resource) in self.spec.resources.iter().filter(|(name, _)| !touched.contains(name)) {
+            let Some(old_resource) = old_spec.resources.get(name) else { continue };
             // Ignore `rank`, the position of the document among the others: a new position is not a change of the
             // resource.
-            let looks_alike = old.has_same_extras(self.spec, name);
-            if looks_alike && (hafen_model::Resource { rank: is.rank, ..was.clone() }) == *is {
+            let has_same_extras = old_spec.has_same_extras(self.spec, name);
+            if has_same_extras
+                && (hafen_model::Resource { rank: new_resource.rank, ..old_resource.clone() }) == *new_resource
+            {
                 unchanged += 1;
                 continue;
             }
-            let runs = self.state.claims.keys().any(|key| &key.instance.resource == name);
+            let is_running = self.state.claims.keys().any(|key| &key.instance.resource == name);
             let reason = match () {
-                () if !runs => "it does not run",
-                () if !is.managed || is.maintenance => "it is left alone: unmanaged or in maintenance",
+                () if !is_running => "it does not run",
+                () if !new_resource.managed || new_resource.maintenance => {
+                    "it is left alone: unmanaged or in maintenance"
+                }
                 () if self
                     .state
                     .claims_of(name)
-                    .any(|(key, _)| self.state.leaves_files_alone(self.spec, &name.into(), &key.node)) =>
+                    .any(|(key, _)| self.state.are_files_unmanaged(self.spec, &name.into(), &key.node)) =>
                 {
                     "it is in maintenance: the change takes effect when that ends"
                 }
-                () if !was.is_told_the_same(is) => "`hafen why` shows why it is not restarted",
+                () if !old_resource.has_same_agent_and_params(new_resource) => {
+                    "`hafen why` shows why it is not restarted"
+                }
                 () => "the change does not concern its agent",
             };
-            let at = self.at(Kind::Resource, name.as_str());
+            let at = self.location(Kind::Resource, name.as_str());
             untouched.push(Untouched { resource: name.to_string(), reason: reason.to_owned(), at });
         }
         (untouched, unchanged)
     }
 
     /// The instances that would have no node at all under the new spec, or be promoted nowhere.
-    fn unplaced(&self) -> Vec<Unplaced> {
+    fn unplaced_instances(&self) -> Vec<Unplaced> {
         // Before its nodes have joined, a cluster can place nothing. This is not a fault of the manifests.
         if !self.spec.resource_nodes().any(|node| self.state.nodes.contains_key(node)) {
             return Vec::new();
         }
-        unplaced(self.spec, self.state, &plan::assign(self.spec, self.state), |name| self.at(Kind::Resource, name))
+        unplaced_instances(self.spec, self.state, &plan::assign(self.spec, self.state), |name| {
+            self.location(Kind::Resource, name)
+        })
     }
 }
 
 /// The instances without a node, and the resources that run and are promoted nowhere. `at` returns the place of a
 /// resource in the manifests.
-pub fn unplaced(
+pub fn unplaced_instances(
     spec: &Spec,
     state: &State,
-    assigned: &Assignment,
-    at: impl Fn(&str) -> Option<String>,
+    assignment: &Assignment,
+    location_of: impl Fn(&str) -> Option<String>,
 ) -> Vec<Unplaced> {
-    let view = |(instance, reason): (&InstanceId, &Reason)| Unplaced {
+    let unplaced_view = |(instance, reason): (&InstanceId, &Reason)| Unplaced {
         instance: instance.to_string(),
         reason: reason.to_string(),
-        at: at(instance.resource.as_str()),
+        at: location_of(instance.resource.as_str()),
         role: None,
     };
-    let unpromoted = plan::unpromoted(spec, state, assigned).into_iter().map(|one| Unplaced {
-        instance: one.resource.to_string(),
-        reason: one.why,
-        at: at(one.resource.as_str()),
+    let unpromoted = plan::unpromoted_resources(spec, state, assignment).into_iter().map(|entry| Unplaced {
+        instance: entry.resource.to_string(),
+        reason: entry.reason,
+        at: location_of(entry.resource.as_str()),
         role: Some(Role::Promoted),
     });
-    plan::without_node(assigned).into_iter().map(view).chain(unpromoted).collect()
+    plan::unplaced_instances(assignment).into_iter().map(unplaced_view).chain(unpromoted).collect()
 }
 
-pub(crate) fn estimate(estimate: Estimate) -> EstimateView {
+pub(crate) fn estimate_view(estimate: TimeEstimate) -> EstimateView {
     let basis = match estimate.basis {
-        Basis::Measured => EstimateBasis::Measured,
-        Basis::TimeOut => EstimateBasis::TimeOut,
+        EstimateSource::Measured => EstimateBasis::Measured,
+        EstimateSource::TimeOut => EstimateBasis::TimeOut,
     };
     EstimateView { ms: estimate.ms, basis }
 }

@@ -3,91 +3,108 @@
 use crate::types::{BarView, HomeView, HomelessView, LackView, QuorumView, SimulationView, StoryLine, StoryWord};
 use hafen_model::{Kind, Reason, Spec};
 use hafen_plan::StepKind;
-use hafen_whatif::{Ending, Happened, Homeless, Homes, Lack, StoryEvent};
+use hafen_whatif::{
+    RunningResources, Shortfall, SimulationEvent, SimulationEventKind, SimulationResult, UnplacedResource,
+};
 
 /// What happens, step by step, and how it ends.
-pub fn simulation(spec: &Spec, steps: &[Vec<StoryEvent>], before: &Homes, end: &Ending) -> SimulationView {
-    let story = steps.iter().zip(1..).flat_map(|(told, step)| told.iter().map(move |told| (step, told)));
-    let mut homes = Vec::new();
-    for (resource, places) in &end.homes.0 {
-        homes.extend(places.iter().map(|(node, role)| HomeView {
+pub fn simulation_view(
+    spec: &Spec,
+    steps: &[Vec<SimulationEvent>],
+    before: &RunningResources,
+    ending: &SimulationResult,
+) -> SimulationView {
+    let story = steps.iter().zip(1..).flat_map(|(event, step)| event.iter().map(move |event| (step, event)));
+    let mut placements = Vec::new();
+    for (resource, nodes) in &ending.running.0 {
+        placements.extend(nodes.iter().map(|(node, role)| HomeView {
             resource: resource.to_string(),
             node: node.to_string(),
             role: *role,
-            stayed: before.of(resource).contains(&(node.clone(), *role)),
+            stayed: before.nodes_of(resource).contains(&(node.clone(), *role)),
         }));
     }
     SimulationView {
-        story: story.map(|(step, told)| line(spec, step, told)).collect(),
-        quorum: QuorumView { kept: end.reach.quorum, votes: end.reach.votes.0 as u32, of: end.reach.votes.1 as u32 },
-        fenced: end.fenced.iter().map(ToString::to_string).collect(),
-        homes,
-        homeless: end.homeless.iter().map(|homeless| homeless_view(spec, homeless)).collect(),
-        homeless_before: end.never.iter().map(|homeless| homeless_view(spec, homeless)).collect(),
-        notes: end.unset.iter().map(|(name, location)| unset(name, location)).collect(),
+        story: story.map(|(step, event)| story_line(spec, step, event)).collect(),
+        quorum: QuorumView {
+            kept: ending.connectivity.has_quorum,
+            votes: ending.connectivity.votes.0 as u32,
+            of: ending.connectivity.votes.1 as u32,
+        },
+        fenced: ending.fenced.iter().map(ToString::to_string).collect(),
+        homes: placements,
+        homeless: ending.newly_unplaced.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
+        homeless_before: ending.never_placed.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
+        notes: ending.unset_attributes.iter().map(|(name, location)| unset_attribute_note(name, location)).collect(),
         ..SimulationView::default()
     }
 }
 
-fn unset(name: &str, location: &str) -> String {
+fn unset_attribute_note(name: &str, location: &str) -> String {
     format!("no label or agent sets `{name}`, which Location {location} asks for: `--attribute {name}=VALUE@NODE` does")
 }
 
-pub fn homeless_view(spec: &Spec, homeless: &Homeless) -> HomelessView {
+pub fn unplaced_view(spec: &Spec, unplaced: &UnplacedResource) -> HomelessView {
     HomelessView {
-        resource: homeless.resource.to_string(),
-        lack: match homeless.lack {
-            Lack::All => LackView::Nowhere,
-            Lack::Copies(_, _) => LackView::TooFewCopies,
-            Lack::Promoted => LackView::NotPromoted,
+        resource: unplaced.resource.to_string(),
+        lack: match unplaced.shortfall {
+            Shortfall::NotRunning => LackView::Nowhere,
+            Shortfall::TooFewInstances(_, _) => LackView::TooFewCopies,
+            Shortfall::NotPromoted => LackView::NotPromoted,
         },
-        at: spec.origin(Kind::Resource, homeless.resource.as_str()).map(ToString::to_string),
-        bars: homeless
-            .bars
+        at: spec.origin(Kind::Resource, unplaced.resource.as_str()).map(ToString::to_string),
+        bars: unplaced
+            .blockers
             .iter()
-            .map(|bar| BarView {
-                node: bar.node.as_ref().map(ToString::to_string),
-                why: bar.why.clone(),
-                at: bar.origin.as_ref().map(ToString::to_string),
-                hint: bar.hint.clone(),
+            .map(|blocker| BarView {
+                node: blocker.node.as_ref().map(ToString::to_string),
+                why: blocker.reason.clone(),
+                at: blocker.origin.as_ref().map(ToString::to_string),
+                hint: blocker.hint.clone(),
             })
             .collect(),
     }
 }
 
-fn line(spec: &Spec, step: u32, told: &StoryEvent) -> StoryLine {
-    let at = |name: &str| spec.origin(Kind::Resource, name).map(ToString::to_string);
-    let line = |what: StoryWord, object: String, reason: String| StoryLine {
+fn story_line(spec: &Spec, step: u32, event: &SimulationEvent) -> StoryLine {
+    let location_of = |name: &str| spec.origin(Kind::Resource, name).map(ToString::to_string);
+    let new_line = |kind: StoryWord, object: String, reason: String| StoryLine {
         step,
-        round: told.round,
-        what,
+        round: event.round,
+        what: kind,
         object,
         node: None,
         reason,
         at: None,
     };
-    match &told.what {
-        Happened::Fault(fault) => line(StoryWord::Fault, fault.to_string(), String::new()),
-        Happened::Idle(fault, why) => line(StoryWord::Nothing, fault.to_string(), why.clone()),
-        Happened::CutOff { node } => {
-            line(StoryWord::CutOff, node.to_string(), "the majority does not hear it; it stops what it runs".into())
+    match &event.kind {
+        SimulationEventKind::Fault(fault) => new_line(StoryWord::Fault, fault.to_string(), String::new()),
+        SimulationEventKind::FaultIgnored(fault, reason) => {
+            new_line(StoryWord::Nothing, fault.to_string(), reason.clone())
         }
-        Happened::Heard { node } => line(StoryWord::Heard, node.to_string(), "it is heard again".into()),
-        Happened::QuorumLost { left, of } => {
-            let why = format!("{left} of {of} voters hear each other; it takes {}", of / 2 + 1);
-            line(StoryWord::QuorumLost, "the cluster".into(), why)
+        SimulationEventKind::CutOff { node } => {
+            new_line(StoryWord::CutOff, node.to_string(), "the majority does not hear it; it stops what it runs".into())
         }
-        Happened::QuorumBack => line(StoryWord::QuorumBack, "the cluster".into(), "a majority is back".into()),
-        Happened::Fenced { node, devices, by, reason } => {
+        SimulationEventKind::Reconnected { node } => {
+            new_line(StoryWord::Heard, node.to_string(), "it is heard again".into())
+        }
+        SimulationEventKind::QuorumLost { votes: remaining, voters: total } => {
+            let reason = format!("{remaining} of {total} voters hear each other; it takes {}", total / 2 + 1);
+            new_line(StoryWord::QuorumLost, "the cluster".into(), reason)
+        }
+        SimulationEventKind::QuorumRestored => {
+            new_line(StoryWord::QuorumBack, "the cluster".into(), "a majority is back".into())
+        }
+        SimulationEventKind::Fenced { node, devices, executor: by, reason } => {
             let devices: Vec<&str> = devices.iter().map(|device| device.as_str()).collect();
-            let why = format!("with {}: {reason}", devices.join(" and "));
-            StoryLine { node: Some(by.to_string()), ..line(StoryWord::Fence, node.to_string(), why) }
+            let description = format!("with {}: {reason}", devices.join(" and "));
+            StoryLine { node: Some(by.to_string()), ..new_line(StoryWord::Fence, node.to_string(), description) }
         }
-        Happened::RanOut { node } => {
-            line(StoryWord::RunOut, node.to_string(), "its watchdog has reset it, and its lease is over".into())
+        SimulationEventKind::WatchdogExpired { node } => {
+            new_line(StoryWord::RunOut, node.to_string(), "its watchdog has reset it, and its lease is over".into())
         }
-        Happened::Done { kind, key, reason } => {
-            let what = match kind {
+        SimulationEventKind::StepDone { kind, key, reason } => {
+            let story_word = match kind {
                 StepKind::Start => StoryWord::Start,
                 StepKind::Stop => StoryWord::Stop,
                 StepKind::Promote => StoryWord::Promote,
@@ -100,19 +117,21 @@ fn line(spec: &Spec, step: u32, told: &StoryEvent) -> StoryLine {
             };
             StoryLine {
                 node: Some(key.node.to_string()),
-                at: at(key.instance.resource.as_str()),
-                ..line(what, key.instance.to_string(), why(reason))
+                at: location_of(key.instance.resource.as_str()),
+                ..new_line(story_word, key.instance.to_string(), reason_text(reason))
             }
         }
-        Happened::Failed { operation, key } => StoryLine {
+        SimulationEventKind::StepFailed { operation, key } => StoryLine {
             node: Some(key.node.to_string()),
-            at: at(key.instance.resource.as_str()),
-            ..line(StoryWord::Fail, key.instance.to_string(), format!("its {operation} fails"))
+            at: location_of(key.instance.resource.as_str()),
+            ..new_line(StoryWord::Fail, key.instance.to_string(), format!("its {operation} fails"))
         },
-        Happened::NoEnd => line(StoryWord::NoEnd, "the cluster".into(), "does not come to rest".into()),
+        SimulationEventKind::NeverSettles => {
+            new_line(StoryWord::NoEnd, "the cluster".into(), "does not come to rest".into())
+        }
     }
 }
 
-fn why(reason: &Reason) -> String {
+fn reason_text(reason: &Reason) -> String {
     reason.to_string()
 }

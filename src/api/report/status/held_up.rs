@@ -6,7 +6,7 @@
 
 use hafen_model::{InstanceId, NodeId, Reason, Spec};
 use hafen_plan::{self as plan, Verdict};
-use hafen_state::{OverrideKind, Scope, State};
+use hafen_state::{OverrideKind, OverrideScope, State};
 use std::collections::BTreeMap;
 
 /// What holds an instance up.
@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 pub enum HeldUp {
     /// Nothing, or something that concerns this instance alone.
     #[default]
-    ByItself,
+    Unrelated,
     /// This resource or instance must run first.
-    First(String),
+    Dependency(String),
     /// This node. `unproven`: why nothing proves that it is off, in words that follow its name.
-    Node { name: String, unproven: Option<String> },
+    Node { name: String, unproven_reason: Option<String> },
     /// No node may run it. A lost one might.
     NoNode,
     /// An operation failed. This is the reason without the next command.
@@ -28,9 +28,9 @@ pub enum HeldUp {
 }
 
 impl HeldUp {
-    pub fn by(reason: &Reason) -> Self {
-        if let Some(first) = reason.first() {
-            return Self::First(first);
+    pub fn from_reason(reason: &Reason) -> Self {
+        if let Some(dependency) = reason.prerequisite() {
+            return Self::Dependency(dependency);
         }
         match reason {
             Reason::NodeLost { node }
@@ -38,9 +38,11 @@ impl HeldUp {
             | Reason::FencingFailed { node, .. }
             | Reason::NotProvenOff { node, .. }
             | Reason::NotProbed { node }
-            | Reason::Draining { node } => Self::Node { name: node.to_string(), unproven: reason.unproven() },
+            | Reason::Draining { node } => {
+                Self::Node { name: node.to_string(), unproven_reason: reason.unproven_off_message() }
+            }
             Reason::NoNode { .. } => Self::NoNode,
-            Reason::FailedBlocked { what } => Self::Failure(what.clone()),
+            Reason::FailedBlocked { what: description } => Self::Failure(description.clone()),
             Reason::Threshold { .. } | Reason::Recover { .. } | Reason::Backoff { .. } => {
                 Self::Failure(reason.to_string())
             }
@@ -62,13 +64,13 @@ impl HeldUp {
             | Reason::NoTicket { .. }
             | Reason::NotInThisVersion { .. }
             | Reason::Told { .. }
-            | Reason::Drift { .. } => Self::ByItself,
+            | Reason::Drift { .. } => Self::Unrelated,
         }
     }
 }
 
 /// What an operator does about a failure that holds an instance up.
-pub fn cleanup(instance: &InstanceId) -> String {
+pub fn cleanup_hint(instance: &InstanceId) -> String {
     format!("`hafen cleanup {}` after mending it", instance.resource)
 }
 
@@ -83,31 +85,31 @@ pub enum Remedy {
 
 /// The remedies of the instances that have no node.
 pub fn remedies(spec: &Spec, state: &State, verdicts: &BTreeMap<InstanceId, Verdict>) -> BTreeMap<InstanceId, Remedy> {
-    let is_homeless = |id: &InstanceId| matches!(verdicts.get(id), Some(Verdict::Blocked(Reason::NoNode { .. })));
-    let mut found = BTreeMap::new();
-    if !verdicts.keys().any(is_homeless) {
-        return found;
+    let is_unplaced = |id: &InstanceId| matches!(verdicts.get(id), Some(Verdict::Blocked(Reason::NoNode { .. })));
+    let mut remedies = BTreeMap::new();
+    if !verdicts.keys().any(is_unplaced) {
+        return remedies;
     }
     let failed = state.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| &key.instance);
-    let failed: Vec<&InstanceId> = failed.filter(|id| is_homeless(id)).collect();
+    let failed: Vec<&InstanceId> = failed.filter(|id| is_unplaced(id)).collect();
     if !failed.is_empty() {
-        let without = State { history: BTreeMap::new(), ..state.clone() };
-        let placed = plan::assign(spec, &without).placements;
+        let without_failures = State { history: BTreeMap::new(), ..state.clone() };
+        let placed = plan::assign(spec, &without_failures).placements;
         let placed = failed.into_iter().filter(|id| placed.get(*id).is_some_and(Option::is_some));
-        found.extend(placed.map(|id| (id.clone(), Remedy::Cleanup)));
+        remedies.extend(placed.map(|id| (id.clone(), Remedy::Cleanup)));
     }
-    let mut without = state.clone();
-    without.overrides.retain(|_, o| o.kind != OverrideKind::Drain);
-    if without.overrides.len() < state.overrides.len() {
-        let drained = |node: &NodeId| {
-            let scope = Scope::Node(node.clone());
-            state.overrides.values().any(|o| o.kind == OverrideKind::Drain && o.scope == scope)
+    let mut without_drains = state.clone();
+    without_drains.overrides.retain(|_, override_| override_.kind != OverrideKind::Drain);
+    if without_drains.overrides.len() < state.overrides.len() {
+        let is_drained = |node: &NodeId| {
+            let scope = OverrideScope::Node(node.clone());
+            state.overrides.values().any(|override_| override_.kind == OverrideKind::Drain && override_.scope == scope)
         };
-        for (id, to) in plan::assign(spec, &without).placements {
-            if let Some(to) = to.filter(|to| is_homeless(&id) && drained(&to.node)) {
-                found.entry(id).or_insert(Remedy::Undrain(to.node));
+        for (id, placement) in plan::assign(spec, &without_drains).placements {
+            if let Some(placement) = placement.filter(|placement| is_unplaced(&id) && is_drained(&placement.node)) {
+                remedies.entry(id).or_insert(Remedy::Undrain(placement.node));
             }
         }
     }
-    found
+    remedies
 }

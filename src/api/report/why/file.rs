@@ -3,26 +3,31 @@
 use crate::types::{FileOwner, FileWhyView};
 use crate::{ApiError, ErrorCode};
 use hafen_model::text::suggest;
-use hafen_model::{Fitness, Kind, NodeId};
-use hafen_state::{Membership, State, Unsettled};
+use hafen_model::{FileStatus, Kind, NodeId};
+use hafen_state::{Membership, State, UnsettledFiles};
 
 pub fn why_file(state: &State, path: &str) -> Result<FileWhyView, ApiError> {
-    let missing = ApiError::new(ErrorCode::NoSuchObject, format!("hafen does not write {path}"));
-    let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return Err(missing) };
+    let not_found = ApiError::new(ErrorCode::NoSuchObject, format!("hafen does not write {path}"));
+    let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return Err(not_found) };
     let (mut owners, mut as_desired) = (Vec::new(), true);
-    for (id, set) in &spec.files.sets {
-        let Some((_, source)) = set.files().find(|(own, _)| *own == path) else { continue };
-        let on_node = |node: &NodeId| {
-            let is = state.fitness(spec, id, node);
-            let online = state.nodes.get(node).is_some_and(|node| node.membership == Membership::Online);
-            as_desired &= online && matches!(is, Some(Fitness::Ready | Fitness::Deferred));
-            let role = state.user_of(id, node).map(|(_, claim)| format!(" (it is {} there)", claim.role));
+    for (id, file_set) in &spec.files.sets {
+        let Some((_, source)) = file_set.files().find(|(file_path, _)| *file_path == path) else { continue };
+        let describe_on_node = |node: &NodeId| {
+            let status = state.file_status(spec, id, node);
+            let is_online = state.nodes.get(node).is_some_and(|node| node.membership == Membership::Online);
+            as_desired &= is_online && matches!(status, Some(FileStatus::Ready | FileStatus::Deferred));
+            let role_note =
+                state.claim_using_files(id, node).map(|(_, claim)| format!(" (it is {} there)", claim.role));
             match () {
-                () if !online => format!("{node} is away"),
-                () if state.leaves_files_alone(spec, id, node) => {
+                () if !is_online => format!("{node} is away"),
+                () if state.are_files_unmanaged(spec, id, node) => {
                     format!("a maintenance keeps them as they are on {node}")
                 }
-                () => format!("{}{}", Unsettled { set: id, node, is, in_use: true }, role.unwrap_or_default()),
+                () => format!(
+                    "{}{}",
+                    UnsettledFiles { file_set: id, node, status, in_use: true },
+                    role_note.unwrap_or_default()
+                ),
             }
         };
         let kind = if id.resource().is_some() { Kind::Resource } else { Kind::Files };
@@ -34,13 +39,17 @@ pub fn why_file(state: &State, path: &str) -> Result<FileWhyView, ApiError> {
                 .rsplit_once('#')
                 .map_or(source.template.as_str(), |(manifest, _)| manifest)
                 .to_owned(),
-            nodes: set.homes.keys().map(on_node).collect(),
+            nodes: file_set.eligible_nodes.keys().map(describe_on_node).collect(),
         });
     }
     if owners.is_empty() {
-        let near =
-            suggest::nearest(path, spec.files.sets.values().flat_map(|set| set.files()).map(|(path, _)| path.as_str()));
-        return Err(near.into_iter().fold(missing, |missing, near| missing.hint(format!("did you mean {near}?"))));
+        let nearest = suggest::closest_match(
+            path,
+            spec.files.sets.values().flat_map(|file_set| file_set.files()).map(|(path, _)| path.as_str()),
+        );
+        return Err(nearest
+            .into_iter()
+            .fold(not_found, |not_found, nearest| not_found.hint(format!("did you mean {nearest}?"))));
     }
     let (path, revision) = (path.to_owned(), target.revision.to_string());
     Ok(FileWhyView { api_version: Default::default(), kind: Default::default(), path, revision, as_desired, owners })

@@ -10,69 +10,73 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use hafen_net::Endless;
+use hafen_net::EndlessResponse;
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long one request tries losses. The client waits for 10 s.
-const LOSSES_TIME: Duration = Duration::from_secs(3);
+const LOSSES_TIME_BUDGET: Duration = Duration::from_secs(3);
 /// For how many lines one answer names the commits.
-const BLAMED_LINES: usize = 100;
+const MAX_BLAMED_LINES: usize = 100;
 
-type Answer<T> = Result<Json<T>, ApiError>;
+type JsonResult<T> = Result<Json<T>, ApiError>;
 
 /// An entry of the log, or the line of a file.
 #[derive(Deserialize)]
-pub struct At {
+pub struct PositionQuery {
     at: Option<u64>,
 }
 
-pub async fn overview<B: Backend>(State(backend): State<Arc<B>>, Query(At { at }): Query<At>) -> Answer<OverviewView> {
-    let now = cache::present(&backend).await?.overview.clone();
+pub async fn overview<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Query(PositionQuery { at }): Query<PositionQuery>,
+) -> JsonResult<OverviewView> {
+    let current = cache::present(&backend).await?.overview.clone();
     match at {
-        Some(index) => lock(&backend.kept().past).overview(index, now.map).map(Json),
-        None => Ok(Json(now)),
+        Some(index) => lock(&backend.cache().history).overview_at(index, current.map).map(Json),
+        None => Ok(Json(current)),
     }
 }
 
 /// Sends the status as a line of JSON, and again after each change.
 pub async fn follow_status<B: Backend>(State(backend): State<Arc<B>>) -> Response {
-    let mut changes = backend.kept().changes.subscribe();
+    let mut changes = backend.cache().change_counter.subscribe();
     changes.mark_changed();
     let stream = futures_util::stream::unfold((backend, changes), |(backend, mut changes)| async move {
         changes.changed().await.ok()?;
         let line = serde_json::to_string(&cache::present(&backend).await.ok()?.status).map(|line| line + "\n");
         Some((line, (backend, changes)))
     });
-    (Extension(Endless), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream)).into_response()
+    (Extension(EndlessResponse), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream))
+        .into_response()
 }
 
-pub async fn losses<B: Backend>(State(backend): State<Arc<B>>) -> Answer<LossesView> {
-    cache::losses(&backend, None, LOSSES_TIME).await.map(Json)
+pub async fn losses<B: Backend>(State(backend): State<Arc<B>>) -> JsonResult<LossesView> {
+    cache::losses(&backend, None, LOSSES_TIME_BUDGET).await.map(Json)
 }
 
-pub async fn text<B: Backend>(
+pub async fn file_text<B: Backend>(
     State(backend): State<Arc<B>>,
     Path(path): Path<String>,
-    Query(At { at }): Query<At>,
-) -> Answer<TextView> {
+    Query(PositionQuery { at }): Query<PositionQuery>,
+) -> JsonResult<TextView> {
     let target = backend
         .state()
         .target
         .clone()
         .ok_or_else(|| ApiError::new(ErrorCode::NoSuchObject, "no manifests were pushed yet"))?;
-    let view = backend.text(target.revision, path).await?;
-    let lines = (at.unwrap_or(1)..=view.text.lines().count() as u64).take(BLAMED_LINES);
-    let places = lines.map(|line| format!("{}:{line}:1", view.path)).collect();
-    Ok(Json(TextView { commits: backend.commits(places).await, ..view }))
+    let view = backend.read_file(target.revision, path).await?;
+    let lines = (at.unwrap_or(1)..=view.text.lines().count() as u64).take(MAX_BLAMED_LINES);
+    let locations = lines.map(|line| format!("{}:{line}:1", view.path)).collect();
+    Ok(Json(TextView { commits: backend.blame_lines(locations).await, ..view }))
 }
 
 pub async fn edit<B: Backend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<EditRequest>,
-) -> Answer<EditView> {
+) -> JsonResult<EditView> {
     backend.edit(request, caller).await.map(Json)
 }
 
@@ -80,20 +84,23 @@ pub async fn login<B: Backend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<LoginRequest>,
-) -> Answer<LoginView> {
-    sessions::offer(&*backend, request, caller.name).await.map(Json)
+) -> JsonResult<LoginView> {
+    sessions::create_login_link(&*backend, request, caller.name).await.map(Json)
 }
 
 pub async fn list_sessions<B: Backend>(State(backend): State<Arc<B>>) -> Json<SessionsView> {
     Json(sessions::list(&*backend))
 }
 
-pub async fn end_session<B: Backend>(State(backend): State<Arc<B>>, Path(id): Path<String>) -> Answer<SessionsView> {
+pub async fn end_session<B: Backend>(
+    State(backend): State<Arc<B>>,
+    Path(id): Path<String>,
+) -> JsonResult<SessionsView> {
     sessions::end(&*backend, &id).await.map(|()| Json(sessions::list(&*backend)))
 }
 
 #[derive(Deserialize)]
-pub struct Wanted {
+pub struct OpenConsoleQuery {
     #[serde(default)]
     screen: bool,
 }
@@ -102,7 +109,7 @@ pub async fn open_console<B: Backend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Path(guest): Path<String>,
-    Query(Wanted { screen }): Query<Wanted>,
+    Query(OpenConsoleQuery { screen }): Query<OpenConsoleQuery>,
 ) -> Result<OpenConsole, ApiError> {
     backend.open_console(guest.into(), screen, caller).await
 }

@@ -4,10 +4,10 @@
 
 mod console;
 
-use super::access::{Access, Caller, Door, Route, allowed, refusal};
+use super::access::{Access, ApiListener, Caller, Route, is_allowed, refusal_message};
 use super::backend::Backend;
 use super::socket;
-use super::webhook::{self, Refused};
+use super::webhook::{self, WebhookRefusal};
 use crate::error::{ApiError, ErrorCode};
 use crate::operate;
 use crate::operate::heard::refuse_if_heard;
@@ -27,8 +27,8 @@ use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
 use futures_util::StreamExt;
 use hafen_model::git::files::MAX_TOTAL_BYTES;
-use hafen_model::{Detection, InstanceId, LogIndex, NodeId, ResourceId};
-use hafen_net::Endless;
+use hafen_model::{FailureDetection, InstanceId, LogIndex, NodeId, ResourceId};
+use hafen_net::EndlessResponse;
 use hafen_state::Command;
 use serde::Deserialize;
 use std::sync::Arc;
@@ -37,22 +37,22 @@ use std::time::{Duration, Instant};
 /// The largest request, which is a tree of manifests. As JSON they are a little longer.
 const BODY_LIMIT: usize = (MAX_TOTAL_BYTES + MAX_TOTAL_BYTES / 4) as usize;
 /// The largest request from a caller without a token. A join request has about 2 KiB. Webhooks have their own limit.
-const STRANGER_BODY_LIMIT: usize = 64 * 1024;
+const ANONYMOUS_BODY_LIMIT: usize = 64 * 1024;
 /// The largest number of events in one answer. The client requests more with `after`.
-const EVENTS_LIMIT: usize = 10_000;
+const MAX_EVENTS: usize = 10_000;
 /// The number of events if the request sets no limit.
-const EVENTS_DEFAULT: usize = 100;
+const DEFAULT_EVENT_COUNT: usize = 100;
 /// The number of commits in a history if the request sets no limit.
-const HISTORY_DEFAULT: usize = 20;
+const DEFAULT_HISTORY_COUNT: usize = 20;
 /// How often an endless answer checks that its token is still valid.
-const TOKEN_CHECK: Duration = Duration::from_secs(1);
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// All routes, for one door.
-pub fn router<B: Backend>(backend: Arc<B>, door: Door) -> Router {
+pub fn router<B: Backend>(backend: Arc<B>, listener: ApiListener) -> Router {
     let mut router = Router::new();
     for (route, _, path, access) in Route::TABLE {
-        let guard = Guard { backend: backend.clone(), door, access };
-        let limit = if access == Access::Anyone { STRANGER_BODY_LIMIT } else { BODY_LIMIT };
+        let guard = AccessGuard { backend: backend.clone(), listener, access };
+        let limit = if access == Access::Anyone { ANONYMOUS_BODY_LIMIT } else { BODY_LIMIT };
         // Check the access before the body is read.
         let handler = handler::<B>(route).layer(DefaultBodyLimit::max(limit));
         let handler = handler.layer(middleware::from_fn_with_state(guard, check_access::<B>));
@@ -74,20 +74,20 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::Diff => post(diff::<B>),
         Route::Check => post(check::<B>),
         Route::Export => get(export::<B>),
-        Route::Operate => post(operate_::<B>),
+        Route::Operate => post(run_operation::<B>),
         Route::Fence => post(fence::<B>),
         Route::FenceCheck => post(fence_check::<B>),
-        Route::Token => post(token::<B>),
+        Route::Token => post(create_token::<B>),
         Route::Push => post(push::<B>),
         Route::Output => get(output::<B>),
         Route::Shim => post(shim::<B>),
         Route::Shutdown => post(shutdown::<B>),
         Route::Join => post(join::<B>),
-        Route::Webhook => post(take_webhook::<B>),
+        Route::Webhook => post(receive_webhook::<B>),
         Route::Overview => get(console::overview::<B>),
         Route::FollowStatus => get(console::follow_status::<B>),
         Route::Losses => get(console::losses::<B>),
-        Route::Text => get(console::text::<B>),
+        Route::Text => get(console::file_text::<B>),
         Route::Edit => post(console::edit::<B>),
         Route::Login => post(console::login::<B>),
         Route::Sessions => get(console::list_sessions::<B>),
@@ -97,47 +97,49 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
     }
 }
 
-struct Guard<B> {
+struct AccessGuard<B> {
     backend: Arc<B>,
-    door: Door,
+    listener: ApiListener,
     access: Access,
 }
 
-impl<B> Clone for Guard<B> {
+impl<B> Clone for AccessGuard<B> {
     fn clone(&self) -> Self {
-        Self { backend: self.backend.clone(), door: self.door, access: self.access }
+        Self { backend: self.backend.clone(), listener: self.listener, access: self.access }
     }
 }
 
-async fn check_access<B: Backend>(State(guard): State<Guard<B>>, mut request: Request, next: Next) -> Response {
-    let token = bearer(request.headers()).filter(|_| guard.door == Door::Network);
-    let caller = match guard.door {
-        Door::Local => {
-            let peer = request.extensions().get::<ConnectInfo<socket::Peer>>().map(|info| info.0.clone());
-            Ok(socket::caller(peer.as_ref(), request.headers()))
+async fn check_access<B: Backend>(State(guard): State<AccessGuard<B>>, mut request: Request, next: Next) -> Response {
+    let token = bearer_token(request.headers()).filter(|_| guard.listener == ApiListener::Network);
+    let caller = match guard.listener {
+        ApiListener::Local => {
+            let peer = request.extensions().get::<ConnectInfo<socket::SocketPeer>>().map(|info| info.0.clone());
+            Ok(socket::identify_caller(peer.as_ref(), request.headers()))
         }
-        Door::Network => match &token {
-            Some(token) => guard.backend.bearer(token).await,
+        ApiListener::Network => match &token {
+            Some(token) => guard.backend.authenticate_bearer(token).await,
             None => Err("no token was shown".to_owned()),
         },
     };
-    if !allowed(guard.door, caller.as_ref().ok(), guard.access) {
-        let (reason, hint) = refusal(guard.access, caller.as_ref());
+    if !is_allowed(guard.listener, caller.as_ref().ok(), guard.access) {
+        let (reason, hint) = refusal_message(guard.access, caller.as_ref());
         return ApiError::new(ErrorCode::Forbidden, format!("not allowed: {reason}")).hint(hint).into_response();
     }
     let caller = caller.unwrap_or(Caller { name: "unknown".into(), access: Access::Anyone });
     request.extensions_mut().insert(caller);
-    let answer = next.run(request).await;
-    let Some(token) = token.filter(|_| answer.extensions().get::<Endless>().is_some()) else { return answer };
+    let response = next.run(request).await;
+    let Some(token) = token.filter(|_| response.extensions().get::<EndlessResponse>().is_some()) else {
+        return response;
+    };
     let expired = async move {
-        while guard.backend.bearer(&token).await.is_ok() {
-            tokio::time::sleep(TOKEN_CHECK).await;
+        while guard.backend.authenticate_bearer(&token).await.is_ok() {
+            tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;
         }
     };
-    answer.map(|body| Body::from_stream(body.into_data_stream().take_until(expired)))
+    response.map(|body| Body::from_stream(body.into_data_stream().take_until(expired)))
 }
 
-fn bearer(headers: &HeaderMap) -> Option<String> {
+fn bearer_token(headers: &HeaderMap) -> Option<String> {
     headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ").map(|token| token.trim().to_owned())
 }
 
@@ -145,16 +147,16 @@ fn bearer(headers: &HeaderMap) -> Option<String> {
 pub fn status_of<B: Backend>(backend: &B) -> StatusView {
     let (state, leadership) = (backend.state(), backend.leadership());
     let signature = state.target.as_ref().and_then(|target| backend.signature(&target.revision));
-    let status = status::status(&status::Input {
+    let status = status::status_view(&status::StatusInput {
         state: &state,
         leadership: &leadership,
         node: &backend.node(),
         links: &backend.links(),
-        boots: &backend.contacts().boots(),
+        boots: &backend.contacts().current_boots(),
         verdicts: &backend.verdicts(),
         conditions: &backend.conditions(),
-        checked: &backend.checked(),
-        alone: &backend.alone(),
+        device_checks: &backend.device_checks(),
+        local_knowledge: &backend.local_knowledge(),
         wall_ms: backend.wall_ms(),
         signature: signature.as_ref(),
     });
@@ -172,7 +174,7 @@ struct EventsQuery {
 }
 
 async fn events<B: Backend>(State(backend): State<Arc<B>>, Query(query): Query<EventsQuery>) -> Json<EventsView> {
-    let limit = query.limit.unwrap_or(EVENTS_DEFAULT).min(EVENTS_LIMIT);
+    let limit = query.limit.unwrap_or(DEFAULT_EVENT_COUNT).min(MAX_EVENTS);
     let events = match query.after {
         Some(after) => backend.events(LogIndex(after), limit),
         None => backend.recent_events(limit),
@@ -186,9 +188,9 @@ async fn follow_events<B: Backend>(State(backend): State<Arc<B>>, Query(query): 
     let after = LogIndex(query.after.unwrap_or_else(|| backend.state().index.0));
     let stream = futures_util::stream::unfold((backend, after), |(backend, after)| async move {
         loop {
-            let events = backend.events(after, EVENTS_DEFAULT);
-            let Some(last) = events.last().map(|event| event.index) else {
-                backend.events_after(after).await;
+            let events = backend.events(after, DEFAULT_EVENT_COUNT);
+            let Some(last_index) = events.last().map(|event| event.index) else {
+                backend.wait_for_events(after).await;
                 continue;
             };
             let lines: String = events
@@ -196,11 +198,12 @@ async fn follow_events<B: Backend>(State(backend): State<Arc<B>>, Query(query): 
                 .filter_map(|event| serde_json::to_string(&EventView::from(event)).ok())
                 .map(|line| line + "\n")
                 .collect();
-            return Some((Ok::<_, std::convert::Infallible>(Bytes::from(lines)), (backend, last)));
+            return Some((Ok::<_, std::convert::Infallible>(Bytes::from(lines)), (backend, last_index)));
         }
     });
     // This answer may be silent for hours, so mark it as endless: the idle time-out must not close it.
-    (Extension(Endless), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream)).into_response()
+    (Extension(EndlessResponse), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream))
+        .into_response()
 }
 
 #[derive(Deserialize)]
@@ -243,7 +246,7 @@ async fn history<B: Backend>(
     State(backend): State<Arc<B>>,
     Query(query): Query<HistoryQuery>,
 ) -> Result<Json<HistoryView>, ApiError> {
-    backend.history(query.limit.unwrap_or(HISTORY_DEFAULT)).await.map(Json)
+    backend.history(query.limit.unwrap_or(DEFAULT_HISTORY_COUNT)).await.map(Json)
 }
 
 async fn plan<B: Backend>(
@@ -278,28 +281,28 @@ async fn export<B: Backend>(State(backend): State<Arc<B>>) -> Result<Vec<u8>, Ap
     backend.export().await
 }
 
-async fn operate_<B: Backend>(
+async fn run_operation<B: Backend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<OperateRequest>,
 ) -> Result<Json<OperationView>, ApiError> {
-    carry_out(&*backend, request, &caller).await.map(Json)
+    execute_operation(&*backend, request, &caller).await.map(Json)
 }
 
 /// Commits an operation, or predicts it.
-pub async fn carry_out(
+pub async fn execute_operation(
     backend: &impl Backend,
     mut request: OperateRequest,
     caller: &Caller,
 ) -> Result<OperationView, ApiError> {
     let state = backend.state();
-    if let Some(lasts) = request.lasts_ms {
-        request.expires_ms = Some(backend.wall_ms().saturating_add(lasts));
+    if let Some(duration_ms) = request.lasts_ms {
+        request.expires_ms = Some(backend.wall_ms().saturating_add(duration_ms));
     }
-    let ready = operate::prepare(&state, &request, &caller.name)?;
-    for command in &ready.commands {
+    let prepared = operate::prepare(&state, &request, &caller.name)?;
+    for command in &prepared.commands {
         if let Command::ConfirmOff { node, boot, .. } = command {
-            let detection = state.spec().map_or(Detection::DEFAULT, |spec| spec.cluster.detection);
+            let detection = state.spec().map_or(FailureDetection::DEFAULT, |spec| spec.cluster.detection);
             let leader = backend.leadership().leader;
             refuse_if_heard(&backend.contacts(), leader.as_ref(), node, boot, detection.suspect_after)?;
         }
@@ -308,21 +311,21 @@ pub async fn carry_out(
         api_version: ApiVersion::default(),
         kind: OperationKind::default(),
         index: None,
-        summary: ready.summary,
-        wait_for: ready.wait_for,
-        stops: ready.stops,
+        summary: prepared.summary,
+        wait_for: prepared.wait_for,
+        stops: prepared.stop_warnings,
         plan: None,
     };
     if request.dry_run {
-        view.plan = Some(backend.predict(ready.commands).await?);
+        view.plan = Some(backend.predict(prepared.commands).await?);
         return Ok(view);
     }
-    if ready.commands.is_empty() {
+    if prepared.commands.is_empty() {
         return Ok(view);
     }
-    let applied = backend.propose(ready.commands).await?;
-    for answer in applied.answers {
-        answer?;
+    let applied = backend.propose(prepared.commands).await?;
+    for result in applied.answers {
+        result?;
     }
     view.index = Some(applied.index.0);
     Ok(view)
@@ -343,12 +346,12 @@ async fn fence_check<B: Backend>(
     backend.fence_check(request).await.map(Json)
 }
 
-async fn token<B: Backend>(
+async fn create_token<B: Backend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<TokenRequest>,
 ) -> Result<Json<TokenView>, ApiError> {
-    backend.token(request, caller).await.map(Json)
+    backend.create_token(request, caller).await.map(Json)
 }
 
 async fn push<B: Backend>(
@@ -390,36 +393,36 @@ async fn shutdown<B: Backend>(
 }
 
 /// Handles a webhook. Every message only means "fetch the source". Without a secret its body is not even read.
-async fn take_webhook<B: Backend>(State(backend): State<Arc<B>>, request: Request) -> Response {
-    let outcome = signed(&*backend, request).await;
-    backend.webhooks().count(outcome, Instant::now(), backend.wall_ms());
+async fn receive_webhook<B: Backend>(State(backend): State<Arc<B>>, request: Request) -> Response {
+    let outcome = verify_webhook(&*backend, request).await;
+    backend.webhooks().record_outcome(outcome, Instant::now(), backend.wall_ms());
     match outcome {
         Ok(()) => {
             backend.source_changed();
             StatusCode::ACCEPTED.into_response()
         }
-        Err(why) => {
-            let mut answer = (why.status(), format!("refused: {why}\n")).into_response();
-            if why == Refused::TooMany {
-                answer.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
+        Err(refusal) => {
+            let mut response = (refusal.status(), format!("refused: {refusal}\n")).into_response();
+            if refusal == WebhookRefusal::TooMany {
+                response.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
             }
-            answer
+            response
         }
     }
 }
 
-async fn signed<B: Backend>(backend: &B, request: Request) -> Result<(), Refused> {
-    backend.webhooks().admit(Instant::now())?;
-    let secret = backend.webhook_secret().await.map_err(|why| {
-        tracing::error!("webhooks are refused: {why}");
-        Refused::NoSecret
+async fn verify_webhook<B: Backend>(backend: &B, request: Request) -> Result<(), WebhookRefusal> {
+    backend.webhooks().check_rate_limit(Instant::now())?;
+    let secret = backend.webhook_secret().await.map_err(|error| {
+        tracing::error!("webhooks are refused: {error}");
+        WebhookRefusal::NoSecret
     })?;
     let Some(secret) = secret else { return Ok(()) };
-    let _room = backend.webhooks().room.try_acquire().map_err(|_| Refused::TooMany)?;
+    let _permit = backend.webhooks().body_permits.try_acquire().map_err(|_| WebhookRefusal::TooMany)?;
     let (head, body) = request.into_parts();
-    let read = axum::body::to_bytes(body, webhook::BODY_LIMIT);
-    let body = tokio::time::timeout(webhook::BODY_TIMEOUT, read).await.map_err(|_| Refused::TooSlow)?;
-    webhook::verify(&secret, &head.headers, &body.map_err(|_| Refused::TooLarge)?).map(|_| ())
+    let read_body = axum::body::to_bytes(body, webhook::BODY_LIMIT);
+    let body = tokio::time::timeout(webhook::BODY_TIMEOUT, read_body).await.map_err(|_| WebhookRefusal::TooSlow)?;
+    webhook::verify(&secret, &head.headers, &body.map_err(|_| WebhookRefusal::TooLarge)?).map(|_| ())
 }
 
 async fn join<B: Backend>(State(backend): State<Arc<B>>, body: Bytes) -> Result<Vec<u8>, ApiError> {

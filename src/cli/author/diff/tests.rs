@@ -1,69 +1,73 @@
 //! Tests `hafen diff` with real folders and a real repository, and checks its output.
 
 use super::*;
-use crate::inspect::status::tests::expect;
+use crate::inspect::status::tests::expect_golden;
 use clap::Parser;
 use std::process::Command;
 
 #[derive(Parser)]
-struct Cli {
+struct DiffCommandLine {
     #[command(flatten)]
-    args: Args,
+    args: DiffArgs,
 }
 
-const OLD: &str = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: c }\nspec: { fencing: { enabled: false } }\n---\n\
+const OLD_MANIFESTS: &str = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: c }\nspec: { fencing: { enabled: false } }\n---\n\
 apiVersion: hafen/v1alpha1\nkind: Node\nmetadata: { name: n1 }\nspec: { addresses: [192.0.2.1] }\n---\n\
 apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: db }\nspec:\n  agent: ocf:heartbeat:Dummy\n  params:\n    state: /run/db\n    password: hunter2\n";
 
 /// The new manifests. Resource `db` gets a priority, which moves its params down by a line, and two of its params
 /// change. Resource `web` is added. Cluster `c` differs only in a comment.
-fn new() -> String {
-    let changed = OLD.replace("/run/db", "/run/data base").replace("hunter2", "hunter3");
+fn new_manifests() -> String {
+    let changed = OLD_MANIFESTS.replace("/run/db", "/run/data base").replace("hunter2", "hunter3");
     let changed = changed.replace("  params:\n", "  priority: 5\n  params:\n").replace("name: c }", "name: c } # ours");
     changed + "---\napiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: web }\nspec: { agent: systemd:web }\n"
 }
 
-struct Tree {
-    folder: tempfile::TempDir,
+struct DiffTestRepo {
+    dir: tempfile::TempDir,
 }
 
-impl Tree {
+impl DiffTestRepo {
     fn new(text: &str) -> Self {
-        let tree = Self { folder: tempfile::tempdir().unwrap() };
-        tree.git(&["init", "-q", "-b", "main"]);
-        tree.write(text);
-        tree.git(&["add", "."]);
-        tree.git(&["commit", "-q", "-m", "one"]);
-        tree
+        let repo = Self { dir: tempfile::tempdir().unwrap() };
+        repo.git(&["init", "-q", "-b", "main"]);
+        repo.write(text);
+        repo.git(&["add", "."]);
+        repo.git(&["commit", "-q", "-m", "one"]);
+        repo
     }
 
     fn write(&self, text: &str) {
-        std::fs::create_dir_all(self.folder.path().join("m")).unwrap();
-        std::fs::write(self.folder.path().join("m/a.yaml"), text).unwrap();
+        std::fs::create_dir_all(self.dir.path().join("m")).unwrap();
+        std::fs::write(self.dir.path().join("m/a.yaml"), text).unwrap();
     }
 
-    fn git(&self, words: &[&str]) {
-        let done = Command::new("git")
+    fn git(&self, argv: &[&str]) {
+        let status = Command::new("git")
             .arg("-C")
-            .arg(self.folder.path())
+            .arg(self.dir.path())
             .args(["-c", "user.name=a", "-c", "user.email=a@b"])
-            .args(words)
+            .args(argv)
             .env("GIT_CONFIG_GLOBAL", "/dev/null")
             .status();
-        assert!(done.unwrap().success(), "{words:?}");
+        assert!(status.unwrap().success(), "{argv:?}");
     }
 
-    fn compare(&self, words: &[&str]) -> Result<DiffView, CliError> {
-        let path = self.folder.path().join("m").to_string_lossy().into_owned();
-        let all = ["diff", path.as_str()].into_iter().chain(words.iter().copied());
-        let args = Cli::try_parse_from(all).unwrap().args;
-        let nobody = Context { data_dir: self.folder.path().into() };
-        let mut view = crate::wait_for(compare(&args, &nobody))?;
+    fn compare(&self, argv: &[&str]) -> Result<DiffView, CliError> {
+        let path = self.dir.path().join("m").to_string_lossy().into_owned();
+        let full_argv = ["diff", path.as_str()].into_iter().chain(argv.iter().copied());
+        let args = DiffCommandLine::try_parse_from(full_argv).unwrap().args;
+        let context = CliContext { data_dir: self.dir.path().into() };
+        let mut view = crate::block_on(compare(&args, &context))?;
         // Every run uses another temporary folder, so remove its name from the output.
-        let root = format!("{}/", self.folder.path().display());
+        let root = format!("{}/", self.dir.path().display());
         for change in &mut view.changes {
-            change.at.iter_mut().for_each(|at| *at = at.replace(&root, ""));
-            change.fields.iter_mut().filter_map(|f| f.at.as_mut()).for_each(|at| *at = at.replace(&root, ""));
+            change.at.iter_mut().for_each(|location| *location = location.replace(&root, ""));
+            change
+                .fields
+                .iter_mut()
+                .filter_map(|f| f.at.as_mut())
+                .for_each(|location| *location = location.replace(&root, ""));
         }
         view.from = view.from.map(|_| "0123456789abcdef".to_owned());
         view.to = view.to.map(|_| "fedcba9876543210".to_owned());
@@ -73,41 +77,41 @@ impl Tree {
 
 #[test]
 fn a_working_tree_is_compared_with_a_commit_field_by_field() {
-    let tree = Tree::new(OLD);
-    tree.write(&new());
-    let view = tree.compare(&["--from", "main"]).unwrap();
-    expect("diff.txt", &text(&view, Detail::Concise));
-    expect("diff-verbose.txt", &text(&view, Detail::All));
-    expect("diff.md", &markdown(&view));
+    let repo = DiffTestRepo::new(OLD_MANIFESTS);
+    repo.write(&new_manifests());
+    let view = repo.compare(&["--from", "main"]).unwrap();
+    expect_golden("diff.txt", &format_text(&view, Detail::Concise));
+    expect_golden("diff-verbose.txt", &format_text(&view, Detail::All));
+    expect_golden("diff.md", &format_markdown(&view));
     let json = serde_json::to_string_pretty(&view).unwrap() + "\n";
     assert!(!json.contains("hunter") && json.contains("(hidden)"), "{json}");
-    expect("diff.json", &json);
+    expect_golden("diff.json", &json);
 }
 
 #[test]
 fn two_commits_are_compared_whatever_the_files_are_now() {
-    let tree = Tree::new(OLD);
-    tree.write(&new());
-    tree.git(&["commit", "-q", "-a", "-m", "two"]);
-    let there = tree.compare(&["--from", "HEAD~1", "--to", "HEAD"]).unwrap();
-    tree.write("not: yaml: at all");
-    assert_eq!(tree.compare(&["--from", "HEAD~1", "--to", "main"]).unwrap(), there);
-    assert_eq!(changes::summary(&there.changes), "1 added, 1 changed");
-    let same = tree.compare(&["--from", "HEAD", "--to", "main"]).unwrap();
-    assert_eq!(text(&same, Detail::Concise), "no differences between 0123456789 and fedcba9876\n");
+    let repo = DiffTestRepo::new(OLD_MANIFESTS);
+    repo.write(&new_manifests());
+    repo.git(&["commit", "-q", "-a", "-m", "two"]);
+    let two_commits = repo.compare(&["--from", "HEAD~1", "--to", "HEAD"]).unwrap();
+    repo.write("not: yaml: at all");
+    assert_eq!(repo.compare(&["--from", "HEAD~1", "--to", "main"]).unwrap(), two_commits);
+    assert_eq!(changes::format_summary(&two_commits.changes), "1 added, 1 changed");
+    let no_difference = repo.compare(&["--from", "HEAD", "--to", "main"]).unwrap();
+    assert_eq!(format_text(&no_difference, Detail::Concise), "no differences between 0123456789 and fedcba9876\n");
 }
 
 #[test]
-fn what_cannot_be_read_is_no_difference() {
-    let tree = Tree::new(OLD);
-    let why = |words: &[&str]| {
-        let error = tree.compare(words).unwrap_err();
+fn an_unreadable_side_is_an_error_not_a_difference() {
+    let repo = DiffTestRepo::new(OLD_MANIFESTS);
+    let error_message = |argv: &[&str]| {
+        let error = repo.compare(argv).unwrap_err();
         assert_eq!(error.exit(), Exit::CouldNotTell);
         error.message
     };
-    assert_eq!(why(&["--from", "nowhere"]), "`nowhere` names no commit of this repository");
-    tree.write("apiVersion: hafen/v1alpha1\nkind: Resorce\n");
-    assert_eq!(why(&["--from", "main"]), "the manifests are not valid, so there is nothing to compare");
-    let alone = tempfile::tempdir().unwrap();
-    assert!(Place::of(alone.path()).unwrap_err().to_string().ends_with("is in no git repository"));
+    assert_eq!(error_message(&["--from", "nowhere"]), "`nowhere` names no commit of this repository");
+    repo.write("apiVersion: hafen/v1alpha1\nkind: Resorce\n");
+    assert_eq!(error_message(&["--from", "main"]), "the manifests are not valid, so there is nothing to compare");
+    let outside_repo = tempfile::tempdir().unwrap();
+    assert!(RepoLocation::discover(outside_repo.path()).unwrap_err().to_string().ends_with("is in no git repository"));
 }

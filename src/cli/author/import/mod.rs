@@ -4,13 +4,13 @@
 //! what was left out. Exit codes: 0 nothing was left out that can change a plan; 1 something was, or the manifests must
 //! be corrected by hand before they can be loaded; 2 the file cannot be read.
 
-use crate::error::{CliError, Exit, Kind};
+use crate::error::{CliError, CliErrorKind, Exit};
 use crate::input::cib;
 use crate::print::term;
 use hafen_manifest::codes::Code;
 use hafen_manifest::{self as manifest, Loaded, Purpose, SourceFile};
 use hafen_model::Severity;
-use hafen_pacemaker::{Import, manifests};
+use hafen_pacemaker::{CibImport, manifests};
 use hafen_state::StateDocument;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -23,19 +23,19 @@ use std::path::{Path, PathBuf};
   hafen import pacemaker cib.xml > cluster.yaml
   hafen import pacemaker /var/lib/pacemaker/cib/cib.xml --out manifests/
   hafen import pacemaker cib.xml --out manifests/ --state state.json && hafen plan manifests/ --state state.json")]
-pub struct Args {
+pub struct ImportArgs {
     #[command(subcommand)]
-    from: From,
+    from: ImportSource,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum From {
+enum ImportSource {
     /// A Pacemaker CIB
-    Pacemaker(Pacemaker),
+    Pacemaker(PacemakerImportArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct Pacemaker {
+struct PacemakerImportArgs {
     /// The CIB, as `cibadmin --query` writes it; `-` reads standard input
     cib: PathBuf,
     /// Write the manifests as files into this folder
@@ -49,48 +49,55 @@ struct Pacemaker {
     now: Option<jiff::Timestamp>,
 }
 
-pub fn run(args: &Args) -> Result<Exit, CliError> {
-    let From::Pacemaker(args) = &args.from;
+pub fn run(args: &ImportArgs) -> Result<Exit, CliError> {
+    let ImportSource::Pacemaker(args) = &args.from;
     let import = cib::read(&args.cib, args.now)?;
-    let read = |path: &str| match args.out {
+    let read_host_file = |path: &str| match args.out {
         Some(_) => {
             std::fs::read_to_string(path).map_err(|error| format!("`{path}`: {error}; import on one of its hosts"))
         }
         None => Err("its domain becomes a file of its own, so it needs `--out`".to_owned()),
     };
-    let (files, loaded, notes) = convert(&import, &read);
-    let could_not = |path: &Path, error: std::io::Error| {
-        CliError::new(Kind::CouldNotTell, format!("failed to write `{}`: {error}", path.display()))
+    let (files, loaded, notes) = convert(&import, &read_host_file);
+    let write_error = |path: &Path, error: std::io::Error| {
+        CliError::new(CliErrorKind::CouldNotTell, format!("failed to write `{}`: {error}", path.display()))
     };
     if let Some(path) = &args.state {
-        let text = StateDocument::of(&import.lasting_state()).text();
-        std::fs::write(path, text).map_err(|error| could_not(path, error))?;
+        let text = StateDocument::from_state(&import.state_with_overrides()).to_json();
+        std::fs::write(path, text).map_err(|error| write_error(path, error))?;
     }
     match &args.out {
         None => {
             let texts: Vec<Cow<'_, str>> = files.iter().map(|file| String::from_utf8_lossy(&file.bytes)).collect();
             term::print(&texts.join("---\n"))?;
         }
-        Some(folder) => {
-            std::fs::create_dir_all(folder).map_err(|error| could_not(folder, error))?;
+        Some(dir) => {
+            std::fs::create_dir_all(dir).map_err(|error| write_error(dir, error))?;
             for file in &files {
-                let path = folder.join(&file.path);
-                std::fs::write(&path, &file.bytes).map_err(|error| could_not(&path, error))?;
+                let path = dir.join(&file.path);
+                std::fs::write(&path, &file.bytes).map_err(|error| write_error(&path, error))?;
             }
         }
     }
-    cib::tell_losses(&import);
-    notes.iter().for_each(|note| term::say(note));
+    cib::print_losses(&import);
+    notes.iter().for_each(|note| term::print_stderr(note));
     // The user must change these by hand.
-    let odd = Code::OddCharacter.to_string();
-    let to_change = loaded.diagnostics.iter().filter(|found| found.severity == Severity::Error || found.code == odd);
-    to_change.for_each(|found| term::say(&super::plan::diagnostic(found)));
+    let odd_character_code = Code::OddCharacter.to_string();
+    let needs_manual_fix = loaded
+        .diagnostics
+        .iter()
+        .filter(|diagnostic| diagnostic.severity == Severity::Error || diagnostic.code == odd_character_code);
+    needs_manual_fix.for_each(|diagnostic| term::print_stderr(&super::plan::format_diagnostic(diagnostic)));
     Ok(if !import.is_lossy() && loaded.spec.is_some() { Exit::Ok } else { Exit::No })
 }
 
 /// The files of an import, what reading them finds, and why guests stay resources. `read` returns a file of this machine.
-fn convert(import: &Import, read: &dyn Fn(&str) -> Result<String, String>) -> (Vec<SourceFile>, Loaded, Vec<String>) {
-    let (files, converted) = manifests::write_with_guests(&import.lasting_spec(), &import.sets, &read);
+fn convert(
+    import: &CibImport,
+    read_host_file: &dyn Fn(&str) -> Result<String, String>,
+) -> (Vec<SourceFile>, Loaded, Vec<String>) {
+    let (files, converted) =
+        manifests::to_manifests_with_guests(&import.permanent_spec(), &import.sets, &read_host_file);
     let files = files.into_iter().map(|(path, text)| (path.to_owned(), text)).chain(converted.templates);
     let files: Vec<_> = files.map(|(path, text)| SourceFile { path, bytes: text.into_bytes() }).collect();
     let loaded = manifest::load_for(Purpose::Plan, &files, &Default::default());

@@ -1,7 +1,7 @@
 //! Tests that an import, written as manifests and loaded again, is the same cluster.
 
 use hafen_model::Spec;
-use hafen_pacemaker::{Import, import, manifests};
+use hafen_pacemaker::{CibImport, import, manifests};
 use hafen_plan::transition;
 use hafen_state::StateDocument;
 use std::collections::BTreeMap;
@@ -9,94 +9,98 @@ use std::collections::BTreeMap;
 /// A CIB that uses every feature that the import supports.
 const CIB: &str = include_str!("tests.xml");
 
-fn imported(text: &str) -> Import {
+fn import_cib(text: &str) -> CibImport {
     import(text, Some(1_700_000_000)).unwrap()
 }
 
 /// The spec of an import, after it was written as manifests and loaded again.
-fn loaded(import: &Import) -> Spec {
+fn round_trip_spec(import: &CibImport) -> Spec {
     let (_, loaded, _) = super::convert(import, &|_| Err(String::new()));
     let spec = loaded.spec.unwrap_or_else(|| panic!("{:#?}", loaded.diagnostics));
     Spec { origins: BTreeMap::new(), ..spec }
 }
 
 #[test]
-fn what_is_written_can_be_read_whatever_names_and_values_there_are() {
+fn odd_names_and_values_survive_a_round_trip() {
     let text = r#"<cib><configuration><crm_config/><nodes><node id="1" uname="a"/></nodes><resources>
         <primitive id="bür:o" class="ocf" provider="pacemaker" type="Dummy"><instance_attributes id="i">
         <nvpair id="i1" name="fake" value="&#x7f;&#x85;&#xfeff;é"/></instance_attributes></primitive></resources>
         <constraints/></configuration></cib>"#;
-    let spec = loaded(&imported(text));
+    let spec = round_trip_spec(&import_cib(text));
     assert_eq!(spec.resources["b_r_o"].params["fake"], "\u{7F}\u{85}\u{FEFF}é");
 }
 
 #[test]
-fn a_compressed_cib_is_read_or_said_how_to_unpack() {
+fn gzip_is_read_and_bzip2_gets_an_unpack_hint() {
     use std::io::Write;
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let read = |name: &str, bytes: &[u8]| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         super::cib::read(&path, Some(jiff::Timestamp::from_second(1_700_000_000).unwrap()))
     };
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(CIB.as_bytes()).unwrap();
-    assert_eq!(read("cib.xml.gz", &gzip.finish().unwrap()).unwrap().spec, imported(CIB).spec);
+    assert_eq!(read("cib.xml.gz", &gzip.finish().unwrap()).unwrap().spec, import_cib(CIB).spec);
     let error = read("pe-input-4.bz2", b"BZh91AY&SY").unwrap_err();
     assert!(error.hints[0].starts_with("`bunzip2 -c ") && error.hints[0].contains("pe-input-4.bz2"), "{error:?}");
 }
 
 #[test]
-fn what_is_no_cib_is_said_with_the_command_that_writes_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("cluster.crm");
+fn input_that_is_no_cib_hints_at_cibadmin() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("cluster.crm");
     std::fs::write(&path, "primitive vip IPaddr2 params ip=192.0.2.10").unwrap();
     let error = super::cib::read(&path, None).unwrap_err();
     assert!(error.message.ends_with("this is the text of crmsh, not a CIB"), "{error:?}");
     assert!(error.hints[0].contains("`cibadmin --query > cib.xml`"), "{error:?}");
-    let error = super::cib::read(folder.path(), None).unwrap_err();
+    let error = super::cib::read(dir.path(), None).unwrap_err();
     assert!(error.message.ends_with("this is a folder, not a CIB"), "{error:?}");
 }
 
 #[test]
-fn what_is_written_loads_as_what_was_imported() {
-    let import = imported(CIB);
-    let spec = loaded(&import);
+fn written_manifests_load_as_the_imported_spec() {
+    let import = import_cib(CIB);
+    let spec = round_trip_spec(&import);
     assert_eq!(format!("{spec:#?}"), format!("{:#?}", import.spec));
     assert_eq!(spec, import.spec);
 }
 
 #[test]
 fn line_numbers_are_those_of_the_written_manifests() {
-    let import = imported(CIB);
+    let import = import_cib(CIB);
     let (_, loaded, _) = super::convert(&import, &|_| Err(String::new()));
-    assert_eq!(super::cib::written(&import), loaded.spec.unwrap());
+    assert_eq!(super::cib::spec_with_origins(&import), loaded.spec.unwrap());
 }
 
 #[test]
 fn moves_by_hand_are_in_the_state_and_not_in_the_manifests() {
-    let by_hand = r##"<rsc_location id="cli-prefer-net" rsc="net" role="Started" node="bravo" score="INFINITY"/>
+    let manual_constraints = r##"<rsc_location id="cli-prefer-net" rsc="net" role="Started" node="bravo" score="INFINITY"/>
         <rsc_location id="cli-ban-disk-on-charlie" rsc="disk"><rule id="cli-ban-rule" score="-INFINITY">
         <expression id="cli-ban-expr" attribute="#uname" operation="eq" value="charlie"/>
         <date_expression id="cli-ban-end" operation="lt" end="2030-01-01 00:00:00Z"/></rule></rsc_location>
         <rsc_location id="drbd-fence-by-handler-r0" rsc="store"><rule id="drbd-rule" role="Promoted" score="-INFINITY">
         <expression id="drbd-expr" attribute="#uname" operation="ne" value="alfa"/></rule></rsc_location>"##;
-    let import = imported(&CIB.replace("</constraints>", &format!("{by_hand}</constraints>")));
-    assert_eq!(loaded(&import).locations, imported(CIB).spec.locations);
-    assert_eq!(super::cib::written(&import).locations, import.spec.locations);
-    let (before, after) = (import.state.overrides.len(), import.lasting_state().overrides);
-    let ends: Vec<Option<u64>> = after.values().skip(before).map(|set| set.expires_ms).collect();
-    assert_eq!(ends, [None, Some(1_893_456_000_000)]);
-    let told = |what: &str| import.losses.iter().any(|loss| loss.what.contains(what));
-    assert!(told("`hafen move net --to bravo`") && told("`hafen move disk --away-from charlie`") && told("DRBD"));
+    let import = import_cib(&CIB.replace("</constraints>", &format!("{manual_constraints}</constraints>")));
+    assert_eq!(round_trip_spec(&import).locations, import_cib(CIB).spec.locations);
+    assert_eq!(super::cib::spec_with_origins(&import).locations, import.spec.locations);
+    let (before, after) = (import.state.overrides.len(), import.state_with_overrides().overrides);
+    let expiry_times: Vec<Option<u64>> = after.values().skip(before).map(|override_| override_.expires_ms).collect();
+    assert_eq!(expiry_times, [None, Some(1_893_456_000_000)]);
+    let reports_loss = |fragment: &str| import.losses.iter().any(|loss| loss.message.contains(fragment));
+    assert!(
+        reports_loss("`hafen move net --to bravo`")
+            && reports_loss("`hafen move disk --away-from charlie`")
+            && reports_loss("DRBD")
+    );
 }
 
 #[test]
 fn a_state_document_beside_the_manifests_gives_the_same_plan() {
-    let import = imported(CIB);
-    let spec = loaded(&import);
-    let text = StateDocument::of(&import.state).text();
-    let state = StateDocument::parse(&text).unwrap().state(&spec);
+    let import = import_cib(CIB);
+    let spec = round_trip_spec(&import);
+    let text = StateDocument::from_state(&import.state).to_json();
+    let state = StateDocument::parse(&text).unwrap().to_state(&spec);
     assert_eq!(state, import.state);
     assert!(!state.claims.is_empty() && state.nodes.len() == 3);
     assert_eq!(transition(&spec, &state), transition(&import.spec, &import.state));
@@ -104,16 +108,16 @@ fn a_state_document_beside_the_manifests_gives_the_same_plan() {
 
 #[test]
 fn sets_are_written_as_one_document_and_defaults_are_left_out() {
-    let import = imported(CIB);
-    let files = manifests::write(&import.spec, &import.sets);
-    let of = |name: &str| files.iter().find(|(file, _)| *file == name).map(|(_, text)| text.as_str()).unwrap();
-    let boot = of("constraints.yaml").split("---\n").find(|text| text.contains("name: boot\n")).unwrap();
+    let import = import_cib(CIB);
+    let files = manifests::to_manifests(&import.spec, &import.sets);
+    let file_text = |name: &str| files.iter().find(|(file, _)| *file == name).map(|(_, text)| text.as_str()).unwrap();
+    let boot = file_text("constraints.yaml").split("---\n").find(|text| text.contains("name: boot\n")).unwrap();
     assert_eq!(
         boot,
         "apiVersion: hafen/v1alpha1\nkind: Order\nmetadata:\n  name: boot\nspec:\n  sets:\n    - members: [disk, net]\n    - members: [web, mail]\n      sequential: false\n"
     );
-    assert!(!of("constraints.yaml").contains("boot.2"));
-    assert!(!of("resources.yaml").contains("stickiness: 0"));
+    assert!(!file_text("constraints.yaml").contains("boot.2"));
+    assert!(!file_text("resources.yaml").contains("stickiness: 0"));
 }
 
 #[test]

@@ -5,16 +5,16 @@
 //! `--fail-on` matched; 2 there is no plan; 113 a resource would have no node. For the running cluster also 107, if a
 //! push would be refused.
 
-use crate::Context;
-use crate::error::{CliError, Exit, Kind};
-use crate::input::offline::{self, Elsewhere, Lines};
+use crate::CliContext;
+use crate::error::{CliError, CliErrorKind, Exit};
+use crate::input::offline::{self, LineNumbers, OfflineArgs};
 use crate::print::changes::Detail;
 use crate::print::term;
 use hafen_api::types::{CheckRequest, CheckView, FailOn, FileText, PlanView};
 use hafen_model::{Diagnostic, Severity};
 use std::path::{Path, PathBuf};
 
-pub use picture::{markdown, text};
+pub use picture::{format_markdown, format_text};
 
 mod picture;
 mod remote;
@@ -32,12 +32,12 @@ mod remote;
   hafen plan --remote origin
   hafen plan --cib /var/lib/pacemaker/cib/cib.xml
   hafen plan manifests/ --state state.json -o transition")]
-pub struct Args {
+pub struct PlanArgs {
     /// A folder of manifests, or one file
     #[arg(default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
-    elsewhere: Elsewhere,
+    elsewhere: OfflineArgs,
     /// Ask the cluster behind this git remote for the plan of the current commit; for machines that reach it only with
     /// git. Nothing is changed there
     #[arg(long, value_name = "REMOTE", conflicts_with_all = ["path", "cib", "state", "now"])]
@@ -69,57 +69,59 @@ enum PlanFormat {
     Transition,
 }
 
-impl Args {
+impl PlanArgs {
     fn detail(&self) -> Detail {
         if self.verbose { Detail::All } else { Detail::Concise }
     }
 }
 
-pub async fn run(args: &Args, context: &Context) -> Result<Exit, CliError> {
-    let lines = if args.output == PlanFormat::Transition { Lines::Untold } else { Lines::Told };
-    if let Some(other) = args.elsewhere.read_all(&args.path, lines)? {
+pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let line_numbers = if args.output == PlanFormat::Transition { LineNumbers::Skipped } else { LineNumbers::Needed };
+    if let Some(cluster) = args.elsewhere.read_with_diff(&args.path, line_numbers)? {
         // The process ends next, and freeing a large state takes a twentieth of its time.
-        let other = std::mem::ManuallyDrop::new(other);
+        let cluster = std::mem::ManuallyDrop::new(cluster);
         return match args.output {
-            PlanFormat::Transition => offline::transition(&other.spec, &other.state),
-            PlanFormat::Text | PlanFormat::Json | PlanFormat::Md => alone(args, &offline::plan(&other)),
+            PlanFormat::Transition => offline::print_transition(&cluster.spec, &cluster.state),
+            PlanFormat::Text | PlanFormat::Json | PlanFormat::Md => {
+                finish_offline_plan(args, &offline::plan_offline(&cluster))
+            }
         };
     }
     if args.output == PlanFormat::Transition {
         return Err(CliError::usage("`-o transition` needs `--cib` or `--state`"));
     }
     let check: CheckView = match &args.remote {
-        Some(remote) => remote::ask(Path::new("."), remote)?,
-        None => context.client()?.post("/v1/plan", &CheckRequest { files: read(&args.path)? }).await?,
+        Some(remote) => remote::request_plan(Path::new("."), remote)?,
+        None => context.client()?.post("/v1/plan", &CheckRequest { files: read_manifests(&args.path)? }).await?,
     };
-    for found in &check.diagnostics {
-        term::say(&diagnostic(found));
+    for diagnostic in &check.diagnostics {
+        term::print_stderr(&format_diagnostic(diagnostic));
     }
     let Some(plan) = &check.plan else {
         if args.output == PlanFormat::Json {
             term::print_json(&check)?;
         }
-        return Err(CliError::new(Kind::CouldNotTell, "the manifests are not valid, so there is no plan")
+        return Err(CliError::new(CliErrorKind::CouldNotTell, "the manifests are not valid, so there is no plan")
             .hint("`hafen explain CODE` says more about a finding"));
     };
-    write(args, plan)?;
-    verdict(&check, plan, &args.fail_on)
+    write_plan(args, plan)?;
+    exit_for_check(&check, plan, &args.fail_on)
 }
 
 /// Prints a plan that was made without a daemon, and returns its exit code.
-fn alone(args: &Args, plan: &PlanView) -> Result<Exit, CliError> {
-    write(args, plan)?;
-    outcome(plan, &args.fail_on)
+fn finish_offline_plan(args: &PlanArgs, plan: &PlanView) -> Result<Exit, CliError> {
+    write_plan(args, plan)?;
+    exit_for_plan(plan, &args.fail_on)
 }
 
 /// Writes the plan in the chosen format, to stdout or to the file of `--out`.
-fn write(args: &Args, plan: &PlanView) -> Result<(), CliError> {
+fn write_plan(args: &PlanArgs, plan: &PlanView) -> Result<(), CliError> {
     let document = match args.output {
-        PlanFormat::Text | PlanFormat::Transition => text(plan, args.detail()),
-        PlanFormat::Md => markdown(plan),
+        PlanFormat::Text | PlanFormat::Transition => format_text(plan, args.detail()),
+        PlanFormat::Md => format_markdown(plan),
         PlanFormat::Json => {
-            let text =
-                serde_json::to_string_pretty(plan).map_err(|error| CliError::new(Kind::Bug, error.to_string()))?;
+            let text = serde_json::to_string_pretty(plan)
+                .map_err(|error| CliError::new(CliErrorKind::Bug, error.to_string()))?;
             // Removing styles would remove this character too.
             text.replace('\u{7F}', "\\u007f") + "\n"
         }
@@ -128,7 +130,7 @@ fn write(args: &Args, plan: &PlanView) -> Result<(), CliError> {
         None => term::print(&document),
         Some(file) => {
             std::fs::write(file, anstream::adapter::strip_str(&document).to_string()).map_err(|error| {
-                CliError::new(Kind::CouldNotTell, format!("failed to write `{}`: {error}", file.display()))
+                CliError::new(CliErrorKind::CouldNotTell, format!("failed to write `{}`: {error}", file.display()))
             })?;
             match &plan.id {
                 Some(id) => term::print(&format!("{id}\n")),
@@ -138,47 +140,50 @@ fn write(args: &Args, plan: &PlanView) -> Result<(), CliError> {
     }
 }
 
-fn verdict(check: &CheckView, plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
+fn exit_for_check(check: &CheckView, plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
     if let Some(refusal) = &check.refusal {
-        return Err(CliError::new(Kind::Unsafe, format!("a push of this would be refused: {refusal}")));
+        return Err(CliError::new(CliErrorKind::Unsafe, format!("a push of this would be refused: {refusal}")));
     }
-    outcome(plan, fail_on)
+    exit_for_plan(plan, fail_on)
 }
 
 /// The exit code for a plan, whoever made it.
-fn outcome(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
+fn exit_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
     if let Some(danger) = plan.dangers.first() {
-        return Err(CliError::new(Kind::Unsafe, format!("this is unsafe: {danger}")));
+        return Err(CliError::new(CliErrorKind::Unsafe, format!("this is unsafe: {danger}")));
     }
     if let Some(unplaced) = plan.unplaced.first() {
-        return Err(CliError::new(Kind::NotPlaced, unplaced.words()));
+        return Err(CliError::new(CliErrorKind::NotPlaced, unplaced.words()));
     }
-    Ok(if fail_on.iter().any(|what| plan.does(*what)) { Exit::No } else { Exit::Ok })
+    Ok(if fail_on.iter().any(|condition| plan.does(*condition)) { Exit::No } else { Exit::Ok })
 }
 
 /// Reads the manifests below a path, the same files as `hafen validate`.
-fn read(path: &Path) -> Result<Vec<FileText>, CliError> {
-    let files = crate::input::files::read_from_here(path)
-        .map_err(|error| CliError::new(Kind::CouldNotTell, error.to_string()))?;
-    let text = |file: hafen_manifest::SourceFile| match file.text() {
+fn read_manifests(path: &Path) -> Result<Vec<FileText>, CliError> {
+    let files = crate::input::files::read_relative_to_cwd(path)
+        .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
+    let to_file_text = |file: hafen_manifest::SourceFile| match file.text() {
         Some(text) => Ok(FileText { path: file.path, text }),
-        None => Err(CliError::new(Kind::CouldNotTell, format!("`{}` is no text", file.path))
+        None => Err(CliError::new(CliErrorKind::CouldNotTell, format!("`{}` is no text", file.path))
             .hint(format!("`hafen validate {}` shows where", path.display()))),
     };
-    files.into_iter().map(text).collect()
+    files.into_iter().map(to_file_text).collect()
 }
 
 /// Formats a finding about the manifests of a plan.
-pub fn diagnostic(found: &Diagnostic) -> String {
-    let word = match found.severity {
-        Severity::Error => term::bad("error"),
-        Severity::Warning => term::warn("warning"),
-        Severity::Note => term::busy("note"),
+pub fn format_diagnostic(diagnostic: &Diagnostic) -> String {
+    let severity = match diagnostic.severity {
+        Severity::Error => term::style_error("error"),
+        Severity::Warning => term::style_warning("warning"),
+        Severity::Note => term::style_progress("note"),
     };
-    let help = found.help.as_ref().map(|help| format!("\n  help: {help}")).unwrap_or_default();
-    let place =
-        if found.line == 0 { found.file.clone() } else { format!("{}:{}:{}", found.file, found.line, found.column) };
-    format!("{word}[{}]: {}\n  at {place}{help}", found.code, found.message)
+    let help = diagnostic.help.as_ref().map(|help| format!("\n  help: {help}")).unwrap_or_default();
+    let location = if diagnostic.line == 0 {
+        diagnostic.file.clone()
+    } else {
+        format!("{}:{}:{}", diagnostic.file, diagnostic.line, diagnostic.column)
+    };
+    format!("{severity}[{}]: {}\n  at {location}{help}", diagnostic.code, diagnostic.message)
 }
 
 #[cfg(test)]

@@ -5,90 +5,101 @@
 //! it. So the first push only deletes that ref, which never exists: a server that does not answer as a cluster gets no
 //! commit.
 
-use crate::error::{CliError, Kind};
+use crate::error::{CliError, CliErrorKind};
 use crate::print::term;
 use hafen_api::types::CheckView;
-use hafen_source::receive::{PLAN_ANSWER, PLAN_READY, PLAN_REF};
+use hafen_source::receive::{PLAN_ANSWER_PREFIX, PLAN_READY, PLAN_REF};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// What a refusal by a release without this command contains.
-const OLDER: &str = "only the branch `main` is accepted";
+const OLD_RELEASE_REFUSAL: &str = "only the branch `main` is accepted";
 
 /// Asks a remote of the git repository in this folder.
-pub fn ask(folder: &Path, remote: &str) -> Result<CheckView, CliError> {
-    let greeting = push(folder, remote, &format!(":{PLAN_REF}"))?;
-    if greeting.answer() != Some(PLAN_READY) {
-        return Err(greeting.no_cluster(remote));
+pub fn request_plan(dir: &Path, remote: &str) -> Result<CheckView, CliError> {
+    let handshake = git_push(dir, remote, &format!(":{PLAN_REF}"))?;
+    if handshake.cluster_answer() != Some(PLAN_READY) {
+        return Err(handshake.handshake_error(remote));
     }
-    if has_changes(folder) {
-        term::say(&format!("{}: changes that are not committed are not in this plan", term::warn("warning")));
+    if has_uncommitted_changes(dir) {
+        term::print_stderr(&format!(
+            "{}: changes that are not committed are not in this plan",
+            term::style_warning("warning")
+        ));
     }
-    let told = push(folder, remote, &format!("HEAD:{PLAN_REF}"))?;
-    let Some(answer) = told.answer() else {
-        return Err(CliError::new(Kind::CouldNotTell, format!("`{remote}` made no plan: {}", told.words())));
+    let push_output = git_push(dir, remote, &format!("HEAD:{PLAN_REF}"))?;
+    let Some(answer) = push_output.cluster_answer() else {
+        return Err(CliError::new(
+            CliErrorKind::CouldNotTell,
+            format!("`{remote}` made no plan: {}", push_output.error_message()),
+        ));
     };
     serde_json::from_str(answer).map_err(|error| {
-        CliError::new(Kind::CouldNotTell, format!("the plan of `{remote}` cannot be read: {error}"))
+        CliError::new(CliErrorKind::CouldNotTell, format!("the plan of `{remote}` cannot be read: {error}"))
             .hint(format!("is it of another version than {}? Use the same here", env!("CARGO_PKG_VERSION")))
     })
 }
 
 /// What git printed about a push.
-struct Told {
+struct GitPushOutput {
     accepted: bool,
-    text: String,
+    stderr: String,
 }
 
-impl Told {
+impl GitPushOutput {
     /// The line in which a cluster answers.
-    fn answer(&self) -> Option<&str> {
-        self.remote_lines().find_map(|line| line.strip_prefix(PLAN_ANSWER))
+    fn cluster_answer(&self) -> Option<&str> {
+        self.remote_lines().find_map(|line| line.strip_prefix(PLAN_ANSWER_PREFIX))
     }
 
     /// The lines that the other side wrote. git puts spaces after them.
     fn remote_lines(&self) -> impl Iterator<Item = &str> {
-        self.text.lines().filter_map(|line| line.strip_prefix("remote: ")).map(str::trim_end)
+        self.stderr.lines().filter_map(|line| line.strip_prefix("remote: ")).map(str::trim_end)
     }
 
     /// The message of the other side, or of git if there is none.
-    fn words(&self) -> String {
-        let remote: Vec<&str> = self.remote_lines().filter(|line| !line.is_empty()).collect();
-        let all = || self.text.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>();
-        let lines = if remote.is_empty() { all() } else { remote };
+    fn error_message(&self) -> String {
+        let remote_messages: Vec<&str> = self.remote_lines().filter(|line| !line.is_empty()).collect();
+        let all_lines = || self.stderr.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>();
+        let lines = if remote_messages.is_empty() { all_lines() } else { remote_messages };
         lines.join("; ")
     }
 
-    fn no_cluster(&self, remote: &str) -> CliError {
-        if self.text.contains(OLDER) {
+    fn handshake_error(&self, remote: &str) -> CliError {
+        if self.stderr.contains(OLD_RELEASE_REFUSAL) {
             let message = format!("the cluster behind `{remote}` is of an older release, which has no answer to this");
-            return CliError::new(Kind::CouldNotTell, message)
+            return CliError::new(CliErrorKind::CouldNotTell, message)
                 .hint(format!("`git push -o dry-run {remote} HEAD:main` shows its plan and changes nothing"));
         }
         // The server decided about the ref itself, so it was reached.
-        if self.accepted || self.text.contains("[remote rejected]") || self.text.contains("the receiving end") {
-            return CliError::new(Kind::CouldNotTell, format!("`{remote}` is no hafen cluster; nothing was pushed"))
-                .hint("`git remote -v` lists the remotes; a cluster is NODE:/var/lib/hafen/repo.git");
+        if self.accepted || self.stderr.contains("[remote rejected]") || self.stderr.contains("the receiving end") {
+            return CliError::new(
+                CliErrorKind::CouldNotTell,
+                format!("`{remote}` is no hafen cluster; nothing was pushed"),
+            )
+            .hint("`git remote -v` lists the remotes; a cluster is NODE:/var/lib/hafen/repo.git");
         }
-        CliError::new(Kind::CouldNotTell, format!("`{remote}` cannot be asked: {}", self.words()))
+        CliError::new(CliErrorKind::CouldNotTell, format!("`{remote}` cannot be asked: {}", self.error_message()))
     }
 }
 
-fn push(folder: &Path, remote: &str, refspec: &str) -> Result<Told, CliError> {
+fn git_push(dir: &Path, remote: &str, refspec: &str) -> Result<GitPushOutput, CliError> {
     let output = Command::new("git")
         .args(["push", "--no-follow-tags", "--recurse-submodules=no", "--", remote, refspec])
-        .current_dir(folder)
+        .current_dir(dir)
         // The texts of git are compared.
         .env("LC_ALL", "C")
         .stdin(Stdio::inherit())
         .output()
-        .map_err(|error| CliError::new(Kind::CouldNotTell, format!("git cannot be run: {error}")))?;
-    Ok(Told { accepted: output.status.success(), text: String::from_utf8_lossy(&output.stderr).into_owned() })
+        .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, format!("git cannot be run: {error}")))?;
+    Ok(GitPushOutput {
+        accepted: output.status.success(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+    })
 }
 
-fn has_changes(folder: &Path) -> bool {
-    let status =
-        Command::new("git").args(["status", "--porcelain", "--untracked-files=no"]).current_dir(folder).output();
+fn has_uncommitted_changes(dir: &Path) -> bool {
+    let status = Command::new("git").args(["status", "--porcelain", "--untracked-files=no"]).current_dir(dir).output();
     status.is_ok_and(|output| !output.stdout.is_empty())
 }
 
@@ -97,17 +108,18 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn git(folder: &Path, words: &str) -> String {
-        let me = ["-c", "user.name=anna", "-c", "user.email=anna@example.org"];
-        let output = Command::new("git").args(me).args(words.split(' ')).current_dir(folder).output().unwrap();
-        assert!(output.status.success(), "{words}: {output:?}");
+    fn git(dir: &Path, command_line: &str) -> String {
+        let identity_args = ["-c", "user.name=anna", "-c", "user.email=anna@example.org"];
+        let output =
+            Command::new("git").args(identity_args).args(command_line.split(' ')).current_dir(dir).output().unwrap();
+        assert!(output.status.success(), "{command_line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
     /// A repository with one commit, and the remote `origin` with this hook.
-    fn stage(hook: Option<&str>) -> tempfile::TempDir {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path();
+    fn repo_with_remote(hook: Option<&str>) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
         git(root, "init -q --bare there");
         git(root, "init -q here");
         git(&root.join("here"), "commit -q --allow-empty -m first");
@@ -118,12 +130,12 @@ mod tests {
             std::fs::write(&path, format!("#!/bin/sh\nread old new ref\n{hook}\nexit 1\n")).unwrap();
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
         }
-        folder
+        dir
     }
 
-    fn asked(folder: &tempfile::TempDir) -> Result<CheckView, CliError> {
-        let answer = ask(&folder.path().join("here"), "origin");
-        assert_eq!(git(&folder.path().join("there"), "for-each-ref"), "", "nothing may change there");
+    fn request_from_origin(dir: &tempfile::TempDir) -> Result<CheckView, CliError> {
+        let answer = request_plan(&dir.path().join("here"), "origin");
+        assert_eq!(git(&dir.path().join("there"), "for-each-ref"), "", "nothing may change there");
         answer
     }
 
@@ -132,30 +144,33 @@ mod tests {
         let view = CheckView { refusal: Some("it stops 7 resources: ä\u{7f}".into()), ..CheckView::default() };
         let json = serde_json::to_string(&view).unwrap();
         let hook = format!(
-            "case $new in 0000*) echo '{PLAN_ANSWER}{PLAN_READY}' ;; *) cat <<'END'\n{PLAN_ANSWER}{json}\nEND\n;; esac"
+            "case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{PLAN_READY}' ;; *) cat <<'END'\n{PLAN_ANSWER_PREFIX}{json}\nEND\n;; esac"
         );
-        assert_eq!(asked(&stage(Some(&hook))).unwrap(), view);
+        assert_eq!(request_from_origin(&repo_with_remote(Some(&hook))).unwrap(), view);
     }
 
     #[test]
     fn another_server_gets_no_commit() {
-        let folder = stage(None);
-        let error = asked(&folder).unwrap_err();
+        let dir = repo_with_remote(None);
+        let error = request_from_origin(&dir).unwrap_err();
         assert!(error.message.contains("is no hafen cluster; nothing was pushed"), "{error:?}");
-        assert_eq!(git(&folder.path().join("there"), "count-objects"), "0 objects, 0 kilobytes\n");
-        let error = asked(&stage(Some("echo not today"))).unwrap_err();
+        assert_eq!(git(&dir.path().join("there"), "count-objects"), "0 objects, 0 kilobytes\n");
+        let error = request_from_origin(&repo_with_remote(Some("echo not today"))).unwrap_err();
         assert!(error.message.contains("is no hafen cluster"), "{error:?}");
     }
 
     #[test]
     fn an_older_cluster_and_a_broken_one_are_told_apart() {
-        let older = asked(&stage(Some("echo 'error: push refused: only the branch `main` is accepted, not `x`'")));
-        assert!(older.unwrap_err().hints[0].contains("git push -o dry-run origin HEAD:main"));
-        let broken = format!("case $new in 0000*) echo '{PLAN_ANSWER}{PLAN_READY}' ;; *) echo no daemon ;; esac");
-        let error = asked(&stage(Some(&broken))).unwrap_err();
+        let old_release_result = request_from_origin(&repo_with_remote(Some(
+            "echo 'error: push refused: only the branch `main` is accepted, not `x`'",
+        )));
+        assert!(old_release_result.unwrap_err().hints[0].contains("git push -o dry-run origin HEAD:main"));
+        let broken_hook =
+            format!("case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{PLAN_READY}' ;; *) echo no daemon ;; esac");
+        let error = request_from_origin(&repo_with_remote(Some(&broken_hook))).unwrap_err();
         assert_eq!(error.message, "`origin` made no plan: no daemon");
-        let folder = stage(None);
-        let error = ask(&folder.path().join("here"), "nowhere").unwrap_err();
+        let dir = repo_with_remote(None);
+        let error = request_plan(&dir.path().join("here"), "nowhere").unwrap_err();
         assert!(error.message.contains("`nowhere` cannot be asked: fatal: 'nowhere' does not appear"), "{error:?}");
     }
 }

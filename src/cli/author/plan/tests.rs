@@ -1,7 +1,7 @@
 //! Tests the text of a plan, and the exit code of `hafen plan`.
 
 use super::*;
-use crate::inspect::status::tests::expect;
+use crate::inspect::status::tests::expect_golden;
 use hafen_api::types::{
     Change, ChangeKind, EstimateBasis, EstimateView, FieldChange, Impact, OutageView, PlannedAction, Unplaced,
     Untouched,
@@ -22,12 +22,19 @@ fn action(impact: Impact, object: &str, from: Option<&str>, node: Option<&str>, 
     }
 }
 
-fn outage(object: &str, role: Option<Role>, lasts: Option<(u64, EstimateBasis)>, returns: bool) -> OutageView {
-    let lasts = lasts.map(|(ms, basis)| EstimateView { ms, basis });
-    OutageView { object: object.into(), node: Some("n1".into()), role, lasts, returns, at: Some("db.yaml:3:9".into()) }
+fn outage(object: &str, role: Option<Role>, estimate: Option<(u64, EstimateBasis)>, returns: bool) -> OutageView {
+    let estimate = estimate.map(|(ms, basis)| EstimateView { ms, basis });
+    OutageView {
+        object: object.into(),
+        node: Some("n1".into()),
+        role,
+        lasts: estimate,
+        returns,
+        at: Some("db.yaml:3:9".into()),
+    }
 }
 
-fn example() -> PlanView {
+fn example_plan() -> PlanView {
     let change = |change, object: &str, fields: Vec<FieldChange>| Change {
         change,
         object: object.into(),
@@ -76,64 +83,64 @@ fn example() -> PlanView {
 
 #[test]
 fn a_plan_shows_changes_actions_and_what_they_cost() {
-    expect("plan.txt", &text(&example(), Detail::Concise));
-    expect("plan.md", &markdown(&example()));
+    expect_golden("plan.txt", &format_text(&example_plan(), Detail::Concise));
+    expect_golden("plan.md", &format_markdown(&example_plan()));
 }
 
 #[test]
-fn a_comment_holds_the_worst_of_a_large_plan_and_says_what_it_left_out() {
-    let mut plan = example();
+fn a_large_plan_is_truncated_to_fit_a_comment() {
+    let mut plan = example_plan();
     let row = plan.actions[0].clone();
     plan.actions.extend(std::iter::repeat_n(row, 500));
-    let text = markdown(&plan);
+    let text = format_markdown(&plan);
     assert!(text.len() < 65_536, "forges take no longer comments: {}", text.len());
     assert!(text.contains("and 403 more"), "{text}");
 }
 
 #[test]
 fn no_difference_is_one_line() {
-    assert_eq!(text(&PlanView::default(), Detail::Concise), "nothing to do: the same as nothing\n");
+    assert_eq!(format_text(&PlanView::default(), Detail::Concise), "nothing to do: the same as nothing\n");
 }
 
 #[test]
 fn unsafe_and_unplaceable_come_before_fail_on() {
-    let exit = |change: &dyn Fn(&mut CheckView, &mut PlanView), fail_on: &[FailOn]| {
-        let (mut check, mut plan) = (CheckView::default(), example());
-        change(&mut check, &mut plan);
-        match verdict(&check, &plan, fail_on) {
+    let exit_code_with = |modify: &dyn Fn(&mut CheckView, &mut PlanView), fail_on: &[FailOn]| {
+        let (mut check, mut plan) = (CheckView::default(), example_plan());
+        modify(&mut check, &mut plan);
+        match exit_for_check(&check, &plan, fail_on) {
             Ok(exit) => exit as u8,
             Err(error) => error.exit() as u8,
         }
     };
-    assert_eq!(exit(&|_, _| (), &[]), 0);
-    assert_eq!(exit(&|_, _| (), &[FailOn::Fence, FailOn::Outage]), 1);
+    assert_eq!(exit_code_with(&|_, _| (), &[]), 0);
+    assert_eq!(exit_code_with(&|_, _| (), &[FailOn::Fence, FailOn::Outage]), 1);
     let unplaced = Unplaced { instance: "db".into(), reason: "no node".into(), at: None, role: None };
-    assert_eq!(exit(&|_, plan| plan.unplaced.push(unplaced.clone()), &[FailOn::Any]), 113);
-    assert_eq!(exit(&|_, plan| plan.dangers.push("no quorum left".into()), &[FailOn::Any]), 107);
-    assert_eq!(exit(&|check, _| check.refusal = Some("8 removals".into()), &[]), 107);
+    assert_eq!(exit_code_with(&|_, plan| plan.unplaced.push(unplaced.clone()), &[FailOn::Any]), 113);
+    assert_eq!(exit_code_with(&|_, plan| plan.dangers.push("no quorum left".into()), &[FailOn::Any]), 107);
+    assert_eq!(exit_code_with(&|check, _| check.refusal = Some("8 removals".into()), &[]), 107);
 }
 
 #[test]
-fn what_has_no_node_is_told_although_nothing_else_happens() {
+fn an_unplaced_resource_is_shown_in_an_otherwise_empty_plan() {
     let unplaced = Unplaced { instance: "db".into(), reason: "no node".into(), at: None, role: None };
     let plan = PlanView { unplaced: vec![unplaced], ..PlanView::default() };
-    for text in [text(&plan, Detail::Concise), markdown(&plan)] {
+    for text in [format_text(&plan, Detail::Concise), format_markdown(&plan)] {
         assert!(text.contains("cannot be placed") && !text.contains("nothing to do"), "{text}");
     }
-    assert_eq!(outcome(&plan, &[]).unwrap_err().exit() as u8, 113, "also without a daemon");
+    assert_eq!(exit_for_plan(&plan, &[]).unwrap_err().exit() as u8, 113, "also without a daemon");
 }
 
 #[test]
 fn manifests_are_read_in_order_without_hidden_ones() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (name, text) in [("b.yaml", "b"), ("a/c.yml", "c"), (".git/d.yaml", "d"), ("README.md", "e")] {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, text).unwrap();
     }
-    let paths: Vec<String> = read(folder.path()).unwrap().into_iter().map(|file| file.path).collect();
-    let here = |name: &str| format!("{}/{name}", folder.path().display());
-    assert_eq!(paths, [here("a/c.yml"), here("b.yaml")], "as they are called where the command runs");
-    std::fs::write(folder.path().join("x.yaml"), [0xff]).unwrap();
-    assert!(read(folder.path()).unwrap_err().message.contains("no text"));
+    let paths: Vec<String> = read_manifests(dir.path()).unwrap().into_iter().map(|file| file.path).collect();
+    let full_path = |name: &str| format!("{}/{name}", dir.path().display());
+    assert_eq!(paths, [full_path("a/c.yml"), full_path("b.yaml")], "as they are called where the command runs");
+    std::fs::write(dir.path().join("x.yaml"), [0xff]).unwrap();
+    assert!(read_manifests(dir.path()).unwrap_err().message.contains("no text"));
 }

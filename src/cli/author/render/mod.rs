@@ -5,10 +5,10 @@
 
 mod node;
 
-use crate::error::{CliError, Exit, Kind};
+use crate::error::{CliError, CliErrorKind, Exit};
 use crate::input::files;
 use crate::print::term;
-use crate::{Format, OutputFormat};
+use crate::{OutputFormat, OutputFormatArgs};
 use hafen_api::types::{RenderedDocumentView, RenderedView};
 use hafen_manifest::{self as manifest, RenderedDocument};
 use hafen_model::Severity;
@@ -26,7 +26,7 @@ The printed documents mean the same as the manifests. Fields that are not set ar
   hafen render --of shop
   hafen render --node n2 --lost n1 --of ldap"
 )]
-pub struct Args {
+pub struct RenderArgs {
     /// A folder of manifests, or one file
     #[arg(default_value = ".")]
     path: PathBuf,
@@ -43,60 +43,64 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     of: Option<String>,
     #[command(flatten)]
-    format: Format,
+    format: OutputFormatArgs,
 }
 
-pub fn run(args: &Args) -> Result<Exit, CliError> {
-    let files =
-        files::read_from_here(&args.path).map_err(|error| CliError::new(Kind::CouldNotTell, error.to_string()))?;
+pub fn run(args: &RenderArgs) -> Result<Exit, CliError> {
+    let files = files::read_relative_to_cwd(&args.path)
+        .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
     if let Some(name) = &args.node {
-        let spec = crate::input::offline::valid(&files, &args.path, "no files can be rendered")?;
-        let files = node::of_node(&spec, name, &args.lost, args.of.as_deref())?;
+        let spec = crate::input::offline::load_valid_spec(&files, &args.path, "no files can be rendered")?;
+        let files = node::files_of_node(&spec, name, &args.lost, args.of.as_deref())?;
         match args.format.output {
-            OutputFormat::Text if files.is_empty() => term::say(&format!("{name} gets no such files")),
-            OutputFormat::Text => term::print(&node::text(&files))?,
-            OutputFormat::Json => term::print_json(&RenderedView { files, ..view(Vec::new(), false) })?,
+            OutputFormat::Text if files.is_empty() => term::print_stderr(&format!("{name} gets no such files")),
+            OutputFormat::Text => term::print(&node::format_text(&files))?,
+            OutputFormat::Json => term::print_json(&RenderedView { files, ..rendered_view(Vec::new(), false) })?,
         }
         return Ok(Exit::Ok);
     }
-    let mut rendered = manifest::rendered(&files);
-    let errors: Vec<_> = rendered.diagnostics.iter().filter(|found| found.severity == Severity::Error).collect();
+    let mut rendered = manifest::render_manifests(&files);
+    let errors: Vec<_> =
+        rendered.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).collect();
     if !errors.is_empty() {
-        errors.iter().for_each(|found| term::say(&super::plan::diagnostic(found)));
-        return Err(CliError::new(Kind::CouldNotTell, "the manifests cannot be put together")
+        errors.iter().for_each(|diagnostic| term::print_stderr(&super::plan::format_diagnostic(diagnostic)));
+        return Err(CliError::new(CliErrorKind::CouldNotTell, "the manifests cannot be put together")
             .hint("`hafen explain CODE` says more about a finding"));
     }
     if let Some(name) = &args.of {
-        let named = rendered.documents.iter().filter(|document| document.value["metadata"]["name"] == **name);
-        let places: Vec<_> = named.map(|document| document.at.clone()).collect();
-        if places.is_empty() {
+        let matching = rendered.documents.iter().filter(|document| document.value["metadata"]["name"] == **name);
+        let locations: Vec<_> = matching.map(|document| document.origin.clone()).collect();
+        if locations.is_empty() {
             return Err(CliError::usage(format!("no document is called `{name}`")).hint("`hafen render` shows all"));
         }
-        let address = format!("{name}-address");
-        rendered.documents.retain(|it| places.contains(&it.at) || it.value["metadata"]["name"] == *address);
+        let address_name = format!("{name}-address");
+        rendered.documents.retain(|document| {
+            locations.contains(&document.origin) || document.value["metadata"]["name"] == *address_name
+        });
     }
     match args.format.output {
-        OutputFormat::Text => term::print(&text(&rendered.documents, args.show_origin))?,
-        OutputFormat::Json => term::print_json(&view(rendered.documents, args.show_origin))?,
+        OutputFormat::Text => term::print(&format_text(&rendered.documents, args.show_origin))?,
+        OutputFormat::Json => term::print_json(&rendered_view(rendered.documents, args.show_origin))?,
     }
     Ok(Exit::Ok)
 }
 
-fn text(documents: &[RenderedDocument], origins: bool) -> String {
+fn format_text(documents: &[RenderedDocument], show_origins: bool) -> String {
     /// Lines longer than this do not move the column of origins to the right.
-    const WIDEST: usize = 60;
+    const MAX_ALIGNED_WIDTH: usize = 60;
     let mut text = String::new();
-    for (place, document) in documents.iter().enumerate() {
-        if place > 0 {
+    for (index, document) in documents.iter().enumerate() {
+        if index > 0 {
             text += "---\n";
         }
-        let width = |line: &str| line.chars().count();
-        let widest = document.lines.iter().map(|line| width(&line.text)).filter(|width| *width <= WIDEST).max();
+        let line_width = |line: &str| line.chars().count();
+        let max_width =
+            document.lines.iter().map(|line| line_width(&line.text)).filter(|width| *width <= MAX_ALIGNED_WIDTH).max();
         for line in &document.lines {
             text += &line.text;
-            if let Some(field) = line.field.as_ref().filter(|_| origins) {
-                text += &" ".repeat(widest.unwrap_or(0).saturating_sub(width(&line.text)) + 2);
-                text += &term::faint(&format!("# {}", field.origin));
+            if let Some(field) = line.field.as_ref().filter(|_| show_origins) {
+                text += &" ".repeat(max_width.unwrap_or(0).saturating_sub(line_width(&line.text)) + 2);
+                text += &term::dim(&format!("# {}", field.origin));
             }
             text.push('\n');
         }
@@ -104,16 +108,16 @@ fn text(documents: &[RenderedDocument], origins: bool) -> String {
     text
 }
 
-fn view(documents: Vec<RenderedDocument>, origins: bool) -> RenderedView {
-    let document = |document: RenderedDocument| RenderedDocumentView {
-        at: document.at.to_string(),
-        document: document.value,
-        fields: document.lines.into_iter().filter_map(|line| line.field).filter(|_| origins).collect(),
+fn rendered_view(documents: Vec<RenderedDocument>, show_origins: bool) -> RenderedView {
+    let document_view = |rendered: RenderedDocument| RenderedDocumentView {
+        at: rendered.origin.to_string(),
+        document: rendered.value,
+        fields: rendered.lines.into_iter().filter_map(|line| line.field).filter(|_| show_origins).collect(),
     };
     RenderedView {
         api_version: Default::default(),
         kind: Default::default(),
-        documents: documents.into_iter().map(document).collect(),
+        documents: documents.into_iter().map(document_view).collect(),
         files: Vec::new(),
     }
 }

@@ -1,10 +1,10 @@
 //! Parses the faults given on the command line.
 //!
-//! Input → output: arguments → [`Fault`]s of things that the manifests define. An unknown name is refused with a
+//! Input → output: arguments → [`ScenarioFault`]s of things that the manifests define. An unknown name is refused with a
 //! suggestion of the most similar known one.
 
-use crate::error::{CliError, Kind};
-use hafen_model::scenario::{FailedOperation, Fault};
+use crate::error::{CliError, CliErrorKind};
+use hafen_model::scenario::{FailedOperation, ScenarioFault};
 use hafen_model::text::suggest;
 use hafen_model::{NodeRole, OpName, Spec};
 
@@ -17,7 +17,7 @@ pub struct FaultArgs {
     /// An operation fails: a monitor fails once, immediately; a start, stop, promote or demote fails whenever it is
     /// tried
     #[arg(long, value_name = "RESOURCE:OPERATION@NODE")]
-    pub fail: Vec<Failing>,
+    pub fail: Vec<FailingOperationArg>,
     /// This fencing device no longer answers
     #[arg(long, value_name = "DEVICE", value_delimiter = ',')]
     pub device_down: Vec<String>,
@@ -26,18 +26,18 @@ pub struct FaultArgs {
     pub link_down: Vec<usize>,
     /// An agent sets this node attribute, such as `pingd=0@n1` for a gateway that n1 does not reach
     #[arg(long, value_name = "NAME=VALUE@NODE")]
-    pub attribute: Vec<Setting>,
+    pub attribute: Vec<AttributeArg>,
 }
 
 /// A node attribute, written as `pingd=0@n1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Setting {
+pub struct AttributeArg {
     name: String,
     value: String,
     node: String,
 }
 
-impl std::str::FromStr for Setting {
+impl std::str::FromStr for AttributeArg {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let parts = text.split_once('=').and_then(|(name, rest)| Some((name, rest.rsplit_once('@')?)));
@@ -52,29 +52,29 @@ impl std::str::FromStr for Setting {
 
 /// A failing operation, written as `db:monitor@n1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failing {
+pub struct FailingOperationArg {
     resource: String,
     operation: OpName,
     node: String,
 }
 
-impl std::str::FromStr for Failing {
+impl std::str::FromStr for FailingOperationArg {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let parts = text.split_once(':').and_then(|(resource, rest)| Some((resource, rest.split_once('@')?)));
         let Some((resource, (operation, node))) = parts else {
             return Err("write `RESOURCE:OPERATION@NODE`, such as `db:monitor@n1`".into());
         };
-        const WORDS: [(&str, OpName); 5] = [
+        const OPERATIONS: [(&str, OpName); 5] = [
             ("monitor", OpName::Monitor),
             ("start", OpName::Start),
             ("stop", OpName::Stop),
             ("promote", OpName::Promote),
             ("demote", OpName::Demote),
         ];
-        let Some((_, operation)) = WORDS.iter().find(|(word, _)| *word == operation) else {
-            let all = WORDS.map(|(word, _)| word).join(", ");
-            return Err(format!("`{operation}` is no operation that can fail here: {all}"));
+        let Some((_, operation)) = OPERATIONS.iter().find(|(name, _)| *name == operation) else {
+            let valid_names = OPERATIONS.map(|(name, _)| name).join(", ");
+            return Err(format!("`{operation}` is no operation that can fail here: {valid_names}"));
         };
         Ok(Self { resource: resource.to_owned(), operation: *operation, node: node.to_owned() })
     }
@@ -82,44 +82,49 @@ impl std::str::FromStr for Failing {
 
 impl FaultArgs {
     /// The faults, with devices and links before nodes. Fails if the manifests do not define a name.
-    pub fn of(&self, spec: &Spec) -> Result<Vec<Fault>, CliError> {
+    pub fn to_faults(&self, spec: &Spec) -> Result<Vec<ScenarioFault>, CliError> {
         let mut faults = Vec::new();
         for device in &self.device_down {
-            known("fencing device", device, spec.devices.keys().map(|name| name.as_str()))?;
-            faults.push(Fault::DeviceDown(device.as_str().into()));
+            ensure_known("fencing device", device, spec.devices.keys().map(|name| name.as_str()))?;
+            faults.push(ScenarioFault::DeviceDown(device.as_str().into()));
         }
-        let links = spec.nodes.values().map(|node| node.addresses.len()).max().unwrap_or(0);
+        let link_count = spec.nodes.values().map(|node| node.addresses.len()).max().unwrap_or(0);
         for &link in &self.link_down {
-            if link >= links {
-                let has = match links {
+            if link >= link_count {
+                let existing_links = match link_count {
                     0 => "no node has an address".to_owned(),
                     1 => "the only one is 0, that of the first addresses".to_owned(),
-                    _ => format!("they are 0 to {}", links - 1),
+                    _ => format!("they are 0 to {}", link_count - 1),
                 };
-                return Err(CliError::new(Kind::NoSuchObject, format!("there is no link {link}: {has}")));
+                return Err(CliError::new(
+                    CliErrorKind::NoSuchObject,
+                    format!("there is no link {link}: {existing_links}"),
+                ));
             }
-            faults.push(Fault::LinkDown(link));
+            faults.push(ScenarioFault::LinkDown(link));
         }
-        for Setting { name, value, node } in &self.attribute {
-            member(spec, node)?;
+        for AttributeArg { name, value, node } in &self.attribute {
+            ensure_member(spec, node)?;
             let (node, name, value) = (node.as_str().into(), name.clone(), value.clone());
-            faults.push(Fault::Attribute { node, name, value });
+            faults.push(ScenarioFault::Attribute { node, name, value });
         }
         for node in &self.node_down {
-            member(spec, node)?;
-            faults.push(Fault::NodeDown(node.as_str().into()));
+            ensure_member(spec, node)?;
+            faults.push(ScenarioFault::NodeDown(node.as_str().into()));
         }
         for failing in &self.fail {
-            known("resource", &failing.resource, spec.resources.keys().map(|name| name.as_str())).map_err(|error| {
-                let name = failing.resource.as_str().into();
-                let members = spec.primitives_of(&name);
-                let group = members.iter().any(|member| spec.resources.contains_key(*member));
-                let names: Vec<&str> = members.iter().map(|member| member.as_str()).collect();
-                let hint = || format!("{} stands for {}: name one of these", failing.resource, names.join(", "));
-                if group { error.hint(hint()) } else { error }
-            })?;
-            member(spec, &failing.node)?;
-            faults.push(Fault::Fail(FailedOperation {
+            ensure_known("resource", &failing.resource, spec.resources.keys().map(|name| name.as_str())).map_err(
+                |error| {
+                    let name = failing.resource.as_str().into();
+                    let members = spec.primitives_of(&name);
+                    let is_group = members.iter().any(|member| spec.resources.contains_key(*member));
+                    let names: Vec<&str> = members.iter().map(|member| member.as_str()).collect();
+                    let hint = || format!("{} stands for {}: name one of these", failing.resource, names.join(", "));
+                    if is_group { error.hint(hint()) } else { error }
+                },
+            )?;
+            ensure_member(spec, &failing.node)?;
+            faults.push(ScenarioFault::Fail(FailedOperation {
                 resource: failing.resource.as_str().into(),
                 operation: failing.operation,
                 node: failing.node.as_str().into(),
@@ -130,19 +135,19 @@ impl FaultArgs {
 }
 
 /// Checks that a node exists and is a member of the cluster, not a remote node.
-fn member(spec: &Spec, name: &str) -> Result<(), CliError> {
+fn ensure_member(spec: &Spec, name: &str) -> Result<(), CliError> {
     let members = spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote);
-    known("node", name, members.map(|(name, _)| name.as_str()))
+    ensure_known("node", name, members.map(|(name, _)| name.as_str()))
 }
 
-fn known<'a>(what: &str, name: &str, names: impl Iterator<Item = &'a str>) -> Result<(), CliError> {
+fn ensure_known<'a>(noun: &str, name: &str, names: impl Iterator<Item = &'a str>) -> Result<(), CliError> {
     let names: Vec<&str> = names.collect();
     if names.contains(&name) {
         return Ok(());
     }
-    let error = CliError::new(Kind::NoSuchObject, format!("the manifests have no {what} `{name}`"));
-    Err(match suggest::nearest(name, names.iter().copied()) {
-        Some(near) => error.hint(format!("did you mean `{near}`?")),
+    let error = CliError::new(CliErrorKind::NoSuchObject, format!("the manifests have no {noun} `{name}`"));
+    Err(match suggest::closest_match(name, names.iter().copied()) {
+        Some(suggestion) => error.hint(format!("did you mean `{suggestion}`?")),
         None if names.is_empty() => error,
         None => error.hint(format!("there are {}", names.iter().take(20).copied().collect::<Vec<_>>().join(", "))),
     })

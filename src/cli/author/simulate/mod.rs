@@ -16,15 +16,15 @@ mod survive;
 mod tests;
 mod text;
 
-pub use survive::on_all_cores;
+pub use survive::run_on_all_cores;
 
 use crate::error::{CliError, Exit};
-use crate::input::offline::{Elsewhere, Lines};
+use crate::input::offline::{LineNumbers, OfflineArgs};
 use crate::print::term;
 use hafen_api::report::planned::simulation as view;
 use hafen_model::Spec;
 use hafen_state::State;
-use hafen_whatif::{self as whatif, Play};
+use hafen_whatif::{self as whatif, FaultSimulation};
 use std::path::{Path, PathBuf};
 
 /// Show what would happen to a cluster if things failed
@@ -44,7 +44,7 @@ use std::path::{Path, PathBuf};
   hafen simulate --survive 1 --among nodes,racks --rack-label room
   hafen simulate --suite scenarios/ -o junit > scenarios.xml
   hafen simulate --outages")]
-pub struct Args {
+pub struct SimulateArgs {
     /// A folder of manifests, or one file
     #[arg(default_value = ".")]
     path: PathBuf,
@@ -53,7 +53,7 @@ pub struct Args {
     #[command(flatten)]
     survive: survive::SurviveArgs,
     #[command(flatten)]
-    elsewhere: Elsewhere,
+    elsewhere: OfflineArgs,
     /// Instead of single faults: play every Scenario below this folder, and compare its end with what it expects
     #[arg(long, value_name = "DIR", conflicts_with_all = ["survive", "node_down", "fail", "device_down", "link_down", "attribute"])]
     suite: Option<PathBuf>,
@@ -62,11 +62,11 @@ pub struct Args {
     outages: bool,
     /// Output format
     #[arg(short = 'o', long = "output", value_enum, default_value = "text", value_name = "FORMAT")]
-    output: Form,
+    output: SimulateFormat,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Form {
+enum SimulateFormat {
     /// Text for people
     Text,
     /// The JSON document of the API
@@ -75,80 +75,84 @@ enum Form {
     Junit,
 }
 
-pub fn run(args: &Args) -> Result<Exit, CliError> {
-    if args.output == Form::Junit && args.suite.is_none() {
+pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
+    if args.output == SimulateFormat::Junit && args.suite.is_none() {
         return Err(CliError::usage("`-o junit` needs `--suite`"));
     }
-    if let Some(folder) = &args.suite {
-        return suite(args, folder);
+    if let Some(dir) = &args.suite {
+        return run_suite(args, dir);
     }
     if args.outages {
-        return outages(args);
+        return run_outages(args);
     }
-    let (spec, state) = read(args)?;
-    if let Some(terms) = args.survive.terms() {
+    let (spec, state) = read_spec_and_state(args)?;
+    if let Some(terms) = args.survive.survey_options() {
         let view = survive::survey(&spec, &state, &terms)?;
-        print(args, &view, || survive::picture(&view))?;
-        return Ok(yes(view.survives && view.homeless_before.is_empty()));
+        print_view(args, &view, || survive::format_text(&view))?;
+        return Ok(exit_for(view.survives && view.homeless_before.is_empty()));
     }
-    let faults = args.faults.of(&spec)?;
+    let faults = args.faults.to_faults(&spec)?;
     if faults.is_empty() {
         return Err(CliError::usage("name at least one fault")
             .hint("such as `hafen simulate --node-down n1`")
             .hint("`hafen simulate --survive 1` tries every loss"));
     }
-    let before = whatif::Homes::now(&state);
-    let mut play = Play::new(&spec, state);
-    let told = play.step(&faults);
-    let view = view::simulation(&spec, &[told], &before, &play.end());
-    print(args, &view, || text::simulation(&view))?;
-    Ok(yes(view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty()))
+    let placement_before = whatif::RunningResources::from_state(&state);
+    let mut play = FaultSimulation::new(&spec, state);
+    let step_report = play.step(&faults);
+    let view = view::simulation_view(&spec, &[step_report], &placement_before, &play.result());
+    print_view(args, &view, || text::format_simulation(&view))?;
+    Ok(exit_for(view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty()))
 }
 
-fn suite(args: &Args, folder: &Path) -> Result<Exit, CliError> {
-    let (spec, scenarios) = suite::read(&args.path, folder)?;
-    let (spec, state) = match args.elsewhere.read(&args.path, Lines::Told)? {
-        Some(read) => read,
+fn run_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError> {
+    let (spec, scenarios) = suite::read_suite(&args.path, dir)?;
+    let (spec, state) = match args.elsewhere.read(&args.path, LineNumbers::Needed)? {
+        Some(spec_and_state) => spec_and_state,
         None => {
-            let state = whatif::healthy(&spec);
+            let state = whatif::healthy_state(&spec);
             (spec, state)
         }
     };
-    let view = suite::play(&spec, &state, &scenarios);
+    let view = suite::run_scenarios(&spec, &state, &scenarios);
     match args.output {
-        Form::Junit => term::print(&suite::junit(&view))?,
-        Form::Text | Form::Json => print(args, &view, || suite::picture(&view))?,
+        SimulateFormat::Junit => term::print(&suite::format_junit(&view))?,
+        SimulateFormat::Text | SimulateFormat::Json => print_view(args, &view, || suite::format_text(&view))?,
     }
-    Ok(yes(view.failed == 0))
+    Ok(exit_for(view.failed == 0))
 }
 
-fn outages(args: &Args) -> Result<Exit, CliError> {
-    let spec = match args.elsewhere.read(&args.path, Lines::Told)? {
+fn run_outages(args: &SimulateArgs) -> Result<Exit, CliError> {
+    let spec = match args.elsewhere.read(&args.path, LineNumbers::Needed)? {
         Some((spec, _)) => spec,
-        None => manifests::read(&args.path)?,
+        None => manifests::read_spec(&args.path)?,
     };
-    let view = outages::view(&spec);
-    print(args, &view, || outages::picture(&view))?;
-    Ok(yes(view.outages.iter().all(|outage| outage.allowed)))
+    let view = outages::outages_view(&spec);
+    print_view(args, &view, || outages::format_text(&view))?;
+    Ok(exit_for(view.outages.iter().all(|outage| outage.allowed)))
 }
 
-fn print(args: &Args, view: &impl serde::Serialize, picture: impl FnOnce() -> String) -> Result<(), CliError> {
+fn print_view(
+    args: &SimulateArgs,
+    view: &impl serde::Serialize,
+    format_text: impl FnOnce() -> String,
+) -> Result<(), CliError> {
     match args.output {
-        Form::Json => term::print_json(view),
-        Form::Text | Form::Junit => term::print(&picture()),
+        SimulateFormat::Json => term::print_json(view),
+        SimulateFormat::Text | SimulateFormat::Junit => term::print(&format_text()),
     }
 }
 
-fn yes(yes: bool) -> Exit {
-    if yes { Exit::Ok } else { Exit::No }
+fn exit_for(success: bool) -> Exit {
+    if success { Exit::Ok } else { Exit::No }
 }
 
 /// Reads the manifests, and the state in which the simulation begins.
-fn read(args: &Args) -> Result<(Spec, State), CliError> {
-    if let Some(read) = args.elsewhere.read(&args.path, Lines::Told)? {
-        return Ok(read);
+fn read_spec_and_state(args: &SimulateArgs) -> Result<(Spec, State), CliError> {
+    if let Some(spec_and_state) = args.elsewhere.read(&args.path, LineNumbers::Needed)? {
+        return Ok(spec_and_state);
     }
-    let spec = manifests::read(&args.path)?;
-    let state = whatif::healthy(&spec);
+    let spec = manifests::read_spec(&args.path)?;
+    let state = whatif::healthy_state(&spec);
     Ok((spec, state))
 }

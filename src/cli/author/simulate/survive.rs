@@ -4,24 +4,24 @@
 //! or JSON. All processor cores plan in parallel. On a terminal, a progress bar is shown on stderr.
 
 use super::{text, view};
-use crate::error::{CliError, Kind};
+use crate::error::{CliError, CliErrorKind};
 use crate::print::term;
 use hafen_api::types::{LossView, SurvivalView};
 use hafen_model::Spec;
 use hafen_state::State;
-use hafen_whatif::{self as whatif, Among, Part, Survival, Terms};
+use hafen_whatif::{self as whatif, ClusterComponent, ComponentKind, SurveyOptions, SurvivalReport};
 use std::io::{IsTerminal, Write};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The most threads to start: more than this hardly make the search faster.
-const MOST_THREADS: usize = 64;
+const MAX_THREADS: usize = 64;
 /// The shortest time between two updates of the progress bar.
-const DRAW_EVERY: Duration = Duration::from_millis(100);
-const BAR_WIDTH: usize = 30;
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
+const PROGRESS_BAR_WIDTH: usize = 30;
 /// How many losses with the same effect the text lists by name.
-const MOST_NAMED: usize = 8;
+const MAX_LISTED_LOSSES: usize = 8;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct SurviveArgs {
@@ -31,14 +31,14 @@ pub struct SurviveArgs {
     pub survive: Option<u8>,
     /// With `--survive`: only losses of these kinds
     #[arg(long, value_enum, value_delimiter = ',', requires = "survive", value_name = "KIND")]
-    pub among: Vec<Lost>,
+    pub among: Vec<LossKindArg>,
     /// With `--survive`: the node label that names the node's rack
     #[arg(long, default_value = "rack", value_name = "LABEL")]
     pub rack_label: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Lost {
+pub enum LossKindArg {
     Nodes,
     /// All nodes with the same value of the rack label
     Racks,
@@ -48,88 +48,95 @@ pub enum Lost {
 }
 
 impl SurviveArgs {
-    pub fn terms(&self) -> Option<Terms> {
-        let mut terms = Terms::any(usize::from(self.survive?));
-        terms.rack_label.clone_from(&self.rack_label);
+    pub fn survey_options(&self) -> Option<SurveyOptions> {
+        let mut options = SurveyOptions::all_kinds(usize::from(self.survive?));
+        options.rack_label.clone_from(&self.rack_label);
         if !self.among.is_empty() {
-            let kind = |lost: &Lost| match lost {
-                Lost::Nodes => Among::Nodes,
-                Lost::Racks => Among::Racks,
-                Lost::Links => Among::Links,
-                Lost::Devices => Among::Devices,
+            let to_among = |loss_kind: &LossKindArg| match loss_kind {
+                LossKindArg::Nodes => ComponentKind::Nodes,
+                LossKindArg::Racks => ComponentKind::Racks,
+                LossKindArg::Links => ComponentKind::Links,
+                LossKindArg::Devices => ComponentKind::Devices,
             };
-            terms.among = self.among.iter().map(kind).collect();
+            options.component_kinds = self.among.iter().map(to_among).collect();
         }
-        Some(terms)
+        Some(options)
     }
 }
 
 /// Tries every loss, and returns those that the cluster does not survive.
-pub fn survey(spec: &Spec, state: &State, terms: &Terms) -> Result<SurvivalView, CliError> {
-    let told = whatif::survey(spec, state, terms, &on_all_cores).map_err(|error| {
-        CliError::new(Kind::CouldNotTell, error.to_string())
+pub fn survey(spec: &Spec, state: &State, options: &SurveyOptions) -> Result<SurvivalView, CliError> {
+    let survival = whatif::survey(spec, state, options, &run_on_all_cores).map_err(|error| {
+        CliError::new(CliErrorKind::CouldNotTell, error.to_string())
             .hint("take fewer at once, or only some kinds: `--among nodes`")
     })?;
-    Ok(survival(spec, terms, &told))
+    Ok(survival_view(spec, options, &survival))
 }
 
 /// Runs jobs on all processor cores, and shows the progress bar.
-pub fn on_all_cores(jobs: usize, job: &(dyn Fn(usize) + Sync)) {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from).min(MOST_THREADS).min(jobs.max(1));
-    let (next, done) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    let bar = std::io::stderr().is_terminal().then(|| Mutex::new(Instant::now()));
-    let work = || loop {
-        let at = next.fetch_add(1, Ordering::Relaxed);
-        if at >= jobs {
+pub fn run_on_all_cores(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
+    let thread_count =
+        std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS).min(job_count.max(1));
+    let (next_job, finished) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let progress_bar = std::io::stderr().is_terminal().then(|| Mutex::new(Instant::now()));
+    let worker = || loop {
+        let job_index = next_job.fetch_add(1, Ordering::Relaxed);
+        if job_index >= job_count {
             return;
         }
-        job(at);
-        let done = done.fetch_add(1, Ordering::Relaxed) + 1;
-        if let Some(Ok(mut drawn)) = bar.as_ref().map(Mutex::try_lock)
-            && drawn.elapsed() >= DRAW_EVERY
+        job(job_index);
+        let finished = finished.fetch_add(1, Ordering::Relaxed) + 1;
+        if let Some(Ok(mut last_drawn)) = progress_bar.as_ref().map(Mutex::try_lock)
+            && last_drawn.elapsed() >= REDRAW_INTERVAL
         {
-            *drawn = Instant::now();
+            *last_drawn = Instant::now();
             // Ignore a failed write: the bar is not important.
-            let _ = write!(std::io::stderr(), "\r{}", draw(done, jobs));
+            let _ = write!(std::io::stderr(), "\r{}", format_progress_bar(finished, job_count));
         }
     };
     std::thread::scope(|scope| {
-        for _ in 1..cores {
-            scope.spawn(work);
+        for _ in 1..thread_count {
+            scope.spawn(worker);
         }
-        work();
+        worker();
     });
-    if bar.is_some() {
+    if progress_bar.is_some() {
         let _ = write!(std::io::stderr(), "\r\x1b[K");
     }
 }
 
-fn draw(done: usize, jobs: usize) -> String {
-    let full = done * BAR_WIDTH / jobs.max(1);
-    format!("[{}{}] {done} of {jobs} tried", "#".repeat(full), "-".repeat(BAR_WIDTH - full))
+fn format_progress_bar(finished: usize, job_count: usize) -> String {
+    let filled_width = finished * PROGRESS_BAR_WIDTH / job_count.max(1);
+    format!(
+        "[{}{}] {finished} of {job_count} tried",
+        "#".repeat(filled_width),
+        "-".repeat(PROGRESS_BAR_WIDTH - filled_width)
+    )
 }
 
-fn survival(spec: &Spec, terms: &Terms, told: &Survival) -> SurvivalView {
-    let words = |parts: &Vec<Part>| parts.iter().map(ToString::to_string).collect::<Vec<String>>();
-    let homeless = |all: &[whatif::Homeless]| all.iter().map(|one| view::homeless_view(spec, one)).collect();
+fn survival_view(spec: &Spec, options: &SurveyOptions, survival: &SurvivalReport) -> SurvivalView {
+    let part_names = |parts: &Vec<ClusterComponent>| parts.iter().map(ToString::to_string).collect::<Vec<String>>();
+    let unplaced_views = |resources: &[whatif::UnplacedResource]| {
+        resources.iter().map(|unplaced| view::unplaced_view(spec, unplaced)).collect()
+    };
     SurvivalView {
-        survive: terms.losses as u32,
-        survives: told.survives(),
-        losses: told.losses,
-        tried: told.tried,
-        homeless_before: homeless(&told.before),
-        without_quorum: told
-            .without_quorum
+        survive: options.max_losses as u32,
+        survives: survival.survives(),
+        losses: survival.loss_count,
+        tried: survival.planned_count,
+        homeless_before: unplaced_views(&survival.already_unplaced),
+        without_quorum: survival
+            .quorum_losses
             .iter()
-            .map(|lost| LossView { lost: words(lost), same: Vec::new(), homeless: Vec::new() })
+            .map(|lost_parts| LossView { lost: part_names(lost_parts), same: Vec::new(), homeless: Vec::new() })
             .collect(),
-        found: told
-            .found
+        found: survival
+            .harmful_losses
             .iter()
-            .map(|found| LossView {
-                lost: words(&found.lost),
-                same: found.same.iter().map(words).collect(),
-                homeless: homeless(&found.homeless),
+            .map(|loss| LossView {
+                lost: part_names(&loss.lost_components),
+                same: loss.equivalent_losses.iter().map(part_names).collect(),
+                homeless: unplaced_views(&loss.unplaced),
             })
             .collect(),
         ..SurvivalView::default()
@@ -137,37 +144,42 @@ fn survival(spec: &Spec, terms: &Terms, told: &Survival) -> SurvivalView {
 }
 
 /// The result as text for people.
-pub fn picture(view: &SurvivalView) -> String {
+pub fn format_text(view: &SurvivalView) -> String {
     let mut text = String::new();
     if !view.homeless_before.is_empty() {
-        text += &format!("{}\n{}\n", term::bad(text::HOMELESS_BEFORE), text::homeless(&view.homeless_before, "  "));
+        text += &format!(
+            "{}\n{}\n",
+            term::style_error(text::NEVER_PLACED_TITLE),
+            text::format_unplaced(&view.homeless_before, "  ")
+        );
     }
     if !view.without_quorum.is_empty() {
-        text += &format!("{}\n", term::bad("no quorum without"));
+        text += &format!("{}\n", term::style_error("no quorum without"));
         view.without_quorum.iter().for_each(|loss| text += &format!("  {}\n", loss.lost.join(", ")));
         text.push('\n');
     }
-    for found in &view.found {
-        text += &format!("{} {}\n", term::bad("no home without"), term::strong(&found.lost.join(", ")));
-        if !found.same.is_empty() {
-            let named: Vec<String> = found.same.iter().take(MOST_NAMED).map(|lost| lost.join(", ")).collect();
-            let more = found.same.len().saturating_sub(MOST_NAMED);
-            let more = if more > 0 { format!("; and {more} more") } else { String::new() };
-            text += &format!("  {}\n", term::faint(&format!("the same without: {}{more}", named.join("; "))));
+    for loss in &view.found {
+        text += &format!("{} {}\n", term::style_error("no home without"), term::bold(&loss.lost.join(", ")));
+        if !loss.same.is_empty() {
+            let listed: Vec<String> =
+                loss.same.iter().take(MAX_LISTED_LOSSES).map(|lost_parts| lost_parts.join(", ")).collect();
+            let omitted = loss.same.len().saturating_sub(MAX_LISTED_LOSSES);
+            let omitted_note = if omitted > 0 { format!("; and {omitted} more") } else { String::new() };
+            text += &format!("  {}\n", term::dim(&format!("the same without: {}{omitted_note}", listed.join("; "))));
         }
-        text += &text::homeless(&found.homeless, "  ");
+        text += &text::format_unplaced(&loss.homeless, "  ");
         text.push('\n');
     }
-    let each = if view.survives { "any" } else { "every" };
-    let what = match view.survive {
-        1 => format!("{each} single loss"),
-        many => format!("{each} loss of {many}"),
+    let quantifier = if view.survives { "any" } else { "every" };
+    let subject = match view.survive {
+        1 => format!("{quantifier} single loss"),
+        count => format!("{quantifier} loss of {count}"),
     };
     text += &match view.survives {
-        true => term::good(&format!("survives {what}")),
-        false => term::bad(&format!("does not survive {what}")),
+        true => term::style_success(&format!("survives {subject}")),
+        false => term::style_error(&format!("does not survive {subject}")),
     };
-    let losses = term::count(view.losses as usize, "loss", "losses");
-    text += &term::faint(&format!("  ({losses}, {} planned for; the others come to the same)\n", view.tried));
+    let losses = term::pluralize(view.losses as usize, "loss", "losses");
+    text += &term::dim(&format!("  ({losses}, {} planned for; the others come to the same)\n", view.tried));
     text
 }

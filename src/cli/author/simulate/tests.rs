@@ -1,72 +1,76 @@
 //! Tests the output and the exit code of `hafen simulate`.
 
 use super::*;
-use crate::inspect::status::tests::expect;
+use crate::inspect::status::tests::expect_golden;
 use hafen_manifest::{self as manifest, SourceFile};
 use hafen_model::AgentCatalogue;
 
 /// The spec of an example folder in `manifests/`.
-pub fn example(name: &str) -> Spec {
+pub fn example_spec(name: &str) -> Spec {
     let root = hafen_model::testing::repository_path("manifests").join(name);
-    manifests::read(&root).unwrap()
+    manifests::read_spec(&root).unwrap()
 }
 
 /// The spec of a single manifest file with this text.
-pub fn spec(text: &str) -> Spec {
+pub fn load_spec(text: &str) -> Spec {
     let file = SourceFile { path: "cluster.yaml".into(), bytes: text.into() };
     let loaded = manifest::load(&[file], &AgentCatalogue::default());
     loaded.spec.unwrap_or_else(|| panic!("{:#?}", loaded.diagnostics))
 }
 
-fn args(words: &[&str]) -> faults::FaultArgs {
+fn parse_faults(argv: &[&str]) -> faults::FaultArgs {
     #[derive(clap::Parser)]
-    struct Words {
+    struct FaultCommandLine {
         #[command(flatten)]
         faults: faults::FaultArgs,
     }
-    <Words as clap::Parser>::try_parse_from(std::iter::once(&"simulate").chain(words)).unwrap().faults
+    <FaultCommandLine as clap::Parser>::try_parse_from(std::iter::once(&"simulate").chain(argv)).unwrap().faults
 }
 
-fn simulate(spec: &Spec, words: &[&str]) -> hafen_api::types::SimulationView {
-    let state = whatif::healthy(spec);
-    let before = whatif::Homes::now(&state);
-    let mut play = Play::new(spec, state);
-    let told = play.step(&args(words).of(spec).unwrap());
-    view::simulation(spec, &[told], &before, &play.end())
+fn simulate(spec: &Spec, argv: &[&str]) -> hafen_api::types::SimulationView {
+    let state = whatif::healthy_state(spec);
+    let placement_before = whatif::RunningResources::from_state(&state);
+    let mut play = FaultSimulation::new(spec, state);
+    let step_report = play.step(&parse_faults(argv).to_faults(spec).unwrap());
+    view::simulation_view(spec, &[step_report], &placement_before, &play.result())
 }
 
-fn picture(name: &str, spec: &Spec, words: &[&str]) {
-    expect(&format!("simulate-{name}.txt"), &text::simulation(&simulate(spec, words)));
+fn expect_simulation(name: &str, spec: &Spec, argv: &[&str]) {
+    expect_golden(&format!("simulate-{name}.txt"), &text::format_simulation(&simulate(spec, argv)));
 }
 
 #[test]
 fn a_lost_node_is_fenced_and_its_services_start_elsewhere() {
-    picture("node-down", &example("quickstart"), &["--node-down", "n1"]);
+    expect_simulation("node-down", &example_spec("quickstart"), &["--node-down", "n1"]);
 }
 #[test]
 fn without_its_device_a_lost_node_keeps_what_it_ran() {
-    picture("device-down", &example("quickstart"), &["--node-down", "n1", "--device-down", "pdu"]);
+    expect_simulation("device-down", &example_spec("quickstart"), &["--node-down", "n1", "--device-down", "pdu"]);
 }
 #[test]
 fn two_of_three_are_no_majority() {
-    picture("no-quorum", &example("quickstart"), &["--node-down", "n1,n2"]);
+    expect_simulation("no-quorum", &example_spec("quickstart"), &["--node-down", "n1,n2"]);
 }
 #[test]
 fn one_link_of_two_changes_nothing() {
-    picture("link-down", &example("quickstart"), &["--link-down", "0"]);
+    expect_simulation("link-down", &example_spec("quickstart"), &["--link-down", "0"]);
 }
 #[test]
 fn a_monitor_that_fails_restarts_and_a_stop_that_fails_fences() {
-    picture("monitor", &example("quickstart"), &["--fail", "web-server:monitor@n1"]);
-    picture("stop", &example("quickstart"), &["--fail", "web-server:monitor@n1", "--fail", "web-server:stop@n1"]);
+    expect_simulation("monitor", &example_spec("quickstart"), &["--fail", "web-server:monitor@n1"]);
+    expect_simulation(
+        "stop",
+        &example_spec("quickstart"),
+        &["--fail", "web-server:monitor@n1", "--fail", "web-server:stop@n1"],
+    );
 }
 #[test]
-fn a_promoted_copy_that_is_lost_has_a_successor() {
-    picture("promoted", &example("drbd"), &["--node-down", "n1"]);
+fn a_lost_primary_has_a_successor() {
+    expect_simulation("promoted", &example_spec("drbd"), &["--node-down", "n1"]);
 }
 
 /// Manifests that promise more than the cluster can keep: `survive: 1`, and short outages.
-const BOASTING: &str = "\
+const OVERPROMISING: &str = "\
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: lab }
@@ -124,128 +128,138 @@ spec:
   expect: { placed: { tape: [n1], backup: [n2] }, promoted: {}, homeless: [] }
 ";
 
-fn survived(spec: &Spec, losses: usize) -> hafen_api::types::SurvivalView {
-    survive::survey(spec, &whatif::healthy(spec), &whatif::Terms::any(losses)).unwrap()
+fn survey_losses(spec: &Spec, losses: usize) -> hafen_api::types::SurvivalView {
+    survive::survey(spec, &whatif::healthy_state(spec), &whatif::SurveyOptions::all_kinds(losses)).unwrap()
 }
 
 #[test]
-fn losses_are_told_with_the_lines_that_forbid_a_home() {
-    expect("simulate-survive.txt", &survive::picture(&survived(&spec(BOASTING), 1)));
-    expect("simulate-survive-quickstart.txt", &survive::picture(&survived(&example("quickstart"), 2)));
-    let one = survived(&example("quickstart"), 1);
-    assert!(one.survives && survive::picture(&one).starts_with("\u{1b}"), "{one:#?}");
+fn losses_are_reported_with_the_lines_that_block_placement() {
+    expect_golden("simulate-survive.txt", &survive::format_text(&survey_losses(&load_spec(OVERPROMISING), 1)));
+    expect_golden(
+        "simulate-survive-quickstart.txt",
+        &survive::format_text(&survey_losses(&example_spec("quickstart"), 2)),
+    );
+    let single_loss = survey_losses(&example_spec("quickstart"), 1);
+    assert!(single_loss.survives && survive::format_text(&single_loss).starts_with("\u{1b}"), "{single_loss:#?}");
 }
 
 #[test]
 fn promises_that_do_not_hold_are_findings() {
-    let found = whatif::findings(&spec(BOASTING), &whatif::one_by_one);
-    let file = SourceFile { path: "cluster.yaml".into(), bytes: BOASTING.into() };
-    expect(
+    let diagnostics = whatif::broken_promises(&load_spec(OVERPROMISING), &whatif::run_sequentially);
+    let file = SourceFile { path: "cluster.yaml".into(), bytes: OVERPROMISING.into() };
+    expect_golden(
         "simulate-findings.txt",
-        &crate::print::diagnostics::render(Default::default(), &found, &[], &[file], false),
+        &crate::print::diagnostics::render(Default::default(), &diagnostics, &[], &[file], false),
     );
-    let modest = BOASTING.replace("survive: 1", "survive: 0").replace("maxOutage: 2m", "maxOutage: 1h");
-    assert_eq!(whatif::findings(&spec(&modest), &whatif::one_by_one), []);
+    let realistic = OVERPROMISING.replace("survive: 1", "survive: 0").replace("maxOutage: 2m", "maxOutage: 1h");
+    assert_eq!(whatif::broken_promises(&load_spec(&realistic), &whatif::run_sequentially), []);
 }
 
 #[test]
-fn scenarios_end_as_expected_or_are_told() {
+fn scenarios_that_end_unexpectedly_are_reported() {
     let root = hafen_model::testing::repository_path("manifests/mariadb");
-    let (mariadb, scenarios) = suite::read(&root, &root.join("scenarios.yaml")).unwrap();
-    let view = suite::play(&mariadb, &whatif::healthy(&mariadb), &scenarios);
-    assert_eq!((view.passed, view.failed), (5, 0), "{}", suite::picture(&view));
+    let (mariadb, scenarios) = suite::read_suite(&root, &root.join("scenarios.yaml")).unwrap();
+    let view = suite::run_scenarios(&mariadb, &whatif::healthy_state(&mariadb), &scenarios);
+    assert_eq!((view.passed, view.failed), (5, 0), "{}", suite::format_text(&view));
 
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("cluster.yaml"), BOASTING).unwrap();
-    let (lab, scenarios) = suite::read(folder.path(), folder.path()).unwrap();
-    let view = suite::play(&lab, &whatif::healthy(&lab), &scenarios);
-    assert_eq!((view.passed, view.failed), (1, 1), "{}", suite::picture(&view));
-    expect("simulate-suite.txt", &suite::picture(&view));
-    expect("simulate-suite.xml", &suite::junit(&view));
-    let report = suite::junit(&view);
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("cluster.yaml"), OVERPROMISING).unwrap();
+    let (lab, scenarios) = suite::read_suite(dir.path(), dir.path()).unwrap();
+    let view = suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &scenarios);
+    assert_eq!((view.passed, view.failed), (1, 1), "{}", suite::format_text(&view));
+    expect_golden("simulate-suite.txt", &suite::format_text(&view));
+    expect_golden("simulate-suite.xml", &suite::format_junit(&view));
+    let report = suite::format_junit(&view);
     let report = roxmltree::Document::parse(&report).unwrap();
     assert_eq!(report.descendants().filter(|node| node.has_tag_name("failure")).count(), 1);
 
-    let elsewhere = tempfile::tempdir().unwrap();
-    std::fs::write(elsewhere.path().join("s.yaml"), BOASTING.split("---\n").last().unwrap()).unwrap();
-    std::fs::write(folder.path().join("cluster.yaml"), BOASTING.rsplitn(3, "---\n").last().unwrap()).unwrap();
-    let (_, scenarios) = suite::read(folder.path(), elsewhere.path()).unwrap();
+    let suite_dir = tempfile::tempdir().unwrap();
+    std::fs::write(suite_dir.path().join("s.yaml"), OVERPROMISING.split("---\n").last().unwrap()).unwrap();
+    std::fs::write(dir.path().join("cluster.yaml"), OVERPROMISING.rsplitn(3, "---\n").last().unwrap()).unwrap();
+    let (_, scenarios) = suite::read_suite(dir.path(), suite_dir.path()).unwrap();
     assert_eq!(scenarios.iter().map(|scenario| scenario.name.as_str()).collect::<Vec<_>>(), ["sober"]);
-    assert!(suite::read(folder.path(), folder.path()).unwrap_err().message.contains("no document of kind Scenario"));
+    assert!(suite::read_suite(dir.path(), dir.path()).unwrap_err().message.contains("no document of kind Scenario"));
 }
 
 #[test]
-fn the_worst_time_down_is_a_sum() {
-    expect("simulate-outages.txt", &outages::picture(&outages::view(&spec(BOASTING))));
+fn the_worst_outage_is_shown_as_a_sum() {
+    expect_golden("simulate-outages.txt", &outages::format_text(&outages::outages_view(&load_spec(OVERPROMISING))));
 }
 
 #[test]
-fn what_never_had_a_home_is_told_in_every_form() {
-    let text = BOASTING.replace("nodes: [n1],", "nodes: { matchLabels: { rack: none } },");
-    let lab = spec(&text);
+fn a_never_placed_resource_is_reported_in_every_mode() {
+    let text = OVERPROMISING.replace("nodes: [n1],", "nodes: { matchLabels: { rack: none } },");
+    let lab = load_spec(&text);
     let view = simulate(&lab, &["--node-down", "n2"]);
-    let never: Vec<&str> = view.homeless_before.iter().map(|one| one.resource.as_str()).collect();
-    assert_eq!((never, view.homeless.len()), (vec!["backup", "tape"], 0), "the backup starts after the tape");
-    let picture = text::simulation(&view);
-    assert!(picture.contains(text::HOMELESS_BEFORE) && !picture.contains("everything has a home"), "{picture}");
-    let outages = outages::view(&lab).outages;
-    assert!(outages.iter().all(|one| !one.allowed && one.fails.total_ms.is_none()), "{outages:#?}");
-    let found = whatif::findings(&lab, &whatif::one_by_one);
-    let why = "tape has no home, although nothing is lost: Location tape-is-in-n1 keeps tape off n1";
-    assert!(found.iter().any(|one| one.message.contains(why)), "{found:#?}");
+    let never_placed: Vec<&str> = view.homeless_before.iter().map(|unplaced| unplaced.resource.as_str()).collect();
+    assert_eq!((never_placed, view.homeless.len()), (vec!["backup", "tape"], 0), "the backup starts after the tape");
+    let output = text::format_simulation(&view);
+    assert!(output.contains(text::NEVER_PLACED_TITLE) && !output.contains("everything has a home"), "{output}");
+    let outages = outages::outages_view(&lab).outages;
+    assert!(outages.iter().all(|outage| !outage.allowed && outage.fails.total_ms.is_none()), "{outages:#?}");
+    let diagnostics = whatif::broken_promises(&lab, &whatif::run_sequentially);
+    let message = "tape has no home, although nothing is lost: Location tape-is-in-n1 keeps tape off n1";
+    assert!(diagnostics.iter().any(|diagnostic| diagnostic.message.contains(message)), "{diagnostics:#?}");
 
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("cluster.yaml"), text).unwrap();
-    let (lab, scenarios) = suite::read(folder.path(), folder.path()).unwrap();
-    let suite = suite::play(&lab, &whatif::healthy(&lab), &scenarios);
-    assert!(suite.scenarios.iter().all(|one| one.differences.contains(&"tape has no home".to_owned())), "{suite:#?}");
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("cluster.yaml"), text).unwrap();
+    let (lab, scenarios) = suite::read_suite(dir.path(), dir.path()).unwrap();
+    let suite = suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &scenarios);
+    assert!(
+        suite.scenarios.iter().all(|scenario| scenario.differences.contains(&"tape has no home".to_owned())),
+        "{suite:#?}"
+    );
 }
 
 #[test]
 fn an_attribute_is_set_on_the_command_line_and_in_a_scenario() {
-    let text = BOASTING
+    let text = OVERPROMISING
         .replace("nodes: [n1], strength", "nodes: { rule: { key: site, operator: Equal, value: a } }, strength");
     let text = text.replace("nodeDown: [n1] }]", "attributes: { n2: { site: a } } }]");
-    let lab = spec(&text);
-    let told = text::simulation(&simulate(&lab, &["--node-down", "n3"]));
-    assert!(told.contains("`--attribute site=VALUE@NODE`"), "{told}");
+    let lab = load_spec(&text);
+    let output = text::format_simulation(&simulate(&lab, &["--node-down", "n3"]));
+    assert!(output.contains("`--attribute site=VALUE@NODE`"), "{output}");
     let view = simulate(&lab, &["--attribute", "site=a@n2"]);
     assert!(view.notes.is_empty());
-    let home = view.homes.iter().find(|home| home.resource == "tape").map(|home| home.node.as_str());
-    assert_eq!(home, Some("n2"));
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("cluster.yaml"), text).unwrap();
-    let (lab, scenarios) = suite::read(folder.path(), folder.path()).unwrap();
-    let view = suite::play(&lab, &whatif::healthy(&lab), &scenarios);
-    let hopeful = view.scenarios.iter().find(|one| one.name == "hopeful").unwrap();
-    assert!(!hopeful.differences.iter().any(|one| one.contains("tape")), "{hopeful:#?}");
-    assert!("pingd@n1".parse::<faults::Setting>().unwrap_err().contains("NAME=VALUE@NODE"));
+    let node = view.homes.iter().find(|node| node.resource == "tape").map(|node| node.node.as_str());
+    assert_eq!(node, Some("n2"));
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("cluster.yaml"), text).unwrap();
+    let (lab, scenarios) = suite::read_suite(dir.path(), dir.path()).unwrap();
+    let view = suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &scenarios);
+    let hopeful_scenario = view.scenarios.iter().find(|scenario| scenario.name == "hopeful").unwrap();
+    assert!(
+        !hopeful_scenario.differences.iter().any(|difference| difference.contains("tape")),
+        "{hopeful_scenario:#?}"
+    );
+    assert!("pingd@n1".parse::<faults::AttributeArg>().unwrap_err().contains("NAME=VALUE@NODE"));
 }
 
 #[test]
-fn what_the_manifests_do_not_know_cannot_fail() {
-    let spec = example("quickstart");
-    let refused = |words: &[&str]| args(words).of(&spec).unwrap_err();
-    let error = refused(&["--node-down", "m1"]);
+fn faults_with_unknown_names_are_refused() {
+    let spec = example_spec("quickstart");
+    let error_for = |argv: &[&str]| parse_faults(argv).to_faults(&spec).unwrap_err();
+    let error = error_for(&["--node-down", "m1"]);
     assert_eq!((error.exit() as u8, error.hints[0].as_str()), (105, "did you mean `n1`?"));
-    assert!(refused(&["--device-down", "pda"]).hints[0].contains("pdu"));
-    assert_eq!(refused(&["--link-down", "2"]).message, "there is no link 2: they are 0 to 1");
-    assert!(refused(&["--fail", "web:stop@n1"]).hints.iter().any(|hint| hint.contains("web-ip, web-server")));
-    let wrong = |text: &str| text.parse::<faults::Failing>().unwrap_err();
-    assert!(wrong("db@n1").contains("RESOURCE:OPERATION@NODE"));
-    assert!(wrong("db:reload@n1").contains("monitor, start, stop, promote, demote"));
+    assert!(error_for(&["--device-down", "pda"]).hints[0].contains("pdu"));
+    assert_eq!(error_for(&["--link-down", "2"]).message, "there is no link 2: they are 0 to 1");
+    assert!(error_for(&["--fail", "web:stop@n1"]).hints.iter().any(|hint| hint.contains("web-ip, web-server")));
+    let parse_error = |text: &str| text.parse::<faults::FailingOperationArg>().unwrap_err();
+    assert!(parse_error("db@n1").contains("RESOURCE:OPERATION@NODE"));
+    assert!(parse_error("db:reload@n1").contains("monitor, start, stop, promote, demote"));
 }
 
 #[test]
 fn documents_fit_their_published_schemas() {
-    let lab = spec(BOASTING);
+    let lab = load_spec(OVERPROMISING);
     let schema = |name: &str| {
-        let (_, schema) = hafen_api::types::schemas().into_iter().find(|(known, _)| *known == name).unwrap();
+        let (_, schema) = hafen_api::types::schemas().into_iter().find(|(key, _)| *key == name).unwrap();
         serde_json::to_value(schema).unwrap()
     };
-    let fits = |name: &str, view: serde_json::Value| assert!(jsonschema::is_valid(&schema(name), &view), "{name}");
-    fits("simulation", serde_json::to_value(simulate(&lab, &["--node-down", "n1"])).unwrap());
-    fits("survival", serde_json::to_value(survived(&lab, 1)).unwrap());
-    fits("outages", serde_json::to_value(outages::view(&lab)).unwrap());
-    fits("suite", serde_json::to_value(suite::play(&lab, &whatif::healthy(&lab), &[])).unwrap());
+    let assert_valid =
+        |name: &str, view: serde_json::Value| assert!(jsonschema::is_valid(&schema(name), &view), "{name}");
+    assert_valid("simulation", serde_json::to_value(simulate(&lab, &["--node-down", "n1"])).unwrap());
+    assert_valid("survival", serde_json::to_value(survey_losses(&lab, 1)).unwrap());
+    assert_valid("outages", serde_json::to_value(outages::outages_view(&lab)).unwrap());
+    assert_valid("suite", serde_json::to_value(suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &[])).unwrap());
 }

@@ -5,116 +5,117 @@ use hafen_api::types::{HomelessView, LackView, SimulationView, StoryLine, StoryW
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The title of the resources that never had a node.
-pub const HOMELESS_BEFORE: &str = "no home, although nothing is lost";
+pub const NEVER_PLACED_TITLE: &str = "no home, although nothing is lost";
 
 /// What happens, where everything runs at the end, and which resources have no node.
-pub fn simulation(view: &SimulationView) -> String {
-    let several = view.story.last().is_some_and(|line| line.step > 1);
-    let rows: Vec<Vec<String>> = view.story.iter().map(|line| row(line, several)).collect();
-    let mut text = format!("{}\n{}", term::strong("what happens"), term::table(&rows));
-    text += &ending(view);
+pub fn format_simulation(view: &SimulationView) -> String {
+    let has_several_steps = view.story.last().is_some_and(|line| line.step > 1);
+    let rows: Vec<Vec<String>> = view.story.iter().map(|line| story_row(line, has_several_steps)).collect();
+    let mut text = format!("{}\n{}", term::bold("what happens"), term::format_table(&rows));
+    text += &format_end_state(view);
     text
 }
 
-fn row(line: &StoryLine, several: bool) -> Vec<String> {
-    let number = if several { format!("{}.{}", line.step, line.round) } else { line.round.to_string() };
-    let place = match (line.what, &line.node) {
-        (StoryWord::Fence, Some(by)) => format!("by {by}"),
+fn story_row(line: &StoryLine, has_several_steps: bool) -> Vec<String> {
+    let number = if has_several_steps { format!("{}.{}", line.step, line.round) } else { line.round.to_string() };
+    let node_text = match (line.what, &line.node) {
+        (StoryWord::Fence, Some(executor)) => format!("by {executor}"),
         (_, Some(node)) => format!("on {node}"),
         (_, None) => String::new(),
     };
-    vec![number, word(line.what), line.object.clone(), place, line.reason.clone()]
+    vec![number, story_label(line.what), line.object.clone(), node_text, line.reason.clone()]
 }
 
-fn word(what: StoryWord) -> String {
-    match what {
-        StoryWord::Fault => term::bad("fault"),
-        StoryWord::Nothing => term::faint("nothing"),
-        StoryWord::CutOff => term::bad("cut off"),
-        StoryWord::Heard => term::good("heard"),
-        StoryWord::QuorumLost => term::bad("no quorum"),
-        StoryWord::QuorumBack => term::good("quorum"),
-        StoryWord::Fence => term::bad("fence"),
-        StoryWord::RunOut => term::bad("run out"),
-        StoryWord::Start => term::good("start"),
-        StoryWord::Stop => term::bad("stop"),
-        StoryWord::Promote => term::good("promote"),
-        StoryWord::Demote => term::warn("demote"),
-        StoryWord::Reload => term::busy("reload"),
-        StoryWord::Leave => term::busy("leave"),
-        StoryWord::Arrive => term::busy("arrive"),
-        StoryWord::Fail => term::bad("fail"),
-        StoryWord::NoEnd => term::bad("no end"),
+fn story_label(kind: StoryWord) -> String {
+    match kind {
+        StoryWord::Fault => term::style_error("fault"),
+        StoryWord::Nothing => term::dim("nothing"),
+        StoryWord::CutOff => term::style_error("cut off"),
+        StoryWord::Heard => term::style_success("heard"),
+        StoryWord::QuorumLost => term::style_error("no quorum"),
+        StoryWord::QuorumBack => term::style_success("quorum"),
+        StoryWord::Fence => term::style_error("fence"),
+        StoryWord::RunOut => term::style_error("run out"),
+        StoryWord::Start => term::style_success("start"),
+        StoryWord::Stop => term::style_error("stop"),
+        StoryWord::Promote => term::style_success("promote"),
+        StoryWord::Demote => term::style_warning("demote"),
+        StoryWord::Reload => term::style_progress("reload"),
+        StoryWord::Leave => term::style_progress("leave"),
+        StoryWord::Arrive => term::style_progress("arrive"),
+        StoryWord::Fail => term::style_error("fail"),
+        StoryWord::NoEnd => term::style_error("no end"),
     }
 }
 
-fn ending(view: &SimulationView) -> String {
+fn format_end_state(view: &SimulationView) -> String {
     let mut text = String::new();
-    let mut places: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    let mut moved: BTreeSet<&str> = BTreeSet::new();
-    for home in &view.homes {
-        let role = match home.role {
+    let mut nodes_by_resource: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut moved_resources: BTreeSet<&str> = BTreeSet::new();
+    for placement in &view.homes {
+        let role = match placement.role {
             hafen_model::Role::Started => String::new(),
             role => format!(" ({role})"),
         };
-        let new = if home.stayed { String::new() } else { term::warn(" new") };
-        places.entry(&home.resource).or_default().push(format!("{}{role}{new}", home.node));
-        if !home.stayed {
-            moved.insert(&home.resource);
+        let new_marker = if placement.stayed { String::new() } else { term::style_warning(" new") };
+        nodes_by_resource.entry(&placement.resource).or_default().push(format!("{}{role}{new_marker}", placement.node));
+        if !placement.stayed {
+            moved_resources.insert(&placement.resource);
         }
     }
-    let rows: Vec<Vec<String>> = places
+    let rows: Vec<Vec<String>> = nodes_by_resource
         .iter()
-        .filter(|(resource, _)| moved.contains(*resource))
-        .map(|(resource, places)| vec![(*resource).to_owned(), places.join(", ")])
+        .filter(|(resource, _)| moved_resources.contains(*resource))
+        .map(|(resource, nodes)| vec![(*resource).to_owned(), nodes.join(", ")])
         .collect();
     if !rows.is_empty() {
-        text += &format!("\n{}\n{}", term::strong("what is elsewhere in the end"), term::table(&rows));
+        text += &format!("\n{}\n{}", term::bold("what is elsewhere in the end"), term::format_table(&rows));
     }
-    let stayed = places.len() - moved.len();
-    if stayed > 0 {
+    let stayed_count = nodes_by_resource.len() - moved_resources.len();
+    if stayed_count > 0 {
         text += &format!(
             "\n{}\n",
-            term::faint(&term::count(stayed, "resource stays where it was", "resources stay where they were"))
+            term::dim(&term::pluralize(stayed_count, "resource stays where it was", "resources stay where they were"))
         );
     }
     if !view.quorum.kept {
-        let (votes, of) = (view.quorum.votes, view.quorum.of);
+        let (votes, voters) = (view.quorum.votes, view.quorum.of);
         text += &format!(
-            "\n{}: {votes} of {of} voters hear each other, and it takes {}; nothing is started or moved\n",
-            term::bad("no quorum"),
-            of / 2 + 1
+            "\n{}: {votes} of {voters} voters hear each other, and it takes {}; nothing is started or moved\n",
+            term::style_error("no quorum"),
+            voters / 2 + 1
         );
     }
     if !view.homeless.is_empty() {
-        text += &format!("\n{}\n{}", term::bad("no home"), homeless(&view.homeless, "  "));
+        text += &format!("\n{}\n{}", term::style_error("no home"), format_unplaced(&view.homeless, "  "));
     }
     if !view.homeless_before.is_empty() {
-        text += &format!("\n{}\n{}", term::bad(HOMELESS_BEFORE), homeless(&view.homeless_before, "  "));
+        text +=
+            &format!("\n{}\n{}", term::style_error(NEVER_PLACED_TITLE), format_unplaced(&view.homeless_before, "  "));
     }
     for note in &view.notes {
-        text += &format!("\n{}: {note}\n", term::warn("unknown"));
+        text += &format!("\n{}: {note}\n", term::style_warning("unknown"));
     }
     if view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty() {
-        text += &format!("\n{}\n", term::good("everything has a home"));
+        text += &format!("\n{}\n", term::style_success("everything has a home"));
     }
     text
 }
 
 /// The resources that cannot run as they should, and for each the reasons.
-pub fn homeless(all: &[HomelessView], indent: &str) -> String {
+pub fn format_unplaced(resources: &[HomelessView], indent: &str) -> String {
     let mut text = String::new();
-    for one in all {
-        let lack = match one.lack {
+    for unplaced in resources {
+        let shortfall = match unplaced.lack {
             LackView::Nowhere => "runs nowhere",
             LackView::TooFewCopies => "runs in too few copies",
             LackView::NotPromoted => "is promoted nowhere",
         };
-        let at = one.at.as_ref().map(|at| term::faint(&format!("  {at}"))).unwrap_or_default();
-        text += &format!("{indent}{} {lack}{at}\n", term::strong(&one.resource));
-        for bar in &one.bars {
-            let at = bar.at.as_ref().map(|at| term::faint(&format!("  {at}"))).unwrap_or_default();
-            text += &format!("{indent}  - {}{at}\n", bar.why);
+        let location = unplaced.at.as_ref().map(|location| term::dim(&format!("  {location}"))).unwrap_or_default();
+        text += &format!("{indent}{} {shortfall}{location}\n", term::bold(&unplaced.resource));
+        for blocker in &unplaced.bars {
+            let location = blocker.at.as_ref().map(|location| term::dim(&format!("  {location}"))).unwrap_or_default();
+            text += &format!("{indent}  - {}{location}\n", blocker.why);
         }
     }
     text

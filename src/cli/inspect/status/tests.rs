@@ -8,7 +8,7 @@ use hafen_model::{FencingAction, NodeRole, Role};
 const NOW_MS: u64 = 1_777_636_800_000;
 
 /// Compares a text, without its styles, with a golden file.
-pub fn expect(name: &str, text: &str) {
+pub fn expect_golden(name: &str, text: &str) {
     let plain = anstream::adapter::strip_str(text).to_string();
     let path = hafen_model::testing::repository_path("src/cli/golden").join(name);
     expect_file![path].assert_eq(&plain);
@@ -28,11 +28,11 @@ fn node(name: &str, membership: MembershipView, up: bool) -> NodeView {
         last_known_ms: None,
         left_behind: false,
         notes: vec![],
-        fencing: levels(name, up),
+        fencing: fencing_levels(name, up),
     }
 }
 
-fn levels(name: &str, up: bool) -> Vec<LevelView> {
+fn fencing_levels(name: &str, up: bool) -> Vec<LevelView> {
     let trust = |by: &str, reason: &str| {
         Some(TrustView { by: by.into(), reason: reason.into(), at_ms: NOW_MS - 3_600_000 * 72 })
     };
@@ -49,11 +49,11 @@ fn link(node: &str, link: u32, up: bool) -> LinkView {
     LinkView { node: node.into(), link, address, up, last_heard_ms: Some(if up { 50 } else { 130_000 }) }
 }
 
-fn resource(instance: &str, on: Option<&str>, phase: Option<&str>, verdict: Verdict, reason: &str) -> ResourceView {
+fn resource(instance: &str, node: Option<&str>, phase: Option<&str>, verdict: Verdict, reason: &str) -> ResourceView {
     ResourceView {
         instance: instance.into(),
         agent: Some("ocf:heartbeat:Dummy".into()),
-        node: on.map(Into::into),
+        node: node.map(Into::into),
         role: Some(Role::Started),
         phase: phase.map(Into::into),
         since_ms: Some(NOW_MS - 90_000),
@@ -65,7 +65,7 @@ fn resource(instance: &str, on: Option<&str>, phase: Option<&str>, verdict: Verd
     }
 }
 
-pub fn healthy() -> StatusView {
+pub fn healthy_status() -> StatusView {
     StatusView {
         causes: Vec::new(),
         pending_files: Vec::new(),
@@ -104,8 +104,8 @@ pub fn healthy() -> StatusView {
 }
 
 /// A status in which every section has a row.
-pub fn example() -> StatusView {
-    let mut status = healthy();
+pub fn degraded_status() -> StatusView {
+    let mut status = healthy_status();
     status.health = Health::Degraded;
     status.summary = "degraded: web:1 is blocked: stop failed on n2 (and 2 more) [1 override]".into();
     status.problems = ["web:1 is blocked: stop failed on n2", "n3 was fenced and is not back", "link 0 to n2 is down"]
@@ -174,21 +174,21 @@ pub fn example() -> StatusView {
 }
 
 #[test]
-fn a_healthy_cluster_is_a_short_picture() {
-    expect("status-healthy.txt", &text(&healthy()));
+fn a_healthy_cluster_has_a_short_status() {
+    expect_golden("status-healthy.txt", &format_text(&healthy_status()));
 }
 
 #[test]
-fn failures_come_first_and_everything_odd_is_named() {
-    expect("status-degraded.txt", &text(&example()));
+fn failures_come_first_and_every_anomaly_is_named() {
+    expect_golden("status-degraded.txt", &format_text(&degraded_status()));
 }
 
 #[test]
-fn what_is_not_known_now_is_shown_with_its_age() {
-    let mut status = healthy();
+fn stale_information_is_shown_with_its_age() {
+    let mut status = healthy_status();
     status.nodes[1].last_known_ms = Some(NOW_MS - 12_000);
     status.resources[0].last_known_ms = Some(NOW_MS - 12_000);
-    let plain = anstream::adapter::strip_str(&text(&status)).to_string();
+    let plain = anstream::adapter::strip_str(&format_text(&status)).to_string();
     assert!(plain.contains("n2  Voter  not heard  5h"), "{plain}");
     assert!(plain.contains("Online as of 12s ago"), "{plain}");
     assert!(plain.contains("may run, as of 12s ago") && plain.contains("unknown"), "{plain}");
@@ -197,15 +197,15 @@ fn what_is_not_known_now_is_shown_with_its_age() {
 
 #[test]
 fn the_json_of_a_status_is_the_document_of_the_api() {
-    let json = serde_json::to_string_pretty(&example()).unwrap() + "\n";
-    expect("status-degraded.json", &json);
-    assert_eq!(serde_json::from_str::<StatusView>(&json).unwrap(), example());
+    let json = serde_json::to_string_pretty(&degraded_status()).unwrap() + "\n";
+    expect_golden("status-degraded.json", &json);
+    assert_eq!(serde_json::from_str::<StatusView>(&json).unwrap(), degraded_status());
 }
 
 #[test]
 fn a_document_fits_its_published_schema() {
     let schema = serde_json::to_value(schemars::schema_for!(StatusView)).unwrap();
-    let document = serde_json::to_value(example()).unwrap();
+    let document = serde_json::to_value(degraded_status()).unwrap();
     assert!(jsonschema::is_valid(&schema, &document));
     let mut other = document;
     other["kind"] = "Plan".into();
@@ -213,10 +213,10 @@ fn a_document_fits_its_published_schema() {
 }
 
 #[test]
-fn a_drain_goes_on_where_only_the_next_node_is_missing_and_stops_at_a_failed_stop() {
+fn a_drain_is_stuck_on_a_failed_stop_but_not_on_a_missing_destination() {
     use hafen_api::types::{Progress, WaitFor};
     let drained = WaitFor::NodeEmpty { node: "n1".into() };
-    let mut status = healthy();
+    let mut status = healthy_status();
     status.resources = vec![resource("db", Some("n1"), Some("Stopping"), Verdict::Blocked, "no node may run it")];
     status.resources[0].blocked_by = None;
     assert_eq!(drained.progress(&status), Progress::Missing("db still on n1".into()));
@@ -229,16 +229,16 @@ fn a_drain_goes_on_where_only_the_next_node_is_missing_and_stops_at_a_failed_sto
 #[test]
 fn exit_codes_follow_the_verdict() {
     let codes = [Health::Healthy, Health::Converging, Health::Unconfigured, Health::Degraded, Health::NoQuorum];
-    assert_eq!(codes.map(|health| exit(health) as u8), [0, 0, 0, 1, 106]);
+    assert_eq!(codes.map(|health| exit_for_health(health) as u8), [0, 0, 0, 1, 106]);
 }
 
 #[test]
 fn a_node_is_back_when_it_is_online_with_another_boot() {
     use hafen_api::types::{Progress, WaitFor};
-    let after = |boot: &str| WaitFor::BackAfter { node: "n2".into(), boot: boot.into() };
-    let mut status = healthy();
-    assert!(matches!(after("b1").progress(&status), Progress::Missing(_)), "the old boot is no return");
-    assert_eq!(after("b0").progress(&status), Progress::Reached);
+    let back_after = |boot: &str| WaitFor::BackAfter { node: "n2".into(), boot: boot.into() };
+    let mut status = healthy_status();
+    assert!(matches!(back_after("b1").progress(&status), Progress::Missing(_)), "the old boot is no return");
+    assert_eq!(back_after("b0").progress(&status), Progress::Reached);
     status.nodes[1].membership = MembershipView::Fenced;
-    assert!(matches!(after("b0").progress(&status), Progress::Missing(_)));
+    assert!(matches!(back_after("b0").progress(&status), Progress::Missing(_)));
 }

@@ -6,59 +6,63 @@
 //! Deliberately absent: which spellings mean the same device (`model::fabric`), and machines that have several host
 //! names.
 
-use crate::document::{Doc, Tree};
+use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
-use crate::findings::Report;
+use crate::findings::FindingReport;
 use crate::schema::raw::{RawFencingDevice, RawSecret};
-use crate::yaml::tree::Span;
-use hafen_model::{AgentCatalogue, AgentMetadata, DeviceId, FencingDevice, NodeId, SecretRef, no_power_cut};
+use crate::yaml::tree::SourceSpan;
+use hafen_model::{
+    AgentCatalogue, AgentMetadata, DeviceId, FencingDevice, NodeId, SecretRef, non_power_fencing_method,
+};
 use std::collections::BTreeMap;
 
 /// A test agent that switches no machine.
-const DUMMY: &str = "fence_dummy";
+const DUMMY_AGENT: &str = "fence_dummy";
 /// Agents that take a plug although they have `port_as_ip`. All other agents with that parameter control only one
 /// machine.
-const TAKE_PLUGS: [&str; 2] = ["fence_powerman", "fence_vmware"];
+const MULTI_PLUG_AGENTS: [&str; 2] = ["fence_powerman", "fence_vmware"];
 
-pub fn check(tree: &Tree, catalogue: &AgentCatalogue, report: &mut Report) {
+pub fn check(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut FindingReport) {
     let mut devices: BTreeMap<&str, (DeviceId, FencingDevice)> = BTreeMap::new();
     for (doc, raw) in tree.devices() {
-        let device = as_resolved(raw);
-        missing_is_off(doc, &device, report);
+        let device = to_device(raw);
+        check_missing_as_off(doc, &device, report);
         // Skip devices that are never used: planned ones, and ones that prove nothing.
-        let is_foreign = device.agent.starts_with(FencingDevice::FOREIGN) || device.agent == DUMMY;
-        if is_foreign || no_power_cut(&raw.agent, [].iter()).is_some() {
+        let is_foreign = device.agent.starts_with(FencingDevice::STONITH_PREFIX) || device.agent == DUMMY_AGENT;
+        if is_foreign || non_power_fencing_method(&raw.agent, [].iter()).is_some() {
             continue;
         }
         devices.insert(&doc.name, (DeviceId::new(doc.name.as_str()), device));
     }
     let nodes: Vec<(NodeId, &Doc)> = tree.nodes().map(|(doc, _)| (NodeId::new(doc.name.as_str()), doc)).collect();
     let mut uses: Vec<(&NodeId, &DeviceId, &FencingDevice)> = Vec::new();
-    let mut places: Vec<(&Doc, Span)> = Vec::new();
+    let mut use_locations: Vec<(&Doc, SourceSpan)> = Vec::new();
     for ((node, doc), (_, raw)) in nodes.iter().zip(tree.nodes()) {
-        for (l, level) in raw.fencing.iter().flatten().enumerate() {
-            for (d, name) in level.iter().enumerate() {
+        for (level_index, level) in raw.fencing.iter().flatten().enumerate() {
+            for (device_index, name) in level.iter().enumerate() {
                 let Some((name, device)) = devices.get(name.0.as_str()) else { continue };
                 uses.push((node, name, device));
-                places.push((doc, doc.span(&["fencing", &l.to_string(), &d.to_string()])));
+                use_locations.push((doc, doc.span(&["fencing", &level_index.to_string(), &device_index.to_string()])));
             }
         }
     }
-    let one_machine = |device: &FencingDevice| match catalogue.metadata.get(&device.agent) {
-        Some(metadata) => knows_one_machine(&device.agent, metadata),
-        None => device.knows_one_machine(),
+    let is_single_machine = |device: &FencingDevice| match catalogue.metadata.get(&device.agent) {
+        Some(metadata) => controls_one_machine(&device.agent, metadata),
+        None => device.controls_one_machine(),
     };
-    for (one, other) in FencingDevice::shared(&uses, one_machine) {
-        let ((node, name, device), (other_node, other_name, _)) = (uses[one], uses[other]);
-        let ((doc, span), (other_doc, other_span)) = (places[one], places[other]);
-        let at = report.place(other_doc.file, other_span);
+    for (use_index, other_index) in FencingDevice::find_conflicts(&uses, is_single_machine) {
+        let ((node, name, device), (other_node, other_name, _)) = (uses[use_index], uses[other_index]);
+        let ((doc, span), (other_doc, other_span)) = (use_locations[use_index], use_locations[other_index]);
+        let location = report.format_location(other_doc.file, other_span);
         let message = if name == other_name {
-            format!("`{name}` switches one machine for `{node}` and for `{other_node}` ({at})")
+            format!("`{name}` switches one machine for `{node}` and for `{other_node}` ({location})")
         } else {
-            format!("`{name}` of `{node}` switches the machine that `{other_name}` switches for `{other_node}` ({at})")
+            format!(
+                "`{name}` of `{node}` switches the machine that `{other_name}` switches for `{other_node}` ({location})"
+            )
         };
         let help = match name == other_name {
-            true if one_machine(device) => {
+            true if is_single_machine(device) => {
                 format!("`{}` knows one machine: give `{node}` a device of its own", device.agent)
             }
             true => format!("say what the device calls each of them in `targets`, as in `{node}: …`, and nowhere else"),
@@ -68,13 +72,18 @@ pub fn check(tree: &Tree, catalogue: &AgentCatalogue, report: &mut Report) {
     }
 }
 
-fn missing_is_off(doc: &Doc, device: &FencingDevice, report: &mut Report) {
-    if !device.takes_missing_for_off() {
+fn check_missing_as_off(doc: &Doc, device: &FencingDevice, report: &mut FindingReport) {
+    if !device.reports_missing_as_off() {
         return;
     }
-    let is_it = |name: &&String| name.replace('-', "_") == "missing_as_off";
-    let section = if device.params.keys().any(|name| is_it(&name)) { "params" } else { "secrets" };
-    let name = device.params.keys().chain(device.secrets.keys()).find(is_it).map_or("missing_as_off", String::as_str);
+    let is_missing_as_off = |name: &&String| name.replace('-', "_") == "missing_as_off";
+    let section = if device.params.keys().any(|name| is_missing_as_off(&name)) { "params" } else { "secrets" };
+    let name = device
+        .params
+        .keys()
+        .chain(device.secrets.keys())
+        .find(is_missing_as_off)
+        .map_or("missing_as_off", String::as_str);
     let message =
         format!("with `{name}` the device reports `off` for a node that it does not know, although the node may run");
     let span = doc.key_span(&[section, name]);
@@ -83,24 +92,30 @@ fn missing_is_off(doc: &Doc, device: &FencingDevice, report: &mut Report) {
 
 /// Whether the agent controls only one machine, judged by its metadata: it has no parameter for a plug, or that
 /// parameter can only be an address.
-fn knows_one_machine(agent: &str, metadata: &AgentMetadata) -> bool {
-    let has = |name: &str| metadata.parameters.contains_key(name);
-    let takes_plug = ["plug", "port", "nodename"].into_iter().any(has);
-    !takes_plug || (has("port_as_ip") && !TAKE_PLUGS.contains(&agent))
+fn controls_one_machine(agent: &str, metadata: &AgentMetadata) -> bool {
+    let has_parameter = |name: &str| metadata.parameters.contains_key(name);
+    let takes_plug = ["plug", "port", "nodename"].into_iter().any(has_parameter);
+    !takes_plug || (has_parameter("port_as_ip") && !MULTI_PLUG_AGENTS.contains(&agent))
 }
 
 /// The device as it is in the spec. For secrets, only the reference to a file is filled in.
-fn as_resolved(raw: &RawFencingDevice) -> FencingDevice {
-    let text = |(name, value): (&String, &crate::schema::raw::Param)| (name.clone(), value.0.clone());
+fn to_device(raw: &RawFencingDevice) -> FencingDevice {
+    let to_string_pair = |(name, value): (&String, &crate::schema::raw::RawString)| (name.clone(), value.0.clone());
     let secret = |(name, secret): (&String, &RawSecret)| {
-        let inside = secret.sops.as_ref().map(|sops| format!("{} {}", sops.file, sops.key));
-        let file = secret.file.clone().or(inside).or(secret.age.clone()).unwrap_or_default();
+        let sops_reference = secret.sops.as_ref().map(|sops| format!("{} {}", sops.file, sops.key));
+        let file = secret.file.clone().or(sops_reference).or(secret.age.clone()).unwrap_or_default();
         (name.clone(), SecretRef::File { file })
     };
     FencingDevice {
-        params: raw.params.iter().flatten().map(text).collect(),
+        params: raw.params.iter().flatten().map(to_string_pair).collect(),
         secrets: raw.secrets.iter().flatten().map(secret).collect(),
-        targets: raw.targets.iter().flatten().map(text).map(|(node, plug)| (NodeId::new(node), plug)).collect(),
+        targets: raw
+            .targets
+            .iter()
+            .flatten()
+            .map(to_string_pair)
+            .map(|(node, plug)| (NodeId::new(node), plug))
+            .collect(),
         ..FencingDevice::new(raw.agent.as_str())
     }
 }
@@ -113,19 +128,21 @@ mod tests {
     /// Stored manifests are judged by the agent's name, and a push by the agent's metadata. Both must give the same
     /// answer.
     #[test]
-    fn the_names_of_agents_for_one_machine_are_those_of_the_snapshot() {
+    fn the_list_of_single_machine_agents_matches_the_snapshot() {
         let names = include_str!("../../agents.txt");
         let names = names.lines().filter(|line| line.starts_with("fence_")).filter_map(|line| line.split(';').next());
         let names = names.map(str::to_owned).collect();
-        let known = bundled::complete(AgentCatalogue::default(), &names);
-        for (agent, metadata) in &known.metadata {
+        let catalogue = bundled::complete(AgentCatalogue::default(), &names);
+        for (agent, metadata) in &catalogue.metadata {
             let raw = serde_json::from_value(serde_json::json!({ "agent": agent })).unwrap();
-            let device = as_resolved(&raw);
-            let by_metadata = knows_one_machine(agent, metadata);
-            if no_power_cut(agent, [].iter()).is_none() && ![DUMMY, "fence_rcd_serial"].contains(&&**agent) {
-                assert_eq!(device.knows_one_machine(), by_metadata, "{agent}");
+            let device = to_device(&raw);
+            let by_metadata = controls_one_machine(agent, metadata);
+            if non_power_fencing_method(agent, [].iter()).is_none()
+                && ![DUMMY_AGENT, "fence_rcd_serial"].contains(&&**agent)
+            {
+                assert_eq!(device.controls_one_machine(), by_metadata, "{agent}");
             }
         }
-        assert!(known.metadata.len() > 60);
+        assert!(catalogue.metadata.len() > 60);
     }
 }

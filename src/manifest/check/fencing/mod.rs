@@ -1,54 +1,54 @@
 //! Checks that every node that needs it can be proven off, and that the fencing devices make sense.
 //!
-//! Input → output: a [`Tree`] and its [`Topology`] → findings: nodes without fencing that share an exclusive resource,
+//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings: nodes without fencing that share an exclusive resource,
 //! settings that weaken fencing, devices that do not cut power or cannot read the power state.
 
 pub mod machines;
 pub mod redfish;
 
-use super::eligibility::Eligibility;
-use super::nodes::not_zero;
-use crate::document::{Doc, Tree};
+use super::eligibility::NodeEligibility;
+use super::nodes::check_not_zero;
+use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
-use crate::findings::Report;
-use crate::resolve::topology::Topology;
-use crate::resolve::{Chain, lease_timing};
+use crate::findings::FindingReport;
+use crate::resolve::topology::ResourceTopology;
+use crate::resolve::{SettingsChain, lease_timing};
 use crate::schema::raw::{RawFencingDevice, RawNode};
 use hafen_model::watchdog::{MIN_WATCHDOG_VOTERS, WATCHDOG_AGENT};
-use hafen_model::{AgentMetadata, FencingPolicy, Kind, NodeRole, QuorumLoss, duration, no_power_cut};
+use hafen_model::{AgentMetadata, FencingPolicy, Kind, NodeRole, QuorumLoss, duration, non_power_fencing_method};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub fn check(tree: &Tree, topology: &Topology, report: &mut Report) {
-    levels(tree, report);
+pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
+    check_levels(tree, report);
     for (doc, raw) in tree.devices() {
-        device(doc, raw, report);
+        check_device(doc, raw, report);
     }
-    if tree.incomplete || tree.broken_kinds.contains(&Kind::Node) || tree.broken_kinds.contains(&Kind::Cluster) {
+    if tree.is_incomplete || tree.broken_kinds.contains(&Kind::Node) || tree.broken_kinds.contains(&Kind::Cluster) {
         return;
     }
-    unused(tree, report);
-    let enabled = policy(tree, report);
-    delays(tree, report);
+    check_unused_devices(tree, report);
+    let enabled = check_policy(tree, report);
+    check_delays(tree, report);
     if enabled {
-        unfenced(tree, topology, report);
-        watchdogs(tree, topology, report);
+        check_unfenced_nodes(tree, topology, report);
+        check_watchdogs(tree, topology, report);
     }
 }
 
-fn levels(tree: &Tree, report: &mut Report) {
+fn check_levels(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, node) in tree.nodes() {
-        for (l, level) in node.fencing.iter().flatten().enumerate() {
-            let l = l.to_string();
+        for (level_index, level) in node.fencing.iter().flatten().enumerate() {
+            let level_index = level_index.to_string();
             if level.is_empty() {
                 let message = "a fencing level without devices";
                 let help = "remove the level, or name the devices that switch this node off".to_owned();
-                report.add(Code::EmptyList, doc.file, doc.span(&["fencing", &l]), message, Some(help));
+                report.add(Code::EmptyList, doc.file, doc.span(&["fencing", &level_index]), message, Some(help));
             }
-            let mut seen = BTreeSet::new();
-            for (d, name) in level.iter().enumerate() {
-                if !seen.insert(&name.0) {
+            let mut seen_devices = BTreeSet::new();
+            for (device_index, name) in level.iter().enumerate() {
+                if !seen_devices.insert(&name.0) {
                     let message = format!("the device `{}` is in this level twice", name.0);
-                    let span = doc.span(&["fencing", &l, &d.to_string()]);
+                    let span = doc.span(&["fencing", &level_index, &device_index.to_string()]);
                     report.add(Code::NoEffect, doc.file, span, message, None);
                 }
             }
@@ -56,13 +56,13 @@ fn levels(tree: &Tree, report: &mut Report) {
     }
 }
 
-fn device(doc: &Doc, raw: &RawFencingDevice, report: &mut Report) {
-    not_zero(doc, &["timeout"], raw.timeout, report);
-    not_zero(doc, &["check"], raw.check, report);
+fn check_device(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
+    check_not_zero(doc, &["timeout"], raw.timeout, report);
+    check_not_zero(doc, &["check"], raw.check, report);
     redfish::check(doc, raw, report);
-    if let Some(instead) = leaves_on(raw) {
+    if let Some(actual_effect) = effect_without_power_cut(raw) {
         let message =
-            format!("`{}` {instead} and does not cut power, so it cannot prove that a node is off", raw.agent);
+            format!("`{}` {actual_effect} and does not cut power, so it cannot prove that a node is off", raw.agent);
         let help = "use a device that switches the node off, such as a PDU or a BMC".to_owned();
         report.add(Code::FabricFencing, doc.file, doc.span(&["agent"]), message, Some(help));
     }
@@ -76,15 +76,15 @@ fn device(doc: &Doc, raw: &RawFencingDevice, report: &mut Report) {
 }
 
 /// Says what the agent does instead of cutting power. None: it cuts power.
-fn leaves_on(raw: &RawFencingDevice) -> Option<&'static str> {
+fn effect_without_power_cut(raw: &RawFencingDevice) -> Option<&'static str> {
     let params = raw.params.iter().flat_map(BTreeMap::keys);
-    no_power_cut(&raw.agent, params.chain(raw.secrets.iter().flat_map(BTreeMap::keys)))
+    non_power_fencing_method(&raw.agent, params.chain(raw.secrets.iter().flat_map(BTreeMap::keys)))
 }
 
 /// Reports a fence agent whose own metadata has no action to read the power state. Metadata from the snapshot is not
 /// used, because the snapshot never contains that action.
-pub fn readable(doc: &Doc, raw: &RawFencingDevice, metadata: &AgentMetadata, report: &mut Report) {
-    if !metadata.reads_power() && leaves_on(raw).is_none() {
+pub fn check_status_action(doc: &Doc, raw: &RawFencingDevice, metadata: &AgentMetadata, report: &mut FindingReport) {
+    if !metadata.can_read_power_state() && effect_without_power_cut(raw).is_none() {
         let message = format!(
             "`{}` has no action `status`: nothing reads the power after `off`, so it cannot prove that a node is off",
             raw.agent
@@ -94,13 +94,13 @@ pub fn readable(doc: &Doc, raw: &RawFencingDevice, metadata: &AgentMetadata, rep
     }
 }
 
-fn unused(tree: &Tree, report: &mut Report) {
-    let used: BTreeSet<&str> = tree
+fn check_unused_devices(tree: &DocumentTree, report: &mut FindingReport) {
+    let used_devices: BTreeSet<&str> = tree
         .nodes()
         .flat_map(|(_, node)| node.fencing.iter().flatten().flatten())
         .map(|name| name.0.as_str())
         .collect();
-    for (doc, _) in tree.devices().filter(|(doc, _)| !used.contains(doc.name.as_str())) {
+    for (doc, _) in tree.devices().filter(|(doc, _)| !used_devices.contains(doc.name.as_str())) {
         let message = format!("no node has the fencing device `{}` in a level", doc.name);
         report.add(Code::UnusedDevice, doc.file, doc.name_span(), message, None);
     }
@@ -108,7 +108,7 @@ fn unused(tree: &Tree, report: &mut Report) {
 
 /// The delay counts towards the time of the fencing attempt. If it is as long as the attempt, no time is left to switch
 /// the node off.
-fn delays(tree: &Tree, report: &mut Report) {
+fn check_delays(tree: &DocumentTree, report: &mut FindingReport) {
     let fencing = tree.clusters().next().and_then(|(_, cluster)| cluster.fencing.as_ref());
     let timeout = fencing.and_then(|fencing| fencing.timeout).map_or(FencingPolicy::DEFAULT.timeout, |time| time.0);
     for (doc, raw) in tree.devices() {
@@ -116,25 +116,25 @@ fn delays(tree: &Tree, report: &mut Report) {
             let (delay, timeout) = (duration::format(delay), duration::format(timeout));
             let message = format!("the delay of {delay} uses up the whole attempt (`fencing.timeout: {timeout}`)");
             let help = "shorten the delay, or give the Cluster a longer `fencing.timeout`".to_owned();
-            report.add(Code::LongDelay, doc.file, doc.span(&["delay"]), message, Some(help));
+            report.add(Code::FencingDelayTooLong, doc.file, doc.span(&["delay"]), message, Some(help));
         }
     }
 }
 
 /// Checks the Cluster's fencing settings. Returns whether fencing is enabled.
-fn policy(tree: &Tree, report: &mut Report) -> bool {
+fn check_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool {
     let Some((doc, cluster)) = tree.clusters().next() else { return false };
     let Some(fencing) = &cluster.fencing else { return true };
     let enabled = fencing.enabled.unwrap_or(true);
-    if let Some(after) = fencing.assume_off {
+    if let Some(silence) = fencing.assume_off {
         let span = doc.key_span(&["fencing", "assumeOff"]);
         if enabled {
             let help = "remove `assumeOff`; with fencing nothing needs to be assumed".to_owned();
             let message = "`assumeOff` has a meaning only with `enabled: false`";
             report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
         } else {
-            let after = hafen_model::duration::format(after.0);
-            let message = format!("UNSAFE: a node that is silent for {after} is taken to be off, even if it runs");
+            let silence = hafen_model::duration::format(silence.0);
+            let message = format!("UNSAFE: a node that is silent for {silence} is taken to be off, even if it runs");
             report.add(Code::AssumeOff, doc.file, span, message, Some("use fencing devices instead".into()));
         }
     } else if !enabled && tree.nodes().count() > 1 {
@@ -146,23 +146,24 @@ fn policy(tree: &Tree, report: &mut Report) -> bool {
 }
 
 /// Reports nodes that cannot be proven off although they may run a resource that another node would have to take over.
-fn unfenced(tree: &Tree, topology: &Topology, report: &mut Report) {
-    let eligibility = Eligibility::of(tree);
+fn check_unfenced_nodes(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
+    let eligibility = NodeEligibility::from_tree(tree);
     // Skip remote nodes: a guest is fenced through its container, and no resource runs on other remote nodes yet.
-    let remote = |place: usize| eligibility.nodes[place].1.role == Some(NodeRole::Remote);
-    let no_levels =
-        |place: usize| !remote(place) && eligibility.nodes[place].1.fencing.as_ref().is_none_or(Vec::is_empty);
-    let mut open: BTreeSet<usize> = (0..eligibility.nodes.len()).filter(|place| no_levels(*place)).collect();
+    let is_remote = |index: usize| eligibility.nodes[index].1.role == Some(NodeRole::Remote);
+    let has_no_levels =
+        |index: usize| !is_remote(index) && eligibility.nodes[index].1.fencing.as_ref().is_none_or(Vec::is_empty);
+    let mut unfenced_nodes: BTreeSet<usize> =
+        (0..eligibility.nodes.len()).filter(|index| has_no_levels(*index)).collect();
     for (resource, _) in tree.resources() {
-        if open.is_empty() {
+        if unfenced_nodes.is_empty() {
             break;
         }
-        let nodes = eligibility.of_resource(topology, &resource.name);
+        let nodes = eligibility.eligible_nodes(topology, &resource.name);
         if nodes.len() < 2 || !is_exclusive(topology, &resource.name, nodes.len()) {
             continue;
         }
-        for place in nodes.iter().filter(|place| open.remove(place)) {
-            let doc = eligibility.nodes[*place].0;
+        for index in nodes.iter().filter(|index| unfenced_nodes.remove(index)) {
+            let doc = eligibility.nodes[*index].0;
             let message = format!(
                 "the node `{}` cannot be fenced, but may run `{}`, which {} nodes share",
                 doc.name,
@@ -177,32 +178,39 @@ fn unfenced(tree: &Tree, topology: &Topology, report: &mut Report) {
 
 /// A watchdog proves a node off only under two conditions: the node stops all its resources when it loses the quorum,
 /// and the other voters still have a majority.
-fn watchdogs(tree: &Tree, topology: &Topology, report: &mut Report) {
+fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     let watchdogs: BTreeSet<&str> =
         tree.devices().filter(|(_, raw)| raw.agent == WATCHDOG_AGENT).map(|(doc, _)| doc.name.as_str()).collect();
-    let has_one =
+    let has_watchdog =
         |node: &RawNode| node.fencing.iter().flatten().flatten().any(|name| watchdogs.contains(name.0.as_str()));
-    let Some((first, _)) = tree.nodes().find(|(_, node)| has_one(node)) else { return };
-    let voters = tree.nodes().filter(|(_, node)| node.role.unwrap_or(NodeRole::Voter).votes()).count();
-    timing(tree, first, report);
-    if voters < MIN_WATCHDOG_VOTERS {
+    let Some((watchdog_node, _)) = tree.nodes().find(|(_, node)| has_watchdog(node)) else { return };
+    let voter_count = tree.nodes().filter(|(_, node)| node.role.unwrap_or(NodeRole::Voter).votes()).count();
+    check_lease_timing(tree, watchdog_node, report);
+    if voter_count < MIN_WATCHDOG_VOTERS {
         let message = format!(
-            "with fewer than three voters (here {voters}) a watchdog is no evidence: no majority is left without its node"
+            "with fewer than three voters (here {voter_count}) a watchdog is no evidence: no majority is left without its node"
         );
         let help = "add voters or a witness, up to three".to_owned();
-        report.add(Code::WatchdogVoters, first.file, first.span(&["fencing"]), message, Some(help));
+        report.add(Code::WatchdogVoters, watchdog_node.file, watchdog_node.span(&["fencing"]), message, Some(help));
     }
-    let cluster = tree.clusters().next().and_then(|(_, cluster)| cluster.quorum_loss).unwrap_or(QuorumLoss::Stop);
-    let eligibility = Eligibility::of(tree);
+    let default_quorum_loss = tree
+        .clusters()
+        .next()
+        .and_then(|(_, default_quorum_loss)| default_quorum_loss.quorum_loss)
+        .unwrap_or(QuorumLoss::Stop);
+    let eligibility = NodeEligibility::from_tree(tree);
     for (doc, resource) in tree.resources() {
-        let loss = Chain::of(tree, topology, &doc.name, resource).quorum_loss().unwrap_or(cluster);
-        if matches!(loss, QuorumLoss::Stop | QuorumLoss::Fence) {
+        let quorum_loss = SettingsChain::for_resource(tree, topology, &doc.name, resource)
+            .quorum_loss()
+            .unwrap_or(default_quorum_loss);
+        if matches!(quorum_loss, QuorumLoss::Stop | QuorumLoss::Fence) {
             continue;
         }
-        let nodes = eligibility.of_resource(topology, &doc.name);
-        if let Some(place) = nodes.into_iter().find(|place| has_one(eligibility.nodes[*place].1)) {
-            let node = &eligibility.nodes[place].0.name;
-            let message = format!("`quorumLoss: {loss:?}` of `{}` does not go with the watchdog of `{node}`", doc.name);
+        let nodes = eligibility.eligible_nodes(topology, &doc.name);
+        if let Some(index) = nodes.into_iter().find(|index| has_watchdog(eligibility.nodes[*index].1)) {
+            let node = &eligibility.nodes[index].0.name;
+            let message =
+                format!("`quorumLoss: {quorum_loss:?}` of `{}` does not go with the watchdog of `{node}`", doc.name);
             let help = "write `quorumLoss: Stop`".to_owned();
             report.add(Code::WatchdogQuorumLoss, doc.file, doc.span(&["quorumLoss"]), message, Some(help));
         }
@@ -210,24 +218,25 @@ fn watchdogs(tree: &Tree, topology: &Topology, report: &mut Report) {
 }
 
 /// Checks that a node is certainly off when its lease ends.
-fn timing(tree: &Tree, first: &Doc, report: &mut Report) {
+fn check_lease_timing(tree: &DocumentTree, watchdog_node: &Doc, report: &mut FindingReport) {
     let Some((doc, cluster)) = tree.clusters().next() else { return };
     let timing = lease_timing(cluster);
-    let sum = timing.sum(timing.whole_timeout());
-    if !sum.holds() {
-        let message = format!("the lease of `{}`, which its watchdog fences, is too short: {sum}", first.name);
+    let lease_budget = timing.inequality(timing.timeout_in_whole_seconds());
+    if !lease_budget.holds() {
+        let message =
+            format!("the lease of `{}`, which its watchdog fences, is too short: {lease_budget}", watchdog_node.name);
         let help = "make `leaseTtl` longer, or what comes before its end shorter".to_owned();
         report.add(Code::WatchdogTiming, doc.file, doc.span(&["watchdog"]), message, Some(help));
     }
 }
 
 /// Whether another node may have to take over the resource. False for a clone that has a copy on every node anyway.
-fn is_exclusive(topology: &Topology, resource: &str, nodes: usize) -> bool {
-    match topology.clone_around(resource) {
+fn is_exclusive(topology: &ResourceTopology, resource: &str, eligible_count: usize) -> bool {
+    match topology.enclosing_clone(resource) {
         None => true,
         Some((_, clone)) => {
-            let fewer = clone.max.is_some_and(|max| (max as usize) < nodes);
-            clone.promotable.is_some() || clone.globally_unique == Some(true) || fewer
+            let has_fewer_instances = clone.max.is_some_and(|max| (max as usize) < eligible_count);
+            clone.promotable.is_some() || clone.globally_unique == Some(true) || has_fewer_instances
         }
     }
 }

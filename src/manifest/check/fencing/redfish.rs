@@ -5,7 +5,7 @@
 
 use crate::document::Doc;
 use crate::findings::Code;
-use crate::findings::Report;
+use crate::findings::FindingReport;
 use crate::schema::raw::RawFencingDevice;
 use hafen_model::text::suggest;
 use std::collections::BTreeMap;
@@ -13,16 +13,16 @@ use std::collections::BTreeMap;
 const AGENT: &str = "redfish";
 const PARAMETERS: [&str; 8] = ["ip", "ipport", "url", "system", "username", "password", "ca", "insecure"];
 
-pub fn check(doc: &Doc, raw: &RawFencingDevice, report: &mut Report) {
+pub fn check(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
     if raw.agent != AGENT {
         return;
     }
-    unknown(doc, raw, report);
-    address(doc, raw, report);
-    trust(doc, raw, report);
+    check_unknown_params(doc, raw, report);
+    check_address(doc, raw, report);
+    check_tls_settings(doc, raw, report);
     for name in ["username", "password"] {
-        if !given(raw, name) {
-            missing(doc, &format!("`{name}`"), help_for(name, doc), report);
+        if !is_set(raw, name) {
+            report_missing_param(doc, &format!("`{name}`"), missing_param_help(name, doc), report);
         }
     }
 }
@@ -31,39 +31,39 @@ fn param<'a>(raw: &'a RawFencingDevice, name: &str) -> Option<&'a str> {
     raw.params.as_ref()?.get(name).map(|value| value.0.as_str())
 }
 
-fn given(raw: &RawFencingDevice, name: &str) -> bool {
+fn is_set(raw: &RawFencingDevice, name: &str) -> bool {
     param(raw, name).is_some() || raw.secrets.as_ref().is_some_and(|secrets| secrets.contains_key(name))
 }
 
-fn help_for(name: &str, doc: &Doc) -> String {
+fn missing_param_help(name: &str, doc: &Doc) -> String {
     match name {
         "password" => format!("write `secrets: {{ password: {{ file: /etc/hafen/secrets/{} }} }}`", doc.name),
         name => format!("write it in `params`, as in `{name}: admin`"),
     }
 }
 
-fn missing(doc: &Doc, what: &str, help: String, report: &mut Report) {
-    let message = format!("`{AGENT}` needs the parameter {what}");
+fn report_missing_param(doc: &Doc, parameter: &str, help: String, report: &mut FindingReport) {
+    let message = format!("`{AGENT}` needs the parameter {parameter}");
     report.add(Code::MissingParameter, doc.file, doc.span(&["agent"]), message, Some(help));
 }
 
-fn unknown(doc: &Doc, raw: &RawFencingDevice, report: &mut Report) {
+fn check_unknown_params(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
     let params = raw.params.iter().flat_map(BTreeMap::keys).map(|key| ("params", key));
     let secrets = raw.secrets.iter().flat_map(BTreeMap::keys).map(|key| ("secrets", key));
     for (section, key) in params.chain(secrets).filter(|(_, key)| !PARAMETERS.contains(&key.as_str())) {
         let message = format!("`{AGENT}` has no parameter `{key}`");
-        let help = match suggest::nearest(key, PARAMETERS) {
-            Some(word) => format!("did you mean `{word}`?"),
+        let help = match suggest::closest_match(key, PARAMETERS) {
+            Some(nearest) => format!("did you mean `{nearest}`?"),
             None => format!("its parameters are {}", PARAMETERS.join(", ")),
         };
         report.add(Code::UnknownParameter, doc.file, doc.key_span(&[section, key]), message, Some(help));
     }
 }
 
-fn address(doc: &Doc, raw: &RawFencingDevice, report: &mut Report) {
+fn check_address(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
     match (param(raw, "ip"), param(raw, "url")) {
-        (None, None) if !given(raw, "ip") && !given(raw, "url") => {
-            missing(doc, "`ip` or `url`", "write where the BMC is: `ip: 192.0.2.101`".into(), report);
+        (None, None) if !is_set(raw, "ip") && !is_set(raw, "url") => {
+            report_missing_param(doc, "`ip` or `url`", "write where the BMC is: `ip: 192.0.2.101`".into(), report);
         }
         (Some(_), Some(_)) => {
             let help = "keep `ip`, or `url` for another port or scheme".to_owned();
@@ -84,7 +84,7 @@ fn address(doc: &Doc, raw: &RawFencingDevice, report: &mut Report) {
         (_, Some(url)) if url.starts_with("http://") => {
             let message = "without TLS anybody on the way reads the password, and can say that the node is off";
             let help = "write `https://`".to_owned();
-            report.add(Code::BlindTrust, doc.file, doc.span(&["params", "url"]), message, Some(help));
+            report.add(Code::UnverifiedBmc, doc.file, doc.span(&["params", "url"]), message, Some(help));
         }
         (Some(_) | None, _) => {}
     }
@@ -96,19 +96,19 @@ fn address(doc: &Doc, raw: &RawFencingDevice, report: &mut Report) {
     }
 }
 
-fn trust(doc: &Doc, raw: &RawFencingDevice, report: &mut Report) {
+fn check_tls_settings(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
     let Some(insecure) = param(raw, "insecure") else { return };
     let span = doc.span(&["params", "insecure"]);
     match insecure {
         "false" => {}
-        "true" if given(raw, "ca") => {
+        "true" if is_set(raw, "ca") => {
             let help = "keep `ca`".to_owned();
             report.add(Code::ContradictingFields, doc.file, span, "`insecure` makes `ca` useless", Some(help));
         }
         "true" => {
             let message = "the BMC's certificate is not looked at: anybody on the way can say that the node is off";
             let help = "copy its certificate to the nodes, and name the file: `ca: /etc/hafen/bmc.pem`".to_owned();
-            report.add(Code::BlindTrust, doc.file, span, message, Some(help));
+            report.add(Code::UnverifiedBmc, doc.file, span, message, Some(help));
         }
         other => {
             let message = format!("`{other}` is neither true nor false");

@@ -1,17 +1,17 @@
 //! Three real nodes hear each other and share one real state. What happens if the log does not reach all of them?
 
 use super::*;
-use crate::{Config, Contact, Contacts, ProposalId};
+use crate::{ContactSnapshot, PeerContact, ProposalId, ReconcilerConfig};
 use hafen_model::{Incarnation, LogIndex};
 use hafen_state::port::{Applied, Leadership};
-use hafen_state::{Admitted, Entry, FEATURE_LEVEL, JoinFacts, Membership, State};
+use hafen_state::{AdmittedNode, Entry, FEATURE_LEVEL, JoinInfo, Membership, State};
 use std::sync::Arc;
 
-const STEP: u64 = 250;
-const DAY: i64 = 24 * 3_600_000;
-const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const STEP_MS: u64 = 250;
+const DAY_MS: i64 = 24 * 3_600_000;
+const NODE_NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// The wall clock when a test begins, in ms.
-const WALL: u64 = 1_790_000_000_000;
+const START_WALL_MS: u64 = 1_790_000_000_000;
 
 fn incarnation(node: usize) -> Incarnation {
     Incarnation { boot: BootId::new(format!("b{node}")), counter: 1 }
@@ -19,151 +19,169 @@ fn incarnation(node: usize) -> Incarnation {
 
 /// The condition of a node's TCP connections.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Tcp {
+enum TcpCondition {
     Open,
     /// Nothing gets through in either direction.
     Cut,
     /// The leader reaches the node, but the node applies nothing because its disk hangs.
-    Stuck,
+    DiskStuck,
     /// Everything that the node sends is lost.
-    Mute,
+    OutboundLost,
 }
 
-struct Trio {
+struct ThreeNodeCluster {
     nodes: Vec<Node>,
     state: State,
-    tcp: [Tcp; 3],
+    tcp: [TcpCondition; 3],
     leader: Option<usize>,
     term: u64,
     /// A node that still believes that it leads, and when a majority last answered it.
-    deposed: Option<(usize, u64)>,
-    ms: u64,
+    deposed_leader: Option<(usize, u64)>,
+    now_ms: u64,
     /// How far each wall clock is ahead, in ms.
-    clocks: [i64; 3],
-    suspected: Vec<(u64, String)>,
+    clock_offsets_ms: [i64; 3],
+    suspicions: Vec<(u64, String)>,
 }
 
-impl Trio {
-    fn new(clocks: [i64; 3]) -> Self {
+impl ThreeNodeCluster {
+    fn new(clock_offsets_ms: [i64; 3]) -> Self {
         let mut state = State::default();
-        for name in NAMES {
-            state.admitted.insert(name.into(), Admitted { addresses: Vec::new(), port: 7443 });
+        for name in NODE_NAMES {
+            state.admitted.insert(name.into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
         }
-        let facts = JoinFacts {
+        let facts = JoinInfo {
             addresses: Vec::new(),
             port: 7443,
             version: "0".into(),
             feature_level: FEATURE_LEVEL,
             recipient: None,
         };
-        let config = |node: usize| Config {
-            node: NAMES[node].into(),
+        let config = |node: usize| ReconcilerConfig {
+            node: NODE_NAMES[node].into(),
             incarnation: incarnation(node),
             facts: facts.clone(),
             cores: 2,
         };
         let nodes = (0..3).map(|node| Node::new(config(node), Duration::ZERO)).collect();
-        let (tcp, suspected) = ([Tcp::Open; 3], Vec::new());
-        let mut trio = Self { nodes, state, tcp, leader: Some(0), term: 1, deposed: None, ms: 0, clocks, suspected };
-        trio.pass(10);
-        assert_eq!(trio.state.feature_level, FEATURE_LEVEL);
-        assert!(NAMES.iter().all(|name| trio.is(name) == Membership::Online));
-        trio
+        let (tcp, suspicions) = ([TcpCondition::Open; 3], Vec::new());
+        let mut cluster = Self {
+            nodes,
+            state,
+            tcp,
+            leader: Some(0),
+            term: 1,
+            deposed_leader: None,
+            now_ms: 0,
+            clock_offsets_ms,
+            suspicions,
+        };
+        cluster.advance(10);
+        assert_eq!(cluster.state.feature_level, FEATURE_LEVEL);
+        assert!(NODE_NAMES.iter().all(|name| cluster.membership(name) == Membership::Online));
+        cluster
     }
 
-    fn is(&self, name: &str) -> Membership {
+    fn membership(&self, name: &str) -> Membership {
         self.state.nodes[name].membership
     }
 
     fn now(&self) -> Duration {
-        Duration::from_millis(self.ms)
+        Duration::from_millis(self.now_ms)
     }
 
-    fn wall(&self, node: usize) -> u64 {
-        (WALL + self.ms).saturating_add_signed(self.clocks[node])
+    fn wall_ms(&self, node: usize) -> u64 {
+        (START_WALL_MS + self.now_ms).saturating_add_signed(self.clock_offsets_ms[node])
     }
 
-    fn leads(&mut self, node: usize) {
+    fn elect(&mut self, node: usize) {
         (self.leader, self.term) = (Some(node), self.term + 1);
     }
 
     /// All nodes hear each other all the time.
-    fn heard(&self, by: usize) -> (Contacts, Paces) {
-        let others: Vec<usize> = (0..3).filter(|node| *node != by).collect();
-        let about = |node: usize| (NodeId::new(NAMES[node]), (Some(incarnation(node).boot), Duration::ZERO));
-        let contact = |node: usize| Contact {
+    fn heartbeat_snapshots(&self, observer: usize) -> (ContactSnapshot, ProgressSnapshot) {
+        let others: Vec<usize> = (0..3).filter(|node| *node != observer).collect();
+        let report_about =
+            |node: usize| (NodeId::new(NODE_NAMES[node]), (Some(incarnation(node).boot), Duration::ZERO));
+        let contact = |node: usize| PeerContact {
             boot: incarnation(node).boot,
             age: Duration::ZERO,
-            echoed: None,
-            others: BTreeMap::new(),
-            heard: (0..3).filter(|other| *other != node).map(about).collect(),
+            echoed_seq: None,
+            other_boots: BTreeMap::new(),
+            reports: (0..3).filter(|other| *other != node).map(report_about).collect(),
         };
-        let pace = |node: usize| {
-            let ms = |since: Option<Duration>| since.map_or(0, |since| (self.now() - since).as_millis() as u32);
-            let pace = self.nodes[node].own_pace().map(|own| Pace {
-                applied: own.applied,
-                unled_ms: ms(own.unled_since),
-                unheard_ms: ms(own.unheard_since),
-                leads: own.leads,
-                wall_ms: self.wall(node),
+        let peer_progress = |node: usize| {
+            let elapsed_ms = |since: Option<Duration>| since.map_or(0, |since| (self.now() - since).as_millis() as u32);
+            let progress = self.nodes[node].own_pace().map(|own| ReportedLogProgress {
+                applied: own.applied_index,
+                leaderless_ms: elapsed_ms(own.leaderless_since),
+                proposals_stalled_ms: elapsed_ms(own.proposals_stalled_since),
+                leads: own.is_leader,
+                wall_ms: self.wall_ms(node),
             });
-            PeerPace { boot: incarnation(node).boot, age: Duration::ZERO, pace }
+            PeerProgress { boot: incarnation(node).boot, age: Duration::ZERO, progress }
         };
-        let peers = others.iter().map(|node| (NAMES[*node].into(), contact(*node))).collect();
-        let paces = others.iter().map(|node| (NAMES[*node].into(), pace(*node))).collect();
-        let answered = self.deposed.filter(|(node, _)| *node == by).map(|(_, at)| Duration::from_millis(self.ms - at));
-        (Contacts { sent: 1, peers }, Paces { peers: paces, answered })
+        let peers = others.iter().map(|node| (NODE_NAMES[*node].into(), contact(*node))).collect();
+        let progress = others.iter().map(|node| (NODE_NAMES[*node].into(), peer_progress(*node))).collect();
+        let majority_ack_age = self
+            .deposed_leader
+            .filter(|(node, _)| *node == observer)
+            .map(|(_, at)| Duration::from_millis(self.now_ms - at));
+        (ContactSnapshot { last_sent_seq: 1, peers }, ProgressSnapshot { peers: progress, majority_ack_age })
     }
 
-    fn leadership(&self, of: usize) -> Leadership {
-        let believes = self.deposed.map(|(node, _)| node).filter(|node| *node == of);
-        let leader = believes.or(self.leader.filter(|_| self.tcp[of] != Tcp::Cut));
+    fn leadership(&self, node_index: usize) -> Leadership {
+        let stale_leader = self.deposed_leader.map(|(node, _)| node).filter(|node| *node == node_index);
+        let leader = stale_leader.or(self.leader.filter(|_| self.tcp[node_index] != TcpCondition::Cut));
         Leadership {
-            leader: leader.map(|leader| NAMES[leader].into()),
+            leader: leader.map(|leader| NODE_NAMES[leader].into()),
             term: self.term,
-            is_self: leader == Some(of),
-            voters: NAMES.map(NodeId::new).into(),
+            is_self: leader == Some(node_index),
+            voters: NODE_NAMES.map(NodeId::new).into(),
             ..Leadership::default()
         }
     }
 
     fn step(&mut self, node: usize, events: Vec<Event>) {
-        let (now, wall) = (self.now(), self.wall(node));
+        let (now, wall) = (self.now(), self.wall_ms(node));
         let effects = self.nodes[node].step_all(now, wall, events);
         for effect in effects {
             let Effect::Propose { id, commands, term } = effect else { continue };
-            let arrives = matches!(self.tcp[node], Tcp::Open | Tcp::Stuck) && self.leader.is_some();
+            let arrives =
+                matches!(self.tcp[node], TcpCondition::Open | TcpCondition::DiskStuck) && self.leader.is_some();
             if !arrives || term.is_some_and(|term| term != self.term || self.leader != Some(node)) {
-                self.answer(node, id, Err(ProposeError::NoLeader));
+                self.deliver_answer(node, id, Err(ProposeError::NoLeader));
                 continue;
             }
             let index = LogIndex(self.state.index.0 + 1);
             for command in &commands {
                 if let hafen_state::Command::Suspect { node, .. } = command {
-                    self.suspected.push((self.ms, node.to_string()));
+                    self.suspicions.push((self.now_ms, node.to_string()));
                 }
             }
             let (answers, _) = self.state.apply(index, &Entry { at_ms: wall, commands });
-            self.answer(node, id, Ok(Applied { index, answers }));
+            self.deliver_answer(node, id, Ok(Applied { index, answers }));
         }
     }
 
-    fn answer(&mut self, node: usize, id: ProposalId, result: Result<Applied, ProposeError>) {
-        let mut events = vec![Event::Answered { id, result }];
-        if matches!(self.tcp[node], Tcp::Open | Tcp::Mute) {
+    fn deliver_answer(&mut self, node: usize, id: ProposalId, result: Result<Applied, ProposeError>) {
+        let mut events = vec![Event::ProposalAnswered { id, result }];
+        if matches!(self.tcp[node], TcpCondition::Open | TcpCondition::OutboundLost) {
             events.insert(0, Event::Committed(Arc::new(self.state.clone())));
         }
         self.step(node, events);
     }
 
-    fn pass(&mut self, seconds: u64) {
-        for _ in 0..seconds * 1_000 / STEP {
-            self.ms += STEP;
+    fn advance(&mut self, seconds: u64) {
+        for _ in 0..seconds * 1_000 / STEP_MS {
+            self.now_ms += STEP_MS;
             for node in 0..3 {
-                let (contacts, paces) = self.heard(node);
-                let mut events =
-                    vec![Event::Leadership(self.leadership(node)), Event::Paces(paces), Event::Contacts(contacts)];
-                if matches!(self.tcp[node], Tcp::Open | Tcp::Mute) {
+                let (contacts, progress) = self.heartbeat_snapshots(node);
+                let mut events = vec![
+                    Event::Leadership(self.leadership(node)),
+                    Event::LogProgress(progress),
+                    Event::Contacts(contacts),
+                ];
+                if matches!(self.tcp[node], TcpCondition::Open | TcpCondition::OutboundLost) {
                     events.insert(0, Event::Committed(Arc::new(self.state.clone())));
                 }
                 self.step(node, events);
@@ -171,159 +189,160 @@ impl Trio {
         }
     }
 
-    fn told(&self, by: usize) -> Vec<String> {
-        self.nodes[by].laggards().iter().map(|lag| lag.words(self.now())).collect()
+    fn lag_messages(&self, observer: usize) -> Vec<String> {
+        self.nodes[observer].laggards().iter().map(|lag| lag.status_message(self.now())).collect()
     }
 }
 
 #[test]
 fn a_node_that_is_heard_but_cut_from_the_log_is_lost_until_it_follows_again() {
-    let mut trio = Trio::new([0; 3]);
-    trio.pass(60);
-    trio.tcp[1] = Tcp::Cut;
-    trio.pass(8);
-    assert_eq!(trio.is("n2"), Membership::Online);
-    for by in [0, 2] {
-        let words = "n2 is heard, but has not followed the log for 7 s: is TCP port 7443 open from n1 to n2?";
-        assert_eq!(trio.told(by), [words], "by {by}");
+    let mut cluster = ThreeNodeCluster::new([0; 3]);
+    cluster.advance(60);
+    cluster.tcp[1] = TcpCondition::Cut;
+    cluster.advance(8);
+    assert_eq!(cluster.membership("n2"), Membership::Online);
+    for observer in [0, 2] {
+        let message = "n2 is heard, but has not followed the log for 7 s: is TCP port 7443 open from n1 to n2?";
+        assert_eq!(cluster.lag_messages(observer), [message], "by {observer}");
     }
-    assert!(!trio.nodes[1].is_isolated());
-    trio.pass(8);
-    assert_eq!(trio.is("n2"), Membership::Suspect);
-    assert!(trio.nodes[1].is_isolated(), "it knows by itself that the others go on without it");
-    assert!(!trio.nodes[0].is_isolated() && !trio.nodes[2].is_isolated());
-    trio.pass(60);
-    assert_eq!(trio.suspected.len(), 1, "{:?}", trio.suspected);
-    trio.tcp[1] = Tcp::Open;
-    trio.pass(2);
-    assert_eq!(trio.is("n2"), Membership::Online);
-    assert!(!trio.nodes[1].is_isolated());
-    assert_eq!(trio.told(0), [] as [String; 0]);
+    assert!(!cluster.nodes[1].is_isolated());
+    cluster.advance(8);
+    assert_eq!(cluster.membership("n2"), Membership::Suspect);
+    assert!(cluster.nodes[1].is_isolated(), "it knows by itself that the others go on without it");
+    assert!(!cluster.nodes[0].is_isolated() && !cluster.nodes[2].is_isolated());
+    cluster.advance(60);
+    assert_eq!(cluster.suspicions.len(), 1, "{:?}", cluster.suspicions);
+    cluster.tcp[1] = TcpCondition::Open;
+    cluster.advance(2);
+    assert_eq!(cluster.membership("n2"), Membership::Online);
+    assert!(!cluster.nodes[1].is_isolated());
+    assert_eq!(cluster.lag_messages(0), [] as [String; 0]);
 }
 
 #[test]
-fn a_log_at_rest_and_a_short_cut_make_nobody_suspect() {
-    let mut trio = Trio::new([0; 3]);
-    trio.pass(600);
+fn idle_log_and_short_outages_make_nobody_suspect() {
+    let mut cluster = ThreeNodeCluster::new([0; 3]);
+    cluster.advance(600);
     for _ in 0..5 {
-        trio.tcp[1] = Tcp::Cut;
-        trio.pass(12);
-        trio.tcp[1] = Tcp::Open;
-        trio.pass(2);
+        cluster.tcp[1] = TcpCondition::Cut;
+        cluster.advance(12);
+        cluster.tcp[1] = TcpCondition::Open;
+        cluster.advance(2);
     }
-    assert_eq!(trio.suspected, []);
+    assert_eq!(cluster.suspicions, []);
 }
 
 #[test]
-fn a_leader_that_is_cut_off_steps_back_and_has_nobody_fenced() {
-    let mut trio = Trio::new([0; 3]);
-    (trio.tcp[0], trio.leader, trio.deposed) = (Tcp::Cut, None, Some((0, trio.ms)));
-    trio.pass(1);
-    trio.leads(1);
-    trio.pass(20);
-    assert!(trio.nodes[0].is_isolated());
-    let names: Vec<&str> = trio.suspected.iter().map(|(_, name)| name.as_str()).collect();
+fn cut_off_leader_steps_down_and_suspects_nobody() {
+    let mut cluster = ThreeNodeCluster::new([0; 3]);
+    (cluster.tcp[0], cluster.leader, cluster.deposed_leader) = (TcpCondition::Cut, None, Some((0, cluster.now_ms)));
+    cluster.advance(1);
+    cluster.elect(1);
+    cluster.advance(20);
+    assert!(cluster.nodes[0].is_isolated());
+    let names: Vec<&str> = cluster.suspicions.iter().map(|(_, name)| name.as_str()).collect();
     assert_eq!(names, ["n1"]);
-    assert!(!trio.nodes[1].is_isolated() && !trio.nodes[2].is_isolated());
+    assert!(!cluster.nodes[1].is_isolated() && !cluster.nodes[2].is_isolated());
 }
 
 #[test]
-fn where_nobody_follows_anybody_nobody_is_to_blame() {
-    let mut trio = Trio::new([0; 3]);
-    trio.state.index = LogIndex(trio.state.index.0 + 1);
+fn nobody_is_suspected_while_no_majority_follows_a_leader() {
+    let mut cluster = ThreeNodeCluster::new([0; 3]);
+    cluster.state.index = LogIndex(cluster.state.index.0 + 1);
     // n3 misses the last entry, and then all TCP connections fail.
-    trio.tcp[2] = Tcp::Stuck;
-    trio.pass(1);
-    (trio.tcp, trio.leader, trio.deposed) = ([Tcp::Cut; 3], None, Some((0, trio.ms)));
-    trio.pass(120);
-    assert!(trio.nodes.iter().all(|node| !node.is_isolated() && node.is_unled()));
-    for node in &trio.nodes {
-        let words = "most voters are heard, but none of them leads: is TCP port 7443 open between them?";
-        assert_eq!(node.troubles(), [words]);
+    cluster.tcp[2] = TcpCondition::DiskStuck;
+    cluster.advance(1);
+    (cluster.tcp, cluster.leader, cluster.deposed_leader) = ([TcpCondition::Cut; 3], None, Some((0, cluster.now_ms)));
+    cluster.advance(120);
+    assert!(cluster.nodes.iter().all(|node| !node.is_isolated() && node.is_unled()));
+    for node in &cluster.nodes {
+        let message = "most voters are heard, but none of them leads: is TCP port 7443 open between them?";
+        assert_eq!(node.troubles(), [message]);
     }
-    (trio.tcp, trio.deposed) = ([Tcp::Open; 3], None);
-    trio.leads(2);
-    trio.pass(60);
-    assert_eq!(trio.suspected, []);
+    (cluster.tcp, cluster.deposed_leader) = ([TcpCondition::Open; 3], None);
+    cluster.elect(2);
+    cluster.advance(60);
+    assert_eq!(cluster.suspicions, []);
 }
 
 #[test]
-fn a_disk_may_hang_for_long_and_not_for_ever() {
-    let mut trio = Trio::new([0; 3]);
-    trio.tcp[2] = Tcp::Stuck;
-    trio.pass(60);
-    assert_eq!(trio.suspected, []);
-    trio.pass(60);
-    assert_eq!(trio.is("n3"), Membership::Suspect);
+fn node_with_a_stuck_disk_is_suspected_only_after_a_long_time() {
+    let mut cluster = ThreeNodeCluster::new([0; 3]);
+    cluster.tcp[2] = TcpCondition::DiskStuck;
+    cluster.advance(60);
+    assert_eq!(cluster.suspicions, []);
+    cluster.advance(60);
+    assert_eq!(cluster.membership("n3"), Membership::Suspect);
 }
 
 /// A firewall lets the leader in but nothing out. If a service died on this node, the node could not report it.
 #[test]
-fn a_node_whose_word_reaches_no_leader_is_lost() {
-    let mut trio = Trio::new([0; 3]);
-    trio.tcp[1] = Tcp::Mute;
+fn node_whose_proposals_reach_no_leader_is_lost() {
+    let mut cluster = ThreeNodeCluster::new([0; 3]);
+    cluster.tcp[1] = TcpCondition::OutboundLost;
     for second in 0..20 {
-        let lost = Event::Answered { id: ProposalId(1_000), result: Err(ProposeError::NoLeader) };
-        trio.step(1, vec![lost]);
-        trio.pass(1);
+        let no_leader_answer = Event::ProposalAnswered { id: ProposalId(1_000), result: Err(ProposeError::NoLeader) };
+        cluster.step(1, vec![no_leader_answer]);
+        cluster.advance(1);
         if second == 9 {
-            let words = "n2 is heard, but has not reached the leader for 10 s: is TCP port 7443 open from n2 to n1?";
-            assert_eq!(trio.told(0), [words]);
+            let message = "n2 is heard, but has not reached the leader for 10 s: is TCP port 7443 open from n2 to n1?";
+            assert_eq!(cluster.lag_messages(0), [message]);
         }
     }
-    assert_eq!(trio.is("n2"), Membership::Suspect);
+    assert_eq!(cluster.membership("n2"), Membership::Suspect);
 }
 
 #[test]
 fn one_wrong_clock_does_not_move_the_agreed_time() {
-    let mut trio = Trio::new([0, 30 * DAY, 0]);
-    let ahead = |trio: &Trio| trio.state.now_ms as i64 - (WALL + trio.ms) as i64;
-    assert!(ahead(&trio).abs() < 60_000, "{}", ahead(&trio));
-    trio.leads(1);
-    trio.pass(90);
-    assert_eq!(trio.state.leader.as_ref().map(|leader| leader.node.as_str()), Some("n2"));
-    assert!(ahead(&trio).abs() < 60_000, "{}", ahead(&trio));
+    let mut cluster = ThreeNodeCluster::new([0, 30 * DAY_MS, 0]);
+    let agreed_time_offset =
+        |cluster: &ThreeNodeCluster| cluster.state.now_ms as i64 - (START_WALL_MS + cluster.now_ms) as i64;
+    assert!(agreed_time_offset(&cluster).abs() < 60_000, "{}", agreed_time_offset(&cluster));
+    cluster.elect(1);
+    cluster.advance(90);
+    assert_eq!(cluster.state.leader.as_ref().map(|leader| leader.node.as_str()), Some("n2"));
+    assert!(agreed_time_offset(&cluster).abs() < 60_000, "{}", agreed_time_offset(&cluster));
     // The time of most clocks counts. All clocks may be far ahead of the agreed time because the cluster was off for
     // long, or because they were corrected.
-    trio.clocks = [40 * DAY, 30 * DAY, 0];
-    trio.leads(0);
-    trio.pass(1);
-    assert!((ahead(&trio) - 30 * DAY).abs() < 60_000, "{}", ahead(&trio));
+    cluster.clock_offsets_ms = [40 * DAY_MS, 30 * DAY_MS, 0];
+    cluster.elect(0);
+    cluster.advance(1);
+    assert!((agreed_time_offset(&cluster) - 30 * DAY_MS).abs() < 60_000, "{}", agreed_time_offset(&cluster));
 }
 
 /// The clocks of the other nodes are read once. After that they advance with this node's monotonic clock.
 #[test]
 fn a_jump_of_the_own_clock_moves_no_reading_of_the_others() {
-    let mut trio = Trio::new([0; 3]);
-    trio.ms += STEP;
-    let (now, wall) = (trio.now(), trio.wall(0));
-    for jumped in [wall + DAY as u64, wall - DAY as u64] {
-        _ = trio.nodes[0].step_all(now, jumped, Vec::new());
-        assert_eq!(trio.nodes[0].wall_of_most(), Some(wall));
+    let mut cluster = ThreeNodeCluster::new([0; 3]);
+    cluster.now_ms += STEP_MS;
+    let (now, wall) = (cluster.now(), cluster.wall_ms(0));
+    for jumped in [wall + DAY_MS as u64, wall - DAY_MS as u64] {
+        _ = cluster.nodes[0].step_all(now, jumped, Vec::new());
+        assert_eq!(cluster.nodes[0].majority_wall_ms(), Some(wall));
     }
 }
 
 #[test]
-fn whose_clock_is_off_is_said_by_everybody() {
-    let mut trio = Trio::new([0, 2_000, -30 * DAY]);
-    trio.pass(1);
-    for node in &trio.nodes {
-        let words = format!("the clock of n3 is 30 days behind those of the others; {TIMEDATECTL}");
-        assert_eq!(node.clocks_off(), [words]);
+fn every_node_reports_the_skewed_clock() {
+    let mut cluster = ThreeNodeCluster::new([0, 2_000, -30 * DAY_MS]);
+    cluster.advance(1);
+    for node in &cluster.nodes {
+        let message = format!("the clock of n3 is 30 days behind those of the others; {TIMEDATECTL_HINT}");
+        assert_eq!(node.clocks_off(), [message]);
     }
-    trio.clocks = [0, 59_000, 0];
-    trio.pass(1);
-    assert_eq!(trio.nodes[0].clocks_off(), [] as [String; 0]);
+    cluster.clock_offsets_ms = [0, 59_000, 0];
+    cluster.advance(1);
+    assert_eq!(cluster.nodes[0].clocks_off(), [] as [String; 0]);
 }
 
 #[test]
-fn more_than_half_have_to_have_reached_it() {
-    let most = |each: &[Option<u64>]| reached_by_most(each.iter().copied());
-    assert_eq!(most(&[Some(9), Some(5), Some(7)]), Some(7));
-    assert_eq!(most(&[Some(9), Some(5), None]), Some(5));
-    assert_eq!(most(&[Some(9), None, None]), None);
-    assert_eq!(most(&[Some(9), Some(5)]), Some(5));
-    assert_eq!(most(&[Some(9), Some(8), Some(7), Some(1)]), Some(7));
-    assert_eq!(most(&[Some(3)]), Some(3));
-    assert_eq!(most(&[]), None);
+fn majority_value_is_reached_by_more_than_half() {
+    let majority_value = |values: &[Option<u64>]| reached_by_majority(values.iter().copied());
+    assert_eq!(majority_value(&[Some(9), Some(5), Some(7)]), Some(7));
+    assert_eq!(majority_value(&[Some(9), Some(5), None]), Some(5));
+    assert_eq!(majority_value(&[Some(9), None, None]), None);
+    assert_eq!(majority_value(&[Some(9), Some(5)]), Some(5));
+    assert_eq!(majority_value(&[Some(9), Some(8), Some(7), Some(1)]), Some(7));
+    assert_eq!(majority_value(&[Some(3)]), Some(3));
+    assert_eq!(majority_value(&[]), None);
 }

@@ -19,8 +19,8 @@
 
 mod failure;
 
-use crate::apply::Ctx;
-use crate::{Claim, ClaimKey, EventKind, Failure, Phase, Refusal, SECTIONS_LEVEL, State};
+use crate::apply::ApplyContext;
+use crate::{Claim, ClaimFailure, ClaimKey, EventKind, Phase, Refusal, SECTIONS_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Epoch, Incarnation, InstanceId, LogIndex, NodeId, ResourceId};
 
@@ -29,134 +29,149 @@ pub const MIGRATION_LEVEL: u32 = 2;
 
 impl Phase {
     /// The instance is leaving this node, or has left it and waits until the target takes it in.
-    pub fn leaves(self) -> bool {
+    pub fn is_migration_source(self) -> bool {
         matches!(self, Self::MigratingTo | Self::Migrated)
     }
 
     /// The claim is one end of a live migration.
-    pub fn migrates(self) -> bool {
-        self.leaves() || self == Self::MigratingFrom
+    pub fn is_migrating(self) -> bool {
+        self.is_migration_source() || self == Self::MigratingFrom
     }
 }
 
 impl State {
     /// The source's and the target's claim of a migration that is under way and has not failed.
-    pub fn migration<'a>(&'a self, instance: &'a InstanceId) -> Option<(&'a ClaimKey, &'a ClaimKey)> {
+    pub fn active_migration<'a>(&'a self, instance: &'a InstanceId) -> Option<(&'a ClaimKey, &'a ClaimKey)> {
         let mut claims = self.claims_of(&instance.resource).filter(|(key, _)| &key.instance == instance);
-        let (from, to) = match (claims.next()?, claims.next()?, claims.next()) {
-            (a, b, None) if a.1.phase.leaves() => (a, b),
+        let (source, target) = match (claims.next()?, claims.next()?, claims.next()) {
+            (a, b, None) if a.1.phase.is_migration_source() => (a, b),
             (a, b, None) => (b, a),
             (_, _, Some(_)) => return None,
         };
-        let sound = |claim: &Claim| claim.failure.is_none();
-        let both = from.1.phase.leaves() && to.1.phase == Phase::MigratingFrom && sound(from.1) && sound(to.1);
-        both.then_some((from.0, to.0))
+        let is_healthy = |claim: &Claim| claim.failure.is_none();
+        let is_active = source.1.phase.is_migration_source()
+            && target.1.phase == Phase::MigratingFrom
+            && is_healthy(source.1)
+            && is_healthy(target.1);
+        is_active.then_some((source.0, target.0))
     }
 
     /// Whether the source has sent the instance, so that the target's agent can take it in.
-    pub fn has_left(&self, instance: &InstanceId) -> bool {
-        self.migration(instance).is_some_and(|(from, _)| self.claims[from].phase == Phase::Migrated)
+    pub fn has_source_sent(&self, instance: &InstanceId) -> bool {
+        self.active_migration(instance).is_some_and(|(source, _)| self.claims[source].phase == Phase::Migrated)
     }
 
     /// How many copies the claims of a resource stand for. The two ends of a migration count as one copy.
-    pub(crate) fn copies_claimed(&self, resource: &ResourceId) -> u32 {
-        let of =
-            |which: &dyn Fn(Phase) -> bool| self.claims_of(resource).filter(|(_, c)| which(c.phase)).count() as u32;
-        of(&|_| true) - of(&Phase::leaves).min(of(&|phase| phase == Phase::MigratingFrom))
+    pub(crate) fn claimed_instance_count(&self, resource: &ResourceId) -> u32 {
+        let count_claims = |phase_matches: &dyn Fn(Phase) -> bool| {
+            self.claims_of(resource).filter(|(_, claim)| phase_matches(claim.phase)).count() as u32
+        };
+        count_claims(&|_| true)
+            - count_claims(&Phase::is_migration_source).min(count_claims(&|phase| phase == Phase::MigratingFrom))
     }
 
     /// Starts a live migration of a running instance. The node that runs it proposes this. One command changes its
     /// claim and grants the claim of the target.
     pub(crate) fn apply_migrate(
         &mut self,
-        ctx: &mut Ctx<'_>,
+        ctx: &mut ApplyContext<'_>,
         key: &ClaimKey,
         (epoch, incarnation): (Epoch, &Incarnation),
-        to: &NodeId,
+        target_node: &NodeId,
         assignment: LogIndex,
     ) -> Result<(), Refusal> {
         let resource = &key.instance.resource;
         self.check_online(&key.node, incarnation)?;
-        let leaving = self.check_owner(key, epoch, incarnation)?;
-        if leaving.phase != Phase::Running || leaving.failure.is_some() {
+        let source_claim = self.check_owner(key, epoch, incarnation)?;
+        if source_claim.phase != Phase::Running || source_claim.failure.is_some() {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
-        let target = ClaimKey { instance: key.instance.clone(), node: to.clone() };
+        let target = ClaimKey { instance: key.instance.clone(), node: target_node.clone() };
         let assigned = match self.assignment.get(&key.instance) {
-            Some(assigned) if assigned.to.node == *to && *to != key.node && assigned.index == assignment => {
+            Some(assigned)
+                if assigned.to.node == *target_node && *target_node != key.node && assigned.index == assignment =>
+            {
                 &assigned.to
             }
             _ => return Err(Refusal::NotAssigned { key: target }),
         };
-        let there = self.nodes.get(to).ok_or_else(|| Refusal::UnknownNode { node: to.clone() })?.incarnation.clone();
-        self.check_online(to, &there)?;
+        let target_incarnation = self
+            .nodes
+            .get(target_node)
+            .ok_or_else(|| Refusal::UnknownNode { node: target_node.clone() })?
+            .incarnation
+            .clone();
+        self.check_online(target_node, &target_incarnation)?;
         let Some((_, definition)) = self.current_definition(resource) else {
             return Err(Refusal::UnknownResource { resource: resource.clone() });
         };
-        let pinned = self.definitions.get(&leaving.definition);
-        let same = pinned.is_some_and(|pinned| pinned.resource.is_told_the_same(&definition.resource));
-        if !definition.resource.migratable || definition.clone.is_some() || !same {
-            return Err(Refusal::NotAllowed { why: format!("{} does not migrate as it is", key.instance) });
+        let pinned = self.definitions.get(&source_claim.definition);
+        let is_unchanged = pinned.is_some_and(|pinned| pinned.resource.has_same_agent_and_params(&definition.resource));
+        if !definition.resource.migratable || definition.clone.is_some() || !is_unchanged {
+            return Err(Refusal::NotAllowed { reason: format!("{} does not migrate as it is", key.instance) });
         }
         // A node whose lease runs out stops everything that it runs. It could not stop an instance that is still
         // arriving, because it does not see that instance yet.
-        if let Some(node) = [&key.node, to].into_iter().find(|node| self.is_leased(node)) {
-            let why = format!("{node} is fenced by its watchdog alone: what runs there is stopped and started");
-            return Err(Refusal::NotAllowed { why });
+        if let Some(node) = [&key.node, target_node].into_iter().find(|node| self.is_leased(node)) {
+            let reason = format!("{node} is fenced by its watchdog alone: what runs there is stopped and started");
+            return Err(Refusal::NotAllowed { reason });
         }
-        if definition.resource.agent.is_guest() && [&key.node, to].iter().any(|node| self.is_hands_off(resource, node))
+        if definition.resource.agent.is_guest()
+            && [&key.node, target_node].iter().any(|node| self.is_unmanaged_on(resource, node))
         {
-            return Err(Refusal::NotAllowed { why: format!("{} is in maintenance", key.instance) });
+            return Err(Refusal::NotAllowed { reason: format!("{} is in maintenance", key.instance) });
         }
-        self.check_place(&target, definition)?;
-        if let Some(node) = self.unprobed(resource) {
+        self.check_runnable(&target, definition)?;
+        if let Some(node) = self.first_unprobed_node(resource) {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
         }
         if self.claims_of(resource).count() > 1 {
             return Err(Refusal::OverLimit { resource: resource.clone() });
         }
-        self.check_facts(&assigned.after)?;
+        self.check_preconditions(&assigned.after)?;
 
-        let after = assigned.after.iter().map(|fact| fact.instance.clone()).collect();
-        let arriving = Claim {
-            incarnation: there,
+        let dependencies = assigned.after.iter().map(|fact| fact.instance.clone()).collect();
+        let target_claim = Claim {
+            incarnation: target_incarnation,
             phase: Phase::MigratingFrom,
             granted_at: ctx.index,
             changed_at: ctx.index,
             since_ms: ctx.at_ms,
-            after,
-            found: false,
-            ..leaving.clone()
+            after: dependencies,
+            found_by_probe: false,
+            ..source_claim.clone()
         };
         let epoch = self.next_epoch();
-        self.claims.insert(target.clone(), Claim { epoch, ..arriving });
-        if let Some(leaving) = self.claims.get_mut(key) {
-            leaving.phase = Phase::MigratingTo;
-            leaving.changed_at = ctx.index;
+        self.claims.insert(target.clone(), Claim { epoch, ..target_claim });
+        if let Some(source_claim) = self.claims.get_mut(key) {
+            source_claim.phase = Phase::MigratingTo;
+            source_claim.changed_at = ctx.index;
         }
         let text = format!("{target} granted, epoch {epoch}: {} moves there while it runs", key.instance);
-        ctx.event(EventKind::Claimed, Some(to), Some(&key.instance), text);
+        ctx.emit_event(EventKind::Claimed, Some(target_node), Some(&key.instance), text);
         Ok(())
     }
 
     /// The instance has arrived and runs. What is left of it on the source is stopped.
-    pub(crate) fn settle_source(&mut self, ctx: &Ctx<'_>, arrived: &ClaimKey) {
-        let others = self.claims.iter_mut().filter(|(key, _)| key.instance == arrived.instance && *key != arrived);
-        for (_, claim) in others.filter(|(_, claim)| claim.phase.leaves()) {
+    pub(crate) fn stop_migration_source(&mut self, ctx: &ApplyContext<'_>, target_key: &ClaimKey) {
+        let other_claims =
+            self.claims.iter_mut().filter(|(key, _)| key.instance == target_key.instance && *key != target_key);
+        for (_, claim) in other_claims.filter(|(_, claim)| claim.phase.is_migration_source()) {
             claim.phase = Phase::Stopping;
             claim.changed_at = ctx.index;
         }
     }
 
     /// If a migration fails at one end, the claim at the other end fails too.
-    pub(crate) fn fail_other_end(&mut self, ctx: &Ctx<'_>, failed: &ClaimKey, failure: &Failure) {
+    pub(crate) fn fail_other_end(&mut self, ctx: &ApplyContext<'_>, failed_key: &ClaimKey, failure: &ClaimFailure) {
         if planted(Planted::OtherEndForgotten) {
-            let other = |key: &ClaimKey| key.instance == failed.instance && key != failed;
-            self.claims.retain(|key, claim| !(other(key) && claim.phase.migrates()));
+            let is_other_end = |key: &ClaimKey| key.instance == failed_key.instance && key != failed_key;
+            self.claims.retain(|key, claim| !(is_other_end(key) && claim.phase.is_migrating()));
         }
-        let others = self.claims.iter_mut().filter(|(key, _)| key.instance == failed.instance && *key != failed);
-        for (_, claim) in others.filter(|(_, claim)| claim.phase.migrates()) {
-            claim.failure = Some(Failure { fence: false, ..failure.clone() });
+        let other_claims =
+            self.claims.iter_mut().filter(|(key, _)| key.instance == failed_key.instance && *key != failed_key);
+        for (_, claim) in other_claims.filter(|(_, claim)| claim.phase.is_migrating()) {
+            claim.failure = Some(ClaimFailure { fence: false, ..failure.clone() });
             claim.changed_at = ctx.index;
         }
     }
@@ -164,18 +179,19 @@ impl State {
     /// Refuses to give up the target's claim while the source may still send. The source may send until it has reported
     /// that everything is sent, or until a probe sees it stopped. The transfer can go on without the agent that started
     /// it.
-    pub(crate) fn check_given_up(&self, key: &ClaimKey, phase: Phase) -> Result<(), Refusal> {
+    pub(crate) fn check_source_done_sending(&self, key: &ClaimKey, phase: Phase) -> Result<(), Refusal> {
         // A claim that was found running belongs to a third node, to which somebody moved the instance by hand. It
         // sends nothing.
-        let elsewhere =
-            |claim: &Claim| self.feature_level >= SECTIONS_LEVEL && claim.found && claim.phase == Phase::Running;
-        let sends = |(other, claim): (&ClaimKey, &Claim)| {
+        let is_on_third_node = |claim: &Claim| {
+            self.feature_level >= SECTIONS_LEVEL && claim.found_by_probe && claim.phase == Phase::Running
+        };
+        let may_be_sending = |(other, claim): (&ClaimKey, &Claim)| {
             other.instance == key.instance
                 && other.node != key.node
                 && claim.phase != Phase::Migrated
-                && !elsewhere(claim)
+                && !is_on_third_node(claim)
         };
-        match phase == Phase::MigratingFrom && self.claims_of(&key.instance.resource).any(sends) {
+        match phase == Phase::MigratingFrom && self.claims_of(&key.instance.resource).any(may_be_sending) {
             true => Err(Refusal::WrongPhase { key: key.clone() }),
             false => Ok(()),
         }
@@ -184,12 +200,15 @@ impl State {
     /// Deletes the probe results that a migration may have made wrong, after it was given up. These are the results of
     /// its two ends. If the target's claim is already gone, nobody knows which node was the target, so the results of
     /// all nodes are deleted.
-    pub(crate) fn give_up_migration(&mut self, key: &ClaimKey, phase: Phase) {
+    pub(crate) fn invalidate_migration_probes(&mut self, key: &ClaimKey, phase: Phase) {
         let resource = &key.instance.resource;
-        let others = self.claims_of(resource).filter(|(other, _)| other.instance == key.instance && *other != key);
-        let mut ends: Vec<NodeId> = others.map(|(other, _)| other.node.clone()).collect();
-        let known = phase == Phase::MigratingFrom || !ends.is_empty();
-        ends.push(key.node.clone());
-        self.probes.retain(|probe, _| probe.resource != *resource || (known && !ends.contains(&probe.node)));
+        let other_claims =
+            self.claims_of(resource).filter(|(other, _)| other.instance == key.instance && *other != key);
+        let mut end_nodes: Vec<NodeId> = other_claims.map(|(other, _)| other.node.clone()).collect();
+        let are_both_ends_known = phase == Phase::MigratingFrom || !end_nodes.is_empty();
+        end_nodes.push(key.node.clone());
+        self.probes.retain(|probe, _| {
+            probe.resource != *resource || (are_both_ends_known && !end_nodes.contains(&probe.node))
+        });
     }
 }

@@ -16,45 +16,45 @@ const MAX_LINKS: usize = 12;
 
 /// How certain a cause is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Known {
+enum CauseCertainty {
     /// The log names this cause.
-    Said,
+    Recorded,
     /// Best guess: the latest event that could be the cause.
     Likely,
 }
 
 /// The event at `place` and its causes, the nearest cause first. Empty if there is no such event.
-pub fn story(events: &[Event], place: usize, spec: Option<&Spec>) -> Vec<ChainLink> {
+pub fn cause_chain(events: &[Event], position: usize, spec: Option<&Spec>) -> Vec<ChainLink> {
     let mut links: Vec<ChainLink> = Vec::new();
-    let mut next = (place < events.len()).then_some((place, Known::Said));
-    while let Some((place, known)) = next.filter(|_| links.len() < MAX_LINKS) {
-        let event = &events[place];
-        let rule = spec.and_then(|spec| rule(spec, event));
+    let mut next = (position < events.len()).then_some((position, CauseCertainty::Recorded));
+    while let Some((position, certainty)) = next.filter(|_| links.len() < MAX_LINKS) {
+        let event = &events[position];
+        let rule = spec.and_then(|spec| explaining_rule(spec, event));
         // Name each document only once in a chain.
-        let told = links.iter().any(|link| link.rule.is_some() && link.rule == rule);
+        let is_repeated = links.iter().any(|link| link.rule.is_some() && link.rule == rule);
         links.push(ChainLink {
             event: EventView::from(event),
-            likely: known == Known::Likely,
-            rule: rule.filter(|_| !told),
-            revision: revision(event),
+            likely: certainty == CauseCertainty::Likely,
+            rule: rule.filter(|_| !is_repeated),
+            revision: target_revision(event),
         });
-        next = cause(&events[..place], event);
+        next = find_cause(&events[..position], event);
     }
     links
 }
 
 /// The newest event about an instance, by the instance's name. Overrides by operators do not count.
-pub fn newest_of(events: &[Event], instance: &str) -> Option<usize> {
-    let about = |event: &Event| event.instance.as_ref().is_some_and(|found| found.to_string() == instance);
-    events.iter().rposition(|event| event.kind != EventKind::Override && about(event))
+pub fn latest_event_position(events: &[Event], instance: &str) -> Option<usize> {
+    let is_about_instance = |event: &Event| event.instance.as_ref().is_some_and(|id| id.to_string() == instance);
+    events.iter().rposition(|event| event.kind != EventKind::Override && is_about_instance(event))
 }
 
-fn of(event: &Event, resource: &ResourceId) -> bool {
+fn is_about_resource(event: &Event, resource: &ResourceId) -> bool {
     event.instance.as_ref().is_some_and(|instance| &instance.resource == resource)
 }
 
 /// The revision in the text of a `Target` event, such as `following 3f2a91c0de (ann)`.
-fn revision(event: &Event) -> Option<String> {
+fn target_revision(event: &Event) -> Option<String> {
     match event.kind {
         EventKind::Target => event.text.split(' ').nth(1).map(str::to_owned),
         _ => None,
@@ -62,37 +62,37 @@ fn revision(event: &Event) -> Option<String> {
 }
 
 /// The events before `event`, among which its cause is searched.
-struct Before<'a> {
+struct EarlierEvents<'a> {
     events: &'a [Event],
     event: &'a Event,
 }
 
-impl Before<'_> {
-    fn last(&self, is: impl Fn(&Event) -> bool) -> Option<usize> {
-        self.events.iter().rposition(is)
+impl EarlierEvents<'_> {
+    fn last_position(&self, predicate: impl Fn(&Event) -> bool) -> Option<usize> {
+        self.events.iter().rposition(predicate)
     }
 
-    fn said(&self, is: impl Fn(&Event) -> bool) -> Option<(usize, Known)> {
-        self.last(is).map(|place| (place, Known::Said))
+    fn recorded_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<(usize, CauseCertainty)> {
+        self.last_position(predicate).map(|position| (position, CauseCertainty::Recorded))
     }
 
-    fn likely(&self, is: impl Fn(&Event) -> bool) -> Option<(usize, Known)> {
-        self.last(is).map(|place| (place, Known::Likely))
+    fn likely_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<(usize, CauseCertainty)> {
+        self.last_position(predicate).map(|position| (position, CauseCertainty::Likely))
     }
 
     /// The last event of one of these kinds about this node.
-    fn on(&self, node: Option<&NodeId>, kinds: &[EventKind]) -> Option<usize> {
-        self.last(|event| node.is_some() && event.node.as_ref() == node && kinds.contains(&event.kind))
+    fn last_on_node(&self, node: Option<&NodeId>, kinds: &[EventKind]) -> Option<usize> {
+        self.last_position(|event| node.is_some() && event.node.as_ref() == node && kinds.contains(&event.kind))
     }
 
-    fn same_instance(&self, kind: EventKind) -> Option<usize> {
-        self.last(|event| event.kind == kind && event.instance == self.event.instance)
+    fn last_of_same_instance(&self, kind: EventKind) -> Option<usize> {
+        self.last_position(|event| event.kind == kind && event.instance == self.event.instance)
     }
 
     /// The latest event that makes the planner compute a new assignment.
-    fn trigger(&self) -> Option<(usize, Known)> {
+    fn replan_trigger(&self) -> Option<(usize, CauseCertainty)> {
         let resource = self.event.instance.as_ref().map(|instance| &instance.resource);
-        self.likely(|event| match event.kind {
+        self.likely_cause(|event| match event.kind {
             EventKind::Target
             | EventKind::Joined
             | EventKind::Left
@@ -101,7 +101,7 @@ impl Before<'_> {
             | EventKind::Evidence
             | EventKind::Override
             | EventKind::Cleanup => true,
-            EventKind::Failed | EventKind::Found => resource.is_some_and(|resource| of(event, resource)),
+            EventKind::Failed | EventKind::Found => resource.is_some_and(|resource| is_about_resource(event, resource)),
             EventKind::Assigned
             | EventKind::Claimed
             | EventKind::Started
@@ -125,44 +125,52 @@ impl Before<'_> {
     }
 }
 
-fn cause(events: &[Event], event: &Event) -> Option<(usize, Known)> {
-    let before = Before { events, event };
+fn find_cause(events: &[Event], event: &Event) -> Option<(usize, CauseCertainty)> {
+    let earlier = EarlierEvents { events, event };
     let node = event.node.as_ref();
-    let said = |place: Option<usize>| place.map(|place| (place, Known::Said));
-    let likely = |place: Option<usize>| place.map(|place| (place, Known::Likely));
+    let as_recorded = |position: Option<usize>| position.map(|position| (position, CauseCertainty::Recorded));
+    let as_likely = |position: Option<usize>| position.map(|position| (position, CauseCertainty::Likely));
     match event.kind {
         EventKind::Assigned => match &event.reason {
-            Some(reason) => behind(&before, reason),
-            None => before.trigger(),
+            Some(reason) => cause_of_reason(&earlier, reason),
+            None => earlier.replan_trigger(),
         },
         EventKind::Claimed | EventKind::Promoted | EventKind::Demoted => {
-            said(before.same_instance(EventKind::Assigned))
+            as_recorded(earlier.last_of_same_instance(EventKind::Assigned))
         }
         EventKind::Started => {
-            let granted =
-                before.said(|e| e.kind == EventKind::Claimed && e.instance == event.instance && e.node == event.node);
-            granted.or_else(|| said(before.same_instance(EventKind::Assigned)))
+            let granted = earlier.recorded_cause(|candidate| {
+                candidate.kind == EventKind::Claimed
+                    && candidate.instance == event.instance
+                    && candidate.node == event.node
+            });
+            granted.or_else(|| as_recorded(earlier.last_of_same_instance(EventKind::Assigned)))
         }
         EventKind::Stopped => {
-            let failed = |e: &Event| e.kind == EventKind::Failed && e.node == event.node;
-            let asked = |e: &Event| e.kind == EventKind::Assigned || failed(e);
-            before.said(|e| e.instance == event.instance && asked(e)).or_else(|| before.trigger())
+            let is_failure = |candidate: &Event| candidate.kind == EventKind::Failed && candidate.node == event.node;
+            let is_stop_cause = |candidate: &Event| candidate.kind == EventKind::Assigned || is_failure(candidate);
+            earlier
+                .recorded_cause(|candidate| candidate.instance == event.instance && is_stop_cause(candidate))
+                .or_else(|| earlier.replan_trigger())
         }
-        EventKind::Reloaded => said(before.last(|e| e.kind == EventKind::Target)),
-        EventKind::Cleared => said(before.on(node, &[EventKind::Suspected])),
+        EventKind::Reloaded => as_recorded(earlier.last_position(|candidate| candidate.kind == EventKind::Target)),
+        EventKind::Cleared => as_recorded(earlier.last_on_node(node, &[EventKind::Suspected])),
         EventKind::FenceStarted => {
-            match before.on(node, &[EventKind::Suspected, EventKind::Override, EventKind::Failed]) {
-                Some(place) if events[place].kind == EventKind::Suspected => said(Some(place)),
-                place => likely(place),
+            match earlier.last_on_node(node, &[EventKind::Suspected, EventKind::Override, EventKind::Failed]) {
+                Some(position) if events[position].kind == EventKind::Suspected => as_recorded(Some(position)),
+                position => as_likely(position),
             }
         }
-        EventKind::FenceSucceeded | EventKind::FenceFailed => said(before.on(node, &[EventKind::FenceStarted])),
-        EventKind::Evidence => likely(
-            before.on(node, &[EventKind::FenceSucceeded, EventKind::Joined, EventKind::Override, EventKind::Suspected]),
-        ),
-        EventKind::Left => likely(before.on(node, &[EventKind::Override, EventKind::Evidence])),
+        EventKind::FenceSucceeded | EventKind::FenceFailed => {
+            as_recorded(earlier.last_on_node(node, &[EventKind::FenceStarted]))
+        }
+        EventKind::Evidence => as_likely(earlier.last_on_node(
+            node,
+            &[EventKind::FenceSucceeded, EventKind::Joined, EventKind::Override, EventKind::Suspected],
+        )),
+        EventKind::Left => as_likely(earlier.last_on_node(node, &[EventKind::Override, EventKind::Evidence])),
         EventKind::Joined => {
-            likely(before.on(node, &[EventKind::FenceSucceeded, EventKind::Left, EventKind::Suspected]))
+            as_likely(earlier.last_on_node(node, &[EventKind::FenceSucceeded, EventKind::Left, EventKind::Suspected]))
         }
         EventKind::Target
         | EventKind::Failed
@@ -183,34 +191,45 @@ fn cause(events: &[Event], event: &Event) -> Option<(usize, Known)> {
 }
 
 /// The event to which a planner's reason refers.
-fn behind(before: &Before<'_>, reason: &Reason) -> Option<(usize, Known)> {
-    let said = |place: Option<usize>| place.map(|place| (place, Known::Said));
-    let resource = before.event.instance.as_ref().map(|instance| &instance.resource);
-    let own = |event: &Event| resource.is_some_and(|resource| of(event, resource));
+fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<(usize, CauseCertainty)> {
+    let as_recorded = |position: Option<usize>| position.map(|position| (position, CauseCertainty::Recorded));
+    let resource = earlier.event.instance.as_ref().map(|instance| &instance.resource);
+    let is_same_resource = |event: &Event| resource.is_some_and(|resource| is_about_resource(event, resource));
     match reason {
         Reason::NodeLost { node }
         | Reason::Fencing { node }
         | Reason::FencingFailed { node, .. }
         | Reason::NotProvenOff { node, .. } => {
-            let lost = [EventKind::Suspected, EventKind::Left, EventKind::FenceStarted];
-            said(before.on(Some(node), &lost)).or_else(|| before.trigger())
+            let loss_kinds = [EventKind::Suspected, EventKind::Left, EventKind::FenceStarted];
+            as_recorded(earlier.last_on_node(Some(node), &loss_kinds)).or_else(|| earlier.replan_trigger())
         }
-        Reason::Draining { node } => said(before.on(Some(node), &[EventKind::Override])).or_else(|| before.trigger()),
+        Reason::Draining { node } => {
+            as_recorded(earlier.last_on_node(Some(node), &[EventKind::Override])).or_else(|| earlier.replan_trigger())
+        }
         Reason::Override { by, .. } => {
-            let begins = format!("{by}: ");
-            before.said(|e| e.kind == EventKind::Override && e.text.starts_with(&begins)).or_else(|| before.trigger())
+            let prefix = format!("{by}: ");
+            earlier
+                .recorded_cause(|candidate| {
+                    candidate.kind == EventKind::Override && candidate.text.starts_with(&prefix)
+                })
+                .or_else(|| earlier.replan_trigger())
         }
-        Reason::Threshold { node, .. } | Reason::Recover { node } | Reason::Backoff { node, .. } => {
-            before.said(|e| e.kind == EventKind::Failed && own(e) && e.node.as_ref() == Some(node))
-        }
+        Reason::Threshold { node, .. } | Reason::Recover { node } | Reason::Backoff { node, .. } => earlier
+            .recorded_cause(|candidate| {
+                candidate.kind == EventKind::Failed
+                    && is_same_resource(candidate)
+                    && candidate.node.as_ref() == Some(node)
+            }),
         Reason::Changed | Reason::FilesChanged | Reason::Removed | Reason::TargetRole => {
-            before.said(|e| e.kind == EventKind::Target)
+            earlier.recorded_cause(|candidate| candidate.kind == EventKind::Target)
         }
-        Reason::Follows { other } => before.said(|e| {
-            let moved = matches!(e.kind, EventKind::Assigned | EventKind::Failed | EventKind::Stopped);
-            moved && of(e, other)
+        Reason::Follows { other } => earlier.recorded_cause(|candidate| {
+            let is_move = matches!(candidate.kind, EventKind::Assigned | EventKind::Failed | EventKind::Stopped);
+            is_move && is_about_resource(candidate, other)
         }),
-        Reason::MultipleActive | Reason::Drift { .. } => before.said(|e| e.kind == EventKind::Found && own(e)),
+        Reason::MultipleActive | Reason::Drift { .. } => {
+            earlier.recorded_cause(|candidate| candidate.kind == EventKind::Found && is_same_resource(candidate))
+        }
         Reason::Rejoins
         | Reason::InPlace
         | Reason::Placed
@@ -224,21 +243,22 @@ fn behind(before: &Before<'_>, reason: &Reason) -> Option<(usize, Known)> {
         | Reason::SameAs { .. }
         | Reason::NoTicket { .. }
         | Reason::NotInThisVersion { .. }
-        | Reason::Told { .. } => before.trigger(),
+        | Reason::Told { .. } => earlier.replan_trigger(),
     }
 }
 
 /// The document that explains such an event.
-fn rule(spec: &Spec, event: &Event) -> Option<RuleView> {
-    let written =
-        |kind: Kind, name: &str, what: String| spec.origin(kind, name).map(|at| RuleView { what, at: at.to_string() });
-    let resource = || {
-        let name = event.instance.as_ref()?.resource.as_str();
-        written(Kind::Resource, name, format!("Resource {name}"))
+fn explaining_rule(spec: &Spec, event: &Event) -> Option<RuleView> {
+    let rule_view = |kind: Kind, name: &str, description: String| {
+        spec.origin(kind, name).map(|origin| RuleView { what: description, at: origin.to_string() })
     };
-    let node = |what: &str| {
+    let resource_rule = || {
+        let name = event.instance.as_ref()?.resource.as_str();
+        rule_view(Kind::Resource, name, format!("Resource {name}"))
+    };
+    let node_rule = |prefix: &str| {
         let name = event.node.as_ref()?.as_str();
-        written(Kind::Node, name, format!("{what} Node {name}"))
+        rule_view(Kind::Node, name, format!("{prefix} Node {name}"))
     };
     match event.kind {
         EventKind::Assigned
@@ -249,12 +269,12 @@ fn rule(spec: &Spec, event: &Event) -> Option<RuleView> {
         | EventKind::Demoted
         | EventKind::Failed
         | EventKind::Reloaded
-        | EventKind::Announced => resource(),
+        | EventKind::Announced => resource_rule(),
         EventKind::Suspected | EventKind::Cleared => {
             let name = spec.cluster.name.as_str();
-            written(Kind::Cluster, name, format!("`detection` of Cluster {name}"))
+            rule_view(Kind::Cluster, name, format!("`detection` of Cluster {name}"))
         }
-        EventKind::FenceStarted | EventKind::FenceSucceeded | EventKind::FenceFailed => node("`fencing` of"),
+        EventKind::FenceStarted | EventKind::FenceSucceeded | EventKind::FenceFailed => node_rule("`fencing` of"),
         EventKind::Found
         | EventKind::Target
         | EventKind::Joined
