@@ -81,6 +81,12 @@ fn failed_expectation_reports_the_actual_state() {
     assert!(error.starts_with("line 6: expect db on n2: db runs on [\"n1\"]"), "{error}");
 }
 
+/// A commit brings an order back while a node proposes a stop.
+#[test]
+fn a_stop_from_before_a_new_target_is_refused() {
+    assert_eq!(run(&Schedule::from_seed(29_206_713)).err(), None);
+}
+
 /// A rollback brings an order back while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {

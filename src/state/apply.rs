@@ -107,7 +107,7 @@ impl State {
             }
             Command::Advance { key, epoch, incarnation, to } => self.apply_advance(ctx, key, *epoch, incarnation, *to),
             Command::AdvanceSeen { key, epoch, incarnation, seen_index, to } => {
-                self.check_no_new_dependents(key, *to, *seen_index)?;
+                self.check_stop_is_current(key, *to, *seen_index)?;
                 self.apply_advance(ctx, key, *epoch, incarnation, *to)
             }
             Command::Release { key, epoch, incarnation } => {

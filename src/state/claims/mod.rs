@@ -19,7 +19,7 @@ use super::apply::ApplyContext;
 use super::query::ClaimLimits;
 use super::{
     Assignment, Claim, ClaimKey, EventKind, Membership, Phase, Precondition, PreconditionPhase, Probe, ProbeKey,
-    Refusal, SECTIONS_LEVEL, State,
+    Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, NodeId, Role};
@@ -190,10 +190,10 @@ impl State {
         }
     }
 
-    /// Refuses to stop or demote a claim if the node decided that from an old state. `seen` is the entry that the node
-    /// knew. The claim itself may have changed since then (a reload has begun), or a service that needs this one may
-    /// have been granted or promoted.
-    pub(super) fn check_no_new_dependents(
+    /// Refuses to stop or demote a claim if the node decided that from an old state. `seen_index` is the entry that the
+    /// node knew. Since then the claim itself may have changed (a reload has begun), there may be a new target, or a
+    /// service that needs this one may have been granted or promoted.
+    pub(super) fn check_stop_is_current(
         &self,
         key: &ClaimKey,
         next_phase: Phase,
@@ -215,10 +215,12 @@ impl State {
         };
         let has_changed = self.feature_level >= SECTIONS_LEVEL
             && self.claims.get(key).is_some_and(|claim| claim.changed_at > seen_index);
-        match has_changed || self.claims.iter().any(is_new_dependent) {
-            true => Err(Refusal::StaleObservation),
-            false => Ok(()),
+        let has_new_target = self.feature_level >= STRICT_LEVEL
+            && self.target.as_ref().is_some_and(|target| target.accepted_at > seen_index);
+        if has_changed || has_new_target || self.claims.iter().any(is_new_dependent) {
+            return Err(Refusal::StaleObservation);
         }
+        Ok(())
     }
 
     pub(super) fn apply_advance(

@@ -86,6 +86,22 @@ fn a_failed_promote_if_counts_only_if_the_primary_outlives_it() {
 }
 
 #[test]
+fn a_replica_is_not_in_sync_after_a_time_without_promote_if() {
+    let mut case = replicated_cluster();
+    let files = std::mem::take(&mut case.world.spec.files);
+    case.push("3");
+    case.world.spec.files = files;
+    case.push("4");
+    assert!(!case.may_promote("drbd", "n2"));
+}
+
+hafen_model::found_by!(
+    planted_old_record_returns,
+    OldRecordReturns,
+    a_replica_is_not_in_sync_after_a_time_without_promote_if
+);
+
+#[test]
 fn a_suspect_replica_is_behind_until_it_is_asked_again() {
     let mut case = replicated_cluster();
     let began = case.state.index;
