@@ -20,6 +20,7 @@
 
 pub mod catalogue;
 mod cgroup;
+mod death_watch;
 pub mod fence;
 mod files;
 pub mod guest;
@@ -37,16 +38,15 @@ pub mod shim;
 mod systemd;
 #[cfg(test)]
 mod tests;
-mod watch;
 mod watchdog;
 
 pub use catalogue::{Catalogue, read_catalogue};
+pub use death_watch::ProcessDeath;
 pub use fence::{FenceAgentAction, FenceAgentRequest, FenceReading, FenceReport};
 pub use files::STORE_DIRECTORY as FILES_DIRECTORY;
 pub use journal::{InterruptedOp, InterruptedOpFate, JournalledOp};
 pub use runner::{AgentRunner, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RunnerConfig};
 pub use shim::{ShimRequest, ShimResponse, install_shims};
-pub use watch::ProcessDeath;
 pub use watchdog::{Watchdog, WatchdogError};
 
 use std::path::PathBuf;

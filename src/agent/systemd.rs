@@ -12,7 +12,7 @@
 //!
 //! Not here: migration, which units do not have, and roles, which they have only by their files (`runner`).
 
-use super::watch::ProcessDeath;
+use crate::death_watch::ProcessDeath;
 use futures_util::StreamExt;
 use hafen_model::{ActionKind, Advice, ExecStatus, InstanceId, OperationSettings};
 use std::collections::HashMap;

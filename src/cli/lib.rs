@@ -249,7 +249,7 @@ fn dispatch(cli: Cli) -> u8 {
 fn installed_agents(names: &std::collections::BTreeSet<String>) -> hafen_model::AgentCatalogue {
     let config = hafen_agent::RunnerConfig::new(PathBuf::new(), PathBuf::new(), hafen_model::NodeId::default());
     let read_catalogue = async { Ok(hafen_agent::read_catalogue(names, &config.ocf_root, &config.fence_dirs).await) };
-    hafen_manifest::bundled::complete(block_on(read_catalogue).unwrap_or_default(), names)
+    hafen_manifest::agent_snapshot::complete(block_on(read_catalogue).unwrap_or_default(), names)
 }
 
 /// Runs an async command to its end on the current thread.

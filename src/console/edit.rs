@@ -1,8 +1,8 @@
 //! Opens a document of git, and sends its changed text on as a commit.
 
 use super::pages::edit::{self, EditDraft, EditQuery, PUSH_OPTIONS};
-use super::pages::frame::FlashMessage;
 use super::{ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
+use crate::pages::layout::FlashMessage;
 use axum::Extension;
 use axum::extract::{Path, Query, State};
 use hafen_api::types::{EditRequest, SessionView, TextView};

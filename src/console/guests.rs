@@ -2,7 +2,8 @@
 
 use super::pages::edit::EditQuery;
 use super::pages::guests::{self, NewGuestForm};
-use super::{ConsoleState, CurrentSession, PageResult, caller_of, door};
+use super::{ConsoleState, CurrentSession, PageResult, caller_of};
+use crate::auth;
 use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
@@ -69,7 +70,7 @@ pub async fn open_console<B: Backend>(
 ) -> PageResult {
     let guest_console = console.backend.open_console(name.into(), screen, caller_of(&session)).await?;
     let signed_out = async move {
-        while door::find_session(&*console.backend, &headers).is_some() {
+        while auth::find_session(&*console.backend, &headers).is_some() {
             tokio::time::sleep(SESSION_CHECK_INTERVAL).await;
         }
     };

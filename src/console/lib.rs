@@ -8,8 +8,8 @@
 //!
 //! Deliberately absent: decisions and data of its own. It shows what `api` answers.
 
-mod act;
-mod door;
+mod actions;
+mod auth;
 mod edit;
 mod guests;
 mod live;
@@ -25,7 +25,7 @@ use hafen_api::transport::backend::lock;
 use hafen_api::transport::cache::{CachedStatus, present};
 use hafen_api::types::SessionView;
 use hafen_api::{Access, ApiError, Backend, Caller};
-use pages::frame::{self, FlashMessage, Page};
+use pages::layout::{self, FlashMessage, Page};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -54,7 +54,7 @@ impl From<ApiError> for ErrorPage {
 
 impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
-        (self.0.code.status(), Html(frame::bare_document(&pages::door::error(&self.0)).0)).into_response()
+        (self.0.code.status(), Html(layout::bare_document(&pages::auth::error(&self.0)).0)).into_response()
     }
 }
 
@@ -66,19 +66,19 @@ pub fn router<B: Backend>(backend: Arc<B>) -> Router {
     };
     let (css, script) = ("text/css; charset=utf-8", "text/javascript; charset=utf-8");
     Router::new()
-        .route("/act", get(act::show_preview::<B>).post(act::execute::<B>))
+        .route("/act", get(actions::show_preview::<B>).post(actions::execute::<B>))
         .route("/edit", get(edit::list_manifests::<B>))
         .route(
             "/edit/{*path}",
             get(edit::open_file::<B>).post(edit::submit_edit::<B>).layer(DefaultBodyLimit::max(BODY_LIMIT)),
         )
-        .route("/sessions", get(door::list_sessions::<B>))
-        .route("/sessions/{id}/end", post(door::end_session::<B>))
+        .route("/sessions", get(auth::list_sessions::<B>))
+        .route("/sessions/{id}/end", post(auth::end_session::<B>))
         .route("/new-machine", get(guests::new_guest::<B>))
         .route("/machines/{name}/frame", get(guests::viewer_frame))
         .route("/machines/{name}/console", post(guests::open_console::<B>))
         .route("/keys/{id}", post(guests::keys::<B>))
-        .route_layer(from_fn(door::require_operator))
+        .route_layer(from_fn(auth::require_operator))
         .route("/machines", get(live::live_page::<B>))
         .route("/machines/{name}", get(live::live_page::<B>))
         .route("/", get(live::live_page::<B>))
@@ -86,10 +86,10 @@ pub fn router<B: Backend>(backend: Arc<B>) -> Router {
         .route("/what-if", get(live::live_page::<B>))
         .route("/go", get(live::go_to_name::<B>))
         .route("/live", get(live::event_stream::<B>))
-        .route("/logout", post(door::sign_out::<B>))
-        .route_layer(from_fn_with_state(Arc::clone(&console), door::require_session::<B>))
-        .route("/login", get(door::sign_in_help::<B>))
-        .route("/login/{link}", get(door::confirm_sign_in::<B>).post(door::sign_in::<B>))
+        .route("/logout", post(auth::sign_out::<B>))
+        .route_layer(from_fn_with_state(Arc::clone(&console), auth::require_session::<B>))
+        .route("/login", get(auth::sign_in_help::<B>))
+        .route("/login/{link}", get(auth::confirm_sign_in::<B>).post(auth::sign_in::<B>))
         .route("/console.css", asset(css, include_str!("assets/console.css")))
         .route("/console.js", asset(script, include_str!("assets/console.js")))
         .route("/screen.js", asset(script, include_str!("assets/screen.js")))
@@ -97,7 +97,7 @@ pub fn router<B: Backend>(backend: Arc<B>) -> Router {
         .route("/vendor/xterm.js", asset(script, include_str!("assets/vendor/xterm.js")))
         .route("/vendor/xterm.css", asset(css, include_str!("assets/vendor/xterm.css")))
         .route("/icon.svg", asset("image/svg+xml", include_str!("assets/icon.svg")))
-        .route_layer(from_fn(door::enforce_same_origin))
+        .route_layer(from_fn(auth::enforce_same_origin))
         .with_state(console)
 }
 
@@ -109,7 +109,7 @@ impl<B: Backend> WebConsole<B> {
     async fn show(&self, session: &SessionView, page: &Page) -> PageResult {
         let current = self.current_status().await?;
         let flash = lock(&self.flash_messages).remove(&session.id);
-        Ok(Html(frame::full_document(&current, session, page, flash).0).into_response())
+        Ok(Html(layout::full_document(&current, session, page, flash).0).into_response())
     }
 
     /// Goes to the first page, which says what was done.
@@ -121,7 +121,7 @@ impl<B: Backend> WebConsole<B> {
 
 /// Anybody can claim any author, so the log also names the user who made the link.
 fn caller_of(session: &SessionView) -> Caller {
-    let name = pages::parts::author_name(&session.author);
+    let name = pages::widgets::author_name(&session.author);
     Caller {
         name: if name == session.user { name.to_owned() } else { format!("{name} ({})", session.user) },
         access: Access::Operator,

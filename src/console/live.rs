@@ -1,17 +1,19 @@
 //! Gathers what the pages that follow the cluster show, and sends them anew when it changes.
 
-use super::pages::evidence::{FailureDetails, ManifestExcerpt};
-use super::pages::frame::{self, Page};
-use super::pages::parts::{PageContext, PageQuery, link};
-use super::pages::{cluster, door as errors, guests, service, what_if};
-use super::{ConsoleState, CurrentSession, PageResult, WebConsole, door, parse_form};
+use super::pages::{cluster, guests, service, what_if};
+use super::{ConsoleState, CurrentSession, PageResult, WebConsole, parse_form};
+use crate::auth;
+use crate::pages::auth as errors;
+use crate::pages::failure_details::{FailureDetails, ManifestExcerpt};
+use crate::pages::layout::{self, Page};
+use crate::pages::widgets::{PageContext, PageQuery, link};
 use axum::Extension;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::StreamExt;
-use hafen_api::report::sentences::resource_of;
+use hafen_api::report::text::resource_of;
 use hafen_api::transport::backend::lock;
 use hafen_api::transport::cache::{CachedStatus, losses};
 use hafen_api::{ApiError, Backend, ErrorCode, operate};
@@ -204,7 +206,7 @@ impl<B: Backend> PageSubscriber<B> {
             tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.changes.changed()),
             tokio::time::sleep(self.pause)
         );
-        let (session, started_at) = (door::find_session(&*self.console.backend, &self.headers)?, Instant::now());
+        let (session, started_at) = (auth::find_session(&*self.console.backend, &self.headers)?, Instant::now());
         let Ok(current) = self.console.current_status().await else { return Some(Vec::new()) };
         let event = |name, html: maud::Markup| Event::default().event(name).data(html.0.replace('\r', ""));
         let mut events = Vec::new();
@@ -215,14 +217,14 @@ impl<B: Backend> PageSubscriber<B> {
                 .as_ref()
                 .is_none_or(|previous| !Arc::ptr_eq(previous, &page) && previous.main.0 != page.main.0)
             {
-                events.push(event("main", frame::main_element(&page)));
+                events.push(event("main", layout::main_element(&page)));
             }
             if page.is_incomplete {
                 self.changes.mark_changed();
             }
             self.last_sent = Some(page);
         }
-        events.push(event("stamp", frame::freshness_stamp(&current.status, true)));
+        events.push(event("stamp", layout::freshness_stamp(&current.status, true)));
         self.pause = started_at.elapsed().min(KEEP_ALIVE_INTERVAL);
         Some(events)
     }

@@ -19,7 +19,7 @@
 
 mod deploy;
 mod membership;
-mod private;
+mod permissions;
 mod run;
 mod secrets;
 mod serve;

@@ -2,8 +2,8 @@
 
 use super::ledger::{FileEntries, FileSetVersion, ManagedPath};
 use super::machine::FileResult;
-use super::survey::digest_of;
 use super::{FileHost, FileLedger, InstallProgress, Installer, PathChanges};
+use crate::analysis::digest_of;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{FileSet, FileSets, NodeId, Role};
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 
 use super::ledger::{FileEntries, FileSetVersion};
 use super::machine::FileResult;
-use super::survey::digest_of;
 use super::{FileEntry, FileHost, FileLedger, Installer, PathChanges, RenderContext, Renderer, TemplateReads};
+use crate::analysis::digest_of;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{FileSet, FileSetId, FileSets, FileStatus, NodeId, OnChange, ResourceId, Role, ServicePlacements};
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! What a node remembers about a set. It is stored as JSON, so a new field needs only a default.
 
-use super::survey::digest_of;
+use crate::analysis::digest_of;
 use hafen_model::text::redact::REDACTED;
 use hafen_model::{CommandLine, Digest, Epoch, NodeId, OnChange, ResourceId, Role};
 use serde::{Deserialize, Serialize};

@@ -12,31 +12,31 @@
 //!
 //! Deliberately absent: IO, which a [`FileHost`] does, and restarts and reloads of services, which the plan orders.
 
-mod attempt;
+mod analysis;
 mod engine;
 mod facts;
 mod install;
+mod installer;
 mod job;
-mod keeper;
 mod ledger;
 mod machine;
 pub mod memory;
+mod push_check;
 mod render;
-mod survey;
 #[cfg(test)]
 mod tests;
 
-pub use attempt::{FileSetProblem, check_file_sets};
+pub use analysis::{FileSetAnalysis, analyze_file_sets, sample_placements};
 pub use engine::{included_paths, resolve_relative_path};
 pub use facts::template_facts;
+pub use installer::{FAILED_ON_TRIAL_MESSAGE, InstalledFiles, Installer};
 pub use job::{FileJobResult, Job, JobKind, ServiceActivity};
-pub use keeper::{FAILED_ON_TRIAL_MESSAGE, InstalledFiles, Installer};
 pub use ledger::{FileEntry, FileLedger, FileSetRecords, InstallProgress};
 pub use machine::{FileHost, PathChanges};
+pub use push_check::{FileSetProblem, check_file_sets};
 pub use render::{
     RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, TemplateReads, secret_placeholders,
 };
-pub use survey::{FileSetAnalysis, analyze_file_sets, sample_placements};
 
 /// The largest template. Configuration files have a few KiB, and every node holds all templates in memory.
 pub const MAX_TEMPLATE_BYTES: usize = 256 << 10;

@@ -27,7 +27,7 @@ fn file_sets(id: &FileSetId, files: &[(&str, &str)]) -> FileSets {
         sets: [(
             id.clone(),
             FileSet {
-                stamp: survey::digest_of(&files),
+                stamp: analysis::digest_of(&files),
                 parts: vec![part],
                 eligible_nodes,
                 on_change,

@@ -16,17 +16,17 @@
 //! (DRBD), `upkeep` (repairs between actions).
 
 mod disks;
+mod drbd;
 mod host;
-mod life;
-mod moves;
-mod pairs;
-mod upkeep;
+mod lifecycle;
+mod migration;
+mod reconcile;
 
+pub use drbd::FencePeerVerdict;
 pub use host::{
     DiskReportError, DrbdDiskState, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest,
     GuestResult, GuestVolume, LibvirtRequest, MigrationProgress, VolumeInfo, VolumeStage,
 };
-pub use pairs::FencePeerVerdict;
 
 use hafen_model::spec::guest::Guest;
 use hafen_model::{ActionKind, AgentRequest, DiskId, ExecStatus, NodeId, ResourceId};
@@ -64,9 +64,9 @@ impl Work<'_> {
         let result = match kind {
             ActionKind::Monitor | ActionKind::Probe => {
                 return match self.probe(&guest, kind, has_claim) {
-                    Ok(life::GuestProbeResult::Running) => (ExecStatus::Exited(0), String::new()),
-                    Ok(life::GuestProbeResult::Stopped) => (ExecStatus::Exited(7), "its process is gone".into()),
-                    Ok(life::GuestProbeResult::Leftover(description)) => (ExecStatus::Exited(1), description),
+                    Ok(lifecycle::GuestProbeResult::Running) => (ExecStatus::Exited(0), String::new()),
+                    Ok(lifecycle::GuestProbeResult::Stopped) => (ExecStatus::Exited(7), "its process is gone".into()),
+                    Ok(lifecycle::GuestProbeResult::Leftover(description)) => (ExecStatus::Exited(1), description),
                     Err(error) => (ExecStatus::NotRun, error),
                 };
             }

@@ -15,12 +15,12 @@
 
 use super::elections::ElectionControl;
 use super::error::{LogError, RaftRequestError};
-use super::known::{FloorTracker, LogFloor, LogFloors, LogPosition};
 use super::network::{Framing, RpcKind, Transport, TransportError};
 use super::raft::{LogIdentity, Raft};
-use super::returning::{AdmissionRound, AdmissionStep, AwaitedMembers, RECENT_QUORUM_WINDOW};
 use super::store::RaftLogStore;
 use super::types::{LogId, raft_id};
+use crate::admission_round::{AdmissionRound, AdmissionStep, AwaitedMembers, RECENT_QUORUM_WINDOW};
+use crate::floors::{FloorTracker, LogFloor, LogFloors, LogPosition};
 use hafen_model::{LogIndex, NodeId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

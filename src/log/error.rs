@@ -1,7 +1,7 @@
 //! The errors of the log, and what the operator must do about each.
 
-use super::plausible::ImplausibleRequest;
 use super::types::RaftNode;
+use crate::validate::ImplausibleRequest;
 use hafen_model::NodeId;
 use std::path::{Path, PathBuf};
 

@@ -29,36 +29,36 @@
 //! other nodes · `plausible` checks of their requests · `recover` continue with one node · `error`.
 
 mod admission;
-mod disk;
+mod admission_round;
 mod elections;
 mod error;
-mod known;
-mod machine;
+mod floors;
+mod log_file;
 mod membership;
 mod network;
-mod plausible;
 mod propose;
 mod raft;
 mod recover;
 mod requests;
-mod returning;
 mod reverted;
 mod snapshot;
+mod state_machine;
 mod store;
 mod types;
+mod validate;
 
 #[cfg(test)]
 mod tests;
 
-pub use disk::is_open;
+pub use admission_round::AwaitedMembers;
 pub use error::{LogError, MembershipError, RaftRequestError};
+pub use log_file::is_open;
 pub use network::{RpcKind, Transport, TransportError};
-pub use plausible::ImplausibleRequest;
 pub use raft::{Candidacy, LogConfig, LogIdentity, LogView, RaftLog};
 pub use recover::{SingleNodeRecovery, read_generation};
-pub use returning::AwaitedMembers;
 pub use reverted::RevertReport;
 pub use types::{RaftNode, raft_id};
+pub use validate::ImplausibleRequest;
 
 /// Parses a snapshot file, once as it is and once with a correct checksum added. For `fuzzing`.
 #[doc(hidden)]

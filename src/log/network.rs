@@ -7,10 +7,10 @@
 
 use super::admission::Admission;
 use super::error::RaftRequestError;
-use super::known::{LogFloor, LogFloors};
-use super::plausible::check_single_leader;
 use super::raft::LogIdentity;
 use super::types::{RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use crate::floors::{LogFloor, LogFloors};
+use crate::validate::check_single_leader;
 use hafen_model::NodeId;
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};

@@ -9,13 +9,13 @@
 use super::admission::Admission;
 use super::elections::{self, ElectionControl};
 use super::error::LogError;
-use super::machine::{LogStateMachine, StatePublisher};
 use super::membership::{MembershipLock, finish_joint_memberships};
 use super::network::{Framing, RaftConnector, Transport};
-use super::returning::AwaitedMembers;
 use super::reverted::RevertReport;
 use super::store::{HaltSignal, RaftLogStore};
 use super::types::{RaftNode, TypeConfig, raft_id};
+use crate::admission_round::AwaitedMembers;
+use crate::state_machine::{LogStateMachine, StatePublisher};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{LogIndex, NodeId};
 use hafen_state::State;

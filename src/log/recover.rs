@@ -8,12 +8,12 @@
 //! It does not prove that the other nodes are off, and does not end their claims. The operator declares that they are
 //! off, and the caller commits that statement as evidence afterwards.
 
-use super::disk::{EncodedEntry, LogFile};
 use super::error::LogError;
-use super::machine::{LogStateMachine, StatePublisher};
 use super::raft::LogIdentity;
 use super::store::HaltSignal;
 use super::types::{LogId, RaftEntry, RaftNode, Vote, raft_id};
+use crate::log_file::{EncodedEntry, LogFile};
+use crate::state_machine::{LogStateMachine, StatePublisher};
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,12 +1,12 @@
 //! Answers the requests of other nodes.
 
 use super::error::{LogError, RaftRequestError};
-use super::known::{LogFloor, LogFloors};
 use super::network::{RpcKind, SnapshotRequest, Transport};
-use super::plausible::RequestValidator;
 use super::raft::RaftLog;
 use super::reverted::RevertReport;
 use super::types::{Snapshot, TypeConfig};
+use crate::floors::{LogFloor, LogFloors};
+use crate::validate::RequestValidator;
 use hafen_state::storage::snapshot::{self as codec, SnapshotError};
 use openraft::RaftLogId as _;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};

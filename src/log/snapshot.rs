@@ -5,9 +5,9 @@
 //! is fsynced. So either the old or the new snapshot exists, complete. A wrong checksum is an error, and never counts
 //! as "no snapshot".
 
-use super::disk::sync_dir;
 use super::error::LogError;
 use super::types::{LogId, SerdeBytes, SnapshotMeta};
+use crate::log_file::sync_dir;
 use sha2::Digest as _;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ impl SnapshotFile {
         }
         let digest: [u8; 32] = hasher.finalize().into();
         (|| {
-            let mut file = super::disk::private_open_options().truncate(true).open(&path)?;
+            let mut file = crate::log_file::private_open_options().truncate(true).open(&path)?;
             for part in [MAGIC.as_slice(), &digest, &length.to_be_bytes(), encoded_meta.as_slice(), state] {
                 file.write_all(part)?;
             }

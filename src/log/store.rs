@@ -9,11 +9,11 @@
 //!
 //! The first error stops the node: [`HaltSignal`] keeps it, every later write fails with it, and Raft shuts down.
 
-use super::disk::{EncodedEntry, LoadedLog, LogFile};
 use super::error::LogError;
-use super::known::{FloorTracker, LogPosition};
 use super::raft::LogIdentity;
 use super::types::{LogId, RaftEntry, StorageError, TypeConfig, Vote};
+use crate::floors::{FloorTracker, LogPosition};
+use crate::log_file::{EncodedEntry, LoadedLog, LogFile};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogId as _, RaftLogReader, StorageIOError};
 use std::collections::BTreeMap;

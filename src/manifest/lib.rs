@@ -15,15 +15,14 @@
 //! [`agents_named`] returns the agents that it needs.
 
 mod address;
+pub mod agent_snapshot;
 mod armor;
-pub mod bundled;
 mod canonical;
 mod check;
 mod document;
 pub mod excerpt;
 mod findings;
 mod guests;
-mod in_place;
 mod listing;
 mod overlay;
 mod rendered;
@@ -31,6 +30,7 @@ mod resolve;
 mod scenarios;
 mod schema;
 mod sops;
+mod sops_manifest;
 mod templates;
 #[doc(hidden)]
 pub mod testing;
@@ -153,7 +153,7 @@ fn load_and_check(
     report.set_waivers(waivers);
     let documents = assemble_documents(&files, documents, &mut report);
     let tree = document::read_documents(documents, &mut report);
-    if !resolve::pairs::check_pair_limits(&tree, &mut report) {
+    if !resolve::constraints::check_pair_limits(&tree, &mut report) {
         let (diagnostics, waived) = report.finish();
         return Loaded {
             spec: None,
@@ -174,9 +174,9 @@ fn load_and_check(
     check::placement::check(&tree, &topology, &mut report);
     check::timing::check(&tree, &topology, &mut report);
     check::source::check(&tree, &mut report);
-    check::secrets::check(&tree, &mut report);
+    check::plaintext_secrets::check(&tree, &mut report);
     check::signatures::check(&tree, &files, &mut report);
-    let secrets = check::sealed::check(&tree, &files, &mut report);
+    let secrets = check::secret_refs::check(&tree, &files, &mut report);
     check::agents::check(&tree, &topology, catalogue, &mut report);
     check::fencing::machines::check(&tree, catalogue, &mut report);
     check::files::check(&tree, &topology, &files, &mut report);
@@ -185,7 +185,7 @@ fn load_and_check(
     if let Some(spec) = &mut spec {
         let files_secrets = secrets.insert_into(spec);
         let file_sets = resolve::file_sets::collect_file_sets(&tree, &files, spec, files_secrets);
-        spec.files = check::templates::check(file_sets, spec, &files, &mut report).into();
+        spec.files = check::file_sets::check(file_sets, spec, &files, &mut report).into();
         spec.guests = guests::resolve(&tree, &spec.files);
         check::node_needs::check(&tree, spec, &mut report);
     }
@@ -256,7 +256,7 @@ fn parse_files(files: &[&SourceFile], report: &mut FindingReport) -> Vec<(usize,
     let mut documents = Vec::new();
     for (file_index, file) in files.iter().enumerate().filter(|(_, file)| !templates::is_template(file, files.len())) {
         let file_documents = match sops::is_sops_file(file) {
-            true => in_place::parse_encrypted_manifest(file_index, file, report),
+            true => sops_manifest::parse_encrypted_manifest(file_index, file, report),
             false => yaml::tree::parse(file_index, &file.bytes, report),
         };
         documents.extend(file_documents.into_iter().map(|document| (file_index, document)));

@@ -5,11 +5,11 @@
 //!
 //! Deliberately absent: checks. Documents without a kind or a name are left out; `load` reports them.
 
-use super::check::sealed;
 use super::findings::FindingReport;
 use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};
 use super::{Purpose, SourceFile, armor, overlay, parse_files, sops, sorted_by_path, templates};
-use hafen_model::sealed::encrypted_placeholder;
+use crate::check::secret_refs;
+use hafen_model::secrets::encrypted_placeholder;
 use hafen_model::{Digest, Kind, ListedField, ListedObject, ManifestListing, Origin, SopsText, SopsValue};
 use std::collections::BTreeMap;
 
@@ -91,7 +91,7 @@ fn redact_secrets(object: &mut ListedObject, files: &[&SourceFile]) {
     }
     for (secret, key) in sops_keys {
         let Some(file_field) = object.fields.get(&format!("{secret}.sops.file")) else { continue };
-        let path = sealed::resolve_relative(&file_field.at.file, &file_field.value);
+        let path = secret_refs::resolve_relative(&file_field.at.file, &file_field.value);
         let Some(file) = path.and_then(|path| files.iter().find(|file| file.path == path)) else { continue };
         let Ok(sops_file) = sops::parse_file(file) else { continue };
         let mut values = sops_file.document.values.iter().zip(&sops_file.spans);

@@ -75,7 +75,7 @@ fn cases_produce_their_expected_findings() {
             match name {
                 "catalogue" => catalogue = small_catalogue(),
                 "catalogue of the snapshot" => {
-                    catalogue = bundled::complete(AgentCatalogue::default(), &agents_named(&files));
+                    catalogue = agent_snapshot::complete(AgentCatalogue::default(), &agents_named(&files));
                 }
                 _ => files.push(file(name, text)),
             }

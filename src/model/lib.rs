@@ -17,7 +17,7 @@ mod name;
 pub mod planted;
 pub mod reason;
 pub mod scenario;
-pub mod sealed;
+pub mod secrets;
 pub mod spec;
 #[doc(hidden)]
 pub mod testing;
@@ -42,7 +42,7 @@ pub use id::{
     ResourceId, Revision,
 };
 pub use reason::Reason;
-pub use sealed::{
+pub use secrets::{
     AgeSecret, SecretFile, SecretRef, SecretRefs, SopsDocument, SopsRecipient, SopsSecret, SopsText, SopsValue,
 };
 pub use spec::bundle::{
@@ -51,6 +51,7 @@ pub use spec::bundle::{
 pub use spec::constraint::{
     Colocation, ColocationEnd, Discovery, Location, NodeSelector, Order, OrderAction, OrderEnd, OrderStrength, Strength,
 };
+pub use spec::constraint_sets::{ColocationSet, ColocationSets, OrderSet, OrderSets};
 pub use spec::depth::{CHECK_LEVEL_VARIABLE, DeepMonitor, KNOWN_DEPTHS, MonitorDepths};
 pub use spec::file_sets::{
     ActionFiles, CommandLine, Delimiters, FileSet, FileSetId, FileSetPart, FileSets, FileSource, FileStatus, OnChange,
@@ -67,7 +68,6 @@ pub use spec::resource::{
 };
 pub use spec::rule::{CalendarRange, CompareAs, Field, LabelComparison, Operator, Rule, UnixTime};
 pub use spec::score::Score;
-pub use spec::sets::{ColocationSet, ColocationSets, OrderSet, OrderSets};
 pub use spec::ticket::{OnLoss, Ticket};
 pub use spec::window::{ChangeWindow, Weekday, WindowsClosed};
 pub use spec::{Kind, ObjectRef, Origin, Spec};

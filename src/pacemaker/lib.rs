@@ -17,26 +17,26 @@
 //! the spec as documents, in `yaml`.
 
 mod config;
+mod detect_format;
 mod loss;
 pub mod manifests;
-mod other;
 mod renames;
 mod status;
 #[cfg(test)]
 mod tests;
-mod unread;
+mod unsupported;
 mod values;
 mod vocabulary;
 mod xml;
 
-pub use config::by_hand::TransientConstraint;
 pub use config::constraints::SetConstraints;
+pub use config::transient::TransientConstraint;
 pub use loss::ImportLoss;
 pub use xml::{MAX_XML_BYTES, XmlError};
 
 use config::bundles::BundleLayout;
 use config::constraints::ConstraintReader;
-use config::fencers::ImportedFenceDevice;
+use config::fence_devices::ImportedFenceDevice;
 use config::location::LocationReader;
 use config::options::{CibOptions, IdResolver};
 use config::resources::{CibClusterSettings, CibServices, ResourceReader};
@@ -125,7 +125,7 @@ pub enum ImportError {
 /// Reads a CIB. `now` is in seconds since 1970. Rules with dates and the expiry of failures depend on it.
 pub fn import(text: &str, now: Option<i64>) -> Result<CibImport, ImportError> {
     if !text.trim_start().starts_with('<') {
-        return Err(ImportError::Other { what: other::describe_format(text) });
+        return Err(ImportError::Other { what: detect_format::describe_format(text) });
     }
     let mut tree = XmlTree::parse(text)?;
     let mut losses = LossCollector::default();
@@ -164,7 +164,7 @@ fn convert<'a>(
     mut losses: LossCollector,
     now: Option<i64>,
 ) -> CibImport {
-    unread::report_unread(root, &mut losses);
+    unsupported::report_unread(root, &mut losses);
     config::bundles::report_excess_replicas(configuration, &mut losses);
     let ids = IdResolver::new(configuration);
     let rule_input = CibRuleInput { now, ..CibRuleInput::default() };
@@ -245,7 +245,7 @@ fn convert<'a>(
         now,
     };
     let (mut skipped_probes, sets, transient_constraints) = read_constraints(&mut spec, &context, &mut losses);
-    config::remote::apply_containers(&mut spec, &services);
+    config::containers::apply_containers(&mut spec, &services);
     let reader = StatusReader::new(&spec, &context, &mut nodes);
     let mut state = reader.read();
     skipped_probes.extend(bundles.iter().flat_map(|layout| {
@@ -364,7 +364,7 @@ fn read_fence_devices<'a>(
     for (name, primitive) in services.primitives.iter().filter(|(_, primitive)| primitive.is_fence_device()) {
         devices.insert(
             DeviceId::new(*name),
-            config::fencers::read_fence_device(primitive, default_device(primitive.agent_type), nodes, losses),
+            config::fence_devices::read_fence_device(primitive, default_device(primitive.agent_type), nodes, losses),
         );
     }
     let histories = status.into_iter().flat_map(|status| status.children_named("node_state"));

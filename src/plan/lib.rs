@@ -18,31 +18,30 @@
 //! predictions. `gate` checks a new target. `by_hand` tells what operators stopped.
 //! `pacemaker` plans features that only imported clusters have.
 
-mod by_hand;
 mod explain;
-mod gate;
+mod operator_stops;
 mod order;
 mod pacemaker;
 mod place;
+mod target_checks;
 #[cfg(test)]
 mod testing;
 
-pub use by_hand::{OperatorStop, OperatorStops, is_target_deferred, operator_stops};
-pub use explain::nowhere::{UnpromotedResource, unplaced_instances, unpromoted_resources};
 pub use explain::obstacles::{
     MissingAgent, ObstacleCause, ObstacleFinder, PlacementObstacle, can_fail_over, missing_agents, obstacles_on_node,
     resources_with_failover, standby_resources,
 };
-pub use explain::otherwise::{SearchCoverage, SuggestedChange, changes_to_run_on};
 pub use explain::predict::{
     DryRun, DryRunRound, PredictedAction, PredictedKind, Prediction, predict, predict_with_outages,
 };
 pub use explain::situation::situation;
+pub use explain::suggestions::{SearchCoverage, SuggestedChange, changes_to_run_on};
 pub use explain::timeline::{EstimateSource, PredictedOutage, TimeEstimate};
+pub use explain::unplaced::{UnpromotedResource, unplaced_instances, unpromoted_resources};
 pub use explain::{
     Explanation, InstanceExplanation, NodeExplanation, PromotionExplanation, ScoreContribution, explain,
 };
-pub use gate::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
+pub use operator_stops::{OperatorStop, OperatorStops, is_target_deferred, operator_stops};
 pub use order::graph::{Graph, PendingAnnouncement, Step, StepKind};
 pub use order::{order, order_without_notices};
 pub use pacemaker::sequence::SequencedEntry;
@@ -50,6 +49,7 @@ pub use pacemaker::transition::{NodeRoles, TransitionAction, TransitionOp, Trans
 pub use place::assign::{Assignment, assign};
 pub use place::fencing::FenceDecision;
 pub use place::runnable::mark_not_runnable;
+pub use target_checks::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
 
 use hafen_model::Reason;
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,7 @@ use super::{Effect, Node};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Epoch, OnFail, OpName, QuorumLoss, Role};
 use hafen_plan::{self as plan, StepKind};
-use hafen_state::local::UncommittedPhase;
+use hafen_state::node_local::UncommittedPhase;
 use hafen_state::{Claim, ClaimKey, Membership, NodeState, OverrideKind, Phase, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -37,7 +37,7 @@ mod ops;
 mod probes;
 mod retired;
 pub use contacts::{ContactSnapshot, PeerContact};
-pub use hafen_state::local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, UncommittedPhase};
+pub use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, UncommittedPhase};
 pub use leader::desired_voters;
 pub use leader::log_progress::{Lag, ProgressSnapshot};
 pub use node::Node;

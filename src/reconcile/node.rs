@@ -13,10 +13,10 @@ use crate::fencing::fenced_boot::FencedBootState;
 use crate::fencing::lease::LeaseState;
 use crate::fencing::rebooted::JoinBlocker;
 use crate::file_sets::FileSetScheduler;
+use crate::leader::commit_status::{self, RetryHint, StatusSender};
 use crate::leader::log_progress::LogProgressTracker;
-use crate::leader::outbox::{self, RetryHint, StatusSender};
 use crate::ops::exec_retries::ExecRetries;
-use crate::ops::in_sync::SyncChecks;
+use crate::ops::sync_checks::SyncChecks;
 use crate::probes::reprobes::Reprobes;
 use hafen_model::NodeId;
 use hafen_model::planted::{Planted, planted};
@@ -309,7 +309,7 @@ impl Node {
             Event::WatchdogArmed(result) => self.on_watchdog_armed(result),
             Event::CommitStatusSent { number, status, delivery, retry_after } => {
                 let retry = RetryHint { now: self.now, retry_after };
-                self.status_sender.on_send_finished(&status, number, outbox::truncate_reason(delivery), retry);
+                self.status_sender.on_send_finished(&status, number, commit_status::truncate_reason(delivery), retry);
             }
             Event::Leadership(leadership) => {
                 if leadership.voters != self.leadership.voters {

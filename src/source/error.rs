@@ -1,6 +1,6 @@
 //! Errors of git, and reasons why files of a tree cannot be used.
 
-use super::obstacle::UnreadableRepoCause;
+use crate::unreadable::UnreadableRepoCause;
 use hafen_model::git::files::FileSkipReason;
 use hafen_model::{Diagnostic, Revision, Severity};
 use std::fmt;

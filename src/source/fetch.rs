@@ -1,9 +1,9 @@
 //! Fetches a branch of another repository by url, with the installed git.
 
 use super::error::SourceError;
-use super::obstacle::UnreadableRepoCause;
 use super::process::{self, GitCall};
 use super::repo::{PACK_WRITE_LOCK, Repo};
+use crate::unreadable::UnreadableRepoCause;
 use hafen_model::Revision;
 use std::fs;
 use std::time::Duration;

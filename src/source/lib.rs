@@ -24,26 +24,26 @@ mod edit;
 mod error;
 mod fetch;
 mod hooks;
-mod local;
-mod obstacle;
 mod pack;
-mod parts;
+mod pack_parts;
 mod process;
 mod read;
 pub mod receive;
 mod repo;
 mod signatures;
+mod unreadable;
 mod watch;
+mod working_tree;
 
 pub use edit::FileEdit;
 pub use error::{FileProblem, FileProblemKind, SourceError};
-pub use local::{RepoLocation, is_ignored};
 pub use pack::MAX_PACK_BYTES;
-pub use parts::{PART_BYTES, PackProgress};
+pub use pack_parts::{PART_BYTES, PackProgress};
 pub use read::{CommitInfo, ReadLimits};
 pub use repo::Repo;
 pub use signatures::{PushedRules, SignaturePolicy, SignatureStatus, Signer};
 pub use watch::{LocalWatch, watch_local};
+pub use working_tree::{RepoLocation, is_ignored};
 
 #[cfg(test)]
 mod tests;

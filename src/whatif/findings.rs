@@ -3,9 +3,9 @@
 //! Input: a valid spec. Output: findings in the same form as those of `manifest`. These checks need the planner, which
 //! `manifest` does not use. So code that checks manifests must call both.
 
-use super::homes::UnplacedResource;
 use super::outage::{OutageBound, worst_case_outages};
 use super::survey::{ClusterComponent, HarmfulLoss, JobRunner, SurveyOptions, survey};
+use crate::unplaced::UnplacedResource;
 use hafen_manifest::codes::Code;
 use hafen_manifest::{Loaded, Waived};
 use hafen_model::{Diagnostic, Kind, Origin, ResourceId, Severity, Spec, duration};

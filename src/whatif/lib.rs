@@ -21,29 +21,29 @@
 //! about manifests.
 
 mod agents;
-mod equal;
+mod blockers;
+mod connectivity;
+mod equivalence;
 mod findings;
 mod healthy;
-mod homes;
-mod inquiry;
-mod links;
 mod outage;
-mod play;
 mod scenario;
+mod simulation;
 mod survey;
+mod unplaced;
 
 pub use agents::mark_replicas_in_sync;
+pub use connectivity::{Connectivity, FailedComponents, connectivity_after};
 pub use findings::{broken_promises, check_promises};
 pub use healthy::healthy_state;
-pub use homes::{PlacementBlocker, RunningResources, Shortfall, UnplacedResource};
-pub use links::{Connectivity, FailedComponents, connectivity_after};
 pub use outage::{DurationSum, OutageBound, WorstCaseOutage, worst_case_outages};
-pub use play::{FaultSimulation, SimulationEvent, SimulationEventKind, SimulationResult};
 pub use scenario::{ScenarioResult, run_scenario};
+pub use simulation::{FaultSimulation, SimulationEvent, SimulationEventKind, SimulationResult};
 pub use survey::{
     ClusterComponent, ComponentKind, HarmfulLoss, JobRunner, MAX_LOSSES, SurveyOptions, SurvivalReport, TooManyLosses,
     run_sequentially, single_losses, survey,
 };
+pub use unplaced::{PlacementBlocker, RunningResources, Shortfall, UnplacedResource};
 
 #[cfg(test)]
 mod tests;

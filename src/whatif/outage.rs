@@ -15,8 +15,8 @@
 //! the sum for its promotion.
 
 use super::healthy::healthy_state;
-use super::homes::{UnplacedResource, unplaced_resources};
-use super::links::{FailedComponents, FenceProof, connectivity_after, fence_proof, working_fence_levels};
+use crate::connectivity::{FailedComponents, FenceProof, connectivity_after, fence_proof, working_fence_levels};
+use crate::unplaced::{UnplacedResource, unplaced_resources};
 use hafen_model::{CloneSpec, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, duration};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

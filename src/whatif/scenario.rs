@@ -3,8 +3,8 @@
 //! Input: a spec, the first state, a [`Scenario`]. Output: the events, the final situation, and its differences from
 //! the expected result. Fields without an expectation are not checked.
 
-use super::homes::RunningResources;
-use super::play::{FaultSimulation, SimulationEvent, SimulationResult};
+use crate::simulation::{FaultSimulation, SimulationEvent, SimulationResult};
+use crate::unplaced::RunningResources;
 use hafen_model::scenario::{Scenario, ScenarioExpectation};
 use hafen_model::{NodeId, ResourceId, Role, Spec};
 use hafen_state::State;

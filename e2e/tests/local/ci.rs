@@ -6,7 +6,7 @@
 //! would put it. `make deps` installs what the tests need: a YAML reader, check-jsonschema to check the files against
 //! the hosts' schemas, and pre-commit.
 
-use hafen::manifest::{SourceFile, bundled, listing, load};
+use hafen::manifest::{SourceFile, agent_snapshot, listing, load};
 use hafen::model::{AgentCatalogue, Revision};
 use hafen::state::deploy::target::spec_to_chunks;
 use hafen::state::{State, StateDocument, Target};
@@ -75,7 +75,8 @@ impl Repository {
             |name: &str| SourceFile { path: name.into(), bytes: std::fs::read(self.path("work").join(name)).unwrap() };
         let files = [read("base.yaml"), read("shop.yaml")];
         let named = hafen::manifest::agents_named(&files);
-        let spec = load(&files, &bundled::complete(AgentCatalogue::default(), &named)).spec.expect("it is valid");
+        let spec =
+            load(&files, &agent_snapshot::complete(AgentCatalogue::default(), &named)).spec.expect("it is valid");
         let (digest, _) = spec_to_chunks(&spec);
         let mut state: State = hafen::whatif::healthy_state(&spec);
         state.target = Some(Target {

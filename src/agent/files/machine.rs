@@ -1,7 +1,7 @@
 //! This node as a [`FileHost`]. Every step blocks, so it runs on a thread of its own.
 
 use super::disk::{self, FileInDir, none_if_missing};
-use super::{FileSetStore, view};
+use super::{FileSetStore, namespace};
 use crate::journal::{JournalledOp, OperationJournal};
 use crate::ocf::SEARCH_PATH;
 use crate::process::{self, OutputCapture, Program};
@@ -191,7 +191,7 @@ impl FileHost for LocalMachine {
 
     fn run_check(&mut self, command: &[String], changes: &PathChanges) -> Result<(), String> {
         let namespace =
-            (!changes.is_empty()).then(|| view::create_namespace(changes, &self.store.scratch_dir()?)).transpose();
+            (!changes.is_empty()).then(|| namespace::create_namespace(changes, &self.store.scratch_dir()?)).transpose();
         let namespace = namespace.map_err(|error| format!("it needs a mount namespace of its own: {error}"))?;
         run_blocking(Program { mount_namespace: namespace, ..program_from_command(command, CHECK_TIMEOUT) })
     }

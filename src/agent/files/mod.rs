@@ -3,8 +3,8 @@
 
 mod disk;
 mod machine;
+mod namespace;
 mod store;
-mod view;
 
 pub(super) use disk::none_if_missing;
 pub(super) use machine::{LocalMachine, block_on, failure_message, program_from_command};

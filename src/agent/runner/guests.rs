@@ -1,9 +1,9 @@
 //! Runs the work on guests (`guest`), with this node as their host.
 
 use super::{ActionResult, AgentRunner, RunnerInner};
+use crate::death_watch::ProcessDeath;
 use crate::guest::{FENCE_PEER_HANDLER, IMAGE_TIMEOUT, LocalHost, processes};
 use crate::process::pidfd_open;
-use crate::watch::ProcessDeath;
 use hafen_guest::{GuestClusterView, GuestPeerRequest, GuestResult, Work};
 use hafen_model::{ActionKind, AgentRequest, ExecStatus, InstanceId, ResourceId};
 use std::collections::BTreeMap;

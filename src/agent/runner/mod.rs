@@ -7,8 +7,8 @@
 //!
 //! Invariants: an action that has begun runs to its end or its time-out, even if the caller stops waiting for it.
 
+mod file_sets;
 mod guests;
-mod with_files;
 
 use super::AgentError;
 use super::catalogue::Catalogue;
@@ -22,7 +22,7 @@ use super::presence::AgentPresence;
 use super::process::{self, OutputCapture, Program};
 use super::secrets::{self, DecryptedSecrets};
 use super::systemd::Systemd;
-use super::watch::{DeathWatches, ProcessDeath};
+use crate::death_watch::{DeathWatches, ProcessDeath};
 use hafen_model::{
     ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, FileSetId, InstanceId, NodeId, OnChange,
 };

@@ -13,7 +13,7 @@ pub(crate) mod sops;
 
 use age::secrecy::ExposeSecret;
 use age::x25519::Identity;
-use hafen_model::sealed::MAX_SECRET_BYTES;
+use hafen_model::secrets::MAX_SECRET_BYTES;
 use hafen_model::{AgeSecret, SecretRef, SecretRefs};
 use nix::unistd::Uid;
 use std::collections::BTreeMap;

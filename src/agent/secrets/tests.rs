@@ -1,4 +1,4 @@
-//! Opens secrets that the real `age` and `sops` encrypted (`sealed/README.md`), also after changes to the files.
+//! Opens secrets that the real `age` and `sops` encrypted (`testdata/README.md`), also after changes to the files.
 
 use super::*;
 use hafen_manifest::{SourceFile, load};
@@ -7,9 +7,9 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
-const ENCRYPTED_FOR_NODE: &str = include_str!("../sealed/for-node.age");
-const ENCRYPTED_FOR_OTHER: &str = include_str!("../sealed/for-other.age");
-const NODE_KEY: &str = include_str!("../sealed/node.key");
+const ENCRYPTED_FOR_NODE: &str = include_str!("testdata/for-node.age");
+const ENCRYPTED_FOR_OTHER: &str = include_str!("testdata/for-other.age");
+const NODE_KEY: &str = include_str!("testdata/node.key");
 const NODE_RECIPIENT: &str = "age1frq62f25t6wargvat2n6q8a99tmlcnt47qmmehu2vt7stmt0peuqtqrm4k";
 
 fn write_key_file(text: &str, mode: u32) -> (tempfile::TempDir, PathBuf) {
@@ -66,9 +66,9 @@ fn only_the_recipient_node_decrypts_an_age_secret() {
 
 #[test]
 fn sops_values_of_every_type_and_format_are_decrypted() {
-    let yaml = include_str!("../sealed/both.enc.yaml");
-    let json = include_str!("../sealed/both.enc.json");
-    let mac_only = include_str!("../sealed/mac-only.enc.yaml");
+    let yaml = include_str!("testdata/both.enc.yaml");
+    let json = include_str!("testdata/both.enc.json");
+    let mac_only = include_str!("testdata/mac-only.enc.yaml");
     for (file, text, key, expected) in [
         ("s/db.enc.yaml", yaml, "db.password", "correct horse"),
         ("db.yaml", yaml, "db.port", "3306"),
@@ -93,7 +93,7 @@ fn decrypt_after_change(text: &str, key: &str, change: impl FnOnce(&mut SopsDocu
 
 #[test]
 fn a_tampered_sops_file_reveals_no_value() {
-    let text = include_str!("../sealed/both.enc.yaml");
+    let text = include_str!("testdata/both.enc.yaml");
     let value_index = |document: &SopsDocument, key: &str| {
         document.values.iter().position(|value| value.key == key).unwrap_or_else(|| panic!("{key}"))
     };
@@ -143,7 +143,7 @@ fn a_tampered_sops_file_reveals_no_value() {
     }
     // With `mac_only_encrypted` the authentication code does not cover the clear values, so a change of them is not
     // detected.
-    let mac_only = include_str!("../sealed/mac-only.enc.yaml");
+    let mac_only = include_str!("testdata/mac-only.enc.yaml");
     let change_clear_value = |document: &mut SopsDocument| {
         let size = value_index(document, "size_unencrypted");
         document.values[size].text = SopsText::Clear("17".into());

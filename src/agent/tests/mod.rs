@@ -244,7 +244,7 @@ async fn an_agent_gets_its_secrets_and_they_are_redacted_in_its_output() {
         at: hafen_model::Origin { file: "db.yaml".into(), line: 7, column: 3 },
         ciphertext_digest: hafen_model::Digest::of(b""),
         recipients: vec!["X25519".into(), "X25519".into()],
-        armor: include_str!("../sealed/for-node.age").into(),
+        armor: include_str!("../secrets/testdata/for-node.age").into(),
     };
     leaky.secrets.insert("passwd".into(), hafen_model::SecretRef::Age(encrypted));
     let instance = InstanceId::plain("l");
@@ -265,7 +265,7 @@ async fn an_agent_gets_its_secrets_and_they_are_redacted_in_its_output() {
     assert_eq!(fixture.run(ActionKind::Stop, &instance, &leaky).await.status, ExecStatus::Exited(0));
     assert_eq!(fixture.read_file("given"), "");
     let key = fixture.dir.path().join("age.key");
-    fs::write(&key, include_str!("../sealed/node.key")).unwrap();
+    fs::write(&key, include_str!("../secrets/testdata/node.key")).unwrap();
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
     for kind in [ActionKind::Probe, ActionKind::Start, ActionKind::Monitor, ActionKind::Stop] {
         let outcome = fixture.run(kind, &instance, &leaky).await;

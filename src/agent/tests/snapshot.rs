@@ -5,7 +5,7 @@
 //! nothing to compare, and `make test` skips this test.
 
 use crate::catalogue::read_catalogue;
-use hafen_manifest::bundled;
+use hafen_manifest::agent_snapshot;
 use hafen_model::AgentMetadata;
 use hafen_model::testing::repository_path;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,18 +60,18 @@ async fn write_the_snapshot_of_agents() {
     let (_, agents) = installed_agents(|_| true).await;
     let count = agents.len();
     assert!(count > 200, "only {count} agents answered: are resource-agents and fence-agents installed?");
-    std::fs::write(repository_path(SNAPSHOT_PATH), bundled::format_snapshot(&agents)).unwrap();
+    std::fs::write(repository_path(SNAPSHOT_PATH), agent_snapshot::format_snapshot(&agents)).unwrap();
 }
 
 #[tokio::test]
 async fn the_snapshot_of_agents_is_what_the_packages_of_its_version_say() {
-    let (queried_count, agents) = installed_agents(|package| bundled::packages().contains(package)).await;
-    assert!(queried_count > 0, "the installed agents are not those of {:?}", bundled::packages());
+    let (queried_count, agents) = installed_agents(|package| agent_snapshot::packages().contains(package)).await;
+    assert!(queried_count > 0, "the installed agents are not those of {:?}", agent_snapshot::packages());
     // On a busy machine some agents may not answer in time. The answers that do arrive must match.
     assert!(agents.len() * 2 >= queried_count, "{} of {queried_count} agents answered", agents.len());
     let stored = std::fs::read_to_string(repository_path(SNAPSHOT_PATH)).unwrap();
     let missing: Vec<String> =
-        entries(&bundled::format_snapshot(&agents)).difference(&entries(&stored)).cloned().collect();
+        entries(&agent_snapshot::format_snapshot(&agents)).difference(&entries(&stored)).cloned().collect();
     assert!(missing.is_empty(), "the snapshot is out of date, run `make agents`:\n{}", missing.join("\n"));
 }
 

@@ -17,10 +17,10 @@
 //! Deliberately absent: until when petting is allowed (`reconcile::lease`), how far the cluster can trust a device
 //! (`state::watchdog`), ioctls (`kernel`).
 
-mod kernel;
+mod driver;
 
+use driver::{LinuxWatchdogDriver, WDIOF_MAGICCLOSE, WatchdogDriver};
 use hafen_model::{BootId, LeaseTiming, WatchdogInfo, WatchdogKind};
-use kernel::{LinuxWatchdogDriver, WDIOF_MAGICCLOSE, WatchdogDriver};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

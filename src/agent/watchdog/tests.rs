@@ -1,6 +1,6 @@
 //! Tests with files and pipes as devices, and a table as their driver.
 
-use super::kernel::{WatchdogSupport, WatchdogSysfsInfo};
+use super::driver::{WatchdogSupport, WatchdogSysfsInfo};
 use super::*;
 use hafen_model::watchdog::WatchdogTimeouts;
 use std::io::Read;

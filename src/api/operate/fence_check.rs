@@ -8,7 +8,7 @@ use super::{resolve_node, target_spec};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{DeviceAnswerState, DeviceAnswerView, FenceCheckRequest};
 use hafen_model::{DeviceId, NodeId};
-use hafen_state::local::DeviceAnswers;
+use hafen_state::node_local::DeviceAnswers;
 use hafen_state::{DeviceVerdict, State};
 use std::collections::BTreeSet;
 
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
     use hafen_model::{Digest, Revision};
     use hafen_state::Target;
-    use hafen_state::local::DeviceAnswer;
+    use hafen_state::node_local::DeviceAnswer;
     use hafen_state::testing::TestCluster;
     use std::sync::Arc;
     use std::time::Duration;

@@ -5,9 +5,9 @@
 //! only refuse requests that the operator would regret or that would never take effect. `force` overrides these
 //! refusals. Pure.
 
+pub(crate) mod confirm_off;
 pub mod fence_check;
 pub mod fencing;
-pub(crate) mod heard;
 pub(crate) mod preflight;
 pub(crate) mod replicas;
 

@@ -2,7 +2,7 @@
 
 use super::{PreparedOperation, resolve_node, resolve_resource};
 use crate::error::{ApiError, ErrorCode};
-use crate::report::words::format_timestamp;
+use crate::report::verdicts::format_timestamp;
 use crate::types::{OperateRequest, WaitFor};
 use hafen_model::{NodeId, ResourceId, Spec};
 use hafen_plan as plan;

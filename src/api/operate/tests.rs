@@ -3,7 +3,7 @@
 use super::preflight::tests::{group_on_n1, prepare_operation, refusal_text, state};
 use super::*;
 use crate::error::ErrorCode;
-use crate::report::words;
+use crate::report::verdicts;
 use crate::types::{Operation, Verdict, WaitFor};
 use hafen_model::{LogIndex, TargetRole};
 use hafen_plan as plan;
@@ -51,7 +51,7 @@ fn a_service_stopped_by_hand_is_as_desired_and_the_status_says_who_and_how_to_st
     let override_ = world.add_override(OverrideScope::Resource("g".into()), OverrideKind::Stop);
     (override_.by, override_.reason, override_.expires_ms) = ("ann".into(), "new disk".into(), Some(1_777_636_800_000));
     let state = state(&world);
-    let verdicts = words::verdict_views(&world.spec, &state, &plan::order(&world.spec, &state));
+    let verdicts = verdicts::verdict_views(&world.spec, &state, &plan::order(&world.spec, &state));
     let reason_of = |name: &str| {
         let verdict = &verdicts[&name.parse().unwrap()];
         assert_eq!(verdict.verdict, Verdict::Keep, "{name}: {}", verdict.reason);
@@ -118,7 +118,7 @@ fn a_stopped_clone_is_as_desired_too() {
     world.probe_all().add_override(OverrideScope::Resource("caches".into()), OverrideKind::Stop);
     let state = state(&world);
     let verdict =
-        &words::verdict_views(&world.spec, &state, &plan::order(&world.spec, &state))[&"cache".parse().unwrap()];
+        &verdicts::verdict_views(&world.spec, &state, &plan::order(&world.spec, &state))[&"cache".parse().unwrap()];
     assert_eq!((verdict.verdict, verdict.next.as_deref()), (Verdict::Keep, Some("`hafen start caches`")));
 }
 

@@ -17,7 +17,7 @@ use crate::types::{
 use axum::body::Bytes;
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use hafen_net::HeartbeatContacts;
-use hafen_state::local::DeviceCheckResult;
+use hafen_state::node_local::DeviceCheckResult;
 use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{Command, Event, State};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,7 @@
 use super::backend::lock;
 use super::routes::status_of;
 use crate::report::overview;
-use crate::report::sentences::resource_of;
+use crate::report::text::resource_of;
 use crate::types::{LossesView, OverviewView, StatusView};
 use crate::{ApiError, Backend};
 use hafen_state::State;

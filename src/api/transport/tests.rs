@@ -45,7 +45,7 @@ impl FakeBackend {
             hint_count: Default::default(),
             contacts: hafen_net::HeartbeatContacts {
                 incarnation: Incarnation { boot: BootId::new("b"), counter: 1 },
-                ..crate::operate::heard::tests::contacts(&[])
+                ..crate::operate::confirm_off::tests::contacts(&[])
             },
             webhooks: Default::default(),
             cache: Default::default(),
@@ -98,7 +98,7 @@ impl Backend for FakeBackend {
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         BTreeMap::new()
     }
-    fn device_checks(&self) -> Arc<BTreeMap<hafen_model::DeviceId, hafen_state::local::DeviceCheckResult>> {
+    fn device_checks(&self) -> Arc<BTreeMap<hafen_model::DeviceId, hafen_state::node_local::DeviceCheckResult>> {
         Arc::default()
     }
     fn local_knowledge(&self) -> crate::report::status::LocalKnowledge {
@@ -378,7 +378,7 @@ async fn a_node_that_is_heard_or_has_booted_since_is_not_confirmed_off() {
     };
     // A failed stop makes the node suspect, although it still sends heartbeats.
     let mut heard = FakeBackend::new(state(Membership::Suspect));
-    heard.contacts = crate::operate::heard::tests::contacts(&[("n2", "b", 9_950, None)]);
+    heard.contacts = crate::operate::confirm_off::tests::contacts(&[("n2", "b", 9_950, None)]);
     let error = refusal(heard, &confirm(Some("b"))).await;
     assert_eq!(error.code, ErrorCode::Unsafe);
     assert_eq!(error.message, "n2 is heard: n1 heard it 50ms ago, so it is not off");

@@ -1,7 +1,7 @@
 //! The present state of the cluster: `hafen status`, `hafen events`.
 
 use super::{ApiVersion, EventsKind, SignatureView, StatusKind};
-use crate::report::status::held_up::HeldUp;
+use crate::report::status::blockers::HeldUp;
 use hafen_model::{FencingAction, NodeRole, Role};
 use hafen_state::{Event, EventKind};
 use schemars::JsonSchema;

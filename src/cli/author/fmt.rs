@@ -8,7 +8,7 @@
 //! written to a file beside it, which is then renamed.
 
 use crate::error::{CliError, CliErrorKind, Exit};
-use crate::input::files;
+use crate::input::manifest_dir;
 use crate::print::term;
 use crate::{OutputFormat, OutputFormatArgs};
 use hafen_api::types::{FormattedFile, FormattedResult, FormattedView};
@@ -51,7 +51,7 @@ pub fn run(args: &FmtArgs) -> Result<Exit, CliError> {
     if args.path == Path::new("-") {
         return format_stdin(args.check);
     }
-    let sources = files::read_without_bases(&args.path).map_err(|error| could_not_tell(error.to_string()))?;
+    let sources = manifest_dir::read_without_bases(&args.path).map_err(|error| could_not_tell(error.to_string()))?;
     let results: Vec<FormattedFile> = sources.iter().map(|file| format_file(args, file)).collect();
     match args.format.output {
         OutputFormat::Text => print_results(&results)?,
@@ -95,7 +95,7 @@ fn format_stdin(check: bool) -> Result<Exit, CliError> {
 const WOULD_CHANGE_MEANING: &str = "cannot be reformatted without a change of its meaning";
 
 fn format_file(args: &FmtArgs, file: &SourceFile) -> FormattedFile {
-    let name = files::relative_to_cwd(&args.path, &file.path);
+    let name = manifest_dir::relative_to_cwd(&args.path, &file.path);
     let path = if args.path.is_dir() { args.path.join(&file.path) } else { args.path.clone() };
     let skipped_with = |reason: Option<String>, diagnostics| FormattedFile {
         file: name.clone(),

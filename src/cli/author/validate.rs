@@ -5,7 +5,7 @@
 //! each of them. A finding in a base that clusters share is printed once.
 
 use crate::error::CliError;
-use crate::input::files;
+use crate::input::manifest_dir;
 use crate::print::diagnostics::{self, DiagnosticsFormat};
 use crate::print::term;
 use hafen_manifest::codes::Code;
@@ -61,7 +61,7 @@ pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<
         clusters.iter().flat_map(|(_, tree)| manifest::agents_named(&tree.files)).collect();
     let catalogue = match args.agents {
         AgentMetadataSource::Installed => catalogue(&agent_names),
-        AgentMetadataSource::Snapshot => manifest::bundled::complete(AgentCatalogue::default(), &agent_names),
+        AgentMetadataSource::Snapshot => manifest::agent_snapshot::complete(AgentCatalogue::default(), &agent_names),
     };
     let has_several_clusters = clusters.len() > 1;
     let results: Vec<ValidationResult> =
@@ -81,14 +81,14 @@ pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<
 
 /// The files of each cluster below a path, and the folder to which their paths are relative.
 fn read_clusters(path: &Path) -> std::io::Result<Vec<(PathBuf, SourceTree)>> {
-    let tree = files::scan_tree(path)?;
+    let tree = manifest_dir::scan_tree(path)?;
     let cluster_dirs = manifest::cluster_dirs(&tree.files);
     if cluster_dirs.is_empty() {
         return Ok(vec![(path.to_owned(), tree)]);
     }
     let read_cluster = |dir: String| {
         let path = path.join(dir);
-        files::scan_tree(&path).map(|tree| (path, tree))
+        manifest_dir::scan_tree(&path).map(|tree| (path, tree))
     };
     cluster_dirs.into_iter().map(read_cluster).collect()
 }
@@ -109,7 +109,7 @@ impl ValidationResult {
         diagnostics.extend(missing_signers(path, loaded.signers));
         let (files, diagnostics) = relative_to_cwd(path, tree.files, diagnostics);
         for waived in &mut waived {
-            waived.diagnostic.file = files::relative_to_cwd(path, &waived.diagnostic.file);
+            waived.diagnostic.file = manifest_dir::relative_to_cwd(path, &waived.diagnostic.file);
         }
         Self { files, diagnostics, waived }
     }
@@ -149,7 +149,7 @@ impl ValidationResult {
 fn missing_signers(path: &Path, signer_files: Vec<SignersFile>) -> Vec<Diagnostic> {
     // A folder that cannot be found says nothing about the files in it.
     let Ok(real_path) = std::fs::canonicalize(path) else { return Vec::new() };
-    let repository = files::repository_root(&real_path);
+    let repository = manifest_dir::repository_root(&real_path);
     let (roots, severity): (Vec<&Path>, _) = match &repository {
         Some(root) => (vec![root], Severity::Error),
         None => (real_path.ancestors().collect(), Severity::Warning),
@@ -169,7 +169,7 @@ fn relative_to_cwd(
     mut files: Vec<SourceFile>,
     mut diagnostics: Vec<Diagnostic>,
 ) -> (Vec<SourceFile>, Vec<Diagnostic>) {
-    let to_cwd_path = |file: &str| files::relative_to_cwd(path, file);
+    let to_cwd_path = |file: &str| manifest_dir::relative_to_cwd(path, file);
     files.iter_mut().for_each(|file| file.path = to_cwd_path(&file.path));
     diagnostics
         .iter_mut()
@@ -283,7 +283,7 @@ mod tests {
         std::fs::create_dir_all(manifests.join("keys")).unwrap();
         std::fs::write(manifests.join("a.yaml"), cluster).unwrap();
         let signers_finding = || {
-            let tree = files::scan_tree(&manifests).unwrap();
+            let tree = manifest_dir::scan_tree(&manifests).unwrap();
             let diagnostics = ValidationResult::check(&manifests, tree, &AgentCatalogue::default()).diagnostics;
             diagnostics.into_iter().find(|diagnostic| diagnostic.message.contains("file of signers"))
         };

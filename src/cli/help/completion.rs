@@ -6,7 +6,7 @@
 //! Invariant: an answer is a list of candidates or nothing. An error message would end up in the line that is being
 //! typed.
 
-use super::names;
+use super::candidates;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use clap_complete::env::{CompleteEnv, Shells};
@@ -51,8 +51,8 @@ pub fn complete_if_requested(command: fn() -> clap::Command) -> Option<Exit> {
     std::env::var_os(COMPLETE_VARIABLE)?;
     std::panic::set_hook(Box::new(|_| {}));
     let current_dir = std::env::current_dir().ok();
-    let completer =
-        CompleteEnv::with_factory(|| names::attach_candidates(command(), names::lookup_names)).var(COMPLETE_VARIABLE);
+    let completer = CompleteEnv::with_factory(|| candidates::attach_candidates(command(), candidates::lookup_names))
+        .var(COMPLETE_VARIABLE);
     match catch_unwind(AssertUnwindSafe(|| completer.try_complete(std::env::args_os(), current_dir.as_deref()))) {
         Ok(Ok(true)) => Some(Exit::Ok),
         Ok(Ok(false)) => None,

@@ -5,7 +5,7 @@
 //!
 //! Deliberately absent: dangers and refusals. They belong to a push, and nothing is pushed here.
 
-use super::{cib, files};
+use super::{cib, manifest_dir};
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
 use hafen_api::differences;
@@ -117,7 +117,7 @@ fn read_offline_cluster(
     state: &Path,
     now: Option<jiff::Timestamp>,
 ) -> Result<OfflineCluster, CliError> {
-    let files = files::read_relative_to_cwd(manifests)
+    let files = manifest_dir::read_relative_to_cwd(manifests)
         .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
     let mut spec = load_valid_spec(&files, manifests, "there is no plan")?;
     let document = read_state_document(state)?;

@@ -3,7 +3,7 @@
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::report::sentences::format_estimate;
+use hafen_api::report::text::format_estimate;
 use hafen_api::types::{LossesView, OverviewView};
 
 /// Say what is wrong, what helps, and what runs where

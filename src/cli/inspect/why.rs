@@ -10,7 +10,7 @@ use crate::input::offline::{LineNumbers, OfflineArgs};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::client::escape;
-use hafen_api::report::words;
+use hafen_api::report::verdicts;
 use hafen_api::types::{
     ChainLink, EventWhyView, FileWhyView, LineCommit, Otherwise, OtherwiseChange, WhyInstance, WhyView,
 };
@@ -98,7 +98,7 @@ async fn explain_file(args: &WhyArgs, path: &str, context: &CliContext) -> Resul
 fn explain_offline(args: &WhyArgs, resource: &str, spec: &Spec, state: &State) -> Result<WhyView, CliError> {
     let excluded_node = args.not.as_deref().map(NodeId::new);
     let graph = plan::order(spec, state);
-    Ok(words::why_view(spec, state, &graph, &ResourceId::new(resource), excluded_node.as_ref(), &|| true)?)
+    Ok(verdicts::why_view(spec, state, &graph, &ResourceId::new(resource), excluded_node.as_ref(), &|| true)?)
 }
 
 /// One paragraph per instance: where it runs, why, and the scores behind that.

@@ -143,7 +143,7 @@ fn ciphertext_is_not_exported_but_its_change_is_detected() {
         let armor: String = armor.lines().map(|line| format!("        {line}\n")).collect();
         load_with_db(&format!("{}  secrets:\n    passwd:\n      age: |\n{armor}", db_manifest("state: /run/db")))
     };
-    let armor = include_str!("../../agent/sealed/for-node.age");
+    let armor = include_str!("../../agent/secrets/testdata/for-node.age");
     let (spec, documents) = load_encrypted(armor);
     let text = StateDocument::export(&running_state(&spec, &documents), &documents).unwrap().to_json();
     let line = armor.lines().nth(1).unwrap();
@@ -154,7 +154,8 @@ fn ciphertext_is_not_exported_but_its_change_is_detected() {
         (0, 0, 0),
         "{unchanged:?}"
     );
-    let changed = plan_against_export(&text, load_encrypted(include_str!("../../agent/sealed/for-other.age")));
+    let changed =
+        plan_against_export(&text, load_encrypted(include_str!("../../agent/secrets/testdata/for-other.age")));
     assert_eq!(changed.actions.iter().map(|a| a.impact).collect::<Vec<_>>(), [Impact::Restart]);
     let field = &changed.changes[0].fields[0];
     let is_fingerprint =

@@ -1,17 +1,17 @@
 //! The first page: the verdict, what to do, the evidence, and then the map.
 
-use super::act::ConsoleAction;
-use super::days;
-use super::evidence::FailureDetails;
-use super::frame::Page;
+use super::actions::ConsoleAction;
+use super::failure_details::FailureDetails;
+use super::layout::Page;
 use super::map::{ExtraCellFn, MAX_UNFOLDED_COLUMNS, MAX_UNFOLDED_ROWS, ServiceMap};
-use super::parts::{
+use super::timeline;
+use super::widgets::{
     MAX_ITEMS_SHOWN, PageContext, edit_link, format_time, icon, overflow_note, section, verdict_header, with_code_spans,
 };
 use hafen_api::ApiError;
 use hafen_api::report::history::History;
 use hafen_api::report::overview::operation_to_end;
-use hafen_api::report::sentences::{format_estimate, resource_of};
+use hafen_api::report::text::{format_estimate, resource_of};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{Health, LossesView, MapRow, MembershipView, Operation, OverviewView, ProblemView, TrialView};
 use hafen_model::OverrideId;
@@ -42,7 +42,7 @@ pub fn cluster_page(
         @if lacks_quorum { (no_quorum_advice(ctx)) } @else {
             (other_notes(ctx))
             .half {
-                @if !overview.steps.is_empty() { (step_list(ctx)) } @else if !overview.under_way.is_empty() { (days::pending_actions(&overview.under_way)) }
+                @if !overview.steps.is_empty() { (step_list(ctx)) } @else if !overview.under_way.is_empty() { (timeline::pending_actions(&overview.under_way)) }
                 @if let Some(evidence) = evidence.filter(|_| has_failed) {
                     .stack { (evidence.output_section(ctx, evidence.suspect_line())) (evidence.manifest_section(ctx, evidence.suspect_line())) }
                 }
@@ -76,7 +76,7 @@ pub fn cluster_page(
         (ServiceMap { view: &overview.map, query: ctx.query, ctx: (!lacks_quorum).then_some(ctx), extra_heading, extra_cell }.html())
         @if ctx.may_act && !lacks_quorum { p.key { (ctx.operation_link("", Operation::Maintenance { node: None, resource: None })) } }
     };
-    let main = layout(top, map, days::timeline(ctx, history, None), days::event_list(ctx, events.iter().rev()));
+    let main = layout(top, map, timeline::timeline(ctx, history, None), timeline::event_list(ctx, events.iter().rev()));
     Page {
         is_incomplete: losses.is_some_and(|losses| !losses.untried.is_empty()),
         ..Page::new(&overview.verdict, "/", main)
@@ -103,7 +103,12 @@ pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, 
     Ok(Page::new(
         &title,
         "/",
-        layout(top, map, days::timeline(ctx, history, position), days::event_list(ctx, events.take(MAX_EVENTS_READ))),
+        layout(
+            top,
+            map,
+            timeline::timeline(ctx, history, position),
+            timeline::event_list(ctx, events.take(MAX_EVENTS_READ)),
+        ),
     ))
 }
 

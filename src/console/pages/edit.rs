@@ -1,7 +1,7 @@
 //! The manifests: their list, and one document as text or form, beside its difference and its plan.
 
-use super::frame::Page;
-use super::parts::{
+use super::layout::Page;
+use super::widgets::{
     MAX_ITEMS_SHOWN, author_name, error_box, link, plan, section, time_element, verdict_header, with_code_spans,
 };
 use base64::Engine as _;
@@ -68,7 +68,7 @@ pub fn manifest_list_page(current: &CachedStatus, history: &HistoryView) -> Page
     let can_roll_back = current.status.last_good.as_ref().is_some_and(|last_good| {
         current.status.target.as_ref().is_some_and(|target| target.revision != last_good.revision)
     });
-    let rollback_link = html! { @if can_roll_back { a href=(super::act::ConsoleAction::Operate(Operation::Rollback).link()) { "Go back to the last good one…" } } };
+    let rollback_link = html! { @if can_roll_back { a href=(super::actions::ConsoleAction::Operate(Operation::Rollback).link()) { "Go back to the last good one…" } } };
     let commits = html! {
         ol.events {
             @for commit in &history.commits {

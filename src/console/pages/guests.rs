@@ -1,8 +1,8 @@
 //! The pages about guests: their list, one guest with its screen, and the form for a new one.
 
-use super::act::{ConsoleAction, is_stopped, move_link};
-use super::frame::Page;
-use super::parts::{PageContext, icon, section, verdict_header, with_code_spans};
+use super::actions::{ConsoleAction, is_stopped, move_link};
+use super::layout::Page;
+use super::widgets::{PageContext, icon, section, verdict_header, with_code_spans};
 use hafen_api::types::{DiskView, GuestView, Operation};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use hafen_model::{Kind, Spec};

@@ -1,7 +1,7 @@
 //! The map: columns are nodes, rows are services. A large one is folded by position, so that nothing ever changes its place.
 
-use super::act::{ConsoleAction, move_link};
-use super::parts::{PageContext, PageQuery, icon, link, overflow_note};
+use super::actions::{ConsoleAction, move_link};
+use super::widgets::{PageContext, PageQuery, icon, link, overflow_note};
 use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation};
 use maud::{Markup, html};
 

@@ -2,15 +2,15 @@
 //!
 //! `frame` is around every page. `map`, `days`, `evidence` and `parts` are pieces that several pages have.
 
-pub mod act;
+pub mod actions;
+pub mod auth;
 pub mod cluster;
-mod days;
-pub mod door;
 pub mod edit;
-pub mod evidence;
-pub mod frame;
+pub mod failure_details;
 pub mod guests;
+pub mod layout;
 mod map;
-pub mod parts;
 pub mod service;
+mod timeline;
 pub mod what_if;
+pub mod widgets;

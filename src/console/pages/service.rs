@@ -1,13 +1,13 @@
 //! One service: where it runs and why, its order of start, its lines in git, and its past.
 
-use super::act::{ConsoleAction, is_stopped, move_link};
-use super::days;
-use super::evidence::FailureDetails;
-use super::frame::Page;
+use super::actions::{ConsoleAction, is_stopped, move_link};
+use super::failure_details::FailureDetails;
+use super::layout::Page;
 use super::map::icon_of;
-use super::parts::{MAX_ITEMS_SHOWN, PageContext, icon, section, verdict_header, with_code_spans};
+use super::timeline;
+use super::widgets::{MAX_ITEMS_SHOWN, PageContext, icon, section, verdict_header, with_code_spans};
 use hafen_api::report::history::History;
-use hafen_api::report::sentences::names_with_verb;
+use hafen_api::report::text::names_with_verb;
 use hafen_api::types::{Contribution, MapRow, MapView, Mark, Operation, Verdict, WhyView};
 use hafen_model::Score;
 use maud::{Markup, html};
@@ -45,8 +45,8 @@ pub fn service_page(ctx: PageContext<'_>, why: &WhyView, evidence: Option<&Failu
             .stack { (placement_reasons(ctx, why, row)) (start_order(map, row)) @if let Some(evidence) = evidence { (evidence.manifest_section(ctx, None)) } }
             .stack {
                 @if let Some(evidence) = evidence { (evidence.output_section(ctx, evidence.suspect_line().filter(|_| row.wrong))) }
-                (days::node_lanes(ctx, history, name))
-                (days::event_list(ctx, events))
+                (timeline::node_lanes(ctx, history, name))
+                (timeline::event_list(ctx, events))
             }
         }
     };

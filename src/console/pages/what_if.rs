@@ -1,9 +1,9 @@
 //! Every single loss with its answer, and one of them as a map.
 
-use super::frame::Page;
+use super::layout::Page;
 use super::map::ServiceMap;
-use super::parts::{MAX_ITEMS_SHOWN, PageContext, icon, link, verdict_header, with_code_spans};
-use hafen_api::report::sentences::format_estimate;
+use super::widgets::{MAX_ITEMS_SHOWN, PageContext, icon, link, verdict_header, with_code_spans};
+use hafen_api::report::text::format_estimate;
 use hafen_api::types::{LossAnswer, LossesView, MapRow, MapView};
 use maud::{Markup, html};
 

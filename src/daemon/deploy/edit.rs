@@ -92,7 +92,7 @@ async fn create_commit(daemon: &Daemon, request: &EditRequest, tip: &Revision) -
 }
 
 async fn deliver_to_forge(daemon: &Daemon, view: &mut EditView, spec: &Spec, branch: &str) -> EditResult<()> {
-    match super::try_files::check_on_all_nodes(daemon, spec, &daemon.state()).await {
+    match super::check_files::check_on_all_nodes(daemon, spec, &daemon.state()).await {
         Err(refusal) => view.check.refusal = Some(refusal),
         Ok(warnings) => {
             view.warnings = warnings;

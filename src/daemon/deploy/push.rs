@@ -288,7 +288,7 @@ pub(crate) async fn push_revision(daemon: &Daemon, request: PushRequest, caller:
     if options.dry_run {
         return Ok(answer(PushAnswer::Refused, Some("dry run: nothing was changed".into()), Some(check)));
     }
-    let warnings = match super::try_files::check_on_all_nodes(daemon, &spec, &state).await {
+    let warnings = match super::check_files::check_on_all_nodes(daemon, &spec, &state).await {
         Ok(warnings) => warnings,
         Err(reason) => return Ok(answer(PushAnswer::Refused, Some(reason), Some(check))),
     };

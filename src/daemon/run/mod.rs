@@ -4,13 +4,14 @@ pub(crate) mod disk;
 pub(crate) mod effects;
 pub(crate) mod event_loop;
 pub(crate) mod fencing;
-pub(crate) mod rounds;
+pub(crate) mod lease_rounds;
 pub(crate) mod transport;
 
-use super::{DaemonError, RunOptions, private, shared};
-use crate::deploy::{follow, history, sync};
+use super::{DaemonError, RunOptions, shared};
+use crate::deploy::{history, source_poller, sync};
 use crate::membership::setup::{LocalNodeConfig, log_identity};
 use crate::membership::{addresses, members, recover, retired, setup};
+use crate::permissions;
 use crate::serve::outputs::AgentOutputs;
 use crate::serve::{backend, routes};
 use effects::EffectExecutor;
@@ -98,7 +99,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
         tracing::warn!(op = ?entry.op, fate = ?entry.fate, "an operation of an earlier daemon was settled");
     }
     let repo = Repo::open_or_init(&data_dir.join("repo.git"), &binary, &socket)?;
-    private::restrict_permissions(&data_dir)?;
+    permissions::restrict_permissions(&data_dir)?;
 
     let shutdown = CancellationToken::new();
     let (event_sender, events) = mpsc::unbounded_channel();
@@ -166,12 +167,12 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
     tokio::spawn(recover::report_left_behind(daemon.clone(), left_behind));
     tokio::spawn(retired::report_awaited_nodes(daemon.clone()));
     tokio::spawn(retired::forward_reverted_notices(daemon.clone(), event_sender.clone()));
-    tokio::spawn(rounds::run_leadership_rounds(log.clone(), heartbeats.clone(), event_sender.clone()));
+    tokio::spawn(lease_rounds::run_leadership_rounds(log.clone(), heartbeats.clone(), event_sender.clone()));
     tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.clone()));
     let (local_revision_sender, local_revision) = watch::channel(None);
     tokio::spawn(sync::follow_target(daemon.clone(), local_revision_sender));
     tokio::spawn(history::verify_target_signatures(daemon.clone(), local_revision));
-    tokio::spawn(follow::follow_source(daemon.clone()));
+    tokio::spawn(source_poller::follow_source(daemon.clone()));
     tokio::spawn(shut_down_on_signal(event_sender.clone(), shutdown.clone()));
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
@@ -226,7 +227,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
 /// The folder for data that is not kept over a boot. A daemon with another data directory has its own folder.
 fn run_dir(data_dir: &std::path::Path) -> PathBuf {
     let is_default = data_dir == std::path::Path::new("/var/lib/hafen");
-    if is_default { "/run/hafen".into() } else { data_dir.join(private::RUN_DIR) }
+    if is_default { "/run/hafen".into() } else { data_dir.join(permissions::RUN_DIR) }
 }
 
 /// The public key for which this node's secrets are encrypted. Nodes that need no secrets have no key.

@@ -10,7 +10,7 @@ use axum::Router;
 use hafen_api::operate::{self, fence_check, fencing};
 use hafen_api::report::guests::OpenConsole;
 use hafen_api::report::planned::predict;
-use hafen_api::report::words;
+use hafen_api::report::verdicts;
 use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
@@ -111,7 +111,7 @@ impl Backend for Daemon {
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         let state = self.log().state();
         let Some(spec) = state.spec() else { return BTreeMap::new() };
-        words::verdict_views(spec, &state, &self.parts.core_status.borrow().graph)
+        verdicts::verdict_views(spec, &state, &self.parts.core_status.borrow().graph)
     }
 
     fn conditions(&self) -> Vec<String> {
@@ -125,7 +125,7 @@ impl Backend for Daemon {
             let (agreed_ms, seen_at) = core_status.agreed_time;
             hafen_api::operate::advance_agreed_time(agreed_ms, net::clock::time_since_boot().saturating_sub(seen_at))
         };
-        conditions.extend(words::degrading_conditions(&self.log().state(), now_ms));
+        conditions.extend(verdicts::degrading_conditions(&self.log().state(), now_ms));
         conditions.extend(self.parts.outputs.warnings());
         conditions
     }

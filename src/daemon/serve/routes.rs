@@ -1,7 +1,7 @@
 //! The routes for other nodes: Raft and git objects. Only members may use them.
 
 use super::{consoles, guests, outputs};
-use crate::deploy::try_files;
+use crate::deploy::check_files;
 use crate::run::transport::REPLACED_PREFIX;
 use crate::shared::Daemon;
 use axum::Router;
@@ -31,7 +31,7 @@ pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
             get(serve_pack).post(receive_pack.layer(DefaultBodyLimit::max(hafen_source::MAX_PACK_BYTES as usize))),
         )
         .route(
-            try_files::TRY_FILES_ROUTE,
+            check_files::TRY_FILES_ROUTE,
             post(check_file_sets.layer(DefaultBodyLimit::max(hafen_model::git::files::MAX_TOTAL_BYTES as usize))),
         )
         .route(guests::GUEST_QUERY_ROUTE, post(answer_guest_query))
@@ -174,13 +174,13 @@ async fn receive_condition(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Re
     let Ok(condition) = serde_json::from_slice::<Option<String>>(&body) else {
         return (StatusCode::BAD_REQUEST, "not a condition").into_response();
     };
-    daemon.set_condition(crate::deploy::follow::SOURCE_CONDITION, condition);
+    daemon.set_condition(crate::deploy::source_poller::SOURCE_CONDITION, condition);
     StatusCode::NO_CONTENT.into_response()
 }
 
 async fn check_file_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
     match serde_json::from_slice(&body) {
-        Ok(request) => axum::Json(try_files::check_locally(&daemon, request).await).into_response(),
+        Ok(request) => axum::Json(check_files::check_locally(&daemon, request).await).into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
 }

@@ -11,9 +11,9 @@
 
 use super::cache::BlameCache;
 use crate::shared::{Daemon, run_blocking_git};
-use hafen_api::report::sentences::parse_location;
+use hafen_api::report::text::parse_location;
+use hafen_api::report::verdicts;
 use hafen_api::report::why::chain;
-use hafen_api::report::words;
 use hafen_api::types::{ChainLink, EventWhyView, LineCommit, WhyView};
 use hafen_api::{ApiError, Backend, ErrorCode};
 use hafen_model::{LogIndex, NodeId, ResourceId, Revision};
@@ -46,7 +46,7 @@ pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, not_on_node: Opti
         };
         let deadline = Instant::now() + PLAN_TIME_BUDGET;
         let has_time = || Instant::now() < deadline;
-        let mut view = words::why_view(spec, &state, &graph, &resource, not_on_node.as_ref(), &has_time)?;
+        let mut view = verdicts::why_view(spec, &state, &graph, &resource, not_on_node.as_ref(), &has_time)?;
         for instance in &mut view.instances {
             let newest = chain::latest_event_position(&events, &instance.instance);
             instance.story =

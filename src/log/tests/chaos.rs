@@ -4,10 +4,10 @@
 //! A proposal answered `Ok` must be in the log exactly once, one answered `NoLeader` must not be in it, and one
 //! answered `Unknown` may be in it, but only once.
 
-use super::super::disk::LOG_FILE;
 use super::super::types::RaftEntry;
 use super::{FaultRng, InMemoryTransport, LogConfig, LogTestCluster, eventually, marker_command};
 use crate::RaftLog;
+use crate::log_file::LOG_FILE;
 use hafen_state::Command;
 use hafen_state::port::{Log as _, ProposeError};
 use hafen_state::storage::snapshot as codec;

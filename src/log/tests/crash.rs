@@ -4,12 +4,12 @@
 //! leave: everything up to the last fsync, plus one of these parts of the later writes: none, all, a single one, all
 //! but one, or all with the last one torn.
 
-use super::super::disk::{EncodedEntry, LOG_FILE, LoadedLog, LogFile};
 use super::super::error::LogError;
-use super::super::known::{LogFloor, LogFloors};
 use super::super::raft::LogIdentity;
 use super::super::types::{LogProposal, RaftEntry, Vote};
 use super::identity;
+use crate::floors::{LogFloor, LogFloors};
+use crate::log_file::{EncodedEntry, LOG_FILE, LoadedLog, LogFile};
 use openraft::RaftLogId as _;
 use openraft::entry::FromAppData as _;
 use openraft::testing::log_id;

@@ -1,12 +1,12 @@
 //! Tests of the store alone: openraft's own test suite, damage, other identities, full disks, crashes.
 
-use super::super::disk::{COPY_FILE, LOG_FILE, LogFile};
 use super::super::error::LogError;
-use super::super::machine::{LogStateMachine, StatePublisher};
 use super::super::snapshot::SNAPSHOT_FILE;
 use super::super::store::{HaltSignal, RaftLogStore};
 use super::super::types::{LogProposal, RaftEntry, SerdeBytes, SnapshotMeta, StorageError, TypeConfig};
 use super::{LogTestCluster, TEST_CONFIG, eventually, identity, marker_command};
+use crate::log_file::{COPY_FILE, LOG_FILE, LogFile};
+use crate::state_machine::{LogStateMachine, StatePublisher};
 use hafen_model::LogIndex;
 use hafen_state::Refusal;
 use hafen_state::port::Log as _;

@@ -2,9 +2,10 @@
 
 use super::super::snapshot::SNAPSHOT_FILE;
 use super::super::types::{SerdeBytes, SnapshotMeta};
-use super::super::{LogError, RaftLog, SingleNodeRecovery, machine, read_generation, store};
+use super::super::{LogError, RaftLog, SingleNodeRecovery, read_generation, store};
 use super::disk::fill_log;
 use super::{InMemoryTransport, LogTestCluster, TEST_CONFIG, eventually, identity, marker_command, node};
+use crate::state_machine;
 use hafen_model::NodeId;
 use hafen_state::State;
 use hafen_state::port::Log as _;
@@ -42,9 +43,9 @@ async fn recovery_fails_without_the_snapshot_of_the_purged_entries() {
 async fn recovery_continues_from_a_snapshot_that_is_ahead_of_the_log() {
     let dir = tempfile::tempdir().expect("temp dir");
     fill_log(dir.path(), 5).await;
-    let published = machine::StatePublisher::new();
-    let mut machine =
-        machine::LogStateMachine::decrypt_secrets(dir.path(), published, store::HaltSignal::new()).expect("opens");
+    let published = state_machine::StatePublisher::new();
+    let mut machine = state_machine::LogStateMachine::decrypt_secrets(dir.path(), published, store::HaltSignal::new())
+        .expect("opens");
     let meta = SnapshotMeta { last_log_id: Some(log_id(3, 0, 9)), ..SnapshotMeta::default() };
     let body = SerdeBytes(codec::encode(&State::default()).into());
     machine.install_snapshot(&meta, Box::new(body)).await.expect("installs");

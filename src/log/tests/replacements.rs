@@ -1,10 +1,10 @@
 //! Tests of machines that join under the name of a previous one, and of changes of members that are interrupted.
 
-use super::super::known::LogFloors;
 use super::super::network::{RpcKind, SnapshotRequest};
 use super::super::types::{SerdeBytes, SnapshotMeta, Vote};
 use super::super::{RaftRequestError, raft_id};
 use super::{FaultRng, LogConfig, LogTestCluster, TEST_CONFIG, WAIT_TIMEOUT, eventually, marker_command, names, node};
+use crate::floors::LogFloors;
 use hafen_model::{LogIndex, NodeId};
 use hafen_state::port::Log as _;
 use openraft::ChangeMembers;

@@ -9,7 +9,7 @@ use super::eligibility::selects_node;
 use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
 use crate::findings::FindingReport;
-use crate::resolve::pairs;
+use crate::resolve::constraints;
 use crate::resolve::rules;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{RawLocation, RawName, RawNode, RawOrder, RawSelector, RawWeight};
@@ -34,7 +34,7 @@ fn check_orders(tree: &DocumentTree, topology: &ResourceTopology, report: &mut F
         let has_end = [order.first.is_some(), order.then.is_some()];
         check_ends_or_sets(doc, has_end, ["first", "then"], order.sets.as_ref().map(Vec::len), report);
         check_any_of(doc, order, report);
-        for pair in pairs::order_pairs(order) {
+        for pair in constraints::order_pairs(order) {
             for first in std::iter::once(&pair.first).chain(&pair.alternatives) {
                 check_self_reference(
                     doc,
@@ -177,7 +177,7 @@ fn check_colocations(tree: &DocumentTree, topology: &ResourceTopology, report: &
     for (doc, colocation) in tree.colocations() {
         let has_end = [colocation.resource.is_some(), colocation.with.is_some()];
         check_ends_or_sets(doc, has_end, ["resource", "with"], colocation.sets.as_ref().map(Vec::len), report);
-        for pair in pairs::colocation_pairs(colocation, |_| Influence::Always) {
+        for pair in constraints::colocation_pairs(colocation, |_| Influence::Always) {
             check_self_reference(
                 doc,
                 topology,
@@ -213,7 +213,7 @@ fn check_colocation_conflicts(tree: &DocumentTree, topology: &ResourceTopology, 
     let all_pairs: Vec<(&Doc, Colocation)> = tree
         .colocations()
         .flat_map(|(doc, raw)| {
-            pairs::colocation_pairs(raw, |_| Influence::Always).into_iter().map(move |pair| (doc, pair))
+            constraints::colocation_pairs(raw, |_| Influence::Always).into_iter().map(move |pair| (doc, pair))
         })
         // Ignore colocations by label: several nodes can have the same label.
         .filter(|(_, pair)| pair.node_label.is_none())
@@ -264,7 +264,7 @@ fn check_locations(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
     let all_nodes_known = !tree.is_incomplete && !tree.broken_kinds.contains(&Kind::Node);
     for (doc, location) in tree.locations() {
         if needs_promotable(location.role) {
-            check_promotable(doc, tree, topology, &pairs::resource_id(&location.resource), &["role"], report);
+            check_promotable(doc, tree, topology, &constraints::resource_id(&location.resource), &["role"], report);
         }
         check_weight_has_effect(doc, location.strength, location.weight, report);
         if location.weight_from.is_some() {
@@ -341,7 +341,7 @@ fn check_tickets(tree: &DocumentTree, topology: &ResourceTopology, report: &mut 
             report.add(Code::EmptyList, doc.file, doc.span(&["resources"]), "no resources are named", None);
         }
         for name in ticket.resources.iter().filter(|_| needs_promotable(ticket.role)) {
-            check_promotable(doc, tree, topology, &pairs::resource_id(name), &["role"], report);
+            check_promotable(doc, tree, topology, &constraints::resource_id(name), &["role"], report);
         }
         if ticket.on_loss == Some(OnLoss::Demote) && ticket.role != Some(Role::Promoted) {
             let message = "`onLoss: Demote` stops what needs the ticket to run at all";

@@ -11,7 +11,7 @@
 use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
 use crate::findings::FindingReport;
-use crate::resolve::pairs;
+use crate::resolve::constraints;
 use crate::resolve::topology::ResourceTopology;
 use hafen_model::{Order, OrderAction, OrderStrength};
 use petgraph::algo::kosaraju_scc;
@@ -137,7 +137,7 @@ fn report_cycles(
     code: Code,
     report: &mut FindingReport,
 ) -> bool {
-    let order_pairs = |(doc, raw)| pairs::order_pairs(raw).into_iter().map(move |pair| (doc, pair));
+    let order_pairs = |(doc, raw)| constraints::order_pairs(raw).into_iter().map(move |pair| (doc, pair));
     let orders: Vec<(&Doc, Order)> = tree.orders().flat_map(order_pairs).collect();
     let mut builder = OrderGraphBuilder::default();
     builder.add_groups_and_clones(topology);

@@ -13,7 +13,7 @@ use super::eligibility::selects_node;
 use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
 use crate::findings::FindingReport;
-use crate::resolve::pairs;
+use crate::resolve::constraints;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{RawLocation, RawNode, RawQuantity, RawResource};
 use hafen_model::{Influence, Kind, NodeRole, ResourceId, Strength};
@@ -191,7 +191,7 @@ impl<'a> PlacementChecker<'a> {
             self.topology.group_of(name).unwrap_or(name).to_owned()
         };
         for (doc, raw) in self.tree.colocations() {
-            for pair in pairs::colocation_pairs(raw, |_| Influence::Always) {
+            for pair in constraints::colocation_pairs(raw, |_| Influence::Always) {
                 if pair.node_label.is_some() || !matches!(pair.strength, Strength::Required | Strength::Forbidden) {
                     continue;
                 }

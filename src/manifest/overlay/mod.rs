@@ -13,7 +13,7 @@
 //!
 //! Deliberately absent: conditions, loops, changes inside lists (a patch replaces the whole list), variables in keys.
 
-mod folders;
+mod layers;
 mod patches;
 mod raw;
 mod variables;
@@ -28,7 +28,7 @@ use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};
 use hafen_model::Kind;
 use serde_json::Value as Json;
 
-pub use folders::{cluster_dirs, with_bases};
+pub use layers::{cluster_dirs, with_bases};
 pub(super) use raw::RawOverlay;
 
 /// The most replaced variables and patched fields in one cluster. 10,000 documents with several each stay below this.
@@ -96,7 +96,7 @@ pub(super) fn apply_overlays(
     documents: Vec<(usize, YamlDocument)>,
     report: &mut FindingReport,
 ) -> Vec<(usize, YamlDocument)> {
-    if !documents.iter().any(|(_, document)| folders::is_overlay(&document.root)) {
+    if !documents.iter().any(|(_, document)| layers::is_overlay(&document.root)) {
         return documents;
     }
     let schemas = ManifestSchemas::generate();
@@ -111,12 +111,12 @@ fn merge_layers(
 ) -> Option<Vec<(usize, YamlDocument)>> {
     let all_files_read = !report.has_errors();
     let (overlays, documents): (Vec<_>, Vec<_>) =
-        documents.into_iter().partition(|(_, document)| folders::is_overlay(&document.root));
+        documents.into_iter().partition(|(_, document)| layers::is_overlay(&document.root));
     let parsed: Vec<Option<OverlayDocument>> =
         overlays.into_iter().map(|(file, document)| read_overlay(schemas, file, document, report)).collect();
     let mut overlays: Vec<OverlayDocument> = parsed.into_iter().collect::<Option<_>>()?;
-    let mut layers = folders::build_layers(files, &overlays, documents, report)?;
-    let base_files = folders::base_files(&layers, &overlays);
+    let mut layers = layers::build_layers(files, &overlays, documents, report)?;
+    let base_files = layers::base_files(&layers, &overlays);
 
     let mut variables = variables::collect_variables(&layers, &overlays, report);
     for (file, document) in layers.iter_mut().flat_map(|layer| &mut layer.documents) {

@@ -1,7 +1,7 @@
 //! Tests the example of two clusters, the origins of values, waivers and limits. Tests for mistakes are in
 //! `manifest/cases/overlay*.txt`.
 
-use crate::{From, Purpose, SourceFile, agents_named, bundled, listing, load, load_for, render_manifests};
+use crate::{From, Purpose, SourceFile, agent_snapshot, agents_named, listing, load, load_for, render_manifests};
 use hafen_model::{AgentCatalogue, Kind, Spec};
 use proptest::prelude::*;
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ fn without_origins(mut spec: Spec) -> Spec {
 fn one_base_makes_two_clusters_without_findings() {
     let load = |cluster: &str| {
         let files = example_files(cluster);
-        let loaded = load(&files, &bundled::complete(AgentCatalogue::default(), &agents_named(&files)));
+        let loaded = load(&files, &agent_snapshot::complete(AgentCatalogue::default(), &agents_named(&files)));
         let unwanted: Vec<_> = loaded.diagnostics.iter().filter(|diagnostic| diagnostic.code != "HA0605").collect();
         assert!(unwanted.is_empty(), "{unwanted:#?}");
         loaded.spec.unwrap()

@@ -8,7 +8,7 @@
 //! the value is inserted into the text. `$${` gives the text `${`. Keys cannot contain variables. A value in an overlay
 //! takes precedence over values in its bases, and these over the default.
 
-use super::folders::OverlayLayer;
+use super::layers::OverlayLayer;
 use super::raw::{VariableType, is_variable_name};
 use super::{MAX_CHANGES, OverlayDocument, Provenance, ProvenanceKind};
 use crate::findings::Code;

@@ -6,8 +6,8 @@
 //!
 //! Deliberately absent: checks. This code runs only on trees without errors.
 
+pub mod constraints;
 pub mod file_sets;
-pub mod pairs;
 pub mod rules;
 pub mod topology;
 
@@ -19,7 +19,8 @@ use super::schema::raw::{
 };
 use super::schema::source::{RawReport, RawSecretFile};
 use super::yaml::tree::{SourceSpan as YamlSpan, YamlNode};
-use hafen_model::spec::sets;
+use constraints::resource_id;
+use hafen_model::spec::constraint_sets;
 use hafen_model::{
     AgentCatalogue, AgentRef, AgentTraits, Bundle, BundleMount, BundleNetwork, ChangeWindow, CloneSpec, Cluster,
     Colocation, CommitConfirmation, DeepMonitor, DeviceId, FailureDetection, FailurePolicy, FencingDevice,
@@ -27,7 +28,6 @@ use hafen_model::{
     NodeId, NodeRole, NodeSelector, ObjectRef, OnLoss, OpName, OperationSettings, Order, Origin, Promotable,
     QuorumLoss, Requires, Resource, ResourceId, SecretFile, SignatureRule, Signers, Spec, Ticket,
 };
-use pairs::resource_id;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use topology::ResourceTopology;
@@ -490,7 +490,7 @@ fn resolve_clone(raw: &super::schema::raw::RawClone, rank: u32) -> CloneSpec {
 fn resolve_orders(tree: &DocumentTree) -> BTreeMap<String, Order> {
     let mut orders = BTreeMap::new();
     for (doc, raw) in tree.orders() {
-        sets::insert_numbered(&mut orders, &doc.name, pairs::order_pairs(raw));
+        constraint_sets::insert_numbered(&mut orders, &doc.name, constraints::order_pairs(raw));
     }
     orders
 }
@@ -498,10 +498,10 @@ fn resolve_orders(tree: &DocumentTree) -> BTreeMap<String, Order> {
 fn resolve_colocations(tree: &DocumentTree, spec: &Spec) -> BTreeMap<String, Colocation> {
     let mut colocations = BTreeMap::new();
     for (doc, raw) in tree.colocations() {
-        sets::insert_numbered(
+        constraint_sets::insert_numbered(
             &mut colocations,
             &doc.name,
-            pairs::colocation_pairs(raw, |dependent| spec.influence_of(dependent)),
+            constraints::colocation_pairs(raw, |dependent| spec.influence_of(dependent)),
         );
     }
     colocations
@@ -509,7 +509,7 @@ fn resolve_colocations(tree: &DocumentTree, spec: &Spec) -> BTreeMap<String, Col
 
 fn resolve_locations(tree: &DocumentTree) -> BTreeMap<String, Location> {
     let to_location = |raw: &super::schema::raw::RawLocation| {
-        let (strength, weight) = pairs::strength_and_weight(raw.strength, raw.weight);
+        let (strength, weight) = constraints::strength_and_weight(raw.strength, raw.weight);
         Location {
             resource: resource_id(&raw.resource),
             nodes: match &raw.nodes {

@@ -1,7 +1,7 @@
 //! Reads YAML and JSON as trees that record the place of every value.
 
 pub mod json;
-mod pairs;
 pub mod scalar;
-mod slips;
+mod surrogates;
+mod syntax_errors;
 pub mod tree;

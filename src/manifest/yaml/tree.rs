@@ -10,9 +10,9 @@
 //!
 //! Deliberately absent: the meaning of the values (`scalar`, `structure`), and the causes of syntax errors (`slips`).
 
-use super::pairs;
 use super::scalar::{self, ResolvedScalar};
-use super::slips::{self, SyntaxMistake};
+use super::surrogates;
+use super::syntax_errors::{self, SyntaxMistake};
 use crate::findings::Code;
 use crate::findings::FindingReport;
 use hafen_model::text;
@@ -178,7 +178,7 @@ pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlD
         return Vec::new();
     }
     let mut documents = Vec::new();
-    let masked_text = pairs::mask_surrogates(&text);
+    let masked_text = surrogates::mask_surrogates(&text);
     let (mut rest, mut line_offset) = (masked_text.as_deref().unwrap_or(&text), 0);
     let (mut alias_bytes, mut cross_document_aliases) = (0, 0);
     for error_count in 1.. {
@@ -428,7 +428,7 @@ impl<'a> YamlTreeBuilder<'a> {
             }
             Event::Scalar(text, style, anchor, tag) => {
                 let text = match self.masks_surrogates {
-                    true => pairs::unmask_surrogates(&text, style == ScalarStyle::DoubleQuoted),
+                    true => surrogates::unmask_surrogates(&text, style == ScalarStyle::DoubleQuoted),
                     false => text.into_owned(),
                 };
                 if text.contains('\0') {
@@ -517,7 +517,7 @@ impl<'a> YamlTreeBuilder<'a> {
             let (line, column) = (self.last_span.line as usize, self.last_span.column as usize - 1);
             // To name the anchor's line, the whole file is searched.
             if self.cross_document_aliases <= MAX_SYNTAX_ERRORS {
-                match slips::diagnose_alias(self.text, line, column) {
+                match syntax_errors::diagnose_alias(self.text, line, column) {
                     Some(mistake) => self.report_mistake(mistake, report),
                     None => report.add(Code::Syntax, self.file, self.last_span, "an anchor of another document", None),
                 }
@@ -616,7 +616,7 @@ impl<'a> YamlTreeBuilder<'a> {
 
     fn report_syntax_error(&self, error: &ScanError, report: &mut FindingReport) {
         let (line, column) = (error.marker().line().max(1) + self.line_offset as usize, error.marker().col());
-        if let Some(mistake) = slips::diagnose(self.text, error.info(), line, column) {
+        if let Some(mistake) = syntax_errors::diagnose(self.text, error.info(), line, column) {
             return self.report_mistake(mistake, report);
         }
         let (line, column) = (line as u32, column as u32 + 1);

@@ -2,6 +2,7 @@
 
 pub mod bundle;
 pub mod constraint;
+pub mod constraint_sets;
 pub(crate) mod depth;
 pub(crate) mod file_sets;
 pub mod guest;
@@ -10,7 +11,6 @@ pub(crate) mod power_control;
 pub mod resource;
 pub mod rule;
 pub mod score;
-pub mod sets;
 pub(crate) mod ticket;
 pub mod window;
 

@@ -1,6 +1,6 @@
 //! Resources, groups and clones: what the cluster runs.
 
-use crate::{ResourceId, SecretRefs, sealed};
+use crate::{ResourceId, SecretRefs, secrets};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -90,7 +90,7 @@ impl Resource {
 
     /// Parameters and secrets in a form for comparison. Secrets are replaced by their file name or digest.
     pub fn comparable_params(&self) -> BTreeMap<String, String> {
-        sealed::comparable_params(&self.params, &self.secrets)
+        secrets::comparable_params(&self.params, &self.secrets)
     }
 
     /// Why this version plans for the resource, but never runs it. None: nothing in this definition prevents it.

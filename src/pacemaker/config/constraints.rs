@@ -10,8 +10,8 @@ use super::resources::CibServices;
 use crate::loss::LossCollector;
 use crate::values::{parse_bool, parse_score};
 use crate::xml::XmlElement;
-use hafen_model::spec::sets;
-use hafen_model::spec::sets::{MAX_PAIRS, MAX_TOTAL_PAIRS};
+use hafen_model::spec::constraint_sets;
+use hafen_model::spec::constraint_sets::{MAX_PAIRS, MAX_TOTAL_PAIRS};
 use hafen_model::{
     Colocation, ColocationEnd, ColocationSet, ColocationSets, Influence, Order, OrderAction, OrderEnd, OrderSet,
     OrderSets, OrderStrength, ResourceId, Role, Score, Strength,
@@ -61,7 +61,7 @@ pub(crate) fn score_to_strength(score: Score) -> Option<(Strength, u32)> {
 
 /// Adds a constraint under its name. If the name is taken, the constraint gets a number as well.
 pub(crate) fn insert_numbered<T>(map: &mut BTreeMap<String, T>, name: &str, value: T) {
-    sets::insert_numbered(map, name, [value]);
+    constraint_sets::insert_numbered(map, name, [value]);
 }
 
 fn parse_order_action(text: Option<&str>) -> Option<OrderAction> {
@@ -166,7 +166,7 @@ impl<'a> ConstraintReader<'_, 'a> {
         if pairs.is_empty() {
             return self.losses.add_harmless(el, "its sets have no two members that are configured");
         }
-        sets::insert_numbered(&mut self.orders, el.id(), pairs);
+        constraint_sets::insert_numbered(&mut self.orders, el.id(), pairs);
         self.sets.orders.insert(el.id().to_owned(), sets);
     }
 
@@ -218,7 +218,7 @@ impl<'a> ConstraintReader<'_, 'a> {
         if pairs.is_empty() {
             return self.losses.add_harmless(el, "its sets have no score, or no two members that are configured");
         }
-        sets::insert_numbered(&mut self.colocations, el.id(), pairs);
+        constraint_sets::insert_numbered(&mut self.colocations, el.id(), pairs);
         self.sets.colocations.insert(el.id().to_owned(), sets);
     }
 

@@ -7,10 +7,10 @@
 //! Deliberately absent: opt-in clusters. A location with weight 0 only names its nodes, and the planner knows what that
 //! means.
 
-use super::by_hand::{self, TransientConstraint};
 use super::constraints::{ConstraintReader, insert_numbered, parse_role};
 use super::options::IdResolver;
 use super::rules::{CibNodeFacts, CibRuleInput, rule_holds, to_model_rule};
+use super::transient::{self, TransientConstraint};
 use crate::values::parse_score;
 use crate::xml::XmlElement;
 use hafen_model::{Discovery, LabelComparison, Location, NodeId, NodeSelector, Operator, Role, Rule, Score, Strength};
@@ -80,7 +80,7 @@ impl<'a> LocationReader<'_, 'a> {
         for &(name, role) in &resources {
             self.add_for_resource(el, name, role, &lifetime, constraints);
         }
-        self.transient_constraints.extend(by_hand::read_transient(el, &resources, self.nodes, constraints.losses));
+        self.transient_constraints.extend(transient::read_transient(el, &resources, self.nodes, constraints.losses));
     }
 
     fn add_for_resource(

@@ -1,15 +1,15 @@
 //! Reads the `configuration` section of a CIB: resources, constraints and their options.
 
 pub(crate) mod bundles;
-pub(crate) mod by_hand;
 pub(crate) mod constraints;
-pub(crate) mod fencers;
+pub(crate) mod containers;
+pub(crate) mod fence_devices;
 pub(crate) mod location;
 pub(crate) mod locks;
 pub(crate) mod operations;
 pub(crate) mod options;
 pub(crate) mod pattern;
-pub(crate) mod remote;
 pub(crate) mod resources;
 pub(crate) mod rules;
 pub(crate) mod tickets;
+pub(crate) mod transient;

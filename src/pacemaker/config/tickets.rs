@@ -8,7 +8,7 @@
 use super::constraints::{ConstraintReader, parse_role};
 use super::rules::is_true;
 use crate::xml::XmlElement;
-use hafen_model::spec::sets;
+use hafen_model::spec::constraint_sets;
 use hafen_model::{OnLoss, ResourceId, Role, Ticket};
 use hafen_state::TicketState;
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ impl<'a> ConstraintReader<'_, 'a> {
             };
             Ticket { ticket: name.to_owned(), resources, role, on_loss }
         });
-        sets::insert_numbered(tickets, el.id(), documents);
+        constraint_sets::insert_numbered(tickets, el.id(), documents);
     }
 }
 

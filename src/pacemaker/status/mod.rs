@@ -8,11 +8,11 @@
 //!
 //! Deliberately absent: reading single histories (see `history`), and the consequences for the plan.
 
+pub(crate) mod bundles;
 pub(crate) mod history;
-pub(crate) mod inside;
 pub(crate) mod migrations;
 pub(crate) mod nodes;
-pub(crate) mod roster;
+pub(crate) mod primitive_index;
 
 use super::ImportContext;
 use super::xml::XmlElement;
@@ -30,7 +30,7 @@ use hafen_state::{
 };
 use history::{HistoryContext, HistorySummary, ParameterChange};
 use nodes::{CibNodeCondition, ImportedNode};
-use roster::{ConfiguredPrimitive, PrimitiveIndex};
+use primitive_index::{ConfiguredPrimitive, PrimitiveIndex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,22 +6,22 @@
 //!
 //! It runs the same code that decides, and records how that code got its scores. Nothing is decided a second time here.
 
-pub mod nowhere;
+mod file_reports;
 pub mod obstacles;
-pub mod otherwise;
 pub mod predict;
-mod reports;
 pub mod situation;
+pub mod suggestions;
 pub mod timeline;
+pub mod unplaced;
 
 use super::place::assign::assign;
 use super::place::evictions::solve_placement;
-use super::place::instances::{PlacementUnit, PlanContext};
-use super::place::links::order_edges;
 use super::place::nodes::{NodeAvailability, UnavailableReason};
 use super::place::placer::Placer;
 use super::place::score::{ScoreSource, visit_score_parts};
 use super::{Verdict, order};
+use crate::place::context::{PlacementUnit, PlanContext};
+use crate::place::order_edges::order_edges;
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Role, Score, Spec};
 use hafen_state::{Override, State};
 use serde::{Deserialize, Serialize};

@@ -9,10 +9,10 @@
 //! Deliberately absent: the choice of a node (see `assign`).
 
 use super::{describe_override, origin_of_source};
+use crate::place::context::PlanContext;
 use crate::place::evictions::solve_placement;
-use crate::place::instances::PlanContext;
-use crate::place::links::order_edges;
 use crate::place::nodes::UnavailableReason;
+use crate::place::order_edges::order_edges;
 use crate::place::score::{ScoreSource, has_several_eligible_nodes, visit_score_parts};
 use hafen_model::{MonitorResult, NodeId, Origin, ResourceId, Spec};
 use hafen_state::State;

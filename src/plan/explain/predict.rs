@@ -7,10 +7,10 @@
 //! Bounded by [`ROUNDS_PER_RESOURCE`]. Two things cannot be known and are left out: what a probe will find, and
 //! promotion scores that agents set only once they run.
 
-use super::reports;
+use super::file_reports;
 use super::timeline::{PredictedOutage, StepId, TimeEstimate, Timeline, step_duration};
 use crate::order::graph::{Step, StepKind};
-use crate::place::instances::identity_digest;
+use crate::place::context::identity_digest;
 use crate::{FenceDecision, Graph, assign, order_without_notices};
 use hafen_model::{
     ActionKind, CloneSpec, Epoch, InstanceDefinition, InstanceId, MonitorResult, NodeId, Reason, ResourceId, Role, Spec,
@@ -118,7 +118,7 @@ impl<'a> DryRun<'a> {
             }
         }
         dry_run.state.awaited_monitors.clear();
-        reports::predict_file_reports(spec, &mut dry_run.state);
+        file_reports::predict_file_reports(spec, &mut dry_run.state);
         dry_run
     }
 
@@ -250,7 +250,7 @@ impl<'a> DryRun<'a> {
         if let Some(guest) = self.spec.guests.all.get(&key.instance.resource) {
             self.state.started_guests.insert(key.instance.resource.clone(), Arc::clone(guest));
         }
-        reports::report_files_applied(self.spec, &mut self.state, &key);
+        file_reports::report_files_applied(self.spec, &mut self.state, &key);
         self.state.record_role_change(self.spec, &key, ActionKind::Start);
     }
 
@@ -265,7 +265,7 @@ impl<'a> DryRun<'a> {
         if let Some(claim) = self.state.claims.get_mut(key) {
             (claim.definition, claim.phase) = (digest, Phase::Running);
         }
-        reports::report_files_applied(self.spec, &mut self.state, key);
+        file_reports::report_files_applied(self.spec, &mut self.state, key);
     }
 
     fn apply_migrate_to(&mut self, key: &ClaimKey) {

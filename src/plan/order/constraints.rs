@@ -6,13 +6,13 @@
 //! The steps of a link's `then` are sorted by the key that pairs them with steps of `first`, so that each step of
 //! `first` finds its partners quickly.
 
-use super::soft::SoftEdge;
+use super::intents::{ClaimDisposition, PredecessorIndex};
+use super::soft_edges::SoftEdge;
 use crate::Verdict;
 use crate::order::graph::{EdgeStrength, StepIdx, StepKind};
-use crate::order::want::{ClaimDisposition, PredecessorIndex};
 use crate::order::{InstanceStep, StepGraphBuilder};
-use crate::place::instances::LiveClaim;
-use crate::place::links::{InstancePairing, OrderEdge, requirement_sets};
+use crate::place::context::LiveClaim;
+use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
 use hafen_model::{InstanceId, OrderAction, OrderStrength, Reason, Role};
 use std::collections::BTreeMap;
 

@@ -12,24 +12,24 @@
 
 mod constraints;
 pub mod graph;
+pub mod intents;
 mod notices;
-mod reach;
-mod removed;
-mod soft;
+mod orphans;
+mod remote;
+mod soft_edges;
 mod waits;
-pub mod want;
 
 use super::Verdict;
 use super::place::fencing::fencing_verdict;
-use super::place::instances::{LiveClaim, PlanContext};
-use super::place::links::order_edges;
 use super::place::nodes::{FenceMethod, NodeAvailability};
 use super::place::score::{ScoreSource, visit_score_parts};
+use crate::place::context::{LiveClaim, PlanContext};
+use crate::place::order_edges::order_edges;
 use graph::{EdgeStrength, Graph, Step, StepIdx, StepKind, StepVertex};
 use hafen_model::{ActionKind, AgentRef, InstanceId, MultipleActive, OrderStrength, Reason, Role, Spec};
 use hafen_state::{ClaimKey, Phase, SECTIONS_LEVEL, State};
+use intents::{ClaimDisposition, InstanceIntent, InstanceIntents, decide_intents};
 use std::collections::BTreeMap;
-use want::{ClaimDisposition, InstanceIntent, InstanceIntents, decide_intents};
 
 /// Computes the actions that lead from what runs to the committed assignment. Every node runs this.
 pub fn order(spec: &Spec, state: &State) -> Graph {

@@ -3,12 +3,12 @@
 //! Input: the steps. Output: edges from stops and demotions that make room, from probes and from fencing; blocks if no
 //! step of this plan ends the wait.
 
+use super::intents::ClaimDisposition;
 use super::may_be_promoted;
 use crate::Verdict;
 use crate::order::graph::{StepIdx, StepKind};
-use crate::order::want::ClaimDisposition;
 use crate::order::{InstanceStep, StepGraphBuilder};
-use crate::place::instances::LiveClaim;
+use crate::place::context::LiveClaim;
 use crate::place::nodes::{FenceMethod, NodeAvailability};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{FenceWhen, InstanceId, Reason, Requires, ResourceId};

@@ -25,7 +25,7 @@
 //!   another node restores the connection. The remote node is fenced only if that is impossible, or if the connection
 //!   failed while its host lived. A guest is lost with its host.
 
-use crate::place::instances::{LiveClaim, PlanContext, ResourceInfo};
+use crate::place::context::{LiveClaim, PlanContext, ResourceInfo};
 use crate::place::nodes::{FenceMethod, NodeAvailability, UnavailableReason};
 use crate::place::placer::{PlacedInstance, Placer};
 use hafen_model::{ActionKind, BundlePart, InstanceId, NodeId, Reason};

@@ -8,7 +8,7 @@
 //! promoted. `onLoss` says how this is enforced. A ticket that is granted but in standby forces nothing: the default of
 //! `onLoss` replaces `Fence` and `Freeze`. An unknown ticket is not held.
 
-use crate::place::instances::PlanContext;
+use crate::place::context::PlanContext;
 use hafen_model::{OnLoss, Reason, Role, Ticket};
 use hafen_state::State;
 

@@ -9,13 +9,13 @@
 //! Invariant: an assignment that differs only in its reasons is no change, so an idle cluster writes nothing to the
 //! log.
 
+use super::context::{LiveClaim, PlanContext};
 use super::evictions::solve_placement;
 use super::fencing::{FenceDecision, awaited_nodes, decide_fencing, fencing_verdict};
-use super::instances::{LiveClaim, PlanContext};
-use super::links::{OrderEdge, order_edges};
-use super::needs::{PlacedPredecessors, preconditions};
 use super::nodes::FenceMethod;
+use super::order_edges::{OrderEdge, order_edges};
 use super::placer::{PlacedInstance, Placer};
+use super::requirements::{PlacedPredecessors, preconditions};
 use crate::Verdict;
 use hafen_model::{InstanceId, NodeId, Reason, Role, Spec};
 use hafen_state::{AssignChange, AssignedPlacement, Assignment as Committed, Phase, State};

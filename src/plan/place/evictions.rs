@@ -8,10 +8,10 @@
 //! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then makes room on one node
 //! at a time.
 
-use super::instances::PlanContext;
-use super::links::OrderEdge;
-use super::needs::enforce_requirements;
+use super::context::PlanContext;
+use super::order_edges::OrderEdge;
 use super::placer::Placer;
+use super::requirements::enforce_requirements;
 use super::reservations::{CapacityAmounts, Reservation, add_amounts};
 use hafen_model::Scoring;
 use hafen_model::planted::{Planted, planted};

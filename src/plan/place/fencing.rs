@@ -13,7 +13,7 @@
 //!
 //! Deliberately absent: the judgement of evidence. `State::apply` decides whether an attempt succeeded and counts.
 
-use super::instances::PlanContext;
+use super::context::PlanContext;
 use super::nodes::{FenceMethod, NodeAvailability, is_watchdog};
 use super::score::has_other_eligible_node;
 use crate::Verdict;

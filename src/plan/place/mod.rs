@@ -7,20 +7,20 @@
 //! takes back what lacks something it needs · `fencing`: which nodes to fence · `assign`: runs all these steps.
 
 pub mod assign;
-pub mod copies;
+pub mod capacity;
+pub mod clones;
+pub mod colocations;
+pub mod context;
 pub mod evictions;
 pub mod fencing;
-pub mod instances;
-pub mod links;
-pub mod needs;
+mod file_sets;
 pub mod nodes;
+pub mod order_edges;
 pub mod pinned;
 pub mod placer;
+pub mod promotion;
 pub mod reasons;
+pub mod requirements;
 pub mod reservations;
-pub mod roles;
-pub mod room;
 pub mod runnable;
 pub mod score;
-mod sets;
-pub mod ties;

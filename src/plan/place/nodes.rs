@@ -8,7 +8,7 @@
 //!
 //! Deliberately absent: the decision to fence a node. It needs the placement (see `fencing`).
 
-use super::instances::PlanContext;
+use super::context::PlanContext;
 use super::score::has_other_eligible_node;
 use crate::pacemaker::remote::RemoteAccess;
 use hafen_model::{DeviceId, FenceWhen, NodeDefinition, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec};

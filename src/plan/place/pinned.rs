@@ -7,7 +7,7 @@
 //! Input: the claims of a plain resource, or one claim of a clone. Output: the copy that is kept, and why; None: the
 //! scores decide.
 
-use super::instances::{LiveClaim, PlanContext, ResourceInfo};
+use super::context::{LiveClaim, PlanContext, ResourceInfo};
 use super::nodes::{FenceMethod, UnavailableReason};
 use super::placer::{PlacedInstance, Placer};
 use super::score::{ScoreSource, has_other_eligible_node, sticky_node, visit_score_parts};

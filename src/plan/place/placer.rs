@@ -15,10 +15,10 @@
 //! Deliberately absent: order constraints (see `needs`), and explanations beyond one [`Reason`] per copy (see
 //! `explain`).
 
-use super::instances::{PlacementUnit, PlanContext};
+use super::colocations::ColocationEdge;
+use super::context::{PlacementUnit, PlanContext};
 use super::reservations::{CapacityAmounts, Reservations, add_amounts};
 use super::score::{BaseScores, ScoreSource, base_scores};
-use super::ties::ColocationEdge;
 use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score, Scoring};
 use std::borrow::Cow;
 use std::cmp::Ordering;

@@ -4,7 +4,7 @@
 //!
 //! Deliberately absent: the list of all contributions to a score (see `explain`).
 
-use super::instances::PlanContext;
+use super::context::PlanContext;
 use super::nodes::UnavailableReason;
 use super::placer::Placer;
 use super::score::{ScoreSource, visit_score_parts};

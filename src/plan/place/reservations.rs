@@ -4,7 +4,7 @@
 //! healthy one whose turn comes later. The same holds for a node from which it would drive one by a `Forbidden`
 //! colocation.
 
-use super::instances::{PlacementUnit, PlanContext};
+use super::context::{PlacementUnit, PlanContext};
 use super::placer::{Placer, add_scores};
 use super::score::ScoreSource;
 use hafen_model::Score;

@@ -1,6 +1,6 @@
 //! Keeps a simulated cluster from counting on resources that a real one plans for, but never runs.
 
-use super::instances::{PlanContext, identity_digest};
+use super::context::{PlanContext, identity_digest};
 use hafen_model::{MonitorResult, Spec};
 use hafen_state::{Probe, ProbeKey, State};
 

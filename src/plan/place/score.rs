@@ -8,7 +8,7 @@
 //!
 //! Deliberately absent: colocation (see `placer`) and promotion (see `roles`).
 
-use super::instances::PlanContext;
+use super::context::PlanContext;
 use super::nodes::UnavailableReason;
 use hafen_model::{Discovery, DiskId, Role, Score, Scoring, Strength};
 use hafen_state::{Override, OverrideKind};

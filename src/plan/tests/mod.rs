@@ -3,16 +3,16 @@
 //! `steps()` lists every missing step by kind; a `!` marks a step that can be done now. `play()` executes the plan to
 //! its end.
 
-mod answers;
 mod capacity;
 mod cases;
-mod copies;
-mod gate;
+mod clones;
+mod explanations;
 mod ordering;
 mod pacemaker;
 mod placement;
 mod properties;
-mod upkeep;
+mod recovery;
+mod target_checks;
 
 use super::testing::{Planning, TestCluster, claim_key, format_step, instance_id};
 use super::{StepKind, Verdict};

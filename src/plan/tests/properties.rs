@@ -348,9 +348,9 @@ proptest! {
     #[test]
     fn explained_contributions_add_up_to_the_deciding_score(w in cluster()) {
         for name in w.spec.resources.keys().filter(|name| w.spec.clone_of(name).is_none()) {
-            let world = crate::place::instances::PlanContext::new(&w.spec, &w.state);
+            let world = crate::place::context::PlanContext::new(&w.spec, &w.state);
             let unit = world.unit_of_resource[world.resource_indexes[name]];
-            let placer = crate::place::evictions::solve_placement(&world, &crate::place::links::order_edges(&world), Some(unit));
+            let placer = crate::place::evictions::solve_placement(&world, &crate::place::order_edges::order_edges(&world), Some(unit));
             let trace = placer.trace.unwrap();
             let explanation = crate::explain(&w.spec, &w.state, name).unwrap();
             for (node, final_score) in trace.final_scores.iter().enumerate() {

@@ -21,7 +21,7 @@
 use crate::node::ProposalTag;
 use crate::{ContactSnapshot, Effect, Node};
 use hafen_model::{BootId, DeviceId, Digest, FencingDevice, NodeId};
-use hafen_state::local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult};
+use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult};
 use hafen_state::{Command, DeviceVerdict, Membership, SECTIONS_LEVEL, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

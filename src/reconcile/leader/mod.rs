@@ -1,9 +1,9 @@
 //! What only the leader proposes: suspicion, assignment, fencing, the agreed time. Also what the executor of a fencing
 //! attempt does.
 
+pub(crate) mod commit_status;
 pub(crate) mod completed_moves;
 pub(crate) mod log_progress;
-pub(crate) mod outbox;
 pub(crate) mod trial;
 
 use super::node::ProposalTag;

@@ -6,14 +6,14 @@
 //!
 //! `ends`: what the end of an operation means. `monitors`: the recurring monitors.
 
-mod ends;
+mod completion;
 pub(crate) mod exec_retries;
-pub(crate) mod in_sync;
 pub(crate) mod migrations;
 mod monitors;
 pub(crate) mod notices;
+pub(crate) mod sync_checks;
 
-pub(super) use ends::last_line;
+pub(super) use completion::last_line;
 
 use super::node::ProposalTag;
 use super::{Effect, Node, OpId, ReconcilerConfig};

@@ -17,7 +17,7 @@
 //! ```
 //! All checkers watch every script. A script always runs with the same seed, so its story is always the same.
 
-mod act;
+mod actions;
 mod expect;
 mod setup;
 
@@ -115,7 +115,7 @@ impl ScriptRunner {
             _ if self.sim.is_none() => self.apply_setup(&words),
             _ => {
                 self.last_action_at = self.now();
-                act::run_action(self, &words)
+                actions::run_action(self, &words)
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The simulated machines and their daemons: power, boots and clocks. Each daemon contains the real `reconcile::Node`.
 
 use super::agents::{Behavior, OrphanedStart, RunningAction, RunningService, ServiceId, instance_service_id};
-use super::links::HeardPeer;
+use super::network::HeardPeer;
 use super::watchdogs::SimWatchdog;
 use super::{START_WALL_MS, Sim, SimEvent};
 use crate::check::Invariant;

@@ -7,9 +7,9 @@ pub(crate) mod agents;
 pub(crate) mod devices;
 pub(crate) mod excluded_hosts;
 pub(crate) mod forge;
-pub(crate) mod links;
 pub(crate) mod log;
 pub(crate) mod machines;
+pub(crate) mod network;
 pub(crate) mod replication;
 pub(crate) mod watchdogs;
 

@@ -9,8 +9,8 @@
 //! - every node that may run the resource has reported, in its current boot, whether it runs there;
 //! - the conditions of the assignment hold, for example that another instance runs.
 
-pub(crate) mod halt;
 pub mod migration;
+pub(crate) mod multiple_active;
 pub(crate) mod notices;
 pub(crate) mod reload;
 pub(crate) mod reports;

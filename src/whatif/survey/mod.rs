@@ -14,10 +14,10 @@
 //!
 //! The caller may run jobs in parallel ([`JobRunner`]). The result does not depend on it.
 
-use super::equal::{EquivalentNodes, LossEffect};
-use super::homes::{RunningResources, Shortfall, UnplacedResource};
-use super::inquiry::BlockerFinder;
-use super::links::{Connectivity, FailedComponents, connectivity_after, working_fence_levels};
+use crate::blockers::BlockerFinder;
+use crate::connectivity::{Connectivity, FailedComponents, connectivity_after, working_fence_levels};
+use crate::equivalence::{EquivalentNodes, LossEffect};
+use crate::unplaced::{RunningResources, Shortfall, UnplacedResource};
 use hafen_model::scenario::ScenarioFault;
 use hafen_model::{DeviceId, FenceWhen, MonitorResult, NodeId, NodeRole, ResourceId, Spec};
 use hafen_plan as plan;
@@ -133,7 +133,7 @@ pub fn survey(
 ) -> Result<SurvivalReport, TooManyLosses> {
     let survey = LossSurvey::new_shortfalls(spec, state, options)?;
     let mut report = SurvivalReport {
-        already_unplaced: super::homes::unplaced_resources(
+        already_unplaced: crate::unplaced::unplaced_resources(
             spec,
             state,
             &connectivity_after(spec, &survey.already_failed),

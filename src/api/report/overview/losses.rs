@@ -3,7 +3,7 @@
 use super::map::current_marks;
 use crate::report::planned::estimate_view;
 use crate::report::planned::simulation::unplaced_view;
-use crate::report::sentences::{format_estimate, names_with_verb};
+use crate::report::text::{format_estimate, names_with_verb};
 use crate::types::{EstimateView, LackView, LossAnswer, LossesView, Mark, Marks};
 use hafen_model::scenario::ScenarioFault;
 use hafen_model::{Digest, MonitorResult, Spec};

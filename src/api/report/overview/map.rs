@@ -1,8 +1,8 @@
 //! The map of a cluster: resources in their order of start, and how each stands on each node. Pure.
 
-use crate::report::sentences::resource_of;
+use crate::report::status::blockers::HeldUp;
 use crate::report::status::causes::is_lost;
-use crate::report::status::held_up::HeldUp;
+use crate::report::text::resource_of;
 use crate::types::{CapacityView, MapNode, MapRow, MapView, Mark, Marks, ResourceView, StatusView, Verdict};
 use hafen_model::{AgentRef, NodeId, Resource, ResourceId, Role, Spec};
 use hafen_state::{Membership, Phase, State};

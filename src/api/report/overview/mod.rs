@@ -4,9 +4,7 @@ pub(crate) mod losses;
 pub mod map;
 
 use super::planned::{plan_view, predict};
-use super::sentences::{
-    describe_impact, format_estimate, label_and_command, names_with_verb, resource_of, timed_actions,
-};
+use super::text::{describe_impact, format_estimate, label_and_command, names_with_verb, resource_of, timed_actions};
 use crate::operate;
 use crate::types::{
     Health, Impact, MapRow, MapView, OperateRequest, Operation, OverviewView, PlanView, ProblemView, StatusView,

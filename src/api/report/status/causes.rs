@@ -6,8 +6,8 @@
 //! Invariant: what only waits for a cause is named in the line of that cause, and has none of its own.
 
 use super::StatusInput;
-use super::held_up::HeldUp;
-use crate::report::sentences::{join_names, names_with_verb, resource_of};
+use super::blockers::HeldUp;
+use crate::report::text::{join_names, names_with_verb, resource_of};
 use crate::types::{AttemptOutcome, FencingView, MembershipView, NodeView, ProblemView, ResourceView, Verdict};
 use hafen_model::{InstanceId, NodeId, duration};
 use hafen_state::{ClaimKey, OpRecord};

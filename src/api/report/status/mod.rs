@@ -6,8 +6,8 @@
 //! Invariants: failures come first. Every reason why the cluster is not healthy is in `problems`, the worst first, and
 //! the summary names the first one. This module shows the planner's verdicts as they are, and makes none of its own.
 
+pub(crate) mod blockers;
 pub(crate) mod causes;
-pub(crate) mod held_up;
 pub mod rollout;
 
 use crate::operate::agreed_now;
@@ -16,15 +16,15 @@ use crate::types::{
     LinkView, MembershipView, NodeView, OverrideView, ResourceView, SignatureView, StatusKind, StatusView, TargetView,
     TrustView, Verdict, VerdictView,
 };
+use blockers::HeldUp;
 use hafen_model::{Advice, AgentRef, AttemptId, BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
 use hafen_plan as plan;
-use hafen_state::local::{DeviceCheckResult, UncommittedPhase};
+use hafen_state::node_local::{DeviceCheckResult, UncommittedPhase};
 use hafen_state::port::Leadership;
 use hafen_state::{
     Alarm, Claim, ClaimKey, FenceAttempt, FenceOutcome, LevelTrustKey, Membership, NodeState, OverrideKind,
     OverrideScope, Phase, SECTIONS_LEVEL, State, Target,
 };
-use held_up::HeldUp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -406,7 +406,7 @@ fn instance_verdict(
     let new_verdict = |verdict, reason: &str| VerdictView::new(verdict, reason);
     if let Some(failure) = claim.and_then(|claim| claim.failure.as_ref()).filter(|failure| failure.blocked) {
         let (description, next_step) =
-            (format!("{} failed: {}", failure.action, failure.text), held_up::cleanup_hint(instance));
+            (format!("{} failed: {}", failure.action, failure.text), blockers::cleanup_hint(instance));
         let verdict = VerdictView::new(Verdict::Blocked, format!("{description}; {next_step}"));
         return VerdictView { next: Some(next_step), held_up: HeldUp::Failure(description), ..verdict };
     }

@@ -1,7 +1,7 @@
 //! Tests statuses of constructed states.
 
 use super::*;
-use crate::report::words;
+use crate::report::verdicts;
 use hafen_model::{
     ActionKind, BootId, Digest, Epoch, ExecStatus, FencingAction, Incarnation, InstanceDefinition, LogIndex, Reason,
     Revision, Role, Strength,
@@ -86,7 +86,7 @@ const DEFAULT_CONTEXT: StatusContext = StatusContext {
 fn status_of(state: &State, context: StatusContext) -> StatusView {
     let verdict = |(instance, verdict): (&str, plan::Verdict)| {
         let instance: InstanceId = instance.parse().unwrap();
-        (instance.clone(), words::verdict_view(&instance, &verdict))
+        (instance.clone(), verdicts::verdict_view(&instance, &verdict))
     };
     let verdicts = context.verdicts.iter().cloned().map(verdict).collect();
     status_with_verdicts(state, &verdicts, context)
@@ -96,7 +96,7 @@ fn status_of(state: &State, context: StatusContext) -> StatusView {
 fn planned_status(world: &TestCluster, context: StatusContext) -> StatusView {
     let mut state = State { target: state().target, ..world.state.clone() };
     state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
-    let verdicts = words::verdict_views(&world.spec, &state, &plan::order(&world.spec, &state));
+    let verdicts = verdicts::verdict_views(&world.spec, &state, &plan::order(&world.spec, &state));
     status_with_verdicts(&state, &verdicts, context)
 }
 

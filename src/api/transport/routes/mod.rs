@@ -10,7 +10,7 @@ use super::socket;
 use super::webhook::{self, WebhookRefusal};
 use crate::error::{ApiError, ErrorCode};
 use crate::operate;
-use crate::operate::heard::refuse_if_heard;
+use crate::operate::confirm_off::refuse_if_heard;
 use crate::report::status;
 use crate::types::{
     ApiVersion, CheckRequest, CheckView, DiffView, EventView, EventWhyView, EventsKind, EventsView, FenceCheckRequest,

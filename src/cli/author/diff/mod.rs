@@ -8,7 +8,7 @@
 
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
-use crate::input::files;
+use crate::input::manifest_dir;
 use crate::print::changes::{self, Detail};
 use crate::print::term;
 use hafen_api::differences;
@@ -119,7 +119,7 @@ fn working_tree_listing(path: &Path) -> Result<ManifestListing, CliError> {
 }
 
 fn read_valid_files(path: &Path) -> Result<Vec<SourceFile>, CliError> {
-    let files = files::read_relative_to_cwd(path).map_err(could_not_tell)?;
+    let files = manifest_dir::read_relative_to_cwd(path).map_err(could_not_tell)?;
     crate::input::offline::load_valid_spec(&files, path, "there is nothing to compare")?;
     Ok(files)
 }

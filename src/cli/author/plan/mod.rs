@@ -14,9 +14,9 @@ use hafen_api::types::{CheckRequest, CheckView, FailOn, FileText, PlanView};
 use hafen_model::{Diagnostic, Severity};
 use std::path::{Path, PathBuf};
 
-pub use picture::{format_markdown, format_text};
+pub use format::{format_markdown, format_text};
 
-mod picture;
+mod format;
 mod remote;
 
 /// Show what these manifests would do if they were pushed now
@@ -160,7 +160,7 @@ fn exit_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> 
 
 /// Reads the manifests below a path, the same files as `hafen validate`.
 fn read_manifests(path: &Path) -> Result<Vec<FileText>, CliError> {
-    let files = crate::input::files::read_relative_to_cwd(path)
+    let files = crate::input::manifest_dir::read_relative_to_cwd(path)
         .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
     let to_file_text = |file: hafen_manifest::SourceFile| match file.text() {
         Some(text) => Ok(FileText { path: file.path, text }),

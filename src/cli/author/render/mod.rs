@@ -6,7 +6,7 @@
 mod node;
 
 use crate::error::{CliError, CliErrorKind, Exit};
-use crate::input::files;
+use crate::input::manifest_dir;
 use crate::print::term;
 use crate::{OutputFormat, OutputFormatArgs};
 use hafen_api::types::{RenderedDocumentView, RenderedView};
@@ -47,7 +47,7 @@ pub struct RenderArgs {
 }
 
 pub fn run(args: &RenderArgs) -> Result<Exit, CliError> {
-    let files = files::read_relative_to_cwd(&args.path)
+    let files = manifest_dir::read_relative_to_cwd(&args.path)
         .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
     if let Some(name) = &args.node {
         let spec = crate::input::offline::load_valid_spec(&files, &args.path, "no files can be rendered")?;

@@ -5,7 +5,7 @@
 
 use crate::author::plan;
 use crate::error::{CliError, CliErrorKind};
-use crate::input::files;
+use crate::input::manifest_dir;
 use crate::print::term;
 use hafen_manifest::{self as manifest, Purpose, SourceFile};
 use hafen_model::scenario::Scenario;
@@ -13,7 +13,8 @@ use hafen_model::{AgentCatalogue, Severity, Spec};
 use std::path::Path;
 
 pub fn read_spec(path: &Path) -> Result<Spec, CliError> {
-    let files = files::read_tree(path).map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
+    let files =
+        manifest_dir::read_tree(path).map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
     load(&files, path).map(|(spec, _)| spec)
 }
 

@@ -5,7 +5,7 @@
 
 use super::{manifests, text, view};
 use crate::error::{CliError, CliErrorKind};
-use crate::input::files;
+use crate::input::manifest_dir;
 use crate::print::term;
 use hafen_api::types::{ScenarioView, SuiteView};
 use hafen_manifest::SourceFile;
@@ -21,12 +21,12 @@ pub fn read_suite(manifests_dir: &Path, suite_dir: &Path) -> Result<(Spec, Vec<S
         CliError::new(CliErrorKind::CouldNotTell, format!("failed to read `{}`: {error}", path.display()))
     };
     let canonicalize = |path: &Path| std::fs::canonicalize(path).map_err(|error| read_error(path, error));
-    let mut files = files::read_tree(manifests_dir)
+    let mut files = manifest_dir::read_tree(manifests_dir)
         .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
     let prefix = match canonicalize(suite_dir)?.strip_prefix(canonicalize(manifests_dir)?) {
         Ok(relative) => relative.to_string_lossy().into_owned(),
         Err(_) => {
-            let suite_files = files::read_tree(suite_dir)
+            let suite_files = manifest_dir::read_tree(suite_dir)
                 .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
             let root = if suite_dir.is_dir() { suite_dir } else { suite_dir.parent().unwrap_or(Path::new("")) };
             let with_root =

@@ -123,7 +123,7 @@ fn to_device(raw: &RawFencingDevice) -> FencingDevice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bundled;
+    use crate::agent_snapshot;
 
     /// Stored manifests are judged by the agent's name, and a push by the agent's metadata. Both must give the same
     /// answer.
@@ -132,7 +132,7 @@ mod tests {
         let names = include_str!("../../agents.txt");
         let names = names.lines().filter(|line| line.starts_with("fence_")).filter_map(|line| line.split(';').next());
         let names = names.map(str::to_owned).collect();
-        let catalogue = bundled::complete(AgentCatalogue::default(), &names);
+        let catalogue = agent_snapshot::complete(AgentCatalogue::default(), &names);
         for (agent, metadata) in &catalogue.metadata {
             let raw = serde_json::from_value(serde_json::json!({ "agent": agent })).unwrap();
             let device = to_device(&raw);

@@ -1,0 +1,267 @@
+//! Reports at once when a main process of an instance ends, without polling.
+//!
+//! [`DeathWatches::watch_cgroup`] starts a task for an instance. The task sleeps on the pidfds of the instance's main processes and
+//! on its `cgroup.events`. Both are needed: if only the main process of nginx is killed, its workers live on, and the
+//! cgroup does not become empty. When one ends, the task sends a [`ProcessDeath`] and watches the remaining processes. An
+//! instance without processes, such as an address, is not watched. Instances that are systemd units are watched by
+//! `systemd`.
+//!
+//! Invariants: while nothing ends, the task does no work. Processes that end together cause one event. An end is
+//! reported at once, then at most every [`MIN_EVENT_INTERVAL`], and is never lost. If process 1 reaps slowly, an end is reported
+//! twice: at once, and when the process id is free.
+
+#![allow(unsafe_code, reason = "tokio trusts the caller to keep a file open")]
+
+use crate::cgroup::{main_pids, pids_in};
+use crate::journal::ProcessInfo;
+use crate::process::pidfd_open;
+use hafen_model::InstanceId;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+/// Processes of one service end together. This delay of a few milliseconds turns them into one event.
+const DEBOUNCE: Duration = Duration::from_millis(3);
+/// The shortest time between two events of an instance. A service that forks and ends all the time then causes at most
+/// five monitors a second.
+const MIN_EVENT_INTERVAL: Duration = Duration::from_millis(200);
+/// How long an event waits until the parent of the ended process, mostly process 1, has reaped it.
+const FIRST_REAP_TIMEOUT: Duration = Duration::from_millis(8);
+/// How long a second event then waits for the reaping. After this time there is no second event.
+const SECOND_REAP_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_REAP_PAUSE: Duration = Duration::from_millis(20);
+/// How many main processes of an instance are watched. Most services have one; `cgroup.events` covers the rest.
+const MAX_MAIN_PROCESSES: usize = 256;
+
+/// A process of an instance has ended, so the instance must be monitored at once. Only the monitor decides whether the
+/// instance has failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProcessDeath {
+    pub instance: InstanceId,
+    /// A text for operators.
+    pub description: String,
+}
+
+/// The watches of this node, at most one per instance.
+pub struct DeathWatches {
+    deaths: mpsc::Sender<ProcessDeath>,
+    tasks: Mutex<BTreeMap<InstanceId, JoinHandle<()>>>,
+}
+
+impl DeathWatches {
+    pub fn new(deaths: mpsc::Sender<ProcessDeath>) -> Self {
+        Self { deaths, tasks: Mutex::default() }
+    }
+
+    /// Watches the processes in a cgroup. Replaces an earlier watch of the instance.
+    pub fn watch_cgroup(&self, instance: &InstanceId, cgroup_dir: PathBuf) {
+        // Open the processes before this function returns, so that no later end is missed.
+        let watched = WatchedProcesses::open(&cgroup_dir);
+        self.replace_task(instance, report_deaths(instance.clone(), cgroup_dir, watched, self.deaths.clone()));
+    }
+
+    /// Runs another kind of watch for an instance. `watch` gets the channel for its events.
+    pub fn watch_with<F>(&self, instance: &InstanceId, watch: impl FnOnce(mpsc::Sender<ProcessDeath>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.replace_task(instance, watch(self.deaths.clone()));
+    }
+
+    /// Ends the watch. Returns whether there was one.
+    pub fn unwatch(&self, instance: &InstanceId) -> bool {
+        match self.lock().remove(instance) {
+            Some(task) => {
+                task.abort();
+                true
+            }
+            None => false,
+        }
+    }
+
+    fn replace_task(&self, instance: &InstanceId, watch: impl Future<Output = ()> + Send + 'static) {
+        if let Some(previous) = self.lock().insert(instance.clone(), tokio::spawn(watch)) {
+            previous.abort();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, JoinHandle<()>>> {
+        // A panic elsewhere cannot leave this map half changed.
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for DeathWatches {
+    fn drop(&mut self) {
+        for task in self.lock().values() {
+            task.abort();
+        }
+    }
+}
+
+struct WatchedProcesses {
+    main_pidfds: Vec<(i32, AsyncFd<OwnedFd>)>,
+    /// A main process that ended while the list was read.
+    exited_pid: Option<i32>,
+    cgroup_events: Option<AsyncFd<File>>,
+}
+
+impl WatchedProcesses {
+    /// None: the cgroup has no processes.
+    fn open(cgroup_dir: &Path) -> Option<Self> {
+        // Open the file before reading it: a later change then wakes the first wait.
+        let cgroup_events = File::open(cgroup_dir.join("cgroup.events")).ok();
+        let populated = cgroup_events.as_ref().is_some_and(is_populated);
+        // A service in a login session leaves its cgroup empty.
+        let cgroup_events = cgroup_events.filter(|_| populated);
+        // SAFETY: the file belongs to the AsyncFd, and is open for as long as that.
+        let cgroup_events =
+            cgroup_events.and_then(|file| unsafe { AsyncFd::register_with_interest(file, Interest::PRIORITY) }.ok());
+        let (mut main_pidfds, mut exited_pid) = (Vec::new(), None);
+        for pid in main_pids(cgroup_dir).into_iter().take(MAX_MAIN_PROCESSES) {
+            match pidfd_open(pid) {
+                Ok(pidfd) => main_pidfds.push((pid, pidfd)),
+                Err(_) => exited_pid = Some(pid),
+            }
+        }
+        (populated || exited_pid.is_some() || !main_pidfds.is_empty()).then_some(Self {
+            main_pidfds,
+            exited_pid,
+            cgroup_events,
+        })
+    }
+
+    /// Waits for the first end. Returns the main process that ended, or None if the last process of the cgroup ended.
+    async fn wait_for_exit(&self) -> Option<i32> {
+        if self.exited_pid.is_some() {
+            return self.exited_pid;
+        }
+        let main_exits = self.main_pidfds.iter().map(|(pid, pidfd)| {
+            Box::pin(async move {
+                let _ = pidfd.readable().await;
+                Some(*pid)
+            })
+        });
+        let first_main_exit = async {
+            if self.main_pidfds.is_empty() {
+                return std::future::pending().await;
+            }
+            futures_util::future::select_all(main_exits).await.0
+        };
+        tokio::select! {
+            pid = first_main_exit => pid,
+            () = self.wait_until_empty() => None,
+        }
+    }
+
+    async fn wait_until_empty(&self) {
+        let Some(cgroup_events) = &self.cgroup_events else { return std::future::pending().await };
+        loop {
+            match cgroup_events.ready(Interest::PRIORITY).await {
+                Ok(mut guard) => {
+                    if !is_populated(cgroup_events.get_ref()) {
+                        return;
+                    }
+                    guard.clear_ready();
+                }
+                Err(_) => return std::future::pending().await,
+            }
+        }
+    }
+}
+
+/// Reads `populated` of `cgroup.events`. Reading also re-arms the notification (kernel: cgroup-v2, "cgroup.events").
+fn is_populated(mut file: &File) -> bool {
+    use std::io::{Read, Seek};
+    let mut text = String::new();
+    file.rewind().and_then(|()| file.read_to_string(&mut text)).is_ok() && text.contains("populated 1")
+}
+
+async fn report_deaths(
+    instance: InstanceId,
+    cgroup_dir: PathBuf,
+    watched: Option<WatchedProcesses>,
+    deaths: mpsc::Sender<ProcessDeath>,
+) {
+    let mut watched = watched;
+    let mut last_reported_at: Option<Instant> = None;
+    while let Some(current) = watched {
+        let pid = current.wait_for_exit().await;
+        let ended_at = Instant::now();
+        tokio::time::sleep(DEBOUNCE).await;
+        if let Some(last_reported_at) = last_reported_at {
+            tokio::time::sleep_until(last_reported_at + MIN_EVENT_INTERVAL).await;
+        }
+        let reaped = wait_until_reaped(pid, FIRST_REAP_TIMEOUT).await;
+        // Watch again before the event is sent, so that no end in between is missed.
+        watched = WatchedProcesses::open(&cgroup_dir);
+        let remaining = pids_in(&cgroup_dir).len();
+        let what = match pid {
+            Some(pid) => format!("main process {pid} ended; {remaining} left"),
+            None => format!("the last process ended; {remaining} left"),
+        };
+        tracing::info!(%instance, what, after_ms = ended_at.elapsed().as_millis() as u64, "a process of an instance ended");
+        let death = ProcessDeath { instance: instance.clone(), description: what };
+        if deaths.send(death.clone()).await.is_err() {
+            return;
+        }
+        if !reaped && wait_until_reaped(pid, SECOND_REAP_TIMEOUT).await && deaths.send(death).await.is_err() {
+            return;
+        }
+        last_reported_at = Some(Instant::now());
+    }
+}
+
+/// Waits until the process has been reaped. `kill -0` still finds a zombie, so a monitor could take it for a running
+/// process.
+async fn wait_until_reaped(pid: Option<i32>, timeout: Duration) -> bool {
+    let Some(pid) = pid else { return true };
+    let deadline = Instant::now() + timeout;
+    let mut pause = Duration::from_millis(1);
+    while ProcessInfo::read(pid).is_some_and(|process| process.is_zombie) {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(MAX_REAP_PAUSE);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cgroup::Cgroups;
+    use hafen_model::ActionKind;
+    use std::io::Write;
+    use std::process::Command;
+
+    #[tokio::test]
+    async fn as_root_the_kernel_reports_an_emptied_cgroup() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let cgroups = Cgroups::new(None, data_dir.path());
+        let instance = InstanceId::plain("emptied");
+        let mut cgroup =
+            cgroups.open_for_action(&instance, ActionKind::Start).expect("this test needs root and cgroup v2");
+        let cgroup_dir = cgroups.run_dir(&instance).unwrap();
+        assert!(WatchedProcesses::open(&cgroup_dir).is_none(), "nothing to watch in an empty one");
+        let mut child = Command::new("sleep").arg("60").spawn().unwrap();
+        cgroup.procs_file.write_all(child.id().to_string().as_bytes()).unwrap();
+        let watched = WatchedProcesses::open(&cgroup_dir).unwrap();
+        assert!(tokio::time::timeout(Duration::from_millis(20), watched.wait_until_empty()).await.is_err());
+        child.kill().unwrap();
+        tokio::time::timeout(Duration::from_secs(5), watched.wait_until_empty()).await.unwrap();
+        child.wait().unwrap();
+        drop(watched);
+        cgroups.remove(&instance);
+        assert!(!cgroup_dir.exists());
+    }
+}

@@ -1,0 +1,191 @@
+//! The form of an act: its outage first, then the reason, the end and the command.
+
+use super::layout::Page;
+use super::widgets::{MAX_ITEMS_SHOWN, error_box, link, plan, with_code_spans};
+use hafen_api::report::text::label_and_command;
+use hafen_api::transport::cache::CachedStatus;
+use hafen_api::types::{MapRow, MapView, Mark, Operation, PlanView};
+use hafen_api::{ApiError, ErrorCode};
+use maud::html;
+use serde::{Deserialize, Serialize};
+
+const DURATION_CHOICES: [(&str, &str); 5] =
+    [("15m", "15 minutes"), ("2h", "2 hours"), ("8h", "8 hours"), ("1d", "a day"), ("7d", "a week")];
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum ConsoleAction {
+    Operate(Operation),
+    Fence {
+        fence: String,
+    },
+    /// Follows the commit again from which the cluster has returned.
+    Retry {
+        retry: String,
+    },
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct ActionOptions {
+    pub reason: String,
+    pub until: String,
+    pub force: bool,
+    /// The id of the outlook that was shown.
+    pub seen: String,
+}
+
+pub struct ActionPreview {
+    pub plan: PlanView,
+    pub warnings: Vec<String>,
+    pub id: String,
+}
+
+impl ConsoleAction {
+    pub fn link(&self) -> String {
+        link("/act", self)
+    }
+
+    /// The act that takes this one back. Ask before this one is done.
+    pub fn undo(&self, current: &CachedStatus, options: &ActionOptions) -> Option<Self> {
+        let operation = match self.clone() {
+            Self::Operate(operation) => operation,
+            Self::Retry { .. } => return Some(Self::Operate(Operation::Rollback)),
+            Self::Fence { .. } => return None,
+        };
+        Some(Self::Operate(match operation {
+            Operation::Drain { node } => Operation::Undrain { node },
+            Operation::Undrain { node } => Operation::Drain { node },
+            Operation::Move { resource, .. } => match row_of(&current.overview.map, &resource).and_then(current_node) {
+                Some(from) => Operation::Move { to: from.clone(), resource },
+                None if options.until.is_empty() => return None,
+                None => Operation::Unmove { resource },
+            },
+            Operation::Ban { resource, .. } => Operation::Unmove { resource },
+            Operation::Stop { resource } => Operation::Start { resource },
+            Operation::Start { resource } => is_stopped(current, &resource).then_some(Operation::Stop { resource })?,
+            Operation::Maintenance { node, resource } => Operation::EndMaintenance { node, resource },
+            Operation::EndMaintenance { node, resource } => Operation::Maintenance { node, resource },
+            Operation::Suspend => Operation::Resume,
+            Operation::Resume => Operation::Suspend,
+            Operation::Rollback => return current.state.git_tip().map(|tip| Self::Retry { retry: tip.to_string() }),
+            Operation::Unmove { .. }
+            | Operation::Cleanup { .. }
+            | Operation::Confirm { .. }
+            | Operation::ConfirmOff { .. }
+            | Operation::DestroyDisk { .. }
+            | Operation::AcceptDisk { .. }
+            | Operation::AdoptDisk { .. }
+            | Operation::Promote { .. }
+            | Operation::Rejoin { .. }
+            | Operation::Acknowledge { .. } => return None,
+        }))
+    }
+}
+
+/// Whether an operator has stopped this very resource, group or clone.
+pub fn is_stopped(current: &CachedStatus, name: &str) -> bool {
+    current
+        .state
+        .overrides
+        .values()
+        .filter_map(hafen_api::report::overview::operation_to_end)
+        .any(|operation| operation == Operation::Start { resource: name.to_owned() })
+}
+
+fn row_of<'a>(map: &'a MapView, name: &str) -> Option<&'a MapRow> {
+    map.rows.iter().find(|row| row.name == name || row.moves_with == name)
+}
+
+/// Where the promoted copy is, or else the first.
+fn current_node(row: &MapRow) -> Option<&String> {
+    [Mark::Promoted, Mark::Runs]
+        .iter()
+        .find_map(|preferred_mark| row.marks.iter().find(|(_, mark)| *mark == preferred_mark))
+        .map(|(node, _)| node)
+}
+
+fn move_targets<'a>(map: &'a MapView, row: &'a MapRow) -> impl Iterator<Item = &'a String> {
+    let nodes = map.nodes.iter().filter(|node| !node.lost).map(|node| &node.name);
+    nodes.filter(|node| {
+        Some(*node) != current_node(row)
+            && row.homes.as_ref().is_none_or(|eligible_nodes| eligible_nodes.contains(node))
+    })
+}
+
+/// The address of the form that moves a resource.
+pub fn move_link(map: &MapView, row: &MapRow) -> Option<String> {
+    Some(
+        ConsoleAction::Operate(Operation::Move {
+            resource: row.moves_with.clone(),
+            to: move_targets(map, row).next()?.clone(),
+        })
+        .link(),
+    )
+}
+
+pub fn action_page(
+    current: &CachedStatus,
+    action: &ConsoleAction,
+    options: &ActionOptions,
+    preview: &Result<ActionPreview, ApiError>,
+    plan_changed: bool,
+) -> Page {
+    use Operation::{Ban, ConfirmOff, Drain, Maintenance, Move, Stop, Suspend};
+    let (label, command) = match action {
+        ConsoleAction::Operate(operation) => label_and_command(operation),
+        ConsoleAction::Fence { fence } => (format!("Switch {fence} off"), format!("hafen fence {fence}")),
+        ConsoleAction::Retry { retry } => {
+            (format!("Follow {retry:.8} again"), "git commit --allow-empty -m again && git push -o allow-held".into())
+        }
+    };
+    let can_force = matches!(action, ConsoleAction::Operate(Drain { .. } | Move { .. } | Ban { .. } | Stop { .. }));
+    let is_unsafe = options.force || preview.as_ref().is_err_and(|error| error.code == ErrorCode::Unsafe);
+    let hidden_fields: Vec<(String, String)> = serde_urlencoded::from_str(&link("", action)[1..]).unwrap_or_default();
+    let map = &current.overview.map;
+    let main = html! {
+        form #act .plan.act method="post" action="/act" {
+            h1 #act-is { (label) }
+            div aria-live="polite" {
+                @match preview {
+                    Ok(current_preview) => {
+                        @if plan_changed { p.refused { "Nothing was done, because the plan has changed. Here is the new one." } }
+                        (plan(&current_preview.plan))
+                        @for warning in current_preview.warnings.iter().take(MAX_ITEMS_SHOWN) { p.hint { (with_code_spans(warning)) } }
+                        input type="hidden" name="seen" value=(current_preview.id);
+                    }
+                    Err(error) => (error_box(error)),
+                }
+                @if let ConsoleAction::Operate(ConfirmOff { node, .. }) = action {
+                    p.refused { "If " (node) " still runs, its services will run twice, and may destroy their data." }
+                }
+            }
+            @for (name, value) in hidden_fields.iter().filter(|(name, _)| name != "to") { input type="hidden" name=(name) value=(value); }
+            @if let ConsoleAction::Operate(Move { resource, to }) = action {
+                @let nodes: std::collections::BTreeSet<_> = row_of(map, resource).into_iter().flat_map(|row| move_targets(map, row)).chain([to]).collect();
+                label { "To " select name="to" { @for node in nodes { option selected[node == to] { (node) } } } }
+            }
+            label { "Why " input name="reason" value=(options.reason) required maxlength="200" placeholder="For whoever reads this at night"; }
+            @if can_force || matches!(action, ConsoleAction::Operate(Maintenance { .. } | Suspend)) {
+                label {
+                    "How long "
+                    select name="until" {
+                        option value="" { @if let ConsoleAction::Operate(Move { .. }) = action { "until a failure or a rule moves it" } @else { "until somebody ends it" } }
+                        @for (value, duration_label) in DURATION_CHOICES { option value=(value) selected[options.until == value] { "for " (duration_label) } }
+                    }
+                }
+            }
+            label hidden[!(can_force && is_unsafe)] { input type="checkbox" name="force" value="true" checked[options.force]; "Do it all the same" }
+            p {
+                @if preview.is_ok() { code.cmd { (command) @if !options.until.is_empty() { " --until " (options.until) } @if options.force { " --force" } } }
+            }
+            .row {
+                button.b.main disabled[preview.is_err()] { (label) }
+                button.b.without-script formmethod="get" formnovalidate { "Plan again" }
+                a.b.leave href="/" { "Leave it" }
+                @if action.undo(current, options).is_none() { small { "This cannot be undone." } }
+            }
+        }
+    };
+    Page::new(&label, "/", main)
+}

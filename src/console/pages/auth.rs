@@ -1,0 +1,58 @@
+//! Signing in, sessions, and errors.
+
+use super::layout::Page;
+use super::widgets::{author_name, error_box, icon, time_element};
+use hafen_api::ApiError;
+use hafen_api::types::{SessionView, SessionsView};
+use hafen_model::NodeId;
+use maud::{Markup, html};
+
+fn plain_page(title: &str, body: Markup) -> Page {
+    Page::new(title, "", html! { .door { p.row { (icon("pier")) b { "hafen" } } h1 { (title) } (body) } })
+}
+
+pub fn sign_in_help(title: &str, node: &NodeId) -> Page {
+    let body = html! {
+        p { "Run this where you use ssh, and open the link that it prints. It is good once, for 5 minutes." }
+        p { code.cmd { "ssh " (node) " hafen login" } }
+        p.soft { "On a phone: add " code { "--qr" } " and point the camera at the screen." }
+    };
+    plain_page(title, body)
+}
+
+pub fn confirm_sign_in(link: &SessionView) -> Page {
+    let body = html! {
+        p {
+            (link.user) " made this link on " (link.node) " at " (time_element(link.made_ms, link.made_ms)) ". You may read "
+            @if link.may_act { "and act " } "until " (time_element(link.ends_ms, link.made_ms)) "."
+        }
+        form.row method="post" { button.b.main { "Sign in" } a.b.plain href="/login" { "That is not me" } }
+    };
+    plain_page(&format!("Are you {}?", author_name(&link.author)), body)
+}
+
+pub fn error(error: &ApiError) -> Page {
+    plain_page("That did not work", html! { (error_box(error)) p { a.b href="/" { "To the cluster" } } })
+}
+
+pub fn sessions_page(view: &SessionsView, current_session: &SessionView, now_ms: u64) -> Page {
+    let main = html! {
+        header.title { h1 { "Sessions" } code.cmd { "hafen sessions" } }
+        table.facts {
+            thead { tr { th { "Who" } th { "Made by" } th { "May" } th { "Until" } th { span.vh { "End" } } } }
+            @for session in &view.sessions {
+                tr {
+                    th.long scope="row" {
+                        (session.author)
+                        small { @if session.id == current_session.id { " this browser" } @else if session.link_ends_ms.is_some() { " unused link" } }
+                    }
+                    td { (session.user) " on " (session.node) }
+                    td { @if session.may_act { "act" } @else { "read" } }
+                    td { (time_element(session.link_ends_ms.unwrap_or(session.ends_ms), now_ms)) }
+                    td.num { form method="post" action={ "/sessions/" (session.id) "/end" } { button.b { "End" } } }
+                }
+            }
+        }
+    };
+    Page::new("Sessions", "", main)
+}

@@ -1,0 +1,130 @@
+//! Small pieces of many pages.
+
+use super::actions::ConsoleAction;
+use super::edit::EditQuery;
+use hafen_api::ApiError;
+use hafen_api::report::text::{describe_impact, format_duration, label_and_command, parse_location, timed_actions};
+use hafen_api::transport::cache::CachedStatus;
+use hafen_api::types::{Operation, PlanView};
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+/// How many items a list shows. It counts the others.
+pub const MAX_ITEMS_SHOWN: usize = 12;
+/// Within this time, the time of day says enough.
+const RECENT_MS: u64 = 12 * 3_600_000;
+
+/// The query of a page with a map.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct PageQuery {
+    /// An earlier entry of the log, or an earlier time.
+    pub at: Option<u64>,
+    pub time: Option<u64>,
+    /// The part whose loss is tried.
+    pub lost: Option<String>,
+    /// The row and the column whose folds are open.
+    pub row: Option<String>,
+    pub node: Option<String>,
+    /// The console of a guest: `screen` or `serial`.
+    pub show: Option<String>,
+}
+
+#[derive(Clone, Copy)]
+pub struct PageContext<'a> {
+    pub current: &'a CachedStatus,
+    pub query: &'a PageQuery,
+    pub may_act: bool,
+}
+
+impl PageContext<'_> {
+    /// A link to an operation. A viewer gets its command.
+    pub fn operation_link(self, class: &str, operation: Operation) -> Markup {
+        let (label, command) = label_and_command(&operation);
+        html! { @if self.may_act { a class=(class) href=(ConsoleAction::Operate(operation).link()) { (label) "…" } } @else { code.cmd { (command) } } }
+    }
+
+    /// `file:line`, as a link for those who may edit it.
+    pub fn location_link(self, location: Option<&str>) -> Markup {
+        html! {
+            @if let Some((file, line)) = location.and_then(parse_location) {
+                a href=[location.filter(|_| self.may_act).map(edit_link)] { (file) ":" (line) }
+            }
+        }
+    }
+
+    pub fn time(self, ms: u64) -> Markup {
+        time_element(ms, self.current.status.now_ms)
+    }
+}
+
+pub fn link(path: &str, query: &impl Serialize) -> String {
+    format!("{path}?{}", serde_urlencoded::to_string(query).unwrap_or_default())
+}
+
+pub fn edit_link(location: &str) -> String {
+    parse_location(location)
+        .map_or("/edit".to_owned(), |(file, line)| EditQuery { at: Some(line), ..EditQuery::default() }.link(file))
+}
+
+/// One of the signs of `assets/marks.svg`.
+pub fn icon(name: &str) -> Markup {
+    html! { svg.m.(name) aria-hidden="true" { use href={ "#" (name) } {} } }
+}
+
+/// A text in which backticks mark code.
+pub fn with_code_spans(text: &str) -> Markup {
+    html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } }
+}
+
+pub fn author_name(author: &str) -> &str {
+    author.split(" <").next().unwrap_or_default()
+}
+
+fn zoned(ms: u64) -> jiff::Zoned {
+    jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default().to_zoned(jiff::tz::TimeZone::system())
+}
+
+pub fn format_time(ms: u64, now_ms: u64) -> String {
+    zoned(ms).strftime(if ms.abs_diff(now_ms) < RECENT_MS { "%T" } else { "%-d %b %R" }).to_string()
+}
+
+pub fn time_element(ms: u64, now_ms: u64) -> Markup {
+    html! { time title=(zoned(ms).strftime("%F %T %Z")) { (format_time(ms, now_ms)) } }
+}
+
+pub fn section(title: &str, subtitle: Markup, body: Markup) -> Markup {
+    html! { section { .head { h2 { (title) } small { (subtitle) } } (body) } }
+}
+
+pub fn verdict_header(icon_name: &str, title: &str, details: Markup) -> Markup {
+    html! { header.verdict { (icon(icon_name)) h1 { (title) } (details) } }
+}
+
+pub fn overflow_note(count: usize, shown: usize) -> Markup {
+    html! { @if count > shown { p.hint { "and " (count - shown) " more" } } }
+}
+
+pub fn error_box(error: &ApiError) -> Markup {
+    html! { .refused { p { b { (with_code_spans(&error.message)) } } @for hint in &error.hints { p { (with_code_spans(hint)) } } } }
+}
+
+/// The sum first, then the steps.
+pub fn plan(plan: &PlanView) -> Markup {
+    html! {
+        p.sum { (describe_impact(plan)) }
+        @if !plan.actions.is_empty() {
+            ol {
+                @for action in timed_actions(plan).iter().take(MAX_ITEMS_SHOWN) {
+                    li { (icon("wait")) span { b { (action.object) } " " (action.does) } span.num { (format_duration(action.ends.ms - action.begins_ms)) } }
+                }
+            }
+        }
+        (overflow_note(plan.actions.len(), MAX_ITEMS_SHOWN))
+        @for unplaced in plan.unplaced.iter().take(MAX_ITEMS_SHOWN) { p.hint { (with_code_spans(&unplaced.words())) } }
+        @for text in plan.dangers.iter().chain(&plan.warnings) { p.hint { (icon("warn")) " " (with_code_spans(text)) } }
+        @for file in plan.files.iter().take(MAX_ITEMS_SHOWN) {
+            details.hint { summary { (file.path) " changes on " (file.nodes.join(", ")) } pre.words { (file.lines.join("\n")) } }
+        }
+        (overflow_note(plan.files.len(), MAX_ITEMS_SHOWN))
+    }
+}

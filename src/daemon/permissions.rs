@@ -1,0 +1,55 @@
+//! Keeps the data directory to its owner. The log and the repository hold all parameters, and whoever can open the lock
+//! of the log can keep the daemon from starting.
+
+use crate::DaemonError;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+
+/// The run directory, if it lies in the data directory. Services under other users keep files there.
+pub(super) const RUN_DIR: &str = "run";
+
+/// Takes the rights of others from all files and folders in the data directory. A group keeps its rights only where an
+/// admin has chosen that group. The socket has rules of its own.
+pub(super) fn restrict_permissions(data_dir: &Path) -> Result<(), DaemonError> {
+    for entry in fs::read_dir(data_dir).map_err(DaemonError::file(data_dir))?.flatten() {
+        let Ok(metadata) = entry.metadata() else { continue };
+        let forbidden_bits = if metadata.gid() == nix::unistd::getegid().as_raw() { 0o077 } else { 0o007 };
+        let is_data = (metadata.is_file() || metadata.is_dir()) && entry.file_name() != RUN_DIR;
+        if is_data
+            && metadata.mode() & forbidden_bits != 0
+            && let Err(error) =
+                fs::set_permissions(entry.path(), Permissions::from_mode(metadata.mode() & !forbidden_bits))
+        {
+            // A daemon that does not start would cost more.
+            tracing::warn!(path = %entry.path().display(), %error, "other users may read this");
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::InitOptions;
+    use crate::membership::setup;
+
+    #[tokio::test]
+    async fn init_writes_private_files_and_wider_permissions_are_restricted() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data_dir, addresses) = (dir.path().join("data"), vec![[127, 0, 0, 1].into()]);
+        let options = InitOptions { data_dir, cluster: "c".into(), name: "n1".into(), addresses, port: 7443 };
+        setup::init(&options).await.unwrap();
+        let exposed_files = || -> Vec<_> {
+            let entries = fs::read_dir(&options.data_dir).unwrap().flatten();
+            entries
+                .filter(|entry| entry.metadata().unwrap().mode() & 0o077 != 0)
+                .map(|entry| entry.file_name())
+                .collect()
+        };
+        fs::set_permissions(options.data_dir.join("node.json"), Permissions::from_mode(0o644)).unwrap();
+        assert_eq!(exposed_files(), ["node.json"]);
+        restrict_permissions(&options.data_dir).unwrap();
+        assert!(exposed_files().is_empty());
+    }
+}

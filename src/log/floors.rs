@@ -1,0 +1,230 @@
+//! Records what each voter must have on its disk, to detect a disk that went back in time.
+//!
+//! Raft relies on one rule: what a voter once acknowledged stays on its disk. A disk that was restored from an old
+//! copy, emptied, or lost its last writes breaks this rule silently. Its voter could vote twice in one term, or vote
+//! for a candidate that lacks committed entries. The disk itself shows no sign of this, because vote and log went back
+//! together. But the other voters know what this voter acknowledged.
+//!
+//! A [`LogFloor`] is the minimum that a voter must have on its disk. It is computed from the voter's own answers and, for
+//! a leader or candidate, from the requests that it sent. Every request carries all floors that its sender knows. Each
+//! voter writes them to disk with its next transaction, without an extra fsync. A voter compares its disk with its
+//! floor at every request, and asks the others for its floor when it starts (`admission`).
+//!
+//! Invariants: a floor is never above what is durable at that voter; a voter that lost nothing is never below its
+//! floor.
+//!
+//! Not detected: a loss that no living node knows about. Examples: all disks were restored together; or only the leader
+//! received the acknowledgement, and that leader was lost before its next request to any node, or cannot be reached
+//! while the voter starts.
+//!
+//! Detected late: a copy from a time when this node was the only member. The node then asks nobody at its start, and
+//! takes part until another node sends it a request.
+
+use crate::types::{LogId, Vote};
+use hafen_model::LogIndex;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The minimum that a voter must have on its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) struct LogFloor {
+    /// The voter voted in this term, or followed a leader of this term.
+    term: u64,
+    /// The last entry that the voter had in that term. The leader of a later term may have replaced it.
+    matched: Option<LogId>,
+    /// The last committed entry that the voter had. Committed entries are never replaced.
+    committed: Option<LogId>,
+}
+
+impl LogFloor {
+    /// The floor of a voter that has saved this vote.
+    pub(super) fn of_voter(vote: &Vote) -> Self {
+        Self { term: vote.leader_id().term, ..Self::default() }
+    }
+
+    /// The floor of a follower that has all entries up to `matched`. `vote` and `committed` are those of its leader.
+    pub(super) fn of_follower(vote: &Vote, matched: Option<LogId>, committed: Option<LogId>) -> Self {
+        Self { matched, committed: matched.min(committed), ..Self::of_voter(vote) }
+    }
+
+    /// The floor of the leader with this vote. It has sent all entries up to `sent`, and reports `committed` as its
+    /// commit index. A leader writes an entry before it sends it, and replaces no entry of its own term.
+    pub(super) fn of_leader(vote: &Vote, last_sent: Option<LogId>, committed: Option<LogId>) -> Self {
+        Self { matched: last_sent, committed, ..Self::of_voter(vote) }
+    }
+
+    fn raise(&mut self, other: &Self) {
+        self.matched = match self.term.cmp(&other.term) {
+            std::cmp::Ordering::Less => other.matched,
+            std::cmp::Ordering::Equal => self.matched.max(other.matched),
+            std::cmp::Ordering::Greater => self.matched,
+        };
+        self.term = self.term.max(other.term);
+        self.committed = self.committed.max(other.committed);
+    }
+
+    /// Whether all entries of this floor are older than the entry at `index`.
+    pub(super) fn predates(&self, index: LogIndex) -> bool {
+        [self.matched, self.committed].into_iter().all(|id| id.map_or(0, |id| id.index) < index.0)
+    }
+
+    /// Whether a disk with the position `own` has lost something.
+    pub(super) fn is_above(&self, position: &LogPosition) -> bool {
+        position.term < self.term
+            || position.last < self.committed
+            || (position.term == self.term && position.last < self.matched)
+    }
+}
+
+impl fmt::Display for LogFloor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        LogPosition { term: self.term, last: self.matched.max(self.committed) }.fmt(f)
+    }
+}
+
+/// The term and the last entry that a voter has on its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LogPosition {
+    pub term: u64,
+    pub last: Option<LogId>,
+}
+
+impl fmt::Display for LogPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.last {
+            Some(last) => write!(f, "term {}, entry {} of term {}", self.term, last.index, last.leader_id.term),
+            None => write!(f, "term {}, no entry", self.term),
+        }
+    }
+}
+
+/// Floors by Raft id, as they are stored and sent.
+pub(super) type LogFloors = BTreeMap<u64, LogFloor>;
+
+/// The floors of all voters that this node knows, including its own. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct FloorTracker(Arc<Mutex<FloorTrackerState>>);
+
+#[derive(Default)]
+struct FloorTrackerState {
+    floors: LogFloors,
+    /// The current voters. None: not known yet, so floors of any id are kept.
+    voters: Option<BTreeSet<u64>>,
+    /// Some floors are not on disk yet.
+    is_dirty: bool,
+}
+
+impl FloorTracker {
+    pub(super) fn load(&self, floors: LogFloors) {
+        self.lock().floors = floors;
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<LogFloor> {
+        self.lock().floors.get(&id).copied()
+    }
+
+    pub(super) fn all(&self) -> LogFloors {
+        self.lock().floors.clone()
+    }
+
+    pub(super) fn raise(&self, id: u64, floor: &LogFloor) {
+        let mut inner = self.lock();
+        if inner.voters.as_ref().is_some_and(|voters| !voters.contains(&id)) {
+            return;
+        }
+        let previous = inner.floors.get(&id).copied();
+        let mut raised = previous.unwrap_or_default();
+        raised.raise(floor);
+        if previous != Some(raised) {
+            inner.floors.insert(id, raised);
+            inner.is_dirty = true;
+        }
+    }
+
+    pub(super) fn merge(&self, floors: &LogFloors) {
+        for (id, floor) in floors {
+            self.raise(*id, floor);
+        }
+    }
+
+    /// Sets the voters, and forgets the floors of all other nodes: a node that becomes a voter again starts from
+    /// nothing.
+    pub(super) fn set_voters(&self, voters: BTreeSet<u64>) {
+        let mut inner = self.lock();
+        if inner.voters.as_ref() != Some(&voters) {
+            let previous_count = inner.floors.len();
+            inner.floors.retain(|id, _| voters.contains(id));
+            inner.is_dirty |= inner.floors.len() != previous_count;
+            inner.voters = Some(voters);
+        }
+    }
+
+    /// The floors to write to disk, if any of them changed.
+    pub(super) fn unsaved(&self) -> Option<LogFloors> {
+        let inner = self.lock();
+        inner.is_dirty.then(|| inner.floors.clone())
+    }
+
+    /// Notes that these floors are on disk.
+    pub(super) fn mark_saved(&self, floors: &LogFloors) {
+        let mut inner = self.lock();
+        inner.is_dirty &= inner.floors != *floors;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, FloorTrackerState> {
+        // No update panics halfway, so the map is consistent even after a panic elsewhere.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft::testing::log_id;
+
+    fn vote(term: u64) -> Vote {
+        Vote::new_committed(term, 1)
+    }
+
+    fn entry_id(term: u64, index: u64) -> Option<LogId> {
+        Some(log_id(term, 0, index))
+    }
+
+    #[test]
+    fn a_disk_is_below_its_floor_only_if_something_is_lost() {
+        let mut floor = LogFloor::of_follower(&vote(3), entry_id(3, 100), entry_id(3, 90));
+        let position = |term, last| LogPosition { term, last };
+        assert!(!floor.is_above(&position(3, entry_id(3, 100))));
+        assert!(!floor.is_above(&position(4, entry_id(4, 98))), "a later leader replaced what was not committed");
+        assert!(!floor.is_above(&position(4, entry_id(3, 97))), "and was just about to");
+        assert!(floor.is_above(&position(3, entry_id(3, 99))), "in the same term nothing is replaced");
+        assert!(floor.is_above(&position(4, entry_id(3, 89))), "what was committed is never replaced");
+        assert!(floor.is_above(&position(2, entry_id(3, 100))), "its vote is gone");
+        assert!(floor.is_above(&position(0, None)));
+        let sent = LogFloor::of_leader(&vote(3), entry_id(3, 100), entry_id(3, 90));
+        assert!(sent.is_above(&position(3, entry_id(3, 99))), "what it sent to nobody but one was on its own disk");
+        assert!(!sent.is_above(&position(3, entry_id(3, 100))));
+        floor.raise(&LogFloor::of_voter(&vote(5)));
+        assert!(floor.is_above(&position(4, entry_id(4, 200))));
+        assert!(!floor.is_above(&position(5, entry_id(3, 95))), "what it had in term 3 may be replaced by now");
+        floor.raise(&LogFloor::of_follower(&vote(4), entry_id(4, 120), entry_id(4, 120)));
+        assert!(floor.is_above(&position(5, entry_id(4, 119))), "late word of what is committed counts");
+    }
+
+    #[test]
+    fn the_floor_of_a_removed_voter_is_dropped_and_not_merged_again() {
+        let tracker = FloorTracker::default();
+        tracker.raise(1, &LogFloor::of_voter(&vote(3)));
+        tracker.raise(2, &LogFloor::of_voter(&vote(3)));
+        let saved = tracker.unsaved().expect("is new");
+        tracker.mark_saved(&saved);
+        tracker.raise(2, &LogFloor::of_voter(&vote(2)));
+        assert_eq!(tracker.unsaved(), None, "nothing new");
+        tracker.set_voters([1].into());
+        assert_eq!(tracker.unsaved().expect("is new").keys().copied().collect::<Vec<_>>(), [1]);
+        tracker.merge(&saved);
+        assert_eq!(tracker.get(2), None);
+    }
+}

@@ -1,0 +1,612 @@
+//! The redb file of the log: entries, vote, purge mark, identity.
+//!
+//! Synchronous; `store` runs it on its own thread. Each write is one transaction, which is fsynced when the call
+//! returns. Every record carries a checksum over its key and bytes. Opening the file checks redb's pages and reads the
+//! whole log, so a flipped byte makes the opening fail and never shortens the log.
+//!
+//! Everything that is read at the start is durable, because the file is copied to other disk blocks before it is
+//! opened. The reason: after a failed fsync the kernel shows the unwritten data as if it were written, even to the next
+//! process, and the next fsync reports success. A daemon that restarts after such an error would rely on data that is
+//! not on the disk.
+//!
+//! Not detected: the last transaction is damaged by the same crash that left the file unclean. redb then returns to the
+//! transaction before it, as after a torn write; the two cases look the same.
+
+use crate::error::LogError;
+use crate::floors::{FloorTracker, LogFloors};
+use crate::raft::LogIdentity;
+use crate::types::{LogId, RaftEntry, Vote};
+use openraft::RaftLogId as _;
+use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
+use serde::{Deserialize, Serialize};
+use sha2::Digest as _;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::ops::RangeInclusive;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Name of the log file in the data directory.
+pub(super) const LOG_FILE: &str = "log.redb";
+/// Name of the temporary copy that replaces the log file at a start.
+pub(super) const COPY_FILE: &str = "log.redb.new";
+const LOCK_FILE: &str = "log.lock";
+/// [`is_open`] holds the lock for a moment. So only after this many tries another process has the log open.
+const LOCK_TRIES: u32 = 5;
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
+
+/// How many bytes are read and written at a time when the log file is copied.
+const COPY_BUFFER_BYTES: usize = 1 << 20;
+/// redb's page cache. The log is at most some tens of MiB, and `store` serves most reads from memory.
+const CACHE_BYTES: usize = 4 << 20;
+/// The first byte of every record: its format.
+const RECORD_FORMAT: u8 = 1;
+/// How many bytes of the SHA-256 a record carries. Protects against accidents, not against forged records.
+const CHECKSUM_BYTES: usize = 8;
+
+const LOG_TABLE: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
+const META_TABLE: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+const IDENTITY_KEY: &str = "identity";
+const VOTE_KEY: &str = "vote";
+const COMMITTED_KEY: &str = "committed";
+const PURGED_KEY: &str = "purged";
+const FLOORS_KEY: &str = "floors";
+const REVERTED_KEY: &str = "reverted";
+const LEFT_BEHIND_KEY: &str = "left-behind";
+
+/// The open log file. Only one process can open the log of a data directory.
+pub(super) struct LogFile {
+    db: Database,
+    path: PathBuf,
+    /// The last committed entry, as a hint: with it, a starting node can apply its log without the leader. Written with
+    /// the next transaction.
+    committed: Option<LogId>,
+    committed_dirty: bool,
+    /// The floors of all voters; also written with the next transaction.
+    floors: FloorTracker,
+    /// Locks the data directory while the file is open.
+    _lock: File,
+}
+
+/// The content of an existing log.
+#[derive(Default)]
+pub(super) struct LoadedLog {
+    pub vote: Option<Vote>,
+    pub committed: Option<LogId>,
+    pub purged: Option<LogId>,
+    pub last: Option<LogId>,
+    /// The encoded size of each entry.
+    pub entry_sizes: BTreeMap<u64, u32>,
+    /// Why this log may only be read, if an earlier start recorded a reason.
+    pub retirement_reason: Option<LogError>,
+}
+
+/// An entry in its stored form.
+pub(super) struct EncodedEntry {
+    pub index: u64,
+    pub bytes: Vec<u8>,
+}
+
+impl EncodedEntry {
+    pub(super) fn encode(entry: &RaftEntry) -> Result<Self, postcard::Error> {
+        let index = entry.get_log_id().index;
+        Ok(Self { index, bytes: encode_record(&index.to_be_bytes(), entry)? })
+    }
+}
+
+impl LogFile {
+    /// Opens or creates the log of this identity, and reads all of it.
+    pub(super) fn open(dir: &Path, identity: &LogIdentity) -> Result<(Self, LoadedLog), LogError> {
+        Self::open_with(dir, identity, |builder, path| builder.create(path))
+    }
+
+    /// Like `open`, but with a custom function that opens the file. For tests of failing disks.
+    pub(super) fn open_with(
+        dir: &Path,
+        identity: &LogIdentity,
+        create: impl FnOnce(&redb::Builder, &Path) -> Result<Database, redb::DatabaseError>,
+    ) -> Result<(Self, LoadedLog), LogError> {
+        let lock = lock(&dir.join(LOCK_FILE))?;
+        // A damaged file can trigger a panic inside redb. Report that as a damaged file instead of crashing.
+        let open = std::panic::AssertUnwindSafe(|| Self::open_locked(dir, identity, lock, create));
+        match std::panic::catch_unwind(open) {
+            Ok(result) => result,
+            Err(_) => Err(LogError::corrupt(&dir.join(LOG_FILE), "its structure makes no sense")),
+        }
+    }
+
+    fn open_locked(
+        dir: &Path,
+        identity: &LogIdentity,
+        lock: File,
+        create: impl FnOnce(&redb::Builder, &Path) -> Result<Database, redb::DatabaseError>,
+    ) -> Result<(Self, LoadedLog), LogError> {
+        let path = dir.join(LOG_FILE);
+        let existed = path.metadata().is_ok_and(|meta| meta.len() > 0);
+        if existed {
+            rewrite_log_file(dir)?;
+        } else {
+            private_open_options().open(&path).map_err(|error| LogError::from_io(&path, &error))?;
+        }
+        let mut builder = Database::builder();
+        builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(existed);
+        let db = create(&builder, &path).map_err(|error| open_error(&path, error))?;
+        let mut disk =
+            Self { db, path, committed: None, committed_dirty: false, floors: FloorTracker::default(), _lock: lock };
+        disk.create_tables()?;
+        let mut loaded = disk.load()?;
+        disk.committed = loaded.committed;
+        loaded.retirement_reason = disk.read_retirement_reason()?;
+        disk.floors.load(disk.read_meta::<LogFloors>(FLOORS_KEY)?.unwrap_or_default());
+        let snapshot_exists = dir.join(crate::snapshot::SNAPSHOT_FILE).exists();
+        disk.check_identity(identity, loaded.last.is_some() || loaded.vote.is_some() || snapshot_exists)?;
+        if !existed {
+            sync_dir(dir)?;
+        }
+        Ok((disk, loaded))
+    }
+
+    pub(super) fn append(&mut self, records: &[EncodedEntry]) -> Result<(), LogError> {
+        self.write_transaction(|txn| {
+            let mut log = txn.open_table(LOG_TABLE)?;
+            for record in records {
+                log.insert(record.index, record.bytes.as_slice())?;
+            }
+            Ok(())
+        })
+    }
+
+    pub(super) fn save_vote(&mut self, vote: &Vote) -> Result<(), LogError> {
+        let bytes = self.encode_meta(VOTE_KEY, vote)?;
+        self.write_transaction(|txn| {
+            txn.open_table(META_TABLE)?.insert(VOTE_KEY, bytes.as_slice())?;
+            Ok(())
+        })
+    }
+
+    /// Appends an entry and replaces vote and identity in one transaction. If `purged` is set, the same transaction
+    /// removes all entries up to it.
+    pub(super) fn write_recovery(
+        &mut self,
+        identity: &LogIdentity,
+        vote: &Vote,
+        record: &EncodedEntry,
+        purged: Option<LogId>,
+    ) -> Result<(), LogError> {
+        let (identity, vote) = (self.encode_meta(IDENTITY_KEY, identity)?, self.encode_meta(VOTE_KEY, vote)?);
+        let purged = purged.map(|upto| Ok((upto, self.encode_meta(PURGED_KEY, &upto)?))).transpose()?;
+        self.write_transaction(|txn| {
+            if let Some((upto, bytes)) = purged {
+                txn.open_table(LOG_TABLE)?.retain_in(..=upto.index, |_, _| false)?;
+                txn.open_table(META_TABLE)?.insert(PURGED_KEY, bytes.as_slice())?;
+            }
+            txn.open_table(LOG_TABLE)?.insert(record.index, record.bytes.as_slice())?;
+            let mut meta = txn.open_table(META_TABLE)?;
+            meta.insert(IDENTITY_KEY, identity.as_slice())?;
+            meta.insert(VOTE_KEY, vote.as_slice())?;
+            Ok(())
+        })
+    }
+
+    /// Remembers how far the log is committed. Needs no fsync of its own: this node acknowledges nothing because of it.
+    pub(super) fn set_committed(&mut self, committed: Option<LogId>) {
+        self.committed_dirty |= self.committed != committed;
+        self.committed = committed;
+    }
+
+    pub(super) fn floors(&self) -> &FloorTracker {
+        &self.floors
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Records that this log must not be used again, and why.
+    pub(super) fn retire(&mut self, reason: &LogError) -> Result<(), LogError> {
+        let (key, bytes) = match reason {
+            LogError::LeftBehind { generation, .. } => {
+                (LEFT_BEHIND_KEY, self.encode_meta(LEFT_BEHIND_KEY, generation)?)
+            }
+            LogError::Reverted { what: reason, .. } => (REVERTED_KEY, self.encode_meta(REVERTED_KEY, reason)?),
+            other => (REVERTED_KEY, self.encode_meta(REVERTED_KEY, &other.to_string())?),
+        };
+        self.write_transaction(|txn| {
+            txn.open_table(META_TABLE)?.insert(key, bytes.as_slice())?;
+            Ok(())
+        })
+    }
+
+    /// The reason that [`Self::retire`] recorded.
+    fn read_retirement_reason(&self) -> Result<Option<LogError>, LogError> {
+        if let Some(reason) = self.read_meta::<String>(REVERTED_KEY)? {
+            return Ok(Some(LogError::Reverted { path: self.path.clone(), what: reason }));
+        }
+        let generation = self.read_meta::<u64>(LEFT_BEHIND_KEY)?;
+        Ok(generation.map(|generation| LogError::LeftBehind { path: self.path.clone(), generation }))
+    }
+
+    /// Removes entries from `since` on.
+    pub(super) fn truncate(&mut self, from_index: u64) -> Result<(), LogError> {
+        self.write_transaction(|txn| {
+            txn.open_table(LOG_TABLE)?.retain_in(from_index.., |_, _| false)?;
+            Ok(())
+        })
+    }
+
+    /// Removes entries up to `upto`, and records that they existed.
+    pub(super) fn purge(&mut self, upto: LogId) -> Result<(), LogError> {
+        let bytes = self.encode_meta(PURGED_KEY, &upto)?;
+        self.write_transaction(|txn| {
+            txn.open_table(LOG_TABLE)?.retain_in(..=upto.index, |_, _| false)?;
+            txn.open_table(META_TABLE)?.insert(PURGED_KEY, bytes.as_slice())?;
+            Ok(())
+        })
+    }
+
+    pub(super) fn read(&self, range: RangeInclusive<u64>) -> Result<Vec<RaftEntry>, LogError> {
+        let mut entries = Vec::new();
+        self.for_each_entry(range, |entry, _| entries.push(entry))?;
+        Ok(entries)
+    }
+
+    /// Writes the values that were waiting for the next transaction. Called when the log is closed.
+    pub(super) fn flush(&mut self) -> Result<(), LogError> {
+        if self.committed_dirty || self.floors.unsaved().is_some() {
+            self.write_transaction(|_| Ok(()))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn create_tables(&mut self) -> Result<(), LogError> {
+        self.write_transaction(|txn| {
+            txn.open_table(LOG_TABLE)?;
+            txn.open_table(META_TABLE)?;
+            Ok(())
+        })
+    }
+
+    fn load(&self) -> Result<LoadedLog, LogError> {
+        let mut loaded = LoadedLog {
+            vote: self.read_meta(VOTE_KEY)?,
+            committed: self.read_meta(COMMITTED_KEY)?,
+            purged: self.read_meta(PURGED_KEY)?,
+            ..LoadedLog::default()
+        };
+        let mut gap = None;
+        let first = loaded.purged.map_or(0, |purged: LogId| purged.index + 1);
+        let mut expected_index = first;
+        self.for_each_entry(0..=u64::MAX, |entry, size| {
+            let id = *entry.get_log_id();
+            if id.index != expected_index && gap.is_none() {
+                gap = Some((expected_index, id.index));
+            }
+            expected_index = id.index.saturating_add(1);
+            loaded.entry_sizes.insert(id.index, size);
+            loaded.last = Some(id);
+        })?;
+        if let Some((missing_index, actual_index)) = gap {
+            return Err(self.corrupt_error(format!("entry {actual_index} follows in place of {missing_index}")));
+        }
+        loaded.last = loaded.last.or(loaded.purged);
+        // This is only a hint. If it pointed past the end of the log, openraft would refuse to start.
+        loaded.committed = loaded.committed.min(loaded.last);
+        Ok(loaded)
+    }
+
+    /// The identity that the log in `dir` belongs to; None if there is no log, or if it has no identity yet. Holds the
+    /// lock during the call.
+    pub(super) fn read_identity(dir: &Path) -> Result<Option<LogIdentity>, LogError> {
+        let path = dir.join(LOG_FILE);
+        if !path.metadata().is_ok_and(|meta| meta.len() > 0) {
+            return Ok(None);
+        }
+        let lock = lock(&dir.join(LOCK_FILE))?;
+        // redb writes to a file whenever it opens or closes it, so copy the file first, as at a start.
+        rewrite_log_file(dir)?;
+        let read_identity = std::panic::AssertUnwindSafe(|| {
+            let mut builder = Database::builder();
+            builder.set_cache_size(CACHE_BYTES);
+            let db = builder.create(&path).map_err(|error| open_error(&path, error))?;
+            let (path, floors) = (path.clone(), FloorTracker::default());
+            let mut disk = Self { db, path, committed: None, committed_dirty: false, floors, _lock: lock };
+            disk.create_tables()?;
+            disk.read_meta::<LogIdentity>(IDENTITY_KEY)
+        });
+        std::panic::catch_unwind(read_identity)
+            .unwrap_or_else(|_| Err(LogError::corrupt(&path, "its structure makes no sense")))
+    }
+
+    fn check_identity(&mut self, expected: &LogIdentity, has_content: bool) -> Result<(), LogError> {
+        match self.read_meta::<LogIdentity>(IDENTITY_KEY)? {
+            Some(stored) if stored == *expected => Ok(()),
+            Some(stored) => Err(self.other_identity_error(expected, &stored)),
+            None if has_content => {
+                Err(self.corrupt_error("it has no identity, or the log was removed while its snapshot stayed"))
+            }
+            None => {
+                let bytes = self.encode_meta(IDENTITY_KEY, expected)?;
+                self.write_transaction(|txn| {
+                    txn.open_table(META_TABLE)?.insert(IDENTITY_KEY, bytes.as_slice())?;
+                    Ok(())
+                })
+            }
+        }
+    }
+
+    fn write_transaction(
+        &mut self,
+        change: impl FnOnce(&redb::WriteTransaction) -> Result<(), redb::Error>,
+    ) -> Result<(), LogError> {
+        let committed = match (self.committed_dirty, &self.committed) {
+            (true, Some(id)) => Some(self.encode_meta(COMMITTED_KEY, id)?),
+            _ => None,
+        };
+        let floors = self.floors.unsaved();
+        let floor_bytes = floors.as_ref().map(|floors| self.encode_meta(FLOORS_KEY, floors)).transpose()?;
+        let result = (|| {
+            let mut txn = self.db.begin_write()?;
+            txn.set_durability(Durability::Immediate)?;
+            change(&txn)?;
+            if let Some(bytes) = committed {
+                txn.open_table(META_TABLE)?.insert(COMMITTED_KEY, bytes.as_slice())?;
+            }
+            if let Some(bytes) = floor_bytes {
+                txn.open_table(META_TABLE)?.insert(FLOORS_KEY, bytes.as_slice())?;
+            }
+            txn.commit()?;
+            Ok(())
+        })();
+        result.map_err(|error| LogError::from_redb(&self.path, error))?;
+        self.committed_dirty = false;
+        if let Some(floors) = floors {
+            self.floors.mark_saved(&floors);
+        }
+        Ok(())
+    }
+
+    fn for_each_entry(
+        &self,
+        range: RangeInclusive<u64>,
+        mut visit: impl FnMut(RaftEntry, u32),
+    ) -> Result<(), LogError> {
+        let to_log_error = |error: redb::Error| LogError::from_redb(&self.path, error);
+        let txn = self.db.begin_read().map_err(|error| to_log_error(error.into()))?;
+        let log = txn.open_table(LOG_TABLE).map_err(|error| to_log_error(error.into()))?;
+        for item in log.range(range).map_err(|error| to_log_error(error.into()))? {
+            let (key, value) = item.map_err(|error| to_log_error(error.into()))?;
+            let (index, bytes) = (key.value(), value.value());
+            let entry: RaftEntry = decode_record(&index.to_be_bytes(), bytes)
+                .map_err(|reason| self.corrupt_error(format!("entry {index}: {reason}")))?;
+            if entry.get_log_id().index != index {
+                return Err(self.corrupt_error(format!("entry {index} holds an entry with another index")));
+            }
+            visit(entry, u32::try_from(bytes.len()).unwrap_or(u32::MAX));
+        }
+        Ok(())
+    }
+
+    fn read_meta<T: for<'de> Deserialize<'de>>(&self, key: &str) -> Result<Option<T>, LogError> {
+        let to_log_error = |error: redb::Error| LogError::from_redb(&self.path, error);
+        let txn = self.db.begin_read().map_err(|error| to_log_error(error.into()))?;
+        let table = txn.open_table(META_TABLE).map_err(|error| to_log_error(error.into()))?;
+        match table.get(key).map_err(|error| to_log_error(error.into()))? {
+            None => Ok(None),
+            Some(value) => match decode_record(key.as_bytes(), value.value()) {
+                Ok(decoded) => Ok(Some(decoded)),
+                Err(reason) => Err(self.corrupt_error(format!("record `{key}`: {reason}"))),
+            },
+        }
+    }
+
+    fn encode_meta<T: Serialize>(&self, key: &str, value: &T) -> Result<Vec<u8>, LogError> {
+        encode_record(key.as_bytes(), value)
+            .map_err(|error| LogError::Io { path: self.path.clone(), text: format!("cannot encode `{key}`: {error}") })
+    }
+
+    pub(super) fn other_identity_error(&self, expected: &LogIdentity, stored: &LogIdentity) -> LogError {
+        LogError::OtherIdentity { path: self.path.clone(), found: stored.to_string(), wanted: expected.to_string() }
+    }
+
+    pub(super) fn corrupt_error(&self, reason: impl Into<String>) -> LogError {
+        LogError::corrupt(&self.path, reason)
+    }
+}
+
+/// Makes changes to a directory (a new file, a rename) durable.
+pub(super) fn sync_dir(dir: &Path) -> Result<(), LogError> {
+    File::open(dir).and_then(|handle| handle.sync_all()).map_err(|error| LogError::from_io(dir, &error))
+}
+
+/// Replaces the log file by a copy of its readable content, and fsyncs the copy. Overwrites the remains of an earlier
+/// attempt.
+fn rewrite_log_file(dir: &Path) -> Result<(), LogError> {
+    let (path, copy_path) = (dir.join(LOG_FILE), dir.join(COPY_FILE));
+    let write_result = (|| {
+        let mut from = File::open(&path)?;
+        let mut to = private_open_options().truncate(true).open(&copy_path)?;
+        // Do not use `io::copy`: on some file systems the kernel clones the disk blocks, and these may lack the data
+        // whose fsync failed.
+        let mut buffer = vec![0; COPY_BUFFER_BYTES];
+        loop {
+            match from.read(&mut buffer)? {
+                0 => break,
+                length => to.write_all(&buffer[..length])?,
+            }
+        }
+        to.sync_all()?;
+        std::fs::rename(&copy_path, &path)
+    })();
+    write_result.map_err(|error: std::io::Error| {
+        // The unfinished copy would only occupy space on a full disk. An error here does not matter.
+        let _ = std::fs::remove_file(&copy_path);
+        LogError::from_io(&copy_path, &error)
+    })?;
+    sync_dir(dir)
+}
+
+/// Whether a process has the log of this data directory open.
+pub fn is_open(dir: &Path) -> bool {
+    let path = dir.join(LOCK_FILE);
+    path.exists() && matches!(try_lock(&path), Err(LogError::Locked { .. }))
+}
+
+fn lock(path: &Path) -> Result<File, LogError> {
+    for _ in 1..LOCK_TRIES {
+        match try_lock(path) {
+            Err(LogError::Locked { .. }) => std::thread::sleep(LOCK_PAUSE),
+            other => return other,
+        }
+    }
+    try_lock(path)
+}
+
+/// Opens a file for writing. If it is new, only its owner may read it, whatever the umask.
+pub(super) fn private_open_options() -> std::fs::OpenOptions {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    options
+}
+
+fn try_lock(path: &Path) -> Result<File, LogError> {
+    let file = private_open_options().open(path).map_err(|error| LogError::from_io(path, &error))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(std::fs::TryLockError::WouldBlock) => Err(LogError::Locked { path: path.to_path_buf() }),
+        Err(std::fs::TryLockError::Error(error)) => Err(LogError::from_io(path, &error)),
+    }
+}
+
+/// Converts redb's error. The file exists only because redb wrote it, so a file that redb does not recognise is
+/// damaged.
+fn open_error(path: &Path, error: redb::DatabaseError) -> LogError {
+    match redb::Error::from(error) {
+        redb::Error::Io(io) if io.kind() == std::io::ErrorKind::InvalidData => LogError::corrupt(path, io.to_string()),
+        redb::Error::RepairAborted => LogError::corrupt(path, "it cannot be repaired"),
+        other => LogError::from_redb(path, other),
+    }
+}
+
+/// Encodes a record: format byte, checksum over key and payload, payload.
+fn encode_record<T: Serialize>(key: &[u8], value: &T) -> Result<Vec<u8>, postcard::Error> {
+    let payload = postcard::to_stdvec(value)?;
+    let mut out = Vec::with_capacity(1 + CHECKSUM_BYTES + payload.len());
+    out.push(RECORD_FORMAT);
+    out.extend_from_slice(&checksum(key, &payload));
+    out.extend_from_slice(&payload);
+    Ok(out)
+}
+
+fn decode_record<T: for<'de> Deserialize<'de>>(key: &[u8], record: &[u8]) -> Result<T, String> {
+    let (format, rest) = record.split_first().ok_or("it is empty")?;
+    if *format != RECORD_FORMAT {
+        return Err(format!("its format is {format}, this version reads {RECORD_FORMAT}"));
+    }
+    let (stored_checksum, payload) = rest.split_at_checked(CHECKSUM_BYTES).ok_or("it is cut off")?;
+    if stored_checksum != checksum(key, payload) {
+        return Err("its checksum does not match".to_owned());
+    }
+    postcard::from_bytes(payload).map_err(|error| error.to_string())
+}
+
+fn checksum(key: &[u8], payload: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let mut hasher = sha2::Sha256::new();
+    hasher.update([RECORD_FORMAT]);
+    hasher.update(key);
+    hasher.update(payload);
+    let digest: [u8; 32] = hasher.finalize().into();
+    let [a, b, c, d, e, f, g, h, ..] = digest;
+    [a, b, c, d, e, f, g, h]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_refused_under_another_key_or_with_any_flipped_bit() {
+        let record = encode_record(b"a", &(7_u64, "text".to_owned())).expect("encodes");
+        assert_eq!(decode_record::<(u64, String)>(b"a", &record), Ok((7, "text".to_owned())));
+        assert!(decode_record::<(u64, String)>(b"b", &record).is_err());
+        for offset in 0..record.len() {
+            let mut corrupted = record.clone();
+            corrupted[offset] ^= 4;
+            assert!(decode_record::<(u64, String)>(b"a", &corrupted).is_err(), "byte {offset}");
+        }
+    }
+
+    /// Records of format 1: a blank, a membership and a normal entry. Never change them; add records for a new format.
+    const FORMAT_1_ENTRIES: [(u64, &str); 3] = [
+        (1, "017a6868309ae8cf09ac020100"),
+        (2, "01e96b0125cd4f5542ac0202020101070107026e310200c00002010120010db8000000000000000000000001933a"),
+        (3, "01df2784d8caf48b8fac02030101050601656e747279"),
+    ];
+
+    #[test]
+    fn records_of_every_format_so_far_are_read() {
+        use crate::types::{LogProposal, RaftNode};
+        use openraft::EntryPayload;
+        use openraft::testing::log_id;
+        let node = RaftNode {
+            name: "n1".into(),
+            addresses: vec!["192.0.2.1".parse().expect("v4"), "2001:db8::1".parse().expect("v6")],
+            port: 7443,
+        };
+        let members = openraft::Membership::new(vec![[7].into()], std::collections::BTreeMap::from([(7, node)]));
+        let payloads = [
+            EntryPayload::Blank,
+            EntryPayload::Membership(members),
+            EntryPayload::Normal(LogProposal::new(Some(5), b"\x01entry".to_vec()).0),
+        ];
+        for ((index, hex), payload) in FORMAT_1_ENTRIES.into_iter().zip(payloads) {
+            let expected = RaftEntry { log_id: log_id(300, 0, index), payload };
+            let written: String = EncodedEntry::encode(&expected)
+                .expect("encodes")
+                .bytes
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect();
+            assert_eq!(written, hex, "what is written now");
+            let bytes: Vec<u8> = (0..hex.len() / 2)
+                .map(|offset| u8::from_str_radix(&hex[offset * 2..offset * 2 + 2], 16).expect("hex"))
+                .collect();
+            let decoded: RaftEntry = decode_record(&index.to_be_bytes(), &bytes).expect("reads");
+            assert_eq!(decoded.log_id, expected.log_id);
+            assert_eq!(postcard::to_stdvec(&decoded.payload), postcard::to_stdvec(&expected.payload));
+        }
+    }
+
+    /// The other records of format 1.
+    const FORMAT_1_META: [(&str, &str); 6] = [
+        (LEFT_BEHIND_KEY, "011883e69d6cf6e6bc03"),
+        (VOTE_KEY, "01a55f91ec764bde1a03010701"),
+        (IDENTITY_KEY, "014c60f7098623d1ba02633101026e31"),
+        (PURGED_KEY, "01ebc36a323bb88892ac0202"),
+        (FLOORS_KEY, "01dd9a7d05d40a66ce01070501050900"),
+        (REVERTED_KEY, "011951d2b56e4877b103776879"),
+    ];
+
+    #[test]
+    fn votes_identities_and_floors_of_every_format_so_far_are_read() {
+        use crate::floors::LogFloor;
+        use openraft::testing::log_id;
+        fn check<T: Serialize + for<'de> Deserialize<'de> + PartialEq + std::fmt::Debug>(key: &str, value: T) {
+            let (_, hex) = FORMAT_1_META.into_iter().find(|(listed_key, _)| *listed_key == key).expect("is listed");
+            let bytes: Vec<u8> = (0..hex.len() / 2)
+                .map(|offset| u8::from_str_radix(&hex[offset * 2..offset * 2 + 2], 16).expect("hex"))
+                .collect();
+            assert_eq!(decode_record::<T>(key.as_bytes(), &bytes).as_ref(), Ok(&value), "{key}");
+            assert_eq!(encode_record(key.as_bytes(), &value), Ok(bytes), "{key}, as it is written now");
+        }
+        check(VOTE_KEY, Vote::new_committed(3, 7));
+        check(IDENTITY_KEY, LogIdentity { cluster: "c1".into(), generation: 1, node: "n1".into() });
+        check(PURGED_KEY, log_id(300, 0, 2));
+        let floor = LogFloor::of_follower(&Vote::new(5, 1), Some(log_id(5, 0, 9)), None);
+        check(FLOORS_KEY, LogFloors::from([(7, floor)]));
+        check(REVERTED_KEY, "why".to_owned());
+        check(LEFT_BEHIND_KEY, 3_u64);
+    }
+}

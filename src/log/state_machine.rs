@@ -1,0 +1,251 @@
+//! The state machine that openraft drives: it applies entries, publishes states, and writes and installs snapshots.
+//!
+//! The state is kept only in memory; a start rebuilds it from the snapshot file and the committed log. It is published
+//! once per applied batch. Its `index` is the index of the last applied entry of any kind, including Raft's own
+//! entries, so every replica has the same bytes at the same index.
+
+use crate::error::LogError;
+use crate::snapshot::{SNAPSHOT_FILE, SnapshotFile};
+use crate::store::HaltSignal;
+use crate::types::{
+    CommandResults, LogId, LogProposal, RaftEntry, SerdeBytes, Snapshot, SnapshotMeta, StorageError, StoredMembership,
+    TypeConfig,
+};
+use hafen_model::LogIndex;
+use hafen_state::port::Committed;
+use hafen_state::storage::snapshot as codec;
+use hafen_state::{Event, Refusal, State};
+use openraft::storage::RaftStateMachine;
+use openraft::{EntryPayload, OptionalSend, RaftLogId as _, RaftSnapshotBuilder, StorageIOError};
+use std::path::Path;
+use std::sync::Arc;
+use tokio::sync::{broadcast, watch};
+
+/// How many batches of events a slow reader may be behind before it loses the oldest. It can read the state at any
+/// time.
+const MAX_QUEUED_EVENT_BATCHES: usize = 1024;
+
+/// The channels that receive applied states and events.
+#[derive(Clone)]
+pub(super) struct StatePublisher {
+    pub(super) state: watch::Sender<Arc<State>>,
+    pub(super) committed: broadcast::Sender<Committed>,
+}
+
+impl StatePublisher {
+    pub(super) fn new() -> Self {
+        Self { state: watch::Sender::new(Arc::default()), committed: broadcast::Sender::new(MAX_QUEUED_EVENT_BATCHES) }
+    }
+
+    fn publish(&self, state: &Arc<State>, events: Vec<Event>) {
+        self.state.send_replace(state.clone());
+        // An error means that there is no receiver. That is normal: during a start there is none yet.
+        let _ = self.committed.send(Committed { state: state.clone(), events: Arc::new(events) });
+    }
+}
+
+/// The state machine that Raft owns.
+pub(super) struct LogStateMachine {
+    state: Arc<State>,
+    last_applied: Option<LogId>,
+    membership: StoredMembership,
+    snapshot_file: Arc<SnapshotFile>,
+    publisher: StatePublisher,
+    halt: HaltSignal,
+}
+
+impl LogStateMachine {
+    /// Starts from the snapshot on disk, if there is one. Blocks while it reads the file.
+    pub(super) fn decrypt_secrets(dir: &Path, publisher: StatePublisher, halt: HaltSignal) -> Result<Self, LogError> {
+        let (snapshot_file, snapshot) = SnapshotFile::open(dir)?;
+        let mut machine = Self {
+            state: Arc::default(),
+            last_applied: None,
+            membership: StoredMembership::default(),
+            snapshot_file: Arc::new(snapshot_file),
+            publisher,
+            halt,
+        };
+        if let Some((meta, bytes)) = snapshot {
+            machine.restore(&meta, decode_state(&bytes)?);
+        }
+        Ok(machine)
+    }
+
+    pub(super) fn last_applied(&self) -> Option<LogId> {
+        self.last_applied
+    }
+
+    /// Fails if the snapshot lacks entries that were purged from the log: they exist nowhere else.
+    pub(super) fn check_covers_purged(&self, dir: &Path, purged: Option<LogId>) -> Result<(), LogError> {
+        match purged {
+            Some(purged) if self.last_applied < Some(purged) => Err(LogError::corrupt(
+                &dir.join(SNAPSHOT_FILE),
+                format!("entries up to {} are only there, and it is missing or older", purged.index),
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The last entry that a durable snapshot contains. The channel closes when this machine is dropped.
+    pub(super) fn watch_snapshot_end(&self) -> watch::Receiver<Option<LogId>> {
+        self.snapshot_file.watch_last_included()
+    }
+
+    fn restore(&mut self, meta: &SnapshotMeta, state: State) {
+        self.state = Arc::new(state);
+        self.last_applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
+        self.publisher.publish(&self.state, Vec::new());
+    }
+
+    fn apply_entry(&mut self, entry: RaftEntry, events: &mut Vec<Event>) -> Result<CommandResults, LogError> {
+        let id = *entry.get_log_id();
+        let answers = match entry.payload {
+            EntryPayload::Blank => Vec::new(),
+            EntryPayload::Membership(membership) => {
+                self.membership = StoredMembership::new(Some(id), membership);
+                Vec::new()
+            }
+            EntryPayload::Normal(proposal) => self.apply_proposal(id, &proposal, events)?,
+        };
+        Arc::make_mut(&mut self.state).index = LogIndex(id.index);
+        self.last_applied = Some(id);
+        Ok(answers)
+    }
+
+    fn apply_proposal(
+        &mut self,
+        id: LogId,
+        proposal: &LogProposal,
+        events: &mut Vec<Event>,
+    ) -> Result<CommandResults, LogError> {
+        let entry = codec::decode_entry(&proposal.entry.0)
+            .map_err(|error| LogError::Undecodable { index: id.index, why: error.to_string() })?;
+        if proposal.only_term.is_some_and(|term| term != id.leader_id.term) {
+            return Ok(entry.commands.iter().map(|_| Err(Refusal::NotLeader)).collect());
+        }
+        let (answers, new_events) = Arc::make_mut(&mut self.state).apply(LogIndex(id.index), &entry);
+        events.extend(new_events);
+        Ok(answers)
+    }
+}
+
+fn decode_state(bytes: &[u8]) -> Result<State, LogError> {
+    codec::decode(bytes).map_err(|error| LogError::UndecodableSnapshot { why: error.to_string() })
+}
+
+/// Runs work that blocks on the disk on a separate thread, so that it delays no other task.
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, LogError> + Send + 'static,
+) -> Result<T, LogError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) => Err(LogError::Stopped(error.to_string())),
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for LogStateMachine {
+    type SnapshotBuilder = LogSnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+        Ok((self.last_applied, self.membership.clone()))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<CommandResults>, StorageError>
+    where
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut events = Vec::new();
+        let mut answers = Vec::new();
+        for entry in entries {
+            let id = *entry.get_log_id();
+            match self.apply_entry(entry, &mut events) {
+                Ok(answer) => answers.push(answer),
+                Err(error) => {
+                    self.halt.set(&error);
+                    return Err(StorageIOError::apply(id, &error).into());
+                }
+            }
+        }
+        self.publisher.publish(&self.state, events);
+        Ok(answers)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> LogSnapshotBuilder {
+        LogSnapshotBuilder {
+            state: self.state.clone(),
+            meta: SnapshotMeta {
+                last_log_id: self.last_applied,
+                last_membership: self.membership.clone(),
+                snapshot_id: match self.last_applied {
+                    Some(id) => format!("{}-{}", id.leader_id.term, id.index),
+                    None => "empty".to_owned(),
+                },
+            },
+            snapshot_file: self.snapshot_file.clone(),
+            halt: self.halt.clone(),
+        }
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SerdeBytes>, StorageError> {
+        Ok(Box::default())
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<SerdeBytes>) -> Result<(), StorageError> {
+        let (snapshot_file, owned_meta) = (self.snapshot_file.clone(), meta.clone());
+        let installed = run_blocking(move || {
+            // Decode first: a snapshot that this version cannot read must not replace one that it can read.
+            let state = decode_state(&snapshot.0)?;
+            snapshot_file.write(&owned_meta, &snapshot.0)?;
+            Ok(state)
+        })
+        .await;
+        match installed {
+            Ok(state) => {
+                self.restore(meta, state);
+                Ok(())
+            }
+            Err(error) => {
+                self.halt.set(&error);
+                Err(StorageIOError::write_snapshot(Some(meta.signature()), &error).into())
+            }
+        }
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
+        let snapshot_file = self.snapshot_file.clone();
+        match run_blocking(move || snapshot_file.read()).await {
+            Ok(snapshot) => Ok(snapshot.map(|(meta, body)| Snapshot { meta, snapshot: Box::new(body) })),
+            Err(error) => {
+                self.halt.set(&error);
+                Err(StorageIOError::read_snapshot(None, &error).into())
+            }
+        }
+    }
+}
+
+/// Writes the snapshot of one state while the machine continues to apply entries.
+pub(super) struct LogSnapshotBuilder {
+    state: Arc<State>,
+    meta: SnapshotMeta,
+    snapshot_file: Arc<SnapshotFile>,
+    halt: HaltSignal,
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for LogSnapshotBuilder {
+    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
+        let (state, meta, snapshot_file) = (self.state.clone(), self.meta.clone(), self.snapshot_file.clone());
+        let built = run_blocking(move || {
+            let bytes = codec::encode(&state);
+            snapshot_file.write(&meta, &bytes)?;
+            Ok(Snapshot { meta, snapshot: Box::new(SerdeBytes(bytes.into())) })
+        })
+        .await;
+        built.map_err(|error| {
+            self.halt.set(&error);
+            StorageIOError::write_snapshot(Some(self.meta.signature()), &error).into()
+        })
+    }
+}

@@ -1,0 +1,155 @@
+//! Checks of the requests of other nodes, made before openraft sees them. Pure.
+//!
+//! openraft trusts its peers. It panics on a request that no correct member sends, for example one from a leader of a
+//! forked log, and that would end the daemon of a healthy node. No check refuses a request of a correct member.
+
+use crate::types::{LogId, TypeConfig, Vote};
+use openraft::RaftLogId as _;
+use openraft::raft::AppendEntriesRequest;
+
+/// No log reaches this term or index, and adding to a smaller one cannot overflow.
+const MAX_COUNTER: u64 = 1 << 62;
+
+/// Why no correct member can have sent a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ImplausibleRequest {
+    #[error("its vote is not one that another candidate or leader can have")]
+    BadVote,
+    #[error("another node leads term {term}")]
+    SecondLeader { term: u64 },
+    #[error("its entries are not in sequence")]
+    OutOfSequence,
+    #[error("its entry {index} of term {term} contradicts the committed log")]
+    Forked { term: u64, index: u64 },
+}
+
+/// What this node knows for certain. Older values only make the checks less strict.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RequestValidator {
+    pub(super) own_id: u64,
+    pub(super) vote: Vote,
+    pub(super) committed: Option<LogId>,
+}
+
+impl RequestValidator {
+    pub(super) fn check_candidate(&self, vote: &Vote) -> Result<(), ImplausibleRequest> {
+        if vote.is_committed() {
+            return Err(ImplausibleRequest::BadVote);
+        }
+        self.check_sender(vote)
+    }
+
+    pub(super) fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ImplausibleRequest> {
+        self.check_leader(&request.vote)?;
+        let mut previous = request.prev_log_id;
+        for id in [previous, request.leader_commit].into_iter().flatten() {
+            self.check_entry(&request.vote, id)?;
+        }
+        for entry in &request.entries {
+            let id = *entry.get_log_id();
+            if id.index != previous.map_or(0, |previous| previous.index + 1) || Some(id) < previous {
+                return Err(ImplausibleRequest::OutOfSequence);
+            }
+            self.check_entry(&request.vote, id)?;
+            previous = Some(id);
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_snapshot(&self, vote: &Vote, last: Option<LogId>) -> Result<(), ImplausibleRequest> {
+        self.check_leader(vote)?;
+        last.map_or(Ok(()), |last| self.check_entry(vote, last))
+    }
+
+    fn check_sender(&self, vote: &Vote) -> Result<(), ImplausibleRequest> {
+        let is_other_node = vote.leader_id().voted_for().is_some_and(|sender| sender != self.own_id);
+        if is_other_node && vote.leader_id().term < MAX_COUNTER { Ok(()) } else { Err(ImplausibleRequest::BadVote) }
+    }
+
+    fn check_leader(&self, vote: &Vote) -> Result<(), ImplausibleRequest> {
+        if !vote.is_committed() {
+            return Err(ImplausibleRequest::BadVote);
+        }
+        self.check_sender(vote)?;
+        check_single_leader(&self.vote, vote)
+    }
+
+    /// Checks an entry of the log of the leader that has `vote`.
+    fn check_entry(&self, vote: &Vote, id: LogId) -> Result<(), ImplausibleRequest> {
+        let (term, index) = (id.leader_id.term, id.index);
+        if term > vote.leader_id().term || index >= MAX_COUNTER {
+            return Err(ImplausibleRequest::OutOfSequence);
+        }
+        // An outdated leader may have any entries. Raft refuses it, and that answer makes it step down.
+        let is_outdated = vote.leader_id().term < self.vote.leader_id().term;
+        let Some(committed) = self.committed.filter(|_| !is_outdated) else { return Ok(()) };
+        // Any other leader has the committed entry. Within one log, the order of ids is that of their indexes.
+        if id.cmp(&committed) == index.cmp(&committed.index) {
+            Ok(())
+        } else {
+            Err(ImplausibleRequest::Forked { term, index })
+        }
+    }
+}
+
+/// Fails if two different nodes were elected in the same term.
+pub(super) fn check_single_leader(own_vote: &Vote, other_vote: &Vote) -> Result<(), ImplausibleRequest> {
+    let term = own_vote.leader_id().term;
+    let are_rivals =
+        term == other_vote.leader_id().term && own_vote.leader_id().voted_for() != other_vote.leader_id().voted_for();
+    if are_rivals && own_vote.is_committed() && other_vote.is_committed() {
+        return Err(ImplausibleRequest::SecondLeader { term });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft::testing::{blank_ent, log_id};
+
+    /// Node 1 follows node 2 in term 5, and has committed entry 100 of term 4.
+    fn validator() -> RequestValidator {
+        RequestValidator { own_id: 1, vote: Vote::new_committed(5, 2), committed: Some(log_id(4, 0, 100)) }
+    }
+
+    fn append(vote: Vote, previous: (u64, u64), entries: &[(u64, u64)]) -> Result<(), ImplausibleRequest> {
+        let entries = entries.iter().map(|(term, index)| blank_ent::<TypeConfig>(*term, 0, *index)).collect();
+        let prev_log_id = Some(log_id(previous.0, 0, previous.1));
+        validator().check_append(&AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None })
+    }
+
+    #[test]
+    fn requests_of_correct_members_pass() {
+        assert_eq!(append(Vote::new_committed(5, 2), (4, 100), &[(4, 101), (5, 102)]), Ok(()));
+        assert_eq!(append(Vote::new_committed(6, 3), (3, 98), &[(4, 99), (4, 100)]), Ok(()));
+        assert_eq!(append(Vote::new_committed(3, 3), (3, 100), &[(3, 101)]), Ok(()), "Raft refuses an outdated leader");
+        assert_eq!(validator().check_candidate(&Vote::new(5, 3)), Ok(()));
+        assert_eq!(validator().check_snapshot(&Vote::new_committed(6, 3), Some(log_id(6, 0, 900))), Ok(()));
+    }
+
+    #[test]
+    fn entries_of_a_forked_log_are_refused() {
+        let leader = Vote::new_committed(6, 3);
+        assert_eq!(append(leader, (6, 40), &[]), Err(ImplausibleRequest::Forked { term: 6, index: 40 }));
+        assert_eq!(append(leader, (1, 39), &[(6, 40)]), Err(ImplausibleRequest::Forked { term: 6, index: 40 }));
+        assert_eq!(append(leader, (3, 100), &[]), Err(ImplausibleRequest::Forked { term: 3, index: 100 }));
+        assert_eq!(append(leader, (3, 101), &[]), Err(ImplausibleRequest::Forked { term: 3, index: 101 }));
+        let snapshot = validator().check_snapshot(&leader, Some(log_id(6, 0, 40)));
+        assert_eq!(snapshot, Err(ImplausibleRequest::Forked { term: 6, index: 40 }));
+    }
+
+    #[test]
+    fn impossible_votes_and_sequences_are_refused() {
+        assert_eq!(append(Vote::new_committed(5, 3), (4, 100), &[]), Err(ImplausibleRequest::SecondLeader { term: 5 }));
+        for vote in [Vote::new(6, 3), Vote::new_committed(6, 1), Vote::new_committed(u64::MAX, 3)] {
+            assert_eq!(append(vote, (4, 100), &[]), Err(ImplausibleRequest::BadVote));
+        }
+        assert_eq!(validator().check_candidate(&Vote::new_committed(6, 3)), Err(ImplausibleRequest::BadVote));
+        let leader = Vote::new_committed(5, 2);
+        for entries in [&[(5, 102)][..], &[(5, 101), (4, 102)], &[(6, 101)]] {
+            assert_eq!(append(leader, (4, 100), entries), Err(ImplausibleRequest::OutOfSequence));
+        }
+        assert_eq!(append(leader, (5, u64::MAX), &[(5, 0)]), Err(ImplausibleRequest::OutOfSequence));
+    }
+}

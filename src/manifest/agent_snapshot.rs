@@ -1,0 +1,197 @@
+//! Metadata of the agents in Debian's packages, for machines that do not have these agents.
+//!
+//! Input → output: `agents.txt`, a snapshot made from installed packages (`make agents`) → the entries that are missing
+//! in an [`AgentCatalogue`]. Each agent has one line with its package and suggested time-outs, followed by one line for
+//! each parameter. `write` makes this format.
+//!
+//! Invariants: metadata of installed agents takes precedence over the snapshot. If neither has agents of a provider,
+//! nothing is known about them.
+//!
+//! Deliberately absent: descriptions of optional parameters, defaults, and support for reloading. The spec of a cluster
+//! uses only metadata that its nodes have.
+
+use hafen_model::{ActionMeta, AgentCatalogue, AgentMetadata, ParameterKind, ParameterMeta, duration};
+use std::collections::{BTreeMap, BTreeSet};
+
+const SNAPSHOT: &str = include_str!("agents.txt");
+
+/// Adds agents from the snapshot: the names of all agents of providers that have nothing installed here, and the
+/// metadata of the agents in `names` that are not installed here.
+pub fn complete(mut catalogue: AgentCatalogue, names: &BTreeSet<String>) -> AgentCatalogue {
+    let families: BTreeSet<String> = catalogue
+        .installed
+        .iter()
+        .filter_map(|name| crate::check::agents::agent_family(name))
+        .map(str::to_owned)
+        .collect();
+    for agent in parse_snapshot(SNAPSHOT) {
+        let is_installed = catalogue.installed.contains(agent.name) || catalogue.metadata.contains_key(agent.name);
+        let is_referenced = names.contains(agent.name);
+        let family_is_installed =
+            crate::check::agents::agent_family(agent.name).is_some_and(|family| families.contains(family));
+        if is_installed || (family_is_installed && !is_referenced) {
+            continue;
+        }
+        catalogue.bundled.insert(agent.name.to_owned(), agent.package.to_owned());
+        if is_referenced {
+            catalogue.metadata.insert(agent.name.to_owned(), agent.to_metadata());
+        }
+    }
+    catalogue
+}
+
+/// The packages from which the snapshot was made, as `PACKAGE VERSION`.
+pub fn packages() -> BTreeSet<&'static str> {
+    parse_snapshot(SNAPSHOT).map(|agent| agent.package).collect()
+}
+
+/// The text of a snapshot. `agents`: by name, the package with its version and the metadata.
+pub fn format_snapshot(agents: &BTreeMap<String, (String, AgentMetadata)>) -> String {
+    let mut text = String::from(
+        "# What agents say of themselves, from the packages named here. Generated: `make agents`.\n\
+         # AGENT; PACKAGE VERSION; ACTION=TIME-OUT …\n\
+         #  PARAMETER FLAGS KIND DESCRIPTION: `!` must be given, `u` is unique; i integer, b boolean, s seconds, a|b one of\n",
+    );
+    for (name, (package, metadata)) in agents {
+        let format_timeout = |(action, meta): (&String, &ActionMeta)| {
+            let timeout = meta.timeout.filter(|_| SNAPSHOT_ACTIONS.contains(&action.as_str()))?;
+            Some(format!("{action}={}", duration::format(timeout)))
+        };
+        let timeouts: Vec<String> = metadata.actions.iter().filter_map(format_timeout).collect();
+        text += &format!("{name}; {package}{}{}\n", if timeouts.is_empty() { "" } else { "; " }, timeouts.join(" "));
+        for (name, meta) in &metadata.parameters {
+            let flags = [(meta.must_be_set(), '!'), (meta.unique, 'u')];
+            let flags: String = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| *flag).collect();
+            let kind = match &meta.kind {
+                ParameterKind::Text => "-".to_owned(),
+                ParameterKind::Integer => "i".to_owned(),
+                ParameterKind::Boolean => "b".to_owned(),
+                ParameterKind::Seconds => "s".to_owned(),
+                ParameterKind::Choice(choices) => choices.join("|").replace(' ', ESCAPED_SPACE) + "|",
+            };
+            let flags = if flags.is_empty() { "-" } else { &flags };
+            let description = if meta.must_be_set() { meta.shortdesc.as_str() } else { "" };
+            text += format!(" {name} {flags} {kind} {description}").trim_end();
+            text.push('\n');
+        }
+    }
+    text
+}
+
+/// Stands for a space inside a word, because spaces separate the words of a line.
+const ESCAPED_SPACE: &str = "%20";
+
+/// Actions whose suggested time-outs are checked, or that an agent may not have.
+const SNAPSHOT_ACTIONS: [&str; 7] = ["start", "stop", "monitor", "promote", "demote", "migrate_to", "migrate_from"];
+
+/// One agent of a snapshot.
+struct BundledAgent<'a> {
+    name: &'a str,
+    package: &'a str,
+    timeouts: &'a str,
+    parameters: &'a str,
+}
+
+/// The agents of a snapshot. Malformed lines are skipped; a test checks that our snapshot has none.
+fn parse_snapshot(snapshot: &str) -> impl Iterator<Item = BundledAgent<'_>> {
+    let mut rest = snapshot;
+    std::iter::from_fn(move || {
+        while !rest.is_empty() {
+            let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
+            let mut parameters_len = 0;
+            while after[parameters_len..].starts_with(' ') {
+                parameters_len +=
+                    after[parameters_len..].find('\n').map_or(after.len() - parameters_len, |end| end + 1);
+            }
+            let parameters = &after[..parameters_len];
+            rest = &after[parameters_len..];
+            let mut parts = line.split("; ").take_while(|_| !line.starts_with('#'));
+            if let (Some(name), Some(package)) = (parts.next(), parts.next()) {
+                return Some(BundledAgent { name, package, timeouts: parts.next().unwrap_or_default(), parameters });
+            }
+        }
+        None
+    })
+}
+
+impl BundledAgent<'_> {
+    fn to_metadata(&self) -> AgentMetadata {
+        let parse_action = |entry: &str| {
+            let (name, timeout) = entry.split_once('=')?;
+            let meta = ActionMeta { timeout: duration::parse(timeout).ok(), interval: None };
+            Some((name.to_owned(), meta))
+        };
+        let parse_parameter = |line: &str| {
+            let mut columns = line.trim_start().splitn(4, ' ');
+            let (name, flags, kind) = (columns.next()?, columns.next()?, columns.next()?);
+            let kind = match kind {
+                "i" => ParameterKind::Integer,
+                "b" => ParameterKind::Boolean,
+                "s" => ParameterKind::Seconds,
+                _ if kind.contains('|') => {
+                    let choices = kind.split('|').filter(|choice| !choice.is_empty());
+                    ParameterKind::Choice(choices.map(|choice| choice.replace(ESCAPED_SPACE, " ")).collect())
+                }
+                _ => ParameterKind::Text,
+            };
+            let meta = ParameterMeta {
+                required: flags.contains('!'),
+                unique: flags.contains('u'),
+                kind,
+                shortdesc: columns.next().unwrap_or_default().to_owned(),
+                ..ParameterMeta::default()
+            };
+            Some((name.to_owned(), meta))
+        };
+        AgentMetadata {
+            name: self.name.to_owned(),
+            actions: self.timeouts.split(' ').filter_map(parse_action).collect(),
+            parameters: self.parameters.lines().filter_map(parse_parameter).collect(),
+            ..AgentMetadata::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_snapshot_reads_back_as_it_was_written() {
+        let parsed = parse_snapshot(SNAPSHOT)
+            .map(|agent| (agent.name.to_owned(), (agent.package.to_owned(), agent.to_metadata())))
+            .collect::<BTreeMap<_, _>>();
+        assert!(parsed.len() > 200, "{}", parsed.len());
+        let rewritten = format_snapshot(&parsed);
+        let first_difference = rewritten.lines().zip(SNAPSHOT.lines()).find(|(a, b)| a != b);
+        assert!(rewritten == SNAPSHOT, "written again it differs, run `make agents`: {first_difference:?}");
+        let (package, address) = &parsed["ocf:heartbeat:IPaddr2"];
+        assert!(package.starts_with("resource-agents "));
+        assert!(address.parameters["ip"].must_be_set() && address.parameters["ip"].unique);
+        assert_eq!(address.parameters["cidr_netmask"].kind, ParameterKind::Text);
+        assert_eq!(parsed["fence_ipmilan"].1.parameters["lanplus"].kind, ParameterKind::Boolean);
+    }
+
+    #[test]
+    fn installed_agents_take_precedence_over_the_snapshot() {
+        let names: BTreeSet<String> = ["ocf:heartbeat:IPaddr2", "fence_apc"].map(str::to_owned).into();
+        let from_empty = complete(AgentCatalogue::default(), &names);
+        assert!(
+            from_empty.bundled.contains_key("ocf:heartbeat:Filesystem") && from_empty.bundled.contains_key("fence_apc")
+        );
+        assert_eq!(from_empty.metadata.keys().collect::<Vec<_>>(), ["fence_apc", "ocf:heartbeat:IPaddr2"]);
+        let installed_metadata = AgentMetadata { name: "mine".into(), ..AgentMetadata::default() };
+        let catalogue = AgentCatalogue {
+            metadata: [("ocf:heartbeat:IPaddr2".to_owned(), installed_metadata)].into(),
+            installed: ["ocf:heartbeat:IPaddr2".to_owned()].into(),
+            ..AgentCatalogue::default()
+        };
+        let catalogue = complete(catalogue, &names);
+        assert_eq!(catalogue.metadata["ocf:heartbeat:IPaddr2"].name, "mine");
+        assert!(
+            !catalogue.bundled.contains_key("ocf:heartbeat:Filesystem"),
+            "this machine has its own of that provider"
+        );
+        assert!(catalogue.metadata.contains_key("fence_apc"));
+    }
+}

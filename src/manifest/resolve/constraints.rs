@@ -1,0 +1,123 @@
+//! Converts Order and Colocation documents to pairs of resources.
+//!
+//! Input → output: a document with two ends or with sets → [`Order`]s or [`Colocation`]s. A document with neither form
+//! gives none; `check::constraints` reports it.
+//!
+//! Deliberately absent: how sets are split (`model::sets`), and checks. The only exception is [`check_pair_limits`]: sets
+//! that are too large must be reported before they are split.
+
+use crate::document::DocumentTree;
+use crate::findings::Code;
+use crate::findings::FindingReport;
+use crate::schema::raw::{RawColocation, RawColocationSet, RawName, RawOrder, RawOrderSet, RawWeight};
+use hafen_model::spec::constraint_sets::{MAX_PAIRS, MAX_TOTAL_PAIRS};
+use hafen_model::{
+    Colocation, ColocationEnd, ColocationSet, ColocationSets, Influence, Order, OrderAction, OrderEnd, OrderSet,
+    OrderSets, OrderStrength, ResourceId, Strength,
+};
+
+/// The default weight of `Preferred` and `Avoid`.
+const DEFAULT_WEIGHT: u32 = 100;
+
+/// Whether the sets of all constraints are small enough to be split into pairs. Reports those that are not.
+pub fn check_pair_limits(tree: &DocumentTree, report: &mut FindingReport) -> bool {
+    let orders = tree.orders().filter_map(|(doc, raw)| Some((doc, order_sets(raw)?.max_pair_count())));
+    let colocations = tree.colocations().filter_map(|(doc, raw)| Some((doc, colocation_sets(raw)?.max_pair_count())));
+    let mut total_pairs: usize = 0;
+    let mut is_within_limits = true;
+    for (doc, pair_count) in orders.chain(colocations) {
+        total_pairs = total_pairs.saturating_add(pair_count);
+        let message = if pair_count > MAX_PAIRS {
+            format!("these sets stand for {pair_count} pairs; the limit is {MAX_PAIRS}")
+        } else if total_pairs > MAX_TOTAL_PAIRS {
+            format!("with these, all sets stand for {total_pairs} pairs; the limit is {MAX_TOTAL_PAIRS}")
+        } else {
+            continue;
+        };
+        is_within_limits = false;
+        let help = "let the sets be sequential, or name a Group instead of its members".to_owned();
+        report.add(Code::LimitExceeded, doc.file, doc.key_span(&["sets"]), message, Some(help));
+    }
+    is_within_limits
+}
+
+pub fn order_pairs(raw: &RawOrder) -> Vec<Order> {
+    if let Some(sets) = order_sets(raw) {
+        return sets.pairs();
+    }
+    let (strength, symmetric) = order_strength(raw);
+    let (Some(first), Some(then)) = (&raw.first, &raw.then) else { return Vec::new() };
+    let to_end = |name: &RawName, action: Option<OrderAction>| OrderEnd {
+        resource: resource_id(name),
+        action: action.unwrap_or(OrderAction::Start),
+    };
+    let names = first.resource.iter().chain(first.any_of.iter().flatten());
+    let mut first_ends = names.map(|name| to_end(name, first.action));
+    let Some(first_end) = first_ends.next() else { return Vec::new() };
+    let (alternatives, then, any_copy) =
+        (first_ends.collect(), to_end(&then.resource, then.action), first.any_copy.unwrap_or(false));
+    vec![Order { first: first_end, then, strength, symmetric, alternatives, any_copy }]
+}
+
+fn order_strength(raw: &RawOrder) -> (OrderStrength, bool) {
+    let strength = raw.strength.unwrap_or(OrderStrength::Required);
+    // Two actions that only must not overlap have no order, so there is nothing to reverse.
+    (strength, raw.symmetric.unwrap_or(strength != OrderStrength::Serialize))
+}
+
+fn order_sets(raw: &RawOrder) -> Option<OrderSets> {
+    let sets = raw.sets.as_ref()?.iter().map(order_set).collect();
+    let (strength, symmetric) = order_strength(raw);
+    Some(OrderSets { sets, strength, symmetric })
+}
+
+fn order_set(raw: &RawOrderSet) -> OrderSet {
+    OrderSet {
+        members: raw.members.iter().map(resource_id).collect(),
+        sequential: raw.sequential.unwrap_or(true),
+        require_all: raw.require_all.unwrap_or(true),
+        action: raw.action.unwrap_or(OrderAction::Start),
+    }
+}
+
+/// `own` gives the influence of the dependent resource. It is used if the document sets none.
+pub fn colocation_pairs(raw: &RawColocation, influence_of: impl Fn(&ResourceId) -> Influence) -> Vec<Colocation> {
+    if let Some(sets) = colocation_sets(raw) {
+        return sets.pairs(influence_of);
+    }
+    let (strength, weight) = strength_and_weight(raw.strength, raw.weight);
+    let node_label = raw.node_label.clone();
+    let (Some(resource), Some(with)) = (&raw.resource, &raw.with) else { return Vec::new() };
+    let resource = ColocationEnd { resource: resource_id(resource), role: raw.role };
+    let with = ColocationEnd { resource: resource_id(&with.resource), role: with.role };
+    let influence = raw.influence.unwrap_or_else(|| influence_of(&resource.resource));
+    vec![Colocation { resource, with, strength, weight, node_label, influence }]
+}
+
+fn colocation_sets(raw: &RawColocation) -> Option<ColocationSets> {
+    let sets = raw.sets.as_ref()?.iter().map(colocation_set).collect();
+    let (strength, weight) = strength_and_weight(raw.strength, raw.weight);
+    Some(ColocationSets { sets, strength, weight, node_label: raw.node_label.clone(), influence: raw.influence })
+}
+
+fn colocation_set(raw: &RawColocationSet) -> ColocationSet {
+    ColocationSet {
+        members: raw.members.iter().map(resource_id).collect(),
+        sequential: raw.sequential.unwrap_or(true),
+        role: raw.role,
+        strength: raw.strength.map(|level| strength_and_weight(Some(level), raw.weight)),
+    }
+}
+
+/// A strength and its weight. Strengths that need no weight get 1.
+pub fn strength_and_weight(level: Option<Strength>, weight: Option<RawWeight>) -> (Strength, u32) {
+    let level = level.unwrap_or(Strength::Required);
+    match level {
+        Strength::Required | Strength::Forbidden => (level, 1),
+        Strength::Preferred | Strength::Avoid => (level, weight.map_or(DEFAULT_WEIGHT, |weight| weight.0)),
+    }
+}
+
+pub fn resource_id(name: &RawName) -> ResourceId {
+    ResourceId::new(name.0.as_str())
+}

@@ -1,0 +1,48 @@
+//! Names files that people take for a CIB: what the tools of Pacemaker print, and other configuration.
+//!
+//! Input: a text that does not begin like XML. Output: what it is, in words.
+
+/// What a file is, and how lines of it begin. The first match counts: `corosync.conf` has lines with `node` too.
+const KNOWN_FORMATS: [(&str, &[&str]); 4] = [
+    ("the output of `crm_mon`", &["Cluster Summary:", "Cluster name:", "Stack:"]),
+    ("the output of `pcs config`", &["Cluster Name:", "Corosync Nodes:", "Pacemaker Nodes:", "pcs "]),
+    ("`corosync.conf`, which has no resources", &["totem", "nodelist"]),
+    ("the text of crmsh", &["node ", "primitive ", "group ", "ms ", "clone ", "location ", "property "]),
+];
+/// How many lines to look at.
+const MAX_SNIFFED_LINES: usize = 200;
+
+pub(super) fn describe_format(text: &str) -> &'static str {
+    match text.trim_start().chars().next() {
+        None => return "an empty file",
+        Some('{' | '[') => return "JSON",
+        Some(_) => {}
+    }
+    let has_line_starting =
+        |prefix: &&str| text.lines().take(MAX_SNIFFED_LINES).any(|line| line.trim_start().starts_with(*prefix));
+    KNOWN_FORMATS
+        .iter()
+        .find(|(_, prefixes)| prefixes.iter().any(&has_line_starting))
+        .map_or("plain text", |(description, _)| *description)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{ImportError, import};
+
+    #[test]
+    fn files_mistaken_for_a_cib_are_identified() {
+        let texts = [
+            ("\n", "an empty file"),
+            ("{\"primitives\": []}", "JSON"),
+            ("Cluster Summary:\n  * Stack: corosync\n", "the output of `crm_mon`"),
+            ("Cluster Name: web\nCorosync Nodes:\n n1 n2\n", "the output of `pcs config`"),
+            ("# a comment\ntotem {\n}\nnodelist {\n  node {\n  }\n}\n", "`corosync.conf`, which has no resources"),
+            ("node 1: n1\nprimitive vip IPaddr2 \\\n\tparams ip=192.0.2.10\n", "the text of crmsh"),
+            ("Dear operator,", "plain text"),
+        ];
+        for (text, what) in texts {
+            assert_eq!(import(text, None).err(), Some(ImportError::Other { what }), "{text}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Which services do not run because an operator stopped them (`hafen stop`), or stopped what they need.
+//!
+//! Input: spec, state and the planner's verdicts. Output: [`OperatorStops`]. What an operator wants is no fault, neither of
+//! the cluster nor of a commit.
+
+use crate::Verdict;
+use hafen_model::{InstanceId, Reason, ResourceId, Spec};
+use hafen_state::{ClaimKey, Override, OverrideKind, OverrideScope, State, UnsettledFiles};
+use std::collections::BTreeMap;
+
+/// The resources that an operator stopped, and those that wait for them.
+#[derive(Debug, Clone, Default)]
+pub struct OperatorStops<'a>(BTreeMap<ResourceId, OperatorStop<'a>>);
+
+/// Why a resource is stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OperatorStop<'a> {
+    /// The resource, group or clone that the operator named.
+    pub stopped_name: &'a ResourceId,
+    pub stop_override: &'a Override,
+    /// False: the resource only needs one that is stopped.
+    pub is_direct: bool,
+}
+
+/// Whether a maintenance, or an operator's stop of something that the target has changed, keeps the target from taking
+/// effect.
+pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
+    let is_changed = |name: &ResourceId| {
+        let (Some(last_good_spec), Some(current)) = (state.last_good_spec(), spec.resources.get(name)) else {
+            return false;
+        };
+        last_good_spec.resources.get(name).is_none_or(|previous| {
+            !previous.has_same_agent_and_params(current) || !last_good_spec.has_same_extras(spec, name)
+        })
+    };
+    let defers = |override_entry: &Override| match (&override_entry.kind, &override_entry.scope) {
+        (OverrideKind::Maintenance, _) => true,
+        (OverrideKind::Stop, OverrideScope::Resource(name)) => spec.primitives_of(name).into_iter().any(is_changed),
+        _ => false,
+    };
+    if !state.awaited_monitors.is_empty() {
+        return true;
+    }
+    if !state.overrides.values().any(defers) {
+        return false;
+    }
+    // On a lost node nothing would happen without the maintenance either, so no prediction shows this case.
+    if state.claims.keys().any(|key| is_outdated_in_maintenance(state, key)) {
+        return true;
+    }
+    let mut undeferred_state = state.clone();
+    undeferred_state.overrides.retain(|_, override_entry| !defers(override_entry));
+    !crate::predict(spec, &undeferred_state).is_empty()
+        || undeferred_state.unsettled_files().iter().any(UnsettledFiles::is_under_way)
+}
+
+fn is_outdated_in_maintenance(state: &State, key: &ClaimKey) -> bool {
+    let claimed_definition = state.claims.get(key).and_then(|claim| state.definitions.get(&claim.definition));
+    let current_definition = state.current_definition(&key.instance.resource);
+    let is_outdated = claimed_definition
+        .zip(current_definition)
+        .is_none_or(|(previous, (_, wanted))| !previous.resource.has_same_agent_and_params(&wanted.resource));
+    is_outdated && state.is_unmanaged_on(&key.instance.resource, &key.node)
+}
+
+pub fn operator_stops<'a, 'v>(
+    spec: &'a Spec,
+    state: &'a State,
+    verdicts: impl IntoIterator<Item = (&'v InstanceId, &'v Verdict)>,
+) -> OperatorStops<'a> {
+    let mut stops = BTreeMap::new();
+    for stop_override in state.overrides.values().filter(|override_entry| override_entry.kind == OverrideKind::Stop) {
+        let OverrideScope::Resource(stopped_name) = &stop_override.scope else { continue };
+        for member in spec.primitives_of(stopped_name) {
+            stops.insert(member.clone(), OperatorStop { stopped_name, stop_override, is_direct: true });
+        }
+    }
+    if stops.is_empty() {
+        return OperatorStops::default();
+    }
+    let mut followers: BTreeMap<ResourceId, Vec<ResourceId>> = BTreeMap::new();
+    for (id, verdict) in verdicts {
+        if let Some(required) = awaited_resource(verdict) {
+            followers.entry(required).or_default().push(id.resource.clone());
+        }
+    }
+    let mut queue: Vec<ResourceId> = stops.keys().cloned().collect();
+    while let Some(required) = queue.pop() {
+        let stop = OperatorStop { is_direct: false, ..stops[&required] };
+        for follower in followers.remove(&required).unwrap_or_default() {
+            stops.entry(follower.clone()).or_insert(stop);
+            queue.push(follower);
+        }
+    }
+    OperatorStops(stops)
+}
+
+impl OperatorStops<'_> {
+    /// Why an instance with this verdict does not run, if the reason is an operator.
+    pub fn stop_of(&self, instance: &InstanceId, verdict: &Verdict) -> Option<OperatorStop<'_>> {
+        match verdict {
+            Verdict::Keep => self.0.get(&instance.resource).filter(|stop| stop.is_direct).copied(),
+            Verdict::Wait(_) | Verdict::Blocked(_) => {
+                let required_stop = self.0.get(&awaited_resource(verdict)?)?;
+                Some(OperatorStop { is_direct: false, ..*required_stop })
+            }
+            Verdict::Act => None,
+        }
+    }
+}
+
+/// The resource that must run first.
+fn awaited_resource(verdict: &Verdict) -> Option<ResourceId> {
+    let (Verdict::Wait(reason) | Verdict::Blocked(reason)) = verdict else { return None };
+    match reason {
+        Reason::After { instance, .. } => Some(instance.resource.clone()),
+        reason => Some(Reason::prerequisite_in_text(&reason.to_string())?.parse::<InstanceId>().ok()?.resource),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Planning, TestCluster};
+    use hafen_model::Strength;
+
+    #[test]
+    fn dependants_of_a_stopped_service_count_as_stopped_by_the_operator() {
+        let mut w = TestCluster::new(&["n1", "n2"]);
+        w.add_resources(&["fs", "db", "web", "mail", "lost"]).add_order("db", "web");
+        w.colocate("db", "fs", Strength::Required, 0);
+        w.add_location("lost", "n1", Strength::Forbidden, 1);
+        w.add_location("lost", "n2", Strength::Forbidden, 1);
+        w.add_override(OverrideScope::Resource("fs".into()), OverrideKind::Stop);
+        let verdicts = w.assign().verdicts;
+        let stops = operator_stops(&w.spec, &w.state, &verdicts);
+        let directness: Vec<(String, bool)> = verdicts
+            .iter()
+            .filter_map(|(id, verdict)| Some((id.to_string(), stops.stop_of(id, verdict)?.is_direct)))
+            .collect();
+        assert_eq!(directness, [("db".into(), false), ("fs".into(), true), ("web".into(), false)], "{verdicts:?}");
+    }
+}

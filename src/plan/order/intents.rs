@@ -1,0 +1,765 @@
+//! Decides the fate of each claim: it stays, stops, or is left alone. Then decides what follows for its dependants.
+//!
+//! Input: the [`PlanContext`] with the *committed* assignment, and the [`OrderEdge`]s. Output: one [`InstanceIntent`] per instance with a
+//! [`ClaimDisposition`] per claim.
+//!
+//! Rules: a claim stays if it is on its assigned node, has the current parameters and has not failed. When an instance
+//! stops, the instances that require it stop too and start again afterwards. Missing knowledge stops nothing:
+//! dependants of a resource that is still being probed, is stuck, or has a claim on a lost node are left alone.
+//!
+//! Deliberately absent: the order of the actions (see `order`).
+
+use crate::place::context::{LiveClaim, PlanContext};
+use crate::place::evictions::solve_placement;
+use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
+use crate::place::reasons::reason_for_leaving;
+use crate::place::requirements::position_in_unit;
+use hafen_model::{InstanceId, MultipleActive, OrderAction, OrderStrength, Reason, Role};
+use hafen_state::claims::migration::MIGRATION_LEVEL;
+use hafen_state::{AssignedPlacement, ClaimFailure, Phase};
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub struct InstanceIntent<'a> {
+    pub id: &'a InstanceId,
+    /// None: the resource is not in the spec any more.
+    pub resource: Option<usize>,
+    pub claims: Vec<(LiveClaim<'a>, ClaimDisposition)>,
+    pub assigned: Option<(usize, &'a AssignedPlacement)>,
+    /// Why it must be demoted: something that its promotion needs goes away.
+    pub demote_reason: Option<Reason>,
+    /// It moves by live migration.
+    pub migrates_live: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClaimDisposition {
+    Stay,
+    Stop(Reason),
+    /// Left alone, for this reason.
+    LeaveAlone(Reason),
+    /// Found running on a node where it is not assigned yet. The leader will assign it there.
+    Adopt,
+    /// On an unclean node. Only evidence ends the claim.
+    AwaitEvidence,
+}
+
+/// All instances in order, and their indexes by resource.
+pub struct InstanceIntents<'a> {
+    pub instances: Vec<InstanceIntent<'a>>,
+    pub by_resource: Vec<Vec<usize>>,
+    /// By resource: some node has not reported yet whether it runs there.
+    pub is_unprobed: Vec<bool>,
+}
+
+impl InstanceIntent<'_> {
+    pub fn wants_promoted(&self) -> bool {
+        self.demote_reason.is_none() && self.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted)
+    }
+
+    /// Whether the instance runs, in the promoted role if asked, and will go on doing so.
+    pub fn stays_up(&self, ctx: &PlanContext<'_>, needs_promoted: bool) -> bool {
+        self.claims.iter().any(|(live_claim, disposition)| {
+            let is_kept = match disposition {
+                ClaimDisposition::Stay | ClaimDisposition::Adopt => true,
+                ClaimDisposition::LeaveAlone(_) => true,
+                ClaimDisposition::Stop(_) | ClaimDisposition::AwaitEvidence => false,
+            };
+            let claim = live_claim.claim;
+            let is_up = match claim.phase {
+                Phase::Running => true,
+                Phase::Promoting | Phase::Demoting => !needs_promoted,
+                Phase::Reloading | Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated => true,
+                // For Pacemaker (`outline`), a start that has begun counts as done.
+                Phase::Starting => ctx.pacemaker_preview,
+                Phase::Stopping => false,
+            };
+            let is_left_alone = matches!(disposition, ClaimDisposition::LeaveAlone(_) | ClaimDisposition::Adopt);
+            let has_role =
+                !needs_promoted || (claim.role == Role::Promoted && (is_left_alone || self.wants_promoted()));
+            is_kept && is_up && has_role && claim.failure.is_none()
+        })
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        !self.migrates_live
+            && self.claims.iter().any(|(_, disposition)| matches!(disposition, ClaimDisposition::Stop(_)))
+    }
+
+    /// Whether it goes on running, but loses the promoted role.
+    fn is_demoted(&self) -> bool {
+        let stays_promoted = |(live_claim, disposition): &(LiveClaim<'_>, ClaimDisposition)| {
+            *disposition == ClaimDisposition::Stay && live_claim.claim.role == Role::Promoted
+        };
+        !self.wants_promoted() && self.claims.iter().any(stays_promoted)
+    }
+
+    /// The node on which it is to start, again or for the first time.
+    fn start_node(&self) -> Option<usize> {
+        let (node, _) = self.assigned?;
+        let stays_there = |(live_claim, disposition): &(LiveClaim<'_>, ClaimDisposition)| {
+            live_claim.node == node && !matches!(disposition, ClaimDisposition::Stop(_))
+        };
+        (!self.claims.iter().any(stays_there)).then_some(node)
+    }
+
+    /// Whether it is unknown what becomes of one of its claims.
+    fn has_unknown_outcome(&self) -> bool {
+        self.claims.iter().any(|(_, disposition)| {
+            matches!(
+                disposition,
+                ClaimDisposition::LeaveAlone(_) | ClaimDisposition::AwaitEvidence | ClaimDisposition::Adopt
+            )
+        })
+    }
+}
+
+pub fn decide_intents<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge]) -> InstanceIntents<'a> {
+    let mut intents = collect_intents(ctx);
+    decide_dispositions(ctx, orderings, &mut intents);
+    treat_renamed_as_probed(ctx, orderings, &mut intents);
+    propagate_stops(ctx, orderings, &mut intents);
+    intents
+}
+
+/// A renamed resource is not probed before it has stopped under its previous name. That stop is certain, so its
+/// dependants must stop first.
+fn treat_renamed_as_probed(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+    if orderings.is_empty() {
+        return;
+    }
+    for intent in intents.instances.iter().filter(|intent| intent.resource.is_none() && intent.is_stopping()) {
+        let new_name = ctx.state.renamed_to(ctx.spec, &intent.id.resource);
+        if let Some(&resource) = new_name.and_then(|name| ctx.resource_indexes.get(name)) {
+            intents.is_unprobed[resource] = false;
+        }
+    }
+}
+
+fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
+    let mut instances: Vec<InstanceIntent<'a>> = Vec::new();
+    let new_intent = |id: &'a InstanceId, resource| InstanceIntent {
+        id,
+        resource,
+        claims: Vec::new(),
+        assigned: None,
+        demote_reason: None,
+        migrates_live: false,
+    };
+    // Both lists are in order of instance, so that one walk merges them.
+    let claims = ctx.resources.iter().enumerate().flat_map(|(resource, resource_info)| {
+        resource_info.claims.iter().map(move |live_claim| (Some(resource), live_claim))
+    });
+    let mut claims: Vec<_> = claims.chain(ctx.orphan_claims.iter().map(|claims| (None, claims))).collect();
+    if !ctx.orphan_claims.is_empty() {
+        claims.sort_by_key(|(_, live_claim)| live_claim.key);
+    }
+    let mut claims = claims.into_iter().peekable();
+    let mut assignments = ctx.assignment.iter().peekable();
+    loop {
+        let (id, resource) = match (claims.peek(), assignments.peek()) {
+            (Some((resource, live_claim)), Some((id, _))) if live_claim.key.instance <= **id => {
+                (&live_claim.key.instance, *resource)
+            }
+            (Some((resource, live_claim)), None) => (&live_claim.key.instance, *resource),
+            (_, Some((id, _))) => (*id, ctx.resource_indexes.get(&id.resource).copied()),
+            (None, None) => break,
+        };
+        let mut intent = new_intent(id, resource);
+        while let Some((_, live_claim)) = claims.next_if(|(_, live_claim)| &live_claim.key.instance == id) {
+            intent.claims.push((*live_claim, ClaimDisposition::Stay));
+        }
+        if let Some((_, assignment)) = assignments.next_if(|(other, _)| *other == id) {
+            intent.assigned = ctx.node_indexes.get(&assignment.to.node).map(|node| (*node, &assignment.to));
+        }
+        instances.push(intent);
+    }
+    let mut by_resource = vec![Vec::new(); ctx.resources.len()];
+    for (instance, intent) in instances.iter().enumerate() {
+        if let Some(resource) = intent.resource {
+            by_resource[resource].push(instance);
+        }
+    }
+    let is_unprobed = ctx.resources.iter().map(|resource_info| !resource_info.unprobed_nodes.is_empty()).collect();
+    InstanceIntents { instances, by_resource, is_unprobed }
+}
+
+/// Where each instance would be assigned now. Computed only if an instance was found running where it is not assigned.
+type LazyPlacement = OnceCell<BTreeSet<(InstanceId, usize)>>;
+
+fn decide_dispositions<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'a>) {
+    let placement = LazyPlacement::new();
+    for intent in &mut intents.instances {
+        let dispositions: Vec<ClaimDisposition> = intent
+            .claims
+            .iter()
+            .map(|(live_claim, _)| disposition_of(ctx, orderings, intent, live_claim, &placement))
+            .collect();
+        for ((_, slot), disposition) in intent.claims.iter_mut().zip(dispositions) {
+            *slot = disposition;
+        }
+        intent.migrates_live = may_migrate(ctx, intent);
+    }
+    if !ctx.pacemaker_preview {
+        cancel_ordered_migrations(ctx, orderings, intents);
+    }
+}
+
+/// Replaces a live migration by a stop and a start where a running cluster does not allow it. This is the case if the
+/// resource is ordered after another one that starts, stops or migrates too, or if a `Serialize` order binds it.
+fn cancel_ordered_migrations(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+    if !intents.instances.iter().any(|intent| intent.migrates_live) {
+        return;
+    }
+    let is_migrating = |intents: &InstanceIntents<'_>, resource: usize| {
+        intents.by_resource[resource].iter().any(|instance| intents.instances[*instance].migrates_live)
+    };
+    for ordering in orderings {
+        let is_serialized = ordering.strength == OrderStrength::Serialize;
+        for resource in [Some(ordering.then), is_serialized.then_some(ordering.first)].into_iter().flatten() {
+            if is_migrating(intents, resource)
+                && (is_serialized || is_migrating(intents, ordering.first) || !allows_migration(ctx, ordering, intents))
+            {
+                for instance in intents.by_resource[resource].clone() {
+                    intents.instances[instance].migrates_live = false;
+                }
+            }
+        }
+    }
+}
+
+/// Whether an instance can migrate live, apart from what it depends on.
+fn may_migrate(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
+    let ([(live_claim, ClaimDisposition::Stop(_))], Some((target, _)), Some(resource)) =
+        (intent.claims.as_slice(), intent.assigned, intent.resource)
+    else {
+        return false;
+    };
+    let resource_info = &ctx.resources[resource];
+    let is_clean = |node: usize| {
+        ctx.nodes[node].availability == crate::place::nodes::NodeAvailability::Online && !ctx.nodes[node].is_unclean()
+    };
+    // The same rules as in the log (`state::migration`).
+    let is_leased = |node: usize| ctx.state.is_leased(ctx.nodes[node].id);
+    // An instance that was found running, because somebody moved it by hand, may migrate back if `can_migrate_live` allows
+    // it.
+    let is_trusted = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
+    let is_supported = ctx.pacemaker_preview
+        || ctx.state.feature_level >= MIGRATION_LEVEL
+            && !is_leased(target)
+            && !is_leased(live_claim.node)
+            && is_trusted;
+    resource_info.spec.migratable
+        && is_supported
+        && resource_info.is_managed
+        && resource_info.clone.is_none()
+        && resource_info.stop_reason.is_none()
+        && live_claim.claim.phase == Phase::Running
+        && live_claim.claim.failure.is_none()
+        && ctx.has_current_definition(resource, live_claim.claim)
+        && target != live_claim.node
+        && is_clean(target)
+        && is_clean(live_claim.node)
+        && ctx.state.disks_allow_migration(resource_info.id, ctx.nodes[live_claim.node].id, ctx.nodes[target].id)
+}
+
+/// Whether the resource that an instance is ordered after allows it to migrate live. That resource must not move in
+/// another way, and of a clone no copies may stop while others start.
+fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, intents: &InstanceIntents<'_>) -> bool {
+    let predecessors = || intents.by_resource[ordering.first].iter().map(|first| &intents.instances[*first]);
+    let starts = |first: &InstanceIntent<'_>| {
+        first.assigned.is_some_and(|(node, _)| {
+            !first.claims.iter().any(|(live_claim, disposition)| {
+                live_claim.node == node && !matches!(disposition, ClaimDisposition::Stop(_))
+            })
+        })
+    };
+    let stops = |first: &InstanceIntent<'_>| !first.claims.is_empty() && first.is_stopping();
+    // A promoted copy that changes nodes cannot be on both ends of the migration, where the instance needs it.
+    let is_promoted =
+        |first: &InstanceIntent<'_>| first.claims.iter().any(|(live_claim, _)| live_claim.claim.role == Role::Promoted);
+    let promotes = |first: &InstanceIntent<'_>| first.wants_promoted() && !is_promoted(first);
+    let demotes = |first: &InstanceIntent<'_>| is_promoted(first) && (stops(first) || !first.wants_promoted());
+    if ordering.waits_for_promotion()
+        && ordering.is_stacked()
+        && !ctx.pacemaker_preview
+        && predecessors().any(promotes)
+        && predecessors().any(demotes)
+    {
+        return false;
+    }
+    match ctx.resources[ordering.first].clone {
+        Some(_) => !(predecessors().any(stops) && predecessors().any(starts)),
+        None if ctx.pacemaker_preview => !predecessors().any(|first| stops(first) && starts(first)),
+        None => !predecessors().any(|first| stops(first) || starts(first)),
+    }
+}
+
+fn disposition_of<'a>(
+    ctx: &PlanContext<'a>,
+    orderings: &[OrderEdge],
+    intent: &InstanceIntent<'a>,
+    live_claim: &LiveClaim<'a>,
+    placement: &LazyPlacement,
+) -> ClaimDisposition {
+    let (claim, node_info) = (live_claim.claim, &ctx.nodes[live_claim.node]);
+    if node_info.is_unclean() {
+        return ClaimDisposition::AwaitEvidence;
+    }
+    // If fencing could resolve the failure, the node would be unclean already. So only an operator can resolve it.
+    let ends_with_its_node = node_info.remote_access.is_some_and(|access| access.is_reset);
+    let is_fixed_by_container = || {
+        ends_with_its_node
+            || intent.resource.is_some_and(|resource| ctx.is_fixed_by_container_restart(resource, live_claim))
+    };
+    let is_stuck = |failure: &&ClaimFailure| failure.blocked || (failure.fence && !is_fixed_by_container());
+    if let Some(failure) = claim.failure.as_ref().filter(is_stuck) {
+        return ClaimDisposition::LeaveAlone(ctx.blocked_reason(failure, live_claim.node));
+    }
+    let is_managed = match intent.resource {
+        Some(resource) => ctx.resources[resource].is_managed,
+        None => !ctx.state.is_unmanaged_under(ctx.spec, &intent.id.resource, node_info.id),
+    };
+    if !is_managed
+        || node_info.in_maintenance
+        || intent.resource.is_some_and(|resource| ctx.is_frozen_by_maintenance(resource))
+    {
+        return ClaimDisposition::LeaveAlone(Reason::Unmanaged);
+    }
+    let Some(resource) = intent.resource else { return ClaimDisposition::Stop(Reason::Removed) };
+    let resource_info = &ctx.resources[resource];
+    let is_multiply_active = ctx.is_multiply_active(resource);
+    if ctx.pacemaker_preview && is_multiply_active && resource_info.spec.multiple_active == MultipleActive::Block {
+        return ClaimDisposition::LeaveAlone(Reason::MultipleActive);
+    }
+    // After a failed migration, check first where the instance runs. Stop nothing on either node before that.
+    if awaits_migration_check(ctx, intent) && claim.phase.is_migrating() {
+        return ClaimDisposition::Stay;
+    }
+    if claim.failure.is_some() || ctx.must_restart_container(resource, intent.id) || ends_with_its_node {
+        return ClaimDisposition::Stop(Reason::Recover { node: node_info.id.clone() });
+    }
+    if let Some(node) = ctx.drifted_node(resource) {
+        return ClaimDisposition::LeaveAlone(Reason::Drift { node: ctx.nodes[node].id.clone() });
+    }
+    if let Some(reason) = &resource_info.stop_reason {
+        return ClaimDisposition::Stop(reason.clone());
+    }
+    if let Some((_, target)) = ctx.active_migration(resource) {
+        return match intent.assigned.is_some_and(|(node, _)| node == target) {
+            true => ClaimDisposition::Stay,
+            false => ClaimDisposition::Stop(Reason::BetterNode { from: node_info.id.clone() }),
+        };
+    }
+    // The claim on the other node is gone, so it is unknown how far the migration got.
+    if claim.phase.is_migrating() && !ctx.pacemaker_preview {
+        return ClaimDisposition::Stop(Reason::Recover { node: node_info.id.clone() });
+    }
+    match resource_info.spec.multiple_active {
+        MultipleActive::StopStart | MultipleActive::StopOnly if is_multiply_active && !live_claim.is_ending() => {
+            return ClaimDisposition::Stop(Reason::MultipleActive);
+        }
+        // Pacemaker (`outline`) reports a restart even for the instance that it leaves running.
+        MultipleActive::StopUnexpected if is_multiply_active && ctx.pacemaker_preview && !live_claim.is_ending() => {
+            return ClaimDisposition::Stop(Reason::MultipleActive);
+        }
+        MultipleActive::Block if is_multiply_active => return ClaimDisposition::LeaveAlone(Reason::MultipleActive),
+        MultipleActive::StopStart
+        | MultipleActive::StopOnly
+        | MultipleActive::Block
+        | MultipleActive::StopUnexpected => {}
+    }
+    let is_assigned_here = intent.assigned.is_some_and(|(node, _)| node == live_claim.node);
+    if !is_assigned_here {
+        if claim.found_by_probe
+            && claim.phase == Phase::Running
+            && would_be_placed_on(ctx, orderings, intent.id, live_claim.node, placement)
+        {
+            return ClaimDisposition::Adopt;
+        }
+        if waits_for_other_end(ctx, intent, resource, live_claim) {
+            return ClaimDisposition::Stay;
+        }
+        return ClaimDisposition::Stop(stop_reason(ctx, intent, resource, live_claim));
+    }
+    // Wait for a reload that has begun, even if the definition in git changes meanwhile.
+    if claim.phase != Phase::Reloading
+        && !ctx.has_current_definition(resource, claim)
+        && !ctx.can_reload(resource, claim)
+    {
+        return ClaimDisposition::Stop(Reason::Changed);
+    }
+    if claim.phase == Phase::Stopping {
+        return ClaimDisposition::Stop(
+            intent.assigned.map_or(Reason::Removed, |(_, assigned)| assigned.reason.clone()),
+        );
+    }
+    ctx.file_set_restart_reason(resource, live_claim).map_or(ClaimDisposition::Stay, ClaimDisposition::Stop)
+}
+
+/// Whether the source of a failed migration is about to report if the instance still runs there.
+fn awaits_migration_check(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
+    let awaits_check = |live_claim: &LiveClaim<'_>| {
+        !ctx.nodes[live_claim.node].is_unclean() && ctx.state.needs_source_probe(live_claim.key)
+    };
+    !ctx.pacemaker_preview && intent.claims.iter().any(|(live_claim, _)| awaits_check(live_claim))
+}
+
+/// Whether a running instance must wait before it leaves, because the other end of its last migration is still being
+/// cleaned up. Without the wait it could not migrate live and would have to be stopped.
+fn waits_for_other_end(
+    ctx: &PlanContext<'_>,
+    intent: &InstanceIntent<'_>,
+    resource: usize,
+    live_claim: &LiveClaim<'_>,
+) -> bool {
+    let other_claims = || intent.claims.iter().map(|(other, _)| other).filter(|other| other.node != live_claim.node);
+    ctx.resources[resource].can_migrate_live(ctx)
+        && live_claim.claim.is_running()
+        && other_claims().next().is_some()
+        && other_claims().all(LiveClaim::is_ending)
+}
+
+fn would_be_placed_on<'a>(
+    ctx: &PlanContext<'a>,
+    orderings: &[OrderEdge],
+    id: &InstanceId,
+    node: usize,
+    placement: &LazyPlacement,
+) -> bool {
+    let placed_instances = placement.get_or_init(|| {
+        let placer = solve_placement(ctx, orderings, None);
+        let mut placed = BTreeSet::new();
+        for (unit, first_instances) in placer.placements.iter().enumerate() {
+            for member in ctx.members_of_unit(unit) {
+                for instance in first_instances
+                    .iter()
+                    .flatten()
+                    .filter(|instance| instance.running_members > position_in_unit(ctx, member))
+                {
+                    let id = InstanceId { resource: ctx.resources[member].id.clone(), number: instance.number };
+                    placed.extend(instance.node.map(|node| (id, node)));
+                }
+            }
+        }
+        placed
+    });
+    placed_instances.contains(&(id.clone(), node))
+}
+
+fn stop_reason(
+    ctx: &PlanContext<'_>,
+    intent: &InstanceIntent<'_>,
+    resource: usize,
+    live_claim: &LiveClaim<'_>,
+) -> Reason {
+    match (intent.assigned, reason_for_leaving(ctx, resource, live_claim.node)) {
+        (Some((_, assigned)), _) if assigned.reason != Reason::Placed => assigned.reason.clone(),
+        (None, Reason::BetterNode { .. }) if ctx.resources[resource].clone.is_some() => Reason::MultipleActive,
+        (None, Reason::BetterNode { .. }) => Reason::NoNode { why: "what it needs runs nowhere".into() },
+        (Some(_) | None, reason) => reason,
+    }
+}
+
+/// Stops or demotes the instances that need something that goes away, until nothing changes.
+fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+    let mut requirements_by_first: BTreeMap<usize, Vec<Vec<&OrderEdge>>> = BTreeMap::new();
+    for alternatives in requirement_sets(orderings)
+        .into_iter()
+        .filter(|alternatives| alternatives.iter().all(|ordering| ordering.symmetric))
+    {
+        for ordering in &alternatives {
+            requirements_by_first.entry(ordering.first).or_default().push(alternatives.clone());
+        }
+    }
+    if ctx.pacemaker_preview {
+        propagate_stop_orders(ctx, orderings, intents);
+    }
+    let mut nodes_by_connection: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    for (node, node_info) in ctx.nodes.iter().enumerate() {
+        if let Some(connection) = node_info.remote_access.and_then(|access| access.connection) {
+            nodes_by_connection.entry(connection).or_default().push(node);
+        }
+    }
+    let required_resources: BTreeSet<usize> =
+        requirements_by_first.keys().chain(nodes_by_connection.keys()).copied().collect();
+    let mut queue: Vec<usize> = required_resources.iter().rev().copied().collect();
+    // An instance only ever changes from staying to stopping, so each resource is examined a limited number of times.
+    while let Some(first) = queue.pop() {
+        for alternatives in requirements_by_first.get(&first).into_iter().flatten() {
+            if propagate_requirement(ctx, alternatives, intents) && required_resources.contains(&alternatives[0].then) {
+                queue.push(alternatives[0].then);
+            }
+        }
+        for node in nodes_by_connection.get(&first).into_iter().flatten() {
+            queue.extend(
+                propagate_connection_stop(ctx, first, *node, intents)
+                    .into_iter()
+                    .filter(|resource| required_resources.contains(resource)),
+            );
+        }
+    }
+}
+
+/// Stops everything on a remote node before its connection stops. Returns the resources that changed.
+fn propagate_connection_stop(
+    ctx: &PlanContext<'_>,
+    connection: usize,
+    node: usize,
+    intents: &mut InstanceIntents<'_>,
+) -> BTreeSet<usize> {
+    let mut changed = BTreeSet::new();
+    // A guest moves with its container. If the container migrates live, it does not matter how the connection follows.
+    let is_migrating = |container: usize| {
+        intents.by_resource[container].iter().any(|instance| intents.instances[*instance].migrates_live)
+    };
+    if ctx.resources[connection].container.is_some_and(is_migrating) {
+        return changed;
+    }
+    // If the connection failed and is being restored, the resources on the remote node go on running.
+    let can_reconnect = ctx.resources[connection].container.is_none();
+    if can_reconnect && ctx.resources[connection].claims.iter().any(|live_claim| live_claim.claim.failure.is_some()) {
+        return changed;
+    }
+    if !intents.by_resource[connection].iter().any(|instance| intents.instances[*instance].is_stopping()) {
+        return changed;
+    }
+    let reason = Reason::Follows { other: ctx.resources[connection].id.clone() };
+    for intent in &mut intents.instances {
+        for (live_claim, disposition) in intent
+            .claims
+            .iter_mut()
+            .filter(|(live_claim, disposition)| live_claim.node == node && *disposition == ClaimDisposition::Stay)
+        {
+            debug_assert_eq!(live_claim.node, node);
+            *disposition = ClaimDisposition::Stop(reason.clone());
+            changed.extend(intent.resource);
+        }
+    }
+    changed
+}
+
+/// Pacemaker (`outline`) reads a required order of two stops like this: whenever the first resource stops, so does the
+/// second.
+fn propagate_stop_orders(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+    let orders_two_stops = |ordering: &&OrderEdge| {
+        let required = ordering.strength == OrderStrength::Required;
+        required && ordering.first_action == OrderAction::Stop && ordering.then_action == OrderAction::Stop
+    };
+    for ordering in orderings.iter().filter(orders_two_stops) {
+        let goes_down = |disposition: &ClaimDisposition| {
+            matches!(disposition, ClaimDisposition::Stop(_) | ClaimDisposition::AwaitEvidence)
+        };
+        let first_intents =
+            intents.by_resource[ordering.first].iter().map(|first_intents| &intents.instances[*first_intents]);
+        if !first_intents.flat_map(|first| &first.claims).any(|(_, disposition)| goes_down(disposition)) {
+            continue;
+        }
+        for then in intents.by_resource[ordering.then].clone() {
+            for (_, disposition) in intents.instances[then]
+                .claims
+                .iter_mut()
+                .filter(|(_, disposition)| *disposition == ClaimDisposition::Stay)
+            {
+                *disposition =
+                    ClaimDisposition::Stop(Reason::Follows { other: ctx.resources[ordering.first].id.clone() });
+            }
+        }
+    }
+}
+
+fn propagate_requirement(
+    ctx: &PlanContext<'_>,
+    alternatives: &[&OrderEdge],
+    intents: &mut InstanceIntents<'_>,
+) -> bool {
+    let Some(ordering) = alternatives.first() else { return false };
+    let gates_promotion = ordering.then_action == OrderAction::Promote;
+    let is_affected = |live_claim: &LiveClaim<'_>, disposition: &ClaimDisposition| {
+        *disposition == ClaimDisposition::Stay && (!gates_promotion || live_claim.claim.role == Role::Promoted)
+    };
+    let (mut unsupported_claims, mut cancelled_migrations) = (Vec::new(), Vec::new());
+    let mut supports: Option<Vec<RequirementSupport<'_>>> = None;
+    for &then in &intents.by_resource[ordering.then] {
+        let intent = &intents.instances[then];
+        if intent.migrates_live && !alternatives.iter().any(|ordering| allows_migration(ctx, ordering, intents)) {
+            cancelled_migrations.push(then);
+        }
+        if gates_promotion && intent.demote_reason.is_some() {
+            continue;
+        }
+        for (claim_index, (live_claim, _)) in intent
+            .claims
+            .iter()
+            .enumerate()
+            .filter(|(_, (live_claim, disposition))| is_affected(live_claim, disposition))
+        {
+            let supports = supports.get_or_insert_with(|| {
+                alternatives.iter().map(|ordering| RequirementSupport::new(ctx, ordering, intents)).collect()
+            });
+            // If the instance is leaving by migration, its new node counts. What it needs on the old node stays until
+            // it has left.
+            let migration = ctx
+                .active_migration(ordering.then)
+                .filter(|_| live_claim.claim.phase.is_migration_source() && !ctx.pacemaker_preview);
+            let node = migration.map_or(live_claim.node, |(_, target)| target);
+            if !supports.iter().any(|support| support.is_supported(ctx, intents, then, node)) {
+                unsupported_claims.push((then, claim_index));
+            }
+        }
+    }
+    for then in &cancelled_migrations {
+        intents.instances[*then].migrates_live = false;
+    }
+    for (then, claim_index) in &unsupported_claims {
+        let reason = Reason::Follows { other: ctx.resources[ordering.first].id.clone() };
+        let intent = &mut intents.instances[*then];
+        if gates_promotion {
+            intent.demote_reason.get_or_insert(reason);
+        } else {
+            intent.claims[*claim_index].1 = ClaimDisposition::Stop(reason);
+        }
+    }
+    !unsupported_claims.is_empty() || !cancelled_migrations.is_empty()
+}
+
+/// Whether the `first` resource of a link goes on running for the instances of `then`. Computed once for all of these.
+struct RequirementSupport<'l> {
+    predecessors: PredecessorIndex<'l>,
+    needs_promoted: bool,
+    /// Some node has not reported yet whether `first` runs there.
+    is_unprobed: bool,
+    /// Covers all instances of `first`; None: each instance of `then` depends only on the ones that it is paired with.
+    shared_summary: Option<PredecessorSummary>,
+    /// Nodes on which an instance of `first` stops; with `outline`, starts.
+    changing_nodes: BTreeSet<usize>,
+    clone_needs_clone: bool,
+}
+
+/// What certain instances of `first` are about to do.
+struct PredecessorSummary {
+    any_unknown: bool,
+    any_stopping: bool,
+    any_restarting: bool,
+    any_stays_up: bool,
+    up_or_assigned_count: usize,
+}
+
+impl<'l> RequirementSupport<'l> {
+    fn new(ctx: &PlanContext<'_>, ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
+        let predecessors = PredecessorIndex::new(ordering, intents);
+        let needs_promoted = ordering.waits_for_promotion();
+        let shared_summary = (ordering.pairing == InstancePairing::All)
+            .then(|| PredecessorSummary::new(ctx, intents, &intents.by_resource[ordering.first], needs_promoted));
+        let needs_clone = shared_summary.is_some() && ctx.resources[ordering.first].clone.is_some();
+        let then_is_clone = ctx.resources[ordering.then].clone.is_some();
+        let primitive_needs_clone = needs_clone && !then_is_clone;
+        let first_instances = || intents.by_resource[ordering.first].iter().map(|first| &intents.instances[*first]);
+        let stops = |first: &&InstanceIntent<'_>| first.is_stopping() || (needs_promoted && !first.stays_up(ctx, true));
+        let claimed_nodes =
+            |first: &InstanceIntent<'_>| first.claims.iter().map(|(live_claim, _)| live_claim.node).collect::<Vec<_>>();
+        let changing_nodes = match primitive_needs_clone && !needs_promoted {
+            false => BTreeSet::new(),
+            true if ctx.pacemaker_preview => first_instances().filter_map(InstanceIntent::start_node).collect(),
+            true => first_instances().filter(stops).flat_map(claimed_nodes).collect(),
+        };
+        let is_unprobed = intents.is_unprobed[ordering.first] && !ctx.pacemaker_preview;
+        let clone_needs_clone = needs_clone && then_is_clone;
+        Self { predecessors, needs_promoted, is_unprobed, shared_summary, changing_nodes, clone_needs_clone }
+    }
+
+    fn is_supported(&self, ctx: &PlanContext<'_>, intents: &InstanceIntents<'_>, then: usize, node: usize) -> bool {
+        let own_summary;
+        let summary = match &self.shared_summary {
+            Some(shared) => shared,
+            None => {
+                own_summary = PredecessorSummary::new(
+                    ctx,
+                    intents,
+                    self.predecessors.predecessors_of(intents, then, node),
+                    self.needs_promoted,
+                );
+                &own_summary
+            }
+        };
+        if (self.is_unprobed || summary.any_unknown) && !summary.any_stopping {
+            return true;
+        }
+        if let Some(min_instances) = self.predecessors.ordering.min_instances {
+            // Copies that are assigned but not running yet count too, so the dependants need not stop and wait for
+            // them.
+            return summary.up_or_assigned_count >= min_instances as usize;
+        }
+        // Without `interleave`, one copy that restarts restarts all dependants. For Pacemaker (`outline`), a copy that
+        // only starts does so too.
+        let all_restart = self.clone_needs_clone && summary.any_restarting;
+        summary.any_stays_up && !all_restart && !self.changing_nodes.contains(&node)
+    }
+}
+
+impl PredecessorSummary {
+    fn new(ctx: &PlanContext<'_>, intents: &InstanceIntents<'_>, predecessors: &[usize], needs_promoted: bool) -> Self {
+        let any_predecessor = |predicate: &dyn Fn(&InstanceIntent<'_>) -> bool| {
+            predecessors.iter().any(|first| predicate(&intents.instances[*first]))
+        };
+        let stays_up = |first: &InstanceIntent<'_>| {
+            first.stays_up(ctx, needs_promoted) || (first.migrates_live && !needs_promoted)
+        };
+        let is_up_or_assigned =
+            |first: &&usize| stays_up(&intents.instances[**first]) || intents.instances[**first].assigned.is_some();
+        Self {
+            // For Pacemaker (`outline`) nothing is unknown: a stuck instance that failed does not run, and a lost node
+            // is gone.
+            any_unknown: !ctx.pacemaker_preview && any_predecessor(&|first| first.has_unknown_outcome()),
+            any_stopping: any_predecessor(&|first| first.is_stopping() || (needs_promoted && first.is_demoted())),
+            any_restarting: any_predecessor(&|first| match (ctx.pacemaker_preview, needs_promoted) {
+                (true, false) => first.start_node().is_some(),
+                (true, true) => first.is_stopping() && first.wants_promoted(),
+                (false, _) => first.is_stopping() && first.assigned.is_some(),
+            }),
+            any_stays_up: any_predecessor(&stays_up),
+            up_or_assigned_count: predecessors.iter().filter(is_up_or_assigned).count(),
+        }
+    }
+}
+
+/// The instances of a link's `first`, by the instance of `then` that depends on them.
+pub struct PredecessorIndex<'l> {
+    ordering: &'l OrderEdge,
+    /// By node: the copies on it. Filled only for `InstancePairing::SameNode`.
+    by_node: BTreeMap<usize, Vec<usize>>,
+}
+
+impl<'l> PredecessorIndex<'l> {
+    pub fn new(ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
+        let mut by_node: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        let paired =
+            intents.by_resource[ordering.first].iter().filter(|_| ordering.pairing == InstancePairing::SameNode);
+        for &first in paired {
+            let intent = &intents.instances[first];
+            let claimed_nodes = intent.claims.iter().map(|(live_claim, _)| live_claim.node);
+            for node in claimed_nodes.chain(intent.assigned.map(|(node, _)| node)) {
+                let on_node = by_node.entry(node).or_default();
+                if on_node.last() != Some(&first) {
+                    on_node.push(first);
+                }
+            }
+        }
+        Self { ordering, by_node }
+    }
+
+    /// The instances of `first` that instance `then` on this node depends on, in order.
+    pub fn predecessors_of<'w>(&'w self, intents: &'w InstanceIntents<'_>, then: usize, node: usize) -> &'w [usize] {
+        let candidates = &intents.by_resource[self.ordering.first];
+        match self.ordering.pairing {
+            InstancePairing::All => candidates,
+            InstancePairing::SameNode => self.by_node.get(&node).map_or(&[], Vec::as_slice),
+            InstancePairing::SameInstance => {
+                let number = intents.instances[then].id.number;
+                let start = candidates.partition_point(|first| intents.instances[*first].id.number < number);
+                let count = candidates[start..].partition_point(|first| intents.instances[*first].id.number == number);
+                &candidates[start..start + count]
+            }
+        }
+    }
+}

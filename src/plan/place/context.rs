@@ -1,0 +1,704 @@
+//! Indexes the planning problem once: resources, groups, clones, constraints, claims and records are known by small
+//! numbers.
+//!
+//! Input: spec and state. Output: a [`PlanContext`] that borrows both. Only the results of `plan` contain names again.
+//!
+//! Invariants: `res` is in order of name; `unit_of[r]` is the unit that places resource `r`. A *unit* is what is placed
+//! as one: a single resource, or a whole clone. Each member of a group is a unit of its own; colocations keep the
+//! members together.
+//!
+//! Deliberately absent: scores and decisions. Everything here is linear in the size of its input.
+
+use super::file_sets::are_files_pending;
+use super::nodes::{
+    NodeAvailability, NodeInfo, classify_nodes, is_failure_remembered, is_override_active, mark_nodes_to_fence,
+};
+use crate::pacemaker::remote::classify_remote_nodes;
+use hafen_model::{
+    AgentRef, Bundle, BundlePart, CloneSpec, Digest, DriftPolicy, FileSet, InstanceDefinition, InstanceId, Location,
+    LogIndex, MAX_CLONE_INSTANCES, MonitorResult, NodeId, OrderAction, QuorumLoss, Reason, Requires, Resource,
+    ResourceId, Score, Scoring, Spec, TargetRole,
+};
+use hafen_state::{
+    Assignment, Claim, ClaimKey, OpRecord, Override, OverrideKind, OverrideScope, Phase, Probe, ProbeKey, RELOAD_LEVEL,
+    State,
+};
+use std::cell::OnceCell;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, btree_map};
+use std::iter::Peekable;
+
+pub struct PlanContext<'a> {
+    pub spec: &'a Spec,
+    pub state: &'a State,
+    /// The committed assignment, or one that the planner treats as committed.
+    pub assignment: &'a BTreeMap<InstanceId, Assignment>,
+    pub nodes: Vec<NodeInfo<'a>>,
+    pub node_indexes: BTreeMap<&'a NodeId, usize>,
+    pub resources: Vec<ResourceInfo<'a>>,
+    pub resource_indexes: BTreeMap<&'a ResourceId, usize>,
+    pub clones: Vec<CloneInfo<'a>>,
+    pub units: Vec<PlacementUnit>,
+    pub unit_of_resource: Vec<usize>,
+    /// Claims on resources that are not in the spec.
+    pub orphan_claims: Vec<LiveClaim<'a>>,
+    /// Plan as Pacemaker does, for `transition`. A running cluster never plans like this, because it must wait for
+    /// evidence. For example, lost nodes need not report on a resource before it starts elsewhere, unless it requires
+    /// fencing; and every resource that can migrate live does.
+    pub pacemaker_preview: bool,
+    /// At least one resource uses some of its node's capacity.
+    pub uses_capacity: bool,
+    /// Nodes that must be fenced because a ticket was lost, and the reason.
+    pub ticket_fence_reasons: BTreeMap<usize, String>,
+}
+
+pub struct ResourceInfo<'a> {
+    pub id: &'a ResourceId,
+    pub spec: &'a Resource,
+    pub group: Option<&'a ResourceId>,
+    /// Index within its group, from 0.
+    pub position_in_group: usize,
+    pub clone: Option<usize>,
+    /// Why the resource must not run at all; None: it may run.
+    pub stop_reason: Option<Reason>,
+    /// False: the planner leaves the resource alone.
+    pub is_managed: bool,
+    /// hafen can probe and start this resource, not only plan it.
+    pub is_runnable: bool,
+    /// The container that this resource runs inside.
+    pub container: Option<usize>,
+    /// The resources that run inside this one.
+    pub contained_resources: Vec<usize>,
+    /// Copies that must restart because something inside them failed.
+    pub instances_to_restart: Vec<Option<u32>>,
+    /// May not run on remote nodes: connections, containers of guests, fence devices.
+    pub needs_cluster_node: bool,
+    /// It is the connection to a remote node.
+    pub is_connection: bool,
+    /// Sorted by instance and node.
+    pub claims: Vec<LiveClaim<'a>>,
+    /// Nodes, in order, that have not reported yet whether the resource runs there. It starts nowhere before they have.
+    /// A claim counts as a report.
+    pub unprobed_nodes: Vec<usize>,
+    /// Probe results from nodes that lack the resource's agent, in order of node.
+    pub missing_agent_probes: Vec<(usize, &'a Probe)>,
+    /// The nodes where the manifests alone let the resource run. Computed only when needed, which is rare.
+    pub eligible_nodes: OnceCell<Vec<usize>>,
+    pub file_set: Option<&'a FileSet>,
+    /// [`State::next_node_for_files`], computed when needed.
+    pub file_update_node: OnceCell<Option<NodeId>>,
+    pub history: Vec<(usize, &'a OpRecord)>,
+    pub locations: Vec<(&'a str, &'a Location)>,
+    pub overrides: Vec<&'a Override>,
+}
+
+#[derive(Clone, Copy)]
+pub struct LiveClaim<'a> {
+    pub key: &'a ClaimKey,
+    pub node: usize,
+    pub claim: &'a Claim,
+}
+
+impl LiveClaim<'_> {
+    /// Whether the claim is about to end (failed or stopping). It then does not count as a running copy.
+    pub fn is_ending(&self) -> bool {
+        self.claim.failure.is_some() || self.claim.phase == Phase::Stopping
+    }
+}
+
+pub struct CloneInfo<'a> {
+    pub id: &'a ResourceId,
+    pub spec: &'a CloneSpec,
+    /// The copied resource, or the members of the copied group, in order.
+    pub members: Vec<usize>,
+    pub max_instances: usize,
+    pub max_per_node: usize,
+    /// The clone may not be promoted, because a ticket that this requires is not held.
+    pub lacks_ticket: bool,
+    /// Set if the clone represents a bundle: the bundle's name and definition.
+    pub bundle: Option<(&'a ResourceId, &'a Bundle)>,
+    /// Only for a bundle: `connection` leads into its containers, `inner` is the resource that runs inside them.
+    pub connection: Option<usize>,
+    pub inner_resource: Option<usize>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PlacementUnit {
+    Primitive(usize),
+    Clone(usize),
+}
+
+impl<'a> PlanContext<'a> {
+    pub fn new(spec: &'a Spec, state: &'a State) -> Self {
+        let nodes = classify_nodes(spec, state);
+        let node_indexes = nodes.iter().enumerate().map(|(index, node)| (node.id, index)).collect();
+        let resource_indexes: BTreeMap<_, _> =
+            spec.resources.keys().enumerate().map(|(index, id)| (id, index)).collect();
+        let mut ctx = Self {
+            spec,
+            state,
+            assignment: &state.assignment,
+            nodes,
+            node_indexes,
+            resources: Vec::with_capacity(spec.resources.len()),
+            resource_indexes,
+            clones: Vec::new(),
+            units: Vec::new(),
+            unit_of_resource: vec![0; spec.resources.len()],
+            orphan_claims: Vec::new(),
+            pacemaker_preview: false,
+            ticket_fence_reasons: BTreeMap::new(),
+            uses_capacity: spec.resources.values().any(|resource| !resource.utilization.is_empty()),
+        };
+        ctx.add_resources();
+        ctx.add_clones();
+        ctx.add_claims();
+        ctx.add_probes();
+        ctx.add_constraints();
+        ctx.add_overrides();
+        crate::pacemaker::tickets::apply_tickets(&mut ctx);
+        ctx.apply_quorum_loss();
+        ctx.add_remote_access();
+        mark_nodes_to_fence(&mut ctx);
+        classify_remote_nodes(&mut ctx);
+        ctx
+    }
+
+    /// The same world, as if this assignment were committed.
+    pub fn with_assignment<'b>(self, assignment: &'b BTreeMap<InstanceId, Assignment>) -> PlanContext<'b>
+    where
+        'a: 'b,
+    {
+        PlanContext { assignment, ..self }
+    }
+
+    fn add_resources(&mut self) {
+        let mut group_of_member = BTreeMap::new();
+        for (group, group_spec) in &self.spec.groups {
+            for (position_in_group, member) in group_spec.members.iter().enumerate() {
+                group_of_member.insert(member, (group, position_in_group));
+            }
+        }
+        for (id, resource) in &self.spec.resources {
+            let halt_reason = self.state.halted.contains(id).then(|| {
+                let message = format!("{id} ran more than once (multipleActive: StopOnly)");
+                Reason::FailedBlocked { what: message }
+            });
+            let (group, position_in_group) = group_of_member
+                .get(id)
+                .map_or((None, 0), |(group, position_in_group)| (Some(*group), *position_in_group));
+            self.resources.push(ResourceInfo {
+                id,
+                spec: resource,
+                group,
+                position_in_group,
+                clone: None,
+                stop_reason: (resource.target_role == TargetRole::Stopped)
+                    .then_some(Reason::TargetRole)
+                    .or(halt_reason),
+                is_managed: resource.managed && !resource.maintenance && !self.state.awaited_monitors.contains_key(id),
+                is_runnable: resource.agent.is_runnable() && resource.inside.is_none(),
+                container: resource.inside.as_ref().and_then(|container| self.resource_indexes.get(container)).copied(),
+                contained_resources: Vec::new(),
+                instances_to_restart: Vec::new(),
+                needs_cluster_node: is_fence_device(&resource.agent),
+                is_connection: false,
+                claims: Vec::new(),
+                unprobed_nodes: Vec::new(),
+                missing_agent_probes: Vec::new(),
+                eligible_nodes: OnceCell::new(),
+                file_set: self.spec.files.of_resource(id),
+                file_update_node: OnceCell::new(),
+                history: Vec::new(),
+                locations: Vec::new(),
+                overrides: Vec::new(),
+            });
+        }
+    }
+
+    fn add_clones(&mut self) {
+        let node_count = self.spec.resource_nodes().count();
+        for (name, clone) in &self.spec.clones {
+            let members = self.members(&clone.resource);
+            let clone_index = self.clones.len();
+            let bundle = self.spec.bundles.get_key_value(name);
+            for &member in &members {
+                self.resources[member].clone = Some(clone_index);
+                self.resources[member].is_runnable &= bundle.is_none();
+            }
+            let max_per_node = if clone.globally_unique { clone.per_node.max(1) as usize } else { 1 };
+            let max_instances =
+                clone.max.map_or(node_count, |max_instances| max_instances as usize).min(MAX_CLONE_INSTANCES as usize);
+            let find_part = |wanted_part: BundlePart| {
+                let (name, bundle) = bundle?;
+                let (_, id) = bundle.parts(name).into_iter().find(|(bundle_part, _)| *bundle_part == wanted_part)?;
+                self.resource_indexes.get(&id).copied()
+            };
+            let (connection, inner_resource) = (find_part(BundlePart::Connection), find_part(BundlePart::Inner));
+            self.clones.push(CloneInfo {
+                id: name,
+                spec: clone,
+                members,
+                max_instances,
+                max_per_node,
+                lacks_ticket: false,
+                bundle,
+                connection,
+                inner_resource,
+            });
+        }
+        for clone in 0..self.clones.len() {
+            for &member in &self.clones[clone].members {
+                self.unit_of_resource[member] = self.units.len();
+            }
+            self.units.push(PlacementUnit::Clone(clone));
+        }
+        for resource in 0..self.resources.len() {
+            if self.resources[resource].clone.is_none() {
+                self.unit_of_resource[resource] = self.units.len();
+                self.units.push(PlacementUnit::Primitive(resource));
+            }
+        }
+    }
+
+    fn add_claims(&mut self) {
+        let resource_ids: Vec<&ResourceId> = self.spec.resources.keys().collect();
+        let mut cursor = SortedNameCursor::new(&resource_ids);
+        for (key, claim) in &self.state.claims {
+            let Some(&node) = self.node_indexes.get(&key.node) else { continue };
+            let live_claim = LiveClaim { key, node, claim };
+            match cursor.find(&key.instance.resource) {
+                Some(resource) => self.resources[resource].claims.push(live_claim),
+                None => self.orphan_claims.push(live_claim),
+            }
+        }
+        let mut cursor = SortedNameCursor::new(&resource_ids);
+        for (key, record) in &self.state.history {
+            let (Some(resource), Some(&node)) = (cursor.find(&key.instance.resource), self.node_indexes.get(&key.node))
+            else {
+                continue;
+            };
+            if record.stopped && self.is_failure_remembered(resource, record) {
+                let message = format!("{} failed on {} (onFail: Stop)", key.instance, key.node);
+                self.resources[resource].stop_reason.get_or_insert(Reason::FailedBlocked { what: message });
+            }
+            self.resources[resource].history.push((node, record));
+        }
+    }
+
+    /// Fills in `unprobed` and `not_installed`.
+    ///
+    /// Walks through resources and probes side by side, as both are in order of name. Most pairs of a resource and a
+    /// node have a probe, so the probes are the largest part of the input.
+    fn add_probes(&mut self) {
+        let must_probe = |node_info: &NodeInfo<'_>| {
+            node_info.can_run_resources && node_info.availability != NodeAvailability::Absent
+        };
+        let must_probe: Vec<bool> = self.nodes.iter().map(must_probe).collect();
+        let boots: Vec<_> = self.nodes.iter().map(|node| node.state.map(|state| &state.incarnation.boot)).collect();
+        let node_ids: Vec<&NodeId> = self.nodes.iter().map(|node| node.id).collect();
+        let mut probes = self.state.probes.iter().peekable();
+        let mut has_reported = vec![false; node_ids.len()];
+        for resource_info in &mut self.resources {
+            has_reported.fill(false);
+            let mut node_cursor = SortedNameCursor::new(&node_ids);
+            let mut identity = None;
+            let mut next_probe = || next_probe_of(&mut probes, resource_info.id);
+            while let Some((key, probe)) = next_probe() {
+                let Some(node) = node_cursor.find(&key.node) else { continue };
+                let current_identity =
+                    *identity.get_or_insert_with(|| super::context::identity_digest(resource_info.spec));
+                if boots[node] == Some(&probe.incarnation.boot) && probe.identity == current_identity {
+                    has_reported[node] = probe.reading.proves_stopped();
+                    if probe.reading == MonitorResult::NotInstalled
+                        && !are_files_pending(self.spec, self.state, resource_info.id, &key.node)
+                    {
+                        resource_info.missing_agent_probes.push((node, probe));
+                    }
+                }
+            }
+            resource_info.claims.iter().for_each(|live_claim| has_reported[live_claim.node] = true);
+            // A running cluster does not probe resources that hafen cannot start, so nothing may wait for these probes.
+            if !resource_info.is_runnable && self.state.is_from_live_cluster() {
+                continue;
+            }
+            resource_info.unprobed_nodes =
+                (0..node_ids.len()).filter(|node| must_probe[*node] && !has_reported[*node]).collect();
+        }
+    }
+
+    fn add_constraints(&mut self) {
+        for (name, location) in &self.spec.locations {
+            if let Some(first_member) = self.first_member_of(&location.resource) {
+                self.resources[first_member].locations.push((name, location));
+            }
+        }
+    }
+
+    fn add_overrides(&mut self) {
+        for override_entry in
+            self.state.overrides.values().filter(|override_entry| is_override_active(self.state, override_entry))
+        {
+            match (&override_entry.scope, &override_entry.kind) {
+                (OverrideScope::Resource(name), kind) => self.apply_resource_override(name, kind, override_entry),
+                (OverrideScope::Cluster, OverrideKind::Maintenance) => {
+                    self.resources.iter_mut().for_each(|resource_info| resource_info.is_managed = false)
+                }
+                // `classify` has already applied these.
+                (OverrideScope::Cluster | OverrideScope::Node(_), _) => {}
+            }
+        }
+    }
+
+    /// Finds the connections and containers of remote nodes, and marks the resources that may not run on such nodes.
+    fn add_remote_access(&mut self) {
+        for resource in 0..self.resources.len() {
+            if let Some(container) = self.resources[resource].container {
+                self.resources[container].contained_resources.push(resource);
+            }
+        }
+        let (resource_indexes, resources) = (&self.resource_indexes, &mut self.resources);
+        for node_info in &mut self.nodes {
+            let Some(access) = &mut node_info.remote_access else { continue };
+            let name = node_info.document.and_then(|document| document.connection.as_ref());
+            access.connection = name.and_then(|name| resource_indexes.get(name)).copied();
+            access.container = access.connection.and_then(|connection| resources[connection].container);
+            access.connection.into_iter().for_each(|connection| resources[connection].is_connection = true);
+            for resource in [access.connection, access.container].into_iter().flatten() {
+                resources[resource].needs_cluster_node = true;
+            }
+        }
+    }
+
+    /// If the quorum is lost, marks the resources that must stop.
+    fn apply_quorum_loss(&mut self) {
+        if !self.state.without_quorum {
+            return;
+        }
+        for resource in 0..self.resources.len() {
+            let is_promotable = self.is_promotable(resource);
+            let resource_info = &mut self.resources[resource];
+            let needs_quorum = resource_info.spec.requires != Requires::Nothing;
+            match resource_info.spec.quorum_loss {
+                QuorumLoss::Demote if is_promotable => {}
+                QuorumLoss::Stop | QuorumLoss::Demote if needs_quorum => {
+                    _ = resource_info.stop_reason.get_or_insert(Reason::NoQuorum)
+                }
+                QuorumLoss::Stop | QuorumLoss::Demote | QuorumLoss::Freeze | QuorumLoss::Fence => {}
+            }
+        }
+    }
+
+    /// Whether the lost quorum forbids to start or promote instances of this resource.
+    pub fn is_frozen(&self, resource: usize) -> bool {
+        let spec = self.resources[resource].spec;
+        let policy_freezes = match spec.quorum_loss {
+            QuorumLoss::Freeze => true,
+            // A resource that cannot be promoted stops instead.
+            QuorumLoss::Demote => self.is_promotable(resource),
+            QuorumLoss::Stop | QuorumLoss::Fence => false,
+        };
+        self.state.without_quorum && policy_freezes && spec.requires != Requires::Nothing
+    }
+
+    fn apply_resource_override(&mut self, name: &'a ResourceId, kind: &OverrideKind, override_entry: &'a Override) {
+        for (position_in_group, resource) in self.members(name).into_iter().enumerate() {
+            let resource_info = &mut self.resources[resource];
+            if matches!(kind, OverrideKind::Stop) {
+                resource_info.stop_reason =
+                    Some(Reason::Override { by: override_entry.by.clone(), reason: override_entry.reason.clone() });
+            }
+            if matches!(kind, OverrideKind::Maintenance) {
+                resource_info.is_managed = false;
+            }
+            // A move binds only the first member of a group, because the others follow it. A ban binds every member.
+            let is_move = matches!(kind, OverrideKind::Move { .. }) && position_in_group == 0;
+            if is_move || matches!(kind, OverrideKind::Ban { .. }) {
+                resource_info.overrides.push(override_entry);
+            }
+        }
+    }
+
+    /// The primitives behind the name of a resource, group or clone, in order. Empty for an unknown name.
+    pub fn members(&self, name: &ResourceId) -> Vec<usize> {
+        let name = self.spec.clones.get(name).map_or(name, |clone| &clone.resource);
+        match self.spec.groups.get(name) {
+            Some(group) => {
+                group.members.iter().filter_map(|member| self.resource_indexes.get(member).copied()).collect()
+            }
+            None => self.resource_indexes.get(name).copied().into_iter().collect(),
+        }
+    }
+
+    pub fn first_member_of(&self, name: &ResourceId) -> Option<usize> {
+        self.pick_member(name, |members| members.iter().find_map(|member| self.resource_indexes.get(member).copied()))
+    }
+
+    pub fn last_member_of(&self, name: &ResourceId) -> Option<usize> {
+        self.pick_member(name, |members| {
+            members.iter().rev().find_map(|member| self.resource_indexes.get(member).copied())
+        })
+    }
+
+    fn pick_member(&self, name: &ResourceId, pick: impl Fn(&[ResourceId]) -> Option<usize>) -> Option<usize> {
+        let name = self.spec.clones.get(name).map_or(name, |clone| &clone.resource);
+        match self.spec.groups.get(name) {
+            Some(group) => pick(&group.members),
+            None => self.resource_indexes.get(name).copied(),
+        }
+    }
+
+    pub fn members_of_unit(&self, unit: usize) -> Vec<usize> {
+        match self.units[unit] {
+            PlacementUnit::Primitive(resource) => vec![resource],
+            PlacementUnit::Clone(clone) => self.clones[clone].members.clone(),
+        }
+    }
+
+    /// The position of a unit among units of the same priority: the position of its document, or of its group's or
+    /// clone's document.
+    pub fn document_rank(&self, unit: usize) -> (u32, usize) {
+        match self.units[unit] {
+            PlacementUnit::Clone(clone) => (self.clones[clone].spec.rank, 0),
+            PlacementUnit::Primitive(resource) => {
+                match self.resources[resource].group.and_then(|group| self.spec.groups.get(group)) {
+                    Some(group) => (group.rank, self.resources[resource].position_in_group),
+                    None => (self.resources[resource].spec.rank, 0),
+                }
+            }
+        }
+    }
+
+    /// The priority of a resource. A group is placed as one, so its first member's priority counts for all members.
+    pub fn priority(&self, resource: usize) -> i32 {
+        let first_member = self.resources[resource].group.and_then(|group| self.first_member_of(group));
+        self.resources[first_member.unwrap_or(resource)].spec.priority
+    }
+
+    /// A node's label as rules and colocations see it. An attribute set by an agent overrides the label in the node's
+    /// document.
+    pub fn label(&self, node: usize, name: &str) -> Option<&'a str> {
+        let node_info = &self.nodes[node];
+        match name {
+            "#uname" => return Some(node_info.id.as_str()),
+            "#is_dc" => {
+                let is_leader = self.state.leader.as_ref().is_some_and(|leader| &leader.node == node_info.id);
+                return Some(if is_leader { "true" } else { "false" });
+            }
+            "#kind" => {
+                return Some(match node_info.remote_access {
+                    Some(access) if access.container.is_some() => "container",
+                    Some(_) => "remote",
+                    None => "cluster",
+                });
+            }
+            _ => {}
+        }
+        let attribute =
+            node_info.state.and_then(|state| state.attributes.get(name).or(state.permanent_attributes.get(name)));
+        attribute.or_else(|| node_info.document.and_then(|document| document.labels.get(name))).map(String::as_str)
+    }
+
+    /// Whether a location constraint selects a node: by name and labels and, in rules, by attributes and the time.
+    pub fn location_selects(&self, location: &Location, node: usize, labels: &BTreeMap<String, String>) -> bool {
+        location.nodes.matches(self.nodes[node].id, labels, &|name| self.label(node, name), self.now_secs())
+    }
+
+    /// Seconds since 1970.
+    pub fn now_secs(&self) -> i64 {
+        (self.state.now_ms / 1000) as i64
+    }
+
+    pub fn is_failure_remembered(&self, resource: usize, record: &OpRecord) -> bool {
+        is_failure_remembered(self.spec, self.state, self.resources[resource].id, record.last_failure_ms)
+    }
+
+    /// The only instance of a resource that is not cloned.
+    pub fn primitive_instance(&self, resource: usize) -> InstanceId {
+        InstanceId { resource: self.resources[resource].id.clone(), number: None }
+    }
+
+    /// The instance name under which a node is probed for a resource. For a clone it is copy 0.
+    pub fn probe_instance(&self, resource: usize) -> InstanceId {
+        let number = self.resources[resource].clone.map(|_| 0);
+        InstanceId { resource: self.resources[resource].id.clone(), number }
+    }
+
+    /// The claims of one copy.
+    pub fn claims_of(&self, resource: usize, number: Option<u32>) -> &[LiveClaim<'a>] {
+        let claims = &self.resources[resource].claims;
+        let start = claims.partition_point(|live_claim| live_claim.key.instance.number < number);
+        let count = claims[start..].partition_point(|live_claim| live_claim.key.instance.number == number);
+        &claims[start..start + count]
+    }
+
+    /// Whether a claim was started with the parameters of the current definition.
+    pub fn has_current_definition(&self, resource: usize, claim: &Claim) -> bool {
+        let Some(claimed_definition) = self.state.definitions.get(&claim.definition) else { return true };
+        claimed_definition.resource.has_same_agent_and_params(self.resources[resource].spec)
+            && self.agrees_on_promotable(resource, claimed_definition)
+    }
+
+    /// Whether a claim and the current definition agree on being promotable. A copy started as not promotable can never
+    /// be promoted, nor the other way round.
+    fn agrees_on_promotable(&self, resource: usize, claimed_definition: &InstanceDefinition) -> bool {
+        let was_promotable = claimed_definition.clone.as_ref().map(|clone| clone.promoted_max.is_some());
+        self.pacemaker_preview
+            || was_promotable.is_none_or(|was_promotable| was_promotable == self.is_promotable(resource))
+    }
+
+    /// A live migration that has begun and not ended: from which node, to which node.
+    pub fn active_migration(&self, resource: usize) -> Option<(usize, usize)> {
+        let claims = &self.resources[resource].claims;
+        // A failed migration ends on both nodes. Pacemaker (`outline`) continues it.
+        let is_usable = |live_claim: &&LiveClaim<'_>| self.pacemaker_preview || live_claim.claim.failure.is_none();
+        let find_by_phase = |phase_matches: &dyn Fn(Phase) -> bool| {
+            claims.iter().filter(is_usable).find(|live_claim| phase_matches(live_claim.claim.phase))
+        };
+        let source_and_target =
+            find_by_phase(&Phase::is_migration_source).zip(find_by_phase(&|phase| phase == Phase::MigratingFrom));
+        let source_and_target =
+            source_and_target.filter(|_| self.resources[resource].clone.is_none() && claims.len() == 2);
+        source_and_target.map(|(source, target)| (source.node, target.node))
+    }
+
+    /// Whether a resource that must run once is active more than once. Failed claims do not count, because they are
+    /// about to end. Pacemaker (`outline`) counts them.
+    pub fn is_multiply_active(&self, resource: usize) -> bool {
+        let is_active = |live_claim: &&LiveClaim<'_>| match self.pacemaker_preview {
+            true => live_claim.claim.phase != Phase::Stopping,
+            false => !live_claim.is_ending(),
+        };
+        let resource_info = &self.resources[resource];
+        resource_info.clone.is_none()
+            && resource_info.claims.iter().filter(is_active).count() > 1
+            && self.active_migration(resource).is_none()
+    }
+
+    /// The node where a resource runs without being assigned there, if the drift policy is to report this and not to
+    /// correct it. A resource that runs nowhere else, and may run, is adopted there instead.
+    pub fn drifted_node(&self, resource: usize) -> Option<usize> {
+        let resource_info = &self.resources[resource];
+        if self.spec.cluster.drift_policy == DriftPolicy::Correct
+            || resource_info.clone.is_some()
+            || self.pacemaker_preview
+        {
+            return None;
+        }
+        let assignment = self.assignment.get(&self.primitive_instance(resource));
+        let assigned_node = assignment.and_then(|assignment| self.node_indexes.get(&assignment.to.node)).copied();
+        let is_unwanted = resource_info.claims.len() > 1 || resource_info.stop_reason.is_some();
+        let is_misplaced = |live_claim: &&LiveClaim<'_>| {
+            live_claim.claim.found_by_probe && live_claim.claim.is_running() && assigned_node != Some(live_claim.node)
+        };
+        resource_info.claims.iter().find(is_misplaced).filter(|_| is_unwanted).map(|live_claim| live_claim.node)
+    }
+
+    /// Whether maintenance on one node protects the resource on all nodes. Pacemaker (`outline`) then leaves a resource
+    /// that is active more than once alone everywhere.
+    pub fn is_frozen_by_maintenance(&self, resource: usize) -> bool {
+        let resource_info = &self.resources[resource];
+        self.pacemaker_preview
+            && resource_info.clone.is_none()
+            && resource_info.claims.iter().any(|live_claim| self.nodes[live_claim.node].in_maintenance)
+    }
+
+    /// Whether a node with this sum of scores may run an instance.
+    pub fn score_allows_placement(&self, score: Score) -> bool {
+        match self.spec.cluster.scoring {
+            Scoring::Plain => !score.is_never(),
+            Scoring::Pacemaker => score >= Score::ZERO,
+        }
+    }
+
+    /// When a release showed that a resource had stopped on a node. None: it did not stop there since the node booted.
+    pub fn stopped_at(&self, resource: usize, node: usize) -> Option<LogIndex> {
+        let key = ProbeKey { resource: self.resources[resource].id.clone(), node: self.nodes[node].id.clone() };
+        self.state.probes.get(&key).filter(|probe| probe.text == Probe::RELEASED).map(|probe| probe.at)
+    }
+
+    /// The home node of a resource that runs once: the node with the oldest claim. Claims on unclean nodes come last, and so
+    /// does the target of a migration in an outline, whose claims have no age.
+    pub fn current_node(&self, resource: usize) -> Option<usize> {
+        let is_migration_target =
+            |live_claim: &LiveClaim<'_>| self.pacemaker_preview && live_claim.claim.phase == Phase::MigratingFrom;
+        let sort_key = |live_claim: &&LiveClaim<'_>| {
+            (self.nodes[live_claim.node].is_unclean(), is_migration_target(live_claim), live_claim.claim.epoch)
+        };
+        self.resources[resource].claims.iter().min_by_key(sort_key).map(|live_claim| live_claim.node)
+    }
+
+    /// Whether a running instance can take over the changed definition by a reload, without a restart.
+    pub fn can_reload(&self, resource: usize, claim: &Claim) -> bool {
+        let claimed_definition = self.state.definitions.get(&claim.definition);
+        let claimed_definition =
+            claimed_definition.filter(|claimed_definition| self.agrees_on_promotable(resource, claimed_definition));
+        let reload = claimed_definition.and_then(|claimed_definition| {
+            self.spec.reload(&claimed_definition.resource, self.resources[resource].spec)
+        });
+        self.state.feature_level >= RELOAD_LEVEL && reload.is_some()
+    }
+
+    pub fn is_promotable(&self, resource: usize) -> bool {
+        self.resources[resource].clone.is_some_and(|clone| self.clones[clone].spec.promotable.is_some())
+    }
+
+    /// The member of a group that an order constraint binds. A group has started when its last member has, and has
+    /// stopped when its first member has.
+    pub fn ordered_member(&self, name: &ResourceId, action: OrderAction, is_first: bool) -> Option<usize> {
+        let is_start_or_promote = matches!(action, OrderAction::Start | OrderAction::Promote);
+        if is_first == is_start_or_promote { self.last_member_of(name) } else { self.first_member_of(name) }
+    }
+}
+
+/// Finds names in a sorted list. Callers must look them up in the same order.
+struct SortedNameCursor<'c, T> {
+    names: &'c [&'c T],
+    position: usize,
+}
+
+impl<'c, T: Ord> SortedNameCursor<'c, T> {
+    fn new(names: &'c [&'c T]) -> Self {
+        Self { names, position: 0 }
+    }
+
+    fn find(&mut self, name: &T) -> Option<usize> {
+        while let Some(next_name) = self.names.get(self.position) {
+            match (*next_name).cmp(name) {
+                Ordering::Less => self.position += 1,
+                Ordering::Equal => return Some(self.position),
+                Ordering::Greater => return None,
+            }
+        }
+        None
+    }
+}
+
+/// The next probe of a resource. Skips probes of resources that are not in the spec.
+fn next_probe_of<'a>(
+    probes: &mut Peekable<btree_map::Iter<'a, ProbeKey, Probe>>,
+    resource: &ResourceId,
+) -> Option<(&'a ProbeKey, &'a Probe)> {
+    loop {
+        let (key, _) = probes.peek()?;
+        match key.resource.cmp(resource) {
+            Ordering::Less => _ = probes.next(),
+            Ordering::Equal => return probes.next(),
+            Ordering::Greater => return None,
+        }
+    }
+}
+
+/// Whether a resource represents a fence device, as in a CIB.
+fn is_fence_device(agent: &AgentRef) -> bool {
+    match agent {
+        AgentRef::Foreign { class, .. } => class == "stonith",
+        AgentRef::Ocf { .. } | AgentRef::Systemd { .. } => false,
+    }
+}
+
+/// The digest of agent and parameters, as the state computes it. A probe counts only if it has the same digest.
+pub fn identity_digest(resource: &Resource) -> Digest {
+    let bytes = postcard::to_stdvec(&(&resource.agent, &resource.params)).expect("strings and maps always serialise");
+    Digest::of(&bytes)
+}

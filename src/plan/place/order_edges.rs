@@ -1,0 +1,242 @@
+//! Order constraints between primitives: those in the spec and those that groups imply.
+//!
+//! Input: the [`PlanContext`]. Output: [`OrderEdge`]s in a fixed order, each with the rule that pairs up the instances.
+//!
+//! A group has started when its last member has, and it begins to stop with its last member. An order constraint on a
+//! group therefore binds one end of it, and the links within the group cover the other members. If a group needs a
+//! resource, each member waits for that resource and stops before it. A resource that must run where another one is
+//! promoted also starts after that promotion.
+
+use super::context::PlanContext;
+use hafen_model::{Colocation, Order, OrderAction, OrderEnd, OrderStrength, Role, Strength};
+use hafen_state::SECTIONS_LEVEL;
+use std::collections::BTreeSet;
+
+#[derive(Debug, Clone, Copy)]
+pub struct OrderEdge {
+    pub first: usize,
+    pub first_action: OrderAction,
+    pub then: usize,
+    pub then_action: OrderAction,
+    pub strength: OrderStrength,
+    pub symmetric: bool,
+    pub pairing: InstancePairing,
+    /// Links with the same number are alternatives: one satisfied link is enough.
+    pub alternative_set: Option<usize>,
+    /// How many copies of `first` are enough. None: one is enough, but copies that are starting are waited for.
+    pub min_instances: Option<u32>,
+    /// The constraint names both resources themselves, not a group or clone around them; or both are members of one
+    /// group.
+    pub is_direct: bool,
+}
+
+impl OrderEdge {
+    /// Whether `then` cannot run, or cannot be promoted, without `first`.
+    pub fn is_requirement(&self) -> bool {
+        let is_start_or_promote = |action| matches!(action, OrderAction::Start | OrderAction::Promote);
+        self.strength == OrderStrength::Required
+            && is_start_or_promote(self.first_action)
+            && is_start_or_promote(self.then_action)
+    }
+    pub fn waits_for_promotion(&self) -> bool {
+        self.first_action == OrderAction::Promote
+    }
+    /// Whether `then` runs on top of `first`: it starts after `first` is up and stops before `first` stops.
+    pub fn is_stacked(&self) -> bool {
+        let is_start_or_promote = matches!(self.first_action, OrderAction::Start | OrderAction::Promote);
+        is_start_or_promote && self.then_action == OrderAction::Start && self.symmetric
+    }
+}
+
+/// Which instances of two linked resources depend on each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InstancePairing {
+    /// Members of one copy of a group.
+    SameInstance,
+    /// Interleaved clones: the copies on one node.
+    SameNode,
+    All,
+}
+
+pub fn order_edges(ctx: &PlanContext<'_>) -> Vec<OrderEdge> {
+    let mut orderings = Vec::new();
+    for group in ctx.spec.groups.keys() {
+        for pair in ctx.members(group).windows(2) {
+            let ordering_for = |action| OrderEdge {
+                first: pair[0],
+                first_action: action,
+                then: pair[1],
+                then_action: action,
+                strength: OrderStrength::Required,
+                symmetric: true,
+                pairing: InstancePairing::SameInstance,
+                alternative_set: None,
+                min_instances: None,
+                is_direct: true,
+            };
+            orderings.push(ordering_for(OrderAction::Start));
+            if ctx.is_promotable(pair[0]) {
+                orderings.push(OrderEdge { strength: OrderStrength::Advisory, ..ordering_for(OrderAction::Promote) });
+            }
+        }
+    }
+    orderings.extend(ctx.containment_pairs().map(|(contained, container)| OrderEdge {
+        first: container,
+        first_action: OrderAction::Start,
+        then: contained,
+        then_action: OrderAction::Start,
+        strength: OrderStrength::Required,
+        symmetric: true,
+        pairing: InstancePairing::All,
+        alternative_set: None,
+        min_instances: None,
+        is_direct: true,
+    }));
+    for (order_index, order) in ctx.spec.orders.values().enumerate() {
+        let alternative_set = (!order.alternatives.is_empty()).then_some(order_index);
+        for end in std::iter::once(&order.first).chain(&order.alternatives) {
+            let Some(ordering) = order_edge(ctx, order, end, alternative_set) else { continue };
+            orderings.push(ordering);
+            orderings.extend(later_member_edges(ctx, order, ordering));
+        }
+    }
+    if !ctx.pacemaker_preview && ctx.state.feature_level >= SECTIONS_LEVEL {
+        order_after_promotions(ctx, &mut orderings);
+    }
+    orderings
+}
+
+/// Orders a resource after a promotion if it must run where that promotion happens, even if no order says so. An order
+/// in the opposite direction takes precedence.
+fn order_after_promotions(ctx: &PlanContext<'_>, orderings: &mut Vec<OrderEdge>) {
+    let follows_promoted = |colocation: &&Colocation| {
+        let needs_same_node = colocation.strength == Strength::Required && colocation.node_label.is_none();
+        needs_same_node && colocation.with.role == Some(Role::Promoted) && colocation.resource.role.is_none()
+    };
+    for colocation in ctx.spec.colocations.values().filter(follows_promoted) {
+        let ends = (ctx.last_member_of(&colocation.with.resource), ctx.first_member_of(&colocation.resource.resource));
+        let (Some(first), Some(then)) = ends else { continue };
+        if first == then || !ctx.is_promotable(first) || comes_after(orderings, first, then) {
+            continue;
+        }
+        orderings.push(OrderEdge {
+            first,
+            first_action: OrderAction::Promote,
+            then,
+            then_action: OrderAction::Start,
+            strength: OrderStrength::Advisory,
+            symmetric: true,
+            pairing: pairing_of(ctx, first, then),
+            alternative_set: None,
+            min_instances: None,
+            is_direct: false,
+        });
+    }
+}
+
+/// Whether `what` is ordered after `other`, directly or through other resources.
+fn comes_after(orderings: &[OrderEdge], resource: usize, predecessor: usize) -> bool {
+    let (mut visited, mut queue) = (BTreeSet::from([resource]), vec![resource]);
+    while let Some(then) = queue.pop() {
+        let incoming = orderings.iter().filter(|ordering| ordering.then == then && visited.insert(ordering.first));
+        queue.extend(incoming.map(|ordering| ordering.first));
+    }
+    visited.contains(&predecessor)
+}
+
+fn order_edge(
+    ctx: &PlanContext<'_>,
+    order: &Order,
+    end: &OrderEnd,
+    alternative_set: Option<usize>,
+) -> Option<OrderEdge> {
+    let first = ctx.ordered_member(&end.resource, end.action, true)?;
+    let then = ctx.ordered_member(&order.then.resource, order.then.action, false)?;
+    let is_clone = ctx.spec.clones.contains_key(&end.resource);
+    let min_instances = match order.any_copy && is_clone {
+        true => Some(1),
+        false => ctx.spec.clones.get(&end.resource).and_then(|clone| clone.min_running),
+    };
+    (first != then).then(|| OrderEdge {
+        first,
+        first_action: end.action,
+        then,
+        then_action: order.then.action,
+        strength: order.strength,
+        symmetric: order.symmetric,
+        // If a number of copies is enough, it does not matter where they run.
+        pairing: if min_instances.is_some() { InstancePairing::All } else { pairing_of(ctx, first, then) },
+        alternative_set,
+        min_instances,
+        is_direct: [&end.resource, &order.then.resource].into_iter().all(|name| ctx.spec.resources.contains_key(name)),
+    })
+}
+
+/// If a group needs a resource, makes each later member wait for it too, and stop before it. The link of the first
+/// member is not enough: that member may already run without the resource, or may have stopped before the others.
+fn later_member_edges<'w>(
+    ctx: &'w PlanContext<'_>,
+    order: &'w Order,
+    ordering: OrderEdge,
+) -> impl Iterator<Item = OrderEdge> + 'w {
+    let gates_start = ordering.is_requirement() && ordering.then_action == OrderAction::Start;
+    let members = if gates_start { ctx.members(&order.then.resource) } else { Vec::new() };
+    let later_members = members.into_iter().filter(move |member| *member != ordering.then && *member != ordering.first);
+    later_members.map(move |then| OrderEdge { then, is_direct: false, ..ordering })
+}
+
+/// Collects the needs into sets of alternatives. A set holds if one of its links does.
+pub fn requirement_sets(orderings: &[OrderEdge]) -> Vec<Vec<&OrderEdge>> {
+    let mut sets: Vec<Vec<&OrderEdge>> = Vec::new();
+    let mut set_indexes = std::collections::BTreeMap::new();
+    for ordering in orderings.iter().filter(|ordering| ordering.is_requirement()) {
+        match ordering.alternative_set {
+            None => sets.push(vec![ordering]),
+            Some(order_index) => {
+                let set_index = *set_indexes.entry((order_index, ordering.then)).or_insert(sets.len());
+                if set_index == sets.len() {
+                    sets.push(Vec::new());
+                }
+                sets[set_index].push(ordering);
+            }
+        }
+    }
+    sets
+}
+
+fn pairing_of(ctx: &PlanContext<'_>, first: usize, then: usize) -> InstancePairing {
+    match (ctx.resources[first].clone, ctx.resources[then].clone) {
+        (Some(a), Some(b)) if a == b => InstancePairing::SameInstance,
+        // The setting of the dependant counts (Pacemaker Explained, "interleave").
+        (Some(_), Some(then)) if ctx.clones[then].spec.interleave => InstancePairing::SameNode,
+        (Some(_) | None, Some(_) | None) => InstancePairing::All,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Resource 0 or 1 must run before the members 2 and 3 of a group.
+    #[test]
+    fn each_group_member_gets_its_own_set_of_alternatives() {
+        let edge = |first, then| OrderEdge {
+            first,
+            first_action: OrderAction::Start,
+            then,
+            then_action: OrderAction::Start,
+            strength: OrderStrength::Required,
+            symmetric: true,
+            pairing: InstancePairing::All,
+            alternative_set: Some(0),
+            min_instances: None,
+            is_direct: false,
+        };
+        let orderings = [edge(0, 2), edge(0, 3), edge(1, 2), edge(1, 3)];
+        let sets: Vec<Vec<(usize, usize)>> = requirement_sets(&orderings)
+            .iter()
+            .map(|set| set.iter().map(|ordering| (ordering.first, ordering.then)).collect())
+            .collect();
+        assert_eq!(sets, [[(0, 2), (1, 2)], [(0, 3), (1, 3)]]);
+    }
+}

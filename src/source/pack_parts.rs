@@ -1,0 +1,261 @@
+//! Transfers packs of any size between nodes in parts, so that no node holds a large pack in memory.
+//!
+//! Input → output: a revision, and how much of a pack has [`PackProgress`] → an answer of limited length → the part is stored
+//! behind the earlier ones, and the last part installs the pack. After a broken connection the transfer goes on where
+//! it was.
+//!
+//! A pack that fits into one answer is sent whole, without a header. Nodes of release 0.1 always send it whole, so the
+//! receiver takes both. It tells them apart by the first four bytes.
+//!
+//! Invariant: nothing of a pack is used before it is complete and checked.
+
+use crate::error::SourceError;
+use crate::pack::{MIN_PACK_BYTES, checksum_of};
+use crate::process::{self, GitCall};
+use crate::repo::{PACK_WRITE_LOCK, Repo, parse_oid};
+use hafen_model::{Digest, Revision};
+use std::fs::{self, File};
+use std::io::{Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Mutex;
+use std::time::{Duration, SystemTime};
+
+/// The longest answer without its header. A slow link carries it within the time-out of one request.
+pub const PART_BYTES: u64 = 8 << 20;
+/// Git copies packed objects at the speed of the disk, so this is enough for many gigabytes.
+const PACKING_TIMEOUT: Duration = Duration::from_secs(1800);
+/// A pack that nobody has asked for in this time is removed. A node asks again after some seconds.
+const UNUSED_PACK_TTL: Duration = Duration::from_secs(600);
+/// The first bytes of a part. A whole pack begins with `PACK`.
+const PART_MAGIC: &[u8] = b"PART";
+const HEADER_BYTES: usize = PART_MAGIC.len() + 20 + 8 + 8;
+
+/// Held while an answer is made, so that nodes that ask for the same pack share it.
+static PACK_REQUEST_LOCK: Mutex<()> = Mutex::new(());
+
+/// How much of which pack a node has already.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PackProgress {
+    /// The checksum of the pack in hex. Empty: no part has arrived.
+    pub pack: String,
+    pub bytes: u64,
+}
+
+/// One part of a pack.
+#[derive(Debug, PartialEq, Eq)]
+struct PackPart<'a> {
+    /// The checksum at the end of the pack. It tells packs apart.
+    pack: git2::Oid,
+    /// The length of the whole pack.
+    total: u64,
+    offset: u64,
+    data: &'a [u8],
+}
+
+impl<'a> PackPart<'a> {
+    /// None: the answer is a whole pack, or empty.
+    fn parse(response: &'a [u8]) -> Result<Option<Self>, SourceError> {
+        if !response.starts_with(PART_MAGIC) {
+            return Ok(None);
+        }
+        let damaged = || SourceError::Corrupt { reason: "a part of it has no valid header".to_owned() };
+        let (header, data) = response.split_at_checked(HEADER_BYTES).ok_or_else(damaged)?;
+        let (header_start, offset) = header.split_last_chunk::<8>().ok_or_else(damaged)?;
+        let (header_start, total) = header_start.split_last_chunk::<8>().ok_or_else(damaged)?;
+        let (total, offset) = (u64::from_be_bytes(*total), u64::from_be_bytes(*offset));
+        let pack =
+            header_start.get(PART_MAGIC.len()..).and_then(|id| git2::Oid::from_bytes(id).ok()).ok_or_else(damaged)?;
+        let end = offset.checked_add(data.len() as u64).filter(|end| *end <= total).ok_or_else(damaged)?;
+        // An empty part before the end would be asked for again without end.
+        if total < MIN_PACK_BYTES as u64 || (data.is_empty() && end < total) {
+            return Err(damaged());
+        }
+        Ok(Some(Self { pack, total, offset, data }))
+    }
+
+    fn header(&self) -> Vec<u8> {
+        [PART_MAGIC, self.pack.as_bytes(), &self.total.to_be_bytes(), &self.offset.to_be_bytes()].concat()
+    }
+}
+
+impl Repo {
+    /// Answers a node that lacks `want` and has `have`: with the whole pack if it has at most `limit` bytes, otherwise
+    /// with its next part. Empty if there is nothing to send. Fails if `want` is not in this repository.
+    pub fn pack_part(
+        &self,
+        want: &Revision,
+        have: &[Revision],
+        progress: &PackProgress,
+        limit: u64,
+    ) -> Result<Vec<u8>, SourceError> {
+        let _guard = PACK_REQUEST_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let Some(path) = self.build_pack_file(want, have)? else { return Ok(Vec::new()) };
+        let to_error = |error| SourceError::io("reading a pack", &path, error);
+        let mut file = File::open(&path).map_err(to_error)?;
+        let total = file.metadata().map_err(to_error)?.len();
+        let (mut response, mut offset) = (Vec::new(), 0);
+        if total > limit {
+            let pack = checksum_of(&mut file, &path)?;
+            if progress.pack == pack.to_string() {
+                offset = progress.bytes.min(total);
+            }
+            response = PackPart { pack, total, offset, data: &[] }.header();
+        }
+        file.seek(SeekFrom::Start(offset)).map_err(to_error)?;
+        file.take(limit).read_to_end(&mut response).map_err(to_error)?;
+        if offset.saturating_add(limit) >= total {
+            // If this answer is lost, git makes the same pack again.
+            let _ = fs::remove_file(&path);
+        } else {
+            let _ = File::open(&path).and_then(|file| file.set_modified(SystemTime::now()));
+        }
+        Ok(response)
+    }
+
+    /// How much is there of a pack that arrives in parts.
+    pub fn pack_progress(&self) -> PackProgress {
+        let first_entry = fs::read_dir(self.parts_dir()).ok().and_then(|mut entries| entries.next()?.ok());
+        let Some((entry, length)) = first_entry.and_then(|entry| entry.metadata().ok().map(|meta| (entry, meta.len())))
+        else {
+            return PackProgress::default();
+        };
+        PackProgress { pack: entry.file_name().to_string_lossy().into_owned(), bytes: length }
+    }
+
+    /// Takes an answer of [`Repo::pack_part`]. True: `expect` is installed, as by [`Repo::install_pack`]. False: the next
+    /// part is needed.
+    pub fn receive_part(&self, response: &[u8], expected_tip: &Revision) -> Result<bool, SourceError> {
+        let directory = self.parts_dir();
+        let discard_parts = || drop(fs::remove_dir_all(&directory));
+        let Some(part) = PackPart::parse(response)? else {
+            discard_parts();
+            return self.install_pack(response, expected_tip).map(|()| true);
+        };
+        let path = directory.join(part.pack.to_string());
+        let to_error = |error| SourceError::io("storing a part of a pack", &path, error);
+        if part.offset == 0 {
+            // Another pack begins, so the parts of an earlier one are of no use.
+            discard_parts();
+            fs::create_dir_all(&directory).map_err(to_error)?;
+        }
+        let stored_bytes = fs::metadata(&path).map_or(0, |meta| meta.len());
+        if stored_bytes != part.offset {
+            discard_parts();
+            let reason = format!("a part begins at byte {}, and {stored_bytes} bytes are here", part.offset);
+            return Err(SourceError::Corrupt { reason });
+        }
+        let mut file = File::options().append(true).create(true).open(&path).map_err(to_error)?;
+        file.write_all(part.data).map_err(to_error)?;
+        if part.offset + (part.data.len() as u64) < part.total {
+            return Ok(false);
+        }
+        drop(file);
+        let install_result = self.install_file(&path, expected_tip);
+        discard_parts();
+        install_result.map(|()| true)
+    }
+
+    /// A file with the pack of everything that is reachable from `want` but not from `have`. None if there is nothing.
+    fn build_pack_file(&self, want: &Revision, have: &[Revision]) -> Result<Option<PathBuf>, SourceError> {
+        let git = self.open_libgit2()?;
+        let mut revisions = format!("{}\n", self.find_commit(&git, want)?.id());
+        for revision in have {
+            if let Ok(id) = parse_oid(revision)
+                && git.find_commit(id).is_ok()
+            {
+                revisions += &format!("^{id}\n");
+            }
+        }
+        let directory = self.outgoing_dir();
+        let path = directory.join(format!("{}.pack", Digest::of(revisions.as_bytes())));
+        if path.exists() {
+            return Ok(Some(path));
+        }
+        let to_error = |error| SourceError::io("making room for a pack", &directory, error);
+        fs::create_dir_all(&directory).map_err(to_error)?;
+        remove_unused_packs(&directory);
+        let revision_list = directory.join("revisions");
+        let revision_list =
+            fs::write(&revision_list, revisions).and_then(|()| File::open(&revision_list)).map_err(to_error)?;
+        let base_name = directory.join("new");
+        // Large files are copied in pieces, and the memory for finding similar ones is limited. The file is temporary, so
+        // it needs no fsync.
+        let args = [
+            "-c",
+            "core.bigFileThreshold=4m",
+            "-c",
+            "pack.windowMemory=64m",
+            "-c",
+            "pack.threads=1",
+            "-c",
+            "pack.writeReverseIndex=false",
+            "-c",
+            "core.fsync=none",
+            "pack-objects",
+            "--revs",
+            "--non-empty",
+            "--delta-base-offset",
+            "--quiet",
+            &base_name.to_string_lossy(),
+        ];
+        let call = GitCall {
+            name: "pack-objects",
+            operation: "packing objects",
+            git_dir: self.path(),
+            args: &args,
+            env: &[],
+            timeout: PACKING_TIMEOUT,
+        };
+        let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let name =
+            process::run_with_stdin(&call, Stdio::from(revision_list)).inspect_err(|_| self.remove_temp_packs())?;
+        let name = String::from_utf8_lossy(&name).trim().to_owned();
+        if name.is_empty() {
+            return Ok(None);
+        }
+        let _ = fs::remove_file(directory.join(format!("new-{name}.idx")));
+        fs::rename(directory.join(format!("new-{name}.pack")), &path).map_err(to_error)?;
+        Ok(Some(path))
+    }
+
+    /// The directory of packs that other nodes ask for.
+    pub(super) fn outgoing_dir(&self) -> PathBuf {
+        self.path().join("hafen-outgoing")
+    }
+
+    /// The directory of the one pack of which some parts are here. The name of the file is the pack's checksum.
+    fn parts_dir(&self) -> PathBuf {
+        self.incoming_dir().join("parts")
+    }
+}
+
+fn remove_unused_packs(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let age = entry.metadata().and_then(|meta| meta.modified()).map(|modified| modified.elapsed());
+        // A time in the future means that the clock went back.
+        if age.is_ok_and(|age| age.map_or(true, |age| age >= UNUSED_PACK_TTL)) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_reads_back_and_a_damaged_header_is_refused() {
+        let pack = git2::Oid::from_str(&"5".repeat(40)).unwrap();
+        let part = PackPart { pack, total: 100, offset: 90, data: b"0123456789" };
+        let response = [part.header(), part.data.to_vec()].concat();
+        assert_eq!(PackPart::parse(&response).unwrap(), Some(part));
+        assert_eq!(PackPart::parse(b"PACK and more").unwrap(), None);
+        assert_eq!(PackPart::parse(b"").unwrap(), None);
+        for damaged in [&response[..HEADER_BYTES], &response[..10], &[&response[..], b"x"].concat()] {
+            assert!(matches!(PackPart::parse(damaged), Err(SourceError::Corrupt { .. })), "{damaged:?}");
+        }
+        let endless = PackPart { pack, total: 100, offset: u64::MAX, data: b"" };
+        assert!(PackPart::parse(&endless.header()).is_err());
+    }
+}

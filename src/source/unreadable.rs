@@ -1,0 +1,51 @@
+//! Kinds of repositories that hafen cannot read, and what to do about each.
+
+use crate::SourceError;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UnreadableRepoCause {
+    Sha256,
+    Reftable,
+    OtherOwner,
+    PartialClone,
+}
+
+impl UnreadableRepoCause {
+    /// Recognises the error messages of git and libgit2.
+    pub(super) fn from_git_message(message: &str) -> Option<Self> {
+        const PHRASES: [(&str, UnreadableRepoCause); 9] = [
+            ("mismatched algorithms", UnreadableRepoCause::Sha256),
+            ("object format", UnreadableRepoCause::Sha256),
+            ("objectformat", UnreadableRepoCause::Sha256),
+            ("refstorage", UnreadableRepoCause::Reftable),
+            ("dubious ownership", UnreadableRepoCause::OtherOwner),
+            ("not owned by current user", UnreadableRepoCause::OtherOwner),
+            ("partialclone", UnreadableRepoCause::PartialClone),
+            ("promisor remote", UnreadableRepoCause::PartialClone),
+            ("lazy fetching disabled", UnreadableRepoCause::PartialClone),
+        ];
+        PHRASES.iter().find(|(phrase, _)| message.contains(phrase)).map(|(_, obstacle)| *obstacle)
+    }
+
+    pub(super) fn into_error(self, repository: impl std::fmt::Display) -> SourceError {
+        SourceError::Unreadable { repository: repository.to_string(), why: self }
+    }
+
+    pub(super) fn words(self) -> &'static str {
+        match self {
+            Self::Sha256 => {
+                "it names objects by SHA-256, and hafen knows only SHA-1; copy the files into a repository made with \
+                 `git init --object-format=sha1`"
+            }
+            Self::Reftable => {
+                "it keeps its refs in a reftable; `git refs migrate --ref-format=files` in it changes that"
+            }
+            Self::OtherOwner => {
+                "it belongs to another user; if you trust them, add it to `safe.directory` in your ~/.gitconfig"
+            }
+            Self::PartialClone => {
+                "it is a partial clone, which lacks files of the commit; `git fetch --refetch --no-filter` in it gets them"
+            }
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! What one node knows and the log does not. `reconcile` produces these values, and `api` shows them.
+
+use crate::DeviceVerdict;
+use hafen_model::{DeviceId, NodeId};
+use std::collections::BTreeMap;
+
+/// A check that reads "off" begins its error with this text. `reconcile::Event::DeviceChecked` has only one field for readings
+/// of "off" and for failures.
+const READS_OFF_PREFIX: &str = "it reads off";
+
+/// The result of the last check of a device.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeviceCheckResult {
+    /// The wall clock of this node, in ms since 1970.
+    pub at_ms: u64,
+    /// None: the device could be used.
+    pub error: Option<String>,
+}
+
+/// What a device answered when it was last asked about one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeviceAnswer {
+    /// When the check began, by the wall clock of this node, in ms since 1970.
+    pub began_ms: u64,
+    pub verdict: DeviceVerdict,
+}
+
+/// The last answer of each device about each node that it can switch.
+pub type DeviceAnswers = BTreeMap<(DeviceId, NodeId), DeviceAnswer>;
+
+impl DeviceCheckResult {
+    /// The error of a check in which the device answered and read "off".
+    pub fn reads_off_error() -> String {
+        READS_OFF_PREFIX.to_owned()
+    }
+
+    /// Whether the error of a check is a reading of "off".
+    pub fn is_reads_off_error(error: &str) -> bool {
+        error.starts_with(READS_OFF_PREFIX)
+    }
+}
+
+/// What this node knows of an instance of its own while the log does not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UncommittedPhase {
+    Stopping,
+    /// A probe has seen it stopped.
+    Stopped,
+    StopFailed,
+    /// Started again in place.
+    Starting,
+    /// A monitor has found it failed.
+    Failed,
+}

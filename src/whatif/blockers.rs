@@ -1,0 +1,171 @@
+//! Finds the reasons why resources do not run, and the lines of the manifests that say so.
+//!
+//! Input: a spec, a state, and the nodes that are reached. Output: a [`UnplacedResource`] for each resource that is asked for.
+//! What all questions have in common is computed once.
+
+use crate::connectivity::Connectivity;
+use crate::unplaced::{PlacementBlocker, Shortfall, UnplacedResource};
+use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Spec};
+use hafen_plan::{self as plan, ObstacleCause, ObstacleFinder, Verdict};
+use hafen_state::State;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) struct BlockerFinder<'a> {
+    spec: &'a Spec,
+    state: &'a State,
+    connectivity: &'a Connectivity,
+    obstacles: ObstacleFinder<'a>,
+    /// What the planner waits for, by resource.
+    wait_reasons: OnceCell<BTreeMap<ResourceId, Reason>>,
+}
+
+impl<'a> BlockerFinder<'a> {
+    pub fn new(spec: &'a Spec, state: &'a State, connectivity: &'a Connectivity) -> Self {
+        Self { spec, state, connectivity, obstacles: ObstacleFinder::new(spec, state), wait_reasons: OnceCell::new() }
+    }
+
+    /// The resource with the reasons why it does not run in this state.
+    pub fn explain_unplaced(&self, resource: &ResourceId, shortfall: Shortfall) -> UnplacedResource {
+        UnplacedResource { resource: resource.clone(), shortfall, blockers: self.blockers_of(resource, shortfall) }
+    }
+
+    fn blockers_of(&self, resource: &ResourceId, shortfall: Shortfall) -> Vec<PlacementBlocker> {
+        let Self { spec, state, connectivity, .. } = self;
+        let mut blockers: BTreeSet<PlacementBlocker> = BTreeSet::new();
+        add_unfenceable_blockers(spec, state, connectivity, resource, &mut blockers);
+        if !blockers.is_empty() {
+            return blockers.into_iter().collect();
+        }
+        if shortfall == Shortfall::NotPromoted {
+            add_promotion_blockers(spec, state, resource, &mut blockers);
+        } else {
+            let lost_nodes: BTreeSet<&NodeId> = connectivity.lost_nodes().collect();
+            for (node, obstacles) in self.obstacles.by_node(resource) {
+                if !lost_nodes.contains(&node) {
+                    blockers.extend(obstacles.into_iter().map(|obstacle| obstacle_blocker(spec, &node, obstacle)));
+                }
+            }
+        }
+        if blockers.is_empty() {
+            let wait_reason = self.wait_reasons.get_or_init(|| collect_wait_reasons(spec, state)).get(resource);
+            let wait_blocker = wait_reason.map(|reason| blocker_from_reason(spec, resource, reason));
+            blockers.insert(wait_blocker.unwrap_or_else(|| too_few_nodes_blocker(spec, resource, shortfall)));
+        }
+        blockers.into_iter().collect()
+    }
+}
+
+/// What the planner waits for, by resource. This is the reason if nothing forbids the remaining nodes.
+fn collect_wait_reasons(spec: &Spec, state: &State) -> BTreeMap<ResourceId, Reason> {
+    let (assignment, graph) = (plan::assign(spec, state), plan::order_without_notices(spec, state));
+    let mut reasons = BTreeMap::new();
+    for (id, verdict) in assignment.verdicts.iter().chain(graph.verdicts()) {
+        if let Verdict::Wait(reason) | Verdict::Blocked(reason) = verdict {
+            reasons.entry(id.resource.clone()).or_insert_with(|| reason.clone());
+        }
+    }
+    reasons
+}
+
+/// Adds a reason for each lost node that cannot be proven off, because the resource may still run there.
+fn add_unfenceable_blockers(
+    spec: &Spec,
+    state: &State,
+    connectivity: &Connectivity,
+    resource: &ResourceId,
+    blockers: &mut BTreeSet<PlacementBlocker>,
+) {
+    for (key, _) in state.claims_of(resource) {
+        let Some(reason) = connectivity.unfenceable.get(&key.node) else { continue };
+        let origin = match spec.cluster.fencing.enabled {
+            true => spec.origin(Kind::Node, key.node.as_str()),
+            false => spec.origin(Kind::Cluster, &spec.cluster.name),
+        };
+        blockers.insert(PlacementBlocker {
+            node: Some(key.node.clone()),
+            reason: format!("it may still run on {}, which nothing proves off: {reason}", key.node),
+            origin: origin.cloned(),
+            hint: Some(format!("give {} another level of fencing", key.node)),
+        });
+    }
+}
+
+fn obstacle_blocker(spec: &Spec, node: &NodeId, obstacle: plan::PlacementObstacle) -> PlacementBlocker {
+    let plan::PlacementObstacle { reason, origin, hint, cause } = obstacle;
+    let hint = match cause {
+        // This hint names commands for a running cluster. They make no sense in a simulation.
+        ObstacleCause::Colocated => None,
+        ObstacleCause::Itself => hint.starts_with("change ").then_some(hint),
+    };
+    // Obstacles that come from the Node document have no line of their own, so use the document's place.
+    let origin = origin.or_else(|| spec.origin(Kind::Node, node.as_str()).cloned());
+    PlacementBlocker { node: Some(node.clone()), reason, origin, hint }
+}
+
+fn add_promotion_blockers(
+    spec: &Spec,
+    state: &State,
+    resource: &ResourceId,
+    blockers: &mut BTreeSet<PlacementBlocker>,
+) {
+    let Some(explanation) = plan::explain(spec, state, resource) else { return };
+    for instance in explanation.promotion.iter().filter(|instance| !instance.promoted) {
+        for contribution in
+            instance.contributions.iter().filter(|contribution| contribution.score < hafen_model::Score::ZERO)
+        {
+            blockers.insert(PlacementBlocker {
+                node: Some(instance.node.clone()),
+                reason: format!("{} is not promoted on {}: {}", instance.instance, instance.node, contribution.what),
+                origin: contribution.origin.clone(),
+                hint: None,
+            });
+        }
+    }
+}
+
+/// Names what the planner waits for, and its line in the manifests.
+fn blocker_from_reason(spec: &Spec, resource: &ResourceId, reason: &Reason) -> PlacementBlocker {
+    let origin = match reason {
+        Reason::After { instance, .. } => origin_of_order(spec, instance, resource),
+        _ => None,
+    };
+    let origin = origin.or_else(|| spec.origin(Kind::Resource, resource.as_str())).cloned();
+    PlacementBlocker { node: None, reason: reason.to_string(), origin, hint: None }
+}
+
+/// The reason if nothing forbids the remaining nodes, but there are too few of them.
+fn too_few_nodes_blocker(spec: &Spec, resource: &ResourceId, shortfall: Shortfall) -> PlacementBlocker {
+    let (reason, origin) = match (shortfall, spec.clone_of(resource)) {
+        (Shortfall::TooFewInstances(running, needed), Some((clone, _))) => (
+            format!("only {running} of the {needed} needed copies have a node of their own"),
+            spec.origin(Kind::Clone, clone.as_str()),
+        ),
+        (Shortfall::NotRunning | Shortfall::NotPromoted | Shortfall::TooFewInstances(_, _), _) => {
+            ("no node is left for it".to_owned(), None)
+        }
+    };
+    let origin = origin.or_else(|| spec.origin(Kind::Resource, resource.as_str())).cloned();
+    PlacementBlocker { node: None, reason, origin, hint: None }
+}
+
+/// The place of the Order or Group that starts `first` before `then`.
+fn origin_of_order<'a>(spec: &'a Spec, first: &InstanceId, then: &ResourceId) -> Option<&'a Origin> {
+    let contains =
+        |name: &ResourceId, member: &ResourceId| name == member || spec.primitives_of(name).contains(&member);
+    let order = spec.orders.iter().find(|(_, order)| {
+        contains(&order.then.resource, then)
+            && std::iter::once(&order.first)
+                .chain(&order.alternatives)
+                .any(|end| contains(&end.resource, &first.resource))
+    });
+    let shared_group =
+        || spec.group_of(then).filter(|shared_group| spec.group_of(&first.resource) == Some(*shared_group));
+    match order {
+        // One Order document can become several orders, named NAME, NAME.2, NAME.3 and so on.
+        Some((name, _)) => spec
+            .origin(Kind::Order, name)
+            .or_else(|| spec.origin(Kind::Order, name.rsplit_once('.').map_or(name, |(document, _)| document))),
+        None => spec.origin(Kind::Group, shared_group()?.as_str()),
+    }
+}

@@ -1,0 +1,108 @@
+//! Finds losses with the same effect, so that only one of them must be planned.
+//!
+//! Input: a spec, a state, and the nodes that remain after a loss. Output: the loss's [`LossEffect`]. Losses with equal
+//! effects have the same result.
+//!
+//! There are two reasons why losses are equal. First, a plan depends only on the lost nodes, and on which of them
+//! cannot be proven off. So the loss of a fencing device alone changes nothing, and the loss of a rack with one node
+//! equals the loss of that node. Second, some neighbouring nodes can replace each other: they have the same role,
+//! labels, capacity, constraints, attributes and running copies. For such a group only the number of lost nodes
+//! matters. They must be neighbours in order of name, because the planner breaks ties by name: only then does it take
+//! the remaining nodes in the same order.
+//!
+//! A resource with a single copy runs on one node only. So a node that runs such a resource equals no other node.
+
+use crate::connectivity::Connectivity;
+use hafen_model::{NodeId, NodeRole, NodeSelector, ResourceId, Role, Spec};
+use hafen_state::State;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The effect of a loss.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum LossEffect {
+    /// The number of lost nodes in each group of equal nodes. All lost nodes can be proven off.
+    CountsByClass(BTreeMap<usize, usize>),
+    /// The lost nodes, and those of them that cannot be proven off.
+    NamedNodes(BTreeSet<NodeId>, BTreeSet<NodeId>),
+}
+
+/// The number of each node's group. Nodes in the same group are equal.
+pub(super) struct EquivalentNodes(BTreeMap<NodeId, usize>);
+
+impl EquivalentNodes {
+    pub fn new(spec: &Spec, state: &State) -> Self {
+        let mut classes = BTreeMap::new();
+        let mut previous: Option<&NodeId> = None;
+        let mut class = 0;
+        let is_comparable = are_nodes_comparable(spec, state);
+        for name in spec.nodes.keys() {
+            if !(is_comparable && previous.is_some_and(|previous| are_nodes_equivalent(spec, state, previous, name))) {
+                class += 1;
+            }
+            classes.insert(name.clone(), class);
+            previous = Some(name);
+        }
+        Self(classes)
+    }
+
+    pub fn effect_of(&self, connectivity: &Connectivity) -> LossEffect {
+        if !connectivity.unfenceable.is_empty() {
+            return LossEffect::NamedNodes(
+                connectivity.lost_nodes().cloned().collect(),
+                connectivity.unfenceable.keys().cloned().collect(),
+            );
+        }
+        let mut counts = BTreeMap::new();
+        for class in connectivity.lost_nodes().filter_map(|node| self.0.get(node)) {
+            *counts.entry(*class).or_insert(0) += 1;
+        }
+        LossEffect::CountsByClass(counts)
+    }
+}
+
+/// Whether [`are_nodes_equivalent`] looks at everything in which nodes can differ.
+fn are_nodes_comparable(spec: &Spec, state: &State) -> bool {
+    let has_rules = spec.locations.values().any(|location| matches!(location.nodes, NodeSelector::Rule(_)));
+    let has_remote_nodes = spec.nodes.values().any(|node| node.role == NodeRole::Remote);
+    !has_rules && !has_remote_nodes && state.overrides.is_empty() && state.attempts.is_empty()
+}
+
+fn are_nodes_equivalent(spec: &Spec, state: &State, a: &NodeId, b: &NodeId) -> bool {
+    let (Some(spec_a), Some(spec_b)) = (spec.nodes.get(a), spec.nodes.get(b)) else { return false };
+    let (Some(state_a), Some(state_b)) = (state.nodes.get(a), state.nodes.get(b)) else { return false };
+    let same_documents =
+        (spec_a.role, &spec_a.labels, &spec_a.capacity) == (spec_b.role, &spec_b.labels, &spec_b.capacity);
+    let same_state = (state_a.membership, &state_a.attributes, &state_a.permanent_attributes)
+        == (state_b.membership, &state_b.attributes, &state_b.permanent_attributes);
+    let same_locations = spec.locations.values().all(|location| match &location.nodes {
+        NodeSelector::Names(names) => names.contains(a) == names.contains(b),
+        NodeSelector::Labels(_) | NodeSelector::Rule(_) => true,
+    });
+    let have_no_history = state.history.keys().all(|key| &key.node != a && &key.node != b);
+    let missing_agents_on = |node: &NodeId| -> BTreeSet<&ResourceId> {
+        let is_not_installed = |reading| reading == hafen_model::MonitorResult::NotInstalled;
+        let probes = state.probes.iter().filter(|(key, probe)| &key.node == node && is_not_installed(probe.reading));
+        probes.map(|(key, _)| &key.resource).collect()
+    };
+    same_documents
+        && same_state
+        && same_locations
+        && have_no_history
+        && missing_agents_on(a) == missing_agents_on(b)
+        && run_same_instances(spec, state, a, b)
+}
+
+/// Whether both nodes run copies of the same clones in the same roles, and nothing else.
+fn run_same_instances(spec: &Spec, state: &State, a: &NodeId, b: &NodeId) -> bool {
+    let instances_on = |node: &NodeId| -> BTreeMap<(ResourceId, Role), usize> {
+        let mut counts = BTreeMap::new();
+        for (key, claim) in state.claims.iter().filter(|(key, _)| &key.node == node) {
+            *counts.entry((key.instance.resource.clone(), claim.role)).or_insert(0) += 1;
+        }
+        counts
+    };
+    let is_anonymous_clone =
+        |resource: &ResourceId| spec.clone_of(resource).is_some_and(|(_, clone)| !clone.globally_unique);
+    let (on_a, on_b) = (instances_on(a), instances_on(b));
+    on_a == on_b && on_a.keys().all(|(resource, _)| is_anonymous_clone(resource))
+}

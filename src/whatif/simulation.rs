@@ -1,0 +1,497 @@
+//! Plays one sequence of faults: after each step the cluster carries out its plans until nothing is left to do.
+//!
+//! Input: a spec, a state, and the faults of each step. Output: the events in order ([`SimulationEvent`]), and the final
+//! situation.
+//!
+//! Rounds stand for time: events with the same number happen at the same time. A node is proven off as soon as
+//! something waits for it. The proof by time alone (its watchdog) comes only when nothing else is left to do.
+//!
+//! Invariants: every step ends. `State::apply` handles failures, as it does for real agents.
+//!
+//! Deliberately absent: how long anything takes (`outage`).
+
+use crate::agents::{SimulatedAttributes, SimulatedReplicas, unset_attributes};
+use crate::blockers::BlockerFinder;
+use crate::connectivity::{
+    Connectivity, FailedComponents, FenceProof, connectivity_after, fence_proof, working_fence_levels,
+};
+use crate::unplaced::{RunningResources, Shortfall, UnplacedResource, unplaced_resources};
+use hafen_model::scenario::{FailedOperation, ScenarioFault};
+use hafen_model::{
+    ActionKind, BootId, DeviceId, ExecStatus, Incarnation, InstanceId, LogIndex, MonitorResult, NodeId, OpName, Reason,
+    Role, Spec,
+};
+use hafen_plan::{DryRun, DryRunRound, FenceDecision, Step, StepKind};
+use hafen_state::{ClaimKey, Command, Entry, Membership, OpReport, Phase, State, Suspicion};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most plans of one step, far more than are ever needed. The limit ends a failure that repeats forever.
+const MAX_PLANS: usize = 2_000;
+/// How often an operation fails before it succeeds again. This is more than the usual failure thresholds, so that their
+/// effect is visible.
+const MAX_INJECTED_FAILURES: u32 = 10;
+
+/// One event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SimulationEvent {
+    /// The round in the current step. Round 0 contains the faults themselves. Events in the same round happen at the
+    /// same time.
+    pub round: u32,
+    pub kind: SimulationEventKind,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SimulationEventKind {
+    /// A fault or repair from outside.
+    Fault(ScenarioFault),
+    /// A fault that had no effect, and the reason.
+    FaultIgnored(ScenarioFault, String),
+    CutOff {
+        node: NodeId,
+    },
+    Reconnected {
+        node: NodeId,
+    },
+    QuorumLost {
+        votes: usize,
+        voters: usize,
+    },
+    QuorumRestored,
+    /// The devices of one fencing level switched the node off.
+    Fenced {
+        node: NodeId,
+        devices: Vec<DeviceId>,
+        executor: NodeId,
+        reason: String,
+    },
+    /// The node's watchdog has reset it, and its lease has ended.
+    WatchdogExpired {
+        node: NodeId,
+    },
+    StepDone {
+        kind: StepKind,
+        key: ClaimKey,
+        reason: Reason,
+    },
+    StepFailed {
+        operation: OpName,
+        key: ClaimKey,
+    },
+    /// The cluster does not become stable, because the same events repeat.
+    NeverSettles,
+}
+
+/// The final situation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SimulationResult {
+    pub connectivity: Connectivity,
+    pub running: RunningResources,
+    /// The resources that had a home at the beginning and have none at the end.
+    pub newly_unplaced: Vec<UnplacedResource>,
+    /// The resources that had no home at the beginning and have none at the end.
+    pub never_placed: Vec<UnplacedResource>,
+    /// The nodes that were proven off during the steps.
+    pub fenced: BTreeSet<NodeId>,
+    /// Attributes that rules ask for and nothing sets, each with the Location of the first such rule.
+    pub unset_attributes: BTreeMap<String, String>,
+}
+
+/// A simulated cluster in which faults happen.
+#[derive(Debug, Clone)]
+pub struct FaultSimulation {
+    original_spec: Spec,
+    /// The manifests without the fencing levels whose devices do not answer.
+    effective_spec: Spec,
+    state: State,
+    failed_components: FailedComponents,
+    connectivity: Connectivity,
+    initially_running: RunningResources,
+    initially_unplaced: Vec<UnplacedResource>,
+    fenced: BTreeSet<NodeId>,
+    replicas: SimulatedReplicas,
+    attributes: SimulatedAttributes,
+    boot_count: u64,
+}
+
+impl FaultSimulation {
+    /// Begins with a state that belongs to these manifests. Nodes that are lost in this state stay lost.
+    pub fn new(spec: &Spec, state: State) -> Self {
+        let is_online = |name: &NodeId| state.nodes.get(name).is_some_and(|node| node.membership == Membership::Online);
+        let offline_voters = spec.nodes.iter().filter(|(name, node)| node.role.votes() && !is_online(name));
+        let failed_components = FailedComponents {
+            nodes: offline_voters.map(|(name, _)| name.clone()).collect(),
+            ..FailedComponents::default()
+        };
+        let connectivity = connectivity_after(spec, &failed_components);
+        let initially_running = RunningResources::from_state(&state);
+        let (replicas, attributes) =
+            (SimulatedReplicas::from_state(spec, &state), SimulatedAttributes::from_state(spec, &state));
+        let initially_unplaced = unplaced_resources(spec, &state, &connectivity);
+        Self {
+            original_spec: spec.clone(),
+            effective_spec: spec.clone(),
+            state,
+            failed_components,
+            connectivity,
+            initially_running,
+            initially_unplaced,
+            fenced: BTreeSet::new(),
+            replicas,
+            attributes,
+            boot_count: 1,
+        }
+    }
+
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// The outages that these faults would cause, from the moment at which they are noticed.
+    pub fn outages(mut self, faults: &[ScenarioFault]) -> Vec<hafen_plan::PredictedOutage> {
+        self.inject_faults(faults);
+        hafen_plan::predict_with_outages(&self.effective_spec, &self.state).outages
+    }
+
+    /// Returns the events so far, and the operations that are still to fail.
+    fn inject_faults(&mut self, faults: &[ScenarioFault]) -> (Vec<SimulationEvent>, Vec<(FailedOperation, u32)>) {
+        let mut events = Vec::new();
+        let mut pending_failures: Vec<(FailedOperation, u32)> = Vec::new();
+        for fault in faults {
+            events.push(SimulationEvent { round: 0, kind: SimulationEventKind::Fault(fault.clone()) });
+            self.apply_fault(fault, &mut pending_failures);
+        }
+        self.update_membership(&mut events);
+        self.replicas.begin_step(&self.original_spec, &mut self.state);
+        self.attributes.update(&self.original_spec, &mut self.state);
+        for fault in faults {
+            self.inject_monitor_failure(fault, &mut events);
+        }
+        (events, pending_failures)
+    }
+
+    /// Lets these faults happen at the same time. Then the cluster carries out its plans until nothing is left to do.
+    pub fn step(&mut self, faults: &[ScenarioFault]) -> Vec<SimulationEvent> {
+        let (mut events, mut pending_failures) = self.inject_faults(faults);
+        self.run_until_settled(&mut pending_failures, &mut events);
+        for (failure, fail_count) in pending_failures {
+            if fail_count == 0 {
+                let reason = format!("nothing asked for a {} of {} there", failure.operation, failure.resource);
+                events.push(SimulationEvent {
+                    round: 0,
+                    kind: SimulationEventKind::FaultIgnored(ScenarioFault::Fail(failure), reason),
+                });
+            }
+        }
+        events
+    }
+
+    pub fn result(&self) -> SimulationResult {
+        let running = RunningResources::from_state(&self.state);
+        let shortfalls = running.shortfalls_since(&self.original_spec, &self.initially_running);
+        let newly_unplaced: Vec<UnplacedResource> = match self.connectivity.has_quorum {
+            true => {
+                let finder = BlockerFinder::new(&self.effective_spec, &self.state, &self.connectivity);
+                shortfalls
+                    .into_iter()
+                    .map(|(resource, shortfall)| finder.explain_unplaced(&resource, shortfall))
+                    .collect()
+            }
+            false => {
+                let without_blockers =
+                    |(resource, shortfall)| UnplacedResource { resource, shortfall, blockers: Vec::new() };
+                shortfalls.into_iter().map(without_blockers).collect()
+            }
+        };
+        let is_still_unplaced = |unplaced: &&UnplacedResource| match unplaced.shortfall {
+            // If no copy is left, it is among those that lost their home.
+            Shortfall::NotPromoted => {
+                !running.nodes_of(&unplaced.resource).is_empty() && !running.is_promoted(&unplaced.resource)
+            }
+            Shortfall::NotRunning | Shortfall::TooFewInstances(..) => running.nodes_of(&unplaced.resource).is_empty(),
+        };
+        let never_placed = self.initially_unplaced.iter().filter(is_still_unplaced).cloned().collect();
+        let unset_attributes = unset_attributes(&self.original_spec, &self.state);
+        SimulationResult {
+            newly_unplaced,
+            never_placed,
+            connectivity: self.connectivity.clone(),
+            running,
+            fenced: self.fenced.clone(),
+            unset_attributes,
+        }
+    }
+
+    fn apply_fault(&mut self, fault: &ScenarioFault, pending_failures: &mut Vec<(FailedOperation, u32)>) {
+        match fault {
+            ScenarioFault::NodeDown(node) => _ = self.failed_components.nodes.insert(node.clone()),
+            ScenarioFault::NodeUp(node) => {
+                self.failed_components.nodes.remove(node);
+                self.boot(node);
+            }
+            ScenarioFault::DeviceDown(device) => _ = self.failed_components.devices.insert(device.clone()),
+            ScenarioFault::DeviceUp(device) => _ = self.failed_components.devices.remove(device),
+            ScenarioFault::LinkDown(link) => _ = self.failed_components.links.insert(*link),
+            ScenarioFault::LinkUp(link) => _ = self.failed_components.links.remove(link),
+            ScenarioFault::Attribute { node, name, value } => {
+                self.attributes.force_value(&mut self.state, node, name, value)
+            }
+            ScenarioFault::Fail(failure) if failure.operation == OpName::Monitor => {}
+            ScenarioFault::Fail(failure) => pending_failures.push((failure.clone(), 0)),
+        }
+    }
+
+    /// Boots a node. Nothing that ran on it before still runs.
+    fn boot(&mut self, name: &NodeId) {
+        self.boot_count += 1;
+        let Some(node) = self.state.nodes.get_mut(name) else { return };
+        node.incarnation = Incarnation { boot: BootId::new(format!("boot-{}-of-{name}", self.boot_count)), counter: 1 };
+        node.membership = Membership::Online;
+        node.suspicion = None;
+        // A boot installs nothing.
+        for (key, probe) in &mut self.state.probes {
+            if &key.node == name && probe.reading == hafen_model::MonitorResult::NotInstalled {
+                probe.incarnation = node.incarnation.clone();
+            }
+        }
+        self.state.claims.retain(|key, _| &key.node != name);
+        self.state.history.retain(|key, _| &key.node != name);
+    }
+
+    /// Finds out which nodes are online after the faults, and whether there is a quorum.
+    fn update_membership(&mut self, events: &mut Vec<SimulationEvent>) {
+        let mut emit = |kind| events.push(SimulationEvent { round: 0, kind });
+        let had_quorum = self.connectivity.has_quorum;
+        self.connectivity = connectivity_after(&self.original_spec, &self.failed_components);
+        for (name, node) in &mut self.effective_spec.nodes {
+            node.fencing = working_fence_levels(&self.original_spec, name, &self.failed_components.devices);
+        }
+        let names: Vec<NodeId> = self.original_spec.nodes.keys().cloned().collect();
+        for name in names {
+            let (is_down, is_cut_off) =
+                (self.failed_components.nodes.contains(&name), self.connectivity.cut_off.contains(&name));
+            let Some(node) = self.state.nodes.get_mut(&name) else { continue };
+            match (node.membership, is_down || is_cut_off) {
+                (Membership::Online | Membership::Joining, true) => {
+                    node.membership = Membership::Suspect;
+                    let reason = if is_down { "silent" } else { "cut off" };
+                    node.suspicion = Some(Suspicion {
+                        number: 1,
+                        boot: node.incarnation.boot.clone(),
+                        since_ms: self.state.now_ms,
+                        reason: reason.into(),
+                    });
+                    if is_cut_off {
+                        emit(SimulationEventKind::CutOff { node: name });
+                    }
+                }
+                (Membership::Suspect, false) => {
+                    node.membership = Membership::Online;
+                    node.suspicion = None;
+                    emit(SimulationEventKind::Reconnected { node: name });
+                }
+                // The node was proven off while it was cut off. So it was reset, and it boots again now.
+                (Membership::Fenced, false) => {
+                    emit(SimulationEventKind::Reconnected { node: name.clone() });
+                    self.boot(&name);
+                }
+                (Membership::Online | Membership::Joining, false)
+                | (Membership::Suspect | Membership::Fenced, true)
+                | (Membership::Left, _) => {}
+            }
+        }
+        self.state.without_quorum = !self.connectivity.has_quorum;
+        match (had_quorum, self.connectivity.has_quorum) {
+            (true, false) => emit(SimulationEventKind::QuorumLost {
+                votes: self.connectivity.votes.0,
+                voters: self.connectivity.votes.1,
+            }),
+            (false, true) => emit(SimulationEventKind::QuorumRestored),
+            (true, true) | (false, false) => {}
+        }
+    }
+
+    /// A monitor fails at once. It does not have to wait for a step of the plan.
+    fn inject_monitor_failure(&mut self, fault: &ScenarioFault, events: &mut Vec<SimulationEvent>) {
+        let ScenarioFault::Fail(failure) = fault else { return };
+        if failure.operation != OpName::Monitor {
+            return;
+        }
+        let is_affected = |key: &ClaimKey| key.instance.resource == failure.resource && key.node == failure.node;
+        let keys: Vec<ClaimKey> = self.state.claims.keys().filter(|key| is_affected(key)).cloned().collect();
+        let is_online = self.state.nodes.get(&failure.node).is_some_and(|node| node.membership == Membership::Online);
+        if keys.is_empty() || !is_online {
+            let reason = match is_online {
+                true => format!("{} does not run there", failure.resource),
+                false => format!("{} is lost", failure.node),
+            };
+            return events
+                .push(SimulationEvent { round: 0, kind: SimulationEventKind::FaultIgnored(fault.clone(), reason) });
+        }
+        for key in keys {
+            report_failure(&mut self.state, &key, ActionKind::Monitor);
+        }
+    }
+
+    fn run_until_settled(
+        &mut self,
+        pending_failures: &mut [(FailedOperation, u32)],
+        events: &mut Vec<SimulationEvent>,
+    ) {
+        let spec = self.effective_spec.clone();
+        let mut dry_run = DryRun::new(&spec, &self.state);
+        let mut round = 0;
+        for _ in 0..MAX_PLANS {
+            let mut next_round = dry_run.decide();
+            // An agent that restarts keeps its attribute, so look only when all is done.
+            if is_idle(&next_round) && self.attributes.update(&self.effective_spec, &mut dry_run.state) {
+                next_round = dry_run.decide();
+            }
+            round += 1;
+            if is_idle(&next_round) {
+                let expired_node = next_round.awaited_nodes.iter().find(|node| {
+                    self.connectivity.has_quorum
+                        && fence_proof(&self.effective_spec, node, &self.failed_components.devices)
+                            == FenceProof::Watchdog
+                });
+                let Some(node) = expired_node else {
+                    self.state = dry_run.state;
+                    return;
+                };
+                dry_run.pretend(&fence_step(node));
+                self.fenced.insert(node.clone());
+                events
+                    .push(SimulationEvent { round, kind: SimulationEventKind::WatchdogExpired { node: node.clone() } });
+                continue;
+            }
+            let mut waves = next_round.waves.iter();
+            let mut needs_replan =
+                self.run_wave(&mut dry_run, waves.next().map_or(&[], Vec::as_slice), round, pending_failures, events);
+            for decision in &next_round.fence_decisions {
+                dry_run.pretend(&fence_step(&decision.node));
+                self.fenced.insert(decision.node.clone());
+                let FenceDecision { node, devices, executor, reason, .. } = decision.clone();
+                events.push(SimulationEvent {
+                    round,
+                    kind: SimulationEventKind::Fenced { node, devices, executor, reason },
+                });
+                needs_replan = true;
+            }
+            // The rest of a plan is carried out only while all goes as planned.
+            while !needs_replan && let Some(wave) = waves.next() {
+                round += 1;
+                needs_replan = self.run_wave(&mut dry_run, wave, round, pending_failures, events);
+            }
+        }
+        events.push(SimulationEvent { round: round + 1, kind: SimulationEventKind::NeverSettles });
+        self.state = dry_run.state;
+    }
+
+    /// Carries out steps that happen at the same time. Returns whether something happened that needs a new plan.
+    fn run_wave(
+        &mut self,
+        dry_run: &mut DryRun<'_>,
+        steps: &[Step],
+        round: u32,
+        pending_failures: &mut [(FailedOperation, u32)],
+        events: &mut Vec<SimulationEvent>,
+    ) -> bool {
+        let mut has_failed = false;
+        for step in steps {
+            let kind = match pending_failures
+                .iter_mut()
+                .find(|(failure, fail_count)| failure_matches(failure, step) && *fail_count < MAX_INJECTED_FAILURES)
+            {
+                Some((failure, fail_count)) => {
+                    *fail_count += 1;
+                    fail_step(dry_run, step);
+                    has_failed = true;
+                    SimulationEventKind::StepFailed { operation: failure.operation, key: step.key.clone() }
+                }
+                None => {
+                    dry_run.pretend(step);
+                    SimulationEventKind::StepDone {
+                        kind: step.kind.clone(),
+                        key: step.key.clone(),
+                        reason: step.reason.clone(),
+                    }
+                }
+            };
+            if step.kind != StepKind::Probe {
+                events.push(SimulationEvent { round, kind });
+            }
+        }
+        self.replicas.score_new_replicas(&self.effective_spec, &mut dry_run.state) || has_failed
+    }
+}
+
+fn is_idle(round: &DryRunRound) -> bool {
+    round.waves.is_empty() && round.fence_decisions.is_empty() && !round.assignment_changed
+}
+
+fn fence_step(node: &NodeId) -> Step {
+    Step {
+        kind: StepKind::Fence { node: node.clone() },
+        key: ClaimKey { instance: InstanceId::plain(""), node: node.clone() },
+        reason: Reason::NodeLost { node: node.clone() },
+    }
+}
+
+fn failure_matches(failure: &FailedOperation, step: &Step) -> bool {
+    let is_same_operation = match step.kind {
+        StepKind::Start => failure.operation == OpName::Start,
+        StepKind::Stop => failure.operation == OpName::Stop,
+        StepKind::Promote => failure.operation == OpName::Promote,
+        StepKind::Demote => failure.operation == OpName::Demote,
+        StepKind::MigrateTo => failure.operation == OpName::MigrateTo,
+        StepKind::MigrateFrom => failure.operation == OpName::MigrateFrom,
+        StepKind::Probe | StepKind::Fence { .. } | StepKind::Reload | StepKind::Notify { .. } => false,
+    };
+    is_same_operation && step.key.instance.resource == failure.resource && step.key.node == failure.node
+}
+
+/// Makes a step of the plan begin and fail.
+fn fail_step(dry_run: &mut DryRun<'_>, step: &Step) {
+    let (phase, action) = match step.kind {
+        StepKind::Start => {
+            dry_run.pretend(step);
+            (Phase::Starting, ActionKind::Start)
+        }
+        StepKind::Stop => (Phase::Stopping, ActionKind::Stop),
+        StepKind::Promote => (Phase::Promoting, ActionKind::Promote),
+        StepKind::Demote => (Phase::Demoting, ActionKind::Demote),
+        StepKind::MigrateTo => {
+            dry_run.pretend(step);
+            (Phase::MigratingTo, ActionKind::MigrateTo)
+        }
+        StepKind::MigrateFrom => (Phase::MigratingFrom, ActionKind::MigrateFrom),
+        StepKind::Probe | StepKind::Fence { .. } | StepKind::Reload | StepKind::Notify { .. } => return,
+    };
+    if let Some(claim) = dry_run.state.claims.get_mut(&step.key) {
+        claim.phase = phase;
+    }
+    report_failure(&mut dry_run.state, &step.key, action);
+}
+
+/// Reports a failed operation to the state, as a node does.
+fn report_failure(state: &mut State, key: &ClaimKey, action: ActionKind) {
+    let Some(claim) = state.claims.get(key) else { return };
+    let failed_reading = match claim.role {
+        Role::Promoted => MonitorResult::FailedPromoted,
+        Role::Started | Role::Unpromoted => MonitorResult::Failed,
+    };
+    let index = LogIndex(state.index.0 + 1);
+    let report = OpReport {
+        key: key.clone(),
+        epoch: claim.epoch,
+        incarnation: claim.incarnation.clone(),
+        action,
+        status: ExecStatus::Exited(1),
+        reading: (action == ActionKind::Monitor).then_some(failed_reading),
+        began: index,
+        duration_ms: 0,
+        text: "what if".into(),
+    };
+    let entry = Entry { at_ms: state.now_ms, commands: vec![Command::Report(report)] };
+    // The report matches the current claim, so it cannot be refused.
+    let _ = state.apply(index, &entry);
+}

@@ -1,0 +1,153 @@
+//! Finds which resources run, which have lost their home, and which lines of the manifests are the reason.
+//!
+//! Input: a state, or an assignment that will be carried out; and the resources that ran before. Output: [`RunningResources`], and
+//! a [`UnplacedResource`] for each resource that has no home now.
+//!
+//! A plain resource has a home if it runs. A clone has a home if at least one copy runs, or as many as its `enough`
+//! says. If a copy was promoted before, one must also be promoted now. Other missing copies do not count, because the
+//! service still works.
+
+use crate::blockers::BlockerFinder;
+use crate::connectivity::Connectivity;
+use hafen_model::{InstanceId, NodeId, Origin, ResourceId, Role, Spec};
+use hafen_plan::{self as plan, Assignment, Verdict};
+use hafen_state::{Membership, Phase, State};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most reasons to name in one line of text.
+const MAX_BLOCKERS_SHOWN: usize = 3;
+
+/// The nodes on which resources run, with the role there. Each copy has one entry; the entries are in order of node.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RunningResources(pub BTreeMap<ResourceId, Vec<(NodeId, Role)>>);
+
+/// A resource without a home.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnplacedResource {
+    pub resource: ResourceId,
+    pub shortfall: Shortfall,
+    /// The reasons why it cannot run on the remaining nodes, and other reasons why it does not run.
+    pub blockers: Vec<PlacementBlocker>,
+}
+
+impl UnplacedResource {
+    /// The first reasons as text, with their lines: `: REASON (LINE); REASON (LINE)`. Empty if there are none.
+    pub(super) fn blockers_text(&self) -> String {
+        let describe = |blocker: &PlacementBlocker| match &blocker.origin {
+            Some(origin) => format!("{} ({origin})", blocker.reason),
+            None => blocker.reason.clone(),
+        };
+        let blockers: Vec<String> = self.blockers.iter().take(MAX_BLOCKERS_SHOWN).map(describe).collect();
+        if blockers.is_empty() { String::new() } else { format!(": {}", blockers.join("; ")) }
+    }
+}
+
+/// The part of a resource that is missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Shortfall {
+    /// It runs on no node.
+    NotRunning,
+    /// Not enough copies run. The numbers: running copies, needed copies.
+    TooFewInstances(usize, usize),
+    /// It runs, but no copy is promoted.
+    NotPromoted,
+}
+
+/// One reason why a resource does not run.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PlacementBlocker {
+    /// None: the reason is not about a single node.
+    pub node: Option<NodeId>,
+    /// The reason as a full clause.
+    pub reason: String,
+    /// The line of the manifests that causes this.
+    pub origin: Option<Origin>,
+    pub hint: Option<String>,
+}
+
+impl RunningResources {
+    /// The resources that run now, on nodes that are online.
+    pub fn from_state(state: &State) -> Self {
+        let mut running = Self::default();
+        let is_online = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.membership == Membership::Online);
+        let is_active = |phase: Phase| !matches!(phase, Phase::Starting | Phase::Stopping);
+        for (key, claim) in &state.claims {
+            if is_online(&key.node) && is_active(claim.phase) && claim.failure.is_none() {
+                running.add(&key.instance, &key.node, claim.role);
+            }
+        }
+        running.sorted()
+    }
+
+    /// The resources that will run after the assignment is carried out, on nodes that are online in this state. The
+    /// instances in `stuck` are left out.
+    pub fn from_assignment(assignment: &Assignment, state: &State, stuck_instances: &BTreeSet<InstanceId>) -> Self {
+        let mut running = Self::default();
+        let placed = assignment.placements.iter().filter_map(|(id, assigned)| Some((id, assigned.as_ref()?)));
+        let is_online = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.membership == Membership::Online);
+        for (id, assigned) in
+            placed.filter(|(id, assigned)| is_online(&assigned.node) && !stuck_instances.contains(*id))
+        {
+            match assignment.verdicts.get(id) {
+                Some(Verdict::Blocked(_)) => {}
+                Some(Verdict::Keep | Verdict::Act | Verdict::Wait(_)) | None => {
+                    running.add(id, &assigned.node, assigned.role)
+                }
+            }
+        }
+        running.sorted()
+    }
+
+    fn add(&mut self, instance: &InstanceId, node: &NodeId, role: Role) {
+        self.0.entry(instance.resource.clone()).or_default().push((node.clone(), role));
+    }
+
+    fn sorted(mut self) -> Self {
+        self.0.values_mut().for_each(|nodes| nodes.sort());
+        self
+    }
+
+    pub fn nodes_of(&self, resource: &ResourceId) -> &[(NodeId, Role)] {
+        self.0.get(resource).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    pub(super) fn is_promoted(&self, resource: &ResourceId) -> bool {
+        self.nodes_of(resource).iter().any(|(_, role)| *role == Role::Promoted)
+    }
+
+    /// The resources that had a home before and have none now, in order of name.
+    pub fn shortfalls_since(&self, spec: &Spec, previous: &Self) -> BTreeMap<ResourceId, Shortfall> {
+        let clones = spec.clones_by_resource();
+        let shortfall_of = |resource: &ResourceId| -> Option<Shortfall> {
+            let (count_before, count_now) = (previous.nodes_of(resource).len(), self.nodes_of(resource).len());
+            if count_now == 0 {
+                return Some(Shortfall::NotRunning);
+            }
+            let min_instances = clones
+                .get(resource)
+                .and_then(|clone| clone.min_running)
+                .map_or(1, |min_instances| min_instances as usize);
+            if count_now < min_instances.min(count_before) {
+                return Some(Shortfall::TooFewInstances(count_now, min_instances.min(count_before)));
+            }
+            (previous.is_promoted(resource) && !self.is_promoted(resource)).then_some(Shortfall::NotPromoted)
+        };
+        let ran_before = previous.0.keys().filter(|resource| !previous.nodes_of(resource).is_empty());
+        ran_before.filter_map(|resource| Some((resource.clone(), shortfall_of(resource)?))).collect()
+    }
+}
+
+/// The resources that are wanted, run nowhere in this state, and will not start either. Or that run, and will be promoted
+/// nowhere.
+pub(super) fn unplaced_resources(spec: &Spec, state: &State, connectivity: &Connectivity) -> Vec<UnplacedResource> {
+    let (assignment, running) = (plan::assign(spec, state), RunningResources::from_state(state));
+    let blocked = assignment.verdicts.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Blocked(_)));
+    let unplaced_ids = blocked.map(|(id, _)| id).chain(plan::unplaced_instances(&assignment).into_keys());
+    let names: BTreeSet<&ResourceId> =
+        unplaced_ids.map(|id| &id.resource).filter(|resource| running.nodes_of(resource).is_empty()).collect();
+    let unpromoted = plan::unpromoted_resources(spec, state, &assignment);
+    let unpromoted = unpromoted.iter().map(|entry| (&entry.resource, Shortfall::NotPromoted));
+    let shortfalls = names.into_iter().map(|resource| (resource, Shortfall::NotRunning)).chain(unpromoted);
+    let finder = BlockerFinder::new(spec, state, connectivity);
+    shortfalls.map(|(resource, shortfall)| finder.explain_unplaced(resource, shortfall)).collect()
+}
