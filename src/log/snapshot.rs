@@ -7,9 +7,8 @@
 
 use super::error::LogError;
 use super::types::{LogId, SerdeBytes, SnapshotMeta};
-use crate::log_file::sync_dir;
+use hafen_fs::FileMode;
 use sha2::Digest as _;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
@@ -17,8 +16,6 @@ use tokio_util::bytes::Bytes;
 
 /// Name of the snapshot file in the data directory.
 pub(super) const SNAPSHOT_FILE: &str = "log.snapshot";
-/// Temporary name of the next snapshot while it is written.
-pub(super) const TEMPORARY_FILE: &str = "log.snapshot.new";
 /// The last byte is the format.
 const MAGIC: &[u8; 8] = b"hafensn\x01";
 const HEADER_BYTES: usize = MAGIC.len() + 32 + 4;
@@ -52,7 +49,7 @@ impl SnapshotFile {
         if *self.last_included.borrow() > meta.last_log_id {
             return Ok(());
         }
-        let path = self.dir.join(TEMPORARY_FILE);
+        let path = self.dir.join(SNAPSHOT_FILE);
         let encoded_meta = postcard::to_stdvec(meta)
             .map_err(|error| LogError::Io { path: path.clone(), text: format!("cannot encode a snapshot: {error}") })?;
         let length = u32::try_from(encoded_meta.len())
@@ -62,20 +59,8 @@ impl SnapshotFile {
             hasher.update(part);
         }
         let digest: [u8; 32] = hasher.finalize().into();
-        (|| {
-            let mut file = crate::log_file::private_open_options().truncate(true).open(&path)?;
-            for part in [MAGIC.as_slice(), &digest, &length.to_be_bytes(), encoded_meta.as_slice(), state] {
-                file.write_all(part)?;
-            }
-            file.sync_all()?;
-            std::fs::rename(&path, self.dir.join(SNAPSHOT_FILE))
-        })()
-        .map_err(|error: std::io::Error| {
-            // The unfinished file would only occupy space on a full disk. An error here does not matter.
-            let _ = std::fs::remove_file(&path);
-            LogError::from_io(&path, &error)
-        })?;
-        sync_dir(&self.dir)?;
+        let content = [MAGIC.as_slice(), &digest, &length.to_be_bytes(), encoded_meta.as_slice(), state].concat();
+        hafen_fs::replace(&path, &content, FileMode::PRIVATE).map_err(|error| LogError::from_io(&path, &error))?;
         self.last_included.send_replace(meta.last_log_id);
         Ok(())
     }
@@ -191,7 +176,8 @@ mod tests {
         file.write(&meta(5), b"five").expect("writes");
         let complete = std::fs::read(dir.path().join(SNAPSHOT_FILE)).expect("reads");
         for cut in 0..=complete.len() {
-            std::fs::write(dir.path().join(TEMPORARY_FILE), &complete[..cut]).expect("writes");
+            std::fs::write(hafen_fs::temporary_path(&dir.path().join(SNAPSHOT_FILE)), &complete[..cut])
+                .expect("writes");
             let (_, snapshot) = SnapshotFile::open(dir.path()).expect("opens");
             assert_eq!(snapshot, Some((meta(5), Bytes::from_static(b"five"))), "{cut} bytes");
         }

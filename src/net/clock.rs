@@ -4,9 +4,10 @@
 //! incarnation is on disk before it is returned, so no two daemons on one boot get the same one.
 
 use super::NetError;
+use hafen_fs::FileMode;
 use hafen_model::{BootId, Incarnation};
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -61,29 +62,8 @@ pub fn next_incarnation(data_dir: &Path, boot: BootId) -> Result<Incarnation, Ne
         Err(error) if error.kind() == ErrorKind::NotFound => 1,
         Err(error) => return Err(file_error(error)),
     };
-    write_durably(&path, format!("{boot} {counter}\n").as_bytes(), 0o600).map_err(file_error)?;
+    hafen_fs::replace(&path, format!("{boot} {counter}\n").as_bytes(), FileMode::PRIVATE).map_err(file_error)?;
     Ok(Incarnation { boot, counter })
-}
-
-/// Replaces the whole content of a file. After this returns, the content survives a power loss.
-pub(super) fn write_durably(path: &Path, content: &[u8], mode: u32) -> std::io::Result<()> {
-    use std::os::unix::fs::OpenOptionsExt;
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let temporary = PathBuf::from(temporary);
-    // Create the file anew, because one that a crash left may have other permissions.
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    match path.parent() {
-        Some(parent) => fs::File::open(parent)?.sync_all(),
-        None => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@
 //! that this node is still a member of the cluster.
 
 use super::certificate::{self, KeyAndCertificate};
-use super::clock::write_durably;
 use super::{JoinGrant, JoinKey, NetError};
+use hafen_fs::FileMode;
 use hafen_model::NodeId;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -220,7 +220,7 @@ impl NodeIdentity {
         files.extend(self.ca_key_pem.as_deref().map(|key| ("ca.key", key)));
         for (name, content) in files {
             let path = staging_dir.join(name);
-            write_durably(&path, content.as_bytes(), FILE_MODE).map_err(file_error(&path))?;
+            hafen_fs::replace(&path, content.as_bytes(), FileMode::Exact(FILE_MODE)).map_err(file_error(&path))?;
         }
         let dir = identity_dir(data_dir);
         fs::rename(&staging_dir, &dir).map_err(file_error(&dir))?;

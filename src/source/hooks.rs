@@ -1,10 +1,10 @@
 //! The two hooks that `git receive-pack` runs: short shell scripts that call hafen.
 
 use super::error::SourceError;
+use hafen_fs::FileMode;
 use std::fs;
-use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// `pre-receive` validates and prints the plan, `proc-receive` proposes.
@@ -29,22 +29,8 @@ pub(super) fn install_hooks(git_dir: &Path, binary: &Path, socket: &Path) -> Res
 
 /// Replaces a file durably: a reader sees the old or the new content, also after a power loss.
 pub(super) fn replace_file(path: &Path, content: &[u8], mode: u32) -> Result<(), SourceError> {
-    let to_error = |error| SourceError::io("writing a file", path, error);
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let write_result = (|| {
-        let _ = fs::remove_file(&temporary);
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-        file.write_all(content)?;
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        sync_directory(path.parent().unwrap_or(Path::new(".")))
-    })();
-    if write_result.is_err() {
-        let _ = fs::remove_file(&temporary);
-    }
-    write_result.map_err(to_error)
+    hafen_fs::replace(path, content, FileMode::Exact(mode))
+        .map_err(|error| SourceError::io("writing a file", path, error))
 }
 
 /// Makes the entries of a directory durable.

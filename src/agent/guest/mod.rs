@@ -16,6 +16,7 @@ use super::cgroup::CgroupHandle;
 use super::files::{block_on, failure_message, program_from_command};
 use super::journal::{JournalledOp, OperationJournal};
 use super::process::{self, OutputCapture, Program};
+use hafen_fs::FileMode;
 use hafen_guest::{
     DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestResult, GuestVolume, LibvirtRequest, MigrationProgress,
     VolumeInfo, VolumeStage,
@@ -109,9 +110,9 @@ impl LocalHost {
     }
 
     fn write_state_file(&self, name: &str, text: &str) -> GuestResult {
-        let (path, temp_path) = (self.state_file(name), self.state_file(&format!("{name}.new")));
-        let write_result = std::fs::create_dir_all(&self.run_dir).and_then(|()| std::fs::write(&temp_path, text));
-        with_path_context(&path, write_result.and_then(|()| std::fs::rename(&temp_path, &path)))
+        let path = self.state_file(name);
+        with_path_context(&path, std::fs::create_dir_all(&self.run_dir))?;
+        with_path_context(&path, hafen_fs::replace_unsynced(&path, text.as_bytes(), FileMode::Default))
     }
 
     /// Runs a program that the next daemon must end, if this one dies first.

@@ -2,10 +2,10 @@
 
 use super::{LocalHost, processes, query, query_json, read_if_exists, remove_if_exists, with_path_context};
 use crate::files::none_if_missing;
+use hafen_fs::FileMode;
 use hafen_guest::{GuestResult, GuestVolume, VolumeInfo, VolumeStage};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use std::fs::{self, File, OpenOptions};
-use std::io::Write;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -48,15 +48,7 @@ pub fn sidecar_path(volume: &GuestVolume, extension: &str) -> String {
 }
 
 pub fn write_synced(path: &str, text: &str) -> GuestResult {
-    let write = || {
-        let temp_path = format!("{path}.new");
-        let mut file = File::create(&temp_path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temp_path, path)?;
-        sync_directory_of(path)
-    };
-    with_path_context(path, write())
+    with_path_context(path, hafen_fs::replace(Path::new(path), text.as_bytes(), FileMode::Default))
 }
 
 /// Whether two paths lead to one file or one block device.

@@ -13,12 +13,13 @@ pub(crate) mod sops;
 
 use age::secrecy::ExposeSecret;
 use age::x25519::Identity;
+use hafen_fs::FileMode;
 use hafen_model::secrets::MAX_SECRET_BYTES;
 use hafen_model::{AgeSecret, SecretRef, SecretRefs};
 use nix::unistd::Uid;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
@@ -171,16 +172,7 @@ pub fn generate_key(path: &Path, add_another: bool) -> Result<AgeKeys, KeyError>
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir).map_err(write_error)?;
     }
-    let temp_path = path.with_extension("new");
-    let _ = std::fs::remove_file(&temp_path);
-    let write = || {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&temp_path, path)?;
-        path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
-    };
-    write().map_err(write_error)?;
+    hafen_fs::replace(path, text.as_bytes(), FileMode::PRIVATE).map_err(write_error)?;
     AgeKeys::read(path)
 }
 

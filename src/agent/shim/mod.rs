@@ -17,11 +17,12 @@ pub use dampening::{DampenedWrite, Dampening};
 pub use status::{ShimClusterStatus, ShimInstance, ShimStatusQuery};
 
 use super::AgentError;
+use hafen_fs::FileMode;
 use hafen_model::{NodeId, ResourceId};
 use options::{ParsedOption, has_option, option_table_of, option_value, parse_options};
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
@@ -221,12 +222,9 @@ pub fn install_shims(shim_dir: &Path, hafen_binary: &Path) -> Result<(), AgentEr
     ];
     for (tool, text) in TOOLS.into_iter().map(tool_script).chain(other_scripts) {
         let path = shim_dir.join(tool);
-        // Write a new file and rename it, because an agent may be running the old one.
-        let temp_path = shim_dir.join(format!(".{tool}.new"));
-        let write_result = fs::write(&temp_path, text)
-            .and_then(|()| fs::set_permissions(&temp_path, fs::Permissions::from_mode(0o755)))
-            .and_then(|()| fs::rename(&temp_path, &path));
-        write_result.map_err(|source| AgentError::Write { path, source })?;
+        // An agent may be running the old file, so it is not overwritten in place.
+        hafen_fs::replace_unsynced(&path, text.as_bytes(), FileMode::EXECUTABLE)
+            .map_err(|source| AgentError::Write { path, source })?;
     }
     for name in LINKED_SBIN_PROGRAMS {
         let (real_path, link) = (Path::new("/usr/sbin").join(name), shim_dir.join(name));

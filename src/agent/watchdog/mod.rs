@@ -20,6 +20,7 @@
 mod driver;
 
 use driver::{LinuxWatchdogDriver, WDIOF_MAGICCLOSE, WatchdogDriver};
+use hafen_fs::FileMode;
 use hafen_model::{BootId, LeaseTiming, WatchdogInfo, WatchdogKind};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -353,13 +354,12 @@ impl WatchdogShared {
         let unstoppable_lines = state.unstoppable.iter().map(|device| line(device, FOREVER));
         let text: String =
             state.device.iter().map(|device| line(device, state.pet_deadline)).chain(unstoppable_lines).collect();
-        let temp_path = self.lease_file.with_extension("new");
         let write_result = match text.is_empty() {
             true => fs::remove_file(&self.lease_file).or_else(|error| match error.kind() {
                 io::ErrorKind::NotFound => Ok(()),
                 _ => Err(error),
             }),
-            false => fs::write(&temp_path, text).and_then(|()| fs::rename(&temp_path, &self.lease_file)),
+            false => hafen_fs::replace_unsynced(&self.lease_file, text.as_bytes(), FileMode::Default),
         };
         write_result.map_err(|source| WatchdogError::File { path: self.lease_file.clone(), source })
     }

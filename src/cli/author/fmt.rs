@@ -12,6 +12,7 @@ use crate::input::manifest_dir;
 use crate::print::term;
 use crate::{OutputFormat, OutputFormatArgs};
 use hafen_api::types::{FormattedFile, FormattedResult, FormattedView};
+use hafen_fs::{FileMode, Replacement};
 use hafen_manifest::{self as manifest, FormatFileError, SourceFile};
 use hafen_model::Severity;
 use std::fs;
@@ -120,33 +121,20 @@ fn format_file(args: &FmtArgs, file: &SourceFile) -> FormattedFile {
 /// Replaces the content of a file and keeps its mode and owner.
 fn replace_atomically(path: &Path, old: &[u8], new: &[u8]) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
-    let (dir, name) = match (path.parent(), path.file_name()) {
-        (Some(dir), Some(name)) => (dir, name.to_string_lossy()),
-        (_, None) | (None, _) => return Err(io::Error::other("not a file")),
-    };
     let metadata = fs::metadata(&path)?;
-    let temp_path = dir.join(format!(".{name}.hafen-fmt-{}", std::process::id()));
-    let mut file = fs::File::options().write(true).create_new(true).open(&temp_path)?;
-    let write_result = (|| {
-        file.write_all(new)?;
-        file.set_permissions(metadata.permissions())?;
-        let temp_metadata = file.metadata()?;
-        if (temp_metadata.uid(), temp_metadata.gid()) != (metadata.uid(), metadata.gid()) {
-            std::os::unix::fs::fchown(&file, Some(metadata.uid()), Some(metadata.gid()))?;
-            // A change of the owner can clear bits of the mode, so set the mode again.
-            file.set_permissions(metadata.permissions())?;
-        }
-        file.sync_all()?;
-        if fs::read(&path)? != old {
-            return Err(io::Error::other("it was changed meanwhile"));
-        }
-        fs::rename(&temp_path, &path)
-    })();
-    if write_result.is_err() {
-        // The caller reports the error. The unfinished file is useless, so remove it.
-        let _ = fs::remove_file(&temp_path);
+    let replacement = Replacement::create(&path, FileMode::PRIVATE)?;
+    let mut file = replacement.file();
+    file.write_all(new)?;
+    let new_metadata = file.metadata()?;
+    if (new_metadata.uid(), new_metadata.gid()) != (metadata.uid(), metadata.gid()) {
+        std::os::unix::fs::fchown(file, Some(metadata.uid()), Some(metadata.gid()))?;
     }
-    write_result
+    // A change of the owner can clear bits of the mode, so the mode comes second.
+    file.set_permissions(metadata.permissions())?;
+    if fs::read(&path)? != old {
+        return Err(io::Error::other("it was changed meanwhile"));
+    }
+    replacement.commit()
 }
 
 fn print_results(results: &[FormattedFile]) -> Result<(), CliError> {

@@ -2,15 +2,15 @@
 
 use super::addresses::RenumberedAddresses;
 use crate::DaemonError;
+use hafen_fs::FileMode;
 use hafen_log::{self as log, RaftLog, RaftNode};
 use hafen_model::NodeId;
 use hafen_net::identity;
 use hafen_net::{JoinGrant, JoinKey, JoinRequest, JoinToken, NodeIdentity, PeerAddr, PinnedClient, clock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -202,16 +202,7 @@ impl LocalNodeConfig {
 
 /// Replaces a file of the data directory in one step.
 pub(crate) fn write_durably(path: &Path, text: &[u8]) -> Result<(), DaemonError> {
-    let temporary_path = path.with_extension("json.new");
-    let write = || {
-        let mut file =
-            std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary_path)?;
-        file.write_all(text)?;
-        file.sync_all()?;
-        std::fs::rename(&temporary_path, path)?;
-        path.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all())
-    };
-    write().map_err(DaemonError::file(path))
+    hafen_fs::replace(path, text, FileMode::PRIVATE).map_err(DaemonError::file(path))
 }
 
 fn parse_node_name(text: &str, addresses: &[IpAddr]) -> Result<NodeId, DaemonError> {

@@ -6,9 +6,9 @@ use crate::shared::{Daemon, MAX_EVENTS, lock};
 use hafen_api::Backend;
 use hafen_api::report::history::{History, HistoryDelta};
 use hafen_api::report::overview::map;
+use hafen_fs::FileMode;
 use hafen_model::LogIndex;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +74,7 @@ impl HistoryFile {
         drop(history);
         daemon.api_cache.change_counter.send_modify(|count| *count += 1);
         let result = match line_count {
-            Some(count) => write_file(&self.path, &text, true).map(|()| count + 1),
+            Some(count) => append(&self.path, &text).map(|()| count + 1),
             None => self.rewrite(&text).map(|()| delta_count),
         };
         self.line_count = result.inspect_err(|error| tracing::info!(%error, "the events were not stored")).ok();
@@ -82,22 +82,11 @@ impl HistoryFile {
     }
 
     fn rewrite(&self, text: &str) -> io::Result<()> {
-        let temporary_path = self.path.with_extension("new");
-        let result = write_file(&temporary_path, &format!("{}\n{text}", self.daemon.parts.identity.cluster_id), false);
-        result
-            .and_then(|()| std::fs::rename(&temporary_path, &self.path))
-            .inspect_err(|_| _ = std::fs::remove_file(&temporary_path))
+        let content = format!("{}\n{text}", self.daemon.parts.identity.cluster_id);
+        hafen_fs::replace_unsynced(&self.path, content.as_bytes(), FileMode::PRIVATE)
     }
 }
 
-fn write_file(path: &Path, text: &str, append: bool) -> io::Result<()> {
-    let mut options = std::fs::File::options();
-    options
-        .write(true)
-        .append(append)
-        .create(!append)
-        .truncate(!append)
-        .mode(0o600)
-        .open(path)?
-        .write_all(text.as_bytes())
+fn append(path: &Path, text: &str) -> io::Result<()> {
+    std::fs::File::options().append(true).open(path)?.write_all(text.as_bytes())
 }

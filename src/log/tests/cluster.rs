@@ -1,6 +1,6 @@
 //! Several nodes: elections, forwarding, restarts, partitions, snapshots, members.
 
-use super::super::snapshot::TEMPORARY_FILE;
+use super::super::snapshot::SNAPSHOT_FILE;
 use super::super::{Candidacy, LogConfig, LogError, LogIdentity, MembershipError, RaftLog, SingleNodeRecovery};
 use super::{InMemoryTransport, LogTestCluster, TEST_CONFIG, eventually, identity, marker_command, names, node};
 use hafen_model::NodeId;
@@ -148,7 +148,7 @@ async fn a_snapshot_that_cannot_be_written_stops_the_node_and_costs_it_nothing()
     let metrics = leader.inner.raft.metrics();
     eventually("a purge", || metrics.borrow().purged.is_some_and(|id| id.index > 80)).await;
     // A directory with the name of the temporary file makes writing the snapshot fail.
-    let obstacle = cluster.path(absent).join(TEMPORARY_FILE);
+    let obstacle = hafen_fs::temporary_path(&cluster.path(absent).join(SNAPSHOT_FILE));
     std::fs::create_dir(&obstacle).expect("makes a folder");
     cluster.start(absent).await;
     let halted = cluster.node(absent).watch_halt();
