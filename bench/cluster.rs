@@ -192,7 +192,7 @@ impl Builder {
     fn runs(&mut self, instance: InstanceId, node: usize, role: Role) {
         let definition =
             InstanceDefinition { resource: self.cluster.spec.resources[&instance.resource].clone(), clone: None };
-        let digest = State::identity_digest(&definition);
+        let digest = definition.resource.identity_digest();
         self.cluster.state.definitions.entry(digest).or_insert_with(|| Arc::new(definition));
         // Share the names in memory, as they are after reading a file.
         let resource = self.cluster.spec.resources.get_key_value(&instance.resource).map(|(name, _)| name.clone());
@@ -241,7 +241,7 @@ impl Builder {
     fn probe(&mut self) {
         let Cluster { spec, state } = &mut self.cluster;
         for (name, resource) in &spec.resources {
-            let identity = State::identity_digest(&InstanceDefinition { resource: resource.clone(), clone: None });
+            let identity = InstanceDefinition { resource: resource.clone(), clone: None }.resource.identity_digest();
             let holders: Vec<NodeId> = state.claims_of(name).map(|(key, _)| key.node.clone()).collect();
             for (node, info) in state.nodes.iter().filter(|(node, _)| !holders.contains(node)) {
                 let probe = Probe {

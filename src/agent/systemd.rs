@@ -14,7 +14,8 @@
 
 use crate::death_watch::ProcessDeath;
 use futures_util::StreamExt;
-use hafen_model::{ActionKind, Advice, ExecStatus, InstanceId, OperationSettings};
+use hafen_model::compat::Advice;
+use hafen_model::{ActionKind, ExecStatus, InstanceId, OperationSettings};
 use std::collections::HashMap;
 use std::fs;
 use std::io;

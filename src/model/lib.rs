@@ -9,6 +9,7 @@
 //! Deliberately absent: decisions, clocks, files, processes. `model` depends on no other crate of hafen.
 
 pub mod agent;
+pub mod compat;
 pub mod diagnostic;
 pub mod duration;
 pub mod git;
@@ -27,7 +28,6 @@ pub mod watchdog;
 pub use agent::action::{
     ActionKind, AgentOutcome, AgentRequest, CloneMeta, ExecStatus, InstanceDefinition, MonitorResult,
 };
-pub use agent::advice::Advice;
 pub use agent::metadata::{
     ActionMeta, AgentCatalogue, AgentMetadata, AgentTraits, ParameterKind, ParameterMeta, ReloadSupport,
 };

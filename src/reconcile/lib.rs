@@ -37,7 +37,7 @@ mod ops;
 mod probes;
 mod retired;
 pub use contacts::{ContactSnapshot, PeerContact};
-pub use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, UncommittedPhase};
+pub use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, PowerReading, UncommittedPhase};
 pub use leader::desired_voters;
 pub use leader::log_progress::{Lag, ProgressSnapshot};
 pub use node::Node;
@@ -110,7 +110,7 @@ pub enum Event {
     /// The result of [`Effect::CheckDevice`].
     DeviceChecked {
         device: DeviceId,
-        error: Option<String>,
+        reading: PowerReading,
     },
     /// An operator wants the fencing devices of this node, or of all nodes, checked now.
     CheckDevicesNow {

@@ -289,11 +289,11 @@ impl Node {
                 }
             }
             Event::FenceFinished { attempt, outcome } => self.leader_duties.on_fence_finished(attempt, outcome),
-            Event::DeviceChecked { device, error } => {
+            Event::DeviceChecked { device, reading } => {
                 if let Some(node) = self.device_checks.early_check_target(&device) {
-                    self.silent_nodes.on_check_finished(node, &device, error.as_deref());
+                    self.silent_nodes.on_check_finished(node, &device, &reading);
                 }
-                self.device_checks.on_check_finished(&device, error, self.now, self.wall_ms);
+                self.device_checks.on_check_finished(&device, reading, self.now, self.wall_ms);
             }
             Event::CheckDevicesNow { node } => self.device_checks.request_checks(node.as_ref()),
             Event::SwitchedOn { attempt, error } => self.leader_duties.on_switched_on(attempt, error),

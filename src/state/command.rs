@@ -556,7 +556,7 @@ pub struct ProbeReport {
     pub resource: ResourceId,
     pub node: NodeId,
     pub incarnation: Incarnation,
-    /// [`State::identity_digest`](super::State::identity) of the definition that was probed.
+    /// [`hafen_model::Resource::identity_digest`] of the definition that was probed.
     pub identity: Digest,
     pub reading: MonitorResult,
     pub began: LogIndex,

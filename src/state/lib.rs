@@ -491,7 +491,7 @@ pub struct ProbeKey {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
     pub incarnation: Incarnation,
-    /// [`State::identity_digest`] of the definition that was probed.
+    /// [`hafen_model::Resource::identity_digest`] of the definition that was probed.
     pub identity: Digest,
     pub reading: MonitorResult,
     pub at: LogIndex,
@@ -499,8 +499,10 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// The text after the instance was stopped there under a claim. Stored, so it must never change.
-    pub const RELEASED: &str = "stopped";
+    /// Whether this records that the instance was stopped under a claim, and not what an agent reported.
+    pub fn is_release(&self) -> bool {
+        self.text == hafen_model::compat::RELEASED_PROBE_TEXT
+    }
 }
 
 /// One attempt to switch off one boot of a node.

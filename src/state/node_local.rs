@@ -4,9 +4,15 @@ use crate::DeviceVerdict;
 use hafen_model::{DeviceId, NodeId};
 use std::collections::BTreeMap;
 
-/// A check that reads "off" begins its error with this text. `reconcile::Event::DeviceChecked` has only one field for readings
-/// of "off" and for failures.
-const READS_OFF_PREFIX: &str = "it reads off";
+/// What a fencing device answered when it was asked for the power state of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PowerReading {
+    On,
+    /// This proves nothing by itself, because the device may be wrong or may belong to another machine.
+    Off,
+    /// The device could not be used, for this reason.
+    Failed(String),
+}
 
 /// The result of the last check of a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,18 +33,6 @@ pub struct DeviceAnswer {
 
 /// The last answer of each device about each node that it can switch.
 pub type DeviceAnswers = BTreeMap<(DeviceId, NodeId), DeviceAnswer>;
-
-impl DeviceCheckResult {
-    /// The error of a check in which the device answered and read "off".
-    pub fn reads_off_error() -> String {
-        READS_OFF_PREFIX.to_owned()
-    }
-
-    /// Whether the error of a check is a reading of "off".
-    pub fn is_reads_off_error(error: &str) -> bool {
-        error.starts_with(READS_OFF_PREFIX)
-    }
-}
 
 /// What this node knows of an instance of its own while the log does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use super::{
     EventKind, FEATURE_LEVEL, FenceOutcome, Membership, Override, OverrideKind, OverrideScope, PAUSE_BETWEEN_CYCLES_MS,
     Refusal, State,
 };
+use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, InstanceId, NodeId, OverrideId, ResourceId};
 
@@ -68,7 +69,7 @@ impl State {
             expires_ms,
         };
         let reason_suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-        let text = format!("{actor}: {} for {scope}{reason_suffix}", kind.display_name());
+        let text = compat::override_event(actor, &format!("{} for {scope}{reason_suffix}", kind.display_name()));
         ctx.emit_event(EventKind::Override, scope.node(), scope.instance().as_ref(), text);
         self.overrides.insert(self.last_override, new_override);
         if matches!(kind, OverrideKind::Maintenance) {
@@ -84,7 +85,8 @@ impl State {
         actor: &str,
     ) -> Result<(), Refusal> {
         let Some(cleared) = self.overrides.remove(&id) else { return Err(Refusal::NothingToDo) };
-        let text = format!("{actor}: {} for {} ended", cleared.kind.display_name(), cleared.scope);
+        let text =
+            compat::override_event(actor, &format!("{} for {} ended", cleared.kind.display_name(), cleared.scope));
         ctx.emit_event(EventKind::Override, cleared.scope.node(), cleared.scope.instance().as_ref(), text);
         self.probe_after_maintenance(&cleared);
         self.extend_trial_after(&cleared);

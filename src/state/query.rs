@@ -75,21 +75,12 @@ impl State {
         self.specs.get(&self.target.as_ref()?.spec)
     }
 
-    /// The digest of the agent and its parameters. If it changes, the running instance counts as another service and
-    /// must be restarted.
-    pub fn identity_digest(definition: &InstanceDefinition) -> Digest {
-        // Serialising owned strings and maps to memory cannot fail.
-        let bytes = postcard::to_stdvec(&(&definition.resource.agent, &definition.resource.params))
-            .expect("strings and maps always serialise");
-        Digest::of(&bytes)
-    }
-
     /// Whether two definitions with different names are the same service. The metadata of the target's agents says
     /// which parameters decide that.
     pub fn is_same_service(&self, old: &InstanceDefinition, new: &InstanceDefinition) -> bool {
         match self.spec() {
             Some(spec) => spec.is_same_service(&old.resource, &new.resource),
-            None => Self::identity_digest(old) == Self::identity_digest(new),
+            None => old.resource.identity_digest() == new.resource.identity_digest(),
         }
     }
 
@@ -114,9 +105,9 @@ impl State {
         Some((*digest, self.definitions.get(digest)?))
     }
 
-    /// [`State::identity_digest`] of the definition that a start or a probe would use.
+    /// [`hafen_model::Resource::identity_digest`] of the definition that a start or a probe would use.
     pub fn current_identity(&self, resource: &ResourceId) -> Option<Digest> {
-        self.current_definition(resource).map(|(_, definition)| Self::identity_digest(definition))
+        self.current_definition(resource).map(|(_, definition)| definition.resource.identity_digest())
     }
 
     /// The live claims of all instances of a resource, on all nodes.

@@ -68,7 +68,7 @@ pub fn incarnation(node: &str) -> Incarnation {
 }
 
 fn identity(resource: &Resource) -> Digest {
-    State::identity_digest(&InstanceDefinition { resource: resource.clone(), clone: None })
+    resource.identity_digest()
 }
 
 impl TestCluster {

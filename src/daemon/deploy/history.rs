@@ -11,6 +11,7 @@ use crate::shared::{Daemon, run_blocking_git};
 use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
 use hafen_api::{ApiError, Backend, ErrorCode};
 use hafen_model::Revision;
+use hafen_model::compat;
 use hafen_source::{CommitInfo, SignatureStatus};
 use hafen_state::port::Log;
 use hafen_state::{EventKind, State};
@@ -39,7 +40,7 @@ pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<Hist
         .recent_events(usize::MAX)
         .iter()
         .filter(|event| event.kind == EventKind::Target)
-        .filter_map(|event| Some((event.text.split(' ').nth(1)?.to_owned(), event.at_ms)))
+        .filter_map(|event| Some((compat::revision_of_new_target_event(&event.text)?.to_owned(), event.at_ms)))
         .collect();
     let last_good = state.last_good.as_ref().map(|target| &target.revision);
     let history_commits = commits.into_iter().map(|commit| HistoryCommit {

@@ -7,6 +7,7 @@ use crate::serve::outputs::AgentOutputs;
 use hafen_agent::{AgentRunner, Watchdog};
 use hafen_log::RaftLog;
 use hafen_net::HeartbeatService;
+use hafen_reconcile::PowerReading;
 use hafen_reconcile::{Effect, Event};
 use hafen_state::FenceOutcome;
 use hafen_state::port::Log;
@@ -97,16 +98,22 @@ impl EffectExecutor {
             Effect::CheckDevice { name, device, target } => {
                 let (runner, events, state) = (self.runner.clone(), self.events.clone(), self.log.state());
                 tokio::spawn(async move {
-                    let (check_result, mut shared_devices) = tokio::join!(
+                    let (reading, mut shared_devices) = tokio::join!(
                         fencing::check_device(&runner, &name, device, target),
                         device_names::shared_devices(state.spec().map(Arc::as_ref))
                     );
                     // A device that switches another node's machine must not be believed when it reads "off" either.
-                    let error = shared_devices.remove(&name).or(check_result.err());
-                    if let Some(error) = &error {
-                        tracing::warn!(device = %name, error, "a fencing device fails its check");
+                    let reading = shared_devices.remove(&name).map_or(reading, PowerReading::Failed);
+                    match &reading {
+                        PowerReading::On => {}
+                        PowerReading::Off => {
+                            tracing::warn!(device = %name, error = "it reads off", "a fencing device fails its check")
+                        }
+                        PowerReading::Failed(error) => {
+                            tracing::warn!(device = %name, error, "a fencing device fails its check")
+                        }
                     }
-                    let _ = events.send(Event::DeviceChecked { device: name, error });
+                    let _ = events.send(Event::DeviceChecked { device: name, reading });
                 });
             }
             Effect::AcknowledgeHeartbeats { acks } => self.heartbeats.acknowledge(acks),

@@ -6,7 +6,7 @@
 
 use hafen_agent::{AgentRunner, FenceAgentAction, FenceAgentRequest, FenceReading, FenceReport};
 use hafen_model::{DeviceId, FencingDevice, NodeId, duration};
-use hafen_reconcile::DeviceCheckResult;
+use hafen_reconcile::PowerReading;
 use hafen_state::FenceOutcome;
 use std::future::Future;
 use std::time::Duration;
@@ -86,27 +86,28 @@ pub(crate) async fn switch_on(
 }
 
 /// Checks whether this node can use a device: its agent, secrets and network work, and it can read the power state of a
-/// node. A reading of "off" is returned as an error, because this function does not know whether the node is really
-/// off.
+/// node.
 pub(crate) async fn check_device(
     driver: &impl FenceDriver,
     name: &DeviceId,
     device: FencingDevice,
     target: NodeId,
-) -> Result<(), String> {
+) -> PowerReading {
     let (timeout, tries) = (device.timeout, device.retries + 1);
     let request =
         FenceAgentRequest { device_id: name.clone(), device, target, action: FenceAgentAction::Status, timeout };
     let mut failure = String::new();
     for _ in 0..tries {
         match driver.fence(request.clone()).await.reading {
-            FenceReading::Done | FenceReading::PoweredOn => return Ok(()),
-            FenceReading::PoweredOff => return Err(DeviceCheckResult::reads_off_error()),
+            FenceReading::Done | FenceReading::PoweredOn => return PowerReading::On,
+            FenceReading::PoweredOff => return PowerReading::Off,
             FenceReading::Failed(error) => failure = error,
-            FenceReading::TimedOut => return Err(format!("no answer within {}", duration::format(timeout))),
+            FenceReading::TimedOut => {
+                return PowerReading::Failed(format!("no answer within {}", duration::format(timeout)));
+            }
         }
     }
-    Err(failure)
+    PowerReading::Failed(failure)
 }
 
 async fn send_to_all(
@@ -235,13 +236,9 @@ mod tests {
             let result = super::check_device(&devices, &name, device, "n2".into()).await;
             (result, devices.requests.into_inner().unwrap().len())
         };
-        assert_eq!(check(|_, _| FenceReading::PoweredOn).await, (Ok(()), 1));
-        assert_eq!(
-            check(working_device).await,
-            (Err(DeviceCheckResult::reads_off_error()), 1),
-            "`monitor` would have called it fine"
-        );
-        assert_eq!(check(|_, _| FenceReading::Failed("no".into())).await, (Err("no".into()), 2));
+        assert_eq!(check(|_, _| FenceReading::PoweredOn).await, (PowerReading::On, 1));
+        assert_eq!(check(working_device).await, (PowerReading::Off, 1), "`monitor` would have called it fine");
+        assert_eq!(check(|_, _| FenceReading::Failed("no".into())).await, (PowerReading::Failed("no".into()), 2));
     }
 
     #[tokio::test]

@@ -5,6 +5,7 @@
 use crate::shared::Daemon;
 use hafen_api::types::OutputView;
 use hafen_api::{ApiError, ErrorCode, operate};
+use hafen_model::compat;
 use hafen_model::duration;
 use hafen_model::{ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, ResourceId};
 use hafen_state::State;
@@ -45,8 +46,7 @@ impl LastAgentRun {
         let text = self.outcome.output.trim();
         let is_warning =
             is_check && is_systemd_unit && self.outcome.status == ExecStatus::Exited(0) && !text.is_empty();
-        is_warning
-            .then(|| format!("{}: {}", self.request.instance, text.replace("this node", self.request.node.as_str())))
+        is_warning.then(|| format!("{}: {}", self.request.instance, compat::with_node_name(text, &self.request.node)))
     }
 
     /// Whether this failure is still of interest after the next action. A stop and a probe follow each failure.

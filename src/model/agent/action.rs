@@ -63,6 +63,21 @@ impl ActionKind {
     }
 }
 
+impl ActionKind {
+    pub const ALL: [Self; 10] = [
+        Self::Probe,
+        Self::Monitor,
+        Self::Start,
+        Self::Stop,
+        Self::Promote,
+        Self::Demote,
+        Self::MigrateTo,
+        Self::MigrateFrom,
+        Self::Notify,
+        Self::Reload,
+    ];
+}
+
 impl fmt::Display for ActionKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {

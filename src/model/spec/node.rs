@@ -172,6 +172,19 @@ impl FencingPolicy {
         assume_off: None,
         when: FenceWhen::Needed,
     };
+
+    /// `max_fences` limits the number of fencings within this time.
+    const FENCE_WINDOW_MS: u64 = 3_600_000;
+
+    /// Whether a fencing at this time still counts towards `max_fences`.
+    pub fn is_recent_fence(fenced_ms: u64, now_ms: u64) -> bool {
+        fenced_ms.saturating_add(Self::FENCE_WINDOW_MS) > now_ms
+    }
+
+    /// Whether a node stays off after so many recent fencings.
+    pub fn quarantines_after(&self, recent_fences: usize) -> bool {
+        recent_fences > self.max_fences as usize
+    }
 }
 
 /// Which lost nodes are fenced.

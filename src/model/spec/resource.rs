@@ -1,5 +1,6 @@
 //! Resources, groups and clones: what the cluster runs.
 
+use crate::{ActionKind, Digest};
 use crate::{ResourceId, SecretRefs, secrets};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -46,6 +47,12 @@ pub struct Resource {
 }
 
 impl Resource {
+    /// The digest of the agent and its parameters. If it changes, the running instance counts as another service and
+    /// must be restarted.
+    pub fn identity_digest(&self) -> Digest {
+        Digest::of(&postcard::to_stdvec(&(&self.agent, &self.params)).expect("strings and maps always serialise"))
+    }
+
     /// A resource whose document sets only the agent, in a cluster with fencing that sets no defaults.
     pub fn new(agent: AgentRef) -> Self {
         let operations =
@@ -215,6 +222,24 @@ pub enum OpName {
     MigrateTo,
     MigrateFrom,
     Reload,
+}
+
+impl OpName {
+    /// The operation that configures an action on an instance in this role.
+    pub fn for_action(action: ActionKind, role: Role) -> Self {
+        match action {
+            ActionKind::Monitor | ActionKind::Probe if role == Role::Promoted => Self::MonitorPromoted,
+            ActionKind::Monitor | ActionKind::Probe => Self::Monitor,
+            ActionKind::Start => Self::Start,
+            ActionKind::Stop => Self::Stop,
+            ActionKind::Promote => Self::Promote,
+            ActionKind::Demote => Self::Demote,
+            ActionKind::MigrateTo => Self::MigrateTo,
+            ActionKind::MigrateFrom => Self::MigrateFrom,
+            ActionKind::Notify => Self::Notify,
+            ActionKind::Reload => Self::Reload,
+        }
+    }
 }
 
 impl fmt::Display for OpName {

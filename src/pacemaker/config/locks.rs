@@ -9,9 +9,7 @@ use super::rules::CibNodeFacts;
 use crate::status::nodes::{CibNodeCondition, ImportedNode};
 use crate::status::{IMPORT_INDEX, incarnation};
 use crate::xml::XmlElement;
-use hafen_model::{
-    InstanceDefinition, InstanceId, Location, MonitorResult, NodeId, NodeSelector, ResourceId, Spec, Strength,
-};
+use hafen_model::{InstanceId, Location, MonitorResult, NodeId, NodeSelector, ResourceId, Spec, Strength};
 use hafen_state::{ClaimKey, Probe, ProbeKey, State};
 
 /// Records a resource as stopped on the nodes where it is not probed.
@@ -24,7 +22,7 @@ pub(crate) fn record_skipped_probes(
     for (name, node) in skipped_probes {
         for member in services.primitives_of(name) {
             let Some(resource) = spec.resources.get(member) else { continue };
-            let identity = State::identity_digest(&InstanceDefinition { resource: resource.clone(), clone: None });
+            let identity = resource.identity_digest();
             let key = ProbeKey { resource: ResourceId::new(member), node: NodeId::new(*node) };
             let incarnation = incarnation(node);
             let text = String::new();

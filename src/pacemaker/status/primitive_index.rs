@@ -60,7 +60,7 @@ impl<'s, 'a> PrimitiveIndex<'s, 'a> {
                 resource,
                 clone: primitive.clone_id.and_then(|clone| services.clones.get(clone)),
                 digest: *digest,
-                identity: State::identity_digest(definition),
+                identity: definition.resource.identity_digest(),
                 recovers_via_container: resource.inside.is_some() || resource.agent == connection,
             });
         }

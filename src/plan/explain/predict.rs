@@ -10,8 +10,8 @@
 use super::file_reports;
 use super::timeline::{PredictedOutage, StepId, TimeEstimate, Timeline, step_duration};
 use crate::order::graph::{Step, StepKind};
-use crate::place::context::identity_digest;
 use crate::{FenceDecision, Graph, assign, order_without_notices};
+use hafen_model::compat::RELEASED_PROBE_TEXT;
 use hafen_model::{
     ActionKind, CloneSpec, Epoch, InstanceDefinition, InstanceId, MonitorResult, NodeId, Reason, ResourceId, Role, Spec,
 };
@@ -189,7 +189,7 @@ impl<'a> DryRun<'a> {
             StepKind::Start => self.apply_start(key),
             StepKind::Stop => {
                 self.state.claims.remove(&key);
-                self.record_probe(&key, Probe::RELEASED);
+                self.record_probe(&key, RELEASED_PROBE_TEXT);
             }
             StepKind::Promote => self.set_role(&key, Role::Promoted),
             StepKind::Demote => self.set_role(&key, Role::Unpromoted),
@@ -214,7 +214,7 @@ impl<'a> DryRun<'a> {
         };
         let probe = Probe {
             incarnation: node.incarnation.clone(),
-            identity: identity_digest(definition),
+            identity: definition.identity_digest(),
             reading: MonitorResult::Stopped,
             at: self.state.index,
             text: text.to_owned(),
@@ -227,7 +227,7 @@ impl<'a> DryRun<'a> {
         let Some(node) = self.state.nodes.get(&key.node) else { return };
         let is_promotable = definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
         // Only this prediction uses the definition, so its digest only has to be unique here.
-        let digest = State::identity_digest(&definition);
+        let digest = definition.resource.identity_digest();
         self.state.definitions.insert(digest, Arc::new(definition));
         let assigned = self.state.assignment.get(&key.instance).map(|assignment| &assignment.to);
         let facts = assigned.into_iter().flat_map(|assigned| assigned.after.iter().chain(&assigned.after_promote));
@@ -260,7 +260,7 @@ impl<'a> DryRun<'a> {
 
     fn apply_reload(&mut self, key: &ClaimKey) {
         let Some(definition) = self.definition_of(&key.instance.resource) else { return };
-        let digest = State::identity_digest(&definition);
+        let digest = definition.resource.identity_digest();
         self.state.definitions.insert(digest, Arc::new(definition));
         if let Some(claim) = self.state.claims.get_mut(key) {
             (claim.definition, claim.phase) = (digest, Phase::Running);
@@ -293,7 +293,7 @@ impl<'a> DryRun<'a> {
             self.state.claims_of(&key.instance.resource).map(|(other, _)| other.clone()).collect();
         for other in claim_keys.into_iter().filter(|other| other.instance == key.instance && other != key) {
             self.state.claims.remove(&other);
-            self.record_probe(&other, Probe::RELEASED);
+            self.record_probe(&other, RELEASED_PROBE_TEXT);
         }
         if let Some(claim) = self.state.claims.get_mut(key) {
             claim.phase = Phase::Running;

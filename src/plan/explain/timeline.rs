@@ -191,23 +191,24 @@ fn step_id(step: &Step) -> StepId {
 
 /// How long a step takes.
 pub fn step_duration(spec: &Spec, state: &State, step: &Step) -> TimeEstimate {
-    let (action, operation) = match &step.kind {
+    let action = match &step.kind {
         StepKind::Probe | StepKind::Notify { .. } => return TimeEstimate::default(),
         StepKind::Fence { node } => {
             let measured = state.longest_fence_duration(node);
             return measured_or_timeout(measured, spec.cluster.fencing.timeout);
         }
-        StepKind::Start => (ActionKind::Start, OpName::Start),
-        StepKind::Stop => (ActionKind::Stop, OpName::Stop),
-        StepKind::Promote => (ActionKind::Promote, OpName::Promote),
-        StepKind::Demote => (ActionKind::Demote, OpName::Demote),
-        StepKind::Reload => (ActionKind::Reload, OpName::Reload),
-        StepKind::MigrateTo => (ActionKind::MigrateTo, OpName::MigrateTo),
-        StepKind::MigrateFrom => (ActionKind::MigrateFrom, OpName::MigrateFrom),
+        StepKind::Start => ActionKind::Start,
+        StepKind::Stop => ActionKind::Stop,
+        StepKind::Promote => ActionKind::Promote,
+        StepKind::Demote => ActionKind::Demote,
+        StepKind::Reload => ActionKind::Reload,
+        StepKind::MigrateTo => ActionKind::MigrateTo,
+        StepKind::MigrateFrom => ActionKind::MigrateFrom,
     };
     let name = &step.key.instance.resource;
     let claimed_definition = state.claims.get(&step.key).and_then(|claim| state.definitions.get(&claim.definition));
     let resource = claimed_definition.map(|definition| &definition.resource).or_else(|| spec.resources.get(name));
+    let operation = OpName::for_action(action, Role::Started);
     let operations = resource.map(|resource| &resource.operations);
     let operation_spec =
         operations.and_then(|operations| operations.get(&operation).or_else(|| operations.get(&OpName::Start)));

@@ -15,9 +15,9 @@ use super::nodes::{
 };
 use crate::pacemaker::remote::classify_remote_nodes;
 use hafen_model::{
-    AgentRef, Bundle, BundlePart, CloneSpec, Digest, DriftPolicy, FileSet, InstanceDefinition, InstanceId, Location,
-    LogIndex, MAX_CLONE_INSTANCES, MonitorResult, NodeId, OrderAction, QuorumLoss, Reason, Requires, Resource,
-    ResourceId, Score, Scoring, Spec, TargetRole,
+    AgentRef, Bundle, BundlePart, CloneSpec, DriftPolicy, FileSet, InstanceDefinition, InstanceId, Location, LogIndex,
+    MAX_CLONE_INSTANCES, MonitorResult, NodeId, OrderAction, QuorumLoss, Reason, Requires, Resource, ResourceId, Score,
+    Scoring, Spec, TargetRole,
 };
 use hafen_state::{
     Assignment, Claim, ClaimKey, OpRecord, Override, OverrideKind, OverrideScope, Phase, Probe, ProbeKey, RELOAD_LEVEL,
@@ -306,8 +306,7 @@ impl<'a> PlanContext<'a> {
             let mut next_probe = || next_probe_of(&mut probes, resource_info.id);
             while let Some((key, probe)) = next_probe() {
                 let Some(node) = node_cursor.find(&key.node) else { continue };
-                let current_identity =
-                    *identity.get_or_insert_with(|| super::context::identity_digest(resource_info.spec));
+                let current_identity = *identity.get_or_insert_with(|| resource_info.spec.identity_digest());
                 if boots[node] == Some(&probe.incarnation.boot) && probe.identity == current_identity {
                     has_reported[node] = probe.reading.proves_stopped();
                     if probe.reading == MonitorResult::NotInstalled
@@ -614,7 +613,7 @@ impl<'a> PlanContext<'a> {
     /// When a release showed that a resource had stopped on a node. None: it did not stop there since the node booted.
     pub fn stopped_at(&self, resource: usize, node: usize) -> Option<LogIndex> {
         let key = ProbeKey { resource: self.resources[resource].id.clone(), node: self.nodes[node].id.clone() };
-        self.state.probes.get(&key).filter(|probe| probe.text == Probe::RELEASED).map(|probe| probe.at)
+        self.state.probes.get(&key).filter(|probe| probe.is_release()).map(|probe| probe.at)
     }
 
     /// The home node of a resource that runs once: the node with the oldest claim. Claims on unclean nodes come last, and so
@@ -695,10 +694,4 @@ fn is_fence_device(agent: &AgentRef) -> bool {
         AgentRef::Foreign { class, .. } => class == "stonith",
         AgentRef::Ocf { .. } | AgentRef::Systemd { .. } => false,
     }
-}
-
-/// The digest of agent and parameters, as the state computes it. A probe counts only if it has the same digest.
-pub fn identity_digest(resource: &Resource) -> Digest {
-    let bytes = postcard::to_stdvec(&(&resource.agent, &resource.params)).expect("strings and maps always serialise");
-    Digest::of(&bytes)
 }

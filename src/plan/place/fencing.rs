@@ -24,8 +24,6 @@ use hafen_state::{
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-const HOUR_MS: u64 = 3_600_000;
-
 /// A fencing attempt to start now. It becomes a `Command::FenceStart`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceDecision {
@@ -271,9 +269,8 @@ fn next_attempt(
         attempts.iter().rev().find(|attempt| attempt.level as usize == level).map(|attempt| &attempt.executor_node);
     let executor = choose_executor(ctx, dependencies, node, failed_executor, &levels[level])?;
     let policy = &ctx.spec.cluster.fencing;
-    let recent_fencings =
-        state.fence_times_ms.iter().filter(|fenced_ms| fenced_ms.saturating_add(HOUR_MS) > now_ms).count();
-    let action = if recent_fencings >= policy.max_fences as usize { FencingAction::Off } else { policy.action };
+    let action =
+        if policy.quarantines_after(state.recent_fences(now_ms) + 1) { FencingAction::Off } else { policy.action };
     Some(FenceDecision {
         node: node_info.id.clone(),
         boot: boot.clone(),

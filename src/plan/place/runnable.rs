@@ -1,6 +1,6 @@
 //! Keeps a simulated cluster from counting on resources that a real one plans for, but never runs.
 
-use super::context::{PlanContext, identity_digest};
+use super::context::PlanContext;
 use hafen_model::{MonitorResult, Spec};
 use hafen_state::{Probe, ProbeKey, State};
 
@@ -17,7 +17,7 @@ pub fn mark_not_runnable(spec: &Spec, state: &mut State) {
         for (name, node_state) in &state.nodes {
             let probe = Probe {
                 incarnation: node_state.incarnation.clone(),
-                identity: identity_digest(resource_info.spec),
+                identity: resource_info.spec.identity_digest(),
                 reading: MonitorResult::NotInstalled,
                 at: state.index,
                 text: text.clone(),

@@ -133,17 +133,6 @@ fn a_cycle_of_orders_starts_nothing_and_the_plan_ends() {
     assert_eq!(w.run_plan(), "");
 }
 
-#[test]
-fn planner_and_state_compute_the_same_identity_digest() {
-    let mut w = two_nodes();
-    w.add_resources(&["a"]);
-    let definition = InstanceDefinition { resource: w.spec.resources["a"].clone(), clone: None };
-    assert_eq!(
-        crate::place::context::identity_digest(&definition.resource),
-        hafen_state::State::identity_digest(&definition)
-    );
-}
-
 /// The outages that a spec would cause, each as `a@n1 40000 TimeOut`.
 fn outages(world: &TestCluster, spec: &hafen_model::Spec) -> Vec<String> {
     let describe = |outage: &crate::PredictedOutage| {

@@ -21,7 +21,7 @@
 use crate::node::ProposalTag;
 use crate::{ContactSnapshot, Effect, Node};
 use hafen_model::{BootId, DeviceId, Digest, FencingDevice, NodeId};
-use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult};
+use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, PowerReading};
 use hafen_state::{Command, DeviceVerdict, Membership, SECTIONS_LEVEL, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -170,11 +170,7 @@ impl DeviceSchedule {
             self.record_off_reading(check, now, wall_ms);
         } else if contacts.has_echoed(&check.target, &boot, seq) {
             self.unconfirmed_off = None;
-            let reason = format!(
-                "{}, but {} is running: what it says proves no node off",
-                DeviceCheckResult::reads_off_error(),
-                check.target
-            );
+            let reason = format!("it reads off, but {} is running: what it says proves no node off", check.target);
             self.record_verdict(check, DeviceVerdict::Distrusted(reason), now, wall_ms);
         } else {
             return false;
@@ -209,26 +205,26 @@ impl DeviceChecks {
     }
 
     /// Takes the result of a check.
-    pub fn on_check_finished(&mut self, device: &DeviceId, error: Option<String>, now: Duration, wall_ms: u64) {
+    pub fn on_check_finished(&mut self, device: &DeviceId, reading: PowerReading, now: Duration, wall_ms: u64) {
         let Some(schedule) = self.devices.get_mut(device) else { return };
         let Some(check) = schedule.running_check.take() else { return };
         self.finished_count += 1;
-        let verdict = match error {
-            None => {
+        let verdict = match reading {
+            PowerReading::On => {
                 schedule.fastest_check = schedule.fastest_check.min(now.saturating_sub(check.started_at));
                 DeviceVerdict::Usable
             }
             // The device answered. Wait until it is known whether the node runs.
-            Some(reason) if DeviceCheckResult::is_reads_off_error(&reason) && check.boot.is_some() => {
+            PowerReading::Off if check.boot.is_some() => {
                 schedule.unconfirmed_off = Some((check, u64::MAX));
                 return;
             }
-            Some(reason) if DeviceCheckResult::is_reads_off_error(&reason) => {
+            PowerReading::Off => {
                 return schedule.record_off_reading(check, now, wall_ms);
             }
             // The fault that silenced the node may have hit its device too. A fencing attempt will tell.
-            Some(_) if check.is_early => return,
-            Some(reason) => DeviceVerdict::Unusable(reason),
+            PowerReading::Failed(_) if check.is_early => return,
+            PowerReading::Failed(reason) => DeviceVerdict::Unusable(reason),
         };
         schedule.record_verdict(check, verdict, now, wall_ms);
     }
@@ -527,8 +523,8 @@ mod tests {
         errors.collect()
     }
 
-    fn check_finished(error: Option<&str>) -> Event {
-        Event::DeviceChecked { device: "pdu-n2".into(), error: error.map(Into::into) }
+    fn check_finished(reading: PowerReading) -> Event {
+        Event::DeviceChecked { device: "pdu-n2".into(), reading }
     }
 
     const MINUTE: Duration = Duration::from_secs(61);
@@ -541,7 +537,7 @@ mod tests {
         assert_eq!(first, [("pdu-n2".into(), "n2".into())], "its own device is no business of its own");
         assert!(started_checks(&node.step(START + MINUTE * 3, 0, Event::Tick)).is_empty(), "one at a time");
         assert!(
-            reported_errors(&node.step(START + MINUTE * 3, 7, check_finished(None))).is_empty(),
+            reported_errors(&node.step(START + MINUTE * 3, 7, check_finished(PowerReading::On))).is_empty(),
             "as before: nothing is written"
         );
         assert_eq!(node.checked()["pdu-n2"], DeviceCheckResult { at_ms: 7, error: None });
@@ -561,15 +557,15 @@ mod tests {
             "one session at a time"
         );
         assert_eq!(
-            started_checks(&node.step(START, 7, check_finished(Some("wrong password")))),
+            started_checks(&node.step(START, 7, check_finished(PowerReading::Failed("wrong password".into())))),
             [("pdu-n2".into(), "n2".into())]
         );
         assert_eq!(
-            started_checks(&node.step(START, 8, check_finished(None))),
+            started_checks(&node.step(START, 8, check_finished(PowerReading::On))),
             [("pdu-n2".into(), "n3".into())],
             "the first began earlier"
         );
-        node.step(START, 9, check_finished(None));
+        node.step(START, 9, check_finished(PowerReading::On));
         let answers: Vec<(u64, DeviceVerdict)> =
             node.device_answers().into_values().map(|answer| (answer.began_ms, answer.verdict)).collect();
         assert_eq!(answers, [(7, DeviceVerdict::Usable), (8, DeviceVerdict::Usable)]);
@@ -585,7 +581,11 @@ mod tests {
         let mut healthy_node = node(two_node_state(|_| {}));
         healthy_node.step(START + MINUTE, 0, Event::Tick);
         assert_eq!(
-            reported_errors(&healthy_node.step(START + MINUTE, 0, check_finished(Some("no answer")))),
+            reported_errors(&healthy_node.step(
+                START + MINUTE,
+                0,
+                check_finished(PowerReading::Failed("no answer".into()))
+            )),
             [Some("no answer".to_owned())]
         );
         let mut failing_node = node(failing);
@@ -594,9 +594,19 @@ mod tests {
             "not checked again yet: it still counts"
         );
         failing_node.step(START + MINUTE, 0, Event::Tick);
-        assert!(reported_errors(&failing_node.step(START + MINUTE, 0, check_finished(Some("other words")))).is_empty());
+        assert!(
+            reported_errors(&failing_node.step(
+                START + MINUTE,
+                0,
+                check_finished(PowerReading::Failed("other words".into()))
+            ))
+            .is_empty()
+        );
         failing_node.step(START + MINUTE * 3, 0, Event::Tick);
-        assert_eq!(reported_errors(&failing_node.step(START + MINUTE * 3, 0, check_finished(None))), [None]);
+        assert_eq!(
+            reported_errors(&failing_node.step(START + MINUTE * 3, 0, check_finished(PowerReading::On))),
+            [None]
+        );
     }
 
     #[test]
@@ -657,7 +667,7 @@ mod tests {
             "soon, before it is needed"
         );
         let at = START + MAX_FIRST_CHECK_DELAY;
-        let reads_off_event = || check_finished(Some(&DeviceCheckResult::reads_off_error()));
+        let reads_off_event = || check_finished(PowerReading::Off);
         assert!(
             proposed_verdicts(&node.step(at, 0, reads_off_event())).is_empty(),
             "it may have gone off a moment ago"
@@ -678,7 +688,7 @@ mod tests {
         let mut at = START + MAX_FIRST_CHECK_DELAY;
         node.step(START, 0, contacts_event(100, 100));
         node.step(at, 0, Event::Tick);
-        node.step(at, 0, check_finished(Some(&DeviceCheckResult::reads_off_error())));
+        node.step(at, 0, check_finished(PowerReading::Off));
         at += Duration::from_secs(1);
         let verdicts = proposed_verdicts(&node.step(at, 0, contacts_event(200, 200)));
         let [DeviceVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
@@ -689,10 +699,10 @@ mod tests {
         let effects = node.step(at + MINUTE, 0, Event::Tick);
         assert_eq!(started_checks(&effects).len(), 1);
         let verdict = |node: &Node| node.device_checks.devices["pdu-n2"].verdict(&node.state);
-        node.step(at + MINUTE, 0, check_finished(Some(&DeviceCheckResult::reads_off_error())));
+        node.step(at + MINUTE, 0, check_finished(PowerReading::Off));
         assert_eq!(verdict(&node), Some(DeviceVerdict::Distrusted(reason.clone())));
         node.step(at + MINUTE * 3, 0, Event::Tick);
-        node.step(at + MINUTE * 3, 0, check_finished(None));
+        node.step(at + MINUTE * 3, 0, check_finished(PowerReading::On));
         assert_eq!(verdict(&node), Some(DeviceVerdict::Usable), "it reads on");
     }
 
@@ -702,7 +712,7 @@ mod tests {
         let mut node = node(healthy_state.clone());
         node.step(START, 0, contacts_event(100, 100));
         node.step(START + MAX_FIRST_CHECK_DELAY, 0, Event::Tick);
-        node.step(START + MAX_FIRST_CHECK_DELAY, 0, check_finished(Some(&DeviceCheckResult::reads_off_error())));
+        node.step(START + MAX_FIRST_CHECK_DELAY, 0, check_finished(PowerReading::Off));
         let mut suspect_state = healthy_state;
         suspect_state.nodes.get_mut("n2").unwrap().membership = Membership::Suspect;
         suspect_state.index.0 += 1;
@@ -721,7 +731,7 @@ mod tests {
         for _ in 0..2 {
             at += MAX_FIRST_CHECK_DELAY;
             targets.extend(started_checks(&node.step(at, 0, Event::Tick)).into_iter().map(|(_, target)| target));
-            node.step(at, 0, check_finished(None));
+            node.step(at, 0, check_finished(PowerReading::On));
         }
         assert_eq!(targets, ["n2".into(), "n3".into()]);
     }

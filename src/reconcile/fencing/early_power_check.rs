@@ -9,7 +9,7 @@
 //! - a device that ever read "off" for a running node is not asked;
 //! - a device that fails to answer changes nothing.
 
-use crate::{DeviceCheckResult, Node};
+use crate::{Node, PowerReading};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, DeviceId, FailureDetection, NodeId};
 use hafen_state::{Membership, SECTIONS_LEVEL};
@@ -34,9 +34,8 @@ struct SilentNode {
 
 impl SilentNodes {
     /// Takes the answer of a device to an early look.
-    pub fn on_check_finished(&mut self, node: &NodeId, device: &DeviceId, error: Option<&str>) {
-        let reads_off =
-            error.is_some_and(DeviceCheckResult::is_reads_off_error) || planted(Planted::EarlyLookAlwaysOff);
+    pub fn on_check_finished(&mut self, node: &NodeId, device: &DeviceId, reading: &PowerReading) {
+        let reads_off = *reading == PowerReading::Off || planted(Planted::EarlyLookAlwaysOff);
         if let Some(silence) =
             self.0.get_mut(node).filter(|silence| reads_off && silence.checked_devices.contains(device))
         {

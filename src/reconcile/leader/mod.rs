@@ -8,6 +8,7 @@ pub(crate) mod trial;
 
 use super::node::ProposalTag;
 use super::{ContactSnapshot, Effect, Node};
+use hafen_model::compat::SuspicionCause;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, BootId, DeviceId, FencingDevice, LogIndex, NodeId, Spec};
 use hafen_plan as plan;
@@ -398,13 +399,11 @@ impl Node {
                         let reason = match (fatal_lag, age) {
                             (Some(lag), _) => lag.suspicion_reason(self.now),
                             (None, Some(_)) if lacks_quorum => {
-                                format!("it hears too few of the voters for {} ms", within.as_millis())
+                                SuspicionCause::HearsTooFewVoters { duration: within }.to_string()
                             }
-                            (None, Some(age)) if is_off => {
-                                format!("its power reads off after {} ms of silence", age.as_millis())
-                            }
-                            (None, Some(age)) => format!("not heard for {} ms", age.as_millis()),
-                            (None, None) => "not heard since this leader started".into(),
+                            (None, Some(age)) if is_off => SuspicionCause::PowerReadsOff { silence: age }.to_string(),
+                            (None, Some(age)) => SuspicionCause::NotHeard { silence: age }.to_string(),
+                            (None, None) => SuspicionCause::NeverHeard.to_string(),
                         };
                         let (leader, node, boot) = (leader.clone(), name.clone(), boot.clone());
                         commands.push(Command::Suspect { leader, node, boot, reason });

@@ -416,17 +416,8 @@ impl Node {
 
 /// The settings for an action in the manifest.
 fn operation_settings(definition: &InstanceDefinition, kind: ActionKind, role: Role) -> Option<&OperationSettings> {
-    let name = match kind {
-        ActionKind::Monitor => return monitor_for_role(definition, role),
-        ActionKind::Probe => OpName::Monitor,
-        ActionKind::Start => OpName::Start,
-        ActionKind::Stop => OpName::Stop,
-        ActionKind::Promote => OpName::Promote,
-        ActionKind::Demote => OpName::Demote,
-        ActionKind::MigrateTo => OpName::MigrateTo,
-        ActionKind::MigrateFrom => OpName::MigrateFrom,
-        ActionKind::Notify => OpName::Notify,
-        ActionKind::Reload => OpName::Reload,
-    };
-    definition.resource.operations.get(&name)
+    match OpName::for_action(kind, role) {
+        OpName::Monitor | OpName::MonitorPromoted => monitor_for_role(definition, role),
+        name => definition.resource.operations.get(&name),
+    }
 }

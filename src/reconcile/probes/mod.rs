@@ -11,7 +11,7 @@ use super::{Node, OpId};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, AgentOutcome, Digest, ExecStatus, LogIndex, MonitorResult, ResourceId, Role};
 use hafen_plan::StepKind;
-use hafen_state::{ClaimKey, Command, ProbeReport, State};
+use hafen_state::{ClaimKey, Command, ProbeReport};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -172,7 +172,7 @@ impl Node {
         }
         let Some((_, definition)) = self.state.current_definition(resource) else { return };
         let definition = definition.clone();
-        let identity = State::identity_digest(&definition);
+        let identity = definition.resource.identity_digest();
         let op = self.run_agent(&key, None, ActionKind::Probe, &definition, Role::Started);
         let began_index = self.state.index;
         let stage = ProbeStage::Running(op);

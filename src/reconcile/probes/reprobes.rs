@@ -195,7 +195,7 @@ impl Node {
         match &cause {
             ReprobeCause::NotInstalled(resource, _) | ReprobeCause::Standby(resource, _) => {
                 let Some((_, definition)) = self.state.current_definition(resource) else { return };
-                let (definition, identity) = (definition.clone(), State::identity_digest(definition));
+                let (definition, identity) = (definition.clone(), definition.resource.identity_digest());
                 let number = definition.clone.as_ref().map(|_| 0);
                 let instance = hafen_model::InstanceId { resource: resource.clone(), number };
                 let key = ClaimKey { instance, node: self.config.node.clone() };

@@ -8,6 +8,7 @@ use crate::world::Sim;
 use crate::world::agents::Behavior;
 use crate::world::machines::SimDaemon;
 use hafen_model::Incarnation;
+use hafen_model::compat::SuspicionCause;
 use hafen_state::{Command, Entry, Membership, Refusal, SECTIONS_LEVEL, State};
 
 /// A voter hears a node steadily if it heard it during this whole time, ms. Longer than the delay of a suspicion.
@@ -76,7 +77,10 @@ impl Sim {
             let heard_by_count = other_voters()
                 .filter(|voter| self.hears_steadily(*voter, target, &node.incarnation.boot, STEADY_CONTACT_MS))
                 .count();
-            if suspicion.reason.starts_with("not heard") && heard_by_count > voter_count / 2 {
+            let cause = SuspicionCause::parse(&suspicion.reason);
+            if matches!(cause, Some(SuspicionCause::NotHeard { .. } | SuspicionCause::NeverHeard))
+                && heard_by_count > voter_count / 2
+            {
                 return self
                     .report_violation(Invariant::Suspicion, format!("{name} is suspect although most voters hear it"));
             }
@@ -84,7 +88,7 @@ impl Sim {
             let is_false_report_fault = |planned: &PlannedFault| {
                 matches!(planned.fault, Fault::DeviceMisbehaves { mode: Behavior::ReportsFalsely, .. })
             };
-            if suspicion.reason.starts_with("its power reads off")
+            if matches!(cause, Some(SuspicionCause::PowerReadsOff { .. }))
                 && is_running
                 && !self.faults.iter().any(is_false_report_fault)
             {
@@ -94,7 +98,7 @@ impl Sim {
             let hears_count = other_voters()
                 .filter(|voter| self.hears_steadily(target, *voter, &self.boot_id(*voter), STEADY_CONTACT_MS))
                 .count();
-            if suspicion.reason.starts_with("it hears too few")
+            if matches!(cause, Some(SuspicionCause::HearsTooFewVoters { .. }))
                 && hears_count + usize::from(is_voter(&target)) > voter_count / 2
             {
                 return self.report_violation(

@@ -4,7 +4,7 @@ use super::agents::Behavior;
 use super::{Sim, SimEvent};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, DeviceId, FencingDevice, NodeId};
-use hafen_reconcile::{DeviceCheckResult, Event};
+use hafen_reconcile::{Event, PowerReading};
 use hafen_state::FenceOutcome;
 use std::time::Duration;
 
@@ -102,18 +102,18 @@ impl Sim {
 
     pub fn check_device(&mut self, host: usize, daemon_id: u64, device: DeviceId, target: &NodeId) {
         let machine = &self.hosts[self.host_index(target)];
-        let error = match machine.device_behavior_of(&device) {
-            Behavior::Works | Behavior::Slow | Behavior::TakesEffectLate if machine.is_up => None,
+        let reading = match machine.device_behavior_of(&device) {
+            Behavior::Works | Behavior::Slow | Behavior::TakesEffectLate if machine.is_up => PowerReading::On,
             // A lying device reports "off" here too, although the host runs.
             Behavior::Works | Behavior::Slow | Behavior::TakesEffectLate | Behavior::ReportsFalsely => {
-                Some(DeviceCheckResult::reads_off_error())
+                PowerReading::Off
             }
             Behavior::Fails | Behavior::Hangs | Behavior::PartlyWorks | Behavior::NotInstalled => {
-                Some("no answer".to_owned())
+                PowerReading::Failed("no answer".to_owned())
             }
         };
         let delay = self.rng.range(100, 1_000);
-        self.enqueue(delay, SimEvent::DeviceChecked { host, daemon_id, device, error });
+        self.enqueue(delay, SimEvent::DeviceChecked { host, daemon_id, device, reading });
     }
 }
 

@@ -9,6 +9,7 @@
 
 use super::{Sim, SimEvent};
 use hafen_model::LogIndex;
+use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
 use hafen_reconcile::ProposalId;
 use hafen_state::port::{Applied, Leadership, ProposeError};
@@ -73,7 +74,7 @@ fn is_notable(event: &Event) -> bool {
         | EventKind::Reloaded
         | EventKind::Override => true,
         // Leave this out, because the story already shows the push.
-        EventKind::Target => !event.text.starts_with("following"),
+        EventKind::Target => compat::revision_of_new_target_event(&event.text).is_none(),
         EventKind::Assigned
         | EventKind::Claimed
         | EventKind::Cleanup

@@ -23,6 +23,7 @@ use devices::DeviceReport;
 use forge::SimForge;
 use hafen_model::*;
 use hafen_plan::{self as plan, Graph};
+use hafen_reconcile::PowerReading;
 use hafen_reconcile::{Event, ProposalId};
 use hafen_state::port::{Applied, ProposeError};
 use hafen_state::{AdmittedNode, Command, State};
@@ -121,7 +122,7 @@ pub enum SimEvent {
         host: usize,
         daemon_id: u64,
         device: DeviceId,
-        error: Option<String>,
+        reading: PowerReading,
     },
     StatusArrivesAtForge {
         host: usize,
@@ -544,9 +545,9 @@ impl Sim {
                     self.step_daemon(host, [Event::SwitchedOn { attempt, error: None }]);
                 }
             }
-            SimEvent::DeviceChecked { host, daemon_id, device, error } => {
+            SimEvent::DeviceChecked { host, daemon_id, device, reading } => {
                 if self.daemon(host, daemon_id).is_some() {
-                    self.step_daemon(host, [Event::DeviceChecked { device, error }]);
+                    self.step_daemon(host, [Event::DeviceChecked { device, reading }]);
                 }
             }
             SimEvent::StatusArrivesAtForge { host, daemon_id, index, status } => {

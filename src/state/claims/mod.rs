@@ -21,6 +21,7 @@ use super::{
     Assignment, Claim, ClaimKey, EventKind, Membership, Phase, Precondition, PreconditionPhase, Probe, ProbeKey,
     Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State,
 };
+use hafen_model::compat::RELEASED_PROBE_TEXT;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, NodeId, Role};
 
@@ -311,7 +312,7 @@ impl State {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
         let (claim, resource) = (claim.clone(), &key.instance.resource);
-        let identity = self.definitions.get(&claim.definition).map(|definition| Self::identity_digest(definition));
+        let identity = self.definitions.get(&claim.definition).map(|definition| definition.resource.identity_digest());
         self.record_stop_duration(resource, &claim, ctx.at_ms);
         self.fenced_for_stop.remove(resource);
         self.claims.remove(key);
@@ -321,7 +322,7 @@ impl State {
                 identity,
                 reading: MonitorResult::Stopped,
                 at: ctx.index,
-                text: Probe::RELEASED.into(),
+                text: RELEASED_PROBE_TEXT.into(),
             };
             self.probes.insert(probe_key(key), probe);
         }

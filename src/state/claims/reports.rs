@@ -13,6 +13,7 @@ use crate::{
     Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, OpRecord, OpReport, Phase, Probe, ProbeKey, ProbeReport,
     Refusal, State,
 };
+use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, ExecStatus, InstanceDefinition, InstanceId, MonitorResult, OnFail, OpName, Role};
 
@@ -149,8 +150,7 @@ impl State {
     /// its earlier phase. This node or another one tries again.
     fn record_not_run(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
         let (key, now_ms) = (&report.key, self.now_ms);
-        let message = format!("{} of {key} {}: {}", report.action, describe_failure(FailureKind::NotRun), report.text);
-        let text: String = message.chars().take(MAX_TEXT_CHARS).collect();
+        let text = failure_text(report, FailureKind::NotRun);
         ctx.emit_event(EventKind::Failed, Some(&key.node), Some(&key.instance), text.clone());
         let record = self.history.entry(key.clone()).or_insert_with(|| OpRecord::new(report.action, report.status));
         (record.last_action, record.last_status) = (report.action, report.status);
@@ -203,10 +203,7 @@ impl State {
         let definition = self.definitions.get(&claim.definition);
         let on_fail =
             definition.map_or(OnFail::Restart, |definition| on_fail_policy(definition, report.action, claim.role));
-        let text: String = format!("{} of {key} {}: {}", report.action, describe_failure(kind), report.text)
-            .chars()
-            .take(MAX_TEXT_CHARS)
-            .collect();
+        let text = failure_text(report, kind);
         ctx.emit_event(EventKind::Failed, Some(&key.node), Some(&key.instance), text.clone());
 
         let record = self.history.entry(key.clone()).or_insert_with(|| OpRecord::new(report.action, report.status));
@@ -272,7 +269,7 @@ impl State {
         let Some((digest, definition)) = self.current_definition(&report.resource) else {
             return Err(Refusal::UnknownResource { resource: report.resource.clone() });
         };
-        if Self::identity_digest(definition) != report.identity {
+        if definition.resource.identity_digest() != report.identity {
             return Err(Refusal::StaleObservation);
         }
         let is_promotable = definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
@@ -441,26 +438,17 @@ fn failure_kind_of(report: &OpReport, claim: &Claim) -> Option<FailureKind> {
     }
 }
 
-/// What the manifest says about a failure of this action.
-fn on_fail_policy(definition: &InstanceDefinition, action: ActionKind, role: Role) -> OnFail {
-    let operation = definition.resource.operations.get(&op_name(action, role));
-    operation.map_or(OnFail::Restart, |operation| operation.on_fail)
+/// The line that is stored for a failed action.
+fn failure_text(report: &OpReport, kind: FailureKind) -> String {
+    let outcome = format!("{}: {}", describe_failure(kind), report.text);
+    let text = FailureText { action: report.action, outcome: &outcome }.format(&report.key);
+    text.chars().take(MAX_TEXT_CHARS).collect()
 }
 
-/// The operation in the manifest that configures an action.
-fn op_name(action: ActionKind, role: Role) -> OpName {
-    match action {
-        ActionKind::Monitor | ActionKind::Probe if role == Role::Promoted => OpName::MonitorPromoted,
-        ActionKind::Monitor | ActionKind::Probe => OpName::Monitor,
-        ActionKind::Start => OpName::Start,
-        ActionKind::Stop => OpName::Stop,
-        ActionKind::Promote => OpName::Promote,
-        ActionKind::Demote => OpName::Demote,
-        ActionKind::MigrateTo => OpName::MigrateTo,
-        ActionKind::MigrateFrom => OpName::MigrateFrom,
-        ActionKind::Notify => OpName::Notify,
-        ActionKind::Reload => OpName::Reload,
-    }
+/// What the manifest says about a failure of this action.
+fn on_fail_policy(definition: &InstanceDefinition, action: ActionKind, role: Role) -> OnFail {
+    let operation = definition.resource.operations.get(&OpName::for_action(action, role));
+    operation.map_or(OnFail::Restart, |operation| operation.on_fail)
 }
 
 fn describe_failure(kind: FailureKind) -> &'static str {

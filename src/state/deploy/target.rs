@@ -8,6 +8,7 @@ use crate::{
     AssignChange, Assignment, ClaimKey, EventKind, NodeDocument, OverrideKind, Phase, Refusal, STRICT_LEVEL,
     SpecUpload, State, Target,
 };
+use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Digest, FileSetId, Incarnation, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,7 +151,7 @@ impl State {
         let previous_revision = self.target.as_ref().map(|target| target.revision.clone());
         let accepted = AcceptedTarget { revision: revision.clone(), digest, by: actor.to_owned(), is_rollback: false };
         self.switch_target(ctx, accepted, spec);
-        ctx.emit_event(EventKind::Target, None, None, format!("following {} ({actor})", revision.short()));
+        ctx.emit_event(EventKind::Target, None, None, compat::new_target_event(revision, actor));
         self.update_commit_statuses(ctx, previous_revision.as_ref());
         Ok(())
     }

@@ -1,11 +1,13 @@
 //! Fencing attempts. An attempt uses one fencing level to switch off one boot. Only its committed result is evidence.
 
 use super::members::BootEndEvidence;
+use crate::NodeState;
 use crate::apply::ApplyContext;
 use crate::{
     AlarmCause, Command, DeviceVerdict, EventKind, FenceAttempt, FenceOutcome, LevelTrust, LevelTrustKey, Membership,
     OverrideKind, OverrideScope, Refusal, SECTIONS_LEVEL, State, SwitchOnState, UnusableDevice,
 };
+use hafen_model::FencingPolicy;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, DeviceId, Digest, FencingAction, Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -17,12 +19,17 @@ const MAX_ATTEMPTS: usize = 32;
 /// The pause between two rounds through all levels. It is long enough for a BMC to recover, and short compared with the
 /// outage that it prolongs.
 pub const PAUSE_BETWEEN_CYCLES_MS: u64 = 10_000;
-/// `maxFences` limits the number of fencings within this time.
-const HOUR_MS: u64 = 3_600_000;
 /// The message of a failed check, or the reason for trust, is cut to this many characters.
 const MAX_REASON_CHARS: usize = 300;
 /// The longest time that an attempt may take, whatever the manifest says. After it the cluster must be able to go on.
 const MAX_ATTEMPT_MS: u64 = 30 * 60_000;
+
+impl NodeState {
+    /// How many fencings of this node count towards `maxFences`.
+    pub fn recent_fences(&self, now_ms: u64) -> usize {
+        self.fence_times_ms.iter().filter(|fenced_ms| FencingPolicy::is_recent_fence(**fenced_ms, now_ms)).count()
+    }
+}
 
 impl State {
     pub(crate) fn apply_fence_start(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {
@@ -173,12 +180,12 @@ impl State {
             return Ok(());
         }
         let now_ms = self.now_ms;
-        let max_fences = self.spec().map_or(u32::MAX, |spec| spec.cluster.fencing.max_fences);
+        let policy = self.spec().map(|spec| spec.cluster.fencing.clone());
         let mut is_quarantined = false;
         if let Some(node) = self.nodes.get_mut(&attempt.node) {
-            node.fence_times_ms.retain(|fenced_at_ms| fenced_at_ms.saturating_add(HOUR_MS) > now_ms);
+            node.fence_times_ms.retain(|fenced_at_ms| FencingPolicy::is_recent_fence(*fenced_at_ms, now_ms));
             node.fence_times_ms.push(now_ms);
-            is_quarantined = node.fence_times_ms.len() as u32 > max_fences;
+            is_quarantined = policy.as_ref().is_some_and(|policy| policy.quarantines_after(node.recent_fences(now_ms)));
         }
         if let Some(stored_attempt) = self.attempts.get_mut(&id)
             && attempt.action == FencingAction::Reboot
@@ -187,7 +194,7 @@ impl State {
             stored_attempt.switch_on = SwitchOnState::Wanted;
         }
         self.end_boot(ctx, &attempt.node, &attempt.boot, &BootEndEvidence::FenceConfirmed);
-        if is_quarantined {
+        if is_quarantined && let Some(FencingPolicy { max_fences, .. }) = policy {
             let text = format!("{} was fenced more than {max_fences} times within an hour: it stays off", attempt.node);
             let (node, boot) = (attempt.node.clone(), attempt.boot.clone());
             self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node, boot }, text);

@@ -243,7 +243,7 @@ documents! {
         /// None: the current incarnation of the node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         incarnation: Option<Incarnation>,
-        /// [`State::identity_digest`] of the definition that was probed. None: of the one in the manifests.
+        /// [`hafen_model::Resource::identity_digest`] of the definition that was probed. None: of the one in the manifests.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         identity: Option<Digest>,
         #[serde(default = "index", skip_serializing_if = "is_index")]

@@ -9,6 +9,7 @@ use super::StatusInput;
 use super::blockers::HeldUp;
 use crate::report::text::{join_names, names_with_verb, resource_of};
 use crate::types::{AttemptOutcome, FencingView, MembershipView, NodeView, ProblemView, ResourceView, Verdict};
+use hafen_model::compat::FailureText;
 use hafen_model::{InstanceId, NodeId, duration};
 use hafen_state::{ClaimKey, OpRecord};
 use std::collections::{BTreeMap, BTreeSet};
@@ -233,20 +234,13 @@ impl<'a> CauseFinder<'a> {
     fn describe_failure(&self, row: &ResourceView) -> Option<String> {
         let (instance, failures) = (&row.instance, self.failures(row));
         let (key, last_record) = failures.iter().max_by_key(|(_, record)| record.last_failure_ms)?;
-        let Some((action, outcome)) = split_failure(&last_record.last_failure, key) else {
+        let Some(FailureText { action, outcome }) = FailureText::parse(&last_record.last_failure, key) else {
             return Some(format!("{instance} failed on {}: {}", key.node, last_record.last_failure));
         };
         let is_same_action = |(key, record): &&(ClaimKey, &OpRecord)| {
-            split_failure(&record.last_failure, key).is_some_and(|(other_action, _)| other_action == action)
+            FailureText::parse(&record.last_failure, key).is_some_and(|other| other.action == action)
         };
         let nodes: Vec<&str> = failures.iter().filter(is_same_action).map(|(key, _)| key.node.as_str()).collect();
         Some(format!("{action} of {instance} on {} {outcome}", join_names(&nodes)))
     }
-}
-
-/// Splits the text of a failure, such as "start of db@n1 failed: no such device", into "start" and "failed: no such
-/// device". `State::apply` writes these texts when it takes a report, and stores them.
-pub(super) fn split_failure<'a>(text: &'a str, key: &ClaimKey) -> Option<(&'a str, &'a str)> {
-    let (action, outcome) = text.split_once(&format!(" of {key} "))?;
-    Some((action, outcome.trim_end_matches([' ', ':'])))
 }

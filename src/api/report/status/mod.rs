@@ -17,7 +17,8 @@ use crate::types::{
     TrustView, Verdict, VerdictView,
 };
 use blockers::HeldUp;
-use hafen_model::{Advice, AgentRef, AttemptId, BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
+use hafen_model::compat::{self, Advice};
+use hafen_model::{AgentRef, AttemptId, BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
 use hafen_plan as plan;
 use hafen_state::node_local::{DeviceCheckResult, UncommittedPhase};
 use hafen_state::port::Leadership;
@@ -32,8 +33,6 @@ use std::sync::Arc;
 const MAX_ATTEMPTS_SHOWN: usize = 10;
 /// How many alarms are shown.
 const MAX_ALARMS_SHOWN: usize = 10;
-/// The period over which fencings of a node are counted, the same as in the state.
-const HOUR_MS: u64 = 3_600_000;
 /// How long an alarm keeps the cluster degraded if nothing ends it. An operator who looks once a day then sees it.
 const ALARM_DEGRADES_MS: u64 = 24 * 3600 * 1000;
 
@@ -227,10 +226,9 @@ fn is_left_behind(input: &StatusInput<'_>, name: &NodeId) -> bool {
 
 /// How often a node was fenced within an hour, if it stays off for that reason.
 fn quarantine_fence_count(state: &State, spec: Option<&Arc<Spec>>, member: &NodeState) -> Option<usize> {
-    let max_fences = spec?.cluster.fencing.max_fences as usize;
-    let recent_fences =
-        member.fence_times_ms.iter().filter(|fenced_ms| fenced_ms.saturating_add(HOUR_MS) > state.now_ms).count();
-    (member.membership == Membership::Fenced && recent_fences > max_fences).then_some(recent_fences)
+    let recent_fences = member.recent_fences(state.now_ms);
+    (member.membership == Membership::Fenced && spec?.cluster.fencing.quarantines_after(recent_fences))
+        .then_some(recent_fences)
 }
 
 /// The fencing levels of a node, and why each is trusted to work.
@@ -639,7 +637,7 @@ fn takeover_problems(state: &State, resources: &[ResourceView]) -> Vec<String> {
         let Advice { problem: description, command } = Advice::parse(reason);
         let description =
             if description.is_empty() { "it lacks what the agent needs" } else { description.trim_end_matches('.') };
-        let description = description.replace("this node", node.as_str());
+        let description = compat::with_node_name(description, node);
         let next_step = match command {
             Some(command) => format!("`{command}` on {node}"),
             None => format!("`hafen cleanup {resource}` after mending it"),

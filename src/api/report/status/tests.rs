@@ -275,7 +275,8 @@ fn the_stored_text_of_a_failure_is_understood() {
     let (answers, _) = world.state.apply(LogIndex(world.state.index.0 + 1), &entry);
     assert!(answers.iter().all(Result::is_ok), "{answers:?}");
     let text = &world.state.history[&key("db", "n1")].last_failure;
-    assert_eq!(causes::split_failure(text, &key("db", "n1")), Some(("start", "failed: no such device")), "{text}");
+    let failure = hafen_model::compat::FailureText::parse(text, &key("db", "n1")).unwrap();
+    assert_eq!((failure.action, failure.outcome), (hafen_model::ActionKind::Start, "failed: no such device"));
 }
 
 #[test]

@@ -36,8 +36,7 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
         state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
         let (revision, by) = (Revision::new("a".repeat(40)), "ann".to_owned());
         for (name, resource) in &world.spec.resources {
-            let digest =
-                State::identity_digest(&hafen_model::InstanceDefinition { resource: resource.clone(), clone: None });
+            let digest = resource.identity_digest();
             state.current_definitions.insert(name.clone(), digest);
             let definition = hafen_model::InstanceDefinition { resource: resource.clone(), clone: None };
             state.definitions.insert(digest, Arc::new(definition));

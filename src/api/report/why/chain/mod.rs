@@ -8,6 +8,7 @@
 //! marked `likely`.
 
 use crate::types::{ChainLink, EventView, RuleView};
+use hafen_model::compat;
 use hafen_model::{Kind, NodeId, Reason, ResourceId, Spec};
 use hafen_state::{Event, EventKind};
 
@@ -56,7 +57,7 @@ fn is_about_resource(event: &Event, resource: &ResourceId) -> bool {
 /// The revision in the text of a `Target` event, such as `following 3f2a91c0de (ann)`.
 fn target_revision(event: &Event) -> Option<String> {
     match event.kind {
-        EventKind::Target => event.text.split(' ').nth(1).map(str::to_owned),
+        EventKind::Target => compat::revision_of_new_target_event(&event.text).map(str::to_owned),
         _ => None,
     }
 }
@@ -206,14 +207,11 @@ fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<(usiz
         Reason::Draining { node } => {
             as_recorded(earlier.last_on_node(Some(node), &[EventKind::Override])).or_else(|| earlier.replan_trigger())
         }
-        Reason::Override { by, .. } => {
-            let prefix = format!("{by}: ");
-            earlier
-                .recorded_cause(|candidate| {
-                    candidate.kind == EventKind::Override && candidate.text.starts_with(&prefix)
-                })
-                .or_else(|| earlier.replan_trigger())
-        }
+        Reason::Override { by, .. } => earlier
+            .recorded_cause(|candidate| {
+                candidate.kind == EventKind::Override && compat::is_override_event_by(&candidate.text, by)
+            })
+            .or_else(|| earlier.replan_trigger()),
         Reason::Threshold { node, .. } | Reason::Recover { node } | Reason::Backoff { node, .. } => earlier
             .recorded_cause(|candidate| {
                 candidate.kind == EventKind::Failed

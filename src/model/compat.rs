@@ -1,0 +1,196 @@
+//! Sentences that released versions store or send, and from which hafen must read something back.
+//!
+//! Their stored form has no other field for that information, and nodes of different versions exchange them. So their
+//! wording never changes, and only this module writes and parses them. All other messages may be reworded freely.
+
+use crate::{ActionKind, NodeId, Revision};
+use std::fmt;
+use std::time::Duration;
+
+/// The text of the probe that the log records when a claim is released.
+pub const RELEASED_PROBE_TEXT: &str = "stopped";
+
+/// The text to report for a probe with this output. The output of an agent must not look like a release.
+pub fn probe_text(output: String) -> String {
+    if output == RELEASED_PROBE_TEXT { output + "." } else { output }
+}
+
+/// The words with which the text of a probe or a monitor refers to the node that it is from.
+pub const THIS_NODE: &str = "this node";
+
+/// Rewrites a text from a node for readers on other nodes.
+pub fn with_node_name(text: &str, node: &NodeId) -> String {
+    text.replace(THIS_NODE, node.as_str())
+}
+
+/// The text of a probe that says what is wrong on a node, and which command fixes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Advice<'a> {
+    pub problem: &'a str,
+    /// To be run on the node that the text is from. None: no single command helps.
+    pub command: Option<&'a str>,
+}
+
+impl<'a> Advice<'a> {
+    const BEFORE_COMMAND: &'static str = ": run `";
+    const AFTER_COMMAND: &'static str = "` on this node";
+
+    /// Any text that was not written here, such as the output of an agent, has no command.
+    pub fn parse(text: &'a str) -> Self {
+        if let Some(rest) = text.strip_suffix(Self::AFTER_COMMAND)
+            && let Some((problem, command)) = rest.rsplit_once(Self::BEFORE_COMMAND)
+            && !command.contains('`')
+        {
+            return Self { problem, command: Some(command) };
+        }
+        Self { problem: text, command: None }
+    }
+}
+
+impl fmt::Display for Advice<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.command {
+            Some(command) => write!(f, "{}{}{command}{}", self.problem, Self::BEFORE_COMMAND, Self::AFTER_COMMAND),
+            None => f.write_str(self.problem),
+        }
+    }
+}
+
+/// The text of a failed action, such as "start of db@n1 failed: no such device".
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FailureText<'a> {
+    pub action: ActionKind,
+    /// What became of the action, such as "failed: no such device".
+    pub outcome: &'a str,
+}
+
+impl<'a> FailureText<'a> {
+    /// The stored text for the claim with this key.
+    pub fn format(self, key: &impl fmt::Display) -> String {
+        format!("{} of {key} {}", self.action, self.outcome)
+    }
+
+    /// None: the text is not about an action under the claim with this key.
+    pub fn parse(text: &'a str, key: &impl fmt::Display) -> Option<Self> {
+        let (name, outcome) = text.split_once(&format!(" of {key} "))?;
+        let action = ActionKind::ALL.into_iter().find(|action| action.to_string() == name)?;
+        Some(Self { action, outcome: outcome.trim_end_matches([' ', ':']) })
+    }
+}
+
+/// Why the leader suspects a node that has fallen silent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SuspicionCause {
+    NotHeard { silence: Duration },
+    NeverHeard,
+    PowerReadsOff { silence: Duration },
+    HearsTooFewVoters { duration: Duration },
+}
+
+impl SuspicionCause {
+    /// None: the node is suspect for another reason.
+    pub fn parse(text: &str) -> Option<Self> {
+        let time = Duration::from_millis(text.split(' ').find_map(|word| word.parse().ok()).unwrap_or_default());
+        let causes = [
+            Self::NotHeard { silence: time },
+            Self::NeverHeard,
+            Self::PowerReadsOff { silence: time },
+            Self::HearsTooFewVoters { duration: time },
+        ];
+        causes.into_iter().find(|cause| cause.to_string() == text)
+    }
+}
+
+impl fmt::Display for SuspicionCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotHeard { silence } => write!(f, "not heard for {} ms", silence.as_millis()),
+            Self::NeverHeard => f.write_str("not heard since this leader started"),
+            Self::PowerReadsOff { silence } => {
+                write!(f, "its power reads off after {} ms of silence", silence.as_millis())
+            }
+            Self::HearsTooFewVoters { duration } => {
+                write!(f, "it hears too few of the voters for {} ms", duration.as_millis())
+            }
+        }
+    }
+}
+
+/// The text of the event for a new target.
+pub fn new_target_event(revision: &Revision, actor: &str) -> String {
+    format!("following {} ({actor})", revision.short())
+}
+
+/// The abbreviated revision in a text of [`new_target_event`]. None: it is another text.
+pub fn revision_of_new_target_event(text: &str) -> Option<&str> {
+    text.strip_prefix("following ")?.split(' ').next()
+}
+
+/// The text of an event about an override that an operator has set or ended.
+pub fn override_event(actor: &str, description: &str) -> String {
+    format!("{actor}: {description}")
+}
+
+/// Whether this is a text of [`override_event`] for this operator.
+pub fn is_override_event_by(text: &str, actor: &str) -> bool {
+    text.starts_with(&override_event(actor, ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_of_released_versions_is_read_and_written() {
+        let text = "unit web is enabled at boot: run `systemctl disable web` on this node";
+        let advice = Advice { problem: "unit web is enabled at boot", command: Some("systemctl disable web") };
+        assert_eq!(Advice::parse(text), advice);
+        assert_eq!(advice.to_string(), text);
+    }
+
+    #[test]
+    fn agent_output_is_not_parsed_as_a_command() {
+        for text in
+            ["bad config: run mode `x` is unknown", "pgsql: run initdb first", "", "a: run `b` or `c` on this node"]
+        {
+            assert_eq!(Advice::parse(text), Advice { problem: text, command: None });
+        }
+    }
+
+    #[test]
+    fn agent_output_is_not_taken_for_a_release() {
+        assert_ne!(probe_text("stopped".into()), RELEASED_PROBE_TEXT);
+        assert_eq!(probe_text("not running".into()), "not running");
+    }
+
+    #[test]
+    fn failures_of_released_versions_are_read_and_written() {
+        let text = "start of db@n1 failed: no such device";
+        let failure = FailureText { action: ActionKind::Start, outcome: "failed: no such device" };
+        assert_eq!(FailureText::parse(text, &"db@n1"), Some(failure));
+        assert_eq!(FailureText::parse(text, &"db@n2"), None);
+        assert_eq!(failure.format(&"db@n1"), text);
+    }
+
+    #[test]
+    fn suspicions_of_released_versions_are_read() {
+        let time = Duration::from_millis(1500);
+        for (text, cause) in [
+            ("not heard for 1500 ms", Some(SuspicionCause::NotHeard { silence: time })),
+            ("not heard since this leader started", Some(SuspicionCause::NeverHeard)),
+            ("its power reads off after 1500 ms of silence", Some(SuspicionCause::PowerReadsOff { silence: time })),
+            ("it hears too few of the voters for 1500 ms", Some(SuspicionCause::HearsTooFewVoters { duration: time })),
+            ("its stop failed", None),
+        ] {
+            assert_eq!(SuspicionCause::parse(text), cause);
+        }
+    }
+
+    #[test]
+    fn events_of_released_versions_are_read() {
+        assert_eq!(revision_of_new_target_event("following 3f2a91c0de (ann)"), Some("3f2a91c0de"));
+        assert_eq!(revision_of_new_target_event("3f2a91c0de is confirmed (ann)"), None);
+        assert!(is_override_event_by("ann: drain for node n1", "ann"));
+        assert!(!is_override_event_by("anna: drain for node n1", "ann"));
+    }
+}
