@@ -14,86 +14,86 @@ pub(super) fn option_value(options: &[ParsedOption], short: char) -> Option<&str
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionArity {
-    NoValue,
-    RequiredValue,
+    Flag,
+    Required,
     /// The value is attached to the option, or is the next argument unless that is an option.
-    OptionalValue,
+    Optional,
 }
-use OptionArity::{NoValue, OptionalValue, RequiredValue};
+use OptionArity::{Flag, Optional, Required};
 
 /// Short name, long names, and whether a value follows.
 pub(super) type OptionTable = &'static [(char, &'static [&'static str], OptionArity)];
 
 const CRM_ATTRIBUTE_OPTIONS: OptionTable = &[
-    ('n', &["name", "attr-name"], RequiredValue),
-    ('P', &["pattern"], RequiredValue),
-    ('p', &["promotion"], OptionalValue),
-    ('N', &["node", "node-uname"], RequiredValue),
-    ('v', &["update", "attr-value"], RequiredValue),
-    ('D', &["delete"], NoValue),
-    ('G', &["query", "get-value"], NoValue),
-    ('l', &["lifetime"], RequiredValue),
-    ('t', &["type"], RequiredValue),
-    ('s', &["set-name"], RequiredValue),
-    ('d', &["default"], RequiredValue),
-    ('i', &["id", "attr-id"], RequiredValue),
-    ('r', &["resource", "resource-id"], RequiredValue),
-    ('z', &["utilization"], NoValue),
-    ('q', &["quiet"], NoValue),
-    ('V', &["verbose"], NoValue),
+    ('n', &["name", "attr-name"], Required),
+    ('P', &["pattern"], Required),
+    ('p', &["promotion"], Optional),
+    ('N', &["node", "node-uname"], Required),
+    ('v', &["update", "attr-value"], Required),
+    ('D', &["delete"], Flag),
+    ('G', &["query", "get-value"], Flag),
+    ('l', &["lifetime"], Required),
+    ('t', &["type"], Required),
+    ('s', &["set-name"], Required),
+    ('d', &["default"], Required),
+    ('i', &["id", "attr-id"], Required),
+    ('r', &["resource", "resource-id"], Required),
+    ('z', &["utilization"], Flag),
+    ('q', &["quiet"], Flag),
+    ('V', &["verbose"], Flag),
 ];
 const ATTRD_UPDATER_OPTIONS: OptionTable = &[
-    ('n', &["name"], RequiredValue),
-    ('P', &["pattern"], RequiredValue),
-    ('U', &["update"], RequiredValue),
-    ('v', &["value"], RequiredValue),
-    ('B', &["update-both"], RequiredValue),
-    ('D', &["delete"], NoValue),
-    ('G', &["query"], NoValue),
-    ('A', &["all"], NoValue),
-    ('N', &["node"], RequiredValue),
-    ('S', &["section"], RequiredValue),
-    ('s', &["set"], RequiredValue),
-    ('d', &["delay"], RequiredValue),
-    ('p', &["private"], NoValue),
-    ('q', &["quiet"], NoValue),
-    ('V', &["verbose"], NoValue),
+    ('n', &["name"], Required),
+    ('P', &["pattern"], Required),
+    ('U', &["update"], Required),
+    ('v', &["value"], Required),
+    ('B', &["update-both"], Required),
+    ('D', &["delete"], Flag),
+    ('G', &["query"], Flag),
+    ('A', &["all"], Flag),
+    ('N', &["node"], Required),
+    ('S', &["section"], Required),
+    ('s', &["set"], Required),
+    ('d', &["delay"], Required),
+    ('p', &["private"], Flag),
+    ('q', &["quiet"], Flag),
+    ('V', &["verbose"], Flag),
 ];
 const CRM_NODE_OPTIONS: OptionTable = &[
-    ('n', &["name"], NoValue),
-    ('i', &["cluster-id"], NoValue),
-    ('l', &["list"], NoValue),
-    ('p', &["partition"], NoValue),
-    ('q', &["quorum"], NoValue),
-    ('N', &["name-for-id"], RequiredValue),
-    ('R', &["remove"], RequiredValue),
-    ('f', &["force"], NoValue),
-    ('Q', &["quiet"], NoValue),
-    ('V', &["verbose"], NoValue),
+    ('n', &["name"], Flag),
+    ('i', &["cluster-id"], Flag),
+    ('l', &["list"], Flag),
+    ('p', &["partition"], Flag),
+    ('q', &["quorum"], Flag),
+    ('N', &["name-for-id"], Required),
+    ('R', &["remove"], Required),
+    ('f', &["force"], Flag),
+    ('Q', &["quiet"], Flag),
+    ('V', &["verbose"], Flag),
 ];
 const CRM_RESOURCE_OPTIONS: OptionTable = &[
-    ('r', &["resource"], RequiredValue),
-    ('N', &["node"], RequiredValue),
-    ('B', &["ban"], NoValue),
-    ('z', &["utilization"], NoValue),
-    ('m', &["meta"], NoValue),
-    ('g', &["get-parameter"], RequiredValue),
-    ('p', &["set-parameter"], RequiredValue),
-    ('d', &["delete-parameter"], RequiredValue),
-    ('v', &["parameter-value"], RequiredValue),
-    ('W', &["locate"], NoValue),
-    ('C', &["cleanup"], NoValue),
-    ('O', &["list-operations"], NoValue),
-    ('Q', &["quiet"], NoValue),
-    ('V', &["verbose"], NoValue),
+    ('r', &["resource"], Required),
+    ('N', &["node"], Required),
+    ('B', &["ban"], Flag),
+    ('z', &["utilization"], Flag),
+    ('m', &["meta"], Flag),
+    ('g', &["get-parameter"], Required),
+    ('p', &["set-parameter"], Required),
+    ('d', &["delete-parameter"], Required),
+    ('v', &["parameter-value"], Required),
+    ('W', &["locate"], Flag),
+    ('C', &["cleanup"], Flag),
+    ('O', &["list-operations"], Flag),
+    ('Q', &["quiet"], Flag),
+    ('V', &["verbose"], Flag),
 ];
 const CRM_MON_OPTIONS: OptionTable = &[
-    ('1', &["one-shot"], NoValue),
-    ('r', &["inactive"], NoValue),
-    ('X', &["as-xml"], NoValue),
-    ('=', &["output-as"], RequiredValue),
+    ('1', &["one-shot"], Flag),
+    ('r', &["inactive"], Flag),
+    ('X', &["as-xml"], Flag),
+    ('=', &["output-as"], Required),
 ];
-const CIBADMIN_OPTIONS: OptionTable = &[('Q', &["query"], NoValue), ('A', &["xpath"], RequiredValue)];
+const CIBADMIN_OPTIONS: OptionTable = &[('Q', &["query"], Flag), ('A', &["xpath"], Required)];
 
 pub(super) fn option_table_of(tool: &str) -> Option<OptionTable> {
     Some(match tool {
@@ -114,9 +114,9 @@ pub(super) fn parse_options(table: OptionTable, args: &[String]) -> Result<Vec<P
     let mut args = args.iter().map(String::as_str).peekable();
     while let Some(arg) = args.next() {
         let mut next_value = |arity: OptionArity| match arity {
-            NoValue => None,
-            RequiredValue => args.next().map(str::to_owned),
-            OptionalValue => args.next_if(|next| !next.starts_with('-')).map(str::to_owned),
+            Flag => None,
+            Required => args.next().map(str::to_owned),
+            Optional => args.next_if(|next| !next.starts_with('-')).map(str::to_owned),
         };
         if let Some(long) = arg.strip_prefix("--") {
             let (name, attached_value) = long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
@@ -138,7 +138,7 @@ pub(super) fn parse_options(table: OptionTable, args: &[String]) -> Result<Vec<P
                 };
                 let (_, _, arity) =
                     table.iter().find(|(name, ..)| *name == short).ok_or_else(|| unsupported_option_error(arg))?;
-                if *arity == NoValue {
+                if *arity == Flag {
                     parsed.push((short, None));
                     continue;
                 }
@@ -152,7 +152,7 @@ pub(super) fn parse_options(table: OptionTable, args: &[String]) -> Result<Vec<P
 }
 
 fn require_value(short: char, value: Option<String>, arity: OptionArity, arg: &str) -> Result<ParsedOption, String> {
-    if arity == RequiredValue && value.is_none() { Err(format!("`{arg}` needs a value")) } else { Ok((short, value)) }
+    if arity == Required && value.is_none() { Err(format!("`{arg}` needs a value")) } else { Ok((short, value)) }
 }
 
 fn unsupported_option_error(arg: &str) -> String {
