@@ -1,6 +1,7 @@
 //! Tests the shims with the calls that agents make.
 
 use super::*;
+use std::os::unix::fs::PermissionsExt;
 
 fn parse_line(line: &str) -> ShimRequest {
     let mut args = line.split(' ').map(|arg| if arg == "''" { String::new() } else { arg.to_owned() });
