@@ -1,6 +1,23 @@
 //! hafen: a declarative, git-driven high-availability cluster manager.
 //!
-//! Each directory of `src` is a crate, and this package exports them all. ARCHITECTURE.md says what each one answers.
+//! Each directory of `src` is a crate, and this package exports them all. ARCHITECTURE.md says what each one does.
+//!
+//! # Stable entry points
+//!
+//! These keep their paths in every later release:
+//!
+//! | to | use |
+//! |---|---|
+//! | talk to a cluster | [`api::Client`], [`api::types`], [`api::ApiError`], [`api::ErrorCode`] |
+//! | read manifests | [`manifest::load`], [`manifest::listing()`], [`manifest::Purpose`], [`model::Spec`], [`source::Repo`] |
+//! | plan | [`plan::assign`], [`plan::order()`], [`plan::transition`], [`plan::DryRun`], [`plan::situation`] |
+//! | describe a plan | [`api::planned`], [`api::differences`] |
+//! | simulate failures | [`whatif::survey()`] |
+//! | run a node | [`reconcile::Node`], [`state::State`], [`state::port::Log`], [`files::Job`], [`guest::Work`] |
+//! | handle secrets and signatures | [`agent::secrets`], [`model::secrets`], [`model::git::signing`] |
+//!
+//! The paths that these had in earlier releases work too. Everything else is internal: it is public only so that the
+//! crates can use each other, and may change in any release.
 
 #[doc(hidden)]
 pub mod fuzzing;

@@ -1,4 +1,5 @@
-//! Checks the crates against the code map of ARCHITECTURE.md: which ones each may use, and which are pure.
+//! Checks the source tree against ARCHITECTURE.md: which crates each one may use, which are pure, and how their files
+//! are laid out.
 //!
 //! The compiler lets a crate use only what its Cargo.toml names.
 
@@ -31,6 +32,12 @@ const IMPURE: &[&str] = &[
     "tracing::",
 ];
 
+/// More source files than this in one directory are hard to survey.
+const MAX_FILES_PER_DIRECTORY: usize = 20;
+
+/// The directories of `api`, from the lowest layer to the highest.
+const API_LAYERS: &[&str] = &["types", "report", "operate", "transport"];
+
 /// A row of the code map.
 struct Layer {
     builds_on: Vec<String>,
@@ -50,51 +57,67 @@ fn code_map() -> BTreeMap<String, Layer> {
     crates
 }
 
-fn sources(folder: &Path, into: &mut Vec<PathBuf>) {
-    let mut entries: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
-    entries.sort();
-    for path in entries {
+/// All Rust files below a directory, in a fixed order.
+fn rust_files(directory: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
         if path.is_dir() {
-            sources(&path, into);
-        } else if path.extension().is_some_and(|ending| ending == "rs") {
-            into.push(path);
+            files.extend(rust_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            files.push(path);
         }
     }
+    files.sort();
+    files
 }
 
-/// The files and folders of the modules that a file declares only for tests.
+/// The files and directories of the modules that a file declares only for tests.
 fn test_modules(path: &Path) -> Vec<PathBuf> {
     let text = std::fs::read_to_string(path).unwrap();
-    let folder = match path.file_stem().is_some_and(|stem| stem == "mod" || stem == "lib") {
-        true => path.parent().unwrap().to_owned(),
-        false => path.with_extension(""),
-    };
-    let declared = text.split("#[cfg(test)]\nmod ").skip(1).filter_map(|rest| rest.split(&[';', ' '][..]).next());
-    declared.flat_map(|name| [folder.join(name), folder.join(format!("{name}.rs"))]).collect()
+    let directory = path.parent().unwrap();
+    let mut modules = Vec::new();
+    for declaration in text.split("#[cfg(test)]\nmod ").skip(1) {
+        let name = declaration.split([';', ' ']).next().unwrap();
+        modules.push(directory.join(name));
+        modules.push(directory.join(format!("{name}.rs")));
+    }
+    modules
 }
 
-/// All source files except tests: `(module, path, code lines without comments)`.
-fn code() -> Vec<(String, PathBuf, Vec<String>)> {
+/// A source file of a crate, without its comments and tests.
+struct CodeFile {
+    crate_name: String,
+    /// Relative to `src`.
+    path: PathBuf,
+    lines: Vec<String>,
+}
+
+/// All source files of the crates, except tests.
+fn code_files() -> Vec<CodeFile> {
     let root = repository_path("src");
-    let mut files = Vec::new();
-    sources(&root, &mut files);
+    let files = rust_files(&root);
     let test_modules: Vec<PathBuf> = files.iter().flat_map(|path| test_modules(path)).collect();
-    files
-        .into_iter()
-        .filter_map(|path| {
-            let inside = path.strip_prefix(&root).unwrap().to_owned();
-            let module = inside.components().next().unwrap().as_os_str().to_str().unwrap().to_owned();
-            let name = inside.file_name().unwrap().to_str().unwrap();
-            let is_test = name.contains("test") || test_modules.iter().any(|folder| path.starts_with(folder));
-            if module.ends_with(".rs") || is_test {
-                return None;
-            }
-            let text = std::fs::read_to_string(&path).unwrap();
-            let before_tests = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-            let lines = before_tests.lines().map(|line| line.split("//").next().unwrap().to_owned()).collect();
-            Some((module, inside, lines))
-        })
-        .collect()
+    let mut code = Vec::new();
+    for file in files {
+        let path = file.strip_prefix(&root).unwrap().to_owned();
+        let crate_name = path.iter().next().unwrap().to_str().unwrap().to_owned();
+        let name = path.file_name().unwrap().to_str().unwrap();
+        let is_test = name.contains("test") || test_modules.iter().any(|module| file.starts_with(module));
+        if crate_name.ends_with(".rs") || is_test {
+            continue;
+        }
+        let text = std::fs::read_to_string(&file).unwrap();
+        let before_tests = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let lines = before_tests.lines().map(|line| line.split("//").next().unwrap().to_owned()).collect();
+        code.push(CodeFile { crate_name, path, lines });
+    }
+    code
+}
+
+/// Whether the line contains this text at the start of a word.
+fn contains_word(line: &str, word: &str) -> bool {
+    line.match_indices(word).any(|(offset, _)| !line[..offset].ends_with(char::is_alphabetic))
 }
 
 fn may_use(crates: &BTreeMap<String, Layer>, user: &str, used: &str) -> bool {
@@ -122,13 +145,12 @@ fn crates_depend_only_on_what_the_code_map_allows() {
 fn pure_modules_name_no_effect() {
     let mut wrong = Vec::new();
     let table = code_map();
-    for (module, path, lines) in code() {
-        if !table[&module].is_pure || COMMAND_LINE_OF_SIM.iter().any(|file| path == Path::new(file)) {
+    for CodeFile { crate_name, path, lines } in code_files() {
+        if !table[&crate_name].is_pure || COMMAND_LINE_OF_SIM.iter().any(|file| path == Path::new(file)) {
             continue;
         }
         for (number, line) in lines.iter().enumerate() {
-            let begins_word = |(at, _): (usize, &str)| !line[..at].ends_with(char::is_alphabetic);
-            for word in IMPURE.iter().filter(|word| line.match_indices(**word).any(begins_word)) {
+            for word in IMPURE.iter().filter(|word| contains_word(line, word)) {
                 wrong.push(format!("src/{}:{}: `{word}` in a pure module", path.display(), number + 1));
             }
         }
@@ -161,9 +183,7 @@ fn pure_crates_depend_neither_on_tokio_nor_on_an_impure_crate() {
 
 #[test]
 fn every_module_says_what_it_is_for() {
-    let root = repository_path("src");
-    let mut files = Vec::new();
-    sources(&root, &mut files);
+    let files = rust_files(&repository_path("src"));
     let silent: Vec<_> = files
         .iter()
         .filter(|path| path.file_name().is_some_and(|name| name != "main.rs"))
@@ -171,4 +191,38 @@ fn every_module_says_what_it_is_for() {
         .map(|path| path.display().to_string())
         .collect();
     assert!(silent.is_empty(), "without a header:\n{}", silent.join("\n"));
+}
+
+#[test]
+fn layers_of_api_use_only_lower_layers() {
+    let files = code_files();
+    for (position, layer) in API_LAYERS.iter().enumerate() {
+        let directory = Path::new("api").join(layer);
+        assert!(files.iter().any(|file| file.path.starts_with(&directory)), "{layer} has no files");
+        for file in files.iter().filter(|file| file.path.starts_with(&directory)) {
+            for higher in &API_LAYERS[position + 1..] {
+                let uses_higher = file.lines.iter().any(|line| contains_word(line, &format!("{higher}::")));
+                assert!(!uses_higher, "src/{} uses {higher}", file.path.display());
+            }
+        }
+    }
+}
+
+#[test]
+fn no_directory_has_too_many_source_files() {
+    let mut counts = BTreeMap::<PathBuf, usize>::new();
+    for file in rust_files(&repository_path("src")) {
+        *counts.entry(file.parent().unwrap().to_owned()).or_default() += 1;
+    }
+    counts.retain(|_, count| *count > MAX_FILES_PER_DIRECTORY);
+    assert!(counts.is_empty(), "sort these into subdirectories: {counts:?}");
+}
+
+#[test]
+fn a_module_with_children_is_a_mod_rs() {
+    for file in rust_files(&repository_path("src")) {
+        let directory = file.with_extension("");
+        let has_children = directory.is_dir() && !rust_files(&directory).is_empty();
+        assert!(!has_children, "move {} to mod.rs in its directory", file.display());
+    }
 }
