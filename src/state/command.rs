@@ -428,59 +428,83 @@ pub const SEEN_INDEX_LEVEL: u32 = 2;
 
 impl Command {
     /// The first format of stored bytes that can hold this command.
+    ///
+    /// There is no wildcard arm, so that a new command has to name its format.
     pub fn required_format(&self) -> u8 {
-        if matches!(
-            self,
-            Self::AcceptLoss { .. }
-                | Self::AllowRejoin { .. }
-                | Self::TargetRan { .. }
-                | Self::RollbackRefused { .. }
-                | Self::Disk(super::DiskCommand::Report { report: super::DiskReport::InUse(_), .. })
-        ) {
-            return 4;
-        }
-        let status = match self {
-            Self::Report(report) => Some(report.status),
-            Self::Notified(answer) => Some(answer.status),
-            _ => None,
-        };
-        let needs_format_3 = status.is_some_and(|status| status.min_storage_format() > 2);
-        use Command::{Acknowledge, Condemn, FenceBoot, JudgeDevice, SetClusterAttribute, Vacate};
-        let needs_format_3 = needs_format_3
-            || matches!(
-                self,
-                Condemn { .. }
-                    | FenceBoot { .. }
-                    | JudgeDevice { .. }
-                    | Acknowledge { .. }
-                    | Vacate { .. }
-                    | SetClusterAttribute { .. }
-                    | Self::Fits(_)
-                    | Self::Session(_)
-                    | Self::Disk(_)
-                    | Self::ConsoleOpened { .. }
-                    | Self::InSync { .. }
-            );
-        if needs_format_3 {
-            return 3;
-        }
-        let needs_format_2 = matches!(
-            self,
+        match self {
+            Self::SpecChunk { .. }
+            | Self::SetTarget { .. }
+            | Self::Assign { .. }
+            | Self::LeaderStart { .. }
+            | Self::Join { .. }
+            | Self::Leave { .. }
+            | Self::Restarting { .. }
+            | Self::Drop { .. }
+            | Self::Suspect { .. }
+            | Self::Clear { .. }
+            | Self::Contradiction { .. }
+            | Self::Claim { .. }
+            | Self::Release { .. }
+            | Self::Probe(_)
+            | Self::FenceStart { .. }
+            | Self::FenceResult { .. }
+            | Self::SwitchedOn { .. }
+            | Self::WatchdogElapsed { .. }
+            | Self::ConfirmOff { .. }
+            | Self::Trust { .. }
+            | Self::SetOverride { .. }
+            | Self::ClearOverride { .. }
+            | Self::ClearFailures { .. }
+            | Self::SetAttribute { .. }
+            | Self::RaiseLevel { .. }
+            | Self::PutToken { .. }
+            | Self::RevokeToken { .. }
+            | Self::Admit { .. }
+            | Self::Tick { .. }
+            | Self::Rebooted { .. }
+            | Self::DeviceChecked { .. }
+            | Self::Watchdog { .. }
+            | Self::Recover { .. } => 1,
             Self::Announce(_)
-                | Self::Notified(_)
-                | Self::Withdraw { .. }
-                | Self::Confirm { .. }
-                | Self::Overdue { .. }
-                | Self::Rollback { .. }
-                | Self::ReleaseHold { .. }
-                | Self::NoteStatus { .. }
-                | Self::StatusSent { .. }
-                | Self::AssignSeen { .. }
-                | Self::AdvanceSeen { .. }
-                | Self::Migrate { .. }
-        );
-        let report_format = if let Self::Report(report) = self { report.action.min_storage_format() } else { 1 };
-        if needs_format_2 || matches!(self, Self::Advance { to: Phase::Reloading, .. }) { 2 } else { report_format }
+            | Self::Withdraw { .. }
+            | Self::Confirm { .. }
+            | Self::Overdue { .. }
+            | Self::Rollback { .. }
+            | Self::ReleaseHold { .. }
+            | Self::NoteStatus { .. }
+            | Self::StatusSent { .. }
+            | Self::Migrate { .. }
+            | Self::AssignSeen { .. }
+            | Self::AdvanceSeen { .. } => 2,
+            Self::Condemn { .. }
+            | Self::FenceBoot { .. }
+            | Self::JudgeDevice { .. }
+            | Self::Acknowledge { .. }
+            | Self::Vacate { .. }
+            | Self::SetClusterAttribute { .. }
+            | Self::Fits(_)
+            | Self::InSync { .. }
+            | Self::Session(_)
+            | Self::ConsoleOpened { .. } => 3,
+            Self::AcceptLoss { .. }
+            | Self::AllowRejoin { .. }
+            | Self::TargetRan { .. }
+            | Self::RollbackRefused { .. } => 4,
+            Self::Advance { to, .. } => match to {
+                Phase::Reloading => 2,
+                Phase::Starting
+                | Phase::Running
+                | Phase::Promoting
+                | Phase::Demoting
+                | Phase::Stopping
+                | Phase::MigratingTo
+                | Phase::MigratingFrom
+                | Phase::Migrated => 1,
+            },
+            Self::Report(report) => report.action.min_storage_format().max(report.status.min_storage_format()),
+            Self::Notified(answer) => answer.status.min_storage_format().max(2),
+            Self::Disk(command) => command.required_format(),
+        }
     }
 }
 

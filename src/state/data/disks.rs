@@ -86,6 +86,29 @@ pub enum DiskCommand {
     Order { disk: DiskId, by: String, order: DiskDecision },
 }
 
+impl DiskCommand {
+    /// The first format of stored bytes that can hold this command.
+    pub(crate) fn required_format(&self) -> u8 {
+        match self {
+            Self::Report { report, .. } => match report {
+                DiskReport::Fills { .. }
+                | DiskReport::Made(_)
+                | DiskReport::Copy { .. }
+                | DiskReport::Behind(_)
+                | DiskReport::CaughtUp { .. }
+                | DiskReport::Wipes { .. }
+                | DiskReport::Wiped { .. }
+                | DiskReport::Destroys
+                | DiskReport::Destroyed => 3,
+                DiskReport::InUse(_) => 4,
+            },
+            Self::Order { order, .. } => match order {
+                DiskDecision::Adopt | DiskDecision::Accept(_) | DiskDecision::Destroy => 3,
+            },
+        }
+    }
+}
+
 /// What a node says. `Fills`, `Wipes` and `Destroys` ask for permission, because the node's state may be old.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskReport {
