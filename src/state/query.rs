@@ -6,7 +6,7 @@ use super::{
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
-    AttemptId, CloneMeta, Digest, InstanceDefinition, InstanceId, NodeId, NodeRole, OverrideId, ResourceId, Role, Spec,
+    AttemptId, CloneMeta, Digest, InstanceDefinition, InstanceId, NodeId, NodeRole, OverrideId, ResourceId, Spec,
 };
 use std::sync::Arc;
 
@@ -247,25 +247,5 @@ impl State {
             .map(|device| (&device.agent, &device.params, &device.targets))
             .collect();
         Some(Digest::of(&postcard::to_stdvec(&devices).expect("strings and maps always serialise")))
-    }
-}
-
-impl Claim {
-    /// Whether the instance counts as promoted: it is promoted, is being promoted, or is not yet proven to be demoted.
-    pub fn may_be_promoted(&self) -> bool {
-        self.role == Role::Promoted || self.phase == Phase::Promoting
-    }
-
-    /// Whether the instance runs without a known failure.
-    pub fn is_running(&self) -> bool {
-        self.failure.is_none()
-            && matches!(self.phase, Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading)
-    }
-}
-
-impl NodeState {
-    /// Whether the cluster may have started anything on this node. Witnesses never run resources.
-    pub fn may_run_resources(&self) -> bool {
-        self.document.as_ref().is_none_or(|document| document.node.role.runs_resources())
     }
 }

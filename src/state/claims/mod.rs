@@ -9,11 +9,16 @@
 //! - every node that may run the resource has reported, in its current boot, whether it runs there;
 //! - the conditions of the assignment hold, for example that another instance runs.
 
+mod assignment;
+mod cleanup;
+pub(crate) mod history;
 pub mod migration;
 pub(crate) mod multiple_active;
 pub(crate) mod notices;
+mod probes;
 pub(crate) mod reload;
 pub(crate) mod reports;
+pub(crate) mod types;
 
 use super::apply::ApplyContext;
 use super::query::ClaimLimits;
@@ -24,6 +29,9 @@ use super::{
 use hafen_model::compat::RELEASED_PROBE_TEXT;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, NodeId, Role};
+
+/// Output of agents is cut to this many characters in the log.
+const MAX_TEXT_CHARS: usize = 240;
 
 impl State {
     pub(super) fn apply_claim(

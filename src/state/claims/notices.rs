@@ -15,6 +15,7 @@
 //! Deliberately absent: safety. Nothing that ends a claim ever waits for a notice. Only a start or a promotion waits,
 //! and only for copies on nodes that are online.
 
+use super::MAX_TEXT_CHARS;
 use crate::apply::ApplyContext;
 use crate::{Claim, ClaimKey, EventKind, Phase, Refusal, SECTIONS_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
@@ -30,8 +31,6 @@ pub const NOTICES_LEVEL: u32 = 2;
 /// The most operations in one announcement, and in its list of planned operations. No clone has nearly as many copies,
 /// and an entry with this many is still well below its size limit.
 const MAX_ANNOUNCED_OPERATIONS: usize = 1_000;
-/// Output of agents is cut to this many characters in the log.
-const MAX_TEXT_CHARS: usize = 240;
 
 /// Operations of one kind on copies of one resource. All active copies are notified of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

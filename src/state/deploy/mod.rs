@@ -4,3 +4,4 @@ pub(crate) mod outbox;
 pub(crate) mod renames;
 pub mod rollout;
 pub mod target;
+pub(crate) mod upload;

@@ -1,28 +1,19 @@
-//! What the cluster follows: specs that arrive in chunks, the target, the assignment.
+//! The target: the commit that the cluster follows, and what a change of it means for the rest of the state.
 
+pub use super::upload::{CHUNK_BYTES, spec_to_chunks};
+
+use super::upload::spec_from_chunks;
 use crate::apply::ApplyContext;
 use crate::claims::reload::RELOAD_LEVEL;
 use crate::query::definition_of;
-use crate::storage::sections::{SECTIONS_LEVEL, Sections};
 use crate::{
-    AssignChange, Assignment, ClaimKey, EventKind, NodeDocument, OverrideKind, Phase, Refusal, STRICT_LEVEL,
-    SpecUpload, State, Target,
+    ClaimKey, EventKind, NodeDocument, OverrideKind, Phase, Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State, Target,
 };
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{Digest, FileSetId, Incarnation, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
+use hafen_model::{Digest, FileSetId, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 use std::sync::Arc;
-
-/// The maximum size of one chunk of a compressed spec. It keeps entries small.
-pub const CHUNK_BYTES: usize = 64 * 1024;
-/// This allows 16 MiB of compressed data, a hundred times the manifests of a large cluster.
-const MAX_CHUNKS: u32 = 256;
-/// How many uploads are kept. A further one replaces the upload whose last chunk is the oldest.
-const MAX_UPLOADS: usize = 4;
-/// The maximum size of a decompressed spec. Protects against decompression bombs.
-const MAX_SPEC_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A target that the cluster is about to follow.
 pub(crate) struct AcceptedTarget {
@@ -33,83 +24,7 @@ pub(crate) struct AcceptedTarget {
     pub is_rollback: bool,
 }
 
-/// Serialises a spec for sending: its digest and its compressed chunks.
-pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
-    use flate2::{Compression, write::DeflateEncoder};
-    use std::io::Write;
-    let mut uncompressed = postcard::to_stdvec(spec).expect("plain data always serialises");
-    // These go behind the spec, because older programs ignore everything there.
-    let sections = Sections::from_spec(spec);
-    if !spec.agents.is_empty() || !sections.is_empty() {
-        uncompressed = postcard::to_extend(&spec.agents, uncompressed).expect("plain data always serialises");
-    }
-    if !sections.is_empty() {
-        uncompressed = postcard::to_extend(&sections, uncompressed).expect("plain data always serialises");
-    }
-    let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
-    // Writing to memory cannot fail.
-    encoder.write_all(&uncompressed).expect("memory takes everything");
-    let compressed = encoder.finish().expect("memory takes everything");
-    (Digest::of(&uncompressed), compressed.chunks(CHUNK_BYTES).map(<[u8]>::to_vec).collect())
-}
-
-fn spec_from_chunks(digest: Digest, upload: &SpecUpload) -> Result<Spec, Refusal> {
-    let bad_spec = |reason: String| Refusal::BadSpec { reason };
-    let compressed: Vec<u8> = upload.chunks.values().flatten().copied().collect();
-    let mut uncompressed = Vec::new();
-    flate2::read::DeflateDecoder::new(compressed.as_slice())
-        .take(MAX_SPEC_BYTES)
-        .read_to_end(&mut uncompressed)
-        .map_err(|error| bad_spec(error.to_string()))?;
-    if Digest::of(&uncompressed) != digest {
-        return Err(bad_spec("its digest differs".into()));
-    }
-    let (mut spec, rest): (Spec, _) =
-        postcard::take_from_bytes(&uncompressed).map_err(|error| bad_spec(error.to_string()))?;
-    if !rest.is_empty() {
-        let (agents, rest) = postcard::take_from_bytes(rest).map_err(|error| bad_spec(error.to_string()))?;
-        spec.agents = agents;
-        if !rest.is_empty() {
-            let sections: Sections = postcard::from_bytes(rest).map_err(|error| bad_spec(error.to_string()))?;
-            sections.restore_into_spec(&mut spec).map_err(|error| bad_spec(error.to_string()))?;
-        }
-    }
-    Ok(spec)
-}
-
 impl State {
-    pub(crate) fn apply_spec_chunk(
-        &mut self,
-        ctx: &mut ApplyContext<'_>,
-        digest: Digest,
-        number: u32,
-        total: u32,
-        bytes: &[u8],
-    ) -> Result<(), Refusal> {
-        if total == 0 || total > MAX_CHUNKS || number >= total || bytes.len() > CHUNK_BYTES {
-            return Err(Refusal::TooLarge { subject: format!("chunk {number} of {total} of a spec") });
-        }
-        if self.specs.contains_key(&digest) {
-            return Ok(());
-        }
-        if let Some(upload) = self.uploads.get(&digest) {
-            if upload.total != total {
-                return Err(Refusal::BadSpec { reason: "its chunks disagree about their number".into() });
-            }
-        } else if self.uploads.len() >= MAX_UPLOADS {
-            let oldest = self.uploads.iter().min_by_key(|(_, upload)| upload.last_chunk_at).map(|(digest, _)| *digest);
-            oldest.map(|digest| self.uploads.remove(&digest));
-        }
-        let upload = self.uploads.entry(digest).or_insert_with(|| SpecUpload {
-            total,
-            chunks: Default::default(),
-            last_chunk_at: ctx.index,
-        });
-        upload.last_chunk_at = ctx.index;
-        upload.chunks.insert(number, bytes.to_vec());
-        Ok(())
-    }
-
     pub(crate) fn apply_set_target(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -353,54 +268,6 @@ impl State {
         self.rollout.taken_over.retain(|resource| current.contains_key(resource));
         self.halted.retain(|resource| current.contains_key(resource));
         self.history.retain(|key, _| current.contains_key(&key.instance.resource) || claims.contains_key(key));
-    }
-
-    /// Refuses a plan that was made before a node joined: the plan does not know what runs on that node.
-    pub(crate) fn check_no_join_since(&self, seen_index: LogIndex) -> Result<(), Refusal> {
-        match self.nodes.values().any(|node| node.joined_at > seen_index) {
-            true => Err(Refusal::StaleObservation),
-            false => Ok(()),
-        }
-    }
-
-    pub(crate) fn apply_assign(
-        &mut self,
-        ctx: &mut ApplyContext<'_>,
-        leader: &Incarnation,
-        changes: &[AssignChange],
-    ) -> Result<(), Refusal> {
-        self.check_leader(leader)?;
-        for change in changes {
-            match &change.to {
-                None => {
-                    if let Some(old) = self.assignment.remove(&change.instance) {
-                        let text = format!("{} is to stop on {}", change.instance, old.to.node);
-                        ctx.emit_event(EventKind::Assigned, Some(&old.to.node), Some(&change.instance), text);
-                    }
-                }
-                Some(placement) => {
-                    let has_moved = self
-                        .assignment
-                        .get(&change.instance)
-                        .is_none_or(|old| old.to.node != placement.node || old.to.role != placement.role);
-                    if has_moved {
-                        let text = format!(
-                            "{} is to be {} on {}: {}",
-                            change.instance, placement.role, placement.node, placement.reason
-                        );
-                        ctx.emit_event(EventKind::Assigned, Some(&placement.node), Some(&change.instance), text);
-                        ctx.attach_reason(&placement.reason);
-                    }
-                    let since_ms = match self.assignment.get(&change.instance) {
-                        Some(old) if !has_moved => old.since_ms,
-                        _ => ctx.at_ms,
-                    };
-                    let assignment = Assignment { to: placement.clone(), index: ctx.index, since_ms };
-                    self.assignment.insert(change.instance.clone(), assignment);
-                }
-            }
-        }
-        Ok(())
     }
 }
 

@@ -1,7 +1,11 @@
 //! Nodes: their membership, their attributes, and the evidence that one of them is off.
 
+pub(crate) mod admission;
 pub(crate) mod attributes;
+mod devices;
+mod evidence;
 pub(crate) mod failure_fencing;
 pub(crate) mod fencing;
 pub(crate) mod members;
+pub(crate) mod types;
 pub(crate) mod watchdog;

@@ -15,7 +15,7 @@
 //! Deliberately absent: waiting. The leader counts the time, and before that it stops acknowledging heartbeats
 //! (`reconcile::lease`).
 
-use super::members::BootEndEvidence;
+use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
 use crate::storage::sections::SECTIONS_LEVEL;
 use crate::{

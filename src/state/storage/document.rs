@@ -386,16 +386,6 @@ impl State {
     }
 }
 
-impl NodeDocument {
-    /// A node of a spec, with the fencing devices that its levels name. None: the spec has no such node.
-    pub fn from_spec(spec: &Spec, name: &NodeId) -> Option<Arc<Self>> {
-        let node = spec.nodes.get(name)?;
-        let devices = node.fencing.iter().flatten();
-        let devices = devices.filter_map(|name| Some((name.clone(), spec.devices.get(name)?.clone()))).collect();
-        Some(Arc::new(Self { node: node.clone(), devices }))
-    }
-}
-
 impl NodeEntry {
     fn from_node(node: &NodeState) -> Self {
         let node = node.clone();

@@ -1,7 +1,7 @@
 //! Restarts of daemons, and boots that are alive although they were proven off.
 
 use crate::*;
-use hafen_model::{BootId, FencingAction};
+use hafen_model::{BootId, FencingAction, Incarnation};
 
 fn incarnation(boot: &str, counter: u64) -> Incarnation {
     Incarnation { boot: BootId::new(boot), counter }

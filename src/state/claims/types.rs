@@ -1,0 +1,123 @@
+//! What the state stores about instances: assignments, claims, failures and probes.
+
+use crate::{AssignedPlacement, FailureKind};
+use hafen_model::{
+    ActionKind, Digest, Epoch, Incarnation, InstanceId, LogIndex, MonitorResult, NodeId, ResourceId, Role,
+};
+use serde::{Deserialize, Serialize};
+
+/// Where an instance is to run, and what must be true before it starts there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assignment {
+    pub to: AssignedPlacement,
+    /// The entry with this assignment. A `Claim` command must name it.
+    pub index: LogIndex,
+    pub since_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ClaimKey {
+    pub instance: InstanceId,
+    pub node: NodeId,
+}
+
+impl std::fmt::Display for ClaimKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}@{}", self.instance, self.node)
+    }
+}
+
+/// The right and the duty of a node to run an instance. It pins the definition that the instance was started with. So a
+/// stop uses the parameters of the start. Time-outs and intervals are pinned too: a change of these alone restarts
+/// nothing, and counts from the next start.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    pub incarnation: Incarnation,
+    pub epoch: Epoch,
+    pub definition: Digest,
+    pub phase: Phase,
+    /// The current role. In the phases `Promoting` and `Demoting` it is the role before the change.
+    pub role: Role,
+    pub granted_at: LogIndex,
+    /// The last entry that changed this claim. Observations that began before it are dropped.
+    pub changed_at: LogIndex,
+    pub since_ms: u64,
+    /// The instances that had to run before this claim was granted. This instance stops before them, even if git has
+    /// deleted all of them.
+    pub after: Vec<InstanceId>,
+    /// A probe found this instance running without a claim. If its stop fails, the claim is blocked, and the node is
+    /// not fenced.
+    #[serde(rename = "found")]
+    pub found_by_probe: bool,
+    /// The failure since the last success. The claim's owner settles it: it stops the instance, checks that it is
+    /// stopped, and releases the claim.
+    pub failure: Option<ClaimFailure>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Phase {
+    Starting,
+    Running,
+    Promoting,
+    Demoting,
+    Stopping,
+    /// The agent moves the instance to the node whose claim is `MigratingFrom`.
+    MigratingTo,
+    /// This node waits for the instance, or its agent takes the instance in.
+    MigratingFrom,
+    /// The agent applies changed parameters while the instance runs.
+    Reloading,
+    /// The agent has sent the instance. The agent on the other node takes it in.
+    Migrated,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimFailure {
+    pub action: ActionKind,
+    pub kind: FailureKind,
+    pub at_ms: u64,
+    /// One line for people. It never contains a secret.
+    pub text: String,
+    /// Nothing happens to this claim until an operator cleans it up. The reason is `onFail: Block`, or a failed stop
+    /// where fencing is not allowed.
+    pub blocked: bool,
+    /// The node must be fenced because of this failure (`onFail: Fence`, or a failed stop).
+    pub fence: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ProbeKey {
+    pub resource: ResourceId,
+    pub node: NodeId,
+}
+
+/// The last reading of a resource from a node that has no claim on it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Probe {
+    pub incarnation: Incarnation,
+    /// [`hafen_model::Resource::identity_digest`] of the definition that was probed.
+    pub identity: Digest,
+    pub reading: MonitorResult,
+    pub at: LogIndex,
+    pub text: String,
+}
+
+impl Probe {
+    /// Whether this records that the instance was stopped under a claim, and not what an agent reported.
+    pub fn is_release(&self) -> bool {
+        self.text == hafen_model::compat::RELEASED_PROBE_TEXT
+    }
+}
+
+impl Claim {
+    /// Whether the instance counts as promoted: it is promoted, is being promoted, or is not yet proven to be demoted.
+    pub fn may_be_promoted(&self) -> bool {
+        self.role == Role::Promoted || self.phase == Phase::Promoting
+    }
+
+    /// Whether the instance runs without a known failure.
+    pub fn is_running(&self) -> bool {
+        self.failure.is_none()
+            && matches!(self.phase, Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading)
+    }
+}

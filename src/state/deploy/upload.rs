@@ -1,0 +1,105 @@
+//! Specs travel through the log compressed and in chunks, because an entry has a size limit.
+
+use crate::apply::ApplyContext;
+use crate::storage::sections::Sections;
+use crate::{Refusal, State};
+use hafen_model::{Digest, LogIndex, Spec};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::Read;
+
+/// A spec of which some chunks have arrived.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpecUpload {
+    pub total: u32,
+    pub chunks: BTreeMap<u32, Vec<u8>>,
+    /// The entry with the last chunk. When there are too many uploads, the one with the lowest value is dropped.
+    #[serde(rename = "touched")]
+    pub last_chunk_at: LogIndex,
+}
+
+/// The maximum size of one chunk of a compressed spec. It keeps entries small.
+pub const CHUNK_BYTES: usize = 64 * 1024;
+/// This allows 16 MiB of compressed data, a hundred times the manifests of a large cluster.
+const MAX_CHUNKS: u32 = 256;
+/// How many uploads are kept. A further one replaces the upload whose last chunk is the oldest.
+const MAX_UPLOADS: usize = 4;
+/// The maximum size of a decompressed spec. Protects against decompression bombs.
+const MAX_SPEC_BYTES: u64 = 64 * 1024 * 1024;
+/// Serialises a spec for sending: its digest and its compressed chunks.
+pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
+    use flate2::{Compression, write::DeflateEncoder};
+    use std::io::Write;
+    let mut uncompressed = postcard::to_stdvec(spec).expect("plain data always serialises");
+    // These go behind the spec, because older programs ignore everything there.
+    let sections = Sections::from_spec(spec);
+    if !spec.agents.is_empty() || !sections.is_empty() {
+        uncompressed = postcard::to_extend(&spec.agents, uncompressed).expect("plain data always serialises");
+    }
+    if !sections.is_empty() {
+        uncompressed = postcard::to_extend(&sections, uncompressed).expect("plain data always serialises");
+    }
+    let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
+    // Writing to memory cannot fail.
+    encoder.write_all(&uncompressed).expect("memory takes everything");
+    let compressed = encoder.finish().expect("memory takes everything");
+    (Digest::of(&uncompressed), compressed.chunks(CHUNK_BYTES).map(<[u8]>::to_vec).collect())
+}
+
+pub(super) fn spec_from_chunks(digest: Digest, upload: &SpecUpload) -> Result<Spec, Refusal> {
+    let bad_spec = |reason: String| Refusal::BadSpec { reason };
+    let compressed: Vec<u8> = upload.chunks.values().flatten().copied().collect();
+    let mut uncompressed = Vec::new();
+    flate2::read::DeflateDecoder::new(compressed.as_slice())
+        .take(MAX_SPEC_BYTES)
+        .read_to_end(&mut uncompressed)
+        .map_err(|error| bad_spec(error.to_string()))?;
+    if Digest::of(&uncompressed) != digest {
+        return Err(bad_spec("its digest differs".into()));
+    }
+    let (mut spec, rest): (Spec, _) =
+        postcard::take_from_bytes(&uncompressed).map_err(|error| bad_spec(error.to_string()))?;
+    if !rest.is_empty() {
+        let (agents, rest) = postcard::take_from_bytes(rest).map_err(|error| bad_spec(error.to_string()))?;
+        spec.agents = agents;
+        if !rest.is_empty() {
+            let sections: Sections = postcard::from_bytes(rest).map_err(|error| bad_spec(error.to_string()))?;
+            sections.restore_into_spec(&mut spec).map_err(|error| bad_spec(error.to_string()))?;
+        }
+    }
+    Ok(spec)
+}
+
+impl State {
+    pub(crate) fn apply_spec_chunk(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        digest: Digest,
+        number: u32,
+        total: u32,
+        bytes: &[u8],
+    ) -> Result<(), Refusal> {
+        if total == 0 || total > MAX_CHUNKS || number >= total || bytes.len() > CHUNK_BYTES {
+            return Err(Refusal::TooLarge { subject: format!("chunk {number} of {total} of a spec") });
+        }
+        if self.specs.contains_key(&digest) {
+            return Ok(());
+        }
+        if let Some(upload) = self.uploads.get(&digest) {
+            if upload.total != total {
+                return Err(Refusal::BadSpec { reason: "its chunks disagree about their number".into() });
+            }
+        } else if self.uploads.len() >= MAX_UPLOADS {
+            let oldest = self.uploads.iter().min_by_key(|(_, upload)| upload.last_chunk_at).map(|(digest, _)| *digest);
+            oldest.map(|digest| self.uploads.remove(&digest));
+        }
+        let upload = self.uploads.entry(digest).or_insert_with(|| SpecUpload {
+            total,
+            chunks: Default::default(),
+            last_chunk_at: ctx.index,
+        });
+        upload.last_chunk_at = ctx.index;
+        upload.chunks.insert(number, bytes.to_vec());
+        Ok(())
+    }
+}

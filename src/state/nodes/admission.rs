@@ -1,0 +1,106 @@
+//! Tokens, and the admission of machines under the name of a node.
+
+use crate::apply::ApplyContext;
+use crate::{EventKind, Membership, Refusal, SECTIONS_LEVEL, State};
+use hafen_model::{Digest, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// A node that holds a certificate of this cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdmittedNode {
+    pub addresses: Vec<std::net::IpAddr>,
+    pub port: u16,
+}
+
+/// A token without its secret: only the hash is stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredToken {
+    pub secret_hash: Digest,
+    pub role: StoredTokenRole,
+    /// Wall time, ms since 1970.
+    pub expires_ms: u64,
+    pub by: String,
+    /// The node that used this join token. No other node can use it, but the same node may ask again if the answer was
+    /// lost.
+    pub used_by: Option<NodeId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum StoredTokenRole {
+    Node,
+    Viewer,
+    Operator,
+}
+
+/// More valid tokens than this are a mistake: a token expires after some hours.
+const MAX_TOKENS: usize = 1_000;
+
+impl State {
+    pub(crate) fn apply_put_token(&mut self, id: u64, token: &StoredToken) -> Result<(), Refusal> {
+        let now_ms = self.now_ms;
+        if self.tokens.values().filter(|stored_token| stored_token.expires_ms > now_ms).count() >= MAX_TOKENS {
+            return Err(Refusal::TooLarge { subject: "the number of valid tokens".into() });
+        }
+        self.tokens.retain(|_, stored_token| stored_token.expires_ms > now_ms);
+        self.tokens.insert(id, token.clone());
+        Ok(())
+    }
+
+    pub(crate) fn apply_admit(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        id: u64,
+        name: &NodeId,
+        addresses: &[std::net::IpAddr],
+        port: u16,
+    ) -> Result<(), Refusal> {
+        let Some(token) = self.tokens.get_mut(&id).filter(|token| token.role == StoredTokenRole::Node) else {
+            return Err(Refusal::NotAllowed { reason: "the token is unknown".into() });
+        };
+        let admitted = AdmittedNode { addresses: addresses.to_vec(), port };
+        match &token.used_by {
+            // The node did not receive the first answer, so it asks again.
+            Some(used_by) if used_by == name && self.admitted.get(name) == Some(&admitted) => return Ok(()),
+            // An earlier join of the same machine did not end.
+            Some(used_by)
+                if used_by == name && !self.admitted.contains_key(name) && self.feature_level >= SECTIONS_LEVEL => {}
+            Some(_) => return Err(Refusal::NotAllowed { reason: "the token was used before".into() }),
+            None => {}
+        }
+        if self.admitted.contains_key(name) {
+            let reason =
+                format!("there is a node `{name}` already; let it `hafen leave` first, or choose another name");
+            return Err(Refusal::NotAllowed { reason });
+        }
+        token.used_by = Some(name.clone());
+        self.admitted.insert(name.clone(), admitted);
+        ctx.emit_event(EventKind::Joined, Some(name), None, format!("{name} was admitted"));
+        Ok(())
+    }
+
+    /// Whether another machine may join under this name: the machine of this node left, is proven off or never came.
+    pub fn is_vacant(&self, name: &NodeId) -> bool {
+        self.nodes.get(name).is_none_or(|node| match node.membership {
+            Membership::Fenced => true,
+            Membership::Left => self.claims_on(name).next().is_none(),
+            Membership::Joining | Membership::Online | Membership::Suspect => false,
+        })
+    }
+
+    /// Takes the node out of the cluster, but remembers which of its boots are over. The new machine has an empty disk,
+    /// so the log must first remove the voter that acknowledged entries on the old one.
+    pub(crate) fn apply_vacate(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
+        if !self.is_vacant(name) {
+            return Err(Refusal::NotAllowed { reason: format!("nothing proves that the machine of {name} is off") });
+        }
+        if self.admitted.remove(name).is_none() {
+            return Err(Refusal::NothingToDo);
+        }
+        // The leader forgets nodes that were removed from git. It must not forget the new machine with this one.
+        if let Some(node) = self.nodes.get_mut(name).filter(|node| !node.listed) {
+            node.document = None;
+        }
+        ctx.emit_event(EventKind::Left, Some(name), None, format!("{name} makes room for another machine"));
+        Ok(())
+    }
+}

@@ -1,0 +1,232 @@
+//! What the state stores about nodes: their membership, their boots and the attempts to fence them.
+
+use crate::FenceOutcome;
+use hafen_model::{
+    BootId, DeviceId, Digest, FencingAction, FencingDevice, FencingPolicy, Incarnation, LeaseTiming, LogIndex,
+    NodeDefinition, NodeId, Spec, WatchdogInfo,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A current or former member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeState {
+    pub membership: Membership,
+    pub incarnation: Incarnation,
+    /// The entry that accepted the newest `Join`. Observations that began before it are dropped.
+    pub joined_at: LogIndex,
+    pub since_ms: u64,
+    /// The addresses that the node reported when it joined. Addresses in its `Node` document take precedence.
+    pub addresses: Vec<std::net::IpAddr>,
+    pub port: u16,
+    pub version: String,
+    pub feature_level: u32,
+    /// The age public key for which this node's secrets are encrypted, as the node reported when it joined.
+    pub recipient: Option<String>,
+    /// Attributes that agents set (`crm_attribute`). They are deleted when the boot ends.
+    pub attributes: BTreeMap<String, String>,
+    /// Attributes that agents set with `--lifetime forever`.
+    pub permanent_attributes: BTreeMap<String, String>,
+    /// Boots that were proven off. They can never join or hold claims again.
+    #[serde(rename = "burnt")]
+    pub fenced_boots: BTreeSet<BootId>,
+    /// Boots that were heard after they had been proven off.
+    #[serde(rename = "contradicted")]
+    pub contradicted_boots: BTreeSet<BootId>,
+    /// The node's daemon announced that it restarts. False again after its next `Join`.
+    pub restarting: bool,
+    pub suspicion: Option<Suspicion>,
+    /// The number of the last suspicion. A `Clear` names its suspicion, so a late one cannot clear a newer suspicion.
+    pub last_suspicion: u64,
+    /// The newest `Node` document with its fencing devices. It is kept after git removed it, so that the node can still
+    /// be fenced.
+    pub document: Option<Arc<NodeDocument>>,
+    /// The target has a `Node` document for this node.
+    pub listed: bool,
+    /// When this node was fenced within the last hour.
+    #[serde(rename = "fenced_ms")]
+    pub fence_times_ms: Vec<u64>,
+    /// Fencing devices that this node could not use at its last check. Deleted when the boot ends.
+    pub bad_devices: BTreeMap<DeviceId, UnusableDevice>,
+    /// The watchdog that this boot has armed, and its lease times.
+    pub watchdog: Option<WatchdogReport>,
+    /// The last boot that was proven off because its lease ran out. The machine may still be on: it may have stopped
+    /// all resources in time, so that its watchdog did not fire.
+    #[serde(rename = "lease_over")]
+    pub lease_expired_boot: Option<BootId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Membership {
+    /// The node has joined, but a fencing attempt against it is still open.
+    Joining,
+    Online,
+    /// The node is not heard. It may still run all its resources.
+    Suspect,
+    /// The node's boot is proven off.
+    Fenced,
+    /// The node left by itself, and nothing ran there.
+    Left,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Suspicion {
+    pub number: u64,
+    pub boot: BootId,
+    pub since_ms: u64,
+    pub reason: String,
+}
+
+/// A boot whose reports are ignored, and why.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CondemnedBoot {
+    pub boot: BootId,
+    #[serde(rename = "why")]
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Leader {
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+    pub term: u64,
+    /// A new leader may set the agreed time to its own clock once.
+    pub may_set_clock: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeDocument {
+    pub node: NodeDefinition,
+    pub devices: BTreeMap<DeviceId, FencingDevice>,
+}
+
+/// What a node reports about its armed watchdog.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchdogReport {
+    pub facts: WatchdogInfo,
+    /// The lease times that the node uses. They can differ from those in git until the node has reported the new ones.
+    pub timing: LeaseTiming,
+}
+
+/// A fencing device that failed its check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnusableDevice {
+    pub since_ms: u64,
+    #[serde(rename = "why")]
+    pub reason: String,
+}
+
+/// One attempt to switch off one boot of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FenceAttempt {
+    pub node: NodeId,
+    pub boot: BootId,
+    /// The index into the node's fencing levels, from 0.
+    pub level: u32,
+    pub devices: Vec<DeviceId>,
+    pub executor: Incarnation,
+    pub executor_node: NodeId,
+    pub action: FencingAction,
+    pub started_ms: u64,
+    pub deadline_ms: u64,
+    pub reason: String,
+    pub outcome: Option<FenceOutcome>,
+    pub ended_ms: u64,
+    /// Whether the node must be switched on again after this attempt, and the result of that.
+    #[serde(rename = "on")]
+    pub switch_on: SwitchOnState,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SwitchOnState {
+    NotWanted,
+    /// The node is switched on as soon as the result of the attempt is committed.
+    Wanted,
+    Done,
+    Failed(String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LevelTrustKey {
+    pub node: NodeId,
+    pub level: u32,
+    /// The digest of the level's agents and non-secret parameters.
+    pub digest: Digest,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LevelTrust {
+    pub by: String,
+    /// How the operator knows that the level works. Empty if a fencing proved it.
+    pub reason: String,
+    pub at_ms: u64,
+}
+
+impl NodeState {
+    /// Whether the cluster may have started anything on this node. Witnesses never run resources.
+    pub fn may_run_resources(&self) -> bool {
+        self.document.as_ref().is_none_or(|document| document.node.role.runs_resources())
+    }
+
+    /// A node that joins for the first time. Only its incarnation is known.
+    pub fn new(incarnation: &Incarnation) -> Self {
+        Self {
+            membership: Membership::Joining,
+            incarnation: incarnation.clone(),
+            joined_at: LogIndex(0),
+            since_ms: 0,
+            addresses: Vec::new(),
+            port: 0,
+            version: String::new(),
+            feature_level: 0,
+            recipient: None,
+            attributes: Default::default(),
+            permanent_attributes: Default::default(),
+            fenced_boots: Default::default(),
+            contradicted_boots: Default::default(),
+            restarting: false,
+            suspicion: None,
+            last_suspicion: 0,
+            document: None,
+            listed: false,
+            fence_times_ms: Vec::new(),
+            bad_devices: BTreeMap::new(),
+            watchdog: None,
+            lease_expired_boot: None,
+        }
+    }
+
+    /// Whether this boot can never join again: it is proven off, or another machine has joined under its name.
+    pub fn has_boot_ended(&self, boot: &BootId) -> bool {
+        self.fenced_boots.iter().any(|fenced| fenced.is_same_boot(boot))
+            || boot.machine_number() < self.incarnation.boot.machine_number()
+    }
+
+    pub(crate) fn mark_suspect(&mut self, boot: &BootId, at_ms: u64, reason: &str) {
+        self.last_suspicion += 1;
+        self.membership = Membership::Suspect;
+        self.since_ms = at_ms;
+        self.suspicion = Some(Suspicion {
+            number: self.last_suspicion,
+            boot: boot.clone(),
+            since_ms: at_ms,
+            reason: reason.to_owned(),
+        });
+    }
+
+    /// How many fencings of this node count towards `maxFences`.
+    pub fn recent_fences(&self, now_ms: u64) -> usize {
+        self.fence_times_ms.iter().filter(|fenced_ms| FencingPolicy::is_recent_fence(**fenced_ms, now_ms)).count()
+    }
+}
+
+impl NodeDocument {
+    /// A node of a spec, with the fencing devices that its levels name. None: the spec has no such node.
+    pub fn from_spec(spec: &Spec, name: &NodeId) -> Option<Arc<Self>> {
+        let node = spec.nodes.get(name)?;
+        let devices = node.fencing.iter().flatten();
+        let devices = devices.filter_map(|name| Some((name.clone(), spec.devices.get(name)?.clone()))).collect();
+        Some(Arc::new(Self { node: node.clone(), devices }))
+    }
+}

@@ -1,0 +1,141 @@
+//! The reasons for which the state machine refuses a command.
+
+use crate::ClaimKey;
+use hafen_model::{AttemptId, BootId, Digest, NodeId, ResourceId, Revision};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Why a command was refused. A refused command changes nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Refusal {
+    /// The command names a boot or a daemon start that is not the current one of this node.
+    StaleIncarnation {
+        node: NodeId,
+    },
+    NotLeader,
+    UnknownNode {
+        node: NodeId,
+    },
+    NotOnline {
+        node: NodeId,
+    },
+    BurntBoot {
+        node: NodeId,
+        boot: BootId,
+    },
+    /// A new boot wants to join, but the old boot of this node is not proven to be over.
+    OldBootCounts {
+        node: NodeId,
+        boot: BootId,
+    },
+    NoClaim {
+        key: ClaimKey,
+    },
+    WrongEpoch {
+        key: ClaimKey,
+    },
+    AlreadyClaimed {
+        key: ClaimKey,
+    },
+    NotAssigned {
+        key: ClaimKey,
+    },
+    LimitReached {
+        resource: ResourceId,
+        limit: String,
+    },
+    /// The resource exceeds its limits, because copies of it were found running. No claim is granted until it is within
+    /// its limits again.
+    OverLimit {
+        resource: ResourceId,
+    },
+    FactMissing {
+        fact: String,
+    },
+    NotProbed {
+        resource: ResourceId,
+        node: NodeId,
+    },
+    WrongPhase {
+        key: ClaimKey,
+    },
+    StaleObservation,
+    UnknownResource {
+        resource: ResourceId,
+    },
+    IncompleteSpec {
+        digest: Digest,
+    },
+    BadSpec {
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    /// Another push was accepted in the meantime.
+    TargetMoved {
+        current: Option<Revision>,
+    },
+    /// The cluster returned from a commit with the same manifests.
+    Held {
+        revision: Revision,
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    AttemptOpen {
+        attempt: AttemptId,
+    },
+    NoAttempt {
+        attempt: AttemptId,
+    },
+    NothingToDo,
+    NotAllowed {
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    TooLarge {
+        #[serde(rename = "what")]
+        subject: String,
+    },
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::StaleIncarnation { node } => write!(f, "{node} has restarted since"),
+            Self::NotLeader => f.write_str("the proposer is no longer the leader"),
+            Self::UnknownNode { node } => write!(f, "no node `{node}`"),
+            Self::NotOnline { node } => write!(f, "{node} is not online"),
+            Self::BurntBoot { node, boot } => write!(f, "boot {boot} of {node} was proven off; reboot it to let it in"),
+            Self::OldBootCounts { node, boot } => write!(
+                f,
+                "boot {boot} of {node} is not over: another machine with this identity is alive, or was until just now"
+            ),
+            Self::NoClaim { key } => write!(f, "no claim on {key}"),
+            Self::WrongEpoch { key } => write!(f, "the claim on {key} has been replaced by a newer one"),
+            Self::AlreadyClaimed { key } => write!(f, "{key} is claimed already"),
+            Self::NotAssigned { key } => write!(f, "{key} is not assigned (any more)"),
+            Self::LimitReached { resource, limit } => write!(f, "{resource} already runs as often as it may ({limit})"),
+            Self::OverLimit { resource } => write!(f, "more copies of {resource} run than its limits allow"),
+            Self::FactMissing { fact } => write!(f, "{fact} must be true first"),
+            Self::NotProbed { resource, node } => write!(f, "{node} has not said yet whether {resource} runs there"),
+            Self::WrongPhase { key } => write!(f, "{key} is not in the right phase for that"),
+            Self::StaleObservation => f.write_str("the observation is older than the last change"),
+            Self::UnknownResource { resource } => write!(f, "no resource `{resource}`"),
+            Self::IncompleteSpec { digest } => write!(f, "spec {} is not complete", digest.short()),
+            Self::BadSpec { reason } => write!(f, "the spec cannot be read: {reason}"),
+            Self::TargetMoved { current: Some(revision) } => {
+                write!(f, "another push was accepted meanwhile, the target is now {}", revision.short())
+            }
+            Self::TargetMoved { current: None } => f.write_str("there is no target yet"),
+            Self::Held { revision, reason } => {
+                write!(f, "the cluster returned from {}, which has the same manifests: {reason}", revision.short())
+            }
+            Self::AttemptOpen { attempt } => write!(f, "fencing attempt {attempt} is still open"),
+            Self::NoAttempt { attempt } => write!(f, "no open fencing attempt {attempt}"),
+            Self::NothingToDo => f.write_str("nothing to do"),
+            Self::NotAllowed { reason } => f.write_str(reason),
+            Self::TooLarge { subject } => write!(f, "{subject} is too large"),
+        }
+    }
+}
+
+impl std::error::Error for Refusal {}
