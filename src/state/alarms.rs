@@ -8,6 +8,7 @@ use super::{EventKind, Refusal, SECTIONS_LEVEL, State};
 use crate::deploy::rollout::Trial;
 use hafen_model::{BootId, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// How many alarms the state keeps, so that a flood of alarms cannot make it grow. Older alarms are still in the
 /// events.
@@ -32,6 +33,28 @@ pub enum AlarmCause {
     Boot { node: NodeId, boot: BootId },
     /// The target. It is over when the target is confirmed, or when there is a newer one.
     Target,
+}
+
+/// Why an alarm needs no attention any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AlarmEndReason<'a> {
+    Acknowledged { by: &'a str },
+    NodeRemoved(&'a NodeId),
+    NodeRebooted(&'a NodeId),
+    TargetConfirmed,
+    TargetReplaced,
+}
+
+impl fmt::Display for AlarmEndReason<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Acknowledged { by } => write!(f, "acknowledged by {by}"),
+            Self::NodeRemoved(node) => write!(f, "{node} is no member any more"),
+            Self::NodeRebooted(node) => write!(f, "{node} has joined with another boot"),
+            Self::TargetConfirmed => f.write_str("the target is confirmed"),
+            Self::TargetReplaced => f.write_str("there is a newer target"),
+        }
+    }
 }
 
 impl Alarm {
@@ -60,23 +83,24 @@ impl State {
     }
 
     /// Why an alarm needs no attention any more. None: it still does.
-    pub fn alarm_end_reason(&self, alarm: &Alarm) -> Option<String> {
-        if let Some(actor) = &alarm.acknowledged_by {
-            return Some(format!("acknowledged by {actor}"));
+    pub fn alarm_end_reason<'a>(&self, alarm: &'a Alarm) -> Option<AlarmEndReason<'a>> {
+        if let Some(by) = &alarm.acknowledged_by {
+            return Some(AlarmEndReason::Acknowledged { by });
         }
         match alarm.cause.as_ref()? {
             AlarmCause::Boot { node, boot } => match self.nodes.get(node) {
-                None => Some(format!("{node} is no member any more")),
-                Some(member) => {
-                    (member.incarnation.boot != *boot).then(|| format!("{node} has joined with another boot"))
-                }
+                None => Some(AlarmEndReason::NodeRemoved(node)),
+                Some(member) if member.incarnation.boot != *boot => Some(AlarmEndReason::NodeRebooted(node)),
+                Some(_) => None,
             },
-            AlarmCause::Target if matches!(self.rollout.trial, Trial::Passed { .. }) => {
-                Some("the target is confirmed".to_owned())
-            }
             AlarmCause::Target => {
-                let has_newer_target = self.target.as_ref().is_some_and(|target| target.accepted_at > alarm.at);
-                has_newer_target.then(|| "there is a newer target".to_owned())
+                if matches!(self.rollout.trial, Trial::Passed { .. }) {
+                    Some(AlarmEndReason::TargetConfirmed)
+                } else if self.has_new_target_since(alarm.at) {
+                    Some(AlarmEndReason::TargetReplaced)
+                } else {
+                    None
+                }
             }
         }
     }

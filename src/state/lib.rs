@@ -47,8 +47,9 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use alarms::{Alarm, AlarmCause};
+pub use alarms::{Alarm, AlarmCause, AlarmEndReason};
 pub use claims::history::OpRecord;
+pub use claims::limits::LimitUsage;
 pub use claims::notices::{Announcement, Notice, NoticeAnswer, NoticeProgress, NoticeStage};
 pub use claims::reload::RELOAD_LEVEL;
 pub use claims::types::{Assignment, Claim, ClaimFailure, ClaimKey, Phase, Probe, ProbeKey};
@@ -57,13 +58,13 @@ pub use command::{
     Precondition, PreconditionPhase, ProbeReport, SEEN_INDEX_LEVEL,
 };
 pub use data::disks::{
-    BehindNote, DiskCommand, DiskDecision, DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskReport,
+    BehindNote, DiskCommand, DiskDecision, DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskReport, UnusableReason,
 };
 pub use data::file_reports::{
     FileReport, FileReportRecord, FileReports, InvalidatedBy, NodeFileReport, UnsettledFiles, resource_placements_of,
 };
 pub use data::guests::BusyDisk;
-pub use data::primaries::{PrimaryRecord, SyncCheckTiming};
+pub use data::primaries::{BehindReason, PrimaryRecord, SyncCheckTiming};
 pub use deploy::outbox::{CommitStatusEntry, DeliveryState, MAX_STATUS_CHARS, OUTBOX_LEVEL, Outbox, OutboxFailure};
 pub use deploy::renames::{RenameError, ServiceRecordKind};
 pub use deploy::rollout::Rollout;
@@ -76,6 +77,7 @@ pub use nodes::types::{
     CondemnedBoot, FenceAttempt, Leader, LevelTrust, LevelTrustKey, Membership, NodeDocument, NodeState, Suspicion,
     SwitchOnState, UnusableDevice, WatchdogReport,
 };
+pub use nodes::watchdog::LeaseEvidenceError;
 pub use overrides::{Override, OverrideKind, OverrideScope};
 pub use refusal::Refusal;
 pub use sessions::{Session, SessionChange, Sessions};

@@ -1,46 +1,15 @@
 //! Questions about a state that several modules ask.
 
+pub use crate::claims::limits::ClaimLimits;
+
 use super::{
-    Claim, ClaimKey, FenceAttempt, Membership, NodeState, Override, OverrideKind, OverrideScope, Phase, ProbeKey,
-    SECTIONS_LEVEL, State,
+    Claim, ClaimKey, FenceAttempt, Membership, NodeState, Override, OverrideKind, OverrideScope, Phase, ProbeKey, State,
 };
-use hafen_model::planted::{Planted, planted};
 use hafen_model::{
-    AttemptId, CloneMeta, Digest, InstanceDefinition, InstanceId, NodeId, NodeRole, OverrideId, ResourceId, Spec,
+    AttemptId, CloneMeta, Digest, InstanceDefinition, InstanceId, LogIndex, NodeId, NodeRole, OverrideId, ResourceId,
+    Spec,
 };
 use std::sync::Arc;
-
-/// How many live claims a resource may have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ClaimLimits {
-    pub total: u32,
-    pub per_node: u32,
-    pub promoted: u32,
-    pub promoted_per_node: u32,
-}
-
-impl ClaimLimits {
-    pub fn from_definition(definition: &InstanceDefinition) -> Self {
-        match &definition.clone {
-            None => Self { total: 1, per_node: 1, promoted: 0, promoted_per_node: 0 },
-            Some(clone) => Self {
-                total: clone.max,
-                per_node: clone.per_node,
-                promoted: clone.promoted_max.unwrap_or(0),
-                promoted_per_node: clone.promoted_per_node,
-            },
-        }
-    }
-
-    fn strictest(self, other: Self) -> Self {
-        Self {
-            total: self.total.min(other.total),
-            per_node: self.per_node.min(other.per_node),
-            promoted: self.promoted.min(other.promoted),
-            promoted_per_node: self.promoted_per_node.min(other.promoted_per_node),
-        }
-    }
-}
 
 /// The definition of a resource in this spec. None: the spec has no such primitive.
 pub fn definition_of(spec: &Spec, resource: &ResourceId) -> Option<InstanceDefinition> {
@@ -73,6 +42,11 @@ impl State {
     /// The spec that the cluster follows.
     pub fn spec(&self) -> Option<&Arc<Spec>> {
         self.specs.get(&self.target.as_ref()?.spec)
+    }
+
+    /// Whether the target was accepted after this entry.
+    pub(crate) fn has_new_target_since(&self, index: LogIndex) -> bool {
+        self.target.as_ref().is_some_and(|target| target.accepted_at > index)
     }
 
     /// Whether two definitions with different names are the same service. The metadata of the target's agents says
@@ -116,6 +90,11 @@ impl State {
         self.claims.range(first_key..).take_while(move |(key, _)| &key.instance.resource == resource)
     }
 
+    /// Whether any instance of a resource has a claim.
+    pub(crate) fn has_claims(&self, resource: &ResourceId) -> bool {
+        self.claims_of(resource).next().is_some()
+    }
+
     /// Whether an instance has claims, and all of them are `Running` without a failure.
     pub fn is_running_steadily(&self, instance: &InstanceId) -> bool {
         let mut claims = self.claims_of(&instance.resource).filter(|(key, _)| &key.instance == instance).peekable();
@@ -124,51 +103,6 @@ impl State {
 
     pub fn claims_on<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = (&'a ClaimKey, &'a Claim)> {
         self.claims.iter().filter(move |(key, _)| &key.node == node)
-    }
-
-    /// The limits of a resource. They come from git. But if an instance still runs that was started as another kind (no
-    /// clone, clone, promotable clone), its old limits count too, and the stricter ones win.
-    pub fn limits(&self, resource: &ResourceId) -> Option<ClaimLimits> {
-        let current = self.current_definition(resource).map(|(_, definition)| definition);
-        let clone_kind =
-            |definition: &InstanceDefinition| definition.clone.as_ref().map(|clone| clone.promoted_max.is_some());
-        // Nodes with older versions always count the limits of the running definitions too.
-        let prefers_git_limits = self.feature_level >= SECTIONS_LEVEL && !planted(Planted::OldLimitsCount);
-        let still_applies = |old: &&Arc<InstanceDefinition>| {
-            !prefers_git_limits || current.is_none_or(|current| clone_kind(current) != clone_kind(old))
-        };
-        let pinned = self.claims_of(resource).filter_map(|(_, claim)| self.definitions.get(&claim.definition));
-        pinned
-            .filter(still_applies)
-            .chain(current)
-            .map(|definition| ClaimLimits::from_definition(definition))
-            .reduce(ClaimLimits::strictest)
-    }
-
-    /// The limit that the live claims of this resource exceed, in words. None: they exceed none.
-    pub fn exceeded_limit(&self, resource: &ResourceId) -> Option<String> {
-        let limits = self.limits(resource)?;
-        let claims: Vec<_> = self.claims_of(resource).collect();
-        let claims_on_node = |node: &NodeId| claims.iter().filter(|(key, _)| &key.node == node).count() as u32;
-        let promoted: Vec<_> = claims.iter().filter(|(_, claim)| claim.may_be_promoted()).collect();
-        let promoted_on_node = |node: &NodeId| promoted.iter().filter(|(key, _)| &key.node == node).count() as u32;
-        let instance_count = self.claimed_instance_count(resource);
-        if instance_count > limits.total {
-            return Some(format!("{instance_count} of at most {}", limits.total));
-        }
-        if let Some((key, _)) = claims.iter().find(|(key, _)| claims_on_node(&key.node) > limits.per_node) {
-            return Some(format!("{} on {} of at most {}", claims_on_node(&key.node), key.node, limits.per_node));
-        }
-        if promoted.len() as u32 > limits.promoted {
-            return Some(format!("{} promoted of at most {}", promoted.len(), limits.promoted));
-        }
-        let (key, _) = promoted.iter().find(|(key, _)| promoted_on_node(&key.node) > limits.promoted_per_node)?;
-        Some(format!(
-            "{} promoted on {} of at most {}",
-            promoted_on_node(&key.node),
-            key.node,
-            limits.promoted_per_node
-        ))
     }
 
     /// Whether this node has reported that the resource does not run there. The report must be from its current boot
@@ -247,5 +181,9 @@ impl State {
             .map(|device| (&device.agent, &device.params, &device.targets))
             .collect();
         Some(Digest::of(&postcard::to_stdvec(&devices).expect("strings and maps always serialise")))
+    }
+    /// The first claim of a resource on this node.
+    pub fn claim_on<'a>(&'a self, resource: &'a ResourceId, node: &NodeId) -> Option<&'a Claim> {
+        self.claims_of(resource).find(|(key, _)| key.node == *node).map(|(_, claim)| claim)
     }
 }

@@ -97,6 +97,14 @@ pub enum Refusal {
     },
 }
 
+impl Refusal {
+    /// A refusal for a reason that has no variant. Nodes of different versions exchange refusals, so such a reason
+    /// travels as text.
+    pub(crate) fn not_allowed(reason: impl fmt::Display) -> Self {
+        Self::NotAllowed { reason: reason.to_string() }
+    }
+}
+
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -12,6 +12,7 @@
 mod assignment;
 mod cleanup;
 pub(crate) mod history;
+pub(crate) mod limits;
 pub mod migration;
 pub(crate) mod multiple_active;
 pub(crate) mod notices;
@@ -21,7 +22,6 @@ pub(crate) mod reports;
 pub(crate) mod types;
 
 use super::apply::ApplyContext;
-use super::query::ClaimLimits;
 use super::{
     Assignment, Claim, ClaimKey, EventKind, Membership, Phase, Precondition, PreconditionPhase, Probe, ProbeKey,
     Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State,
@@ -92,9 +92,12 @@ impl State {
             failure: None,
         };
         self.claims.insert(key.clone(), claim);
-        // `check_room` counted before the claim was inserted, and this counts afterwards. If they disagree, the claim
-        // is taken back.
-        if let Some(limit) = self.exceeded_limit(resource).filter(|_| !planted(Planted::GrantedPastLimit)) {
+        // `check_capacity` counted before the claim was inserted, and this counts afterwards. If they disagree, the
+        // claim is taken back.
+        if let Some(usage) = self.exceeded_limit(resource)
+            && !planted(Planted::GrantedPastLimit)
+        {
+            let limit = usage.to_string();
             self.claims.remove(key);
             self.raise_alarm(ctx, format!("granting {key} would have broken a limit ({limit}); it was not granted"));
             return Err(Refusal::LimitReached { resource: resource.clone(), limit });
@@ -124,37 +127,6 @@ impl State {
         if self.is_disarmed(&key.node) {
             let reason = format!("the watchdog of {} is disarmed: nothing may be started there", key.node);
             return Err(Refusal::NotAllowed { reason });
-        }
-        Ok(())
-    }
-
-    /// Refuses a further claim if it would exceed a limit of the resource.
-    fn check_capacity(&self, key: &ClaimKey) -> Result<(), Refusal> {
-        let resource = &key.instance.resource;
-        if planted(Planted::GrantedPastLimit) {
-            return Ok(());
-        }
-        if self.exceeded_limit(resource).is_some() {
-            return Err(Refusal::OverLimit { resource: resource.clone() });
-        }
-        let Some(ClaimLimits { total, per_node, .. }) = self.limits(resource) else {
-            return Err(Refusal::UnknownResource { resource: resource.clone() });
-        };
-        let limit_reached = |limit: String| Err(Refusal::LimitReached { resource: resource.clone(), limit });
-        let (mut total_claims, mut claims_on_node) = (0, 0);
-        for (other, _) in self.claims_of(resource) {
-            // A clone's copy number may have only one claim: a second one would run the same copy twice.
-            if other.instance == key.instance {
-                return limit_reached(format!("{} is claimed by {}", key.instance, other.node));
-            }
-            total_claims += 1;
-            claims_on_node += u32::from(other.node == key.node);
-        }
-        if total_claims + 1 > total {
-            return limit_reached(format!("{total_claims} of at most {total}"));
-        }
-        if claims_on_node + 1 > per_node {
-            return limit_reached(format!("{claims_on_node} on {} of at most {per_node}", key.node));
         }
         Ok(())
     }
@@ -299,9 +271,10 @@ impl State {
             claim.since_ms = ctx.at_ms;
         }
         if next_phase == Phase::Promoting
-            && let Some(limit) = self.exceeded_limit(&key.instance.resource)
+            && let Some(usage) = self.exceeded_limit(&key.instance.resource)
             && !planted(Planted::PromotedPastLimit)
         {
+            let limit = usage.to_string();
             self.claims.insert(key.clone(), previous_claim);
             return Err(Refusal::LimitReached { resource: key.instance.resource.clone(), limit });
         }
@@ -390,4 +363,8 @@ impl State {
 
 fn probe_key(key: &ClaimKey) -> ProbeKey {
     ProbeKey { resource: key.instance.resource.clone(), node: key.node.clone() }
+}
+
+fn is_promotable(definition: &InstanceDefinition) -> bool {
+    definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some())
 }

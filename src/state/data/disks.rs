@@ -80,6 +80,33 @@ pub enum DiskReplicaState {
     Down,
 }
 
+/// Why no guest may start from a replica of a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UnusableReason {
+    Behind,
+    WaitsForPeer,
+    NotSynced,
+    Down,
+}
+
+impl UnusableReason {
+    /// The end of a sentence whose subject is the replica.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Behind => "is behind",
+            Self::WaitsForPeer => "waits for the other one, which may be newer",
+            Self::NotSynced => "is not synced yet",
+            Self::Down => "is down",
+        }
+    }
+}
+
+impl std::fmt::Display for UnusableReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskCommand {
     Report { disk: DiskId, node: NodeId, boot: BootId, report: DiskReport },
@@ -191,17 +218,20 @@ impl DiskRecord {
         self.peer_behind_note(node).is_some_and(|behind| !behind.unproven)
     }
 
-    /// Why no guest starts from the copy on this node, as the end of a sentence about the copy.
-    pub fn unusable_reason(&self, node: &NodeId) -> Option<&'static str> {
+    /// Why no guest may start from the replica on this node.
+    pub fn unusable_reason(&self, node: &NodeId) -> Option<UnusableReason> {
         if self.behind.contains_key(node) {
-            return Some("is behind");
+            return Some(UnusableReason::Behind);
         }
-        match self.copies.get(node).filter(|_| self.created && self.place.is_drbd_pair())?.state {
+        if !self.created || !self.place.is_drbd_pair() {
+            return None;
+        }
+        match self.copies.get(node)?.state {
             DiskReplicaState::Current => None,
             DiskReplicaState::Unsure if self.is_peer_behind(node) => None,
-            DiskReplicaState::Unsure => Some("waits for the other one, which may be newer"),
-            DiskReplicaState::Partial => Some("is not synced yet"),
-            DiskReplicaState::Down => Some("is down"),
+            DiskReplicaState::Unsure => Some(UnusableReason::WaitsForPeer),
+            DiskReplicaState::Partial => Some(UnusableReason::NotSynced),
+            DiskReplicaState::Down => Some(UnusableReason::Down),
         }
     }
 

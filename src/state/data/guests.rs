@@ -3,8 +3,8 @@
 use crate::apply::ApplyContext;
 use crate::maintenance::{is_unmanaged, scope_covers};
 use crate::{Claim, ClaimKey, OverrideScope, Phase, Refusal, STRICT_LEVEL, State};
-use hafen_model::spec::guest::{Guest, GuestDisk};
-use hafen_model::{DiskId, NodeId, ResourceId, Spec};
+use hafen_model::spec::guest::{DiskLocation, Guest};
+use hafen_model::{AgentRef, DiskId, NodeId, ResourceId, Spec};
 use std::sync::Arc;
 
 /// Why a disk is not free.
@@ -14,6 +14,24 @@ pub enum BusyDisk<'a> {
     InUse { user: &'a ResourceId, guest: &'a ResourceId },
     #[error("{0} is being destroyed")]
     BeingDestroyed(&'a DiskId),
+}
+
+/// Why a commit would harm a guest or one of its disks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum GuestChangeError<'a> {
+    #[error(
+        "{guest} runs with `{agent}`, and would be restarted; push it with `managed: false`, push without it \
+         (`-o abandon`), then push the new document"
+    )]
+    AgentChanged { guest: &'a ResourceId, agent: &'a AgentRef },
+    #[error("{guest} runs with another UUID; write `uuid: {uuid}`, or stop it first")]
+    UuidChanged { guest: &'a ResourceId, uuid: &'a str },
+    #[error("{guest} is moving; push again when it has arrived")]
+    Migrating { guest: &'a ResourceId },
+    #[error("{guest} runs on {node}, and its disk {disk} would lie {location}; move or stop it first")]
+    DiskUnreachable { guest: &'a ResourceId, node: &'a NodeId, disk: &'a DiskId, location: &'a DiskLocation },
+    #[error("the disk {disk} lies {location}, and a commit does not move it; give a new disk another name")]
+    DiskMoved { disk: &'a DiskId, location: &'a DiskLocation },
 }
 
 impl State {
@@ -27,10 +45,6 @@ impl State {
     pub fn pending_guest_changes(&self, spec: &Spec, name: &ResourceId) -> Option<String> {
         self.claims_of(name).next()?;
         spec.guests.all.get(name)?.pending_changes(self.started_guests.get(name)?)
-    }
-
-    pub fn claim_on<'a>(&'a self, resource: &'a ResourceId, node: &NodeId) -> Option<&'a Claim> {
-        self.claims_of(resource).find(|(key, _)| key.node == *node).map(|(_, claim)| claim)
     }
 
     pub fn is_migrating(&self, resource: &ResourceId) -> bool {
@@ -83,17 +97,25 @@ impl State {
     pub fn busy_disk<'a>(&'a self, spec: &'a Spec, name: &'a ResourceId) -> Option<BusyDisk<'a>> {
         let guest = spec.guests.all.get(name)?;
         for (user, started) in &self.started_guests {
-            let is_used = |(id, disk): (&DiskId, &GuestDisk)| started.has_disk_at(&disk.location.source_path(id));
-            let shares_disk = || {
-                started.shares_a_disk(guest) || self.feature_level >= STRICT_LEVEL && guest.disks.iter().any(is_used)
-            };
-            if user != name && shares_disk() && self.claims_of(user).next().is_some() {
+            if user != name && self.shares_disk(started, guest) && self.has_claims(user) {
                 return Some(BusyDisk::InUse { user, guest: name });
             }
         }
-        let is_being_destroyed =
-            |disk: &&DiskId| self.disks.get(*disk).is_some_and(|record| !record.destroy_pending_on.is_empty());
-        guest.disks.keys().find(is_being_destroyed).map(BusyDisk::BeingDestroyed)
+        for disk in guest.disks.keys() {
+            if self.disks.get(disk).is_some_and(|record| !record.destroy_pending_on.is_empty()) {
+                return Some(BusyDisk::BeingDestroyed(disk));
+            }
+        }
+        None
+    }
+
+    /// Whether two guests have a disk in common. From [`STRICT_LEVEL`] on, equal paths count too.
+    fn shares_disk(&self, started: &Guest, guest: &Guest) -> bool {
+        if started.shares_a_disk(guest) {
+            return true;
+        }
+        self.feature_level >= STRICT_LEVEL
+            && guest.disks.iter().any(|(id, disk)| started.has_disk_at(&disk.location.source_path(id)))
     }
 
     /// Records the settings of a guest with a new claim. A guest that a probe `found` keeps its recorded settings.
@@ -118,36 +140,58 @@ impl State {
         }
     }
 
-    /// Why a commit is refused: it would restart a guest, leave one standing in a move, or lose sight of a disk.
-    pub fn guest_change_refusal(&self, next_spec: &Spec) -> Option<String> {
-        let moved_disk_refusal = |(id, disk): (&DiskId, &GuestDisk)| {
-            let record = self.disks.get(id).filter(|record| record.place != disk.location)?;
-            let reason = format!("the disk {id} lies {}, and a commit does not move it", record.place);
-            (record.holds_data() || self.is_disk_in_use(id)).then(|| reason + "; give a new disk another name")
-        };
-        let mut guests = next_spec.guests.all.keys().chain(self.started_guests.keys());
-        let running_refusal = guests.find_map(|name| {
-            self.claims_of(name).find_map(|(key, claim)| self.running_guest_refusal(key, claim, next_spec))
-        });
-        running_refusal
-            .or_else(|| next_spec.guests.all.values().flat_map(|guest| &guest.disks).find_map(moved_disk_refusal))
+    /// Why a commit is refused: it would restart a guest, leave one paused in a migration, or lose track of a disk.
+    pub(crate) fn guest_change_refusal<'a>(&'a self, next_spec: &'a Spec) -> Option<GuestChangeError<'a>> {
+        for name in next_spec.guests.all.keys().chain(self.started_guests.keys()) {
+            for (key, claim) in self.claims_of(name) {
+                if let Some(error) = self.running_guest_refusal(key, claim, next_spec) {
+                    return Some(error);
+                }
+            }
+        }
+        for (id, disk) in next_spec.guests.all.values().flat_map(|guest| &guest.disks) {
+            if let Some(record) = self.disks.get(id)
+                && record.place != disk.location
+                && (record.holds_data() || self.is_disk_in_use(id))
+            {
+                return Some(GuestChangeError::DiskMoved { disk: id, location: &record.place });
+            }
+        }
+        None
     }
 
-    fn running_guest_refusal(&self, key: &ClaimKey, claim: &Claim, next_spec: &Spec) -> Option<String> {
-        let (name, node) = (&key.instance.resource, &key.node);
-        let (old, new) = (&self.definitions.get(&claim.definition)?.resource, next_spec.resources.get(name)?);
-        let is_unreachable = |(_, disk): &(&DiskId, &GuestDisk)| !disk.location.is_accessible_from(node);
+    /// Why the next spec would harm the guest that runs under this claim.
+    fn running_guest_refusal<'a>(
+        &'a self,
+        key: &'a ClaimKey,
+        claim: &Claim,
+        next_spec: &'a Spec,
+    ) -> Option<GuestChangeError<'a>> {
+        let guest = &key.instance.resource;
+        let old = &self.definitions.get(&claim.definition)?.resource;
+        let new = next_spec.resources.get(guest)?;
         if old.agent != new.agent {
-            let steps = "push it with `managed: false`, push without it (`-o abandon`), then push the new document";
-            Some(format!("{name} runs with `{}`, and would be restarted; {steps}", old.agent))
-        } else if let Some(uuid) = old.params.get("uuid").filter(|_| !old.has_same_agent_and_params(new)) {
-            Some(format!("{name} runs with another UUID; write `uuid: {uuid}`, or stop it first"))
-        } else if claim.phase.is_migrating() && is_unmanaged(next_spec, name) {
-            Some(format!("{name} is moving; push again when it has arrived"))
-        } else {
-            let (id, disk) = next_spec.guests.all.get(name)?.disks.iter().find(is_unreachable)?;
-            Some(format!("{name} runs on {node}, and its disk {id} would lie {}; move or stop it first", disk.location))
+            return Some(GuestChangeError::AgentChanged { guest, agent: &old.agent });
         }
+        if let Some(uuid) = old.params.get("uuid")
+            && !old.has_same_agent_and_params(new)
+        {
+            return Some(GuestChangeError::UuidChanged { guest, uuid });
+        }
+        if claim.phase.is_migrating() && is_unmanaged(next_spec, guest) {
+            return Some(GuestChangeError::Migrating { guest });
+        }
+        for (id, disk) in &next_spec.guests.all.get(guest)?.disks {
+            if !disk.location.is_accessible_from(&key.node) {
+                return Some(GuestChangeError::DiskUnreachable {
+                    guest,
+                    node: &key.node,
+                    disk: id,
+                    location: &disk.location,
+                });
+            }
+        }
+        None
     }
 
     /// Whether the disks with which a guest runs let it move live between these nodes.

@@ -58,6 +58,11 @@ impl PrimaryRecord {
         self.node.as_ref() == Some(node) || self.in_sync.contains(node)
     }
 
+    /// Whether no node is known to have all writes.
+    fn is_newest_data_unknown(&self) -> bool {
+        self.node.is_none() && self.in_sync.is_empty()
+    }
+
     /// The replicas that are in sync although they were doubted, with the entry of each doubt.
     fn open_doubts(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
         self.doubted_at
@@ -77,6 +82,35 @@ impl PrimaryRecord {
     pub(crate) fn distrust(&mut self) {
         self.node = None;
         self.in_sync.clear();
+    }
+}
+
+/// Why a replica may lack data, so that it must not be promoted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BehindReason {
+    Diverged,
+    NeedsRejoin,
+    NewestDataUnknown,
+    NotCaughtUp,
+    /// Its `promoteIf` has said no, and the cluster does not know yet whether the primary was alive then.
+    Doubted,
+}
+
+impl BehindReason {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Diverged => "it has diverged: another replica was promoted without all of its writes",
+            Self::NeedsRejoin => "it is behind: its `rejoin` has not run since another copy was promoted",
+            Self::NewestDataUnknown => "it may be behind: the cluster does not know which node has the newest data",
+            Self::NotCaughtUp => "it is behind: its `promoteIf` has not said that it has caught up",
+            Self::Doubted => "it may be behind: its `promoteIf` has just said no",
+        }
+    }
+}
+
+impl std::fmt::Display for BehindReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
     }
 }
 
@@ -121,24 +155,28 @@ impl State {
     }
 
     /// Why the replica on this node may lack data, so that it must not be promoted.
-    pub fn behind_reason(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> Option<&'static str> {
-        let (primary, file_set) = (self.primaries.get(resource)?, spec.files.of_resource(resource)?);
+    pub fn behind_reason(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> Option<BehindReason> {
+        let primary = self.primaries.get(resource)?;
+        let file_set = spec.files.of_resource(resource)?;
         if self.has_diverged(spec, resource, node) {
-            return Some("it has diverged: another replica was promoted without all of its writes");
+            return Some(BehindReason::Diverged);
         }
         if self.needs_rejoin(file_set, resource, node) {
-            return Some("it is behind: its `rejoin` has not run since another copy was promoted");
+            return Some(BehindReason::NeedsRejoin);
         }
+        // Without `promoteIf` nothing more is known about the replica.
         file_set.promote_if.as_ref()?;
-        if primary.node.is_none() && primary.in_sync.is_empty() {
-            return Some("it may be behind: the cluster does not know which node has the newest data");
+        if primary.is_newest_data_unknown() {
+            return Some(BehindReason::NewestDataUnknown);
         }
         if !primary.is_current(node) {
-            return Some("it is behind: its `promoteIf` has not said that it has caught up");
+            return Some(BehindReason::NotCaughtUp);
         }
         let is_doubted = primary.open_doubts().any(|(doubted_node, _)| doubted_node == node);
-        (is_doubted && self.serving_primary(resource).is_some())
-            .then_some("it may be behind: its `promoteIf` has just said no")
+        if is_doubted && self.serving_primary(resource).is_some() {
+            return Some(BehindReason::Doubted);
+        }
+        None
     }
 
     /// A promoted replica that is well, as far as the log knows.

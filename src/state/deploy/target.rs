@@ -73,13 +73,11 @@ impl State {
 
     /// Refuses a spec that the state could not follow without harm to a guest, or without losing a record.
     pub fn check_followable(&self, next_spec: &Spec) -> Result<(), Refusal> {
-        if let Some(reason) = self.guest_change_refusal(next_spec) {
-            return Err(Refusal::NotAllowed { reason });
+        if let Some(error) = self.guest_change_refusal(next_spec) {
+            return Err(Refusal::not_allowed(error));
         }
-        match self.detect_renames(next_spec) {
-            Ok(_) => Ok(()),
-            Err(error) => Err(Refusal::NotAllowed { reason: error.to_string() }),
-        }
+        self.detect_renames(next_spec).map_err(Refusal::not_allowed)?;
+        Ok(())
     }
 
     /// Why no new target is accepted. None: changes are not suspended.

@@ -22,43 +22,63 @@ use crate::{
     EventKind, FenceOutcome, Membership, NodeState, OverrideKind, OverrideScope, Phase, Refusal, State, WatchdogReport,
 };
 use hafen_model::planted::{Planted, planted};
-use hafen_model::watchdog::MIN_WATCHDOG_VOTERS;
-use hafen_model::{BootId, DeviceId, FencingDevice, Incarnation, LeaseTiming, NodeId, ResourceId, WatchdogKind};
+use hafen_model::watchdog::{LeaseInequality, MIN_WATCHDOG_VOTERS};
+use hafen_model::{
+    BootId, DeviceId, FencingDevice, Incarnation, InstanceId, LeaseTiming, NodeId, ResourceId, WatchdogKind,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// Why the passing of time does not prove that a node is off. Events store its text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LeaseEvidenceError {
+    #[error("{node} has no level of fencing that is its watchdog alone")]
+    NoWatchdogLevel { node: NodeId },
+    #[error("{voters} voters are too few: without {node} no majority is left")]
+    TooFewVoters { node: NodeId, voters: usize },
+    #[error("the watchdog of {node} is disarmed")]
+    Disarmed { node: NodeId },
+    #[error("{node} is in maintenance, where nobody has to be off after a time")]
+    InMaintenance { node: NodeId },
+    #[error("{instance} may still arrive on {node}")]
+    MigrationTarget { node: NodeId, instance: InstanceId },
+    #[error("{node} has not reported an armed watchdog")]
+    NotReported { node: NodeId },
+    #[error("the watchdog of {node} ({identity}) is a timer of a guest, which stands still with it")]
+    SoftwareInGuest { node: NodeId, identity: String },
+    #[error("the lease of {node} is too short: {inequality}")]
+    LeaseTooShort { node: NodeId, inequality: Box<LeaseInequality> },
+}
+
 impl State {
-    /// How long after its last acknowledged heartbeat the current boot of a node is over. The error says why time
-    /// proves nothing for this node.
-    pub fn lease_expiry_wait(&self, name: &NodeId) -> Result<Duration, String> {
+    /// How long after its last acknowledged heartbeat the current boot of a node is over.
+    pub fn lease_expiry_wait(&self, name: &NodeId) -> Result<Duration, LeaseEvidenceError> {
         if self.watchdog_of(name).is_none() {
-            return Err(format!("{name} has no level of fencing that is its watchdog alone"));
+            return Err(LeaseEvidenceError::NoWatchdogLevel { node: name.clone() });
         }
         let voters = self.spec().map_or(0, |spec| spec.nodes.values().filter(|node| node.role.votes()).count());
         if voters < MIN_WATCHDOG_VOTERS {
-            return Err(format!("{voters} voters are too few: without {name} no majority is left"));
+            return Err(LeaseEvidenceError::TooFewVoters { node: name.clone(), voters });
         }
         if self.is_disarmed(name) {
-            return Err(format!("the watchdog of {name} is disarmed"));
+            return Err(LeaseEvidenceError::Disarmed { node: name.clone() });
         }
         if self.is_lease_evidence_paused(name) {
-            return Err(format!("{name} is in maintenance, where nobody has to be off after a time"));
+            return Err(LeaseEvidenceError::InMaintenance { node: name.clone() });
         }
         if let Some((key, _)) = self.claims_on(name).find(|(_, claim)| claim.phase == Phase::MigratingFrom) {
-            return Err(format!("{} may still arrive on {name}", key.instance));
+            return Err(LeaseEvidenceError::MigrationTarget { node: name.clone(), instance: key.instance.clone() });
         }
         let Some(report) = self.nodes.get(name).and_then(|node| node.watchdog.as_ref()) else {
-            return Err(format!("{name} has not reported an armed watchdog"));
+            return Err(LeaseEvidenceError::NotReported { node: name.clone() });
         };
         if report.facts.kind == WatchdogKind::SoftwareInGuest {
-            let identity = &report.facts.identity;
-            return Err(format!(
-                "the watchdog of {name} ({identity}) is a timer of a guest, which stands still with it"
-            ));
+            let identity = report.facts.identity.clone();
+            return Err(LeaseEvidenceError::SoftwareInGuest { node: name.clone(), identity });
         }
-        let timing_check = report.timing.inequality(report.facts.timeout);
-        if !timing_check.holds() {
-            return Err(format!("the lease of {name} is too short: {timing_check}"));
+        let inequality = report.timing.inequality(report.facts.timeout);
+        if !inequality.holds() {
+            return Err(LeaseEvidenceError::LeaseTooShort { node: name.clone(), inequality: Box::new(inequality) });
         }
         Ok(report.timing.lease_ttl.max(self.lease_timing().lease_ttl))
     }
@@ -205,7 +225,7 @@ impl State {
         if node.membership != Membership::Suspect || !is_same_suspicion {
             return Err(Refusal::NotAllowed { reason: format!("{name} was heard meanwhile") });
         }
-        let lease = self.lease_expiry_wait(name).map_err(|reason| Refusal::NotAllowed { reason })?;
+        let lease = self.lease_expiry_wait(name).map_err(Refusal::not_allowed)?;
         if u128::from(waited_ms) < lease.as_millis() {
             let reason = format!("the lease of {name} runs for {} ms, not {waited_ms}", lease.as_millis());
             return Err(Refusal::NotAllowed { reason });

@@ -16,7 +16,7 @@ fn quarantined_cluster() -> StateFixture {
     case
 }
 
-fn last_alarm_end_reason(case: &StateFixture) -> Option<String> {
+fn last_alarm_end_reason(case: &StateFixture) -> Option<AlarmEndReason<'_>> {
     case.state.alarm_end_reason(case.state.alarms.last().unwrap())
 }
 
@@ -26,7 +26,7 @@ fn an_alarm_about_a_node_ends_when_the_node_is_back() {
     assert!(case.state.alarms[0].text.contains("it stays off"));
     assert_eq!(last_alarm_end_reason(&case), None);
     case.apply_ok(StateFixture::latest_join_command("n3", 2, 1));
-    assert_eq!(last_alarm_end_reason(&case).unwrap(), "n3 has joined with another boot");
+    assert_eq!(last_alarm_end_reason(&case).unwrap(), AlarmEndReason::NodeRebooted(&"n3".into()));
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn an_acknowledged_alarm_is_over_and_stays_so_in_a_snapshot() {
     assert_eq!(case.try_apply(acknowledge(LogIndex(1))), Err(Refusal::NothingToDo), "another alarm");
     let events = case.apply_for_events(acknowledge(raised_at));
     assert!(events[0].text.starts_with("ann acknowledged (seen): n3 was fenced"), "{events:?}");
-    assert_eq!(last_alarm_end_reason(&case).unwrap(), "acknowledged by ann");
+    assert_eq!(last_alarm_end_reason(&case).unwrap(), AlarmEndReason::Acknowledged { by: "ann" });
     assert_eq!(case.try_apply(acknowledge(raised_at)), Err(Refusal::NothingToDo));
     assert_eq!(snapshot::decode(&snapshot::encode(&case.state)).unwrap(), case.state);
 }

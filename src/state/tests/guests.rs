@@ -1,6 +1,7 @@
 //! Guests and their disks.
 
 use super::*;
+use crate::data::guests::GuestChangeError;
 use hafen_model::spec::guest::{DiskLocation, GUEST_AGENT, Guest, GuestDisk, SizeMib};
 use std::sync::Arc;
 
@@ -76,7 +77,7 @@ fn a_partly_synced_replica_is_never_accepted() {
     }
     assert_eq!(
         ["n1", "n2"].map(|node| case.state.disks["root"].unusable_reason(&node.into())),
-        [Some("is behind"), None]
+        [Some(UnusableReason::Behind), None]
     );
 }
 
@@ -116,7 +117,7 @@ fn a_commit_changes_the_location_of_a_disk_only_until_it_is_created() {
     assert_eq!((&case.state.disks["root"].place, case.state.disks["root"].size), (&mirrored_volume("vg1"), None));
     report_disk(&mut case, "n1", DiskReport::Made(SizeMib(8))).unwrap();
     define_guest(&mut case.world.spec, "vm", mirrored_volume("vg2"));
-    assert!(case.state.guest_change_refusal(&case.world.spec).unwrap().contains("does not move it"));
+    assert!(matches!(case.state.guest_change_refusal(&case.world.spec), Some(GuestChangeError::DiskMoved { .. })));
 }
 
 #[test]
@@ -125,7 +126,7 @@ fn a_commit_that_would_restart_a_guest_is_refused() {
     let refusal_for = |change: &dyn Fn(&mut Spec)| {
         let mut spec = case.world.spec.clone();
         change(&mut spec);
-        case.state.guest_change_refusal(&spec).unwrap_or_default()
+        case.state.guest_change_refusal(&spec).map(|error| error.to_string()).unwrap_or_default()
     };
     assert_eq!(refusal_for(&|spec| remove_guest(spec, "vm")), "");
     assert!(refusal_for(&|spec| spec.resources.get_mut("vm").unwrap().params.clear()).contains("write `uuid: vm`"));

@@ -164,7 +164,7 @@ fn a_watchdog_is_disarmed_by_a_commit_and_only_where_nothing_is_claimed() {
     case.stop("db@n3");
     case.apply_ok(disarm("n3"));
     assert_eq!(case.state.nodes["n3"].watchdog, None);
-    assert!(case.state.lease_expiry_wait(&"n3".into()).unwrap_err().contains("disarmed"));
+    assert_eq!(case.state.lease_expiry_wait(&"n3".into()), Err(LeaseEvidenceError::Disarmed { node: "n3".into() }));
     case.probe_all();
     case.add_assignment("db@n3", Role::Started);
     let claim = case.claim_command("db@n3");

@@ -1,0 +1,156 @@
+//! How many claims a resource may have, and whether its claims stay within that.
+
+use super::is_promotable;
+use crate::{ClaimKey, Refusal, SECTIONS_LEVEL, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{InstanceDefinition, NodeId, ResourceId};
+use std::fmt;
+
+/// How many live claims a resource may have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClaimLimits {
+    pub total: u32,
+    pub per_node: u32,
+    pub promoted: u32,
+    pub promoted_per_node: u32,
+}
+
+impl ClaimLimits {
+    pub fn from_definition(definition: &InstanceDefinition) -> Self {
+        match &definition.clone {
+            None => Self { total: 1, per_node: 1, promoted: 0, promoted_per_node: 0 },
+            Some(clone) => Self {
+                total: clone.max,
+                per_node: clone.per_node,
+                promoted: clone.promoted_max.unwrap_or(0),
+                promoted_per_node: clone.promoted_per_node,
+            },
+        }
+    }
+
+    fn strictest(self, other: Self) -> Self {
+        Self {
+            total: self.total.min(other.total),
+            per_node: self.per_node.min(other.per_node),
+            promoted: self.promoted.min(other.promoted),
+            promoted_per_node: self.promoted_per_node.min(other.promoted_per_node),
+        }
+    }
+}
+
+/// A number of claims, compared with the limit for it. Refusals and alarms store its text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LimitUsage<'a> {
+    Total { count: u32, max: u32 },
+    PerNode { node: &'a NodeId, count: u32, max: u32 },
+    Promoted { count: u32, max: u32 },
+    PromotedPerNode { node: &'a NodeId, count: u32, max: u32 },
+}
+
+impl fmt::Display for LimitUsage<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Total { count, max } => write!(f, "{count} of at most {max}"),
+            Self::PerNode { node, count, max } => write!(f, "{count} on {node} of at most {max}"),
+            Self::Promoted { count, max } => write!(f, "{count} promoted of at most {max}"),
+            Self::PromotedPerNode { node, count, max } => write!(f, "{count} promoted on {node} of at most {max}"),
+        }
+    }
+}
+
+impl State {
+    /// The limits of a resource. They come from git. But if an instance still runs that was started as another kind (no
+    /// clone, clone, promotable clone), its old limits count too, and the stricter ones win.
+    pub fn limits(&self, resource: &ResourceId) -> Option<ClaimLimits> {
+        let current = self.current_definition(resource).map(|(_, definition)| definition);
+        // Nodes with older versions always count the limits of the running definitions too.
+        let prefers_git_limits = self.feature_level >= SECTIONS_LEVEL && !planted(Planted::OldLimitsCount);
+        let mut limits = current.map(|definition| ClaimLimits::from_definition(definition));
+        for (_, claim) in self.claims_of(resource) {
+            let Some(pinned) = self.definitions.get(&claim.definition) else { continue };
+            if prefers_git_limits && current.is_some_and(|current| is_same_kind(current, pinned)) {
+                continue;
+            }
+            let pinned_limits = ClaimLimits::from_definition(pinned);
+            limits = Some(limits.unwrap_or(pinned_limits).strictest(pinned_limits));
+        }
+        limits
+    }
+
+    /// The first limit that the live claims of this resource exceed.
+    pub fn exceeded_limit<'a>(&'a self, resource: &'a ResourceId) -> Option<LimitUsage<'a>> {
+        let limits = self.limits(resource)?;
+        let count = self.claimed_instance_count(resource);
+        if count > limits.total {
+            return Some(LimitUsage::Total { count, max: limits.total });
+        }
+        let mut claimed_nodes = Vec::new();
+        let mut promoted_nodes = Vec::new();
+        for (key, claim) in self.claims_of(resource) {
+            claimed_nodes.push(&key.node);
+            if claim.may_be_promoted() {
+                promoted_nodes.push(&key.node);
+            }
+        }
+        if let Some((node, count)) = first_node_above(&claimed_nodes, limits.per_node) {
+            return Some(LimitUsage::PerNode { node, count, max: limits.per_node });
+        }
+        let count = promoted_nodes.len() as u32;
+        if count > limits.promoted {
+            return Some(LimitUsage::Promoted { count, max: limits.promoted });
+        }
+        let (node, count) = first_node_above(&promoted_nodes, limits.promoted_per_node)?;
+        Some(LimitUsage::PromotedPerNode { node, count, max: limits.promoted_per_node })
+    }
+
+    /// Refuses a further claim if it would exceed a limit of the resource.
+    pub(super) fn check_capacity(&self, key: &ClaimKey) -> Result<(), Refusal> {
+        let resource = &key.instance.resource;
+        if planted(Planted::GrantedPastLimit) {
+            return Ok(());
+        }
+        if self.exceeded_limit(resource).is_some() {
+            return Err(Refusal::OverLimit { resource: resource.clone() });
+        }
+        let Some(limits) = self.limits(resource) else {
+            return Err(Refusal::UnknownResource { resource: resource.clone() });
+        };
+        let mut total_claims = 0;
+        let mut claims_on_node = 0;
+        for (other, _) in self.claims_of(resource) {
+            // A clone's instance number may have only one claim: a second one would run the same instance twice.
+            if other.instance == key.instance {
+                let limit = format!("{} is claimed by {}", key.instance, other.node);
+                return Err(Refusal::LimitReached { resource: resource.clone(), limit });
+            }
+            total_claims += 1;
+            if other.node == key.node {
+                claims_on_node += 1;
+            }
+        }
+        let usage = if total_claims >= limits.total {
+            LimitUsage::Total { count: total_claims, max: limits.total }
+        } else if claims_on_node >= limits.per_node {
+            LimitUsage::PerNode { node: &key.node, count: claims_on_node, max: limits.per_node }
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::LimitReached { resource: resource.clone(), limit: usage.to_string() })
+    }
+}
+
+/// Whether both are plain resources, both are clones without roles, or both are promotable clones.
+pub(crate) fn is_same_kind(left: &InstanceDefinition, right: &InstanceDefinition) -> bool {
+    left.clone.is_some() == right.clone.is_some() && is_promotable(left) == is_promotable(right)
+}
+
+/// The first node that occurs more than `max` times, and how often it occurs.
+fn first_node_above<'a>(nodes: &[&'a NodeId], max: u32) -> Option<(&'a NodeId, u32)> {
+    for node in nodes {
+        let count = nodes.iter().filter(|other| *other == node).count() as u32;
+        if count > max {
+            return Some((node, count));
+        }
+    }
+    None
+}
