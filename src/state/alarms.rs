@@ -105,7 +105,8 @@ impl State {
         }
     }
 
-    /// An operator has seen these alarms. Each is named by the entry that raised it, so that no later one is meant.
+    /// Records that an operator has seen these alarms. Each is named by the entry that raised it, so that the command
+    /// cannot acknowledge a later alarm.
     pub(super) fn apply_acknowledge(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -116,19 +117,14 @@ impl State {
         if self.feature_level < SECTIONS_LEVEL {
             return Err(Refusal::NotAllowed { reason: "not every node can acknowledge alarms yet".into() });
         }
+        let reason_suffix = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
         let mut has_acknowledged = false;
-        for alarm in self
-            .alarms
-            .iter_mut()
-            .filter(|candidate| alarms.contains(&candidate.at) && candidate.acknowledged_by.is_none())
-        {
-            let reason_suffix = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
-            ctx.emit_event(
-                EventKind::Alarm,
-                None,
-                None,
-                format!("{actor} acknowledged{reason_suffix}: {}", alarm.text),
-            );
+        for alarm in &mut self.alarms {
+            if !alarms.contains(&alarm.at) || alarm.acknowledged_by.is_some() {
+                continue;
+            }
+            let text = format!("{actor} acknowledged{reason_suffix}: {}", alarm.text);
+            ctx.emit_event(EventKind::Alarm, None, None, text);
             alarm.acknowledged_by = Some(actor.to_owned());
             has_acknowledged = true;
         }

@@ -3,7 +3,7 @@
 //! Total and deterministic: every command gets an answer, none panics, and a refused command leaves the state as it
 //! was.
 
-use super::{Command, Entry, Event, EventKind, OverrideKind, OverrideScope, Refusal, SECTIONS_LEVEL, State};
+use super::{ClaimKey, Command, Entry, Event, EventKind, OverrideKind, OverrideScope, Refusal, SECTIONS_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason};
 
@@ -31,6 +31,11 @@ impl ApplyContext<'_> {
         });
     }
 
+    /// Adds an event about the instance and the node of a claim.
+    pub fn emit_claim_event(&mut self, kind: EventKind, key: &ClaimKey, text: String) {
+        self.emit_event(kind, Some(&key.node), Some(&key.instance), text);
+    }
+
     /// Adds a reason to the last event.
     pub fn attach_reason(&mut self, reason: &Reason) {
         if let Some(last_event) = self.events.last_mut() {
@@ -54,18 +59,24 @@ impl State {
                 self.last_override.0 += 1;
             }
             if answer.is_ok() {
-                self.prune_reloads();
-                self.update_notices();
-                if let Command::Admit { node, .. } | Command::Drop { node } | Command::Condemn { node, .. } = command {
-                    self.forget_node_data(node);
-                    self.doubt_disk_replicas(&ctx, node);
-                }
-                self.expire_in_sync(&mut ctx);
-                self.expire_awaited_monitors();
+                self.update_derived_records(&mut ctx, command);
             }
             answers.push(answer);
         }
         (answers, events)
+    }
+
+    /// Updates the records that follow from claims and nodes. Called after every accepted command.
+    fn update_derived_records(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) {
+        self.prune_reloads();
+        self.update_notices();
+        // After these commands the node's disk may be another one, or an older copy of it.
+        if let Command::Admit { node, .. } | Command::Drop { node } | Command::Condemn { node, .. } = command {
+            self.forget_node_data(node);
+            self.doubt_disk_replicas(ctx, node);
+        }
+        self.expire_in_sync(ctx);
+        self.expire_awaited_monitors();
     }
 
     /// The time of an entry, for people. It is the proposer's clock, or the agreed time if that clock is obviously
@@ -103,7 +114,7 @@ impl State {
             Command::Clear { leader, node, boot, number } => self.apply_clear(ctx, leader, node, boot, *number),
             Command::Claim { key, incarnation, assignment } => self.apply_claim(ctx, key, incarnation, *assignment),
             Command::Migrate { key, epoch, incarnation, to, assignment } => {
-                self.apply_migrate(ctx, key, (*epoch, incarnation), to, *assignment)
+                self.apply_migrate(ctx, key, *epoch, incarnation, to, *assignment)
             }
             Command::Advance { key, epoch, incarnation, to } => self.apply_advance(ctx, key, *epoch, incarnation, *to),
             Command::AdvanceSeen { key, epoch, incarnation, seen_index, to } => {
@@ -111,7 +122,9 @@ impl State {
                 self.apply_advance(ctx, key, *epoch, incarnation, *to)
             }
             Command::Release { key, epoch, incarnation } => {
-                self.apply_release(ctx, key, *epoch, incarnation).map(|()| self.detect_primary(&key.instance.resource))
+                self.apply_release(ctx, key, *epoch, incarnation)?;
+                self.detect_primary(&key.instance.resource);
+                Ok(())
             }
             Command::Report(report) => {
                 self.apply_report(ctx, report)?;
@@ -121,7 +134,11 @@ impl State {
                 self.record_awaited_monitor(report);
                 Ok(())
             }
-            Command::Probe(report) => self.apply_probe(ctx, report).map(|()| self.detect_primary(&report.resource)),
+            Command::Probe(report) => {
+                self.apply_probe(ctx, report)?;
+                self.detect_primary(&report.resource);
+                Ok(())
+            }
             Command::FenceStart { .. } => self.apply_fence_start(ctx, command),
             Command::FenceResult { attempt, executor, outcome } => {
                 self.apply_fence_result(ctx, *attempt, executor, outcome)
@@ -156,7 +173,10 @@ impl State {
                 self.apply_set_cluster_attribute(node, boot, name, value.as_deref())
             }
             Command::PutToken { id, token } => self.apply_put_token(*id, token),
-            Command::RevokeToken { id } => self.tokens.remove(id).map(|_| ()).ok_or(Refusal::NothingToDo),
+            Command::RevokeToken { id } => {
+                self.tokens.remove(id).ok_or(Refusal::NothingToDo)?;
+                Ok(())
+            }
             Command::Admit { token, node, addresses, port } => self.apply_admit(ctx, *token, node, addresses, *port),
             Command::RaiseLevel { level } => self.apply_raise_level(*level),
             Command::Rebooted { leader, node, boot } => self.apply_rebooted(ctx, leader, node, boot),
@@ -193,8 +213,8 @@ impl State {
             Command::Session(change) => self.sessions.apply(change, self.now_ms),
             Command::Disk(command) => self.apply_disk(ctx, command),
             Command::ConsoleOpened { guest, is_screen, by } => {
-                let text =
-                    format!("{by} opened the {} of {guest}", if *is_screen { "screen" } else { "serial console" });
+                let console = if *is_screen { "screen" } else { "serial console" };
+                let text = format!("{by} opened the {console} of {guest}");
                 ctx.emit_event(EventKind::Console, None, Some(&InstanceId::plain(guest.clone())), text);
                 Ok(())
             }
@@ -221,4 +241,9 @@ impl State {
             _ => Err(Refusal::NotLeader),
         }
     }
+}
+
+/// The first `max_chars` characters of a text from outside, so that such texts cannot make the state grow.
+pub(crate) fn truncate(text: &str, max_chars: usize) -> String {
+    text.chars().take(max_chars).collect()
 }

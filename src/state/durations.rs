@@ -41,8 +41,8 @@ impl State {
     /// time-out is wrong and is not kept.
     pub(super) fn record_stop_duration(&mut self, resource: &ResourceId, claim: &Claim, now_ms: u64) {
         let definition = self.definitions.get(&claim.definition);
-        let max_duration = definition.and_then(|definition| definition.resource.operations.get(&OpName::Stop));
-        let max_duration = max_duration.map_or(Duration::ZERO, |operation| operation.timeout) + STOP_SLACK;
+        let stop = definition.and_then(|definition| definition.resource.operations.get(&OpName::Stop));
+        let max_duration = stop.map_or(Duration::ZERO, |stop| stop.timeout) + STOP_SLACK;
         let elapsed = Duration::from_millis(now_ms.saturating_sub(claim.since_ms));
         if elapsed <= max_duration {
             self.record_duration(resource, ActionKind::Stop, elapsed.as_millis() as u64);
@@ -68,18 +68,10 @@ impl State {
 
     /// The longest fencing attempt, among those still known, that proved this node off. None: there was none.
     pub fn longest_fence_duration(&self, node: &NodeId) -> Option<Duration> {
-        let successful_attempts = self.attempts.values().filter(|attempt| &attempt.node == node);
-        let successful_attempts =
-            successful_attempts.filter(|attempt| attempt.outcome == Some(super::FenceOutcome::Off));
-        successful_attempts
+        self.attempts
+            .values()
+            .filter(|attempt| attempt.node == *node && attempt.outcome == Some(super::FenceOutcome::Off))
             .map(|attempt| Duration::from_millis(attempt.ended_ms.saturating_sub(attempt.started_ms)))
             .max()
-    }
-
-    /// Forgets resources that are neither in the target nor have a claim.
-    pub(super) fn prune_durations(&mut self) {
-        let (current, claims) = (&self.current_definitions, &self.claims);
-        let has_claim = |name: &ResourceId| claims.keys().any(|key| &key.instance.resource == name);
-        self.durations.retain(|name, _| current.contains_key(name) || has_claim(name));
     }
 }

@@ -1,77 +1,74 @@
-//! Which resources hafen leaves alone, and what happens when it takes charge of them again.
+//! Which resources hafen does not manage, and what happens when it manages them again.
 //!
-//! Invariant: whatever leaves a maintenance is probed on all nodes before it starts anywhere. People may have started,
-//! stopped or moved it by hand. They may also have changed roles, so a promotable resource is left alone until each of
-//! its replicas was monitored again.
+//! Invariant: a resource that leaves maintenance is probed on all nodes before it starts anywhere. People may have
+//! started, stopped or moved it by hand. They may also have changed roles, so a promotable resource stays unmanaged
+//! until each of its replicas was monitored again.
 
 use super::{
-    Claim, ClaimFailure, ClaimKey, OpReport, Override, OverrideKind, OverrideScope, Phase, SECTIONS_LEVEL,
-    STRICT_LEVEL, State,
+    Claim, ClaimKey, OpReport, Override, OverrideKind, OverrideScope, Phase, SECTIONS_LEVEL, STRICT_LEVEL, State,
 };
 use hafen_model::{ActionKind, LogIndex, NodeId, ResourceId, Role, Spec};
 use std::collections::BTreeSet;
 
 impl State {
-    /// Whether hafen keeps its hands off a resource on this node.
+    /// Whether hafen must not start, stop or recover a resource on this node.
     pub fn is_unmanaged_on(&self, resource: &ResourceId, node: &NodeId) -> bool {
         self.spec().is_none_or(|spec| self.is_unmanaged_under(spec, resource, node))
     }
 
-    /// Like [`State::is_unmanaged_on`], under a spec that need not be the target. A service that still has a claim under its
-    /// previous name is left alone as long as its new name is.
+    /// Like [`State::is_unmanaged_on`], under a spec that need not be the target. A service that still has a claim under
+    /// its previous name is unmanaged as long as its new name is.
     pub fn is_unmanaged_under(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
-        let is_unmanaged_here = |name: &ResourceId| {
-            is_unmanaged(spec, name)
-                || self.awaited_monitors.contains_key(name)
-                || self.maintenance_overrides().any(|override_| scope_covers(spec, &override_.scope, name, node))
-        };
-        is_unmanaged_here(resource) || self.renamed_to(spec, resource).is_some_and(is_unmanaged_here)
+        self.is_name_unmanaged(spec, resource, node)
+            || self.renamed_to(spec, resource).is_some_and(|new_name| self.is_name_unmanaged(spec, new_name, node))
+    }
+
+    fn is_name_unmanaged(&self, spec: &Spec, name: &ResourceId, node: &NodeId) -> bool {
+        is_unmanaged(spec, name)
+            || self.awaited_monitors.contains_key(name)
+            || self.maintenance_overrides().any(|override_| scope_covers(spec, &override_.scope, name, node))
     }
 
     pub(super) fn maintenance_overrides(&self) -> impl Iterator<Item = &Override> {
         self.overrides.values().filter(|override_| override_.kind == OverrideKind::Maintenance)
     }
 
-    /// Has all nodes probe the resources that hafen does not manage yet, but will manage under the next spec.
+    /// Makes all nodes probe the resources that hafen does not manage yet, but will manage under the next spec.
     pub(super) fn probe_newly_managed(&mut self, next_spec: &Spec) {
         let Some(current_spec) = self.spec().cloned() else { return };
-        let is_managed =
-            |spec: &Spec, name: &ResourceId| spec.resources.contains_key(name) && !is_unmanaged(spec, name);
-        let newly_managed =
-            next_spec.resources.keys().filter(|name| !is_managed(&current_spec, name) && is_managed(next_spec, name));
-        let newly_managed: BTreeSet<&ResourceId> = newly_managed.collect();
+        let mut newly_managed = BTreeSet::new();
+        for name in next_spec.resources.keys() {
+            let was_managed = current_spec.resources.contains_key(name) && !is_unmanaged(&current_spec, name);
+            if !was_managed && !is_unmanaged(next_spec, name) {
+                newly_managed.insert(name);
+            }
+        }
         self.probes.retain(|key, _| !newly_managed.contains(&key.resource));
         self.await_monitors(|key| newly_managed.contains(&key.instance.resource));
         self.refuse_earlier_probes(newly_managed.into_iter().filter(|name| current_spec.resources.contains_key(*name)));
     }
 
-    /// Has all nodes probe the resources of an override that has ended, if it was a maintenance.
+    /// Makes all nodes probe the resources of an override that has ended, if it was a maintenance.
     pub(super) fn probe_after_maintenance(&mut self, maintenance: &Override) {
         if maintenance.kind != OverrideKind::Maintenance {
             return;
         }
         let Some(spec) = self.spec().cloned() else { return };
-        let affected_resources: Option<Vec<&ResourceId>> = match &maintenance.scope {
-            OverrideScope::Resource(name) => Some(spec.primitives_of(name)),
-            OverrideScope::Cluster | OverrideScope::Node(_) => None,
-        };
-        let is_affected =
-            |name: &ResourceId| affected_resources.as_ref().is_none_or(|resources| resources.contains(&name));
-        self.probes.retain(|key, _| !is_affected(&key.resource));
-        self.refuse_earlier_probes(spec.resources.keys().filter(|name| is_affected(name)));
-        self.clear_maintenance_failures(maintenance, is_affected);
-        self.await_monitors(|key| {
-            is_affected(&key.instance.resource) && maintenance.scope.node().is_none_or(|node| *node == key.node)
-        });
+        let scope = &maintenance.scope;
+        // The maintenance of one node counts for all nodes, because people may have moved a service away from there.
+        self.probes.retain(|key, _| !scope_covers_resource(&spec, scope, &key.resource));
+        self.refuse_earlier_probes(spec.resources.keys().filter(|name| scope_covers_resource(&spec, scope, name)));
+        self.clear_maintenance_failures(&spec, maintenance);
+        self.await_monitors(|key| scope_covers(&spec, scope, &key.instance.resource, &key.node));
     }
 
-    /// Leaves the promotable resources of these claims alone until each claim was monitored again.
+    /// Keeps the promotable resources of these claims unmanaged until each claim was monitored again.
     fn await_monitors(&mut self, is_affected: impl Fn(&ClaimKey) -> bool) {
         if self.feature_level < STRICT_LEVEL {
             return;
         }
-        for (key, claim) in self.claims.iter().filter(|(key, _)| is_affected(key)) {
-            if claim.role != Role::Started {
+        for (key, claim) in &self.claims {
+            if claim.role != Role::Started && is_affected(key) {
                 let nodes = self.awaited_monitors.entry(key.instance.resource.clone()).or_default();
                 nodes.insert(key.node.clone(), self.index);
             }
@@ -83,10 +80,10 @@ impl State {
         self.awaited_monitors.get(&key.instance.resource)?.get(&key.node).copied()
     }
 
-    /// Notes a report that may be an awaited monitor.
+    /// Stops waiting for the monitor of a claim if this report began after the maintenance ended.
     pub(super) fn record_awaited_monitor(&mut self, report: &OpReport) {
         let is_fresh = self.awaited_monitor(&report.key).is_some_and(|since| since <= report.began);
-        if let Some(nodes) = self.awaited_monitors.get_mut(&report.key.instance.resource).filter(|_| is_fresh) {
+        if is_fresh && let Some(nodes) = self.awaited_monitors.get_mut(&report.key.instance.resource) {
             nodes.remove(&report.key.node);
         }
     }
@@ -95,35 +92,35 @@ impl State {
     pub(super) fn expire_awaited_monitors(&mut self) {
         let mut awaited = std::mem::take(&mut self.awaited_monitors);
         for (resource, nodes) in &mut awaited {
-            let is_monitored = |claim: &Claim| claim.phase == Phase::Running && claim.failure.is_none();
-            nodes.retain(|node, _| self.is_online(node) && self.claim_on(resource, node).is_some_and(is_monitored));
+            nodes.retain(|node, _| self.is_online(node) && self.claim_on(resource, node).is_some_and(Claim::is_steady));
         }
         awaited.retain(|_, nodes| !nodes.is_empty());
         self.awaited_monitors = awaited;
     }
 
-    /// A probe that began during the maintenance may be reported after it.
+    /// Makes probes of these resources stale if they began before this entry. A probe that began during a maintenance
+    /// may be reported after it.
     fn refuse_earlier_probes<'a>(&mut self, resources: impl Iterator<Item = &'a ResourceId>) {
         if self.feature_level >= STRICT_LEVEL {
             self.reprobe_since.extend(resources.map(|name| (name.clone(), self.index)));
         }
     }
 
-    /// Forgets what monitors found during a maintenance: people stopped and started services by hand. The next monitor
-    /// tells how they are now.
-    fn clear_maintenance_failures(&mut self, maintenance: &Override, is_affected: impl Fn(&ResourceId) -> bool) {
+    /// Clears the failures that monitors found during a maintenance, when people stopped and started services by hand.
+    /// The next monitor shows their current state.
+    fn clear_maintenance_failures(&mut self, spec: &Spec, maintenance: &Override) {
         if self.feature_level < SECTIONS_LEVEL {
             return;
         }
-        let is_from_monitor =
-            |failure: &ClaimFailure| matches!(failure.action, ActionKind::Monitor | ActionKind::Probe);
         for (key, claim) in &mut self.claims {
-            let is_on_node = maintenance.scope.node().is_none_or(|node| node == &key.node);
-            let is_covered = is_on_node && is_affected(&key.instance.resource);
-            let is_forgivable = |failure: &&ClaimFailure| {
-                failure.at_ms >= maintenance.since_ms && !failure.blocked && is_from_monitor(failure)
-            };
-            if is_covered && claim.phase == Phase::Running && claim.failure.as_ref().filter(is_forgivable).is_some() {
+            let Some(failure) = &claim.failure else { continue };
+            let is_from_monitor = matches!(failure.action, ActionKind::Monitor | ActionKind::Probe);
+            if is_from_monitor
+                && failure.at_ms >= maintenance.since_ms
+                && !failure.blocked
+                && claim.phase == Phase::Running
+                && scope_covers(spec, &maintenance.scope, &key.instance.resource, &key.node)
+            {
                 claim.failure = None;
                 self.history.remove(key);
             }
@@ -131,14 +128,24 @@ impl State {
     }
 }
 
+/// Whether the manifests themselves take a resource out of hafen's control.
 pub(super) fn is_unmanaged(spec: &Spec, resource: &ResourceId) -> bool {
     spec.resources.get(resource).is_some_and(|resource| resource.maintenance || !resource.managed)
 }
 
+/// Whether an override with this scope applies to a resource on this node.
 pub(super) fn scope_covers(spec: &Spec, scope: &OverrideScope, resource: &ResourceId, node: &NodeId) -> bool {
     match scope {
         OverrideScope::Cluster => true,
         OverrideScope::Node(name) => name == node,
+        OverrideScope::Resource(name) => spec.primitives_of(name).contains(&resource),
+    }
+}
+
+/// Whether an override with this scope applies to a resource on at least one node.
+fn scope_covers_resource(spec: &Spec, scope: &OverrideScope, resource: &ResourceId) -> bool {
+    match scope {
+        OverrideScope::Cluster | OverrideScope::Node(_) => true,
         OverrideScope::Resource(name) => spec.primitives_of(name).contains(&resource),
     }
 }

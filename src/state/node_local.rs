@@ -34,7 +34,7 @@ pub struct DeviceAnswer {
 /// The last answer of each device about each node that it can switch.
 pub type DeviceAnswers = BTreeMap<(DeviceId, NodeId), DeviceAnswer>;
 
-/// What this node knows of an instance of its own while the log does not.
+/// What this node knows about one of its instances and could not commit to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UncommittedPhase {
     Stopping,

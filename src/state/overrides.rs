@@ -5,6 +5,7 @@ use super::{EventKind, Refusal, State};
 use hafen_model::compat;
 use hafen_model::{InstanceId, NodeId, OverrideId, ResourceId};
 use serde::{Deserialize, Serialize};
+use std::mem::discriminant;
 
 /// Operators set far fewer overrides than this by hand.
 const MAX_OVERRIDES: usize = 1_000;
@@ -105,10 +106,8 @@ impl State {
                 node.watchdog = None;
             }
         }
-        let is_same_override = |override_: &Override| {
-            override_.scope == *scope && std::mem::discriminant(&override_.kind) == std::mem::discriminant(kind)
-        };
-        self.overrides.retain(|_, override_| !is_same_override(override_));
+        // The new override replaces one of the same kind for the same scope.
+        self.overrides.retain(|_, old| old.scope != *scope || discriminant(&old.kind) != discriminant(kind));
         self.last_override.0 += 1;
         let new_override = Override {
             scope: scope.clone(),
@@ -118,9 +117,8 @@ impl State {
             since_ms: ctx.at_ms,
             expires_ms,
         };
-        let reason_suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-        let text = compat::override_event(actor, &format!("{} for {scope}{reason_suffix}", kind.display_name()));
-        ctx.emit_event(EventKind::Override, scope.node(), scope.instance().as_ref(), text);
+        let description = format!("{} for {scope}{}", kind.display_name(), reason_suffix(reason));
+        ctx.emit_override_event(scope, compat::override_event(actor, &description));
         self.overrides.insert(self.last_override, new_override);
         if matches!(kind, OverrideKind::Maintenance) {
             self.clear_watchdog_reports();
@@ -137,10 +135,15 @@ impl State {
         let Some(cleared) = self.overrides.remove(&id) else { return Err(Refusal::NothingToDo) };
         let text =
             compat::override_event(actor, &format!("{} for {} ended", cleared.kind.display_name(), cleared.scope));
-        ctx.emit_event(EventKind::Override, cleared.scope.node(), cleared.scope.instance().as_ref(), text);
-        self.probe_after_maintenance(&cleared);
-        self.extend_trial_after(&cleared);
+        self.finish_override(ctx, &cleared, text);
         Ok(())
+    }
+
+    /// Reports that an override was removed, and resumes what it had suspended.
+    pub(crate) fn finish_override(&mut self, ctx: &mut ApplyContext<'_>, removed: &Override, text: String) {
+        ctx.emit_override_event(&removed.scope, text);
+        self.probe_after_maintenance(removed);
+        self.extend_trial_after(removed);
     }
 
     /// Whether the target has a resource, group or clone with this name.
@@ -149,6 +152,27 @@ impl State {
             spec.resources.contains_key(name) || spec.groups.contains_key(name) || spec.clones.contains_key(name)
         })
     }
+
+    /// The overrides whose scope is this node.
+    pub(crate) fn node_overrides(&self, node: &NodeId) -> impl Iterator<Item = &Override> {
+        self.overrides.values().filter(move |override_| override_.scope.node() == Some(node))
+    }
+
+    /// Removes the overrides of the selected kinds whose scope is this node.
+    pub(crate) fn remove_node_overrides(&mut self, node: &NodeId, is_selected: impl Fn(&OverrideKind) -> bool) {
+        self.overrides.retain(|_, override_| !(override_.scope.node() == Some(node) && is_selected(&override_.kind)));
+    }
+}
+
+impl ApplyContext<'_> {
+    fn emit_override_event(&mut self, scope: &OverrideScope, text: String) {
+        self.emit_event(EventKind::Override, scope.node(), scope.instance().as_ref(), text);
+    }
+}
+
+/// The reason that an operator gave, as the end of a sentence. Empty if there is none.
+pub(crate) fn reason_suffix(reason: &str) -> String {
+    if reason.is_empty() { String::new() } else { format!(": {reason}") }
 }
 
 impl OverrideScope {
@@ -160,7 +184,7 @@ impl OverrideScope {
     }
 
     /// The instance under which the events of a resource are found.
-    pub(super) fn instance(&self) -> Option<InstanceId> {
+    fn instance(&self) -> Option<InstanceId> {
         match self {
             Self::Resource(resource) => Some(InstanceId::plain(resource.clone())),
             Self::Cluster | Self::Node(_) => None,

@@ -3,7 +3,8 @@
 pub use crate::claims::limits::ClaimLimits;
 
 use super::{
-    Claim, ClaimKey, FenceAttempt, Membership, NodeState, Override, OverrideKind, OverrideScope, Phase, ProbeKey, State,
+    Claim, ClaimKey, FenceAttempt, Membership, NodeDocument, NodeState, Override, OverrideKind, OverrideScope,
+    ProbeKey, State,
 };
 use hafen_model::{
     AttemptId, CloneMeta, Digest, InstanceDefinition, InstanceId, LogIndex, NodeId, NodeRole, OverrideId, ResourceId,
@@ -67,10 +68,17 @@ impl State {
     /// Whether the node is a remote node, which is not a member of the cluster. Git says so, or the last known `Node`
     /// document.
     pub fn is_remote(&self, node: &NodeId) -> bool {
-        let target_document = self.spec().and_then(|spec| spec.nodes.get(node));
-        let stored_document =
-            self.nodes.get(node).and_then(|node| node.document.as_ref()).map(|stored_document| &stored_document.node);
-        target_document.or(stored_document).is_some_and(|document| document.role == NodeRole::Remote)
+        if let Some(spec) = self.spec()
+            && let Some(definition) = spec.nodes.get(node)
+        {
+            return definition.role == NodeRole::Remote;
+        }
+        self.node_document(node).is_some_and(|document| document.node.role == NodeRole::Remote)
+    }
+
+    /// The last `Node` document of a member, which is kept after git removed it.
+    pub(crate) fn node_document(&self, node: &NodeId) -> Option<&NodeDocument> {
+        self.nodes.get(node)?.document.as_deref()
     }
 
     /// The definition that a start would use.
@@ -98,7 +106,7 @@ impl State {
     /// Whether an instance has claims, and all of them are `Running` without a failure.
     pub fn is_running_steadily(&self, instance: &InstanceId) -> bool {
         let mut claims = self.claims_of(&instance.resource).filter(|(key, _)| &key.instance == instance).peekable();
-        claims.peek().is_some() && claims.all(|(_, claim)| claim.phase == Phase::Running && claim.failure.is_none())
+        claims.peek().is_some() && claims.all(|(_, claim)| claim.is_steady())
     }
 
     pub fn claims_on<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = (&'a ClaimKey, &'a Claim)> {
@@ -109,7 +117,8 @@ impl State {
     /// and for the current definition.
     pub fn is_probed(&self, resource: &ResourceId, node: &NodeId) -> bool {
         let key = ProbeKey { resource: resource.clone(), node: node.clone() };
-        let (Some(probe), Some(state)) = (self.probes.get(&key), self.nodes.get(node)) else { return false };
+        let Some(probe) = self.probes.get(&key) else { return false };
+        let Some(state) = self.nodes.get(node) else { return false };
         probe.incarnation.boot == state.incarnation.boot
             && probe.reading.proves_stopped()
             && self.current_identity(resource) == Some(probe.identity)
@@ -121,15 +130,16 @@ impl State {
     /// Only nodes that may run resources have to report, and only if they have joined and are neither `Left` nor proven
     /// off. A live claim on a node counts as a report, because the limits include it.
     pub fn first_unprobed_node(&self, resource: &ResourceId) -> Option<&NodeId> {
-        self.nodes.iter().find_map(|(name, node)| {
+        for (name, node) in &self.nodes {
             let must_report = match node.membership {
                 Membership::Joining | Membership::Online | Membership::Suspect => node.may_run_resources(),
                 Membership::Fenced | Membership::Left => false,
             };
-            let has_reported =
-                || self.is_probed(resource, name) || self.claims_of(resource).any(|(key, _)| &key.node == name);
-            (must_report && !has_reported()).then_some(name)
-        })
+            if must_report && !self.is_probed(resource, name) && self.claim_on(resource, name).is_none() {
+                return Some(name);
+            }
+        }
+        None
     }
 
     pub fn is_online(&self, node: &NodeId) -> bool {
@@ -145,11 +155,8 @@ impl State {
 
     /// The attempt against this node that has no result yet.
     pub fn open_attempt(&self, node: &NodeId) -> Option<(AttemptId, &FenceAttempt)> {
-        self.attempts
-            .iter()
-            .rev()
-            .find(|(_, attempt)| &attempt.node == node && attempt.outcome.is_none())
-            .map(|(id, attempt)| (*id, attempt))
+        let (id, attempt) = self.attempts.iter().rfind(|(_, attempt)| attempt.is_open_against(node))?;
+        Some((*id, attempt))
     }
 
     /// The overrides of a scope, with their numbers.
@@ -162,24 +169,20 @@ impl State {
 
     /// The drain or shutdown override of this node, if there is one.
     pub fn drain_override(&self, node: &NodeId) -> Option<&Override> {
-        let scope = OverrideScope::Node(node.clone());
-        self.overrides.values().find(|override_| {
-            override_.scope == scope && matches!(override_.kind, OverrideKind::Drain | OverrideKind::Shutdown)
-        })
+        self.node_overrides(node)
+            .find(|override_| matches!(override_.kind, OverrideKind::Drain | OverrideKind::Shutdown))
     }
 
     /// The digest of one fencing level, under which trust in it is stored. It covers the agents, targets and non-secret
     /// parameters of its devices.
     pub fn level_digest(node: &NodeState, level: u32) -> Option<Digest> {
         let document = node.document.as_ref()?;
-        let devices: Vec<_> = document
-            .node
-            .fencing
-            .get(level as usize)?
-            .iter()
-            .filter_map(|name| document.devices.get(name))
-            .map(|device| (&device.agent, &device.params, &device.targets))
-            .collect();
+        let mut devices = Vec::new();
+        for name in document.node.fencing.get(level as usize)? {
+            if let Some(device) = document.devices.get(name) {
+                devices.push((&device.agent, &device.params, &device.targets));
+            }
+        }
         Some(Digest::of(&postcard::to_stdvec(&devices).expect("strings and maps always serialise")))
     }
     /// The first claim of a resource on this node.

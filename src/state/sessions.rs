@@ -5,10 +5,10 @@ use hafen_model::{Digest, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// More links and sessions than this are a mistake: each ends after some hours.
+/// The most valid links and sessions. Each expires after some hours, so normal use stays far below this.
 const MAX_SESSIONS: usize = 1_000;
 
-/// By the digest of their secret.
+/// The login links and sessions, by the digest of their secret.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sessions {
@@ -16,7 +16,9 @@ pub struct Sessions {
     by_secret: BTreeMap<Digest, Session>,
 }
 
-/// Its times are agreed times. Commands of the log contain it: add no field.
+/// A login link or a session. Its times are agreed times.
+///
+/// Commands in the log contain this type, so a new field would change their format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     /// The user who ran `hafen login`, and where.
@@ -56,18 +58,23 @@ impl Sessions {
 
     pub fn apply(&mut self, change: &SessionChange, now_ms: u64) -> Result<(), Refusal> {
         match change {
-            SessionChange::Offer { .. } if self.valid_sessions(now_ms).count() >= MAX_SESSIONS => {
-                return Err(Refusal::TooLarge { subject: "the number of sessions".into() });
+            SessionChange::Offer { link, session } => {
+                if self.valid_sessions(now_ms).count() >= MAX_SESSIONS {
+                    return Err(Refusal::TooLarge { subject: "the number of sessions".into() });
+                }
+                self.by_secret.insert(*link, session.clone());
             }
-            SessionChange::Offer { link, session } => _ = self.by_secret.insert(*link, session.clone()),
             SessionChange::Open { link, cookie } => {
-                let offered = self.get(link, now_ms).filter(|session| session.link_ends_ms.is_some()).cloned();
-                let offered =
-                    offered.ok_or(Refusal::NotAllowed { reason: "the link was used, or is too old".into() })?;
+                let offered = match self.get(link, now_ms) {
+                    Some(session) if session.link_ends_ms.is_some() => session.clone(),
+                    Some(_) | None => return Err(Refusal::not_allowed("the link was used, or is too old")),
+                };
                 self.by_secret.remove(link);
                 self.by_secret.insert(*cookie, Session { link_ends_ms: None, ..offered });
             }
-            SessionChange::End(secret) => _ = self.by_secret.remove(secret).ok_or(Refusal::NothingToDo)?,
+            SessionChange::End(secret) => {
+                self.by_secret.remove(secret).ok_or(Refusal::NothingToDo)?;
+            }
         }
         self.by_secret.retain(|_, session| session.is_valid(now_ms));
         Ok(())

@@ -23,8 +23,8 @@ pub(crate) mod types;
 
 use super::apply::ApplyContext;
 use super::{
-    Assignment, Claim, ClaimKey, EventKind, Membership, Phase, Precondition, PreconditionPhase, Probe, ProbeKey,
-    Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State,
+    Assignment, Claim, ClaimKey, EventKind, Phase, Precondition, PreconditionPhase, Probe, ProbeKey, Refusal,
+    SECTIONS_LEVEL, STRICT_LEVEL, State,
 };
 use hafen_model::compat::RELEASED_PROBE_TEXT;
 use hafen_model::planted::{Planted, planted};
@@ -305,7 +305,7 @@ impl State {
                 at: ctx.index,
                 text: RELEASED_PROBE_TEXT.into(),
             };
-            self.probes.insert(probe_key(key), probe);
+            self.probes.insert(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);
         }
         self.prune_unreferenced();
         let text = format!("{} stopped on {}", key.instance, key.node);
@@ -335,34 +335,6 @@ impl State {
         }
         Ok(claim)
     }
-
-    pub(super) fn check_incarnation(
-        &self,
-        node: &NodeId,
-        incarnation: &Incarnation,
-    ) -> Result<&super::NodeState, Refusal> {
-        let state = self.nodes.get(node).ok_or_else(|| Refusal::UnknownNode { node: node.clone() })?;
-        if state.incarnation != *incarnation {
-            return Err(Refusal::StaleIncarnation { node: node.clone() });
-        }
-        if state.fenced_boots.contains(&incarnation.boot) {
-            return Err(Refusal::BurntBoot { node: node.clone(), boot: incarnation.boot.clone() });
-        }
-        Ok(state)
-    }
-
-    pub(super) fn check_online(&self, node: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
-        match self.check_incarnation(node, incarnation)?.membership {
-            Membership::Online => Ok(()),
-            Membership::Joining | Membership::Suspect | Membership::Fenced | Membership::Left => {
-                Err(Refusal::NotOnline { node: node.clone() })
-            }
-        }
-    }
-}
-
-fn probe_key(key: &ClaimKey) -> ProbeKey {
-    ProbeKey { resource: key.instance.resource.clone(), node: key.node.clone() }
 }
 
 fn is_promotable(definition: &InstanceDefinition) -> bool {

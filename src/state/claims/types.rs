@@ -85,6 +85,13 @@ pub struct ClaimFailure {
     pub fence: bool,
 }
 
+impl ClaimFailure {
+    /// A failure that neither blocks its claim nor has its node fenced.
+    pub(crate) fn new(action: ActionKind, kind: FailureKind, at_ms: u64, text: String) -> Self {
+        Self { action, kind, at_ms, text, blocked: false, fence: false }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ProbeKey {
     pub resource: ResourceId,
@@ -119,5 +126,10 @@ impl Claim {
     pub fn is_running(&self) -> bool {
         self.failure.is_none()
             && matches!(self.phase, Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading)
+    }
+
+    /// Whether the instance runs without a known failure, and no operation on it is in progress.
+    pub(crate) fn is_steady(&self) -> bool {
+        self.phase == Phase::Running && self.failure.is_none()
     }
 }

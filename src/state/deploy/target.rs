@@ -256,16 +256,16 @@ impl State {
         let used: BTreeSet<Digest> =
             pinned.chain(replicated).chain(self.current_definitions.values().copied()).collect();
         self.definitions.retain(|digest, _| used.contains(digest));
-        self.prune_durations();
-        let (current, claims) = (&self.current_definitions, &self.claims);
+        let current = &self.current_definitions;
+        let claimed: BTreeSet<&ResourceId> = self.claims.keys().map(|key| &key.instance.resource).collect();
         self.probes.retain(|key, _| current.contains_key(&key.resource));
         self.reprobe_since.retain(|resource, _| current.contains_key(resource));
-        let has_claim = |name: &ResourceId| claims.keys().any(|key| key.instance.resource == *name);
-        self.started_guests.retain(|name, _| current.contains_key(name) || has_claim(name));
-        self.fenced_for_stop.retain(|name, _| current.contains_key(name) || has_claim(name));
+        self.durations.retain(|name, _| current.contains_key(name) || claimed.contains(name));
+        self.started_guests.retain(|name, _| current.contains_key(name) || claimed.contains(name));
+        self.fenced_for_stop.retain(|name, _| current.contains_key(name) || claimed.contains(name));
         self.rollout.taken_over.retain(|resource| current.contains_key(resource));
         self.halted.retain(|resource| current.contains_key(resource));
-        self.history.retain(|key, _| current.contains_key(&key.instance.resource) || claims.contains_key(key));
+        self.history.retain(|key, _| current.contains_key(&key.instance.resource) || self.claims.contains_key(key));
     }
 }
 

@@ -46,6 +46,7 @@ impl State {
         Ok(())
     }
 
+    /// Uses a join token for a node. Each token admits one node.
     pub(crate) fn apply_admit(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -61,7 +62,7 @@ impl State {
         match &token.used_by {
             // The node did not receive the first answer, so it asks again.
             Some(used_by) if used_by == name && self.admitted.get(name) == Some(&admitted) => return Ok(()),
-            // An earlier join of the same machine did not end.
+            // An earlier join of the same machine did not finish.
             Some(used_by)
                 if used_by == name && !self.admitted.contains_key(name) && self.feature_level >= SECTIONS_LEVEL => {}
             Some(_) => return Err(Refusal::NotAllowed { reason: "the token was used before".into() }),
@@ -82,6 +83,7 @@ impl State {
     pub fn is_vacant(&self, name: &NodeId) -> bool {
         self.nodes.get(name).is_none_or(|node| match node.membership {
             Membership::Fenced => true,
+            // A node that left holds a claim only if a probe found something running there.
             Membership::Left => self.claims_on(name).next().is_none(),
             Membership::Joining | Membership::Online | Membership::Suspect => false,
         })
@@ -97,7 +99,9 @@ impl State {
             return Err(Refusal::NothingToDo);
         }
         // The leader forgets nodes that were removed from git. It must not forget the new machine with this one.
-        if let Some(node) = self.nodes.get_mut(name).filter(|node| !node.listed) {
+        if let Some(node) = self.nodes.get_mut(name)
+            && !node.listed
+        {
             node.document = None;
         }
         ctx.emit_event(EventKind::Left, Some(name), None, format!("{name} makes room for another machine"));

@@ -9,6 +9,7 @@ const MAX_ATTRIBUTES: usize = 1_000;
 const MAX_ATTRIBUTE_BYTES: usize = 4_096;
 
 impl State {
+    /// Sets or deletes an attribute of a node. With a `boot`, the attribute lasts only as long as that boot.
     pub(crate) fn apply_set_attribute(
         &mut self,
         node: &NodeId,
@@ -17,13 +18,15 @@ impl State {
         value: Option<&str>,
     ) -> Result<(), Refusal> {
         let state = self.nodes.get_mut(node).ok_or_else(|| Refusal::UnknownNode { node: node.clone() })?;
-        // The next boot would inherit what a peer writes for one that is over.
-        let is_fenced = |boot| self.feature_level >= SECTIONS_LEVEL && state.fenced_boots.contains(boot);
-        if boot.is_some_and(|boot| *boot != state.incarnation.boot || is_fenced(boot)) {
+        let Some(boot) = boot else {
+            return set_attribute(&mut state.permanent_attributes, node.as_str(), name, value);
+        };
+        // Otherwise the next boot would inherit an attribute that a peer sets for a fenced boot.
+        let is_fenced = self.feature_level >= SECTIONS_LEVEL && state.fenced_boots.contains(boot);
+        if *boot != state.incarnation.boot || is_fenced {
             return Err(Refusal::StaleIncarnation { node: node.clone() });
         }
-        let attributes = if boot.is_some() { &mut state.attributes } else { &mut state.permanent_attributes };
-        set_attribute(attributes, node.as_str(), name, value)
+        set_attribute(&mut state.attributes, node.as_str(), name, value)
     }
 
     /// A boot that was proven off may not write: databases keep the name of their primary here.
@@ -42,17 +45,20 @@ impl State {
     /// Whether every member can store attributes of the whole cluster.
     pub fn check_cluster_attributes(&self) -> Result<(), Refusal> {
         if self.feature_level < SECTIONS_LEVEL {
-            let why = "attributes of the whole cluster need this version of hafen on every node".into();
-            return Err(Refusal::NotAllowed { reason: why });
+            return Err(Refusal::not_allowed(
+                "attributes of the whole cluster need this version of hafen on every node",
+            ));
         }
         Ok(())
     }
 
     /// The number of a node, from 1. Agents use it as the key of SCSI reservations, so it never changes.
     pub fn node_number(&self, name: &NodeId) -> Option<u32> {
-        let number_by_position =
-            || self.nodes.keys().zip(1..).find(|(other, _)| *other == name).map(|(_, number)| number);
-        self.node_numbers.get(name).copied().or_else(number_by_position)
+        if let Some(number) = self.node_numbers.get(name) {
+            return Some(*number);
+        }
+        let position = self.nodes.keys().position(|other| other == name)?;
+        Some(position as u32 + 1)
     }
 
     /// Stores the numbers before this node is added or removed. Until the first such change, a node's number is its

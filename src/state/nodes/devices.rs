@@ -1,6 +1,6 @@
 //! Fencing devices: the results of their scheduled checks, and which devices and levels are trusted.
 
-use crate::apply::ApplyContext;
+use crate::apply::{ApplyContext, truncate};
 use crate::{
     DeviceVerdict, EventKind, FenceAttempt, FenceOutcome, LevelTrust, LevelTrustKey, Membership, Refusal,
     SECTIONS_LEVEL, State, UnusableDevice,
@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 const MAX_REASON_CHARS: usize = 300;
 
 impl State {
-    /// A node proposes this only when the result of a check changes, so that an idle cluster writes nothing to the log.
+    /// Records the result of a scheduled check. A node proposes this only when the result changes, so that an idle
+    /// cluster writes nothing to the log.
     pub(crate) fn apply_device_checked(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -21,29 +22,25 @@ impl State {
         device: &DeviceId,
         error: Option<&str>,
     ) -> Result<(), Refusal> {
-        self.check_incarnation(name, incarnation)?;
-        let is_known_device = self.spec().is_some_and(|spec| spec.devices.contains_key(device));
-        let Some(node) = self.nodes.get_mut(name) else { return Err(Refusal::UnknownNode { node: name.clone() }) };
-        match (error, node.bad_devices.contains_key(device)) {
-            (None, true) => {
-                node.bad_devices.remove(device);
-                let text = format!("fencing device {device} answers {name} again");
-                ctx.emit_event(EventKind::FenceCheck, Some(name), None, text);
-            }
-            (Some(_), false) if !is_known_device => {
-                return Err(Refusal::NotAllowed { reason: format!("no fencing device `{device}`") });
-            }
-            (Some(reason), false) => {
-                let reason: String = reason.chars().take(MAX_REASON_CHARS).collect();
-                let text = format!("fencing device {device} cannot be used by {name}: {reason}");
-                node.bad_devices.insert(device.clone(), UnusableDevice { since_ms: ctx.at_ms, reason });
-                ctx.emit_event(EventKind::FenceCheck, Some(name), None, text);
-            }
-            (None, false) | (Some(_), true) => return Err(Refusal::NothingToDo),
+        let was_unusable = self.check_incarnation(name, incarnation)?.bad_devices.contains_key(device);
+        if error.is_some() == was_unusable {
+            return Err(Refusal::NothingToDo);
         }
+        let text = match error {
+            Some(reason) => {
+                let reason = self.mark_device_unusable(ctx, name, device, reason)?;
+                format!("fencing device {device} cannot be used by {name}: {reason}")
+            }
+            None => {
+                self.known_node_mut(name)?.bad_devices.remove(device);
+                format!("fencing device {device} answers {name} again")
+            }
+        };
+        ctx.emit_event(EventKind::FenceCheck, Some(name), None, text);
         Ok(())
     }
 
+    /// Like [`State::apply_device_checked`], but a verdict can also begin or end the distrust of a device.
     pub(crate) fn apply_judge_device(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -53,56 +50,69 @@ impl State {
         verdict: &DeviceVerdict,
     ) -> Result<(), Refusal> {
         self.check_incarnation(name, incarnation)?;
-        let is_known_device = self.spec().is_some_and(|spec| spec.devices.contains_key(device));
         let is_distrusted = self.distrusted_devices.get(name).is_some_and(|devices| devices.contains_key(device));
-        let is_bad = self.nodes.get(name).is_some_and(|node| node.bad_devices.contains_key(device));
-        let absent_nodes: Vec<NodeId> = self.absent_distrusting_nodes(device).cloned().collect();
-        let is_doubted = is_distrusted || !absent_nodes.is_empty();
-        let (reason, is_false_off) = match verdict {
-            DeviceVerdict::Usable if is_bad || is_doubted => (None, false),
+        let text = match verdict {
+            DeviceVerdict::Usable => {
+                if !is_distrusted && self.absent_distrusting_nodes(device).next().is_none() {
+                    return self.apply_device_checked(ctx, name, incarnation, device, None);
+                }
+                self.end_distrust(name, device);
+                format!("fencing device {device} is trusted by {name} again")
+            }
             // A distrusted device that stops answering stays distrusted.
-            DeviceVerdict::Unusable(reason) if !is_bad && !is_distrusted => (Some(reason), false),
-            DeviceVerdict::Distrusted(reason) if !is_distrusted => (Some(reason), true),
-            DeviceVerdict::Usable | DeviceVerdict::Unusable(_) | DeviceVerdict::Distrusted(_) => {
+            DeviceVerdict::Unusable(_) | DeviceVerdict::Distrusted(_) if is_distrusted => {
                 return Err(Refusal::NothingToDo);
             }
-        };
-        if reason.is_some() && !is_known_device {
-            return Err(Refusal::NotAllowed { reason: format!("no fencing device `{device}`") });
-        }
-        let reason = reason.map(|reason| reason.chars().take(MAX_REASON_CHARS).collect::<String>());
-        let text = match &reason {
-            None if is_doubted => format!("fencing device {device} is trusted by {name} again"),
-            None => format!("fencing device {device} answers {name} again"),
-            Some(reason) if is_false_off => format!("fencing device {device} is not trusted by {name}: {reason}"),
-            Some(reason) => format!("fencing device {device} cannot be used by {name}: {reason}"),
-        };
-        let devices = self.distrusted_devices.entry(name.clone()).or_default();
-        match reason.clone().filter(|_| is_false_off) {
-            Some(reason) => _ = devices.insert(device.clone(), reason),
-            None => _ = devices.remove(device),
-        }
-        if is_doubted && reason.is_none() {
-            self.previously_distrusted.insert(device.clone());
-        }
-        for other in absent_nodes.iter().filter(|_| reason.is_none()) {
-            self.distrusted_devices.entry(other.clone()).or_default().remove(device);
-            self.forget_unusable_devices(other);
-        }
-        self.distrusted_devices.retain(|_, devices| !devices.is_empty());
-        if let Some(node) = self.nodes.get_mut(name) {
-            match reason {
-                Some(reason) => {
-                    _ = node.bad_devices.insert(device.clone(), UnusableDevice { since_ms: ctx.at_ms, reason })
-                }
-                None => _ = node.bad_devices.remove(device),
+            DeviceVerdict::Unusable(reason) => {
+                return self.apply_device_checked(ctx, name, incarnation, device, Some(reason));
             }
-        }
+            DeviceVerdict::Distrusted(reason) => {
+                let reason = self.mark_device_unusable(ctx, name, device, reason)?;
+                self.distrusted_devices.entry(name.clone()).or_default().insert(device.clone(), reason.clone());
+                format!("fencing device {device} is not trusted by {name}: {reason}")
+            }
+        };
         ctx.emit_event(EventKind::FenceCheck, Some(name), None, text);
         Ok(())
     }
 
-    /// Distrusts devices whose "off" was refuted, in the name of the leader. Its next check that reads "on" ends that.
+    /// Records that a node cannot use a device of the target. Returns the reason as it is stored.
+    fn mark_device_unusable(
+        &mut self,
+        ctx: &ApplyContext<'_>,
+        name: &NodeId,
+        device: &DeviceId,
+        reason: &str,
+    ) -> Result<String, Refusal> {
+        if !self.spec().is_some_and(|spec| spec.devices.contains_key(device)) {
+            return Err(Refusal::not_allowed(format!("no fencing device `{device}`")));
+        }
+        let reason = truncate(reason, MAX_REASON_CHARS);
+        let unusable = UnusableDevice { since_ms: ctx.at_ms, reason: reason.clone() };
+        self.known_node_mut(name)?.bad_devices.insert(device.clone(), unusable);
+        Ok(reason)
+    }
+
+    /// Ends this node's distrust of a device, and that of the nodes which are gone and cannot end their own.
+    fn end_distrust(&mut self, name: &NodeId, device: &DeviceId) {
+        let absent_nodes: Vec<NodeId> = self.absent_distrusting_nodes(device).cloned().collect();
+        for node in absent_nodes.iter().chain([name]) {
+            if let Some(devices) = self.distrusted_devices.get_mut(node) {
+                devices.remove(device);
+            }
+        }
+        for node in &absent_nodes {
+            self.forget_unusable_devices(node);
+        }
+        self.distrusted_devices.retain(|_, devices| !devices.is_empty());
+        self.previously_distrusted.insert(device.clone());
+        if let Some(node) = self.nodes.get_mut(name) {
+            node.bad_devices.remove(device);
+        }
+    }
+
+    /// Distrusts devices whose "off" turned out to be false. The distrust is recorded for the leader's node, so it ends
+    /// with that node's next check that reads "on".
     pub(crate) fn distrust_devices(
         &mut self,
         ctx: &ApplyContext<'_>,
@@ -110,11 +120,10 @@ impl State {
         devices: &[DeviceId],
         reason: &str,
     ) {
-        let leader_entry = self.nodes.iter_mut().find(|(_, node)| node.incarnation == *leader);
-        let Some((name, node)) = leader_entry.filter(|_| self.feature_level >= SECTIONS_LEVEL && !devices.is_empty())
-        else {
+        if self.feature_level < SECTIONS_LEVEL || devices.is_empty() {
             return;
-        };
+        }
+        let Some((name, node)) = self.nodes.iter_mut().find(|(_, node)| node.incarnation == *leader) else { return };
         let distrusted = self.distrusted_devices.entry(name.clone()).or_default();
         for device in devices {
             distrusted.insert(device.clone(), reason.to_owned());
@@ -124,12 +133,15 @@ impl State {
 
     /// The nodes that saw a device read "off" for a running node and are gone, so they cannot take that back.
     pub fn absent_distrusting_nodes(&self, device: &DeviceId) -> impl Iterator<Item = &NodeId> {
-        let is_gone = |name: &NodeId| {
-            let membership = self.nodes.get(name).map(|node| node.membership);
-            matches!(membership, Some(Membership::Fenced | Membership::Left) | None)
-        };
-        let distrusting_nodes = self.distrusted_devices.iter().filter(move |(_, devices)| devices.contains_key(device));
-        distrusting_nodes.map(|(name, _)| name).filter(move |name| is_gone(name))
+        self.distrusted_devices
+            .iter()
+            .filter(move |(name, devices)| devices.contains_key(device) && self.is_absent(name))
+            .map(|(name, _)| name)
+    }
+
+    /// Whether a node is fenced, has left or was dropped.
+    fn is_absent(&self, name: &NodeId) -> bool {
+        self.nodes.get(name).is_none_or(|node| matches!(node.membership, Membership::Fenced | Membership::Left))
     }
 
     /// Forgets the devices that a node could not use, because the node is gone. Devices that it saw read "off" for a
@@ -150,12 +162,14 @@ impl State {
         }
         let mut untrusted = self.spec().map(|spec| spec.unproven_devices()).unwrap_or_default();
         for (node, devices) in &self.distrusted_devices {
-            untrusted
-                .extend(devices.iter().map(|(device, reason)| (device.clone(), format!("{reason} (seen by {node})"))));
+            for (device, reason) in devices {
+                untrusted.insert(device.clone(), format!("{reason} (seen by {node})"));
+            }
         }
         for attempt in self.attempts.values().filter(|attempt| self.was_contradicted(attempt)) {
-            let reason = format!("it read off, but boot {} of {} lived on", attempt.boot, attempt.node);
-            untrusted.extend(attempt.devices.iter().map(|device| (device.clone(), reason.clone())));
+            for device in &attempt.devices {
+                untrusted.insert(device.clone(), false_off_reason(&attempt.node, &attempt.boot));
+            }
         }
         untrusted
     }
@@ -169,6 +183,7 @@ impl State {
         is_alive && attempt.outcome == Some(FenceOutcome::Off)
     }
 
+    /// Whether the level of this attempt was tested or vouched for, if `fencing.requireTested` demands that.
     pub(super) fn is_level_trusted(&self, attempt: &FenceAttempt) -> bool {
         if !self.spec().is_some_and(|spec| spec.cluster.fencing.require_tested) {
             return true;
@@ -188,16 +203,15 @@ impl State {
         actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
-        let node = self.nodes.get(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
+        let node = self.known_node(name)?;
         if Self::level_digest(node, level) != Some(digest) {
             return Err(Refusal::NotAllowed { reason: format!("level {level} of {name} has other devices by now") });
         }
         // Delete trust in earlier versions of this level, with other devices or parameters.
         self.trust.retain(|key, _| !(&key.node == name && key.level == level));
-        let at_ms = ctx.at_ms;
-        let reason: String = reason.chars().take(MAX_REASON_CHARS).collect();
+        let reason = truncate(reason, MAX_REASON_CHARS);
         let text = format!("{actor} vouches for level {} of the fencing of {name}: {reason}", level + 1);
-        let trust = LevelTrust { by: actor.to_owned(), reason, at_ms };
+        let trust = LevelTrust { by: actor.to_owned(), reason, at_ms: ctx.at_ms };
         self.trust.insert(LevelTrustKey { node: name.clone(), level, digest }, trust);
         ctx.emit_event(EventKind::FenceCheck, Some(name), None, text);
         Ok(())
@@ -210,23 +224,24 @@ impl State {
         if self.nodes.get(name).is_some_and(|node| node.contradicted_boots.contains(previous_boot)) {
             return;
         }
-        let proven_levels: Vec<u32> = self
-            .attempts
-            .values()
-            .filter(|attempt| {
-                &attempt.node == name
-                    && attempt.boot == *previous_boot
-                    && attempt.outcome == Some(crate::FenceOutcome::Off)
-            })
-            .map(|attempt| attempt.level)
-            .collect();
+        let proven_levels: Vec<u32> =
+            self.attempts_that_read_off(name, previous_boot).map(|attempt| attempt.level).collect();
         for level in proven_levels {
             let Some(digest) = self.nodes.get(name).and_then(|node| Self::level_digest(node, level)) else { continue };
-            let key = crate::LevelTrustKey { node: name.clone(), level, digest };
-            self.trust.insert(
-                key,
-                crate::LevelTrust { by: "a fencing that worked".into(), reason: String::new(), at_ms: ctx.at_ms },
-            );
+            let trust = LevelTrust { by: "a fencing that worked".into(), reason: String::new(), at_ms: ctx.at_ms };
+            self.trust.insert(LevelTrustKey { node: name.clone(), level, digest }, trust);
         }
     }
+
+    /// The attempts that read "off" for this boot, oldest first.
+    pub(super) fn attempts_that_read_off(&self, name: &NodeId, boot: &BootId) -> impl Iterator<Item = &FenceAttempt> {
+        self.attempts.values().filter(move |attempt| {
+            attempt.node == *name && attempt.boot == *boot && attempt.outcome == Some(FenceOutcome::Off)
+        })
+    }
+}
+
+/// The stored reason for distrusting a device that read "off" for a boot which was heard afterwards.
+pub(super) fn false_off_reason(node: &NodeId, boot: &BootId) -> String {
+    format!("it read off, but boot {boot} of {node} lived on")
 }

@@ -3,12 +3,11 @@
 //! Invariant: [`State::end_boot`] is the only function that ends claims without their owner, apart from a commit that
 //! removes an unmanaged resource.
 
+use super::devices::false_off_reason;
 use crate::apply::ApplyContext;
-use crate::{
-    AlarmCause, CondemnedBoot, EventKind, FenceOutcome, Membership, OverrideScope, Refusal, SECTIONS_LEVEL, State,
-};
+use crate::{AlarmCause, CondemnedBoot, EventKind, Membership, OverrideKind, Refusal, SECTIONS_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{BootId, DeviceId, Incarnation, NodeId};
+use hafen_model::{BootId, Incarnation, NodeId};
 
 /// The proof that a boot is over. `Released` is not here: it ends a single claim, and it comes from the claim's owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,10 +41,8 @@ impl State {
         reason: &str,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        let node = self.nodes.get_mut(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
-        if node.incarnation.boot != *boot {
-            return Err(Refusal::StaleIncarnation { node: name.clone() });
-        }
+        self.check_current_boot(name, boot)?;
+        let node = self.known_node_mut(name)?;
         match node.membership {
             Membership::Online | Membership::Joining => {}
             Membership::Suspect => return Err(Refusal::NothingToDo),
@@ -56,6 +53,7 @@ impl State {
         Ok(())
     }
 
+    /// Ends a suspicion, because the node was heard again before a fencing attempt against it began.
     pub(crate) fn apply_clear(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -65,10 +63,12 @@ impl State {
         number: u64,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        if let Some((attempt, _)) = self.open_attempt(name).filter(|_| !planted(Planted::ClearedInFence)) {
+        if let Some((attempt, _)) = self.open_attempt(name)
+            && !planted(Planted::ClearedInFence)
+        {
             return Err(Refusal::AttemptOpen { attempt });
         }
-        let node = self.nodes.get_mut(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
+        let node = self.known_node_mut(name)?;
         if node.fenced_boots.contains(boot) {
             return Err(Refusal::BurntBoot { node: name.clone(), boot: boot.clone() });
         }
@@ -93,10 +93,7 @@ impl State {
         boot: &BootId,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        let node = self.nodes.get(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
-        if node.incarnation.boot != *boot {
-            return Err(Refusal::StaleIncarnation { node: name.clone() });
-        }
+        let node = self.check_current_boot(name, boot)?;
         match node.membership {
             Membership::Online | Membership::Joining | Membership::Suspect | Membership::Left => {}
             Membership::Fenced => return Err(Refusal::NothingToDo),
@@ -105,6 +102,7 @@ impl State {
         Ok(())
     }
 
+    /// Accepts an operator's statement that a suspect boot is off.
     pub(crate) fn apply_confirm_off(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -113,10 +111,7 @@ impl State {
         actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
-        let node = self.nodes.get(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
-        if node.incarnation.boot != *boot {
-            return Err(Refusal::StaleIncarnation { node: name.clone() });
-        }
+        let node = self.check_current_boot(name, boot)?;
         match node.membership {
             Membership::Suspect => {}
             Membership::Online | Membership::Joining => {
@@ -131,19 +126,14 @@ impl State {
         if reason.trim().is_empty() || actor.trim().is_empty() {
             return Err(Refusal::NotAllowed { reason: "a name and a reason are needed".into() });
         }
-        // Open fencing attempts against this node do not matter any more: the proof is already here.
-        for attempt in
-            self.attempts.values_mut().filter(|candidate| &candidate.node == name && candidate.outcome.is_none())
-        {
-            attempt.outcome = Some(crate::FenceOutcome::Unknown("an operator confirmed it off meanwhile".into()));
-        }
+        self.cancel_attempts_against(name, "an operator confirmed it off meanwhile");
         self.end_boot(ctx, name, boot, &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") });
         Ok(())
     }
 
     /// Applies `hafen recover`: this node continues alone, and the other nodes are no longer admitted. The operator
-    /// states that the nodes in `off` are off. Nodes that are not in `off` keep their claims until there is evidence
-    /// that they are off.
+    /// states that the nodes in `nodes_off` are off. The remaining nodes keep their claims until there is evidence that
+    /// they are off.
     pub(crate) fn apply_recover(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -171,25 +161,19 @@ impl State {
         self.distrust_replicas_after_recover(ctx, surviving_node);
         for name in nodes_off {
             let Some(node) = self.nodes.get(name) else { continue };
-            let (boot, membership) = (node.incarnation.boot.clone(), node.membership);
-            match membership {
-                Membership::Joining | Membership::Online | Membership::Suspect => {}
-                Membership::Left if self.claims_on(name).next().is_some() => {}
-                Membership::Fenced | Membership::Left => continue,
+            if self.is_vacant(name) {
+                continue;
             }
-            for attempt in
-                self.attempts.values_mut().filter(|candidate| &candidate.node == name && candidate.outcome.is_none())
-            {
-                attempt.outcome = Some(crate::FenceOutcome::Unknown("an operator stated that it is off".into()));
-            }
+            let boot = node.incarnation.boot.clone();
+            self.cancel_attempts_against(name, "an operator stated that it is off");
             self.end_boot(ctx, name, &boot, &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") });
         }
         Ok(())
     }
 
     /// A boot that was proven off is alive. Claims that were granted because of that proof cannot be taken back. From
-    /// here on the node is suspect, so it counts as running anything. The fencing level that lied is no longer trusted,
-    /// and the next level must be tried.
+    /// here on the node is suspect, so it counts as running anything. The fencing level that gave the false reading is
+    /// no longer trusted, and the next level must be tried.
     pub(crate) fn apply_contradiction(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -198,29 +182,30 @@ impl State {
         boot: &BootId,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        let node = self.nodes.get_mut(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
+        let node = self.known_node_mut(name)?;
         let is_proven_off = node.fenced_boots.contains(boot) && node.incarnation.boot == *boot;
         if !is_proven_off || node.membership != Membership::Fenced {
             return Err(Refusal::NothingToDo);
         }
         node.mark_suspect(boot, ctx.at_ms, "it was proven off, but lives: reboot it");
         let is_new = node.contradicted_boots.insert(boot.clone());
-        let false_off_attempts = self.attempts.values().filter(|attempt| {
-            &attempt.node == name && attempt.boot == *boot && attempt.outcome == Some(crate::FenceOutcome::Off)
-        });
-        let devices: Vec<DeviceId> = false_off_attempts.clone().flat_map(|attempt| attempt.devices.clone()).collect();
-        let mut levels: Vec<u32> = false_off_attempts.map(|attempt| attempt.level).collect();
-        levels.dedup();
-        self.distrust_devices(ctx, leader, &devices, &format!("it read off, but boot {boot} of {name} lived on"));
+        let mut devices = Vec::new();
+        let mut levels = Vec::new();
+        for attempt in self.attempts_that_read_off(name, boot) {
+            devices.extend_from_slice(&attempt.devices);
+            levels.push(attempt.level);
+        }
+        self.distrust_devices(ctx, leader, &devices, &false_off_reason(name, boot));
         self.trust.retain(|key, _| !(&key.node == name && levels.contains(&key.level)));
         let explanation = match levels.last() {
             Some(level) => format!("level {} of its fencing lied and is not trusted any more", level + 1),
             None => "whoever confirmed that erred".to_owned(),
         };
         let text = format!("{name} was proven off, but its boot {boot} is heard: {explanation}; reboot {name}");
-        match is_new {
-            true => self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node: name.clone(), boot: boot.clone() }, text),
-            false => ctx.emit_event(EventKind::Suspected, Some(name), None, text),
+        if is_new {
+            self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node: name.clone(), boot: boot.clone() }, text);
+        } else {
+            ctx.emit_event(EventKind::Suspected, Some(name), None, text);
         }
         Ok(())
     }
@@ -236,11 +221,10 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         self.check_boot(name, boot)?;
-        let Some(node) = self.nodes.get_mut(name) else { return Err(Refusal::UnknownNode { node: name.clone() }) };
-        let is_already_condemned = self.condemned.get(name).is_some_and(|condemned| condemned.boot == *boot);
-        if is_already_condemned {
+        if self.is_condemned(name, boot) {
             return Err(Refusal::NothingToDo);
         }
+        let node = self.known_node_mut(name)?;
         if node.membership != Membership::Suspect {
             node.mark_suspect(boot, ctx.at_ms, reason);
         }
@@ -251,6 +235,10 @@ impl State {
         Ok(())
     }
 
+    pub(crate) fn is_condemned(&self, name: &NodeId, boot: &BootId) -> bool {
+        self.condemned.get(name).is_some_and(|condemned| condemned.boot == *boot)
+    }
+
     /// A boot is proven to be over: its claims end, and it can never join again.
     pub(crate) fn end_boot(
         &mut self,
@@ -259,13 +247,44 @@ impl State {
         boot: &BootId,
         evidence: &BootEndEvidence,
     ) {
-        let ended_claims: Vec<_> = self
-            .claims
-            .iter()
-            .filter(|(key, claim)| &key.node == name && claim.incarnation.boot == *boot)
-            .filter(|_| !planted(Planted::BurntKeepsClaims))
-            .map(|(key, _)| key.clone())
-            .collect();
+        let ended_count = self.end_claims_of_boot(name, boot);
+        self.probes.retain(|key, _| &key.node != name);
+        self.history.retain(|key, _| &key.node != name);
+        let current_daemon = self.check_current_boot(name, boot).ok().map(|node| node.incarnation.clone());
+        if let Some(executor) = &current_daemon {
+            self.end_attempts_of(ctx, executor);
+        }
+        if let Some(node) = self.nodes.get_mut(name) {
+            node.fenced_boots.insert(boot.clone());
+            if current_daemon.is_some() {
+                node.restarting = false;
+                node.membership = Membership::Fenced;
+                node.suspicion = None;
+                node.since_ms = ctx.at_ms;
+                node.attributes.clear();
+                node.watchdog = None;
+                self.forget_unusable_devices(name);
+            }
+        }
+        if self.is_condemned(name, boot) {
+            self.condemned.remove(name);
+        }
+        // A request to fence is meant for one boot only. This boot is over, so the request must not hit the next one.
+        self.remove_node_overrides(name, OverrideKind::is_fence);
+        self.end_shutdown(name);
+        self.prune_unreferenced();
+        let text = format!("{name} boot {boot} is over: {evidence}; {ended_count} claims ended");
+        ctx.emit_event(EventKind::Evidence, Some(name), None, text);
+    }
+
+    /// Removes the claims of a boot that is over, and returns their number.
+    fn end_claims_of_boot(&mut self, name: &NodeId, boot: &BootId) -> usize {
+        let mut ended_claims = Vec::new();
+        for (key, claim) in self.claims_on(name) {
+            if claim.incarnation.boot == *boot && !planted(Planted::BurntKeepsClaims) {
+                ended_claims.push(key.clone());
+            }
+        }
         self.announce_loss(&ended_claims);
         self.record_fenced_for_stop(name);
         for key in &ended_claims {
@@ -278,34 +297,6 @@ impl State {
                 self.require_reprobe(&key.instance.resource);
             }
         }
-        self.probes.retain(|key, _| &key.node != name);
-        self.history.retain(|key, _| &key.node != name);
-        let executor =
-            self.nodes.get(name).map(|node| node.incarnation.clone()).filter(|incarnation| incarnation.boot == *boot);
-        if let Some(executor) = executor {
-            self.end_attempts_of(ctx, &executor);
-        }
-        if let Some(node) = self.nodes.get_mut(name) {
-            node.fenced_boots.insert(boot.clone());
-            if node.incarnation.boot == *boot {
-                node.restarting = false;
-                node.membership = Membership::Fenced;
-                node.suspicion = None;
-                node.since_ms = ctx.at_ms;
-                node.attributes.clear();
-                node.watchdog = None;
-            }
-        }
-        if self.nodes.get(name).is_some_and(|node| node.incarnation.boot == *boot) {
-            self.forget_unusable_devices(name);
-        }
-        self.condemned.retain(|node, condemned| node != name || condemned.boot != *boot);
-        // A request to fence is meant for one boot only. This boot is over, so the request must not hit the next one.
-        let scope = OverrideScope::Node(name.clone());
-        self.overrides.retain(|_, override_| !(override_.scope == scope && override_.kind.is_fence()));
-        self.end_shutdown(name);
-        self.prune_unreferenced();
-        let text = format!("{name} boot {boot} is over: {evidence}; {} claims ended", ended_claims.len());
-        ctx.emit_event(EventKind::Evidence, Some(name), None, text);
+        ended_claims.len()
     }
 }

@@ -12,24 +12,30 @@ use hafen_model::{ActionKind, NodeId};
 impl State {
     /// Blocks a claim whose failed stop would fence a second node for the same resource.
     pub(crate) fn limit_fencing_for_stop(&mut self, key: &ClaimKey) {
-        let resource = &key.instance.resource;
         if self.feature_level < STRICT_LEVEL || planted(Planted::FailedStopFencesAgain) {
             return;
         }
-        let pending_fence = self.claims_of(resource).find(|(other, claim)| {
-            other.node != key.node && claim.failure.as_ref().is_some_and(is_fencing_stop_failure)
-        });
-        let first_fenced_node =
-            pending_fence.map(|(other, _)| &other.node).or(self.fenced_for_stop.get(resource)).cloned();
-        let failure = self.claims.get_mut(key).and_then(|claim| claim.failure.as_mut());
-        if let (Some(first_fenced_node), Some(failure)) =
-            (first_fenced_node, failure.filter(|failure| is_fencing_stop_failure(failure)))
+        let Some(fenced_node) = self.node_fenced_for_stop(key).cloned() else { return };
+        if let Some(claim) = self.claims.get_mut(key)
+            && let Some(failure) = &mut claim.failure
+            && is_fencing_stop_failure(failure)
         {
-            (failure.fence, failure.blocked) = (false, true);
+            failure.fence = false;
+            failure.blocked = true;
             let text = failure.text.trim_end_matches([':', ' ']);
-            failure.text =
-                format!("{text}; {} is not fenced, because the stop failed on {first_fenced_node} too", key.node);
+            failure.text = format!("{text}; {} is not fenced, because the stop failed on {fenced_node} too", key.node);
         }
+    }
+
+    /// Another node that is about to be fenced for a failed stop of this claim's resource, or else the node that was
+    /// fenced for one.
+    fn node_fenced_for_stop<'a>(&'a self, key: &'a ClaimKey) -> Option<&'a NodeId> {
+        for (other, claim) in self.claims_of(&key.instance.resource) {
+            if other.node != key.node && claim.failure.as_ref().is_some_and(is_fencing_stop_failure) {
+                return Some(&other.node);
+            }
+        }
+        self.fenced_for_stop.get(&key.instance.resource)
     }
 
     /// Remembers the failed stops for which a node is fenced. Call it before its claims end.
@@ -37,8 +43,8 @@ impl State {
         if self.feature_level < STRICT_LEVEL {
             return;
         }
-        for (key, claim) in self.claims.iter().filter(|(key, _)| key.node == *node) {
-            if claim.failure.as_ref().is_some_and(is_fencing_stop_failure) {
+        for (key, claim) in &self.claims {
+            if key.node == *node && claim.failure.as_ref().is_some_and(is_fencing_stop_failure) {
                 self.fenced_for_stop.insert(key.instance.resource.clone(), node.clone());
             }
         }

@@ -3,21 +3,24 @@
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
 use crate::{
-    AlarmCause, Command, EventKind, FenceAttempt, FenceOutcome, Membership, OverrideKind, OverrideScope, Refusal,
-    State, SwitchOnState,
+    AlarmCause, Command, EventKind, FenceAttempt, FenceOutcome, Membership, OverrideKind, Refusal, State, SwitchOnState,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, FencingAction, FencingPolicy, Incarnation, NodeId};
 
 /// How many attempts are kept, for `status` and for the choice of the next level. Some attempts are never dropped: open
-/// ones, and those that read "off" for a current boot that was heard again. The latter mark a level that lied, so that
-/// it is not tried again. There is at most one for each level of a node.
+/// ones, and those that read "off" for a current boot that was heard again. The latter mark a level that gave a false
+/// reading, so that it is not tried again. There is at most one for each level of a node.
 const MAX_ATTEMPTS: usize = 32;
 /// The pause between two rounds through all levels. It is long enough for a BMC to recover, and short compared with the
 /// outage that it prolongs.
 pub const PAUSE_BETWEEN_CYCLES_MS: u64 = 10_000;
 /// The longest time that an attempt may take, whatever the manifest says. After it the cluster must be able to go on.
 const MAX_ATTEMPT_MS: u64 = 30 * 60_000;
+
+/// The stored reasons for an unknown outcome of an attempt.
+const EXECUTOR_LOST: &str = "its executor was lost";
+const DEADLINE_PASSED: &str = "its deadline passed";
 
 impl State {
     pub(crate) fn apply_fence_start(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {
@@ -37,10 +40,7 @@ impl State {
             return Err(Refusal::NothingToDo);
         };
         self.check_leader(leader)?;
-        let node = self.nodes.get(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
-        if node.incarnation.boot != *boot {
-            return Err(Refusal::StaleIncarnation { node: name.clone() });
-        }
+        let node = self.check_current_boot(name, boot)?;
         let fence_request = self.fence_request_reason(name);
         match node.membership {
             Membership::Suspect => {}
@@ -49,28 +49,15 @@ impl State {
                 return Err(Refusal::NotAllowed { reason: format!("{name} is not suspect") });
             }
         }
-        let executor_state = self.nodes.get(executor).ok_or_else(|| Refusal::UnknownNode { node: executor.clone() })?;
-        if executor == name
-            || executor_state.membership != Membership::Online
-            || executor_state.incarnation != *executor_incarnation
-        {
+        self.check_executor(executor, executor_incarnation)?;
+        if executor == name {
             return Err(Refusal::NotOnline { node: executor.clone() });
         }
         let levels = node.document.as_ref().map(|document| &document.node.fencing);
         if levels.and_then(|levels| levels.get(*level as usize)) != Some(devices) || devices.is_empty() {
             return Err(Refusal::NotAllowed { reason: format!("level {level} of {name} has other devices by now") });
         }
-        if let Some((open_id, attempt)) = self.open_attempt(name) {
-            let is_executor_lost = self.nodes.get(&attempt.executor_node).is_none_or(|executor| {
-                executor.membership != Membership::Online || executor.incarnation != attempt.executor
-            });
-            let end_reason = match (is_executor_lost, self.now_ms >= attempt.deadline_ms) {
-                (true, _) => "its executor was lost",
-                (false, true) => "its deadline passed",
-                (false, false) => return Err(Refusal::AttemptOpen { attempt: open_id }),
-            };
-            self.end_attempt(ctx, open_id, FenceOutcome::Unknown(end_reason.into()));
-        }
+        self.end_abandoned_attempt(ctx, name)?;
         self.last_attempt.0 += 1;
         let id = self.last_attempt;
         self.attempts.insert(
@@ -103,6 +90,30 @@ impl State {
         Ok(())
     }
 
+    /// Ends the open attempt against a node, so that another one can start. Refuses that while the open attempt may
+    /// still report a result.
+    fn end_abandoned_attempt(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
+        let Some((id, attempt)) = self.open_attempt(name) else { return Ok(()) };
+        let reason = if self.check_executor(&attempt.executor_node, &attempt.executor).is_err() {
+            EXECUTOR_LOST
+        } else if self.now_ms >= attempt.deadline_ms {
+            DEADLINE_PASSED
+        } else {
+            return Err(Refusal::AttemptOpen { attempt: id });
+        };
+        self.end_attempt(ctx, id, FenceOutcome::Unknown(reason.to_owned()));
+        Ok(())
+    }
+
+    /// Refuses a daemon that cannot run a fence agent, because it is gone or its node is not online.
+    fn check_executor(&self, name: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
+        let node = self.known_node(name)?;
+        if node.membership != Membership::Online || node.incarnation != *incarnation {
+            return Err(Refusal::NotOnline { node: name.clone() });
+        }
+        Ok(())
+    }
+
     /// Why a node must be fenced even if it is online: an operator asks for it, its boot is condemned, or an operation
     /// failed.
     pub fn fence_request_reason(&self, node: &NodeId) -> Option<String> {
@@ -110,29 +121,27 @@ impl State {
             return Some(reason);
         }
         let failure = self.failure_requiring_fence(node)?;
-        self.may_fence_for_failure(node).then(|| failure.text.clone())
+        if self.may_fence_for_failure(node) { Some(failure.text.clone()) } else { None }
     }
 
     /// Why a node must be fenced whatever that costs: an operator asks for it, or its boot is condemned.
     pub(crate) fn forced_fence_reason(&self, node: &NodeId) -> Option<String> {
-        let scope = OverrideScope::Node(node.clone());
-        let fence_override =
-            self.overrides.values().find(|override_| override_.scope == scope && override_.kind.is_fence());
-        if let Some(override_) = fence_override {
+        if let Some(override_) = self.node_overrides(node).find(|override_| override_.kind.is_fence()) {
             return Some(format!("{} asked for it: {}", override_.by, override_.reason));
         }
-        let boot = self.nodes.get(node).map(|node| &node.incarnation.boot);
-        let condemned = self.condemned.get(node).filter(|condemned| Some(&condemned.boot) == boot)?;
-        Some(condemned.reason.clone())
+        let condemned = self.condemned.get(node)?;
+        let current_boot = &self.nodes.get(node)?.incarnation.boot;
+        if condemned.boot == *current_boot { Some(condemned.reason.clone()) } else { None }
     }
 
     /// Removes the requests to fence a node: overrides and failures. A node that plans alone uses this on a copy of the
     /// state: it cannot fence itself, and it must not wait until somebody else does.
     pub fn clear_fence_requests(&mut self, node: &NodeId) {
-        let scope = OverrideScope::Node(node.clone());
-        self.overrides.retain(|_, override_| override_.scope != scope || !override_.kind.is_fence());
-        for (_, claim) in self.claims.iter_mut().filter(|(key, _)| key.node == *node) {
-            if let Some(failure) = &mut claim.failure {
+        self.remove_node_overrides(node, OverrideKind::is_fence);
+        for (key, claim) in &mut self.claims {
+            if key.node == *node
+                && let Some(failure) = &mut claim.failure
+            {
                 failure.fence = false;
             }
         }
@@ -149,45 +158,70 @@ impl State {
             Some(attempt) if attempt.outcome.is_none() && attempt.executor == *executor => attempt.clone(),
             _ => return Err(Refusal::NoAttempt { attempt: id }),
         };
-        let untrusted = self.untrusted_devices();
-        let untrusted_device = attempt.devices.iter().find_map(|device| Some((device, untrusted.get(device)?)));
-        let outcome = match (outcome, untrusted_device.filter(|_| !planted(Planted::DistrustedProves))) {
-            (FenceOutcome::Off, _) if !self.is_level_trusted(&attempt) => FenceOutcome::Failed(
-                "it reads off, but the level was never tested and `fencing.requireTested` is set".into(),
-            ),
-            (FenceOutcome::Off, Some((device, reason))) => FenceOutcome::Failed(format!(
-                "it reads off, but {device} is not trusted: {reason}; look yourself, then say so: hafen fence confirm {} \
-                 --reason 'I saw that it is off'",
-                attempt.node
-            )),
-            (FenceOutcome::Off | FenceOutcome::Failed(_) | FenceOutcome::Unknown(_), _) => outcome.clone(),
-        };
-        let is_off = outcome == FenceOutcome::Off;
-        self.end_attempt(ctx, id, outcome);
-        if !is_off {
+        if *outcome != FenceOutcome::Off {
+            self.end_attempt(ctx, id, outcome.clone());
             return Ok(());
         }
-        let now_ms = self.now_ms;
-        let policy = self.spec().map(|spec| spec.cluster.fencing.clone());
-        let mut is_quarantined = false;
-        if let Some(node) = self.nodes.get_mut(&attempt.node) {
-            node.fence_times_ms.retain(|fenced_at_ms| FencingPolicy::is_recent_fence(*fenced_at_ms, now_ms));
-            node.fence_times_ms.push(now_ms);
-            is_quarantined = policy.as_ref().is_some_and(|policy| policy.quarantines_after(node.recent_fences(now_ms)));
+        if let Some(reason) = self.untrusted_reading_reason(&attempt) {
+            self.end_attempt(ctx, id, FenceOutcome::Failed(reason));
+            return Ok(());
         }
+        self.end_attempt(ctx, id, FenceOutcome::Off);
+        let exceeded_max_fences = self.count_fencing(&attempt.node);
         if let Some(stored_attempt) = self.attempts.get_mut(&id)
             && attempt.action == FencingAction::Reboot
-            && !is_quarantined
+            && exceeded_max_fences.is_none()
         {
             stored_attempt.switch_on = SwitchOnState::Wanted;
         }
         self.end_boot(ctx, &attempt.node, &attempt.boot, &BootEndEvidence::FenceConfirmed);
-        if is_quarantined && let Some(FencingPolicy { max_fences, .. }) = policy {
+        if let Some(max_fences) = exceeded_max_fences {
             let text = format!("{} was fenced more than {max_fences} times within an hour: it stays off", attempt.node);
-            let (node, boot) = (attempt.node.clone(), attempt.boot.clone());
-            self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node, boot }, text);
+            self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node: attempt.node, boot: attempt.boot }, text);
         }
         Ok(())
+    }
+
+    /// Why the "off" that this attempt read is no evidence. None: it is evidence.
+    fn untrusted_reading_reason(&self, attempt: &FenceAttempt) -> Option<String> {
+        if !self.is_level_trusted(attempt) {
+            return Some("it reads off, but the level was never tested and `fencing.requireTested` is set".into());
+        }
+        if planted(Planted::DistrustedProves) {
+            return None;
+        }
+        let untrusted = self.untrusted_devices();
+        for device in &attempt.devices {
+            if let Some(reason) = untrusted.get(device) {
+                return Some(format!(
+                    "it reads off, but {device} is not trusted: {reason}; look yourself, then say so: hafen fence \
+                     confirm {} --reason 'I saw that it is off'",
+                    attempt.node
+                ));
+            }
+        }
+        None
+    }
+
+    /// Counts a successful fencing of this node. Returns `maxFences` if the node has now exceeded it and must stay off.
+    fn count_fencing(&mut self, name: &NodeId) -> Option<u32> {
+        let now_ms = self.now_ms;
+        let node = self.nodes.get_mut(name)?;
+        node.fence_times_ms.retain(|fenced_at_ms| FencingPolicy::is_recent_fence(*fenced_at_ms, now_ms));
+        node.fence_times_ms.push(now_ms);
+        let recent_fences = node.recent_fences(now_ms);
+        let policy = &self.spec()?.cluster.fencing;
+        if policy.quarantines_after(recent_fences) { Some(policy.max_fences) } else { None }
+    }
+
+    /// Closes the open attempts against a node that other evidence has proven off, because their results no longer
+    /// matter.
+    pub(super) fn cancel_attempts_against(&mut self, name: &NodeId, reason: &str) {
+        for attempt in self.attempts.values_mut() {
+            if attempt.is_open_against(name) {
+                attempt.outcome = Some(FenceOutcome::Unknown(reason.to_owned()));
+            }
+        }
     }
 
     /// Ends open attempts whose deadline has passed. Their outcome is unknown. Another attempt may start then, and a
@@ -202,18 +236,22 @@ impl State {
                 self.end_boot(ctx, &attempt.node, &attempt.boot, &BootEndEvidence::FenceConfirmed);
             }
         }
-        self.end_attempts(ctx, "its deadline passed", |attempt| now_ms >= attempt.deadline_ms);
+        self.end_attempts(ctx, DEADLINE_PASSED, |attempt| now_ms >= attempt.deadline_ms);
     }
 
     /// Ends the open attempts of a daemon that is gone: it cannot report their results.
     pub(crate) fn end_attempts_of(&mut self, ctx: &mut ApplyContext<'_>, executor: &Incarnation) {
-        self.end_attempts(ctx, "its executor was lost", |attempt| attempt.executor == *executor);
+        self.end_attempts(ctx, EXECUTOR_LOST, |attempt| attempt.executor == *executor);
     }
 
+    /// Ends the selected open attempts with an unknown outcome.
     fn end_attempts(&mut self, ctx: &mut ApplyContext<'_>, reason: &str, is_selected: impl Fn(&FenceAttempt) -> bool) {
-        let is_selected_and_open = |attempt: &FenceAttempt| attempt.outcome.is_none() && is_selected(attempt);
-        let attempt_ids: Vec<AttemptId> =
-            self.attempts.iter().filter(|(_, attempt)| is_selected_and_open(attempt)).map(|(id, _)| *id).collect();
+        let mut attempt_ids = Vec::new();
+        for (id, attempt) in &self.attempts {
+            if attempt.outcome.is_none() && is_selected(attempt) {
+                attempt_ids.push(*id);
+            }
+        }
         for id in attempt_ids {
             self.end_attempt(ctx, id, FenceOutcome::Unknown(reason.to_owned()));
         }
@@ -236,15 +274,13 @@ impl State {
             ),
         };
         let name = attempt.node.clone();
-        if outcome != FenceOutcome::Off {
-            // A fencing test is a single attempt. It failed, so the node stays on, and nothing must fence it again.
-            let scope = OverrideScope::Node(name.clone());
-            let is_fence_test = |kind: &OverrideKind| matches!(kind, OverrideKind::TestFence { .. });
-            self.overrides.retain(|_, override_| !(override_.scope == scope && is_fence_test(&override_.kind)));
-        }
-        let Some(attempt) = self.attempts.get_mut(&id) else { return };
+        let has_failed = outcome != FenceOutcome::Off;
         attempt.outcome = Some(outcome);
         attempt.ended_ms = self.now_ms;
+        if has_failed {
+            // A fencing test is a single attempt. It failed, so the node stays on, and nothing must fence it again.
+            self.remove_node_overrides(&name, |kind| matches!(kind, OverrideKind::TestFence { .. }));
+        }
         ctx.emit_event(kind, Some(&name), None, text);
         // A new boot may have been waiting for the attempt to end.
         if let Some(node) = self.nodes.get_mut(&name)
@@ -262,46 +298,36 @@ impl State {
         executor: &Incarnation,
         error: Option<&str>,
     ) -> Result<(), Refusal> {
+        let Some(attempt) = self.attempts.get_mut(&id) else { return Err(Refusal::NoAttempt { attempt: id }) };
         // If the executor has restarted or is gone, its new daemon or the leader switches the node on.
         let is_leader = self.leader.as_ref().is_some_and(|leader| leader.incarnation == *executor);
-        let is_current_daemon_of =
-            |node: &NodeId| self.nodes.get(node).is_some_and(|node| node.incarnation == *executor);
-        let attempt = match self.attempts.get(&id) {
-            Some(candidate)
-                if candidate.switch_on == SwitchOnState::Wanted
-                    && (candidate.executor == *executor
-                        || is_leader
-                        || is_current_daemon_of(&candidate.executor_node)) =>
-            {
-                candidate
+        let is_successor = self.nodes.get(&attempt.executor_node).is_some_and(|node| node.incarnation == *executor);
+        let may_report = attempt.executor == *executor || is_leader || is_successor;
+        if attempt.switch_on != SwitchOnState::Wanted || !may_report {
+            return Err(Refusal::NoAttempt { attempt: id });
+        }
+        match error {
+            None => attempt.switch_on = SwitchOnState::Done,
+            Some(reason) => {
+                attempt.switch_on = SwitchOnState::Failed(reason.to_owned());
+                let text = format!("{} could not be switched on again: {reason}", attempt.node);
+                ctx.emit_event(EventKind::FenceFailed, Some(&attempt.node), None, text);
             }
-            _ => return Err(Refusal::NoAttempt { attempt: id }),
-        };
-        let attempt_node = attempt.node.clone();
-        let Some(attempt) = self.attempts.get_mut(&id) else { return Err(Refusal::NoAttempt { attempt: id }) };
-        let node = attempt_node;
-        attempt.switch_on = match error {
-            None => SwitchOnState::Done,
-            Some(reason) => SwitchOnState::Failed(reason.to_owned()),
-        };
-        if let Some(reason) = error {
-            let text = format!("{node} could not be switched on again: {reason}");
-            ctx.emit_event(EventKind::FenceFailed, Some(&node), None, text);
         }
         Ok(())
     }
 
+    /// Drops the oldest attempts that are no longer needed, until at most [`MAX_ATTEMPTS`] are left.
     fn prune_attempts(&mut self) {
         while self.attempts.len() > MAX_ATTEMPTS {
-            let is_prunable = |attempt: &FenceAttempt| {
-                attempt.outcome.is_some()
-                    && attempt.switch_on != SwitchOnState::Wanted
-                    && !self.was_contradicted(attempt)
-            };
-            let Some(oldest) = self.attempts.iter().find(|(_, attempt)| is_prunable(attempt)).map(|(id, _)| *id) else {
+            let Some((&oldest, _)) = self.attempts.iter().find(|(_, attempt)| self.is_prunable(attempt)) else {
                 return;
             };
             self.attempts.remove(&oldest);
         }
+    }
+
+    fn is_prunable(&self, attempt: &FenceAttempt) -> bool {
+        attempt.outcome.is_some() && attempt.switch_on != SwitchOnState::Wanted && !self.was_contradicted(attempt)
     }
 }

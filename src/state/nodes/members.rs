@@ -2,9 +2,8 @@
 
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
-use crate::deploy::target::node_document_of;
 use crate::{
-    AdmittedNode, EventKind, FEATURE_LEVEL, JoinInfo, Leader, Membership, NodeState, OverrideKind, OverrideScope,
+    AdmittedNode, EventKind, FEATURE_LEVEL, JoinInfo, Leader, Membership, NodeDocument, NodeState, OverrideKind,
     Refusal, STRICT_LEVEL, State,
 };
 use hafen_model::planted::{Planted, planted};
@@ -42,54 +41,21 @@ impl State {
             let reason = format!("{name} is a remote node: it is reached over a resource, and never joins");
             return Err(Refusal::NotAllowed { reason });
         }
-        // When a node is forgotten, the list of its burnt boots is deleted too. So it may come back only with a new
+        // When a node is dropped, the list of its fenced boots is deleted too. So it may come back only with a new
         // token.
         if !self.admitted.contains_key(name) && !self.nodes.is_empty() {
             return Err(Refusal::NotAllowed { reason: format!("{name} is not admitted; it needs a new token") });
         }
-        let mut departed_boot = None;
-        let mut replaced_boot = None;
-        let mut previous_incarnation = None;
         if let Some(node) = self.nodes.get(name) {
             if node.has_boot_ended(&incarnation.boot) && !planted(Planted::OldBootAccepted) {
                 return Err(Refusal::BurntBoot { node: name.clone(), boot: incarnation.boot.clone() });
             }
+            // The command was proposed twice, because the first reply was lost.
             if node.incarnation == *incarnation && node.membership != Membership::Left {
-                return Ok(()); // Proposed twice after a lost reply.
+                return Ok(());
             }
-            let previous_boot = &node.incarnation.boot;
-            if *previous_boot != incarnation.boot {
-                // A node that left holds no claims, so its old boot is over. In all other cases the old boot must be
-                // proven off first.
-                match node.membership {
-                    Membership::Left if self.claims_on(name).next().is_none() => {
-                        departed_boot = Some(previous_boot.clone())
-                    }
-                    Membership::Fenced => {}
-                    // `Left` gets here if the node holds a claim all the same, because something was found running
-                    // there.
-                    Membership::Left | Membership::Joining | Membership::Online | Membership::Suspect => {
-                        return Err(Refusal::OldBootCounts { node: name.clone(), boot: previous_boot.clone() });
-                    }
-                }
-                replaced_boot = Some(previous_boot.clone());
-                // The machine joined anew without a reboot.
-                if previous_boot.is_same_boot(&incarnation.boot) {
-                    (departed_boot, replaced_boot) = (None, None);
-                }
-            } else if incarnation.counter <= node.incarnation.counter {
-                return Err(Refusal::StaleIncarnation { node: name.clone() });
-            }
-            previous_incarnation = Some(node.incarnation.clone());
-        }
-        if let Some(ended_daemon) = &previous_incarnation {
-            self.end_attempts_of(ctx, ended_daemon);
-        }
-        if let Some(boot) = &departed_boot {
-            self.end_boot(ctx, name, boot, &BootEndEvidence::Rebooted);
-        }
-        if let Some(boot) = &replaced_boot {
-            self.trust_proven_levels(ctx, name, boot);
+            self.check_replaceable(name, node, incarnation)?;
+            self.end_previous_incarnation(ctx, name, incarnation);
         }
         let has_open_attempt = self.open_attempt(name).is_some();
         let membership = if has_open_attempt { Membership::Joining } else { Membership::Online };
@@ -112,8 +78,8 @@ impl State {
         node.listed = false;
         if let Some(spec) = &spec {
             node.listed = spec.nodes.contains_key(name);
-            if let Some(document) = node_document_of(spec, name) {
-                node.document = Some(document.into());
+            if let Some(document) = NodeDocument::from_spec(spec, name) {
+                node.document = Some(document);
             }
         }
         let admitted = AdmittedNode { addresses: facts.addresses.clone(), port: facts.port };
@@ -136,6 +102,36 @@ impl State {
         Ok(())
     }
 
+    /// Refuses a new incarnation of a known node unless it is a later start of the daemon, or the old boot is over.
+    fn check_replaceable(&self, name: &NodeId, node: &NodeState, incarnation: &Incarnation) -> Result<(), Refusal> {
+        if node.incarnation.boot == incarnation.boot {
+            if incarnation.counter <= node.incarnation.counter {
+                return Err(Refusal::StaleIncarnation { node: name.clone() });
+            }
+            return Ok(());
+        }
+        if !self.is_vacant(name) {
+            return Err(Refusal::OldBootCounts { node: name.clone(), boot: node.incarnation.boot.clone() });
+        }
+        Ok(())
+    }
+
+    /// Ends what belongs to the previous daemon of a node that joins again, and to its previous boot if it rebooted.
+    fn end_previous_incarnation(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId, incarnation: &Incarnation) {
+        let Some(node) = self.nodes.get(name) else { return };
+        let previous = node.incarnation.clone();
+        let had_left = node.membership == Membership::Left;
+        self.end_attempts_of(ctx, &previous);
+        // A machine that joins with a new token has another `BootId`, even if it has not rebooted.
+        if previous.boot == incarnation.boot || previous.boot.is_same_boot(&incarnation.boot) {
+            return;
+        }
+        if had_left {
+            self.end_boot(ctx, name, &previous.boot, &BootEndEvidence::Rebooted);
+        }
+        self.trust_proven_levels(ctx, name, &previous.boot);
+    }
+
     pub(crate) fn apply_leave(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -143,9 +139,7 @@ impl State {
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
         self.check_incarnation(name, incarnation)?;
-        if let Some((key, _)) = self.claims_on(name).next() {
-            return Err(Refusal::NotAllowed { reason: format!("{name} still holds the claim on {key}") });
-        }
+        self.check_no_claims_on(name)?;
         if let Some(node) = self.nodes.get_mut(name) {
             node.membership = Membership::Left;
             node.suspicion = None;
@@ -167,34 +161,73 @@ impl State {
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
         self.check_incarnation(name, incarnation)?;
-        let Some(node) = self.nodes.get_mut(name).filter(|node| !node.restarting) else {
+        let node = self.known_node_mut(name)?;
+        if node.restarting {
             return Err(Refusal::NothingToDo);
-        };
+        }
         node.restarting = true;
         ctx.emit_event(EventKind::Override, Some(name), None, format!("the daemon of {name} restarts"));
         Ok(())
     }
 
     /// Refuses a command that names an earlier boot of a node, or a boot that is proven off.
-    pub(crate) fn check_boot(&self, name: &NodeId, boot: &BootId) -> Result<(), Refusal> {
-        let node = self.nodes.get(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
+    pub(crate) fn check_boot(&self, name: &NodeId, boot: &BootId) -> Result<&NodeState, Refusal> {
+        let node = self.check_current_boot(name, boot)?;
+        if node.fenced_boots.contains(boot) {
+            return Err(Refusal::BurntBoot { node: name.clone(), boot: boot.clone() });
+        }
+        Ok(node)
+    }
+
+    /// Refuses a command that names an earlier boot of a node.
+    pub(crate) fn check_current_boot(&self, name: &NodeId, boot: &BootId) -> Result<&NodeState, Refusal> {
+        let node = self.known_node(name)?;
         if node.incarnation.boot != *boot {
             return Err(Refusal::StaleIncarnation { node: name.clone() });
         }
-        match node.fenced_boots.contains(boot) {
-            true => Err(Refusal::BurntBoot { node: name.clone(), boot: boot.clone() }),
-            false => Ok(()),
+        Ok(node)
+    }
+
+    /// Refuses a command from an earlier daemon of a node, or from a boot that is proven off.
+    pub(crate) fn check_incarnation(&self, name: &NodeId, incarnation: &Incarnation) -> Result<&NodeState, Refusal> {
+        if self.known_node(name)?.incarnation != *incarnation {
+            return Err(Refusal::StaleIncarnation { node: name.clone() });
+        }
+        self.check_boot(name, &incarnation.boot)
+    }
+
+    /// Like [`State::check_incarnation`], and the node must be online.
+    pub(crate) fn check_online(&self, name: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
+        match self.check_incarnation(name, incarnation)?.membership {
+            Membership::Online => Ok(()),
+            Membership::Joining | Membership::Suspect | Membership::Fenced | Membership::Left => {
+                Err(Refusal::NotOnline { node: name.clone() })
+            }
         }
     }
 
+    /// The state of a node that a command names. Refuses an unknown node.
+    pub(crate) fn known_node(&self, name: &NodeId) -> Result<&NodeState, Refusal> {
+        self.nodes.get(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })
+    }
+
+    pub(crate) fn known_node_mut(&mut self, name: &NodeId) -> Result<&mut NodeState, Refusal> {
+        self.nodes.get_mut(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })
+    }
+
+    fn check_no_claims_on(&self, name: &NodeId) -> Result<(), Refusal> {
+        if let Some((key, _)) = self.claims_on(name).next() {
+            return Err(Refusal::not_allowed(format!("{name} still holds the claim on {key}")));
+        }
+        Ok(())
+    }
+
     pub(crate) fn apply_drop(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
-        let node = self.nodes.get(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
+        let node = self.known_node(name)?;
         if node.listed {
             return Err(Refusal::NotAllowed { reason: format!("{name} still has a Node document") });
         }
-        if let Some((key, _)) = self.claims_on(name).next() {
-            return Err(Refusal::NotAllowed { reason: format!("{name} still holds the claim on {key}") });
-        }
+        self.check_no_claims_on(name)?;
         if let Some((attempt, _)) = self.open_attempt(name) {
             return Err(Refusal::AttemptOpen { attempt });
         }
@@ -214,12 +247,12 @@ impl State {
         Ok(())
     }
 
+    /// Removes the override that a node set when it began to shut down.
     pub(super) fn end_shutdown(&mut self, name: &NodeId) {
-        let scope = OverrideScope::Node(name.clone());
-        self.overrides
-            .retain(|_, override_| !(override_.scope == scope && matches!(override_.kind, OverrideKind::Shutdown)));
+        self.remove_node_overrides(name, |kind| *kind == OverrideKind::Shutdown);
     }
 
+    /// Raises the feature level of the cluster, once every member supports the new one.
     pub(crate) fn apply_raise_level(&mut self, level: u32) -> Result<(), Refusal> {
         if level <= self.feature_level {
             return Err(Refusal::NothingToDo);
@@ -231,7 +264,9 @@ impl State {
             return Err(Refusal::NotAllowed { reason: format!("{name} does not support feature level {level} yet") });
         }
         self.feature_level = level;
-        if let Some(spec) = self.spec().filter(|_| level >= STRICT_LEVEL).cloned() {
+        if level >= STRICT_LEVEL
+            && let Some(spec) = self.spec().cloned()
+        {
             self.reconcile_primaries(&spec);
         }
         Ok(())

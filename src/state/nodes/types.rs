@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A current or former member.
+/// A node that is a member, or was one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeState {
     pub membership: Membership,
@@ -138,6 +138,13 @@ pub struct FenceAttempt {
     pub switch_on: SwitchOnState,
 }
 
+impl FenceAttempt {
+    /// Whether this attempt is against this node and has no result yet.
+    pub(crate) fn is_open_against(&self, node: &NodeId) -> bool {
+        self.node == *node && self.outcome.is_none()
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SwitchOnState {
     NotWanted,
@@ -203,6 +210,7 @@ impl NodeState {
             || boot.machine_number() < self.incarnation.boot.machine_number()
     }
 
+    /// Begins a new suspicion against this boot.
     pub(crate) fn mark_suspect(&mut self, boot: &BootId, at_ms: u64, reason: &str) {
         self.last_suspicion += 1;
         self.membership = Membership::Suspect;

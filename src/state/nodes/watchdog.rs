@@ -1,7 +1,7 @@
 //! Evidence by time alone: the lease of a boot has run out, and its watchdog has fired by then.
 //!
-//! Input: the watchdog reports of nodes, and the leader's statement that it waited. Output: the boot is burnt, or the
-//! reason why not.
+//! Input: the watchdog reports of nodes, and the leader's statement that it waited. Output: the boot is proven off, or
+//! the reason why not.
 //!
 //! Invariants:
 //! - a report counts only for the boot that made it;
@@ -18,13 +18,11 @@
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
 use crate::storage::sections::SECTIONS_LEVEL;
-use crate::{
-    EventKind, FenceOutcome, Membership, NodeState, OverrideKind, OverrideScope, Phase, Refusal, State, WatchdogReport,
-};
+use crate::{EventKind, Membership, NodeDocument, OverrideKind, OverrideScope, Phase, Refusal, State, WatchdogReport};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::watchdog::{LeaseInequality, MIN_WATCHDOG_VOTERS};
 use hafen_model::{
-    BootId, DeviceId, FencingDevice, Incarnation, InstanceId, LeaseTiming, NodeId, ResourceId, WatchdogKind,
+    BootId, DeviceId, FencingDevice, Incarnation, InstanceId, LeaseTiming, NodeId, ResourceId, Spec, WatchdogKind,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -91,18 +89,21 @@ impl State {
     /// The watchdog device that forms a whole fencing level of this node. The node's stored document decides, or the
     /// spec if there is none.
     pub fn watchdog_of(&self, name: &NodeId) -> Option<DeviceId> {
-        let stored_document = self.nodes.get(name).and_then(|node| node.document.as_ref());
-        let spec = self.spec().filter(|spec| spec.cluster.fencing.enabled)?;
-        let levels = stored_document
-            .map(|stored_document| &stored_document.node.fencing)
-            .or(spec.nodes.get(name).map(|node| &node.fencing))?;
-        let is_watchdog = |device: &DeviceId| {
-            let definition = stored_document
-                .and_then(|stored_document| stored_document.devices.get(device))
-                .or_else(|| spec.devices.get(device));
-            definition.is_some_and(FencingDevice::is_watchdog)
+        let spec = self.spec()?;
+        if !spec.cluster.fencing.enabled {
+            return None;
+        }
+        let document = self.node_document(name);
+        let levels = match document {
+            Some(document) => &document.node.fencing,
+            None => &spec.nodes.get(name)?.fencing,
         };
-        levels.iter().find(|level| !level.is_empty() && level.iter().all(is_watchdog))?.first().cloned()
+        for level in levels {
+            if !level.is_empty() && level.iter().all(|device| is_watchdog(spec, document, device)) {
+                return level.first().cloned();
+            }
+        }
+        None
     }
 
     /// Whether this node runs on a lease, so that time alone may prove it off.
@@ -113,28 +114,18 @@ impl State {
     /// Whether fencing this node can succeed at all. If the node has only a watchdog and that is not armed, no attempt
     /// can succeed, and a suspect node cannot arm it.
     pub fn may_be_proven_off(&self, name: &NodeId) -> bool {
-        let document = self.nodes.get(name).and_then(|node| node.document.as_ref());
-        let has_power_device = document.is_some_and(|document| {
-            let mut devices = document.node.fencing.iter().flatten().filter_map(|device| document.devices.get(device));
-            devices.any(|device| !device.is_watchdog())
-        });
-        has_power_device || self.lease_expiry_wait(name).is_ok()
+        self.node_document(name).is_some_and(has_power_device) || self.lease_expiry_wait(name).is_ok()
     }
 
     pub fn is_disarmed(&self, name: &NodeId) -> bool {
-        let scope = OverrideScope::Node(name.clone());
-        self.overrides
-            .values()
-            .any(|override_| override_.scope == scope && matches!(override_.kind, OverrideKind::Disarm))
+        self.node_overrides(name).any(|override_| override_.kind == OverrideKind::Disarm)
     }
 
     /// Whether the whole node is in maintenance: through the cluster, the node, or each single resource.
     pub fn is_node_in_maintenance(&self, name: &NodeId) -> bool {
-        let maintenances =
-            self.overrides.values().filter(|override_| matches!(override_.kind, OverrideKind::Maintenance));
-        let mut overridden_resources: BTreeSet<&ResourceId> = BTreeSet::new();
         let Some(spec) = self.spec() else { return false };
-        for override_ in maintenances {
+        let mut overridden_resources: BTreeSet<&ResourceId> = BTreeSet::new();
+        for override_ in self.maintenance_overrides() {
             match &override_.scope {
                 OverrideScope::Cluster => return true,
                 OverrideScope::Node(node) if node == name => return true,
@@ -146,8 +137,7 @@ impl State {
             && spec.resources.iter().all(|(name, resource)| resource.maintenance || overridden_resources.contains(name))
     }
 
-    /// Whether time proves nothing because the node is in maintenance. Programs of the last release do not have this
-    /// rule.
+    /// Whether time proves nothing because the node is in maintenance. Older versions do not have this rule.
     fn is_lease_evidence_paused(&self, name: &NodeId) -> bool {
         self.feature_level >= SECTIONS_LEVEL
             && self.is_node_in_maintenance(name)
@@ -157,10 +147,14 @@ impl State {
     /// Deletes watchdog reports when maintenance begins: they prove nothing, and nodes must report again afterwards. A
     /// suspect node keeps its report, because it may never learn of the maintenance and still keeps to its lease.
     pub(crate) fn clear_watchdog_reports(&mut self) {
-        let is_armed_and_heard = |node: &NodeState| node.watchdog.is_some() && node.membership != Membership::Suspect;
-        let names: Vec<NodeId> =
-            self.nodes.iter().filter(|(_, node)| is_armed_and_heard(node)).map(|(name, _)| name.clone()).collect();
-        for name in names.into_iter().filter(|name| self.is_lease_evidence_paused(name)).collect::<Vec<_>>() {
+        let mut paused_nodes = Vec::new();
+        for (name, node) in &self.nodes {
+            if node.watchdog.is_some() && node.membership != Membership::Suspect && self.is_lease_evidence_paused(name)
+            {
+                paused_nodes.push(name.clone());
+            }
+        }
+        for name in paused_nodes {
             if let Some(node) = self.nodes.get_mut(&name) {
                 node.watchdog = None;
             }
@@ -181,13 +175,15 @@ impl State {
                 reason: format!("{name} is in maintenance: its watchdog proves nothing"),
             });
         }
-        let Some(node) = self.nodes.get_mut(name) else { return Err(Refusal::UnknownNode { node: name.clone() }) };
+        let node = self.known_node_mut(name)?;
         if node.watchdog.as_ref() == report {
             return Err(Refusal::NothingToDo);
         }
         node.watchdog = report.cloned();
-        let evidence = self.lease_expiry_wait(name);
-        let caveat = evidence.err().map(|reason| format!("; it proves nothing: {reason}")).unwrap_or_default();
+        let caveat = match self.lease_expiry_wait(name) {
+            Ok(_) => String::new(),
+            Err(error) => format!("; it proves nothing: {error}"),
+        };
         let text = match report {
             Some(report) => format!(
                 "{name} has armed its watchdog ({}, {} s), lease {} ms{caveat}",
@@ -201,6 +197,7 @@ impl State {
         Ok(())
     }
 
+    /// Accepts the leader's statement that it has waited out the lease of a suspect boot, which ends that boot.
     pub(crate) fn apply_watchdog_elapsed(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -211,13 +208,7 @@ impl State {
         waited_ms: u64,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        let node = self.nodes.get(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })?;
-        if node.incarnation.boot != *boot {
-            return Err(Refusal::StaleIncarnation { node: name.clone() });
-        }
-        if node.fenced_boots.contains(boot) {
-            return Err(Refusal::BurntBoot { node: name.clone(), boot: boot.clone() });
-        }
+        let node = self.check_boot(name, boot)?;
         // If the node was heard and lost again, this is a new suspicion, and the time counted for the old one does not
         // count.
         let is_same_suspicion =
@@ -230,16 +221,23 @@ impl State {
             let reason = format!("the lease of {name} runs for {} ms, not {waited_ms}", lease.as_millis());
             return Err(Refusal::NotAllowed { reason });
         }
-        // Open fencing attempts against this node do not matter any more: the proof is already here.
-        for attempt in
-            self.attempts.values_mut().filter(|candidate| &candidate.node == name && candidate.outcome.is_none())
-        {
-            attempt.outcome = Some(FenceOutcome::Unknown("its watchdog was faster".into()));
-        }
+        self.cancel_attempts_against(name, "its watchdog was faster");
         self.end_boot(ctx, name, boot, &BootEndEvidence::WatchdogElapsed { waited_ms });
         if let Some(node) = self.nodes.get_mut(name) {
             node.lease_expired_boot = Some(boot.clone());
         }
         Ok(())
     }
+}
+
+/// Whether a fencing device is a watchdog. Its definition in the node's stored document takes precedence.
+fn is_watchdog(spec: &Spec, document: Option<&NodeDocument>, device: &DeviceId) -> bool {
+    let stored = document.and_then(|document| document.devices.get(device));
+    stored.or(spec.devices.get(device)).is_some_and(FencingDevice::is_watchdog)
+}
+
+/// Whether a fencing level of this node has a device that is not a watchdog.
+fn has_power_device(document: &NodeDocument) -> bool {
+    let mut names = document.node.fencing.iter().flatten();
+    names.any(|name| document.devices.get(name).is_some_and(|device| !device.is_watchdog()))
 }
