@@ -1,16 +1,16 @@
 //! The assignment: on which node and in which role the leader wants each instance to run.
 
 use crate::apply::ApplyContext;
-use crate::{AssignChange, Assignment, EventKind, Refusal, State};
-use hafen_model::{Incarnation, LogIndex};
+use crate::{AssignChange, AssignedPlacement, Assignment, ClaimKey, EventKind, Refusal, State};
+use hafen_model::{Incarnation, InstanceId, LogIndex};
 
 impl State {
     /// Refuses a plan that was made before a node joined: the plan does not know what runs on that node.
     pub(crate) fn check_no_join_since(&self, seen_index: LogIndex) -> Result<(), Refusal> {
-        match self.nodes.values().any(|node| node.joined_at > seen_index) {
-            true => Err(Refusal::StaleObservation),
-            false => Ok(()),
+        if self.nodes.values().any(|node| node.joined_at > seen_index) {
+            return Err(Refusal::StaleObservation);
         }
+        Ok(())
     }
 
     pub(crate) fn apply_assign(
@@ -22,34 +22,38 @@ impl State {
         self.check_leader(leader)?;
         for change in changes {
             match &change.to {
-                None => {
-                    if let Some(old) = self.assignment.remove(&change.instance) {
-                        let text = format!("{} is to stop on {}", change.instance, old.to.node);
-                        ctx.emit_event(EventKind::Assigned, Some(&old.to.node), Some(&change.instance), text);
-                    }
-                }
-                Some(placement) => {
-                    let has_moved = self
-                        .assignment
-                        .get(&change.instance)
-                        .is_none_or(|old| old.to.node != placement.node || old.to.role != placement.role);
-                    if has_moved {
-                        let text = format!(
-                            "{} is to be {} on {}: {}",
-                            change.instance, placement.role, placement.node, placement.reason
-                        );
-                        ctx.emit_event(EventKind::Assigned, Some(&placement.node), Some(&change.instance), text);
-                        ctx.attach_reason(&placement.reason);
-                    }
-                    let since_ms = match self.assignment.get(&change.instance) {
-                        Some(old) if !has_moved => old.since_ms,
-                        _ => ctx.at_ms,
-                    };
-                    let assignment = Assignment { to: placement.clone(), index: ctx.index, since_ms };
-                    self.assignment.insert(change.instance.clone(), assignment);
-                }
+                Some(placement) => self.assign(ctx, &change.instance, placement),
+                None => self.unassign(ctx, &change.instance),
             }
         }
         Ok(())
+    }
+
+    /// Stores where an instance is to run. Only a change of its node or role becomes an event.
+    fn assign(&mut self, ctx: &mut ApplyContext<'_>, instance: &InstanceId, placement: &AssignedPlacement) {
+        let mut assignment = Assignment { to: placement.clone(), index: ctx.index, since_ms: ctx.at_ms };
+        if let Some(old) = self.assignment.get(instance)
+            && old.to.node == placement.node
+            && old.to.role == placement.role
+        {
+            assignment.since_ms = old.since_ms;
+        } else {
+            let text = format!("{instance} is to be {} on {}: {}", placement.role, placement.node, placement.reason);
+            ctx.emit_event(EventKind::Assigned, Some(&placement.node), Some(instance), text);
+            ctx.attach_reason(&placement.reason);
+        }
+        self.assignment.insert(instance.clone(), assignment);
+    }
+
+    fn unassign(&mut self, ctx: &mut ApplyContext<'_>, instance: &InstanceId) {
+        if let Some(old) = self.assignment.remove(instance) {
+            let text = format!("{instance} is to stop on {}", old.to.node);
+            ctx.emit_event(EventKind::Assigned, Some(&old.to.node), Some(instance), text);
+        }
+    }
+
+    /// Whether the instance of this key is assigned to its node.
+    pub(super) fn is_assigned(&self, key: &ClaimKey) -> bool {
+        self.assignment.get(&key.instance).is_some_and(|assignment| assignment.to.node == key.node)
     }
 }

@@ -1,7 +1,14 @@
 //! The history of an instance on a node: its last operation, its failures, and the bans that follow from them.
 
+use crate::OpReport;
 use hafen_model::{ActionKind, ExecStatus};
 use serde::{Deserialize, Serialize};
+
+/// The pause after a failed start or move, before the same node is tried again: 10 s, doubled after each further
+/// failure, at most 10 minutes. Pacemaker does not try again by itself in this case, and its users write scripts for
+/// that.
+const MIN_RETRY_MS: u64 = 10_000;
+const MAX_RETRY_MS: u64 = 600_000;
 
 /// The last results of an instance on a node. Kept after its claim has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,16 +34,38 @@ pub struct OpRecord {
     pub standby: bool,
 }
 
-/// The pause after a failed start, before the same node is tried again if no other node is left: 10 s, doubled after
-/// each further failure, at most 10 minutes. Pacemaker does not try again by itself in this case, and its users write
-/// scripts for that.
-const MIN_RETRY_MS: u64 = 10_000;
-const MAX_RETRY_MS: u64 = 600_000;
 impl OpRecord {
-    /// A start that could not be run here counts as a failed start, so that another node is tried.
-    pub(super) fn record_unrun_start(&mut self, now_ms: u64) {
+    /// Stores the result of an operation that ended at `at_ms`.
+    pub(super) fn record_operation(&mut self, report: &OpReport, at_ms: u64) {
+        self.last_action = report.action;
+        self.last_status = report.status;
+        self.at_ms = at_ms;
+        self.duration_ms = report.duration_ms;
+    }
+
+    /// Counts a start that could not be run here as a failed start, so that another node is tried.
+    pub(super) fn record_start_not_run(&mut self, now_ms: u64) {
         self.fail_count = self.fail_count.saturating_add(1);
         self.ban_after_failed_start(now_ms);
+    }
+
+    /// Bans the node after a failed migration to it. The pause doubles if the previous ban had the same cause.
+    pub(super) fn ban_after_failed_migration(&mut self, now_ms: u64, text: &str) {
+        let previous_pause_ms =
+            if self.is_migration_ban() { self.retry_ms.saturating_sub(self.last_failure_ms) } else { 0 };
+        let pause_ms = previous_pause_ms.saturating_mul(2).clamp(MIN_RETRY_MS, MAX_RETRY_MS);
+        self.last_action = ActionKind::MigrateTo;
+        // Repeated failures of a move count as one, because they are no reason against a normal start there.
+        self.fail_count = self.fail_count.max(1);
+        self.last_failure_ms = now_ms;
+        text.clone_into(&mut self.last_failure);
+        self.start_failed = true;
+        self.retry_ms = now_ms.saturating_add(pause_ms);
+    }
+
+    /// The node is banned only because a live migration to it failed. That is no reason to leave the resource stopped.
+    pub fn is_migration_ban(&self) -> bool {
+        self.start_failed && matches!(self.last_action, ActionKind::MigrateTo | ActionKind::Stop)
     }
 
     /// Bans the node for a while after a failed start.

@@ -23,7 +23,7 @@ pub(crate) mod types;
 
 use super::apply::ApplyContext;
 use super::{
-    Assignment, Claim, ClaimKey, EventKind, Phase, Precondition, PreconditionPhase, Probe, ProbeKey, Refusal,
+    AssignedPlacement, Claim, ClaimKey, EventKind, Phase, Precondition, PreconditionPhase, Probe, ProbeKey, Refusal,
     SECTIONS_LEVEL, STRICT_LEVEL, State,
 };
 use hafen_model::compat::RELEASED_PROBE_TEXT;
@@ -46,25 +46,16 @@ impl State {
         if self.claims.contains_key(key) {
             return Err(Refusal::AlreadyClaimed { key: key.clone() });
         }
-        let is_current = |assigned: &&Assignment| assigned.to.node == key.node && assigned.index == assignment;
-        let assigned = self
-            .assignment
-            .get(&key.instance)
-            .filter(|assignment_entry| is_current(assignment_entry) || planted(Planted::StaleAssignment));
-        let Some(Assignment { to: assigned, .. }) = assigned else {
-            return Err(Refusal::NotAssigned { key: key.clone() });
-        };
+        let assigned = self.check_assigned(key, assignment)?;
         let Some((digest, definition)) = self.current_definition(resource) else {
             return Err(Refusal::UnknownResource { resource: resource.clone() });
         };
         self.check_runnable(key, definition)?;
-        let role = if definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some()) {
-            Role::Unpromoted
-        } else {
-            Role::Started
-        };
+        let role = if is_promotable(definition) { Role::Unpromoted } else { Role::Started };
         self.check_not_renamed(key, definition)?;
-        if let Some(node) = self.first_unprobed_node(resource).filter(|_| !planted(Planted::ProbedByOne)) {
+        if let Some(node) = self.first_unprobed_node(resource)
+            && !planted(Planted::ProbedByOne)
+        {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
         }
         self.check_capacity(key)?;
@@ -76,7 +67,7 @@ impl State {
         self.check_notified(ActionKind::Start, key)?;
 
         let dependencies =
-            assigned.after.iter().chain(&assigned.after_promote).map(|fact| fact.instance.clone()).collect();
+            assigned.after.iter().chain(&assigned.after_promote).map(|condition| condition.instance.clone()).collect();
         let epoch = self.next_epoch();
         let claim = Claim {
             incarnation: incarnation.clone(),
@@ -102,14 +93,21 @@ impl State {
             self.raise_alarm(ctx, format!("granting {key} would have broken a limit ({limit}); it was not granted"));
             return Err(Refusal::LimitReached { resource: resource.clone(), limit });
         }
-        ctx.emit_event(
-            EventKind::Claimed,
-            Some(&key.node),
-            Some(&key.instance),
-            format!("{key} granted, epoch {epoch}"),
-        );
-        self.record_started_guest(ctx, key, false);
+        ctx.emit_claim_event(EventKind::Claimed, key, format!("{key} granted, epoch {epoch}"));
+        self.record_started_guest(ctx, key);
         Ok(())
+    }
+
+    /// Refuses a claim unless this entry assigned the instance to its node, and that assignment still holds.
+    fn check_assigned(&self, key: &ClaimKey, index: LogIndex) -> Result<&AssignedPlacement, Refusal> {
+        let Some(assignment) = self.assignment.get(&key.instance) else {
+            return Err(Refusal::NotAssigned { key: key.clone() });
+        };
+        let is_current = assignment.to.node == key.node && assignment.index == index;
+        if !is_current && !planted(Planted::StaleAssignment) {
+            return Err(Refusal::NotAssigned { key: key.clone() });
+        }
+        Ok(&assignment.to)
     }
 
     /// Refuses resources that this version cannot run, and nodes where nothing may be started.
@@ -134,38 +132,41 @@ impl State {
     /// A renamed resource must wait until the claims under its old name are gone: both may use the same files or
     /// address.
     fn check_not_renamed(&self, key: &ClaimKey, new: &InstanceDefinition) -> Result<(), Refusal> {
-        let same_service_claim = self.claims.iter().find(|(other, claim)| {
-            !self.current_definitions.contains_key(&other.instance.resource)
-                && self.definitions.get(&claim.definition).is_some_and(|old| self.is_same_service(old, new))
-        });
-        match same_service_claim {
-            Some((old, _)) => Err(Refusal::NotAllowed {
-                reason: format!("{} is the same service as {old}, which still has a claim", key.instance),
-            }),
-            None => Ok(()),
-        }
-    }
-
-    pub(super) fn check_preconditions(&self, facts: &[Precondition]) -> Result<(), Refusal> {
-        match facts.iter().find(|fact| !self.is_satisfied(fact) && !planted(Planted::OrderIgnored)) {
-            Some(fact) => {
-                let node_suffix = fact.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-                Err(Refusal::FactMissing { fact: format!("{} {:?}{node_suffix}", fact.instance, fact.phase) })
+        for (other, claim) in &self.claims {
+            if self.is_under_previous_name(other, claim, new) {
+                let reason = format!("{} is the same service as {other}, which still has a claim", key.instance);
+                return Err(Refusal::NotAllowed { reason });
             }
-            None => Ok(()),
         }
+        Ok(())
     }
 
-    /// Whether a fact is true in this state.
-    pub fn is_satisfied(&self, fact: &Precondition) -> bool {
-        let mut claims = self.claims_of(&fact.instance.resource).filter(|(key, _)| {
-            key.instance == fact.instance && fact.node.as_ref().is_none_or(|node| node == &key.node)
+    /// Whether this claim is for the same service as a definition, under a name that the target no longer has.
+    fn is_under_previous_name(&self, key: &ClaimKey, claim: &Claim, definition: &InstanceDefinition) -> bool {
+        !self.current_definitions.contains_key(&key.instance.resource)
+            && self.definitions.get(&claim.definition).is_some_and(|pinned| self.is_same_service(pinned, definition))
+    }
+
+    pub(super) fn check_preconditions(&self, conditions: &[Precondition]) -> Result<(), Refusal> {
+        for condition in conditions {
+            if !self.is_satisfied(condition) && !planted(Planted::OrderIgnored) {
+                let node_suffix = condition.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+                return Err(Refusal::FactMissing {
+                    fact: format!("{} {:?}{node_suffix}", condition.instance, condition.phase),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a precondition holds in this state.
+    pub fn is_satisfied(&self, condition: &Precondition) -> bool {
+        let mut claims = self.claims_of(&condition.instance.resource).filter(|(key, _)| {
+            key.instance == condition.instance && condition.node.as_ref().is_none_or(|node| node == &key.node)
         });
-        match fact.phase {
+        match condition.phase {
             PreconditionPhase::Running => claims.any(|(_, claim)| claim.is_running()),
-            PreconditionPhase::Promoted => claims.any(|(_, claim)| {
-                claim.role == Role::Promoted && claim.phase == Phase::Running && claim.failure.is_none()
-            }),
+            PreconditionPhase::Promoted => claims.any(|(_, claim)| claim.role == Role::Promoted && claim.is_steady()),
             PreconditionPhase::Gone => claims.next().is_none(),
             PreconditionPhase::NotPromoted => claims.all(|(_, claim)| !claim.may_be_promoted()),
         }
@@ -183,25 +184,33 @@ impl State {
         if !matches!(next_phase, Phase::Stopping | Phase::Demoting) {
             return Ok(());
         }
-        let is_new_dependent = |(other, claim): (&ClaimKey, &Claim)| {
-            let is_newly_granted = claim.granted_at > seen_index && claim.after.contains(&key.instance);
-            let assigned = || self.assignment.get(&other.instance);
-            let is_newly_promoting = claim.phase == Phase::Promoting && claim.changed_at > seen_index;
-            let is_needed_for_promotion = || {
-                assigned().is_some_and(|assignment_entry| {
-                    assignment_entry.to.after_promote.iter().any(|fact| fact.instance == key.instance)
-                })
-            };
-            other != key && (is_newly_granted || (is_newly_promoting && is_needed_for_promotion()))
-        };
         let has_changed = self.feature_level >= SECTIONS_LEVEL
             && self.claims.get(key).is_some_and(|claim| claim.changed_at > seen_index);
-        let has_new_target = self.feature_level >= STRICT_LEVEL
-            && self.target.as_ref().is_some_and(|target| target.accepted_at > seen_index);
-        if has_changed || has_new_target || self.claims.iter().any(is_new_dependent) {
+        let has_new_target = self.feature_level >= STRICT_LEVEL && self.has_new_target_since(seen_index);
+        if has_changed || has_new_target || self.has_new_dependent(key, seen_index) {
             return Err(Refusal::StaleObservation);
         }
         Ok(())
+    }
+
+    /// Whether an instance that needs this one was granted after the entry `seen_index`, or began its promotion then.
+    fn has_new_dependent(&self, key: &ClaimKey, seen_index: LogIndex) -> bool {
+        for (other, claim) in &self.claims {
+            if other == key {
+                continue;
+            }
+            if claim.granted_at > seen_index && claim.after.contains(&key.instance) {
+                return true;
+            }
+            if claim.phase == Phase::Promoting
+                && claim.changed_at > seen_index
+                && let Some(assignment) = self.assignment.get(&other.instance)
+                && assignment.to.after_promote.iter().any(|condition| condition.instance == key.instance)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     pub(super) fn apply_advance(
@@ -217,37 +226,17 @@ impl State {
             self.begin_reload(key)?;
         }
         let claim = self.check_owner(key, epoch, incarnation)?;
-        let wrong_phase = Err(Refusal::WrongPhase { key: key.clone() });
         match next_phase {
             Phase::Stopping | Phase::Reloading => {}
-            Phase::Demoting => {
-                if !claim.may_be_promoted() || claim.phase == Phase::Stopping {
-                    return wrong_phase;
-                }
-            }
-            Phase::Promoting => {
-                if claim.phase != Phase::Running || claim.role != Role::Unpromoted || claim.failure.is_some() {
-                    return wrong_phase;
-                }
-                self.check_online(&key.node, incarnation)?;
-                let Some(assigned) = self.assignment.get(&key.instance) else {
-                    return Err(Refusal::NotAssigned { key: key.clone() });
-                };
-                if assigned.to.node != key.node || assigned.to.role != Role::Promoted {
-                    return Err(Refusal::NotAssigned { key: key.clone() });
-                }
-                if !planted(Planted::PromotedPastLimit) {
-                    self.check_preconditions(&assigned.to.after_promote)?;
-                }
-                if let Some(reason) =
-                    self.spec().and_then(|spec| self.behind_reason(spec, &key.instance.resource, &key.node))
-                {
-                    return Err(Refusal::NotAllowed { reason: format!("{key} is not promoted: {reason}") });
-                }
-                self.check_notified(ActionKind::Promote, key)?;
-            }
-            Phase::Starting | Phase::Running | Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated => {
-                return wrong_phase;
+            Phase::Demoting if claim.may_be_promoted() && claim.phase != Phase::Stopping => {}
+            Phase::Promoting => self.check_promotable(key, claim)?,
+            Phase::Demoting
+            | Phase::Starting
+            | Phase::Running
+            | Phase::MigratingTo
+            | Phase::MigratingFrom
+            | Phase::Migrated => {
+                return Err(Refusal::WrongPhase { key: key.clone() });
             }
         }
         let previous_claim = claim.clone();
@@ -281,6 +270,30 @@ impl State {
         Ok(())
     }
 
+    /// Refuses a promotion unless the instance runs well, is assigned that role and has the newest data.
+    fn check_promotable(&self, key: &ClaimKey, claim: &Claim) -> Result<(), Refusal> {
+        if !claim.is_steady() || claim.role != Role::Unpromoted {
+            return Err(Refusal::WrongPhase { key: key.clone() });
+        }
+        self.check_online(&key.node, &claim.incarnation)?;
+        let Some(assignment) = self.assignment.get(&key.instance) else {
+            return Err(Refusal::NotAssigned { key: key.clone() });
+        };
+        if assignment.to.node != key.node || assignment.to.role != Role::Promoted {
+            return Err(Refusal::NotAssigned { key: key.clone() });
+        }
+        if !planted(Planted::PromotedPastLimit) {
+            self.check_preconditions(&assignment.to.after_promote)?;
+        }
+        if let Some(spec) = self.spec()
+            && let Some(reason) = self.behind_reason(spec, &key.instance.resource, &key.node)
+        {
+            return Err(Refusal::not_allowed(format!("{key} is not promoted: {reason}")));
+        }
+        self.check_notified(ActionKind::Promote, key)
+    }
+
+    /// Ends a claim whose instance has stopped. The release also counts as a probe that saw it stopped.
     pub(super) fn apply_release(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -288,11 +301,11 @@ impl State {
         epoch: Epoch,
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
-        let claim = self.check_owner(key, epoch, incarnation)?;
+        let claim = self.check_owner(key, epoch, incarnation)?.clone();
         if claim.phase != Phase::Stopping {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
-        let (claim, resource) = (claim.clone(), &key.instance.resource);
+        let resource = &key.instance.resource;
         let identity = self.definitions.get(&claim.definition).map(|definition| definition.resource.identity_digest());
         self.record_stop_duration(resource, &claim, ctx.at_ms);
         self.fenced_for_stop.remove(resource);
@@ -309,7 +322,7 @@ impl State {
         }
         self.prune_unreferenced();
         let text = format!("{} stopped on {}", key.instance, key.node);
-        ctx.emit_event(EventKind::Stopped, Some(&key.node), Some(&key.instance), text);
+        ctx.emit_claim_event(EventKind::Stopped, key, text);
         Ok(())
     }
 
@@ -320,6 +333,7 @@ impl State {
         self.last_epoch
     }
 
+    /// Refuses a command unless it names the current epoch of a claim and comes from the daemon that owns the claim.
     pub(super) fn check_owner(
         &self,
         key: &ClaimKey,

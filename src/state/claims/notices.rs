@@ -9,15 +9,15 @@
 //!   online;
 //! - a notice is deleted when all its operations have failed, were withdrawn or lost their claim;
 //! - a start and a promotion do not overlap, because a copy that starts cannot learn which one is promoted. The first
-//!   that begins goes on, and the other is announced anew after it;
+//!   that begins goes on, and the other is announced again after it;
 //! - clones without `notify` never cause a command.
 //!
 //! Deliberately absent: safety. Nothing that ends a claim ever waits for a notice. Only a start or a promotion waits,
 //! and only for copies on nodes that are online.
 
 use super::MAX_TEXT_CHARS;
-use crate::apply::ApplyContext;
-use crate::{Claim, ClaimKey, EventKind, Phase, Refusal, SECTIONS_LEVEL, State};
+use crate::apply::{ApplyContext, truncate};
+use crate::{ClaimKey, EventKind, Phase, Refusal, SECTIONS_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
     ActionKind, Epoch, ExecStatus, Incarnation, InstanceId, InstanceOnNode, NodeId, NotifyInstances, NotifyPhase,
@@ -102,30 +102,39 @@ impl NoticeStage {
 impl State {
     /// Whether operations on copies of this resource are announced.
     pub fn has_notify(&self, resource: &ResourceId) -> bool {
-        let pinned = || self.claims_of(resource).filter_map(|(_, claim)| self.definitions.get(&claim.definition));
-        let current = || self.current_definition(resource).map(|(_, definition)| definition);
-        self.feature_level >= NOTICES_LEVEL
-            && pinned().chain(current()).any(|definition| definition.clone.as_ref().is_some_and(|clone| clone.notify))
+        if self.feature_level < NOTICES_LEVEL {
+            return false;
+        }
+        let pinned = self.claims_of(resource).filter_map(|(_, claim)| self.definitions.get(&claim.definition));
+        let current = self.current_definition(resource).map(|(_, definition)| definition);
+        pinned.chain(current).any(|definition| definition.clone.as_ref().is_some_and(|clone| clone.notify))
     }
 
     /// The notice that announced an operation, as long as the operation is not over.
     pub fn notice_of(&self, operation: ActionKind, key: &ClaimKey) -> Option<(Epoch, &Notice)> {
-        let is_match = |notice: &Notice| {
-            notice.operation == operation && matches!(notice.members.get(key), Some(NoticeProgress::Pending(_)))
-        };
-        self.notices.iter().find(|(_, notice)| is_match(notice)).map(|(number, notice)| (*number, notice))
+        for (number, notice) in &self.notices {
+            if notice.operation == operation && matches!(notice.members.get(key), Some(NoticeProgress::Pending(_))) {
+                return Some((*number, notice));
+            }
+        }
+        None
     }
 
     /// Refuses a start or promotion that was never announced, was withdrawn, or still waits for answers. Stops and
     /// demotions are never refused.
     pub(crate) fn check_notified(&self, operation: ActionKind, key: &ClaimKey) -> Result<(), Refusal> {
-        let obstacle = match self.notice_of(operation, key) {
-            _ if planted(Planted::StartsUntold) => return Ok(()),
-            Some((_, notice)) if notice.stage == NoticeStage::Before => "the other copies are still being notified of",
-            None if self.has_notify(&key.instance.resource) => "nobody announced",
-            Some(_) | None => return Ok(()),
-        };
-        Err(Refusal::NotAllowed { reason: format!("{obstacle} the {operation}") })
+        if planted(Planted::StartsUntold) {
+            return Ok(());
+        }
+        match self.notice_of(operation, key) {
+            Some((_, notice)) if notice.stage == NoticeStage::Before => {
+                Err(Refusal::not_allowed(format!("the other copies are still being notified of the {operation}")))
+            }
+            None if self.has_notify(&key.instance.resource) => {
+                Err(Refusal::not_allowed(format!("nobody announced the {operation}")))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     pub(crate) fn apply_announce(
@@ -143,25 +152,13 @@ impl State {
         }
         let is_announceable =
             matches!(operation, ActionKind::Start | ActionKind::Stop | ActionKind::Promote | ActionKind::Demote);
-        let is_applicable = |key: &ClaimKey| match self.claims.get(key) {
-            // Announcements must fit what is assigned and claimed. This bounds the number of notices.
-            None => {
-                let assigned = self.assignment.get(&key.instance);
-                *operation == ActionKind::Start && assigned.is_some_and(|assigned| assigned.to.node == key.node)
+        let mut members = BTreeMap::new();
+        for key in keys {
+            if key.instance.resource == *resource && self.may_announce(*operation, key) {
+                let epoch = self.claims.get(key).map(|claim| claim.epoch);
+                members.insert(key.clone(), NoticeProgress::Pending(epoch));
             }
-            // An operation that is already under way was announced before.
-            Some(claim) => {
-                let is_under_way = *operation == ActionKind::Promote && claim.phase == Phase::Promoting;
-                *operation != ActionKind::Start && !is_under_way
-            }
-        };
-        let members: BTreeMap<ClaimKey, NoticeProgress> = keys
-            .iter()
-            .filter(|key| {
-                &key.instance.resource == resource && is_applicable(key) && self.notice_of(*operation, key).is_none()
-            })
-            .map(|key| (key.clone(), NoticeProgress::Pending(self.claims.get(key).map(|claim| claim.epoch))))
-            .collect();
+        }
         if !is_announceable || !members.keys().any(|key| &key.node == node) || !self.has_notify(resource) {
             return Err(Refusal::NothingToDo);
         }
@@ -174,11 +171,31 @@ impl State {
         let names: Vec<String> = members.keys().map(ToString::to_string).collect();
         let awaited_answers = self.notice_recipients(resource);
         let text = format!("{operation} of {} announced to {} copies", names.join(", "), awaited_answers.len());
-        let copies = self.notification_lists(resource, planned);
-        let (resource, operation, stage) = (resource.clone(), *operation, NoticeStage::Before);
-        self.notices.insert(number, Notice { resource, operation, stage, members, awaited_answers, copies });
+        let notice = Notice {
+            resource: resource.clone(),
+            operation: *operation,
+            stage: NoticeStage::Before,
+            members,
+            awaited_answers,
+            copies: self.notification_lists(resource, planned),
+        };
+        self.notices.insert(number, notice);
         ctx.emit_event(EventKind::Announced, None, None, text);
         Ok(())
+    }
+
+    /// Whether an operation fits what is assigned and claimed, and is not announced yet. This bounds the number of
+    /// notices.
+    fn may_announce(&self, operation: ActionKind, key: &ClaimKey) -> bool {
+        if self.notice_of(operation, key).is_some() {
+            return false;
+        }
+        let Some(claim) = self.claims.get(key) else {
+            return operation == ActionKind::Start && self.is_assigned(key);
+        };
+        // An operation that is already under way was announced before.
+        let is_under_way = operation == ActionKind::Promote && claim.phase == Phase::Promoting;
+        operation != ActionKind::Start && !is_under_way
     }
 
     /// Tells the other copies that these went down with their node: they count as demoted, then as stopped. Only then
@@ -189,20 +206,26 @@ impl State {
             if self.feature_level < SECTIONS_LEVEL || !self.has_notify(resource) {
                 continue;
             }
-            let was_promoted = self.claims.get(key).is_some_and(|claim| claim.role == Role::Promoted);
-            let operations = was_promoted.then_some(ActionKind::Demote).into_iter().chain([ActionKind::Stop]);
-            let planned: Vec<_> = operations.map(|operation| (operation, key.clone())).collect();
+            let mut planned = Vec::new();
+            if self.claims.get(key).is_some_and(|claim| claim.role == Role::Promoted) {
+                planned.push((ActionKind::Demote, key.clone()));
+            }
+            planned.push((ActionKind::Stop, key.clone()));
             for &(operation, _) in &planned {
                 // If the stop was announced, its own notice tells the other copies when the claim ends.
                 if operation == ActionKind::Stop && self.notice_of(operation, key).is_some() {
                     continue;
                 }
-                let (awaited_answers, copies) =
-                    (self.notice_recipients(resource), self.notification_lists(resource, &planned));
-                let (resource, stage, members) =
-                    (resource.clone(), NoticeStage::After, [(key.clone(), NoticeProgress::Done)].into());
+                let notice = Notice {
+                    resource: resource.clone(),
+                    operation,
+                    stage: NoticeStage::After,
+                    members: [(key.clone(), NoticeProgress::Done)].into(),
+                    awaited_answers: self.notice_recipients(resource),
+                    copies: self.notification_lists(resource, &planned),
+                };
                 let number = self.next_epoch();
-                self.notices.insert(number, Notice { resource, operation, stage, members, awaited_answers, copies });
+                self.notices.insert(number, notice);
             }
         }
     }
@@ -210,11 +233,10 @@ impl State {
     pub(crate) fn apply_notified(&mut self, ctx: &mut ApplyContext<'_>, answer: &NoticeAnswer) -> Result<(), Refusal> {
         let NoticeAnswer { notice, stage, key, epoch, incarnation, status, text } = answer;
         self.check_owner(key, *epoch, incarnation)?;
-        let open_notice = self.notices.get_mut(notice).filter(|notice| notice.stage == *stage);
-        let Some(open_notice) = open_notice.filter(|open_notice| open_notice.awaited_answers.get(key) == Some(epoch))
-        else {
+        let open_notice = self.notices.get_mut(notice).ok_or(Refusal::NothingToDo)?;
+        if open_notice.stage != *stage || open_notice.awaited_answers.get(key) != Some(epoch) {
             return Err(Refusal::NothingToDo);
-        };
+        }
         open_notice.awaited_answers.remove(key);
         if *status != ExecStatus::Exited(0) {
             let stage_text = if *stage == NoticeStage::Before { "before" } else { "after" };
@@ -226,13 +248,12 @@ impl State {
                 ExecStatus::NotRun => "was not run",
             };
             let text = format!("notify {stage_text} {} of {key} {outcome_text}: {text}", open_notice.operation);
-            let text = text.chars().take(MAX_TEXT_CHARS).collect();
-            ctx.emit_event(EventKind::Failed, Some(&key.node), Some(&key.instance), text);
+            ctx.emit_claim_event(EventKind::Failed, key, truncate(&text, MAX_TEXT_CHARS));
         }
         Ok(())
     }
 
-    /// An announced operation will not take place.
+    /// Removes an announced operation that will not take place.
     pub(crate) fn apply_withdraw(
         &mut self,
         number: Epoch,
@@ -241,10 +262,10 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_incarnation(&key.node, incarnation)?;
         let notice = self.notices.get_mut(&number).ok_or(Refusal::NothingToDo)?;
-        match notice.members.get(key) {
-            Some(NoticeProgress::Pending(_)) => _ = notice.members.remove(key),
-            Some(NoticeProgress::Done) | None => return Err(Refusal::NothingToDo),
+        if !matches!(notice.members.get(key), Some(NoticeProgress::Pending(_))) {
+            return Err(Refusal::NothingToDo);
         }
+        notice.members.remove(key);
         Ok(())
     }
 
@@ -262,21 +283,18 @@ impl State {
     /// Updates one notice. False: the notice is over.
     fn update_notice(&self, notice: &mut Notice) -> bool {
         let operation = notice.operation;
-        // No copy is notified during a maintenance, so a start or promotion is announced anew after it.
+        // No copy is notified during a maintenance, so a start or promotion is announced again after it.
         let is_start_or_promote = matches!(operation, ActionKind::Start | ActionKind::Promote);
         let is_awaiting_answers =
             is_start_or_promote && notice.stage == NoticeStage::Before && self.feature_level >= SECTIONS_LEVEL;
-        notice.members.retain(|key, member| match *member {
-            NoticeProgress::Done => true,
-            NoticeProgress::Pending(_) if is_awaiting_answers && self.is_claim_unmanaged(key) => false,
-            NoticeProgress::Pending(_) if self.has_conflicting_operation(operation, key) => false,
-            NoticeProgress::Pending(epoch) => match self.operation_progress(operation, key, epoch) {
-                Some(progress) => {
-                    *member = progress;
-                    true
-                }
-                None => false,
-            },
+        notice.members.retain(|key, member| {
+            let NoticeProgress::Pending(epoch) = *member else { return true };
+            if (is_awaiting_answers && self.is_claim_unmanaged(key)) || self.has_conflicting_operation(operation, key) {
+                return false;
+            }
+            let Some(progress) = self.operation_progress(operation, key, epoch) else { return false };
+            *member = progress;
+            true
         });
         notice.awaited_answers.retain(|key, epoch| self.can_be_notified(key, *epoch));
         if notice.members.is_empty() {
@@ -303,13 +321,15 @@ impl State {
             }
             _ => return false,
         };
-        let is_under_way = |(other, claim): (&ClaimKey, &Claim)| {
+        if self.feature_level < SECTIONS_LEVEL {
+            return false;
+        }
+        self.claims_of(&key.instance.resource).any(|(other, claim)| {
             claim.phase == conflicting_phase
                 && claim.failure.is_none()
                 && self.is_online(&other.node)
                 && !self.is_claim_unmanaged(other)
-        };
-        self.feature_level >= SECTIONS_LEVEL && self.claims_of(&key.instance.resource).any(is_under_way)
+        })
     }
 
     /// The progress of an announced operation. None: it failed, or will not take place.
@@ -321,7 +341,6 @@ impl State {
     ) -> Option<NoticeProgress> {
         let claim = self.claims.get(key).filter(|claim| epoch.is_none_or(|epoch| claim.epoch == epoch));
         let pending = Some(NoticeProgress::Pending(claim.map(|claim| claim.epoch)));
-        let has_failed = |claim: &Claim| claim.failure.as_ref().is_some_and(|failure| failure.action == operation);
         let Some(claim) = claim else {
             return match operation {
                 // The claim is gone, so the instance does not run there any more, whatever ended it.
@@ -330,7 +349,7 @@ impl State {
                 _ => None,
             };
         };
-        if has_failed(claim) {
+        if claim.failure.as_ref().is_some_and(|failure| failure.action == operation) {
             return None;
         }
         match (operation, claim.phase) {
@@ -367,33 +386,55 @@ impl State {
 
     /// The lists of copies and nodes that agents receive with a notification.
     fn notification_lists(&self, resource: &ResourceId, planned: &[(ActionKind, ClaimKey)]) -> NotifyInstances {
-        let instance_on_node = |key: &ClaimKey| (key.instance.clone(), key.node.clone());
-        let planned_for = |kind: ActionKind| -> Vec<InstanceOnNode> {
-            let operations = planned.iter().filter(|(other, key)| *other == kind && &key.instance.resource == resource);
+        let mut lists = NotifyInstances::default();
+        for (operation, key) in planned {
             // The proposer's plan may be old, so leave out operations that are already done.
-            let epoch = |key: &ClaimKey| self.claims.get(key).map(|claim| claim.epoch);
-            let is_pending = |key: &ClaimKey| {
-                matches!(self.operation_progress(kind, key, epoch(key)), Some(NoticeProgress::Pending(_)))
-            };
-            operations.filter(|(_, key)| is_pending(key)).map(|(_, key)| instance_on_node(key)).collect()
-        };
-        let claims = || self.claims_of(resource).filter(|(_, claim)| claim.phase != Phase::Starting);
-        let in_role = |role: Role| {
-            claims().filter(|(_, claim)| claim.role == role).map(|(key, _)| instance_on_node(key)).collect()
-        };
-        let max_instances = self.limits(resource).map_or(0, |limits| limits.total).min(MAX_ANNOUNCED_OPERATIONS as u32);
-        let all_instances = (0..max_instances).map(|number| InstanceId::numbered(resource.clone(), number));
-        let nodes = self.nodes.iter().filter(|(name, node)| self.is_online(name) && node.may_run_resources());
-        NotifyInstances {
-            start: planned_for(ActionKind::Start),
-            stop: planned_for(ActionKind::Stop),
-            promote: planned_for(ActionKind::Promote),
-            demote: planned_for(ActionKind::Demote),
-            active: claims().map(|(key, _)| instance_on_node(key)).collect(),
-            promoted: in_role(Role::Promoted),
-            unpromoted: in_role(Role::Unpromoted),
-            inactive: all_instances.filter(|id| !claims().any(|(key, _)| &key.instance == id)).collect(),
-            available: nodes.map(|(name, _)| name.clone()).collect(),
+            let epoch = self.claims.get(key).map(|claim| claim.epoch);
+            let is_pending =
+                matches!(self.operation_progress(*operation, key, epoch), Some(NoticeProgress::Pending(_)));
+            if key.instance.resource != *resource || !is_pending {
+                continue;
+            }
+            match operation {
+                ActionKind::Start => lists.start.push(instance_on_node(key)),
+                ActionKind::Stop => lists.stop.push(instance_on_node(key)),
+                ActionKind::Promote => lists.promote.push(instance_on_node(key)),
+                ActionKind::Demote => lists.demote.push(instance_on_node(key)),
+                ActionKind::Probe
+                | ActionKind::Monitor
+                | ActionKind::MigrateTo
+                | ActionKind::MigrateFrom
+                | ActionKind::Notify
+                | ActionKind::Reload => {}
+            }
         }
+        for (key, claim) in self.claims_of(resource) {
+            if claim.phase == Phase::Starting {
+                continue;
+            }
+            lists.active.push(instance_on_node(key));
+            match claim.role {
+                Role::Promoted => lists.promoted.push(instance_on_node(key)),
+                Role::Unpromoted => lists.unpromoted.push(instance_on_node(key)),
+                Role::Started => {}
+            }
+        }
+        let max_instances = self.limits(resource).map_or(0, |limits| limits.total).min(MAX_ANNOUNCED_OPERATIONS as u32);
+        for number in 0..max_instances {
+            let instance = InstanceId::numbered(resource.clone(), number);
+            if !lists.active.iter().any(|(active, _)| *active == instance) {
+                lists.inactive.push(instance);
+            }
+        }
+        for (name, node) in &self.nodes {
+            if self.is_online(name) && node.may_run_resources() {
+                lists.available.push(name.clone());
+            }
+        }
+        lists
     }
+}
+
+fn instance_on_node(key: &ClaimKey) -> InstanceOnNode {
+    (key.instance.clone(), key.node.clone())
 }

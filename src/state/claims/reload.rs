@@ -18,7 +18,10 @@ impl State {
         let pinned = self.definitions.get(&claim.definition)?;
         let (digest, current) = self.current_definition(&key.instance.resource)?;
         let reload = self.spec()?.reload(&pinned.resource, &current.resource)?;
-        (self.feature_level >= RELOAD_LEVEL && digest != claim.definition).then_some((digest, reload))
+        if self.feature_level < RELOAD_LEVEL || digest == claim.definition {
+            return None;
+        }
+        Some((digest, reload))
     }
 
     /// The definition that is being applied to this claim's instance, if a reload is under way.
@@ -26,30 +29,33 @@ impl State {
         self.definitions.get(self.reloads.get(key)?)
     }
 
+    /// Records the definition that a reload of this claim is about to apply.
     pub(crate) fn begin_reload(&mut self, key: &ClaimKey) -> Result<(), Refusal> {
-        let wrong_phase = || Refusal::WrongPhase { key: key.clone() };
-        let claim = self.claims.get(key).filter(|claim| claim.phase == Phase::Running && claim.failure.is_none());
-        let claim = claim.ok_or_else(wrong_phase)?;
-        let is_assigned = self.assignment.get(&key.instance).is_some_and(|is_assigned| is_assigned.to.node == key.node);
-        let incarnation = claim.incarnation.clone();
-        self.check_online(&key.node, &incarnation)?;
-        let resource = &key.instance.resource;
-        let file_reload_digest = || {
-            self.next_node_for_files(self.spec()?, resource).filter(|node| *node == key.node).map(|_| claim.definition)
+        let Some(claim) = self.claims.get(key).filter(|claim| claim.is_steady()) else {
+            return Err(Refusal::WrongPhase { key: key.clone() });
         };
-        match self
-            .applicable_reload(key, claim)
-            .map(|(digest, _)| digest)
-            .or_else(file_reload_digest)
-            .filter(|_| is_assigned)
-        {
-            Some(digest) => _ = self.reloads.insert(key.clone(), digest),
-            None => return Err(Refusal::NotAllowed { reason: format!("{key} has nothing to take over in place") }),
-        }
+        self.check_online(&key.node, &claim.incarnation)?;
+        let Some(digest) = self.definition_after_reload(key, claim) else {
+            return Err(Refusal::not_allowed(format!("{key} has nothing to take over in place")));
+        };
+        self.reloads.insert(key.clone(), digest);
         self.invalidate_file_reports(InvalidatedBy::Reload, |file_set, node| {
-            file_set.resource() == Some(resource) && *node == key.node
+            file_set.resource() == Some(&key.instance.resource) && *node == key.node
         });
         Ok(())
+    }
+
+    /// The definition that this claim would pin after a reload: a new one for changed parameters, or the same one for
+    /// changed files. None: there is nothing to reload.
+    fn definition_after_reload(&self, key: &ClaimKey, claim: &Claim) -> Option<Digest> {
+        if !self.is_assigned(key) {
+            return None;
+        }
+        if let Some((digest, _)) = self.applicable_reload(key, claim) {
+            return Some(digest);
+        }
+        let next_node = self.next_node_for_files(self.spec()?, &key.instance.resource)?;
+        if next_node == key.node { Some(claim.definition) } else { None }
     }
 
     /// Forgets reloads whose claim is not `Reloading` any more. Called after every accepted command.

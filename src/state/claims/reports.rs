@@ -7,7 +7,7 @@
 //! - a reading never ends a claim.
 
 use super::MAX_TEXT_CHARS;
-use crate::apply::ApplyContext;
+use crate::apply::{ApplyContext, truncate};
 use crate::{Claim, ClaimFailure, EventKind, FailureKind, OpRecord, OpReport, Phase, Refusal, State};
 use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
@@ -20,24 +20,14 @@ impl State {
         if report.began < claim.changed_at && !planted(Planted::KeyWithoutEpoch) {
             return Err(Refusal::StaleObservation);
         }
-        let is_expected = match report.action {
-            ActionKind::Start => claim.phase == Phase::Starting,
-            ActionKind::MigrateTo => claim.phase == Phase::MigratingTo && claim.failure.is_none(),
-            ActionKind::MigrateFrom => claim.phase == Phase::MigratingFrom && claim.failure.is_none(),
-            ActionKind::Promote => claim.phase == Phase::Promoting,
-            ActionKind::Demote => claim.phase == Phase::Demoting,
-            ActionKind::Stop => claim.phase == Phase::Stopping,
-            ActionKind::Monitor | ActionKind::Probe => true,
-            ActionKind::Reload => claim.phase == Phase::Reloading,
-            ActionKind::Notify => false,
-        };
-        if !is_expected {
+        if !is_expected_action(report.action, claim) {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
-        let has_stale_target =
-            report.action == ActionKind::MigrateTo && self.is_migrating_to_stale_disk(&key.instance.resource);
-        let (failure_kind, previous_claim) =
-            (failure_kind_of(report, claim).or(has_stale_target.then_some(FailureKind::Failed)), claim.clone());
+        let previous_claim = claim.clone();
+        let mut failure_kind = failure_kind_of(report, claim);
+        if report.action == ActionKind::MigrateTo && self.is_migrating_to_stale_disk(&key.instance.resource) {
+            failure_kind.get_or_insert(FailureKind::Failed);
+        }
         // A migration that could not be run is handled like one that failed (`migration`).
         let is_migration = matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom);
         if report.status == ExecStatus::NotRun && !is_migration && !planted(Planted::NotRunFails) {
@@ -50,66 +40,54 @@ impl State {
             return Ok(());
         }
         let record = self.history.entry(key.clone()).or_insert_with(|| OpRecord::new(report.action, report.status));
-        record.last_action = report.action;
-        record.last_status = report.status;
-        record.at_ms = ctx.at_ms;
-        record.duration_ms = report.duration_ms;
+        record.record_operation(report, ctx.at_ms);
         match failure_kind {
             None => self.record_success(ctx, report),
             Some(kind) => self.record_failure(ctx, report, kind),
         }
-        // A promotion whose failure is ignored takes writes too.
+        // An instance whose failed promotion is ignored accepts writes too.
         let counts_as_success =
-            failure_kind.is_none() || report.action == ActionKind::Promote && self.is_running_steadily(&key.instance);
-        if let Some(spec) = self.spec().filter(|_| counts_as_success).cloned() {
+            failure_kind.is_none() || (report.action == ActionKind::Promote && self.is_running_steadily(&key.instance));
+        if counts_as_success && let Some(spec) = self.spec().cloned() {
             self.record_role_change(&spec, key, report.action);
         }
         self.update_migration(ctx, report, &previous_claim, failure_kind);
         Ok(())
     }
 
+    /// Moves a claim to the phase that follows a successful operation.
     fn record_success(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
         self.record_action_duration(report);
         let key = &report.key;
         let Some(claim) = self.claims.get_mut(key) else { return };
-        let (node, instance) = (Some(&key.node), Some(&key.instance));
         let duration_ms = report.duration_ms;
         match report.action {
             ActionKind::Start => {
-                claim.phase = Phase::Running;
-                claim.changed_at = ctx.index;
-                claim.since_ms = ctx.at_ms;
-                ctx.emit_event(EventKind::Started, node, instance, format!("{key} started in {duration_ms} ms"));
+                claim.mark_running(ctx);
+                ctx.emit_claim_event(EventKind::Started, key, format!("{key} started in {duration_ms} ms"));
             }
             ActionKind::MigrateTo => {
                 claim.phase = Phase::Migrated;
                 claim.changed_at = ctx.index;
             }
             ActionKind::MigrateFrom => {
-                claim.phase = Phase::Running;
-                claim.changed_at = ctx.index;
-                claim.since_ms = ctx.at_ms;
-                ctx.emit_event(
+                claim.mark_running(ctx);
+                ctx.emit_claim_event(
                     EventKind::Started,
-                    node,
-                    instance,
+                    key,
                     format!("{key} has arrived, running, in {duration_ms} ms"),
                 );
                 self.stop_migration_source(ctx, key);
             }
             ActionKind::Promote => {
-                claim.phase = Phase::Running;
+                claim.mark_running(ctx);
                 claim.role = Role::Promoted;
-                claim.changed_at = ctx.index;
-                claim.since_ms = ctx.at_ms;
-                ctx.emit_event(EventKind::Promoted, node, instance, format!("{key} promoted in {duration_ms} ms"));
+                ctx.emit_claim_event(EventKind::Promoted, key, format!("{key} promoted in {duration_ms} ms"));
             }
             ActionKind::Demote => {
-                claim.phase = Phase::Running;
+                claim.mark_running(ctx);
                 claim.role = Role::Unpromoted;
-                claim.changed_at = ctx.index;
-                claim.since_ms = ctx.at_ms;
-                ctx.emit_event(EventKind::Demoted, node, instance, format!("{key} demoted in {duration_ms} ms"));
+                ctx.emit_claim_event(EventKind::Demoted, key, format!("{key} demoted in {duration_ms} ms"));
             }
             // The instance is promoted although the cluster did not promote it. The claim must say so, because the plan
             // has to know.
@@ -117,7 +95,7 @@ impl State {
                 if report.reading == Some(MonitorResult::RunningPromoted) && claim.role == Role::Unpromoted {
                     claim.role = Role::Promoted;
                     claim.changed_at = ctx.index;
-                    ctx.emit_event(EventKind::Found, node, instance, format!("{key} was found promoted"));
+                    ctx.emit_claim_event(EventKind::Found, key, format!("{key} was found promoted"));
                 }
             }
             // The claim pins the new definition only from here on. A stop during the reload would have used the old
@@ -127,7 +105,7 @@ impl State {
                 claim.phase = Phase::Running;
                 claim.definition = definition;
                 claim.changed_at = ctx.index;
-                ctx.emit_event(EventKind::Reloaded, node, instance, format!("{key} reloaded in {duration_ms} ms"));
+                ctx.emit_claim_event(EventKind::Reloaded, key, format!("{key} reloaded in {duration_ms} ms"));
                 self.prune_unreferenced();
             }
             ActionKind::Stop | ActionKind::Notify => {}
@@ -137,25 +115,26 @@ impl State {
     /// An operation could not be run before its time-out. That says nothing about the service, so the claim returns to
     /// its earlier phase. This node or another one tries again.
     fn record_not_run(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
-        let (key, now_ms) = (&report.key, self.now_ms);
+        let key = &report.key;
+        let now_ms = self.now_ms;
         let text = failure_text(report, FailureKind::NotRun);
-        ctx.emit_event(EventKind::Failed, Some(&key.node), Some(&key.instance), text.clone());
+        ctx.emit_claim_event(EventKind::Failed, key, text.clone());
         let record = self.history.entry(key.clone()).or_insert_with(|| OpRecord::new(report.action, report.status));
-        (record.last_action, record.last_status) = (report.action, report.status);
-        (record.at_ms, record.duration_ms) = (ctx.at_ms, report.duration_ms);
+        record.record_operation(report, ctx.at_ms);
         record.last_failure.clone_from(&text);
         record.last_failure_ms = now_ms;
         let Some(claim) = self.claims.get_mut(key) else { return };
+        let failure = ClaimFailure::new(report.action, FailureKind::NotRun, ctx.at_ms, text);
         match report.action {
             ActionKind::Start => {
-                record.record_unrun_start(now_ms);
+                record.record_start_not_run(now_ms);
                 // An earlier daemon may have begun the start. Then the instance is stopped, as after any failed start.
                 if claim.granted_at == claim.changed_at {
                     self.claims.remove(key);
                     self.prune_unreferenced();
                     return;
                 }
-                claim.failure = Some(ClaimFailure::not_run(report.action, ctx.at_ms, text));
+                claim.failure = Some(failure);
             }
             ActionKind::Stop => {
                 // Do not fence a node for a service that still runs well. If the service had failed before, `onFail` of
@@ -166,7 +145,7 @@ impl State {
                     .get(&claim.definition)
                     .map(|definition| on_fail_policy(definition, report.action, claim.role));
                 let fence = had_failed && on_fail == Some(OnFail::Fence) && !claim.found_by_probe;
-                claim.failure = Some(ClaimFailure { fence, ..ClaimFailure::not_run(report.action, ctx.at_ms, text) });
+                claim.failure = Some(ClaimFailure { fence, ..failure });
             }
             ActionKind::Promote | ActionKind::Demote => claim.phase = Phase::Running,
             ActionKind::Reload => {
@@ -179,11 +158,10 @@ impl State {
             | ActionKind::Probe
             | ActionKind::Notify => return,
         }
-        if let Some(claim) = self.claims.get_mut(key) {
-            claim.changed_at = ctx.index;
-        }
+        claim.changed_at = ctx.index;
     }
 
+    /// Records a failed operation in the claim and its history, as the `onFail` of that operation says.
     fn record_failure(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport, kind: FailureKind) {
         let key = &report.key;
         let now_ms = self.now_ms;
@@ -192,7 +170,7 @@ impl State {
         let on_fail =
             definition.map_or(OnFail::Restart, |definition| on_fail_policy(definition, report.action, claim.role));
         let text = failure_text(report, kind);
-        ctx.emit_event(EventKind::Failed, Some(&key.node), Some(&key.instance), text.clone());
+        ctx.emit_claim_event(EventKind::Failed, key, text.clone());
 
         let record = self.history.entry(key.clone()).or_insert_with(|| OpRecord::new(report.action, report.status));
         record.fail_count = record.fail_count.saturating_add(1);
@@ -201,8 +179,7 @@ impl State {
         if matches!(report.action, ActionKind::Start | ActionKind::MigrateFrom) && on_fail != OnFail::Ignore {
             record.ban_after_failed_start(now_ms);
         }
-        let mut failure =
-            ClaimFailure { action: report.action, kind, at_ms: ctx.at_ms, text, blocked: false, fence: false };
+        let mut failure = ClaimFailure::new(report.action, kind, ctx.at_ms, text);
         if report.action == ActionKind::Stop {
             // A node is never fenced for an instance that was merely found running there.
             failure.fence = on_fail == OnFail::Fence && !claim.found_by_probe;
@@ -246,9 +223,27 @@ impl State {
     }
 }
 
-impl ClaimFailure {
-    fn not_run(action: ActionKind, at_ms: u64, text: String) -> Self {
-        Self { action, kind: FailureKind::NotRun, at_ms, text, blocked: false, fence: false }
+impl Claim {
+    /// Ends an operation after which the instance runs.
+    fn mark_running(&mut self, ctx: &ApplyContext<'_>) {
+        self.phase = Phase::Running;
+        self.changed_at = ctx.index;
+        self.since_ms = ctx.at_ms;
+    }
+}
+
+/// Whether the phase of a claim allows a report of this action.
+fn is_expected_action(action: ActionKind, claim: &Claim) -> bool {
+    match action {
+        ActionKind::Start => claim.phase == Phase::Starting,
+        ActionKind::MigrateTo => claim.phase == Phase::MigratingTo && claim.failure.is_none(),
+        ActionKind::MigrateFrom => claim.phase == Phase::MigratingFrom && claim.failure.is_none(),
+        ActionKind::Promote => claim.phase == Phase::Promoting,
+        ActionKind::Demote => claim.phase == Phase::Demoting,
+        ActionKind::Stop => claim.phase == Phase::Stopping,
+        ActionKind::Monitor | ActionKind::Probe => true,
+        ActionKind::Reload => claim.phase == Phase::Reloading,
+        ActionKind::Notify => false,
     }
 }
 
@@ -290,7 +285,7 @@ fn failure_kind_of(report: &OpReport, claim: &Claim) -> Option<FailureKind> {
 fn failure_text(report: &OpReport, kind: FailureKind) -> String {
     let outcome = format!("{}: {}", describe_failure(kind), report.text);
     let text = FailureText { action: report.action, outcome: &outcome }.format(&report.key);
-    text.chars().take(MAX_TEXT_CHARS).collect()
+    truncate(&text, MAX_TEXT_CHARS)
 }
 
 /// What the manifest says about a failure of this action.

@@ -37,13 +37,19 @@ pub(crate) enum GuestChangeError<'a> {
 impl State {
     /// A guest as it was started, or as it will be if it has no claim.
     pub fn effective_guest(&self, name: &ResourceId) -> Option<&Arc<Guest>> {
-        let started = self.started_guests.get(name).filter(|_| self.claims_of(name).next().is_some());
-        started.or_else(|| self.spec()?.guests.all.get(name))
+        if let Some(started) = self.started_guests.get(name)
+            && self.has_claims(name)
+        {
+            return Some(started);
+        }
+        self.spec()?.guests.all.get(name)
     }
 
-    /// What a running guest gets from this spec only at its next start.
+    /// The changes in this spec that a running guest gets only at its next start.
     pub fn pending_guest_changes(&self, spec: &Spec, name: &ResourceId) -> Option<String> {
-        self.claims_of(name).next()?;
+        if !self.has_claims(name) {
+            return None;
+        }
         spec.guests.all.get(name)?.pending_changes(self.started_guests.get(name)?)
     }
 
@@ -51,33 +57,28 @@ impl State {
         self.claims_of(resource).any(|(_, claim)| claim.phase.is_migrating())
     }
 
-    /// Whether the copy of one of a guest's disks is behind on this node.
+    /// Whether the replica of one of a guest's disks is behind on this node.
     fn has_stale_disk_on(&self, name: &ResourceId, node: &NodeId) -> bool {
-        let is_behind = |disk| self.disks.get(disk).is_some_and(|record| record.behind.contains_key(node));
-        self.effective_guest(name).is_some_and(|guest| guest.replicated_disks().any(is_behind))
+        let Some(guest) = self.effective_guest(name) else { return false };
+        guest.replicated_disks().any(|disk| self.disks.get(disk).is_some_and(|record| record.behind.contains_key(node)))
     }
 
-    /// Whether the target of a guest's move has missed writes, so that the guest must not go on there.
+    /// Whether the target of a guest's migration has missed writes, so that the guest must not resume there.
     pub fn is_migrating_to_stale_disk(&self, name: &ResourceId) -> bool {
         self.claims_of(name)
             .any(|(key, claim)| claim.phase == Phase::MigratingFrom && self.has_stale_disk_on(name, &key.node))
     }
 
-    /// Refuses a node that has no claim on a guest, or has the end of a move at which the guest stands still.
+    /// Refuses a node that cannot write to the disks of a guest: it has no claim on the guest, or it is that end of a
+    /// migration at which the guest is paused.
     pub(crate) fn check_writer(&self, guest: &ResourceId, node: &NodeId) -> Result<(), Refusal> {
-        let write_priority = |claim: &Claim| match claim.phase {
-            Phase::Migrated => 0,
-            Phase::Stopping => 1,
-            Phase::MigratingFrom => 2,
-            _ => 3,
-        };
         let Some((key, node_claim)) = self.claims_of(guest).find(|(key, _)| key.node == *node) else {
             return Err(Refusal::NotAllowed { reason: format!("{node} has no claim on {guest}") });
         };
-        match self.claims_of(guest).any(|(_, other)| write_priority(other) > write_priority(node_claim)) {
-            true => Err(Refusal::WrongPhase { key: key.clone() }),
-            false => Ok(()),
+        if self.claims_of(guest).any(|(_, other)| write_priority(other.phase) > write_priority(node_claim.phase)) {
+            return Err(Refusal::WrongPhase { key: key.clone() });
         }
+        Ok(())
     }
 
     /// Refuses a claim on a guest whose disks cannot be used on that node now.
@@ -85,7 +86,7 @@ impl State {
         let name = &key.instance.resource;
         let Some(spec) = self.spec().filter(|spec| spec.guests.all.contains_key(name)) else { return Ok(()) };
         if let Some(busy) = self.busy_disk(spec, name) {
-            return Err(Refusal::NotAllowed { reason: busy.to_string() });
+            return Err(Refusal::not_allowed(busy));
         }
         if self.has_stale_disk_on(name, &key.node) {
             return Err(Refusal::NotAllowed { reason: format!("a copy of {name} on {} is behind", key.node) });
@@ -93,7 +94,7 @@ impl State {
         Ok(())
     }
 
-    /// Why a guest of this spec can start on no node before something else has let go of one of its disks.
+    /// Why a guest of this spec cannot start on any node until one of its disks is free.
     pub fn busy_disk<'a>(&'a self, spec: &'a Spec, name: &'a ResourceId) -> Option<BusyDisk<'a>> {
         let guest = spec.guests.all.get(name)?;
         for (user, started) in &self.started_guests {
@@ -118,24 +119,36 @@ impl State {
             && guest.disks.iter().any(|(id, disk)| started.has_disk_at(&disk.location.source_path(id)))
     }
 
-    /// Records the settings of a guest with a new claim. A guest that a probe `found` keeps its recorded settings.
-    pub(crate) fn record_started_guest(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey, is_found_by_probe: bool) {
+    /// Records the settings with which a guest starts under a new claim. Does nothing for other resources.
+    pub(crate) fn record_started_guest(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
         let name = &key.instance.resource;
-        let Some(guest) = self.spec().and_then(|spec| spec.guests.all.get(name)).cloned() else { return };
-        if !is_found_by_probe {
-            for disk in guest.disks.keys() {
-                self.disks.entry(disk.clone()).and_modify(|record| {
-                    (record.guest, record.last_node) = (name.clone(), Some(key.node.clone()));
-                });
+        let Some(guest) = self.target_guest(name) else { return };
+        for disk in guest.disks.keys() {
+            if let Some(record) = self.disks.get_mut(disk) {
+                record.guest = name.clone();
+                record.last_node = Some(key.node.clone());
             }
-            self.started_guests.remove(name);
         }
+        self.started_guests.insert(name.clone(), guest);
+        self.raise_alarm_if_running_twice(ctx, name);
+    }
+
+    /// Like [`State::record_started_guest`], for a guest that a probe found. It keeps settings that are already recorded.
+    pub(crate) fn record_found_guest(&mut self, ctx: &mut ApplyContext<'_>, name: &ResourceId) {
+        let Some(guest) = self.target_guest(name) else { return };
         self.started_guests.entry(name.clone()).or_insert(guest);
-        let running: Vec<_> =
-            self.claims_of(name).filter(|(_, claim)| claim.is_running()).map(|(key, _)| key).collect();
-        if let [first, second, ..] = running[..] {
-            let text =
-                format!("{name} runs on {} and on {}; both may have written to its disks", first.node, second.node);
+        self.raise_alarm_if_running_twice(ctx, name);
+    }
+
+    fn target_guest(&self, name: &ResourceId) -> Option<Arc<Guest>> {
+        self.spec()?.guests.all.get(name).cloned()
+    }
+
+    fn raise_alarm_if_running_twice(&mut self, ctx: &mut ApplyContext<'_>, name: &ResourceId) {
+        let nodes: Vec<&NodeId> =
+            self.claims_of(name).filter(|(_, claim)| claim.is_running()).map(|(key, _)| &key.node).collect();
+        if let [first, second, ..] = nodes[..] {
+            let text = format!("{name} runs on {first} and on {second}; both may have written to its disks");
             self.raise_alarm(ctx, text);
         }
     }
@@ -196,22 +209,38 @@ impl State {
 
     /// Whether the disks with which a guest runs let it move live between these nodes.
     pub fn disks_allow_migration(&self, name: &ResourceId, from: &NodeId, to: &NodeId) -> bool {
-        let reaches_all_disks =
-            |guest: &Arc<Guest>| guest.disks.values().all(|disk| disk.location.is_accessible_from(to));
-        self.effective_guest(name).is_none_or(reaches_all_disks) && !self.has_stale_disk_on(name, from)
+        let Some(guest) = self.effective_guest(name) else { return true };
+        guest.disks.values().all(|disk| disk.location.is_accessible_from(to)) && !self.has_stale_disk_on(name, from)
     }
 
-    /// Refuses a maintenance that would leave a guest standing still in the middle of its move.
+    /// Refuses a maintenance that would leave a guest paused in the middle of its migration.
     pub(crate) fn check_no_guest_migrating(&self, scope: &OverrideScope) -> Result<(), Refusal> {
         let Some(spec) = self.spec() else { return Ok(()) };
-        let mut claims = self.started_guests.keys().flat_map(|name| self.claims_of(name));
-        match claims.find(|(key, claim)| {
-            claim.phase.is_migrating() && scope_covers(spec, scope, &key.instance.resource, &key.node)
-        }) {
-            Some((key, _)) => {
-                Err(Refusal::NotAllowed { reason: format!("{} is moving; `hafen wait`, then try again", key.instance) })
+        for name in self.started_guests.keys() {
+            for (key, claim) in self.claims_of(name) {
+                if claim.phase.is_migrating() && scope_covers(spec, scope, name, &key.node) {
+                    return Err(Refusal::not_allowed(format!(
+                        "{} is moving; `hafen wait`, then try again",
+                        key.instance
+                    )));
+                }
             }
-            None => Ok(()),
         }
+        Ok(())
+    }
+}
+
+/// Of the claims on one guest, the one with the highest value belongs to the node that writes to its disks.
+fn write_priority(phase: Phase) -> u8 {
+    match phase {
+        Phase::Migrated => 0,
+        Phase::Stopping => 1,
+        Phase::MigratingFrom => 2,
+        Phase::Starting
+        | Phase::Running
+        | Phase::Promoting
+        | Phase::Demoting
+        | Phase::MigratingTo
+        | Phase::Reloading => 3,
     }
 }

@@ -237,10 +237,10 @@ impl State {
         }
     }
 
-    /// Notes a resource that a probe found running. A rollback must not stop what ran before the commit.
-    pub(crate) fn record_taken_over(&mut self, resource: &ResourceId, has_failed: bool) {
+    /// Records a resource that a probe found running and healthy. A rollback must not stop what ran before the commit.
+    pub(crate) fn record_taken_over(&mut self, resource: &ResourceId) {
         let is_new = self.last_good_spec().is_some_and(|last_good| !last_good.resources.contains_key(resource));
-        if self.feature_level >= STRICT_LEVEL && is_new && !has_failed {
+        if self.feature_level >= STRICT_LEVEL && is_new {
             self.rollout.taken_over.insert(resource.clone());
         }
     }

@@ -139,7 +139,7 @@ impl State {
                 used_file_sets.contains(file_set) && *node == key.node
             });
             let text = format!("{key} is left as it is: it was unmanaged, and is not in git any more");
-            ctx.emit_event(EventKind::Target, Some(&key.node), Some(&key.instance), text);
+            ctx.emit_claim_event(EventKind::Target, &key, text);
         }
     }
 

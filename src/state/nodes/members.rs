@@ -122,8 +122,8 @@ impl State {
         let previous = node.incarnation.clone();
         let had_left = node.membership == Membership::Left;
         self.end_attempts_of(ctx, &previous);
-        // A machine that joins with a new token has another `BootId`, even if it has not rebooted.
-        if previous.boot == incarnation.boot || previous.boot.is_same_boot(&incarnation.boot) {
+        // A machine that was admitted again has another `BootId`, even if it has not rebooted.
+        if previous.boot.is_same_boot(&incarnation.boot) {
             return;
         }
         if had_left {

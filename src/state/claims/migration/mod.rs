@@ -14,7 +14,7 @@
 //!   does not run there.
 //!
 //! If sending fails, or the target is lost in the meantime, the source is probed. An instance that still runs there
-//! goes on (`wish`). If it does not run there, or has left, nobody knows where it is. Then all its claims are settled,
+//! stays (`failure`). If it does not run there, or has left, nobody knows where it is. Then all its claims are settled,
 //! the source's first, because a stop there also ends the sending. After that the instance is started again.
 
 mod failure;
@@ -42,18 +42,24 @@ impl Phase {
 impl State {
     /// The source's and the target's claim of a migration that is under way and has not failed.
     pub fn active_migration<'a>(&'a self, instance: &'a InstanceId) -> Option<(&'a ClaimKey, &'a ClaimKey)> {
-        let mut claims = self.claims_of(&instance.resource).filter(|(key, _)| &key.instance == instance);
-        let (source, target) = match (claims.next()?, claims.next()?, claims.next()) {
-            (a, b, None) if a.1.phase.is_migration_source() => (a, b),
-            (a, b, None) => (b, a),
-            (_, _, Some(_)) => return None,
-        };
-        let is_healthy = |claim: &Claim| claim.failure.is_none();
-        let is_active = source.1.phase.is_migration_source()
-            && target.1.phase == Phase::MigratingFrom
-            && is_healthy(source.1)
-            && is_healthy(target.1);
-        is_active.then_some((source.0, target.0))
+        let mut source = None;
+        let mut target = None;
+        for (key, claim) in self.claims_of(&instance.resource) {
+            if key.instance != *instance {
+                continue;
+            }
+            if claim.failure.is_some() {
+                return None;
+            }
+            if claim.phase.is_migration_source() && source.is_none() {
+                source = Some(key);
+            } else if claim.phase == Phase::MigratingFrom && target.is_none() {
+                target = Some(key);
+            } else {
+                return None;
+            }
+        }
+        source.zip(target)
     }
 
     /// Whether the source has sent the instance, so that the target's agent can take it in.
@@ -63,11 +69,19 @@ impl State {
 
     /// How many copies the claims of a resource stand for. The two ends of a migration count as one copy.
     pub(crate) fn claimed_instance_count(&self, resource: &ResourceId) -> u32 {
-        let count_claims = |phase_matches: &dyn Fn(Phase) -> bool| {
-            self.claims_of(resource).filter(|(_, claim)| phase_matches(claim.phase)).count() as u32
-        };
-        count_claims(&|_| true)
-            - count_claims(&Phase::is_migration_source).min(count_claims(&|phase| phase == Phase::MigratingFrom))
+        let mut sources = 0;
+        let mut targets = 0;
+        let mut others = 0;
+        for (_, claim) in self.claims_of(resource) {
+            if claim.phase.is_migration_source() {
+                sources += 1;
+            } else if claim.phase == Phase::MigratingFrom {
+                targets += 1;
+            } else {
+                others += 1;
+            }
+        }
+        others + u32::max(sources, targets)
     }
 
     /// Starts a live migration of a running instance. The node that runs it proposes this. One command changes its
@@ -76,14 +90,15 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         key: &ClaimKey,
-        (epoch, incarnation): (Epoch, &Incarnation),
+        epoch: Epoch,
+        incarnation: &Incarnation,
         target_node: &NodeId,
         assignment: LogIndex,
     ) -> Result<(), Refusal> {
         let resource = &key.instance.resource;
         self.check_online(&key.node, incarnation)?;
         let source_claim = self.check_owner(key, epoch, incarnation)?;
-        if source_claim.phase != Phase::Running || source_claim.failure.is_some() {
+        if !source_claim.is_steady() {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
         let target = ClaimKey { instance: key.instance.clone(), node: target_node.clone() };
@@ -95,33 +110,9 @@ impl State {
             }
             _ => return Err(Refusal::NotAssigned { key: target }),
         };
-        let target_incarnation = self
-            .nodes
-            .get(target_node)
-            .ok_or_else(|| Refusal::UnknownNode { node: target_node.clone() })?
-            .incarnation
-            .clone();
+        let target_incarnation = self.known_node(target_node)?.incarnation.clone();
         self.check_online(target_node, &target_incarnation)?;
-        let Some((_, definition)) = self.current_definition(resource) else {
-            return Err(Refusal::UnknownResource { resource: resource.clone() });
-        };
-        let pinned = self.definitions.get(&source_claim.definition);
-        let is_unchanged = pinned.is_some_and(|pinned| pinned.resource.has_same_agent_and_params(&definition.resource));
-        if !definition.resource.migratable || definition.clone.is_some() || !is_unchanged {
-            return Err(Refusal::NotAllowed { reason: format!("{} does not migrate as it is", key.instance) });
-        }
-        // A node whose lease runs out stops everything that it runs. It could not stop an instance that is still
-        // arriving, because it does not see that instance yet.
-        if let Some(node) = [&key.node, target_node].into_iter().find(|node| self.is_leased(node)) {
-            let reason = format!("{node} is fenced by its watchdog alone: what runs there is stopped and started");
-            return Err(Refusal::NotAllowed { reason });
-        }
-        if definition.resource.agent.is_guest()
-            && [&key.node, target_node].iter().any(|node| self.is_unmanaged_on(resource, node))
-        {
-            return Err(Refusal::NotAllowed { reason: format!("{} is in maintenance", key.instance) });
-        }
-        self.check_runnable(&target, definition)?;
+        self.check_migratable(key, source_claim, &target)?;
         if let Some(node) = self.first_unprobed_node(resource) {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
         }
@@ -130,7 +121,7 @@ impl State {
         }
         self.check_preconditions(&assigned.after)?;
 
-        let dependencies = assigned.after.iter().map(|fact| fact.instance.clone()).collect();
+        let dependencies = assigned.after.iter().map(|condition| condition.instance.clone()).collect();
         let target_claim = Claim {
             incarnation: target_incarnation,
             phase: Phase::MigratingFrom,
@@ -152,27 +143,60 @@ impl State {
         Ok(())
     }
 
+    /// Refuses a live migration that the resource's definition or one of the two nodes does not allow.
+    fn check_migratable(&self, source: &ClaimKey, source_claim: &Claim, target: &ClaimKey) -> Result<(), Refusal> {
+        let resource = &source.instance.resource;
+        let Some((_, definition)) = self.current_definition(resource) else {
+            return Err(Refusal::UnknownResource { resource: resource.clone() });
+        };
+        let pinned = self.definitions.get(&source_claim.definition);
+        let is_unchanged = pinned.is_some_and(|pinned| pinned.resource.has_same_agent_and_params(&definition.resource));
+        if !definition.resource.migratable || definition.clone.is_some() || !is_unchanged {
+            return Err(Refusal::not_allowed(format!("{} does not migrate as it is", source.instance)));
+        }
+        let nodes = [&source.node, &target.node];
+        // A node whose lease runs out stops everything that it runs. It could not stop an instance that is still
+        // arriving, because it does not see that instance yet.
+        if let Some(node) = nodes.iter().find(|node| self.is_leased(node)) {
+            let reason = format!("{node} is fenced by its watchdog alone: what runs there is stopped and started");
+            return Err(Refusal::NotAllowed { reason });
+        }
+        if definition.resource.agent.is_guest() && nodes.iter().any(|node| self.is_unmanaged_on(resource, node)) {
+            return Err(Refusal::not_allowed(format!("{} is in maintenance", source.instance)));
+        }
+        self.check_runnable(target, definition)
+    }
+
+    /// The claims that other nodes have on the instance of this key.
+    fn other_claims_mut(&mut self, key: &ClaimKey) -> impl Iterator<Item = &mut Claim> {
+        self.claims
+            .iter_mut()
+            .filter(move |(other, _)| other.instance == key.instance && other.node != key.node)
+            .map(|(_, claim)| claim)
+    }
+
     /// The instance has arrived and runs. What is left of it on the source is stopped.
     pub(crate) fn stop_migration_source(&mut self, ctx: &ApplyContext<'_>, target_key: &ClaimKey) {
-        let other_claims =
-            self.claims.iter_mut().filter(|(key, _)| key.instance == target_key.instance && *key != target_key);
-        for (_, claim) in other_claims.filter(|(_, claim)| claim.phase.is_migration_source()) {
-            claim.phase = Phase::Stopping;
-            claim.changed_at = ctx.index;
+        for claim in self.other_claims_mut(target_key) {
+            if claim.phase.is_migration_source() {
+                claim.phase = Phase::Stopping;
+                claim.changed_at = ctx.index;
+            }
         }
     }
 
     /// If a migration fails at one end, the claim at the other end fails too.
     pub(crate) fn fail_other_end(&mut self, ctx: &ApplyContext<'_>, failed_key: &ClaimKey, failure: &ClaimFailure) {
         if planted(Planted::OtherEndForgotten) {
-            let is_other_end = |key: &ClaimKey| key.instance == failed_key.instance && key != failed_key;
-            self.claims.retain(|key, claim| !(is_other_end(key) && claim.phase.is_migrating()));
+            self.claims.retain(|key, claim| {
+                key.instance != failed_key.instance || key == failed_key || !claim.phase.is_migrating()
+            });
         }
-        let other_claims =
-            self.claims.iter_mut().filter(|(key, _)| key.instance == failed_key.instance && *key != failed_key);
-        for (_, claim) in other_claims.filter(|(_, claim)| claim.phase.is_migrating()) {
-            claim.failure = Some(ClaimFailure { fence: false, ..failure.clone() });
-            claim.changed_at = ctx.index;
+        for claim in self.other_claims_mut(failed_key) {
+            if claim.phase.is_migrating() {
+                claim.failure = Some(ClaimFailure { fence: false, ..failure.clone() });
+                claim.changed_at = ctx.index;
+            }
         }
     }
 
@@ -180,21 +204,22 @@ impl State {
     /// that everything is sent, or until a probe sees it stopped. The transfer can go on without the agent that started
     /// it.
     pub(crate) fn check_source_done_sending(&self, key: &ClaimKey, phase: Phase) -> Result<(), Refusal> {
-        // A claim that was found running belongs to a third node, to which somebody moved the instance by hand. It
-        // sends nothing.
-        let is_on_third_node = |claim: &Claim| {
-            self.feature_level >= SECTIONS_LEVEL && claim.found_by_probe && claim.phase == Phase::Running
-        };
-        let may_be_sending = |(other, claim): (&ClaimKey, &Claim)| {
-            other.instance == key.instance
-                && other.node != key.node
-                && claim.phase != Phase::Migrated
-                && !is_on_third_node(claim)
-        };
-        match phase == Phase::MigratingFrom && self.claims_of(&key.instance.resource).any(may_be_sending) {
-            true => Err(Refusal::WrongPhase { key: key.clone() }),
-            false => Ok(()),
+        if phase != Phase::MigratingFrom {
+            return Ok(());
         }
+        for (other, claim) in self.claims_of(&key.instance.resource) {
+            if other.instance != key.instance || other.node == key.node {
+                continue;
+            }
+            // A claim that was found running belongs to a third node, to which somebody moved the instance by hand. It
+            // sends nothing.
+            let is_on_third_node =
+                self.feature_level >= SECTIONS_LEVEL && claim.found_by_probe && claim.phase == Phase::Running;
+            if claim.phase != Phase::Migrated && !is_on_third_node {
+                return Err(Refusal::WrongPhase { key: key.clone() });
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the probe results that a migration may have made wrong, after it was given up. These are the results of
