@@ -231,8 +231,8 @@ pub enum Command {
         incarnation: Incarnation,
         report: Option<WatchdogReport>,
     },
-    /// This node continues alone, in a new generation. An operator states that the nodes in `off` are off. The state of
-    /// all other nodes is worth nothing in the new generation: each needs a new token to come back.
+    /// This node continues alone, in a new generation. An operator states that the nodes in `nodes_off` are off.
+    /// The logs of all other nodes are invalid in the new generation, so each needs a new token to come back.
     Recover {
         node: NodeId,
         generation: u64,
@@ -299,17 +299,17 @@ pub enum Command {
         to: NodeId,
         assignment: LogIndex,
     },
-    /// Like [`Command::Assign`], but planned from the state after the entry `seen`. Refused if a node has joined since
-    /// then: the plan may treat that node as lost, and would move away services that it still runs.
+    /// Like [`Command::Assign`], but planned from the state after the entry `seen_index`. Refused if a node has joined
+    /// since then: the plan may treat that node as lost, and would move away services that it still runs.
     AssignSeen {
         leader: Incarnation,
         #[serde(rename = "seen")]
         seen_index: LogIndex,
         changes: Vec<AssignChange>,
     },
-    /// Like [`Command::Advance`], but decided from the state after the entry `seen`. A stop or demotion is refused if
-    /// an instance that needs this one was granted or promoted since then. Otherwise a late command would stop a
-    /// service under another one that already runs on top of it.
+    /// Like [`Command::Advance`], but decided from the state after the entry `seen_index`. A stop or demotion is
+    /// refused if an instance that needs this one was granted or promoted since then. Otherwise a late command would
+    /// stop a service under another one that already runs on top of it.
     AdvanceSeen {
         key: ClaimKey,
         epoch: Epoch,
@@ -327,8 +327,8 @@ pub enum Command {
         #[serde(rename = "why")]
         reason: String,
     },
-    /// A person wants this boot of a node powered off, even if the node is online. `test`: only to see whether this
-    /// fencing level works.
+    /// A person wants this boot of a node powered off, even if the node is online. With `test_level`, the purpose is
+    /// only to see whether that fencing level works.
     FenceBoot {
         node: NodeId,
         boot: BootId,
@@ -363,9 +363,9 @@ pub enum Command {
         name: String,
         value: Option<String>,
     },
-    /// How a set of files stands on a node.
+    /// A node reports the status of a file set.
     Fits(NodeFileReport),
-    /// Whether the copy on this node has all that the promoted copy has, as found out after the entry `began`.
+    /// Whether the replica on this node has all writes of the primary, by a check that began after the entry `began`.
     InSync {
         resource: ResourceId,
         node: NodeId,
@@ -373,18 +373,19 @@ pub enum Command {
         #[serde(rename = "is")]
         in_sync: bool,
     },
+    /// A console session begins or ends.
     Session(super::SessionChange),
     /// A node reports on a disk of a guest, or an operator decides about it.
     Disk(super::DiskCommand),
-    /// An operator opens the console of a guest. Only the events keep this.
+    /// An operator opens the console of a guest. This changes no state and only adds an event.
     ConsoleOpened {
         guest: ResourceId,
         #[serde(rename = "screen")]
         is_screen: bool,
         by: String,
     },
-    /// An operator makes the replica on this node the primary, although it may lack writes. This command and those below
-    /// need format 4 and feature level 4.
+    /// An operator makes the replica on this node the primary, although it may lack writes. This command and those
+    /// below need format 4 and feature level 4.
     AcceptLoss {
         resource: ResourceId,
         node: NodeId,

@@ -8,7 +8,7 @@
 //!   running;
 //! - a claim ends only by evidence: `Released`, `Rebooted`, `FenceConfirmed`, `WatchdogElapsed`, `ConfirmedOff`;
 //!   or if a commit removes an unmanaged resource;
-//! - a boot that is proven off is burnt and never joins again;
+//! - a boot that is proven off never joins again;
 //! - `apply` is total and deterministic: it never panics, and a refused command changes nothing.
 //!
 //! Deliberately absent: decisions about what should run where (`plan` makes them) and clocks (time comes in through
@@ -102,7 +102,7 @@ use std::sync::Arc;
 /// - 4 adds format 4 and the rules of [`STRICT_LEVEL`].
 pub const FEATURE_LEVEL: u32 = 4;
 
-/// From this feature level on, stricter rules hold for replicas (`primaries`, `data_loss`, `disks`), for commits
+/// From this feature level on, stricter rules hold for replicas (`primaries`, `accept_loss`, `disks`), for commits
 /// (`renames`, `rollout`) and for failed stops (`failure_fencing`).
 pub const STRICT_LEVEL: u32 = 4;
 
@@ -199,13 +199,13 @@ pub struct State {
     /// See [`State::node_number`]. Part of format 3.
     #[serde(skip)]
     pub node_numbers: BTreeMap<NodeId, u32>,
-    /// How each set of files stands on each node. Part of format 3.
+    /// The status of each file set on each node. Part of format 3.
     #[serde(skip)]
     pub file_reports: FileReports,
-    /// For promotable resources that have a set. Part of format 3.
+    /// The last promotion of each promotable resource that has a file set. Part of format 3.
     #[serde(skip)]
     pub primaries: BTreeMap<ResourceId, PrimaryRecord>,
-    /// Part of format 3.
+    /// Who is signed in to the console. Part of format 3.
     #[serde(skip)]
     pub sessions: Sessions,
     /// The disks of guests. Part of format 3.
@@ -220,7 +220,7 @@ pub struct State {
     /// The replicas that were not monitored since the entry that ended their maintenance. Part of format 4.
     #[serde(skip)]
     pub awaited_monitors: BTreeMap<ResourceId, BTreeMap<NodeId, LogIndex>>,
-    /// The online nodes of this state are no majority. Only a state that was read from a document can say so: this
+    /// The online nodes are not a majority. Only a state that was read from a document can say so: this
     /// cluster agrees on nothing without a quorum, so its own state never does. Never stored.
     #[serde(skip)]
     pub without_quorum: bool,

@@ -45,6 +45,19 @@ impl State {
         self.specs.get(&self.target.as_ref()?.spec)
     }
 
+    /// Like [`State::spec`], for rules that apply only from this feature level on.
+    pub(crate) fn spec_from_level(&self, level: u32) -> Option<&Arc<Spec>> {
+        if self.feature_level < level {
+            return None;
+        }
+        self.spec()
+    }
+
+    /// The resources whose history has a failure. A resource occurs once for each such record.
+    pub(crate) fn failed_resources(&self) -> impl Iterator<Item = &ResourceId> {
+        self.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| &key.instance.resource)
+    }
+
     /// Whether the target was accepted after this entry.
     pub(crate) fn has_new_target_since(&self, index: LogIndex) -> bool {
         self.target.as_ref().is_some_and(|target| target.accepted_at > index)

@@ -3,9 +3,8 @@
 //! This module is public because the tests of other crates use it. It is not a stable interface.
 
 use super::{
-    Assignment as Committed, Claim, ClaimFailure, ClaimKey, FailureKind, FenceAttempt, Membership, NodeDocument,
-    NodeState, OpRecord, Override, OverrideKind, OverrideScope, Phase, Probe, ProbeKey, State, Suspicion,
-    SwitchOnState,
+    Assignment, Claim, ClaimFailure, ClaimKey, FailureKind, FenceAttempt, Membership, NodeDocument, NodeState,
+    OpRecord, Override, OverrideKind, OverrideScope, Phase, Probe, ProbeKey, State, Suspicion, SwitchOnState,
 };
 use hafen_model::*;
 use std::collections::BTreeMap;
@@ -65,10 +64,6 @@ pub fn claim_key(text: &str) -> ClaimKey {
 
 pub fn incarnation(node: &str) -> Incarnation {
     Incarnation { boot: BootId::new(format!("boot-{node}")), counter: 1 }
-}
-
-fn identity(resource: &Resource) -> Digest {
-    resource.identity_digest()
 }
 
 impl TestCluster {
@@ -157,7 +152,7 @@ impl TestCluster {
     pub fn set_probe(&mut self, resource: &str, node: &str, reading: MonitorResult) -> &mut Self {
         let probe = Probe {
             incarnation: self.state.nodes[node].incarnation.clone(),
-            identity: identity(&self.spec.resources[resource]),
+            identity: self.spec.resources[resource].identity_digest(),
             reading,
             at: LogIndex(5),
             text: String::new(),
@@ -243,7 +238,7 @@ impl TestCluster {
         let key = claim_key(key_text);
         let digest = match self.spec.resources.get(&key.instance.resource) {
             Some(resource) => {
-                let digest = identity(resource);
+                let digest = resource.identity_digest();
                 let definition = InstanceDefinition { resource: resource.clone(), clone: None };
                 self.state.definitions.insert(digest, Arc::new(definition));
                 digest
@@ -277,7 +272,7 @@ impl TestCluster {
             after: Vec::new(),
             after_promote: Vec::new(),
         };
-        self.state.assignment.insert(key.instance, Committed { to: placement, index: LogIndex(2), since_ms: 0 });
+        self.state.assignment.insert(key.instance, Assignment { to: placement, index: LogIndex(2), since_ms: 0 });
         self
     }
 

@@ -2,6 +2,7 @@
 //! `hafen recover` leaves of the records. Only an operator decides to lose writes.
 
 use crate::apply::ApplyContext;
+use crate::overrides::reason_suffix;
 use crate::{EventKind, Refusal, STRICT_LEVEL, State};
 use hafen_model::{InstanceId, NodeId, ResourceId, Role, Spec};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ impl State {
             return Err(Refusal::NotAllowed { reason: message });
         }
         self.record_promotion(&spec, resource, node);
-        let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+        let reason = reason_suffix(reason);
         let text = format!("{actor} accepts the loss of the writes of {resource} that {node} does not have{reason}");
         ctx.emit_event(EventKind::InSync, Some(node), Some(&InstanceId::plain(resource.clone())), text);
         Ok(())
@@ -49,7 +50,7 @@ impl State {
         Ok(())
     }
 
-    /// Refuses anything but an eligible node of a resource with `promoteIf`. Returns the target.
+    /// Refuses a command unless the resource has `promoteIf` and may run on this node. Returns the target's spec.
     fn check_replicated(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
         if self.feature_level < STRICT_LEVEL {
             return Err(Refusal::NotAllowed { reason: "this needs this version of hafen on every node".into() });
@@ -63,7 +64,8 @@ impl State {
         Ok(Arc::clone(spec))
     }
 
-    /// The log of a node that goes on alone may be old, so it proves nothing about data that others could change.
+    /// Forgets which replicas have the newest data. The log of a node that continues alone may be old, so it proves
+    /// nothing about data that other nodes could have changed.
     pub(crate) fn distrust_replicas_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
         if self.feature_level < STRICT_LEVEL {
             return;

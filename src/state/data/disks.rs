@@ -1,37 +1,39 @@
-//! The disks of guests: which are made, which are kept, and which copy of a pair is behind.
+//! The disks of guests: which exist, which no guest uses any more, and which replica of a DRBD pair is behind.
 //!
 //! Invariants:
-//! - a disk is filled only until it is `made`, and its record ends only after an operator has destroyed it;
-//! - before a node acknowledges a write that the other copy lacks, that copy is noted as behind. A node whose own copy
-//!   is behind cannot note that, so one copy has all acknowledged writes;
-//! - only the other node ends a note, and it names the note, because its DRBD is the first to know of a lost link.
+//! - a disk is filled from its image only until it is created, and its record ends only after an operator has
+//!   destroyed it;
+//! - before a node acknowledges a write that the other replica lacks, that replica is marked as behind. A node whose
+//!   own replica is behind cannot mark the other one, so one replica always has all acknowledged writes;
+//! - only the peer removes such a mark, and it names the entry that set the mark, because its DRBD is the first to
+//!   know of a lost link.
 
-use crate::apply::ApplyContext;
+use crate::apply::{ApplyContext, truncate};
 use crate::{EventKind, Membership, Refusal, STRICT_LEVEL, State};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use hafen_model::{BootId, DiskId, InstanceId, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A node's words about a disk are cut to this many characters.
+/// A node's error message about a disk is cut to this many characters.
 const MAX_ERROR_CHARS: usize = 300;
 
-/// A disk that hafen makes. Stored as JSON, so a new field needs only a default.
+/// A disk that hafen creates. It is stored as JSON, so a new field needs only a default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskRecord {
     /// The guest that uses it, or used it last.
     pub guest: ResourceId,
     pub place: DiskLocation,
-    /// Of a pair: its port, which is also its minor number.
+    /// The port of a DRBD pair, which is also its minor number. 0 for other disks.
     pub port: u16,
-    /// None: no node has begun to make the disk.
+    /// None: no node has begun to create the disk.
     pub size: Option<SizeMib>,
     #[serde(rename = "made")]
     pub created: bool,
     /// How far the image is written, in percent.
     #[serde(rename = "filled")]
     pub filled_percent: u8,
-    /// An operator has said that what lies at its place is this disk.
+    /// An operator has declared that the data which already exists at its location is this disk.
     pub adopted: bool,
     /// Since when no document names it.
     #[serde(rename = "kept_since_ms")]
@@ -45,15 +47,15 @@ pub struct DiskRecord {
     pub changed_at: LogIndex,
 }
 
-/// The note that a copy may lack acknowledged writes.
+/// The mark that a replica may lack acknowledged writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BehindNote {
     #[serde(rename = "note")]
     pub noted_at: LogIndex,
     pub since_ms: u64,
-    /// The node may have been restored from a backup. DRBD would not notice, so the copy is made anew.
+    /// The node may have been restored from a backup. DRBD would not notice, so the replica is recreated.
     pub doubted: bool,
-    /// No node that wrote to the other copy has made this note, so it does not prove that the other copy is current.
+    /// The mark was not set by a node that wrote to the other replica, so it does not prove that one to be current.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unproven: bool,
 }
@@ -63,20 +65,20 @@ pub struct DiskReplicaRecord {
     pub boot: BootId,
     #[serde(rename = "is")]
     pub state: DiskReplicaState,
-    /// What the node could not do. Empty: nothing.
+    /// Why the node's last work on the disk failed. Empty if it did not fail.
     #[serde(rename = "trouble")]
     pub error: String,
 }
 
-/// What a node's DRBD says about its own copy.
+/// What a node's DRBD reports about its own replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskReplicaState {
     Current,
-    /// Whole, but not compared with the other copy.
+    /// Consistent, but not compared with the other replica.
     Unsure,
     /// A mixture of old and new blocks, until a sync ends.
     Partial,
-    /// Not attached, or no copy of a pair.
+    /// Not attached, or not part of a DRBD pair.
     Down,
 }
 
@@ -136,14 +138,15 @@ impl DiskCommand {
     }
 }
 
-/// What a node says. `Fills`, `Wipes` and `Destroys` ask for permission, because the node's state may be old.
+/// A node's report about a disk. `Fills`, `Wipes` and `Destroys` ask for permission first, because the node's copy of the
+/// state may be old.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskReport {
     Fills {
         size: SizeMib,
         percent: u8,
     },
-    /// The disk is whole, and has this size.
+    /// The disk is complete, and has this size.
     Made(SizeMib),
     Copy {
         #[serde(rename = "is")]
@@ -167,15 +170,15 @@ pub enum DiskReport {
     },
     Destroys,
     Destroyed,
-    /// The disk is not destroyed, because this uses it. Needs feature level 4.
+    /// The disk is not destroyed, because it is in use, for this reason. Needs feature level 4.
     InUse(String),
 }
 
-/// What an operator says.
+/// An operator's decision about a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskDecision {
     Adopt,
-    /// The copy on this node counts, although the other one may be newer.
+    /// Use the replica on this node, although the other one may be newer.
     Accept(NodeId),
     Destroy,
 }
@@ -203,12 +206,12 @@ impl DiskRecord {
         }
     }
 
-    /// Whether something lies at its place that must not be forgotten. Until then a commit may correct the place.
+    /// Whether the disk's location has data that must not be forgotten. Until it has, a commit may change the location.
     pub(crate) fn holds_data(&self) -> bool {
         self.created || self.copies.values().any(|copy| copy.state != DiskReplicaState::Down)
     }
 
-    /// The note about the other copy of a pair.
+    /// The mark of the other replica of a pair, if that is behind.
     pub fn peer_behind_note(&self, node: &NodeId) -> Option<&BehindNote> {
         self.behind.get(self.place.peer_of(node)?)
     }
@@ -235,14 +238,23 @@ impl DiskRecord {
         }
     }
 
+    /// Refuses to recreate the replica on this node unless this entry has asked for that.
+    fn check_doubted(&self, node: &NodeId, noted_at: LogIndex) -> Result<(), Refusal> {
+        match self.behind.get(node) {
+            Some(behind) if behind.doubted && behind.noted_at == noted_at => Ok(()),
+            Some(_) | None => Err(Refusal::StaleObservation),
+        }
+    }
+
     fn mark_behind(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) -> &mut BehindNote {
         let new_note = BehindNote { noted_at: ctx.index, since_ms: ctx.at_ms, doubted: false, unproven: false };
         let behind = self.behind.entry(node.clone()).or_insert(new_note);
-        (behind.noted_at, behind.unproven) = (ctx.index, false);
+        behind.noted_at = ctx.index;
+        behind.unproven = false;
         behind
     }
 
-    /// Notes that a copy cannot be used, without saying anything new about the other one.
+    /// Marks a replica as behind, without claiming anything new about the other one.
     fn mark_unusable(&mut self, ctx: &ApplyContext<'_>, node: &NodeId, feature_level: u32) -> &mut BehindNote {
         let unproven = feature_level >= STRICT_LEVEL && self.behind.get(node).is_none_or(|behind| behind.unproven);
         let behind = self.mark_behind(ctx, node);
@@ -259,26 +271,30 @@ impl State {
     /// Whether a guest with a claim was started with this disk.
     pub fn is_disk_in_use(&self, disk: &DiskId) -> bool {
         self.disks.get(disk).is_some_and(|record| {
-            self.claims_of(&record.guest).next().is_some()
+            self.has_claims(&record.guest)
                 && self.started_guests.get(&record.guest).is_some_and(|guest| guest.disks.contains_key(disk))
         })
     }
 
-    /// Whether a node is online, and has said in this boot that its copy can be used.
+    /// Whether a node is online, and has reported in this boot that its replica can be used.
     pub fn has_usable_replica(&self, record: &DiskRecord, node: &NodeId) -> bool {
-        let member = self.nodes.get(node).filter(|member| member.membership == Membership::Online);
-        member.zip(record.copies.get(node)).is_some_and(|(member, copy)| member.incarnation.boot == copy.boot)
+        let Some(member) = self.nodes.get(node) else { return false };
+        let Some(replica) = record.copies.get(node) else { return false };
+        member.membership == Membership::Online
+            && member.incarnation.boot == replica.boot
             && record.unusable_reason(node).is_none()
     }
 
-    /// Gives each disk of a spec its record, and keeps the disks that the spec does not have.
+    /// Gives each disk of a spec its record, and marks the disks that the spec no longer has as orphaned.
     pub(crate) fn reconcile_disks(&mut self, ctx: &mut ApplyContext<'_>, spec: &Spec) {
-        let all_disks =
-            spec.guests.all.iter().flat_map(|(name, guest)| guest.disks.iter().map(move |disk| (name, disk)));
-        let spec_disks: BTreeMap<_, _> = all_disks
-            .filter(|(_, (_, disk))| !matches!(disk.location, DiskLocation::Device(_)))
-            .map(|(name, (id, disk))| (id, (name, &disk.location)))
-            .collect();
+        let mut spec_disks = BTreeMap::new();
+        for (name, guest) in &spec.guests.all {
+            for (id, disk) in &guest.disks {
+                if !matches!(disk.location, DiskLocation::Device(_)) {
+                    spec_disks.insert(id, (name, &disk.location));
+                }
+            }
+        }
         self.disks.retain(|id, record| match spec_disks.get(id) {
             Some((_, place)) => **place == record.place || record.holds_data(),
             None => record.size.is_some(),
@@ -287,23 +303,24 @@ impl State {
         let mut free_ports = (spec.guests.network.first_port..=u16::MAX).filter(|port| !used_ports.contains(port));
         for (id, (guest, place)) in &spec_disks {
             let in_use = self.is_disk_in_use(id);
-            let allocate_port = || place.is_drbd_pair().then(|| free_ports.next()).flatten().unwrap_or(0);
-            let new_record = || DiskRecord::new(guest, place, { allocate_port }());
-            let record = self.disks.entry((*id).clone()).or_insert_with(new_record);
+            let record = self.disks.entry((*id).clone()).or_insert_with(|| {
+                let port = if place.is_drbd_pair() { free_ports.next().unwrap_or(0) } else { 0 };
+                DiskRecord::new(guest, place, port)
+            });
             record.orphaned_since_ms = None;
             if !in_use {
                 record.guest.clone_from(guest);
             }
         }
-        for (id, record) in self.disks.iter_mut().filter(|(id, _)| !spec_disks.contains_key(id)) {
-            if record.orphaned_since_ms.is_none() {
+        for (id, record) in &mut self.disks {
+            if !spec_disks.contains_key(id) && record.orphaned_since_ms.is_none() {
                 record.orphaned_since_ms = Some(ctx.at_ms);
                 ctx.emit_event(EventKind::Disk, None, None, format!("the disk {id} is kept {}", record.place));
             }
         }
     }
 
-    /// The node's disks may have gone back in time.
+    /// Marks the replicas on this node to be recreated, because its disks may have been restored from a backup.
     pub(crate) fn doubt_disk_replicas(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) {
         for record in self.disks.values_mut().filter(|record| record.created && record.place.peer_of(node).is_some()) {
             record.mark_unusable(ctx, node, self.feature_level).doubted = true;
@@ -312,8 +329,8 @@ impl State {
         }
     }
 
-    /// After `hafen recover` the log may lack the notes that say which copy is behind. So no copy counts until an operator
-    /// accepts one, unless its guest never left this node.
+    /// After `hafen recover` the log may lack the marks that say which replica is behind. So no replica is used until an
+    /// operator accepts one, unless its guest never left this node.
     pub(crate) fn distrust_pairs_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
         let mut disks = std::mem::take(&mut self.disks);
         for record in disks.values_mut().filter(|record| record.created && record.place.is_drbd_pair()) {
@@ -335,108 +352,141 @@ impl State {
         let Some(mut record) = self.disks.get(disk).cloned() else {
             return refuse(format!("there is no disk `{disk}`"));
         };
-        let (node, text) = match command {
+        let guest = InstanceId::plain(record.guest.clone());
+        match command {
             DiskCommand::Report { node, boot, report, .. } => {
                 self.check_boot(node, boot)?;
-                (Some(node), self.apply_disk_report(ctx, (disk, &mut record), (node, boot), report)?)
+                self.check_disk_report(disk, &record, node, report)?;
+                if let Some(text) = self.apply_disk_report(ctx, disk, &mut record, node, boot, report) {
+                    ctx.emit_event(EventKind::Disk, Some(node), Some(&guest), text);
+                }
             }
             DiskCommand::Order { by, order, .. } => {
-                (None, Some(format!("{by}: {}", self.apply_disk_decision(ctx, (disk, &mut record), order)?)))
+                let text = self.apply_disk_decision(ctx, disk, &mut record, order)?;
+                ctx.emit_event(EventKind::Disk, None, Some(&guest), format!("{by}: {text}"));
             }
-        };
-        if let Some(text) = text {
-            ctx.emit_event(EventKind::Disk, node, Some(&InstanceId::plain(record.guest.clone())), text);
         }
         record.changed_at = ctx.index;
         let is_gone = record.destroy_pending_on.is_empty()
             && matches!(command, DiskCommand::Report { report: DiskReport::Destroyed, .. });
         self.disks.insert(disk.clone(), record);
-        if let Some(spec) = self.spec().filter(|_| is_gone).cloned() {
+        if is_gone && let Some(spec) = self.spec().cloned() {
             self.disks.remove(disk);
             self.reconcile_disks(ctx, &spec);
         }
         Ok(())
     }
 
-    /// Returns the text of an event.
+    /// Refuses a report that is stale, or that this node may not make.
+    fn check_disk_report(
+        &self,
+        disk: &DiskId,
+        record: &DiskRecord,
+        reporter: &NodeId,
+        report: &DiskReport,
+    ) -> Result<(), Refusal> {
+        match report {
+            DiskReport::Made(_) | DiskReport::Copy { .. } => {}
+            DiskReport::Fills { .. } => {
+                if record.created {
+                    return refuse(format!("{disk} is made already"));
+                }
+                self.check_writer(&record.guest, reporter)?;
+            }
+            DiskReport::Behind(node) => {
+                if record.place.peer_of(node).is_none() {
+                    return Err(Refusal::NothingToDo);
+                }
+                if node != reporter {
+                    if record.behind.contains_key(reporter) {
+                        return refuse(format!("the copy of {disk} on {reporter} is behind"));
+                    }
+                    self.check_writer(&record.guest, reporter)?;
+                }
+            }
+            DiskReport::CaughtUp { node, noted_at } => {
+                let is_current =
+                    record.behind.get(node).is_some_and(|behind| !behind.doubted && behind.noted_at == *noted_at);
+                if node == reporter || !is_current {
+                    return Err(Refusal::StaleObservation);
+                }
+            }
+            DiskReport::Wipes { noted_at } => {
+                record.check_doubted(reporter, *noted_at)?;
+                if !record.place.peer_of(reporter).is_some_and(|peer| self.has_usable_replica(record, peer)) {
+                    return refuse("this copy may have gone back in time, and waits for the other one".into());
+                }
+            }
+            DiskReport::Wiped { noted_at } => record.check_doubted(reporter, *noted_at)?,
+            DiskReport::Destroys | DiskReport::Destroyed | DiskReport::InUse(_) => {
+                if !record.destroy_pending_on.contains(reporter) {
+                    return Err(Refusal::NothingToDo);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes the record of a disk as an accepted report says. Returns the text of the event, if there is one.
     fn apply_disk_report(
         &self,
         ctx: &ApplyContext<'_>,
-        (disk, record): (&DiskId, &mut DiskRecord),
-        (reporter, boot): (&NodeId, &BootId),
+        disk: &DiskId,
+        record: &mut DiskRecord,
+        reporter: &NodeId,
+        boot: &BootId,
         report: &DiskReport,
-    ) -> Result<Option<String>, Refusal> {
-        let is_doubted = |noted_at: &LogIndex| {
-            record.behind.get(reporter).is_some_and(|behind| behind.doubted && behind.noted_at == *noted_at)
-        };
-        Ok(match report {
-            DiskReport::Fills { .. } if record.created => return refuse(format!("{disk} is made already")),
+    ) -> Option<String> {
+        match report {
             DiskReport::Fills { size, percent } => {
-                self.check_writer(&record.guest, reporter)?;
-                (record.size, record.filled_percent) = (Some(*size), *percent);
-                // There was nothing to adopt. What lies there now is no disk before it is filled.
-                record.adopted &= self.feature_level < STRICT_LEVEL;
+                record.size = Some(*size);
+                record.filled_percent = *percent;
+                // There was nothing to adopt, and a partly filled disk must not be adopted later.
+                if self.feature_level >= STRICT_LEVEL {
+                    record.adopted = false;
+                }
                 None
             }
+            DiskReport::Made(size) if record.created => {
+                record.size = record.size.max(Some(*size));
+                Some(format!("the disk {disk} has grown: {size} {}", record.place))
+            }
             DiskReport::Made(size) => {
-                let was_created = std::mem::replace(&mut record.created, true);
-                record.size = record.size.filter(|_| was_created).max(Some(*size));
-                let outcome_text = if was_created { "has grown" } else { "is made" };
-                Some(format!("the disk {disk} {outcome_text}: {size} {}", record.place))
+                record.created = true;
+                record.size = Some(*size);
+                Some(format!("the disk {disk} is made: {size} {}", record.place))
             }
             DiskReport::Copy { state, error } => {
-                let error: String = error.chars().take(MAX_ERROR_CHARS).collect();
-                let is_new = !error.is_empty() && record.copies.get(reporter).is_none_or(|copy| copy.error != error);
-                let text = is_new.then(|| format!("the disk {disk} on {reporter}: {error}"));
-                record.copies.insert(reporter.clone(), DiskReplicaRecord { boot: boot.clone(), state: *state, error });
-                text
-            }
-            DiskReport::Behind(node) if record.place.peer_of(node).is_none() => return Err(Refusal::NothingToDo),
-            DiskReport::Behind(node) if node != reporter && record.behind.contains_key(reporter) => {
-                return refuse(format!("the copy of {disk} on {reporter} is behind"));
+                let error = truncate(error, MAX_ERROR_CHARS);
+                let replica = DiskReplicaRecord { boot: boot.clone(), state: *state, error: error.clone() };
+                let previous = record.copies.insert(reporter.clone(), replica);
+                if error.is_empty() || previous.is_some_and(|previous| previous.error == error) {
+                    return None;
+                }
+                Some(format!("the disk {disk} on {reporter}: {error}"))
             }
             DiskReport::Behind(node) => {
-                if node != reporter {
-                    self.check_writer(&record.guest, reporter)?;
-                }
-                let is_new = !record.behind.contains_key(node);
+                let was_behind = record.behind.contains_key(node);
                 if self.check_writer(&record.guest, reporter).is_ok() {
                     record.mark_behind(ctx, node);
                 } else {
                     record.mark_unusable(ctx, node, self.feature_level);
                 }
-                is_new.then(|| format!("the copy of {disk} on {node} is behind"))
+                if was_behind { None } else { Some(format!("the copy of {disk} on {node} is behind")) }
             }
-            DiskReport::CaughtUp { node, noted_at } => {
-                if node == reporter
-                    || record.behind.remove(node).is_none_or(|behind| behind.doubted || behind.noted_at != *noted_at)
-                {
-                    return Err(Refusal::StaleObservation);
-                }
+            DiskReport::CaughtUp { node, .. } => {
+                record.behind.remove(node);
                 Some(format!("the copy of {disk} on {node} has caught up"))
             }
-            DiskReport::Wipes { noted_at } | DiskReport::Wiped { noted_at } if !is_doubted(noted_at) => {
-                return Err(Refusal::StaleObservation);
-            }
-            DiskReport::Wipes { .. }
-                if !record.place.peer_of(reporter).is_some_and(|peer| self.has_usable_replica(record, peer)) =>
-            {
-                return refuse("this copy may have gone back in time, and waits for the other one".into());
-            }
+            DiskReport::Wipes { .. } | DiskReport::Destroys => None,
             DiskReport::Wiped { .. } => {
                 record.mark_behind(ctx, reporter).doubted = false;
                 Some(format!("the copy of {disk} on {reporter} is made anew, because it may have gone back in time"))
             }
-            DiskReport::Destroys | DiskReport::Destroyed | DiskReport::InUse(_)
-                if !record.destroy_pending_on.contains(reporter) =>
-            {
-                return Err(Refusal::NothingToDo);
-            }
-            DiskReport::Wipes { .. } | DiskReport::Destroys => None,
             DiskReport::InUse(reason) => {
-                // The other copy of a pair may be gone already.
-                if let Some(peer) =
-                    record.place.peer_of(reporter).filter(|peer| !record.destroy_pending_on.contains(*peer)).cloned()
+                // The other replica of a pair may be destroyed already.
+                if let Some(peer) = record.place.peer_of(reporter).cloned()
+                    && !record.destroy_pending_on.contains(&peer)
                 {
                     record.mark_unusable(ctx, &peer, self.feature_level);
                 }
@@ -447,16 +497,19 @@ impl State {
                 record.destroy_pending_on.remove(reporter);
                 Some(format!("the disk {disk} is destroyed on {reporter}"))
             }
-        })
+        }
     }
 
+    /// Changes the record of a disk as an operator has decided. Returns the text of the event.
     fn apply_disk_decision(
         &self,
         ctx: &ApplyContext<'_>,
-        (disk, record): (&DiskId, &mut DiskRecord),
+        disk: &DiskId,
+        record: &mut DiskRecord,
         order: &DiskDecision,
     ) -> Result<String, Refusal> {
-        let (guest, place) = (record.guest.clone(), record.place.clone());
+        let guest = record.guest.clone();
+        let place = record.place.clone();
         if *order != DiskDecision::Adopt && self.is_disk_in_use(disk) {
             return refuse(format!("{guest} uses {disk}; `hafen vm stop {guest}` stops it"));
         }
@@ -484,7 +537,9 @@ impl State {
             }
             DiskDecision::Destroy => {
                 let path = place.source_path(disk);
-                if let Some(user) = self.user_of_path(&path).filter(|_| self.feature_level >= STRICT_LEVEL) {
+                if self.feature_level >= STRICT_LEVEL
+                    && let Some(user) = self.user_of_path(&path)
+                {
                     return refuse(format!("{user} uses {path}; remove it from that document first"));
                 }
                 record.destroy_pending_on = self.destroying_nodes(record);
@@ -500,7 +555,7 @@ impl State {
     pub fn referenced_paths(&self, excluded_disk: &DiskId) -> Vec<(ResourceId, String)> {
         let mut paths = Vec::new();
         let Some(spec) = self.spec() else { return paths };
-        let running_guests = self.started_guests.iter().filter(|(name, _)| self.claims_of(name).next().is_some());
+        let running_guests = self.started_guests.iter().filter(|(name, _)| self.has_claims(name));
         for (name, guest) in running_guests.chain(&spec.guests.all) {
             let other_disks = guest.disks.iter().filter(|(id, _)| *id != excluded_disk);
             paths.extend(other_disks.map(|(id, disk)| (name.clone(), disk.location.source_path(id))));
@@ -516,7 +571,7 @@ impl State {
     /// started.
     fn user_of_path(&self, path: &str) -> Option<&ResourceId> {
         let spec = self.spec()?;
-        let running_guests = self.started_guests.iter().filter(|(name, _)| self.claims_of(name).next().is_some());
+        let running_guests = self.started_guests.iter().filter(|(name, _)| self.has_claims(name));
         if let Some((name, _)) = running_guests.chain(&spec.guests.all).find(|(_, guest)| guest.has_disk_at(path)) {
             return Some(name);
         }
@@ -530,15 +585,15 @@ impl State {
         None
     }
 
-    /// Each member with a copy. Of a shared disk only one, or a late node could destroy the next disk of that name.
+    /// The nodes that must destroy a disk: each member that has a replica. For a shared disk it is only one node, because
+    /// a second one could be late and destroy the next disk of that name.
     fn destroying_nodes(&self, record: &DiskRecord) -> BTreeSet<NodeId> {
         if !record.place.nodes().is_empty() {
             return record.place.nodes().iter().filter(|node| self.nodes.contains_key(*node)).cloned().collect();
         }
         let hosts = self.spec().into_iter().flat_map(|spec| spec.resource_nodes());
-        let is_online =
-            |node: &&NodeId| self.nodes.get(*node).is_some_and(|member| member.membership == Membership::Online);
-        let first_online = record.destroy_pending_on.iter().chain(&record.last_node).chain(hosts).find(is_online);
+        let first_online =
+            record.destroy_pending_on.iter().chain(&record.last_node).chain(hosts).find(|node| self.is_online(node));
         first_online.into_iter().cloned().collect()
     }
 }

@@ -1,9 +1,9 @@
-//! What nodes report about their sets of files, and which copy of a service takes changed files over next.
+//! What nodes report about their file sets, and which instance of a service loads changed files next.
 //!
 //! The log never holds a rendered text. A report counts only for the stamp of the set and the claim that it names.
 
 use crate::apply::ApplyContext;
-use crate::{AssignedPlacement, Claim, ClaimKey, EventKind, Membership, OverrideScope, Phase, Refusal, State};
+use crate::{AssignedPlacement, Claim, ClaimKey, EventKind, OverrideScope, Phase, Refusal, State};
 use hafen_model::{
     Digest, Epoch, FileSetId, FileStatus, Incarnation, InstanceId, LogIndex, MonitorResult, NodeId, ResourceId, Role,
     ServicePlacements, Spec,
@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 
 pub type FileReports = BTreeMap<FileSetId, BTreeMap<NodeId, FileReportRecord>>;
 
-/// How a set stands on a node. Commands of the log contain it: add no field.
+/// The status of a file set on a node.
+///
+/// Commands in the log contain this type, so a new field would change their format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileReport {
     pub stamp: Digest,
@@ -30,7 +32,7 @@ pub struct NodeFileReport {
     pub set: FileSetId,
     pub node: NodeId,
     pub incarnation: Incarnation,
-    /// The last index that the node had applied when it began to look.
+    /// The last index that the node had applied when it began to check the files.
     pub began: LogIndex,
     #[serde(rename = "fit")]
     pub report: FileReport,
@@ -50,6 +52,14 @@ pub struct FileReportRecord {
     pub service: Option<ResourceId>,
 }
 
+impl FileReportRecord {
+    /// The reported status, if the report is still valid and is about this stamp and this claim.
+    fn status_for(&self, stamp: Digest, epoch: Option<Epoch>) -> Option<&FileStatus> {
+        let is_current = self.invalidated_by.is_none() && self.report.stamp == stamp && self.report.epoch == epoch;
+        is_current.then_some(&self.report.status)
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InvalidatedBy {
     Reload,
@@ -58,7 +68,7 @@ pub enum InvalidatedBy {
     Abandoned,
 }
 
-/// A set that is not as the target says, on one node.
+/// A file set that differs from the target on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsettledFiles<'a> {
     pub file_set: &'a FileSetId,
@@ -70,12 +80,12 @@ pub struct UnsettledFiles<'a> {
 }
 
 impl UnsettledFiles<'_> {
-    /// Whether it passes without anybody's help.
+    /// Whether the difference will end without an operator's help.
     pub fn is_under_way(&self) -> bool {
         matches!(self.status, None | Some(FileStatus::Outdated | FileStatus::OnTrial))
     }
 
-    /// Whether the target has not taken effect because of it.
+    /// Whether the difference keeps the target from taking effect.
     pub fn is_behind(&self) -> bool {
         self.is_under_way() || (self.in_use && !matches!(self.status, Some(FileStatus::Edited(_))))
     }
@@ -83,7 +93,8 @@ impl UnsettledFiles<'_> {
 
 impl std::fmt::Display for UnsettledFiles<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (name, node) = (self.file_set.name(), self.node);
+        let name = self.file_set.name();
+        let node = self.node;
         let cleanup_command = format!("`hafen cleanup {name} --node {node}`");
         write!(f, "the files of {name} on {node} ")?;
         match self.status {
@@ -122,7 +133,7 @@ impl State {
         let previous = previous.map(|previous| previous.report.clone());
         let has_changed = previous
             .as_ref()
-            .is_none_or(|previous| (&previous.status, previous.stamp) != (&file_report.status, file_report.stamp));
+            .is_none_or(|previous| previous.status != file_report.status || previous.stamp != file_report.stamp);
         if has_changed && !matches!(file_report.status, FileStatus::Ready | FileStatus::Deferred | FileStatus::OnTrial)
         {
             let unsettled = UnsettledFiles { file_set, node, status: Some(&file_report.status), in_use: true };
@@ -134,7 +145,7 @@ impl State {
         self.store_file_report(file_set, node, file_report.clone(), *began);
         let Some(resource) = file_set.resource() else { return Ok(()) };
         let key = crate::ProbeKey { resource: resource.clone(), node: node.clone() };
-        // The unit or the agent may be one of the files.
+        // Probe again, because the unit or the agent that was not installed may be one of the files.
         if has_changed && self.probes.get(&key).is_some_and(|probe| probe.reading == MonitorResult::NotInstalled) {
             self.probes.remove(&key);
         }
@@ -142,6 +153,7 @@ impl State {
         Ok(())
     }
 
+    /// Stores the report of a node, or deletes its record if the files are removed.
     pub fn store_file_report(&mut self, file_set: &FileSetId, node: &NodeId, report: FileReport, since: LogIndex) {
         let nodes = self.file_reports.entry(file_set.clone()).or_default();
         let service = nodes.get(node).and_then(|record| record.service.clone());
@@ -154,25 +166,31 @@ impl State {
         }
     }
 
+    /// Makes the selected nodes report on the selected file sets again.
     pub(crate) fn invalidate_file_reports(
         &mut self,
         cause: InvalidatedBy,
         is_selected: impl Fn(&FileSetId, &NodeId) -> bool,
     ) {
         for (file_set, nodes) in &mut self.file_reports {
-            for (_, record) in nodes.iter_mut().filter(|(node, record)| {
-                record.invalidated_by != Some(InvalidatedBy::Abandoned) && is_selected(file_set, node)
-            }) {
-                (record.since, record.invalidated_by) = (self.index, Some(cause));
+            for (node, record) in nodes {
+                if record.invalidated_by != Some(InvalidatedBy::Abandoned) && is_selected(file_set, node) {
+                    record.since = self.index;
+                    record.invalidated_by = Some(cause);
+                }
             }
         }
     }
 
-    /// The disk of a node is another one now, or is gone.
+    /// Forgets the files and replicas on a node whose disk was replaced or is gone.
     pub(crate) fn forget_node_data(&mut self, node: &NodeId) {
-        self.file_reports.values_mut().for_each(|nodes| _ = nodes.remove(node));
+        for nodes in self.file_reports.values_mut() {
+            nodes.remove(node);
+        }
         self.file_reports.retain(|_, nodes| !nodes.is_empty());
-        self.primaries.values_mut().for_each(|primary| primary.forget(node));
+        for primary in self.primaries.values_mut() {
+            primary.forget(node);
+        }
     }
 
     pub fn file_report_record(&self, file_set: &FileSetId, node: &NodeId) -> Option<&FileReportRecord> {
@@ -188,28 +206,25 @@ impl State {
         self.claims_of(file_set.resource()?).find(|(key, _)| key.node == *node)
     }
 
-    /// How a set of this spec stands on a node. None: the node has yet to report.
+    /// The status of a file set of this spec on a node. None: the node has yet to report.
     pub fn file_status(&self, spec: &Spec, id: &FileSetId, node: &NodeId) -> Option<&FileStatus> {
         let epoch = self.claim_using_files(id, node).map(|(_, claim)| claim.epoch);
-        let stamp = spec
-            .files
-            .sets
-            .get(id)
-            .filter(|file_set| file_set.eligible_nodes.contains_key(node))
-            .map(|file_set| file_set.stamp);
-        match (self.file_report_record(id, node), stamp) {
-            (None, None) => Some(&FileStatus::Removed),
-            // The service needs the files for its stop. After that they go.
-            (Some(record), None) if epoch.is_some() && record.report.epoch == epoch => Some(&FileStatus::Outdated),
-            (Some(_), None) if epoch.is_some() => Some(&FileStatus::Deferred),
-            (record, stamp) => {
-                let report = &record.filter(|record| record.invalidated_by.is_none())?.report;
-                (report.stamp == stamp.unwrap_or_default() && report.epoch == epoch).then_some(&report.status)
-            }
+        let record = self.file_report_record(id, node);
+        if let Some(file_set) = spec.files.sets.get(id)
+            && file_set.eligible_nodes.contains_key(node)
+        {
+            return record?.status_for(file_set.stamp, epoch);
         }
+        // The spec does not want the files on this node.
+        let Some(record) = record else { return Some(&FileStatus::Removed) };
+        if epoch.is_none() {
+            return record.status_for(Digest::default(), None);
+        }
+        // The service needs the files for its stop, so they are removed only after that.
+        if record.report.epoch == epoch { Some(&FileStatus::Outdated) } else { Some(&FileStatus::Deferred) }
     }
 
-    /// The last report of a node about this very set, under whatever claim.
+    /// The last status that a node reported for the file set as this spec has it, under any claim.
     pub fn last_file_status(&self, spec: &Spec, id: &FileSetId, node: &NodeId) -> Option<&FileStatus> {
         let report = &self.file_report_record(id, node)?.report;
         (report.stamp == spec.files.sets.get(id)?.stamp).then_some(&report.status)
@@ -230,16 +245,18 @@ impl State {
         id: &'a FileSetId,
         node: &NodeId,
     ) -> Option<&'a ResourceId> {
+        if let Some(resource) = id.resource() {
+            return Some(resource);
+        }
         match spec.files.sets.get(id) {
-            _ if id.resource().is_some() => id.resource(),
             Some(file_set) => file_set.service.as_ref(),
             None => self.file_report_record(id, node)?.service.as_ref(),
         }
     }
 
-    /// Notes who reads the sets of Files documents that the next spec does not have.
+    /// Records which resource reads each `Files` document that the next spec does not have.
     pub(crate) fn record_file_users(&mut self, next_spec: &Spec) {
-        let Some(current_spec) = self.spec().filter(|_| self.feature_level >= crate::STRICT_LEVEL).cloned() else {
+        let Some(current_spec) = self.spec_from_level(crate::STRICT_LEVEL).cloned() else {
             return;
         };
         for (id, file_set) in current_spec.files.sets.iter().filter(|(id, _)| !next_spec.files.sets.contains_key(id)) {
@@ -249,43 +266,60 @@ impl State {
         }
     }
 
-    /// The node whose copy takes changed files over now. Copies do so one after the other, the promoted one last, and
-    /// none follows one that failed.
+    /// The node whose instance may load changed files now. Instances do so one after the other, the promoted one last,
+    /// and none follows one that failed.
     pub fn next_node_for_files(&self, spec: &Spec, resource: &ResourceId) -> Option<NodeId> {
         let id = FileSetId::from(resource);
         let records = self.file_reports.get(&id)?;
-        let placements = self
-            .assignment
-            .range(InstanceId::plain(resource.clone())..)
-            .take_while(|(instance, _)| instance.resource == *resource);
-        let placements: Vec<_> = placements
-            .map(|(_, assignment)| &assignment.to)
-            .filter(|placement| !self.are_files_unmanaged(spec, &id, &placement.node))
-            .collect();
-        let status_on = |node| self.file_status(spec, &id, node);
-        let outdated = placements.iter().filter(|placement| status_on(&placement.node) == Some(&FileStatus::Outdated));
-        let next_node = &outdated.min_by_key(|placement| (placement.role == Role::Promoted, &placement.node))?.node;
-        let is_steady = |node| {
-            let is_running = self
-                .claim_using_files(&id, node)
-                .is_some_and(|(_, claim)| claim.phase == Phase::Running && claim.failure.is_none());
-            // A copy that cannot rejoin may need this very change on the primary.
-            let awaits_rejoin =
-                spec.files.of_resource(resource).is_some_and(|file_set| self.needs_rejoin(file_set, resource, node));
-            awaits_rejoin || is_running && status_on(node).is_some_and(|status| *status != FileStatus::OnTrial)
-        };
-        let has_refused = |node| matches!(status_on(node), Some(FileStatus::Refused(_)));
-        let first_key = ClaimKey { instance: InstanceId::numbered(resource.clone(), 0), node: NodeId::default() };
-        let mut history = self.history.range(first_key..).take_while(|(key, _)| key.instance.resource == *resource);
-        let accepted_ms = self.target.as_ref().map_or(0, |target| target.accepted_ms);
-        let has_failed = records.keys().any(has_refused)
-            || history.any(|(key, record)| record.start_failed && record.at_ms >= accepted_ms && !is_steady(&key.node));
-        let others_are_steady =
-            placements.iter().all(|placement| placement.node == *next_node || is_steady(&placement.node));
-        (others_are_steady && !has_failed).then(|| next_node.clone())
+        let mut placements = Vec::new();
+        for (instance, assignment) in self.assignment.range(InstanceId::plain(resource.clone())..) {
+            if instance.resource != *resource {
+                break;
+            }
+            if !self.are_files_unmanaged(spec, &id, &assignment.to.node) {
+                placements.push(&assignment.to);
+            }
+        }
+        let next = placements
+            .iter()
+            .filter(|placement| self.file_status(spec, &id, &placement.node) == Some(&FileStatus::Outdated))
+            .min_by_key(|placement| (placement.role == Role::Promoted, &placement.node))?;
+        let has_refused =
+            records.keys().any(|node| matches!(self.file_status(spec, &id, node), Some(FileStatus::Refused(_))));
+        if has_refused || self.has_start_failed_under_target(spec, resource, &id) {
+            return None;
+        }
+        for placement in &placements {
+            if placement.node != next.node && !self.is_steady_with_files(spec, resource, &id, &placement.node) {
+                return None;
+            }
+        }
+        Some(next.node.clone())
     }
 
-    /// Whether a maintenance forbids to touch a set on a node.
+    /// Whether an instance of a clone failed to start since the target was accepted, and has not recovered.
+    fn has_start_failed_under_target(&self, spec: &Spec, resource: &ResourceId, id: &FileSetId) -> bool {
+        let accepted_ms = self.target.as_ref().map_or(0, |target| target.accepted_ms);
+        let first_key = ClaimKey { instance: InstanceId::numbered(resource.clone(), 0), node: NodeId::default() };
+        let mut history = self.history.range(first_key..).take_while(|(key, _)| key.instance.resource == *resource);
+        history.any(|(key, record)| {
+            record.start_failed
+                && record.at_ms >= accepted_ms
+                && !self.is_steady_with_files(spec, resource, id, &key.node)
+        })
+    }
+
+    /// Whether the instance on this node is no reason to keep changed files from the next one.
+    fn is_steady_with_files(&self, spec: &Spec, resource: &ResourceId, id: &FileSetId, node: &NodeId) -> bool {
+        // A replica that cannot rejoin may need this very change on the primary.
+        if spec.files.of_resource(resource).is_some_and(|file_set| self.needs_rejoin(file_set, resource, node)) {
+            return true;
+        }
+        self.claim_using_files(id, node).is_some_and(|(_, claim)| claim.is_steady())
+            && self.file_status(spec, id, node).is_some_and(|status| *status != FileStatus::OnTrial)
+    }
+
+    /// Whether a maintenance forbids changes to a file set on a node.
     pub fn are_files_unmanaged(&self, spec: &Spec, id: &FileSetId, node: &NodeId) -> bool {
         match self.resource_using_files(spec, id, node) {
             Some(service) => self.is_unmanaged_under(spec, service, node),
@@ -295,34 +329,47 @@ impl State {
         }
     }
 
-    /// The sets that are not as the target says, on nodes that could do something about it.
+    /// The file sets that differ from the target, on nodes that could change them.
     pub fn unsettled_files(&self) -> Vec<UnsettledFiles<'_>> {
         let Some(spec) = self.spec() else { return Vec::new() };
-        let required = spec
-            .files
-            .sets
-            .iter()
-            .flat_map(|(id, file_set)| file_set.eligible_nodes.keys().map(move |node| (id, node)));
-        let reported = self.file_reports.iter().flat_map(|(id, nodes)| nodes.keys().map(move |node| (id, node)));
-        let leftover = reported.filter(|(id, node)| {
-            spec.files.sets.get(id).is_none_or(|file_set| !file_set.eligible_nodes.contains_key(*node))
-        });
-        let unsettled = required.chain(leftover).filter_map(|(file_set, node)| {
-            let (status, claim_entry) =
-                (self.file_status(spec, file_set, node), self.claim_using_files(file_set, node));
-            let is_starting = claim_entry.is_some_and(|(_, claim)| claim.phase == Phase::Starting);
-            let status = status.or_else(|| {
-                self.last_file_status(spec, file_set, node)
-                    .filter(|status| is_starting && matches!(status, FileStatus::Unfit(_)))
-            });
-            let is_settled = matches!(status, Some(FileStatus::Ready | FileStatus::Deferred));
-            let is_online = || self.nodes.get(node).is_some_and(|node| node.membership == Membership::Online);
-            let has_failed = claim_entry.is_some_and(|(_, claim)| claim.failure.is_some());
-            let in_use = file_set.resource().is_none() || claim_entry.is_some();
-            (!is_settled && !has_failed && is_online() && !self.are_files_unmanaged(spec, file_set, node))
-                .then_some(UnsettledFiles { file_set, node, status, in_use })
-        });
-        unsettled.collect()
+        let mut unsettled = Vec::new();
+        for (id, file_set) in &spec.files.sets {
+            for node in file_set.eligible_nodes.keys() {
+                unsettled.extend(self.unsettled_files_on(spec, id, node));
+            }
+        }
+        // These files are still on a node where the target does not want them.
+        for (id, nodes) in &self.file_reports {
+            for node in nodes.keys() {
+                if spec.files.sets.get(id).is_none_or(|file_set| !file_set.eligible_nodes.contains_key(node)) {
+                    unsettled.extend(self.unsettled_files_on(spec, id, node));
+                }
+            }
+        }
+        unsettled
+    }
+
+    /// How one file set differs from the target on one node. None: it does not, or the node cannot change it.
+    fn unsettled_files_on<'a>(
+        &'a self,
+        spec: &Spec,
+        file_set: &'a FileSetId,
+        node: &'a NodeId,
+    ) -> Option<UnsettledFiles<'a>> {
+        let claim = self.claim_using_files(file_set, node).map(|(_, claim)| claim);
+        let mut status = self.file_status(spec, file_set, node);
+        // A start has a new claim, for which there is no report yet. The error from before still explains the wait.
+        if status.is_none() && claim.is_some_and(|claim| claim.phase == Phase::Starting) {
+            status =
+                self.last_file_status(spec, file_set, node).filter(|status| matches!(status, FileStatus::Unfit(_)));
+        }
+        let is_settled = matches!(status, Some(FileStatus::Ready | FileStatus::Deferred));
+        let has_failed = claim.is_some_and(|claim| claim.failure.is_some());
+        if is_settled || has_failed || !self.is_online(node) || self.are_files_unmanaged(spec, file_set, node) {
+            return None;
+        }
+        let in_use = file_set.resource().is_none() || claim.is_some();
+        Some(UnsettledFiles { file_set, node, status, in_use })
     }
 
     /// Where the resources are, as templates see it.
@@ -337,7 +384,7 @@ impl State {
     }
 }
 
-/// The places that follow from an assignment.
+/// The nodes of each resource by an assignment, as templates see them.
 pub fn resource_placements_of<'a>(
     assigned: impl Iterator<Item = (&'a InstanceId, &'a AssignedPlacement)>,
     has_arrived: impl Fn(&InstanceId, &AssignedPlacement) -> bool,

@@ -1,13 +1,13 @@
-//! Which replicas of a promotable resource have the data: the answers of `promoteIf`, and who must run `rejoin`.
+//! Which replicas of a promotable resource have the data: the results of `promoteIf`, and who must run `rejoin`.
 //!
 //! Invariants:
-//! - once a replica was promoted, no other is promoted before it has caught up with that one, unless an operator accepts
-//!   the loss;
+//! - once a replica was promoted, no other is promoted before it has caught up with that one, unless an operator
+//!   accepts the loss;
 //! - while the primary serves, a replica is in sync only as long as the cluster keeps learning that it is;
 //! - a node that may have writes which the primary lacks runs no `rejoin` before an operator allows it.
 //!
-//! `promoteIf` also fails when the primary has just died, which is when the last yes is needed. So a no is only a doubt
-//! at first. It counts when a later monitor shows that the primary still serves.
+//! `promoteIf` also fails when the primary has just died, which is exactly when its last success is needed. So a
+//! failure at first only puts the replica in doubt. It counts once a later monitor shows that the primary still serves.
 
 use crate::apply::ApplyContext;
 use crate::{Claim, ClaimKey, EventKind, OpReport, Phase, Refusal, STRICT_LEVEL, State};
@@ -19,23 +19,23 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A `promoteIf` may take this long before it counts as hanging, however often it is asked.
+/// A `promoteIf` may take this long before it counts as hanging, however short its interval is.
 const MIN_ANSWER_TIME: Duration = Duration::from_secs(5);
 
-/// The last promotion of a resource, and how the other replicas stand to it. It outlives boots.
+/// The last promotion of a resource, and which other replicas have caught up with it. It outlives reboots.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PrimaryRecord {
     /// None: that machine's disk is gone, or the cluster cannot know which node was promoted last.
     pub node: Option<NodeId>,
     pub since: LogIndex,
-    /// It was demoted in good order, so it has handed its writes over.
+    /// The primary was demoted cleanly, so the other replicas have received its writes.
     pub demoted: bool,
-    /// The nodes whose `promoteIf` has said yes since.
+    /// The nodes whose `promoteIf` has succeeded since the promotion.
     pub in_sync: BTreeSet<NodeId>,
     /// The nodes that need no `rejoin`.
     pub joined: BTreeSet<NodeId>,
-    /// The entry that last put each replica in doubt. Only a yes that was asked for after it counts.
+    /// The entry that last put each replica in doubt. Only a `promoteIf` that began after it ends the doubt.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub doubted_at: BTreeMap<NodeId, LogIndex>,
     /// Until when each node is known to have all writes, in ms since 1970.
@@ -58,6 +58,11 @@ impl PrimaryRecord {
         self.node.as_ref() == Some(node) || self.in_sync.contains(node)
     }
 
+    /// Whether the node replicates from the primary, or was the primary and has handed over its writes.
+    fn is_following(&self, node: &NodeId) -> bool {
+        self.joined.contains(node) && (self.demoted || self.node.as_ref() != Some(node))
+    }
+
     /// Whether no node is known to have all writes.
     fn is_newest_data_unknown(&self) -> bool {
         self.node.is_none() && self.in_sync.is_empty()
@@ -71,6 +76,7 @@ impl PrimaryRecord {
             .map(|(node, doubted_at)| (node, *doubted_at))
     }
 
+    /// Forgets what is known about the data on this node.
     pub(crate) fn forget(&mut self, node: &NodeId) {
         self.node.take_if(|primary_node| primary_node == node);
         self.in_sync.remove(node);
@@ -78,7 +84,7 @@ impl PrimaryRecord {
         self.current_until_ms.remove(node);
     }
 
-    /// The cluster no longer knows which node has the newest data.
+    /// Forgets which nodes have the newest data.
     pub(crate) fn distrust(&mut self) {
         self.node = None;
         self.in_sync.clear();
@@ -117,11 +123,11 @@ impl std::fmt::Display for BehindReason {
 /// The timing of the `promoteIf` of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SyncCheckTiming {
-    /// The pause after a yes.
+    /// The pause after a success.
     pub interval: Duration,
-    /// Without an answer after this time, the command counts as a no.
+    /// If the command has not ended after this time, it counts as failed.
     pub overdue: Duration,
-    /// After this time the command is ended.
+    /// After this time the command is killed.
     pub timeout: Duration,
 }
 
@@ -136,7 +142,7 @@ impl SyncCheckTiming {
         Self { interval, overdue: interval.max(MIN_ANSWER_TIME).min(timeout), timeout }
     }
 
-    /// The greatest age of the last yes of a replica that is in sync and not doubted.
+    /// The greatest age of the last successful `promoteIf` of a replica that is in sync and not in doubt.
     pub fn max_age(&self) -> Duration {
         self.interval + 2 * self.overdue
     }
@@ -179,7 +185,7 @@ impl State {
         None
     }
 
-    /// A promoted replica that is well, as far as the log knows.
+    /// A promoted replica that is healthy, as far as the log knows.
     pub fn serving_primary<'a>(&'a self, resource: &'a ResourceId) -> Option<(&'a ClaimKey, &'a Claim)> {
         self.claims_of(resource).find(|(key, claim)| {
             self.is_online(&key.node)
@@ -189,14 +195,15 @@ impl State {
         })
     }
 
-    /// The oldest doubt about a replica that a monitor under this claim would settle.
+    /// The entry of the oldest doubt about a replica that a monitor under this claim would confirm.
     pub fn unsettled_doubt(&self, key: &ClaimKey) -> Option<LogIndex> {
         let resource = &key.instance.resource;
         let oldest = self.primaries.get(resource)?.open_doubts().map(|(_, doubted_at)| doubted_at).min()?;
-        self.serving_primary(resource).filter(|(serving_key, _)| *serving_key == key).map(|_| oldest)
+        let (serving_key, _) = self.serving_primary(resource)?;
+        if serving_key == key { Some(oldest) } else { None }
     }
 
-    /// Notes an action that has succeeded.
+    /// Updates the record of a primary after a successful start, promotion or demotion.
     pub fn record_role_change(&mut self, spec: &Spec, key: &ClaimKey, action: ActionKind) {
         let (resource, node) = (&key.instance.resource, &key.node);
         if !self.tracks_primary(spec, resource) {
@@ -214,20 +221,19 @@ impl State {
         }
     }
 
-    /// A record is kept up even while the resource has no set, because a later commit may rely on it again.
+    /// Whether the cluster records the primary of this resource. An existing record is updated even while the resource
+    /// has no file set, because a later commit may rely on it again.
     fn tracks_primary(&self, spec: &Spec, resource: &ResourceId) -> bool {
         spec.files.of_resource(resource).is_some_and(|file_set| file_set.promotable)
             || (self.feature_level >= STRICT_LEVEL && self.primaries.contains_key(resource))
     }
 
+    /// Starts a new record with this node as the primary.
     pub(crate) fn record_promotion(&mut self, spec: &Spec, resource: &ResourceId, node: &NodeId) {
         let old = self.primaries.remove(resource);
         let mut new = PrimaryRecord { node: Some(node.clone()), since: self.index, ..PrimaryRecord::default() };
         for (key, claim) in self.claims_of(resource).filter(|(_, claim)| claim.failure.is_none()) {
-            let was_following = |old: &PrimaryRecord| {
-                old.joined.contains(&key.node) && (old.demoted || old.node.as_ref() != Some(&key.node))
-            };
-            if claim.role == Role::Promoted || old.as_ref().is_none_or(was_following) {
+            if claim.role == Role::Promoted || old.as_ref().is_none_or(|old| old.is_following(&key.node)) {
                 new.joined.insert(key.node.clone());
             }
             if claim.role == Role::Promoted && key.node != *node {
@@ -244,7 +250,7 @@ impl State {
         self.primaries.insert(resource.clone(), new);
     }
 
-    /// Notes a promotion that hafen did not make: by hand in a maintenance, or before the resource had a set.
+    /// Records a promotion that hafen did not make: by hand in a maintenance, or before the resource had a file set.
     pub(crate) fn detect_primary(&mut self, resource: &ResourceId) {
         let Some(spec) = self.spec().filter(|spec| self.tracks_primary(spec, resource)).cloned() else { return };
         let Some((key, claim)) = self.serving_primary(resource) else { return };
@@ -257,8 +263,8 @@ impl State {
         if !is_sole_primary || old.node.as_ref() == Some(&node) {
             return;
         }
-        // Such a replica takes writes already, and nothing says that another one should.
-        let is_unknown = claim.found_by_probe && (old.left_git || (old.node.is_none() && old.in_sync.is_empty()));
+        // A replica that was found promoted accepts writes already, and no record says that another one should.
+        let is_unknown = claim.found_by_probe && (old.left_git || old.is_newest_data_unknown());
         let is_chosen = self.feature_level >= STRICT_LEVEL && (is_unknown || self.is_unmanaged_on(resource, &node));
         let in_sync = old.in_sync.contains(&node) && old.joined.contains(&node);
         if is_chosen || in_sync || self.behind_reason(&spec, resource, &node).is_none() {
@@ -266,8 +272,8 @@ impl State {
         }
     }
 
-    /// An answer counts only if one primary has served since it was asked for. So the last answer stands when that
-    /// primary is lost.
+    /// Records the result of a `promoteIf`. It is accepted only if the same primary has served since the check began, so
+    /// the last result stays valid when that primary is lost.
     pub(crate) fn apply_in_sync(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -277,17 +283,17 @@ impl State {
         is_in_sync: bool,
     ) -> Result<(), Refusal> {
         let has_served_since = self.serving_primary(resource).is_some_and(|(_, claim)| claim.changed_at <= began);
-        let replica_claim = self.claim_on(resource, node);
-        let is_unchanged =
-            replica_claim.map_or(!is_in_sync, |claim| claim.changed_at <= began && claim.role != Role::Promoted);
+        let is_unchanged = match self.claim_on(resource, node) {
+            Some(claim) => claim.changed_at <= began && claim.role != Role::Promoted,
+            None => !is_in_sync,
+        };
+        if !has_served_since || !is_unchanged {
+            return Err(Refusal::StaleObservation);
+        }
         let is_strict = self.feature_level >= STRICT_LEVEL;
         let has_promote_if = self.spec().is_some_and(|spec| spec.files.has_promote_if(resource));
         let answered_ms = self.earliest_sync_answer_ms(resource, self.proposal_time_ms(ctx));
-        let primary = self
-            .primaries
-            .get_mut(resource)
-            .filter(|_| has_served_since && is_unchanged)
-            .ok_or(Refusal::StaleObservation)?;
+        let primary = self.primaries.get_mut(resource).ok_or(Refusal::StaleObservation)?;
         if is_strict && !is_in_sync {
             if !planted(Planted::DoubtIgnored) {
                 primary.doubted_at.entry(node.clone()).or_insert(ctx.index);
@@ -310,7 +316,8 @@ impl State {
         Ok(())
     }
 
-    /// Lets the doubts count that a report shows not to come from the primary's death.
+    /// Marks replicas in doubt as out of sync if this report shows that the primary was still alive when they failed
+    /// their `promoteIf`.
     pub(crate) fn settle_doubts(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
         let resource = &report.key.instance.resource;
         let was_alive = match report.action {
@@ -318,7 +325,10 @@ impl State {
             ActionKind::Demote => self.claims.get(&report.key).is_some_and(|claim| claim.failure.is_none()),
             _ => false,
         };
-        let Some(primary) = self.primaries.get_mut(resource).filter(|_| was_alive) else { return };
+        if !was_alive {
+            return;
+        }
+        let Some(primary) = self.primaries.get_mut(resource) else { return };
         let confirmed_doubts = primary.open_doubts().filter(|(_, doubted_at)| *doubted_at <= report.began);
         let confirmed_doubts: Vec<NodeId> = confirmed_doubts.map(|(node, _)| node.clone()).collect();
         for node in &confirmed_doubts {
@@ -326,7 +336,8 @@ impl State {
         }
     }
 
-    /// Takes replicas out of sync that cannot be asked while their primary serves. Called after every accepted command.
+    /// Puts replicas in doubt that cannot run `promoteIf`. While their primary serves, they are also marked as out of
+    /// sync. Called after every accepted command.
     pub(crate) fn expire_in_sync(&mut self, ctx: &mut ApplyContext<'_>) {
         if self.feature_level < STRICT_LEVEL {
             return;
@@ -353,16 +364,25 @@ impl State {
         }
     }
 
-    /// Whether a primary has failed, and hafen neither stops it nor has it fenced. It may take writes again at any time,
-    /// and nobody asks `promoteIf` meanwhile.
+    /// Whether a primary has failed, and hafen neither stops it nor has it fenced. It may accept writes again at any
+    /// time, and nobody runs `promoteIf` meanwhile.
     fn has_unwatched_primary(&self, resource: &ResourceId) -> bool {
-        self.claims_of(resource).any(|(key, claim)| {
-            let Some(failure) = claim.failure.as_ref().filter(|_| claim.role == Role::Promoted) else { return false };
-            let is_primary =
-                self.primaries.get(resource).is_some_and(|primary| primary.node.as_ref() == Some(&key.node));
-            let is_stuck = failure.blocked || (failure.fence && !self.may_fence_for_failure(&key.node));
-            is_primary && self.is_online(&key.node) && (is_stuck || self.is_unmanaged_on(resource, &key.node))
-        })
+        let Some(node) = self.primaries.get(resource).and_then(|primary| primary.node.as_ref()) else { return false };
+        if !self.is_online(node) {
+            return false;
+        }
+        for (key, claim) in self.claims_of(resource) {
+            if key.node == *node
+                && claim.role == Role::Promoted
+                && let Some(failure) = &claim.failure
+            {
+                let is_stuck = failure.blocked || (failure.fence && !self.may_fence_for_failure(node));
+                if is_stuck || self.is_unmanaged_on(resource, node) {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     /// Notes that the primaries, and the replicas that are in sync with them, have all writes up to about now.
@@ -383,7 +403,7 @@ impl State {
         }
     }
 
-    /// The earliest time at which a replica that is in sync at `now_ms` was last asked.
+    /// The earliest time at which the last `promoteIf` of a replica can have run, if it is in sync at `now_ms`.
     fn earliest_sync_answer_ms(&self, resource: &ResourceId, now_ms: u64) -> u64 {
         let Some((_, definition)) = self.current_definition(resource) else { return 0 };
         now_ms.saturating_sub(SyncCheckTiming::for_resource(&definition.resource).max_age().as_millis() as u64)
@@ -392,7 +412,7 @@ impl State {
     /// Adapts the records to a new target. No record may claim more than the cluster goes on checking.
     pub(crate) fn reconcile_primaries(&mut self, spec: &Spec) {
         if self.feature_level < STRICT_LEVEL {
-            // A resource that has left git may return, with its data.
+            // A resource that has left git keeps its record, because it may return with its data.
             self.primaries.retain(|resource, _| {
                 !spec.resources.contains_key(resource)
                     || spec.files.of_resource(resource).is_some_and(|file_set| file_set.promotable)
@@ -408,7 +428,7 @@ impl State {
                 continue;
             };
             primary.definition = Some(*digest);
-            // Without roles it takes writes wherever it runs.
+            // A resource without roles accepts writes wherever it runs.
             if spec.clone_of(resource).is_none_or(|(_, clone)| clone.promotable.is_none()) {
                 primary.distrust();
             }
@@ -423,18 +443,15 @@ fn mark_out_of_sync(ctx: &mut ApplyContext<'_>, primary: &mut PrimaryRecord, res
     }
 }
 
-/// Carries over from the previous promotion what still holds, and notes the nodes that the new primary is behind.
+/// Keeps what is still true from the record of the previous promotion, and marks the nodes as diverged that may have
+/// writes which the new primary lacks.
 fn inherit_primary_record(new: &mut PrimaryRecord, old: PrimaryRecord, spec: &Spec, resource: &ResourceId) {
     let was_current = new.node.as_ref().is_some_and(|node| old.is_current(node));
+    let is_newest_data_unknown = old.is_newest_data_unknown();
     let mut diverged = old.diverged;
     if !was_current && !planted(Planted::RejoinAfterLoss) {
-        if old.node.is_none() && old.in_sync.is_empty() {
-            diverged.extend(
-                spec.files
-                    .of_resource(resource)
-                    .into_iter()
-                    .flat_map(|file_set| file_set.eligible_nodes.keys().cloned()),
-            );
+        if is_newest_data_unknown && let Some(file_set) = spec.files.of_resource(resource) {
+            diverged.extend(file_set.eligible_nodes.keys().cloned());
         }
         diverged.extend(old.node.into_iter().chain(old.in_sync));
     }

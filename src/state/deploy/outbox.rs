@@ -13,7 +13,7 @@
 //! Deliberately absent: which statuses there are (`reconcile`) and how they are sent (`forge`). Nothing else in the
 //! cluster depends on this module.
 
-use crate::apply::ApplyContext;
+use crate::apply::{ApplyContext, truncate};
 use crate::{EventKind, Refusal, State};
 use hafen_model::{CommitState, ForgeReportTarget, Incarnation, Revision, StatusDelivery};
 use serde::{Deserialize, Serialize};
@@ -96,27 +96,24 @@ impl State {
             return;
         }
         let Some(current_revision) = self.target.as_ref().map(|target| target.revision.clone()) else { return };
-        if let Some((previous_revision, status)) =
-            previous_revision.and_then(|previous_revision| self.outbox.statuses.get_key_value(previous_revision))
-        {
-            let (previous_revision, held) =
-                (previous_revision.clone(), self.rollout.held.iter().find(|held| held.revision == *previous_revision));
-            match (held, status.state) {
-                (Some(held), _) => {
-                    let text = format!("back to {}: {}", current_revision.short(), held.reason);
-                    self.set_commit_status(ctx, &previous_revision, CommitState::Failure, &text);
-                }
-                (None, CommitState::Pending) => {
-                    let text = format!("{} came before the cluster was healthy", current_revision.short());
-                    self.set_commit_status(ctx, &previous_revision, CommitState::Superseded, &text);
-                }
-                // The status is final already.
-                (None, CommitState::Success | CommitState::Failure | CommitState::Superseded) => {}
-            }
+        if let Some(previous_revision) = previous_revision {
+            self.close_commit_status(ctx, previous_revision, &current_revision);
         }
         // When the cluster returns to an earlier commit, that commit starts with a new status.
         self.outbox.statuses.remove(&current_revision);
         self.set_commit_status(ctx, &current_revision, CommitState::Pending, "the cluster is on its way there");
+    }
+
+    /// Gives a commit that is no longer the target its final status, unless it has one.
+    fn close_commit_status(&mut self, ctx: &mut ApplyContext<'_>, previous: &Revision, current: &Revision) {
+        let Some(status) = self.outbox.statuses.get(previous) else { return };
+        if let Some(held) = self.rollout.held.iter().find(|held| held.revision == *previous) {
+            let text = format!("back to {}: {}", current.short(), held.reason);
+            self.set_commit_status(ctx, previous, CommitState::Failure, &text);
+        } else if status.state == CommitState::Pending {
+            let text = format!("{} came before the cluster was healthy", current.short());
+            self.set_commit_status(ctx, previous, CommitState::Superseded, &text);
+        }
     }
 
     pub(crate) fn apply_note_status(
@@ -145,7 +142,7 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         let now_ms = self.now_ms;
-        let Some(provider) = self.forge_config().map(|provider| provider.provider) else { return Ok(()) };
+        let Some(provider) = self.forge_config().map(|config| config.provider) else { return Ok(()) };
         // None if there is a newer status. Then the answer only shows that the forge can be reached.
         let status = self.outbox.statuses.get_mut(revision).filter(|status| status.number == number);
         match delivery {
@@ -180,6 +177,7 @@ impl State {
         Ok(())
     }
 
+    /// Stores a new status of a commit, to be sent. Does nothing if the commit has this status already.
     fn set_commit_status(&mut self, ctx: &mut ApplyContext<'_>, revision: &Revision, state: CommitState, text: &str) {
         let text = truncate_text(text);
         let previous_status = self.outbox.statuses.get(revision);
@@ -218,5 +216,5 @@ impl State {
 }
 
 fn truncate_text(text: &str) -> String {
-    text.chars().take(MAX_STATUS_CHARS).collect()
+    truncate(text, MAX_STATUS_CHARS)
 }

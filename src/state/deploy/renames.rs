@@ -45,7 +45,7 @@ impl State {
     /// The resources that the next spec has under another name.
     pub fn detect_renames(&self, next_spec: &Spec) -> Result<Renames, RenameError> {
         let mut renames = Renames::new();
-        let Some(spec) = self.spec().filter(|_| self.feature_level >= STRICT_LEVEL) else { return Ok(renames) };
+        let Some(spec) = self.spec_from_level(STRICT_LEVEL) else { return Ok(renames) };
         for (old, record) in self.resources_with_records(spec) {
             let Some(resource) = self.last_definition(spec, &old) else { continue };
             if next_spec
@@ -56,32 +56,31 @@ impl State {
                 continue;
             }
             let candidates = same_services(spec, next_spec, &old, resource);
-            let is_free = |new: &ResourceId| {
-                !spec.resources.contains_key(new) && !renames.values().any(|new_name| new_name == new)
-            };
-            match (candidates.as_slice(), record) {
-                ([new], _) if is_free(new) && !next_spec.resources.contains_key(&old) => {
-                    self.check_renamable(&old, new)?;
-                    renames.insert(old, (*new).clone());
-                }
-                ([new, ..], Some(record)) => return Err(RenameError::Uncertain { old, new: (*new).clone(), record }),
-                ([], Some(record)) => {
-                    if let Some(new) = possible_successor(spec, next_spec, &old, record) {
-                        return Err(RenameError::Uncertain { old, new: new.clone(), record });
-                    }
-                }
-                (_, None) => {}
+            if let [new] = candidates[..]
+                && !spec.resources.contains_key(new)
+                && !next_spec.resources.contains_key(&old)
+                && !renames.values().any(|taken| taken == new)
+            {
+                self.check_renamable(&old, new)?;
+                renames.insert(old, new.clone());
+                continue;
+            }
+            let Some(record) = record else { continue };
+            if let Some(new) = candidates.first().copied().or_else(|| possible_successor(spec, next_spec, &old, record))
+            {
+                return Err(RenameError::Uncertain { old, new: new.clone(), record });
             }
         }
         Ok(renames)
     }
 
-    /// The resources about which something would follow a rename. None: nothing that is worth a refusal.
+    /// The resources that have records which would follow a rename. The value is the kind of a record that must not be
+    /// lost, if there is one.
     fn resources_with_records(&self, spec: &Spec) -> BTreeMap<ResourceId, Option<ServiceRecordKind>> {
-        let failed_resources = self.history.iter().filter(|(_, record)| record.fail_count > 0);
-        let failed_resources = failed_resources.map(|(key, _)| &key.instance.resource).chain(&self.halted);
-        let mut records: BTreeMap<ResourceId, Option<ServiceRecordKind>> =
-            failed_resources.map(|name| (name.clone(), None)).collect();
+        let mut records = BTreeMap::new();
+        for name in self.failed_resources().chain(&self.halted) {
+            records.insert(name.clone(), None);
+        }
         for override_ in self.overrides.values() {
             let OverrideScope::Resource(name) = &override_.scope else { continue };
             let record = match override_.kind {
@@ -103,7 +102,7 @@ impl State {
         records
     }
 
-    /// A resource as the target has it, or as it was when it left git with its data.
+    /// The definition of a resource in the target, or the last one that it had if it is replicated and has left git.
     fn last_definition<'a>(&'a self, spec: &'a Spec, name: &ResourceId) -> Option<&'a Resource> {
         if let Some(resource) = spec.resources.get(name) {
             return Some(resource);
@@ -112,9 +111,13 @@ impl State {
         Some(&self.definitions.get(&digest)?.resource)
     }
 
-    /// The record of a replicated resource would miss a promotion that ends under the previous name.
+    /// Refuses to rename a replicated resource while a promotion may happen under its previous name, because the record
+    /// of its primary would miss that.
     fn check_renamable(&self, old: &ResourceId, new: &ResourceId) -> Result<(), RenameError> {
-        for (key, claim) in self.claims_of(old).filter(|_| self.primaries.contains_key(old)) {
+        if !self.primaries.contains_key(old) {
+            return Ok(());
+        }
+        for (key, claim) in self.claims_of(old) {
             if self.is_unmanaged_on(old, &key.node) {
                 return Err(RenameError::InMaintenance { old: old.clone(), new: new.clone() });
             }
@@ -127,7 +130,7 @@ impl State {
 
     /// Moves overrides and records to the names of the next spec. Call it while the previous spec is still the target.
     pub(crate) fn apply_renames(&mut self, next_spec: &Spec) {
-        let Some(spec) = self.spec().filter(|_| self.feature_level >= STRICT_LEVEL).cloned() else { return };
+        let Some(spec) = self.spec_from_level(STRICT_LEVEL).cloned() else { return };
         let renames = self.detect_renames(next_spec).unwrap_or_default();
         if !planted(Planted::RenameEndsOverride) {
             self.rename_overrides(&spec, next_spec, &renames);
@@ -142,9 +145,9 @@ impl State {
             if let Some(node) = self.fenced_for_stop.remove(old) {
                 self.fenced_for_stop.insert(new.clone(), node);
             }
-            let resource_pair = spec.resources.get(old).zip(next_spec.resources.get(new));
-            if resource_pair
-                .is_some_and(|(old_resource, new_resource)| old_resource.has_same_run_settings(new_resource))
+            if let Some(old_resource) = spec.resources.get(old)
+                && let Some(new_resource) = next_spec.resources.get(new)
+                && old_resource.has_same_run_settings(new_resource)
             {
                 self.rename_history(old, new);
             }
@@ -153,7 +156,7 @@ impl State {
 
     fn rename_primary(&mut self, old: &ResourceId, new: &ResourceId) {
         let Some(mut primary) = self.primaries.remove(old) else { return };
-        // Nobody asks `promoteIf` under the previous name, and the primary takes writes until it has stopped.
+        // Nobody runs `promoteIf` under the previous name, and the primary accepts writes until it has stopped.
         if self.claims_of(old).any(|(_, claim)| claim.role == Role::Promoted && claim.failure.is_none()) {
             primary.in_sync.clear();
         }
@@ -169,6 +172,8 @@ impl State {
         }
     }
 
+    /// Makes each override cover the same services in the next spec. A member that leaves a group gets an override of
+    /// its own.
     fn rename_overrides(&mut self, spec: &Spec, next_spec: &Spec, renames: &Renames) {
         for (id, override_) in self.overrides.clone() {
             let OverrideScope::Resource(name) = &override_.scope else { continue };
@@ -178,8 +183,7 @@ impl State {
             let covered = successor.map(|name| next_spec.primitives_of(name)).unwrap_or_default();
             let mut uncovered = Vec::new();
             for member in members.iter().filter(|member| !covered.contains(*member)) {
-                let stays_in_maintenance =
-                    override_.kind == OverrideKind::Maintenance && self.claims_of(member).next().is_some();
+                let stays_in_maintenance = override_.kind == OverrideKind::Maintenance && self.has_claims(member);
                 if next_spec.resources.contains_key(*member) || stays_in_maintenance {
                     uncovered.push((*member).clone());
                 }
@@ -191,7 +195,9 @@ impl State {
                 }
                 // Everything has left git. The override waits for a rollback that brings it back.
                 None if uncovered.is_empty() || uncovered == [name.clone()] => continue,
-                None => _ = self.overrides.remove(&id),
+                None => {
+                    self.overrides.remove(&id);
+                }
             }
             // A move binds a group by its first member, so it says nothing about a member that leaves.
             if !matches!(override_.kind, OverrideKind::Move { .. }) {
@@ -202,12 +208,11 @@ impl State {
         }
     }
 
+    /// Adds an override unless an equal one exists.
     fn add_override(&mut self, new_override: Override) {
-        if !self
-            .overrides
-            .values()
-            .any(|override_| override_.scope == new_override.scope && override_.kind == new_override.kind)
-        {
+        let exists =
+            self.overrides.values().any(|old| old.scope == new_override.scope && old.kind == new_override.kind);
+        if !exists {
             self.last_override.0 += 1;
             self.overrides.insert(self.last_override, new_override);
         }
@@ -220,12 +225,16 @@ impl State {
         }
         let (_, claim) = self.claims_of(old).next()?;
         let pinned = &self.definitions.get(&claim.definition)?.resource;
-        let mut same_services = spec.resources.iter().filter(|(_, resource)| spec.is_same_service(pinned, resource));
-        same_services.find(|(name, _)| self.claims_of(name).next().is_none()).map(|(name, _)| name)
+        for (name, resource) in &spec.resources {
+            if spec.is_same_service(pinned, resource) && !self.has_claims(name) {
+                return Some(name);
+            }
+        }
+        None
     }
 }
 
-/// The other names under which the next spec brings this service. Equal parameters decide between several.
+/// The other names that this service may have in the next spec. If some have equal parameters, only those count.
 fn same_services<'n>(spec: &Spec, next_spec: &'n Spec, old: &ResourceId, resource: &Resource) -> Vec<&'n ResourceId> {
     let mut same_service_names = Vec::new();
     let mut equal_param_names = Vec::new();
@@ -249,7 +258,10 @@ fn possible_successor<'n>(
     old: &ResourceId,
     record: ServiceRecordKind,
 ) -> Option<&'n ResourceId> {
-    let agent = &spec.resources.get(old).filter(|_| !next_spec.resources.contains_key(old))?.agent;
+    if next_spec.resources.contains_key(old) {
+        return None;
+    }
+    let agent = &spec.resources.get(old)?.agent;
     for (name, new) in next_spec.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name)) {
         let is_similar =
             new.agent == *agent || (record == ServiceRecordKind::Replication && next_spec.files.has_promote_if(name));
@@ -268,18 +280,21 @@ fn successor_of<'n>(
     name: &ResourceId,
     members: &BTreeSet<&ResourceId>,
 ) -> Option<&'n ResourceId> {
-    let shares_member =
-        |other: &&ResourceId| next_spec.primitives_of(other).iter().any(|member| members.contains(member));
-    let groups = next_spec.groups.keys().filter(shares_member);
-    let clones = next_spec.clones.keys().filter(shares_member);
+    let mut groups = next_spec.groups.keys().filter(|group| has_any_member(next_spec, group, members));
+    let mut clones = next_spec.clones.keys().filter(|clone| has_any_member(next_spec, clone, members));
     if let Some(same_name) = groups.clone().chain(clones.clone()).find(|other| *other == name) {
         return Some(same_name);
     }
     if spec.groups.contains_key(name) {
-        return groups.into_iter().find(|group| !spec.groups.contains_key(*group));
+        return groups.find(|group| !spec.groups.contains_key(*group));
     }
     if spec.clones.contains_key(name) {
-        return clones.into_iter().find(|clone| !spec.clones.contains_key(*clone));
+        return clones.find(|clone| !spec.clones.contains_key(*clone));
     }
     next_spec.resources.get_key_value(*members.first()?).map(|(name, _)| name)
+}
+
+/// Whether a group or clone contains one of these resources.
+fn has_any_member(spec: &Spec, name: &ResourceId, members: &BTreeSet<&ResourceId>) -> bool {
+    spec.primitives_of(name).iter().any(|member| members.contains(member))
 }

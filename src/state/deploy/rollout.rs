@@ -36,8 +36,8 @@ pub struct Rollout {
     /// The commit to which `main` in git points, if it is not the target.
     #[serde(rename = "tip")]
     pub git_tip: Option<Revision>,
-    /// Set until the target has taken effect. It has the resources that do not count against the target. This field and
-    /// those below are stored in a section (`sections`).
+    /// Set until the target has taken effect. It holds the resources that do not count against the target. This field
+    /// and those below are stored in a section (`sections`).
     #[serde(skip)]
     pub untried: Option<BTreeSet<ResourceId>>,
     /// The next tick sets the deadline of the trial, because only the leader's clock is trusted with it.
@@ -77,12 +77,18 @@ pub enum Trial {
     },
 }
 
+/// The fields of a [`Trial::On`] whose deadline has passed.
+struct OverdueTrial {
+    excused: BTreeSet<ResourceId>,
+    is_rollback: bool,
+}
+
 /// A revision from which the cluster returned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldRevision {
     pub revision: Revision,
-    /// The digest of what its manifests mean ([`semantic_digest`]). Another commit with the same digest is refused too, because
-    /// an empty commit on top of a bad one repairs nothing.
+    /// The [`semantic_digest`] of its manifests. Another commit with the same digest is refused too, because an empty
+    /// commit on top of a bad one repairs nothing.
     #[serde(rename = "essence")]
     pub semantic_digest: Digest,
     pub at_ms: u64,
@@ -107,7 +113,7 @@ impl Rollout {
         }
     }
 
-    /// When the trial needs a tick. A trial that has passed its deadline waits for something else.
+    /// When the trial needs a tick. None: there is no trial, or its deadline has passed already.
     pub(crate) fn next_tick_ms(&self, now_ms: u64) -> Option<u64> {
         if self.deadline_pending {
             return Some(now_ms);
@@ -122,6 +128,15 @@ impl Rollout {
         }
         let semantic_digest = semantic_digest(spec);
         self.held.iter().rev().find(|held| held.semantic_digest == semantic_digest)
+    }
+
+    /// Holds a revision, in place of earlier holds of the same revision or the same manifests.
+    fn hold(&mut self, held: HeldRevision) {
+        if self.held.len() >= MAX_HELD {
+            self.held.remove(0);
+        }
+        self.held.retain(|other| other.revision != held.revision && other.semantic_digest != held.semantic_digest);
+        self.held.push(held);
     }
 
     /// Whether the cluster may return to the current target after it was replaced.
@@ -157,36 +172,38 @@ impl State {
     /// Resources that should run, but do not. The next target is not blamed for them.
     fn unhealthy_resources(&self) -> BTreeSet<ResourceId> {
         let Some(spec) = self.spec() else { return BTreeSet::new() };
-        let is_running = |name: &ResourceId| {
-            let has_failed = self.claims_of(name).any(|(_, claim)| !claim.is_running());
-            !has_failed && self.claims_of(name).next().is_some()
-        };
-        let enabled_resources =
-            spec.resources.iter().filter(|(_, resource)| resource.target_role != TargetRole::Stopped);
-        let broken_files = self
-            .unsettled_files()
-            .into_iter()
-            .filter(|broken_files| broken_files.is_behind() && !broken_files.is_under_way());
-        enabled_resources
-            .map(|(name, _)| name)
-            .filter(|name| !is_running(name))
-            .cloned()
-            .chain(broken_files.map(|broken| broken.file_set.name().into()))
-            .collect()
+        let mut unhealthy = BTreeSet::new();
+        for (name, resource) in &spec.resources {
+            let is_running = self.has_claims(name) && self.claims_of(name).all(|(_, claim)| claim.is_running());
+            if resource.target_role != TargetRole::Stopped && !is_running {
+                unhealthy.insert(name.clone());
+            }
+        }
+        for files in self.unsettled_files() {
+            if files.is_behind() && !files.is_under_way() {
+                unhealthy.insert(files.file_set.name().into());
+            }
+        }
+        unhealthy
     }
 
-    /// Called before the target is replaced: keeps it as the last good one if it is good. Returns the resources that do
-    /// not run, with their current definitions.
-    pub(crate) fn retire_target(&mut self) -> Vec<(ResourceId, Option<Digest>)> {
-        let unhealthy_resources =
-            self.unhealthy_resources().into_iter().map(|name| (self.current_definitions.get(&name).copied(), name));
-        let unhealthy_resources = unhealthy_resources.map(|(definition, name)| (name, definition)).collect();
-        if let Some(target) = self.target.take().filter(|_| self.rollout.is_good()) {
+    /// Called before the target is replaced: keeps it as the last good one if it is good. Returns the resources that
+    /// are unhealthy under it, with their definitions.
+    pub(crate) fn retire_target(&mut self) -> BTreeMap<ResourceId, Digest> {
+        let mut unhealthy_definitions = BTreeMap::new();
+        for name in self.unhealthy_resources() {
+            if let Some(digest) = self.current_definitions.get(&name) {
+                unhealthy_definitions.insert(name, *digest);
+            }
+        }
+        if let Some(target) = self.target.take()
+            && self.rollout.is_good()
+        {
             self.last_good = Some(target);
             self.rollout.taken_over.clear();
         }
         self.rollout.git_tip = None;
-        unhealthy_resources
+        unhealthy_definitions
     }
 
     /// Called after the target was replaced: starts the trial of the new one if it needs confirmation.
@@ -194,37 +211,41 @@ impl State {
         &mut self,
         ctx: &ApplyContext<'_>,
         spec: &Spec,
-        unhealthy_resources: Vec<(ResourceId, Option<Digest>)>,
+        unhealthy_definitions: BTreeMap<ResourceId, Digest>,
         is_rollback: bool,
     ) {
-        let is_unchanged = |(name, definition): &(ResourceId, Option<Digest>)| {
-            definition.is_some() && self.current_definitions.get(name) == definition.as_ref()
-        };
-        let excused: BTreeSet<ResourceId> =
-            unhealthy_resources.into_iter().filter(is_unchanged).map(|(name, _)| name).collect();
+        let mut excused = BTreeSet::new();
+        for (name, digest) in unhealthy_definitions {
+            if self.current_definitions.get(&name) == Some(&digest) {
+                excused.insert(name);
+            }
+        }
         let is_strict = self.feature_level >= STRICT_LEVEL;
-        self.rollout.untried = (is_strict && !is_rollback).then(|| excused.clone());
+        self.rollout.untried = if is_strict && !is_rollback { Some(excused.clone()) } else { None };
         // Nodes with older versions do not store the trial.
-        let confirmation = spec.cluster.confirmation.filter(|_| self.feature_level >= RELOAD_LEVEL);
-        self.rollout.trial = match confirmation {
-            None => Trial::Off,
-            Some(confirmation) => Trial::On {
+        if let Some(confirmation) = spec.cluster.confirmation
+            && self.feature_level >= RELOAD_LEVEL
+        {
+            self.rollout.trial = Trial::On {
                 until_ms: self.proposal_time_ms(ctx).saturating_add(confirmation.deadline.as_millis() as u64),
                 by: if is_rollback { ConfirmedBy::Health } else { confirmation.by },
                 excused,
                 is_rollback,
-            },
-        };
-        self.rollout.deadline_pending = is_strict && confirmation.is_some();
+            };
+            self.rollout.deadline_pending = is_strict;
+        } else {
+            self.rollout.trial = Trial::Off;
+            self.rollout.deadline_pending = false;
+        }
     }
 
-    /// Lets the time of a trial begin now, if it waits for that.
+    /// Sets the deadline of a trial from the agreed time, if the trial is waiting for a tick to do that.
     pub(crate) fn set_deadline(&mut self) {
         if !std::mem::take(&mut self.rollout.deadline_pending) {
             return;
         }
-        let confirmation = self.spec().and_then(|spec| spec.cluster.confirmation);
-        if let (Trial::On { until_ms, .. }, Some(confirmation)) = (&mut self.rollout.trial, confirmation) {
+        let Some(confirmation) = self.spec().and_then(|spec| spec.cluster.confirmation) else { return };
+        if let Trial::On { until_ms, .. } = &mut self.rollout.trial {
             *until_ms = self.now_ms.saturating_add(confirmation.deadline.as_millis() as u64);
         }
     }
@@ -253,7 +274,8 @@ impl State {
     pub(crate) fn apply_target_ran(&mut self, leader: &Incarnation, revision: &Revision) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         self.check_target(revision)?;
-        self.rollout.untried.take().map(drop).ok_or(Refusal::NothingToDo)
+        self.rollout.untried.take().ok_or(Refusal::NothingToDo)?;
+        Ok(())
     }
 
     pub(crate) fn apply_confirm(
@@ -276,7 +298,7 @@ impl State {
         Ok(())
     }
 
-    /// The deadline of a trial has passed.
+    /// Ends a trial whose deadline has passed: the cluster rolls back if it can, and raises an alarm otherwise.
     pub(crate) fn apply_overdue(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -284,23 +306,23 @@ impl State {
         revision: &Revision,
         reason: &str,
     ) -> Result<(), Refusal> {
-        let (excused, is_rollback) = self.check_overdue(leader, revision)?;
-        if let Some(last_good) = self.last_good_spec().filter(|_| !is_rollback) {
-            if self.feature_level >= STRICT_LEVEL {
-                self.check_followable(last_good)?;
-            }
-            return self.roll_back(ctx, reason, "hafen");
+        let OverdueTrial { excused, is_rollback } = self.check_overdue(leader, revision)?;
+        if is_rollback {
+            let text = format!("the cluster returned to {}, which is not healthy either: {reason}", revision.short());
+            self.raise_alarm_with_cause(ctx, AlarmCause::Target, text);
+            self.rollout.trial = Trial::Off;
+            return Ok(());
         }
-        let text = match is_rollback {
-            true => format!("the cluster returned to {}, which is not healthy either: {reason}", revision.short()),
-            false => format!("{} is not confirmed, and nothing was good before: {reason}", revision.short()),
+        let Some(last_good) = self.last_good_spec() else {
+            let text = format!("{} is not confirmed, and nothing was good before: {reason}", revision.short());
+            self.raise_alarm_with_cause(ctx, AlarmCause::Target, text);
+            self.rollout.trial = Trial::Failed { reason: reason.to_owned(), excused };
+            return Ok(());
         };
-        self.raise_alarm_with_cause(ctx, AlarmCause::Target, text);
-        self.rollout.trial = match is_rollback {
-            true => Trial::Off,
-            false => Trial::Failed { reason: reason.to_owned(), excused },
-        };
-        Ok(())
+        if self.feature_level >= STRICT_LEVEL {
+            self.check_followable(last_good)?;
+        }
+        self.roll_back(ctx, reason, "hafen")
     }
 
     /// The deadline of a trial has passed, and a return would do harm. The cluster stays as it is.
@@ -312,7 +334,7 @@ impl State {
         reason: &str,
         refusal: &str,
     ) -> Result<(), Refusal> {
-        let (excused, _) = self.check_overdue(leader, revision)?;
+        let excused = self.check_overdue(leader, revision)?.excused;
         let reason = format!("{reason}; the automatic rollback is refused: {refusal}");
         self.raise_alarm_with_cause(
             ctx,
@@ -323,12 +345,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses anything but a trial whose deadline has passed. Returns its fields `excused` and `returned`.
-    fn check_overdue(
-        &self,
-        leader: &Incarnation,
-        revision: &Revision,
-    ) -> Result<(BTreeSet<ResourceId>, bool), Refusal> {
+    /// Refuses a command unless the target is on trial and its deadline has passed.
+    fn check_overdue(&self, leader: &Incarnation, revision: &Revision) -> Result<OverdueTrial, Refusal> {
         self.check_leader(leader)?;
         self.check_target(revision)?;
         let Trial::On { until_ms, excused, is_rollback, .. } = &self.rollout.trial else {
@@ -337,7 +355,7 @@ impl State {
         if *until_ms > self.now_ms || self.rollout.deadline_pending {
             return Err(Refusal::NotAllowed { reason: format!("{} has time left", revision.short()) });
         }
-        Ok((excused.clone(), *is_rollback))
+        Ok(OverdueTrial { excused: excused.clone(), is_rollback: *is_rollback })
     }
 
     /// A person returns the cluster to the last good target.
@@ -355,31 +373,21 @@ impl State {
         self.roll_back(ctx, reason, actor)
     }
 
+    /// Returns to the last good target, and holds the current one.
     fn roll_back(&mut self, ctx: &mut ApplyContext<'_>, reason: &str, actor: &str) -> Result<(), Refusal> {
-        let no_good_target = || Refusal::NotAllowed { reason: "there is no earlier target that was good".into() };
-        let (bad_target, last_good) =
-            (self.target.clone().ok_or_else(no_good_target)?, self.last_good.clone().ok_or_else(no_good_target)?);
-        let spec = self.specs.get(&last_good.spec).cloned().ok_or_else(no_good_target)?;
-        let (git_tip, previous_revision) = (self.git_tip().cloned(), bad_target.revision.clone());
-        if self.rollout.held.len() >= MAX_HELD {
-            self.rollout.held.remove(0);
-        }
-        let semantic_digest = self.spec().map(|spec| semantic_digest(spec)).ok_or_else(no_good_target)?;
-        let held = HeldRevision {
-            revision: bad_target.revision.clone(),
+        let bad_revision = self.target.as_ref().ok_or_else(no_good_target)?.revision.clone();
+        let last_good = self.last_good.clone().ok_or_else(no_good_target)?;
+        let spec = self.last_good_spec().cloned().ok_or_else(no_good_target)?;
+        let semantic_digest = semantic_digest(self.spec().ok_or_else(no_good_target)?);
+        let git_tip = self.git_tip().cloned();
+        self.rollout.hold(HeldRevision {
+            revision: bad_revision.clone(),
             semantic_digest,
             at_ms: ctx.at_ms,
             reason: reason.to_owned(),
-        };
-        let text = format!(
-            "returned from {} to {} ({actor}): {reason}",
-            bad_target.revision.short(),
-            last_good.revision.short()
-        );
-        self.rollout
-            .held
-            .retain(|other| other.revision != held.revision && other.semantic_digest != held.semantic_digest);
-        self.rollout.held.push(held);
+        });
+        let text =
+            format!("returned from {} to {} ({actor}): {reason}", bad_revision.short(), last_good.revision.short());
         let accepted = AcceptedTarget {
             revision: last_good.revision,
             digest: last_good.spec,
@@ -392,7 +400,7 @@ impl State {
         self.prune_unreferenced();
         self.rollout.git_tip = git_tip;
         ctx.emit_event(EventKind::Target, None, None, text);
-        self.update_commit_statuses(ctx, Some(&previous_revision));
+        self.update_commit_statuses(ctx, Some(&bad_revision));
         Ok(())
     }
 
@@ -412,10 +420,15 @@ impl State {
         Ok(())
     }
 
+    /// Refuses a command that is about another revision than the target.
     fn check_target(&self, revision: &Revision) -> Result<(), Refusal> {
         match &self.target {
             Some(Target { revision: current, .. }) if current == revision => Ok(()),
             other => Err(Refusal::TargetMoved { current: other.as_ref().map(|target| target.revision.clone()) }),
         }
     }
+}
+
+fn no_good_target() -> Refusal {
+    Refusal::not_allowed("there is no earlier target that was good")
 }

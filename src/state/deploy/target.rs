@@ -2,16 +2,14 @@
 
 pub use super::upload::{CHUNK_BYTES, spec_to_chunks};
 
-use super::upload::spec_from_chunks;
 use crate::apply::ApplyContext;
-use crate::claims::reload::RELOAD_LEVEL;
+use crate::claims::limits::is_same_kind;
+use crate::overrides::reason_suffix;
 use crate::query::definition_of;
-use crate::{
-    ClaimKey, EventKind, NodeDocument, OverrideKind, Phase, Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State, Target,
-};
+use crate::{ClaimKey, EventKind, OverrideKind, Phase, Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State, Target};
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{Digest, FileSetId, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
+use hafen_model::{Digest, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -45,19 +43,7 @@ impl State {
         if let Some(reason) = self.suspension_reason() {
             return Err(Refusal::NotAllowed { reason });
         }
-        let spec = match (self.specs.get(&digest), self.uploads.get(&digest)) {
-            (Some(spec), _) => Arc::clone(spec),
-            (None, Some(upload)) if upload.chunks.len() as u32 == upload.total => {
-                let mut spec = spec_from_chunks(digest, upload)?;
-                // Nodes with older versions ignore the agents' metadata. Nothing may depend on it before all nodes can
-                // read it.
-                if self.feature_level < RELOAD_LEVEL {
-                    spec.agents.clear();
-                }
-                Arc::new(spec)
-            }
-            (None, _) => return Err(Refusal::IncompleteSpec { digest }),
-        };
+        let spec = self.uploaded_spec(digest)?;
         if let Some(held) = self.rollout.matching_hold(&spec) {
             return Err(Refusal::Held { revision: held.revision.clone(), reason: held.reason.clone() });
         }
@@ -83,8 +69,7 @@ impl State {
     /// Why no new target is accepted. None: changes are not suspended.
     pub fn suspension_reason(&self) -> Option<String> {
         let suspension = self.overrides.values().find(|override_| matches!(override_.kind, OverrideKind::Suspend))?;
-        let reason_suffix =
-            if suspension.reason.is_empty() { String::new() } else { format!(": {}", suspension.reason) };
+        let reason_suffix = reason_suffix(&suspension.reason);
         Some(format!("{} has suspended changes{reason_suffix}; `hafen resume` ends that", suspension.by))
     }
 
@@ -95,13 +80,12 @@ impl State {
         self.apply_renames(&spec);
         self.record_file_users(&spec);
         self.abandon_unmanaged_claims(ctx, &spec);
-        let unhealthy_resources = self.retire_target();
-        let previous_spec = self.spec().cloned();
+        let unhealthy_definitions = self.retire_target();
         self.target = Some(Target { revision, spec: digest, accepted_at: ctx.index, accepted_ms: ctx.at_ms, by });
-        self.adopt_spec(&spec, previous_spec.as_deref().unwrap_or(&spec));
+        self.adopt_spec(&spec);
         self.reconcile_disks(ctx, &spec);
         self.refuse_earlier_claims(ctx.index);
-        self.begin_trial(ctx, &spec, unhealthy_resources, is_rollback);
+        self.begin_trial(ctx, &spec, unhealthy_definitions, is_rollback);
         self.specs.insert(digest, spec);
         self.prune_unreferenced();
     }
@@ -121,20 +105,22 @@ impl State {
     /// Ends the claims on unmanaged resources that the next spec does not have. Their instances go on running. If such a
     /// resource returns to git, every node must probe it before it can start anywhere.
     fn abandon_unmanaged_claims(&mut self, ctx: &mut ApplyContext<'_>, next_spec: &Spec) {
-        let Some(current_spec) = self.spec().cloned().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return };
+        let Some(current_spec) = self.spec_from_level(SECTIONS_LEVEL).cloned() else { return };
         let is_strict = self.feature_level >= STRICT_LEVEL;
         for key in self.abandoned_claims(next_spec) {
             self.claims.remove(&key);
-            // It runs on, and people may promote any of its replicas.
-            if let Some(primary) = self.primaries.get_mut(&key.instance.resource).filter(|_| is_strict) {
+            // The resource keeps running, and people may promote any of its replicas.
+            if is_strict && let Some(primary) = self.primaries.get_mut(&key.instance.resource) {
                 primary.distrust();
             }
-            let is_used = |id: &&FileSetId| {
-                let reader =
+            let mut used_file_sets = BTreeSet::new();
+            for id in self.file_reports.keys() {
+                let user =
                     if is_strict { self.resource_using_files(&current_spec, id, &key.node) } else { id.resource() };
-                reader == Some(&key.instance.resource)
-            };
-            let used_file_sets: BTreeSet<FileSetId> = self.file_reports.keys().filter(is_used).cloned().collect();
+                if user == Some(&key.instance.resource) {
+                    used_file_sets.insert(id.clone());
+                }
+            }
             self.invalidate_file_reports(crate::InvalidatedBy::Abandoned, |file_set, node| {
                 used_file_sets.contains(file_set) && *node == key.node
             });
@@ -143,56 +129,58 @@ impl State {
         }
     }
 
+    /// The running claims on unmanaged resources that the next spec does not have.
     fn abandoned_claims(&self, next_spec: &Spec) -> Vec<ClaimKey> {
-        let Some(current_spec) = self.spec().filter(|_| self.feature_level >= SECTIONS_LEVEL) else {
+        let Some(current_spec) = self.spec_from_level(SECTIONS_LEVEL) else {
             return Vec::new();
         };
-        let is_abandoned = |name: &ResourceId| {
-            !next_spec.resources.contains_key(name)
-                && current_spec.resources.get(name).is_some_and(|resource| !resource.managed)
-        };
-        let running = self.claims.iter().filter(|(_, claim)| claim.phase == Phase::Running).map(|(key, _)| key);
-        running.filter(|key| is_abandoned(&key.instance.resource)).cloned().collect()
+        let mut abandoned = Vec::new();
+        for (key, claim) in &self.claims {
+            let name = &key.instance.resource;
+            let was_unmanaged = current_spec.resources.get(name).is_some_and(|resource| !resource.managed);
+            if claim.phase == Phase::Running && was_unmanaged && !next_spec.resources.contains_key(name) {
+                abandoned.push(key.clone());
+            }
+        }
+        abandoned
     }
 
-    /// Takes the definitions of resources and the `Node` documents from a spec. `old`: the spec before.
-    fn adopt_spec(&mut self, spec: &Spec, previous_spec: &Spec) {
+    /// Takes the definitions of resources and the `Node` documents from a spec.
+    fn adopt_spec(&mut self, spec: &Spec) {
         let previous_digests = std::mem::take(&mut self.current_definitions);
-        for resource in spec.resources.keys() {
-            let Some(definition) = definition_of(spec, resource) else { continue };
-            let bytes = postcard::to_stdvec(&definition).expect("plain data always serialises");
-            let digest = Digest::of(&bytes);
-            self.definitions.entry(digest).or_insert_with(|| Arc::new(definition));
-            self.current_definitions.insert(resource.clone(), digest);
-        }
-        self.reset_changed_resources(&previous_digests, |resource| !previous_spec.has_same_extras(spec, resource));
+        self.store_target_definitions(spec);
+        self.reset_changed_resources(&previous_digests);
         self.apply_live_settings();
         self.reconcile_primaries(spec);
         for (name, node) in &mut self.nodes {
-            node.listed = spec.nodes.contains_key(name);
-            if let Some(document) = node_document_of(spec, name) {
-                node.document = Some(Arc::new(document));
+            node.adopt_document(spec, name);
+        }
+    }
+
+    /// Makes the definitions of a spec's resources the current ones, with the settings of their clones.
+    pub(crate) fn store_target_definitions(&mut self, spec: &Spec) {
+        for name in spec.resources.keys() {
+            if let Some(definition) = definition_of(spec, name) {
+                let digest = self.store_definition(definition);
+                self.current_definitions.insert(name.clone(), digest);
             }
         }
     }
 
     /// Forgets the failures of resources whose definition changes: they say nothing about the new definition.
-    fn reset_changed_resources(
-        &mut self,
-        previous_digests: &BTreeMap<ResourceId, Digest>,
-        extras_differ: impl Fn(&ResourceId) -> bool,
-    ) {
+    fn reset_changed_resources(&mut self, previous_digests: &BTreeMap<ResourceId, Digest>) {
         if self.feature_level < SECTIONS_LEVEL || planted(Planted::FailuresOutliveChange) {
             return;
         }
-        let resource_of = |digest: &Digest| self.definitions.get(digest).map(|definition| &definition.resource);
-        let has_changed = |(name, digest_now): &(&ResourceId, &Digest)| {
-            let old = previous_digests.get(*name).and_then(resource_of);
-            old.zip(resource_of(digest_now))
-                .is_some_and(|(old, new)| !old.has_same_run_settings(new) || extras_differ(name))
-        };
-        let changed: BTreeSet<ResourceId> =
-            self.current_definitions.iter().filter(has_changed).map(|(name, _)| name.clone()).collect();
+        let mut changed = BTreeSet::new();
+        for (name, digest) in previous_digests {
+            if let Some(old) = self.definitions.get(digest)
+                && let Some((_, new)) = self.current_definition(name)
+                && !old.resource.has_same_run_settings(&new.resource)
+            {
+                changed.insert(name.clone());
+            }
+        }
         self.forget_failures_of(&changed);
     }
 
@@ -202,23 +190,26 @@ impl State {
         for key in self.abandoned_claims(next_spec) {
             self.claims.remove(&key);
         }
-        let Some(current_spec) = self.spec().filter(|_| self.feature_level >= SECTIONS_LEVEL) else { return };
-        let failed_resources =
-            self.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| &key.instance.resource);
-        let changed = failed_resources.filter(|name| {
-            let resource_pair = current_spec.resources.get(*name).zip(next_spec.resources.get(*name));
-            resource_pair.is_some_and(|(old_resource, new_resource)| {
-                !old_resource.has_same_run_settings(new_resource) || !current_spec.has_same_extras(next_spec, name)
-            })
-        });
-        self.forget_failures_of(&changed.cloned().collect());
+        let Some(current_spec) = self.spec_from_level(SECTIONS_LEVEL) else { return };
+        let mut changed = BTreeSet::new();
+        for name in self.failed_resources() {
+            if let Some(old) = current_spec.resources.get(name)
+                && let Some(new) = next_spec.resources.get(name)
+                && (!old.has_same_run_settings(new) || !current_spec.has_same_extras(next_spec, name))
+            {
+                changed.insert(name.clone());
+            }
+        }
+        self.forget_failures_of(&changed);
     }
 
     fn forget_failures_of(&mut self, changed: &BTreeSet<ResourceId>) {
         self.history.retain(|key, _| !changed.contains(&key.instance.resource));
         self.fenced_for_stop.retain(|resource, _| !changed.contains(resource));
-        for (_, claim) in self.claims.iter_mut().filter(|(key, _)| changed.contains(&key.instance.resource)) {
-            if let Some(failure) = &mut claim.failure {
+        for (key, claim) in &mut self.claims {
+            if changed.contains(&key.instance.resource)
+                && let Some(failure) = &mut claim.failure
+            {
                 failure.blocked = false;
             }
         }
@@ -230,18 +221,20 @@ impl State {
         if self.feature_level < SECTIONS_LEVEL {
             return;
         }
-        let clone_kind = |definition: &InstanceDefinition| {
-            definition.clone.as_ref().map(|clone| (clone.promoted_max.is_some(), clone.globally_unique))
-        };
-        for (key, claim) in self.claims.iter_mut().filter(|(_, claim)| claim.phase != Phase::Reloading) {
-            let Some(current) = self.current_definitions.get(&key.instance.resource) else { continue };
-            let definitions = self.definitions.get(&claim.definition).zip(self.definitions.get(current));
-            if planted(Planted::OldLimitsCount) && definitions.is_some_and(|(old, new)| old.clone != new.clone) {
+        for (key, claim) in &mut self.claims {
+            if claim.phase == Phase::Reloading {
                 continue;
             }
-            if definitions.is_some_and(|(old, new)| {
-                old.resource.has_same_agent_and_params(&new.resource) && clone_kind(old) == clone_kind(new)
-            }) {
+            let Some(current) = self.current_definitions.get(&key.instance.resource) else { continue };
+            let Some(old) = self.definitions.get(&claim.definition) else { continue };
+            let Some(new) = self.definitions.get(current) else { continue };
+            if planted(Planted::OldLimitsCount) && old.clone != new.clone {
+                continue;
+            }
+            if old.resource.has_same_agent_and_params(&new.resource)
+                && is_same_kind(old, new)
+                && is_globally_unique(old) == is_globally_unique(new)
+            {
                 claim.definition = *current;
             }
         }
@@ -269,14 +262,6 @@ impl State {
     }
 }
 
-/// A `Node` document with its fencing devices. The state keeps it for the node.
-pub(crate) fn node_document_of(spec: &Spec, name: &hafen_model::NodeId) -> Option<NodeDocument> {
-    let node = spec.nodes.get(name)?.clone();
-    let devices = node
-        .fencing
-        .iter()
-        .flatten()
-        .filter_map(|device| Some((device.clone(), spec.devices.get(device)?.clone())))
-        .collect();
-    Some(NodeDocument { node, devices })
+fn is_globally_unique(definition: &InstanceDefinition) -> bool {
+    definition.clone.as_ref().is_some_and(|clone| clone.globally_unique)
 }

@@ -2,11 +2,15 @@
 
 use crate::apply::ApplyContext;
 use crate::storage::sections::Sections;
-use crate::{Refusal, State};
+use crate::{RELOAD_LEVEL, Refusal, State};
+use flate2::Compression;
+use flate2::read::DeflateDecoder;
+use flate2::write::DeflateEncoder;
 use hafen_model::{Digest, LogIndex, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::io::{Read, Write};
+use std::sync::Arc;
 
 /// A spec of which some chunks have arrived.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,8 +32,6 @@ const MAX_UPLOADS: usize = 4;
 const MAX_SPEC_BYTES: u64 = 64 * 1024 * 1024;
 /// Serialises a spec for sending: its digest and its compressed chunks.
 pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
-    use flate2::{Compression, write::DeflateEncoder};
-    use std::io::Write;
     let mut uncompressed = postcard::to_stdvec(spec).expect("plain data always serialises");
     // These go behind the spec, because older programs ignore everything there.
     let sections = Sections::from_spec(spec);
@@ -40,34 +42,34 @@ pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
         uncompressed = postcard::to_extend(&sections, uncompressed).expect("plain data always serialises");
     }
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
-    // Writing to memory cannot fail.
-    encoder.write_all(&uncompressed).expect("memory takes everything");
-    let compressed = encoder.finish().expect("memory takes everything");
+    encoder.write_all(&uncompressed).expect("writing to memory cannot fail");
+    let compressed = encoder.finish().expect("writing to memory cannot fail");
     (Digest::of(&uncompressed), compressed.chunks(CHUNK_BYTES).map(<[u8]>::to_vec).collect())
 }
 
-pub(super) fn spec_from_chunks(digest: Digest, upload: &SpecUpload) -> Result<Spec, Refusal> {
-    let bad_spec = |reason: String| Refusal::BadSpec { reason };
+/// Reads the spec of a complete upload.
+fn spec_from_chunks(digest: Digest, upload: &SpecUpload) -> Result<Spec, Refusal> {
     let compressed: Vec<u8> = upload.chunks.values().flatten().copied().collect();
     let mut uncompressed = Vec::new();
-    flate2::read::DeflateDecoder::new(compressed.as_slice())
-        .take(MAX_SPEC_BYTES)
-        .read_to_end(&mut uncompressed)
-        .map_err(|error| bad_spec(error.to_string()))?;
+    DeflateDecoder::new(compressed.as_slice()).take(MAX_SPEC_BYTES).read_to_end(&mut uncompressed).map_err(bad_spec)?;
     if Digest::of(&uncompressed) != digest {
-        return Err(bad_spec("its digest differs".into()));
+        return Err(bad_spec("its digest differs"));
     }
-    let (mut spec, rest): (Spec, _) =
-        postcard::take_from_bytes(&uncompressed).map_err(|error| bad_spec(error.to_string()))?;
+    let (mut spec, rest): (Spec, _) = postcard::take_from_bytes(&uncompressed).map_err(bad_spec)?;
+    if rest.is_empty() {
+        return Ok(spec);
+    }
+    let (agents, rest) = postcard::take_from_bytes(rest).map_err(bad_spec)?;
+    spec.agents = agents;
     if !rest.is_empty() {
-        let (agents, rest) = postcard::take_from_bytes(rest).map_err(|error| bad_spec(error.to_string()))?;
-        spec.agents = agents;
-        if !rest.is_empty() {
-            let sections: Sections = postcard::from_bytes(rest).map_err(|error| bad_spec(error.to_string()))?;
-            sections.restore_into_spec(&mut spec).map_err(|error| bad_spec(error.to_string()))?;
-        }
+        let sections: Sections = postcard::from_bytes(rest).map_err(bad_spec)?;
+        sections.restore_into_spec(&mut spec).map_err(bad_spec)?;
     }
     Ok(spec)
+}
+
+fn bad_spec(reason: impl std::fmt::Display) -> Refusal {
+    Refusal::BadSpec { reason: reason.to_string() }
 }
 
 impl State {
@@ -87,11 +89,12 @@ impl State {
         }
         if let Some(upload) = self.uploads.get(&digest) {
             if upload.total != total {
-                return Err(Refusal::BadSpec { reason: "its chunks disagree about their number".into() });
+                return Err(bad_spec("its chunks disagree about their number"));
             }
-        } else if self.uploads.len() >= MAX_UPLOADS {
-            let oldest = self.uploads.iter().min_by_key(|(_, upload)| upload.last_chunk_at).map(|(digest, _)| *digest);
-            oldest.map(|digest| self.uploads.remove(&digest));
+        } else if self.uploads.len() >= MAX_UPLOADS
+            && let Some((&oldest, _)) = self.uploads.iter().min_by_key(|(_, upload)| upload.last_chunk_at)
+        {
+            self.uploads.remove(&oldest);
         }
         let upload = self.uploads.entry(digest).or_insert_with(|| SpecUpload {
             total,
@@ -101,5 +104,21 @@ impl State {
         upload.last_chunk_at = ctx.index;
         upload.chunks.insert(number, bytes.to_vec());
         Ok(())
+    }
+
+    /// The spec with this digest, if it is stored already or all of its chunks have arrived.
+    pub(super) fn uploaded_spec(&self, digest: Digest) -> Result<Arc<Spec>, Refusal> {
+        if let Some(spec) = self.specs.get(&digest) {
+            return Ok(Arc::clone(spec));
+        }
+        let Some(upload) = self.uploads.get(&digest).filter(|upload| upload.chunks.len() as u32 == upload.total) else {
+            return Err(Refusal::IncompleteSpec { digest });
+        };
+        let mut spec = spec_from_chunks(digest, upload)?;
+        // Nodes with older versions ignore the agents' metadata. Nothing may depend on it before all nodes can read it.
+        if self.feature_level < RELOAD_LEVEL {
+            spec.agents.clear();
+        }
+        Ok(Arc::new(spec))
     }
 }

@@ -3,8 +3,8 @@
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
 use crate::{
-    AdmittedNode, EventKind, FEATURE_LEVEL, JoinInfo, Leader, Membership, NodeDocument, NodeState, OverrideKind,
-    Refusal, STRICT_LEVEL, State,
+    AdmittedNode, EventKind, FEATURE_LEVEL, JoinInfo, Leader, Membership, NodeState, OverrideKind, Refusal,
+    STRICT_LEVEL, State,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, NodeId};
@@ -77,10 +77,7 @@ impl State {
         node.restarting = false;
         node.listed = false;
         if let Some(spec) = &spec {
-            node.listed = spec.nodes.contains_key(name);
-            if let Some(document) = NodeDocument::from_spec(spec, name) {
-                node.document = Some(document);
-            }
+            node.adopt_document(spec, name);
         }
         let admitted = AdmittedNode { addresses: facts.addresses.clone(), port: facts.port };
         self.admitted.insert(name.clone(), admitted);

@@ -210,6 +210,15 @@ impl NodeState {
             || boot.machine_number() < self.incarnation.boot.machine_number()
     }
 
+    /// Takes this node's document from a spec. If the spec has none, the last one stays, so that the node can still be
+    /// fenced.
+    pub(crate) fn adopt_document(&mut self, spec: &Spec, name: &NodeId) {
+        self.listed = spec.nodes.contains_key(name);
+        if let Some(document) = NodeDocument::from_spec(spec, name) {
+            self.document = Some(document);
+        }
+    }
+
     /// Begins a new suspicion against this boot.
     pub(crate) fn mark_suspect(&mut self, boot: &BootId, at_ms: u64, reason: &str) {
         self.last_suspicion += 1;

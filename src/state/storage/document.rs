@@ -41,22 +41,28 @@ pub enum DocumentError {
     Kind { api_version: String, kind: String },
 }
 
-fn usual<T: Default + PartialEq>(value: &T) -> bool {
+impl From<serde_json::Error> for DocumentError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Json(error.to_string())
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
-fn is_yes(value: &bool) -> bool {
+fn is_true(value: &bool) -> bool {
     *value
 }
-fn index() -> LogIndex {
+fn default_index() -> LogIndex {
     DEFAULT_INDEX
 }
-fn is_index(value: &LogIndex) -> bool {
+fn is_default_index(value: &LogIndex) -> bool {
     *value == DEFAULT_INDEX
 }
-fn one() -> u64 {
+fn default_one() -> u64 {
     1
 }
 fn is_one(value: &u64) -> bool {
@@ -80,39 +86,39 @@ documents! {
         /// Wall time, ms since 1970.
         now_ms: u64,
         /// The online nodes have a quorum.
-        #[serde(default = "yes", skip_serializing_if = "is_yes")]
+        #[serde(default = "default_true", skip_serializing_if = "is_true")]
         quorum: bool,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         feature_level: u32,
-        #[serde(default = "index", skip_serializing_if = "is_index")]
+        #[serde(default = "default_index", skip_serializing_if = "is_default_index")]
         index: LogIndex,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         last_epoch: Epoch,
         nodes: BTreeMap<NodeId, NodeEntry>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         leader: Option<NodeId>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         claims: Vec<ClaimEntry>,
         /// Where instances are to run, by the last agreed assignment.
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         assignment: Vec<AssignmentEntry>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         history: Vec<HistoryEntry>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         probes: Vec<ProbeEntry>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         overrides: BTreeMap<OverrideId, OverrideEntry>,
         /// The tickets of this site. A ticket that is missing here is not granted.
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         tickets: BTreeMap<String, TicketState>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         attempts: BTreeMap<AttemptId, FenceAttempt>,
         /// Resources that were stopped because they ran more than once. They stay stopped until an operator cleans them
         /// up.
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         halted: BTreeSet<ResourceId>,
         /// How long the last actions took, by resource and action, in ms.
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         durations: Durations,
         /// The target of the cluster, with its manifests. None: the manifests come from the caller.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -123,45 +129,45 @@ documents! {
         membership: Membership,
         boot: BootId,
         /// How often the daemon has started in this boot.
-        #[serde(default = "one", skip_serializing_if = "is_one")]
+        #[serde(default = "default_one", skip_serializing_if = "is_one")]
         starts: u64,
-        #[serde(default = "index", skip_serializing_if = "is_index")]
+        #[serde(default = "default_index", skip_serializing_if = "is_default_index")]
         joined_at: LogIndex,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         since_ms: u64,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         addresses: Vec<std::net::IpAddr>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         port: u16,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         version: String,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         feature_level: u32,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         recipient: Option<String>,
         /// Attributes that agents set. They are deleted when the boot ends.
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         attributes: BTreeMap<String, String>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         permanent_attributes: BTreeMap<String, String>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         burnt: BTreeSet<BootId>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         contradicted: BTreeSet<BootId>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         restarting: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         suspicion: Option<Suspicion>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         last_suspicion: u64,
-        #[serde(default = "yes", skip_serializing_if = "is_yes")]
+        #[serde(default = "default_true", skip_serializing_if = "is_true")]
         listed: bool,
         /// The last `Node` document of a node that is no longer in the manifests.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         document: Option<NodeDocument>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         fenced_ms: Vec<u64>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         bad_devices: BTreeMap<DeviceId, UnusableDevice>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         watchdog: Option<WatchdogReport>,
@@ -182,15 +188,15 @@ documents! {
         /// The definition with which the instance was started. None: the one in the manifests.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         definition: Option<InstanceDefinition>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         since_ms: u64,
-        #[serde(default = "index", skip_serializing_if = "is_index")]
+        #[serde(default = "default_index", skip_serializing_if = "is_default_index")]
         granted_at: LogIndex,
-        #[serde(default = "index", skip_serializing_if = "is_index")]
+        #[serde(default = "default_index", skip_serializing_if = "is_default_index")]
         changed_at: LogIndex,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         after: Vec<InstanceId>,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         found: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failure: Option<ClaimFailure>,
@@ -203,7 +209,7 @@ documents! {
         instance: InstanceId,
         to: AssignedPlacement,
         index: LogIndex,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         since_ms: u64,
     }
 
@@ -212,27 +218,27 @@ documents! {
         node: NodeId,
         last_action: ActionKind,
         last_status: ExecStatus,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         at_ms: u64,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         duration_ms: u64,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         fail_count: u32,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         last_failure_ms: u64,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         last_failure: String,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         start_failed: bool,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         retry_ms: u64,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         moved: bool,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         stopped: bool,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         demoted: bool,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         standby: bool,
     }
 
@@ -243,12 +249,13 @@ documents! {
         /// None: the current incarnation of the node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         incarnation: Option<Incarnation>,
-        /// [`hafen_model::Resource::identity_digest`] of the definition that was probed. None: of the one in the manifests.
+        /// [`hafen_model::Resource::identity_digest`] of the definition that was probed. None: the definition in the
+        /// manifests was probed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         identity: Option<Digest>,
-        #[serde(default = "index", skip_serializing_if = "is_index")]
+        #[serde(default = "default_index", skip_serializing_if = "is_default_index")]
         at: LogIndex,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         text: String,
     }
 
@@ -257,7 +264,7 @@ documents! {
         kind: OverrideKind,
         by: String,
         reason: String,
-        #[serde(default, skip_serializing_if = "usual")]
+        #[serde(default, skip_serializing_if = "is_default")]
         since_ms: u64,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expires_ms: Option<u64>,
@@ -267,25 +274,22 @@ documents! {
 impl StateDocument {
     /// Parses the JSON text of a document.
     pub fn parse(text: &str) -> Result<Self, DocumentError> {
-        #[derive(Deserialize)]
+        #[derive(Default, Deserialize)]
         #[serde(rename_all = "camelCase", default)]
-        #[derive(Default)]
         struct StateDocumentHeader {
             api_version: String,
             kind: String,
         }
-        let json_error = |error: serde_json::Error| DocumentError::Json(error.to_string());
-        let StateDocumentHeader { api_version, kind } = serde_json::from_str(text).map_err(json_error)?;
-        if (api_version.as_str(), kind.as_str()) != (API_VERSION, KIND) {
+        let StateDocumentHeader { api_version, kind } = serde_json::from_str(text)?;
+        if api_version != API_VERSION || kind != KIND {
             return Err(DocumentError::Kind { api_version, kind });
         }
-        serde_json::from_str(text).map_err(json_error)
+        Ok(serde_json::from_str(text)?)
     }
 
     /// The document as JSON text, one field per line.
     pub fn to_json(&self) -> String {
-        // JSON cannot hold maps whose keys are no strings, but this document has none.
-        serde_json::to_string_pretty(self).expect("strings, numbers and words always serialise") + "\n"
+        serde_json::to_string_pretty(self).expect("all keys of maps are strings or numbers") + "\n"
     }
 
     pub fn from_state(state: &State) -> Self {
@@ -318,9 +322,9 @@ impl StateDocument {
 
     /// The state that this document describes together with these manifests.
     pub fn to_state(&self, spec: &Spec) -> State {
-        let mut revealed = self.clone();
-        revealed.restore_redacted(spec);
-        revealed.build_state(spec)
+        let mut restored = self.clone();
+        restored.restore_redacted(spec);
+        restored.build_state(spec)
     }
 
     fn build_state(&self, spec: &Spec) -> State {
@@ -344,9 +348,11 @@ impl StateDocument {
             state.store_spec_definitions(spec);
         }
         state.nodes = self.nodes.iter().map(|(name, node)| (name.clone(), node.to_node_state(name, spec))).collect();
-        state.leader = self.leader.as_ref().map(|node| {
-            let (node, incarnation) = (node.clone(), state.current_incarnation(node));
-            Leader { node, incarnation, term: 0, may_set_clock: false }
+        state.leader = self.leader.as_ref().map(|node| Leader {
+            node: node.clone(),
+            incarnation: state.current_incarnation(node),
+            term: 0,
+            may_set_clock: false,
         });
         state.overrides = self.overrides.iter().map(|(id, entry)| (*id, entry.to_override())).collect();
         for entry in &self.claims {
@@ -381,6 +387,10 @@ impl State {
         digest
     }
 
+    fn cloned_definition(&self, digest: &Digest) -> Option<InstanceDefinition> {
+        self.definitions.get(digest).map(|definition| InstanceDefinition::clone(definition))
+    }
+
     fn current_incarnation(&self, node: &NodeId) -> Incarnation {
         self.nodes.get(node).map(|node| node.incarnation.clone()).unwrap_or_default()
     }
@@ -408,7 +418,7 @@ impl NodeEntry {
             suspicion: node.suspicion,
             last_suspicion: node.last_suspicion,
             listed: node.listed,
-            document: node.document.filter(|_| !node.listed).map(Arc::unwrap_or_clone),
+            document: if node.listed { None } else { node.document.map(Arc::unwrap_or_clone) },
             fenced_ms: node.fence_times_ms,
             bad_devices: node.bad_devices,
             watchdog: node.watchdog,
@@ -447,8 +457,6 @@ impl NodeEntry {
 
 impl ClaimEntry {
     fn from_claim(state: &State, key: &ClaimKey, claim: &Claim) -> Self {
-        let definition_of =
-            |digest: &Digest| state.definitions.get(digest).map(|definition| InstanceDefinition::clone(definition));
         let is_current = state.current_definitions.get(&key.instance.resource) == Some(&claim.definition);
         let node_incarnation = state.current_incarnation(&key.node);
         let claim = claim.clone();
@@ -459,14 +467,14 @@ impl ClaimEntry {
             role: claim.role,
             epoch: claim.epoch,
             incarnation: Some(claim.incarnation).filter(|incarnation| *incarnation != node_incarnation),
-            definition: if is_current { None } else { definition_of(&claim.definition) },
+            definition: if is_current { None } else { state.cloned_definition(&claim.definition) },
             since_ms: claim.since_ms,
             granted_at: claim.granted_at,
             changed_at: claim.changed_at,
             after: claim.after,
             found: claim.found_by_probe,
             failure: claim.failure,
-            reload: state.reloads.get(key).and_then(definition_of),
+            reload: state.reloads.get(key).and_then(|digest| state.cloned_definition(digest)),
         }
     }
 
@@ -509,10 +517,10 @@ impl AssignmentEntry {
 
 impl HistoryEntry {
     fn from_record((key, record): (&ClaimKey, &OpRecord)) -> Self {
-        let (key, record) = (key.clone(), record.clone());
+        let record = record.clone();
         Self {
-            instance: key.instance,
-            node: key.node,
+            instance: key.instance.clone(),
+            node: key.node.clone(),
             last_action: record.last_action,
             last_status: record.last_status,
             at_ms: record.at_ms,

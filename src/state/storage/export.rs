@@ -10,14 +10,12 @@
 //!
 //! Deliberately absent: finding secrets whose names do not say that they are secrets.
 
-use crate::deploy::target::spec_to_chunks;
-use crate::query::definition_of;
+use crate::deploy::upload::spec_to_chunks;
 use crate::{DiskRecord, DocumentError, FileReports, PrimaryRecord, State, StateDocument, Target};
 use hafen_model::spec::guest::{Guest, GuestSpecs};
 use hafen_model::text::redact::{REDACTED, SecretRedactor};
 use hafen_model::{
-    AgentRef, AgentTraits, DiskId, FileSets, InstanceDefinition, LogIndex, ManifestListing, MonitorDepths, ResourceId,
-    Revision, Spec,
+    AgentRef, AgentTraits, DiskId, FileSets, LogIndex, ManifestListing, MonitorDepths, ResourceId, Revision, Spec,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -27,6 +25,9 @@ use std::sync::Arc;
 /// Names of fields with text from people or agents. Such text may repeat a secret.
 const FREE_TEXT_FIELDS: [&str; 10] =
     ["Unfit", "Refused", "text", "reason", "why", "lastFailure", "last_failure", "Failed", "Unknown", "by"];
+
+/// Names of maps whose keys and values come from people or agents.
+const USER_MAP_FIELDS: [&str; 4] = ["params", "attributes", "permanentAttributes", "permanent_attributes"];
 
 /// The target that a cluster follows, with its manifests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,19 +42,19 @@ pub struct TargetEntry {
     /// The metadata of the agents that the manifests name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub agents: BTreeMap<AgentRef, AgentTraits>,
-    /// How deeply monitors look.
+    /// The check level (`OCF_CHECK_LEVEL`) of each resource's monitors.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub depths: BTreeMap<ResourceId, MonitorDepths>,
     /// The sets of files, without their texts.
     #[serde(default, skip_serializing_if = "FileSets::is_empty")]
     pub files: FileSets,
-    /// How these stand on each node.
+    /// The status of each file set on each node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fits: FileReports,
-    /// Which copies have the data.
+    /// Which replicas have the newest data.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub primaries: BTreeMap<ResourceId, PrimaryRecord>,
-    /// What VirtualMachines say beyond their Resources.
+    /// The settings of each `VirtualMachine` that its resource does not have.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub guests: BTreeMap<ResourceId, Arc<Guest>>,
     /// What each guest was started with.
@@ -77,14 +78,11 @@ impl TargetEntry {
             guests: GuestSpecs { all: self.guests.clone(), ..GuestSpecs::default() },
             ..self.spec.clone()
         };
-        (state.file_reports, state.primaries) = (self.fits.clone(), self.primaries.clone());
-        (state.started_guests, state.disks) = (self.started.clone(), self.disks.clone());
-        for name in spec.resources.keys() {
-            if let Some(definition) = definition_of(&spec, name) {
-                let digest = state.store_definition(definition);
-                state.current_definitions.insert(name.clone(), digest);
-            }
-        }
+        state.file_reports = self.fits.clone();
+        state.primaries = self.primaries.clone();
+        state.started_guests = self.started.clone();
+        state.disks = self.disks.clone();
+        state.store_target_definitions(&spec);
         let (digest, _) = spec_to_chunks(&spec);
         state.target = Some(Target {
             revision: self.revision.clone(),
@@ -127,48 +125,54 @@ impl StateDocument {
         let pairs = params.chain(devices.flat_map(|device| &device.params));
         let fields = pairs.map(|(name, text)| (name.as_str(), text.as_str())).chain(documents.fields());
         let secrets = SecretRedactor::from_fields(fields);
-        let json_error = |error: serde_json::Error| DocumentError::Json(error.to_string());
         document.redact_encrypted_secrets();
-        let mut redacted = serde_json::to_value(&document).map_err(json_error)?;
+        let mut redacted = serde_json::to_value(&document)?;
         redact_json(&mut redacted, "", JsonTextOrigin::Field, &secrets);
-        serde_json::from_value(redacted).map_err(json_error)
+        Ok(serde_json::from_value(redacted)?)
     }
 
     /// Removes encrypted secrets: somebody could keep them until a key is found. The part by which two secrets are
     /// compared stays.
     fn redact_encrypted_secrets(&mut self) {
-        let definitions = self.claims.iter_mut().flat_map(|claim| claim.definition.iter_mut().chain(&mut claim.reload));
-        let in_claims = definitions.map(|definition| &mut definition.resource.secrets);
-        let specs = self.target.iter_mut().map(|target| &mut target.spec);
-        let in_target = specs.flat_map(|spec| {
-            let resources = spec.resources.values_mut().map(|resource| &mut resource.secrets);
-            resources.chain(spec.devices.values_mut().map(|device| &mut device.secrets))
-        });
-        let documents = self.nodes.values_mut().filter_map(|node| node.document.as_mut());
-        let devices = documents.flat_map(|document| document.devices.values_mut().map(|device| &mut device.secrets));
-        for secret in in_claims.chain(in_target).chain(devices).flat_map(|secrets| secrets.values_mut()) {
+        let mut secrets = Vec::new();
+        for claim in &mut self.claims {
+            for definition in claim.definition.iter_mut().chain(&mut claim.reload) {
+                secrets.extend(definition.resource.secrets.values_mut());
+            }
+        }
+        if let Some(target) = &mut self.target {
+            for resource in target.spec.resources.values_mut() {
+                secrets.extend(resource.secrets.values_mut());
+            }
+            for device in target.spec.devices.values_mut() {
+                secrets.extend(device.secrets.values_mut());
+            }
+        }
+        for document in self.nodes.values_mut().filter_map(|node| node.document.as_mut()) {
+            for device in document.devices.values_mut() {
+                secrets.extend(device.secrets.values_mut());
+            }
+        }
+        for secret in secrets {
             *secret = secret.redacted();
         }
     }
 
     /// Replaces hidden values with those of these manifests.
     pub(crate) fn restore_redacted(&mut self, spec: &Spec) {
-        let definitions = self.claims.iter_mut().flat_map(|claim| {
-            let name = claim.instance.resource.clone();
-            let claim_definitions = claim.definition.iter_mut().chain(&mut claim.reload);
-            claim_definitions
-                .map(move |definition| (name.clone(), definition))
-                .collect::<Vec<(_, &mut InstanceDefinition)>>()
-        });
-        let in_claims = definitions.map(|(name, definition)| (name, &mut definition.resource.params));
-        let in_target = self.target.iter_mut().flat_map(|target| &mut target.spec.resources);
-        let in_target = in_target.map(|(name, resource)| (name.clone(), &mut resource.params));
-        for (name, params) in in_claims.chain(in_target) {
-            if let Some(resource) = spec.resources.get(&name) {
-                restore_params(params, &resource.params);
+        for claim in &mut self.claims {
+            let Some(spec_resource) = spec.resources.get(&claim.instance.resource) else { continue };
+            for definition in claim.definition.iter_mut().chain(&mut claim.reload) {
+                restore_params(&mut definition.resource.params, &spec_resource.params);
             }
         }
-        for (name, device) in self.target.iter_mut().flat_map(|target| &mut target.spec.devices) {
+        let Some(target) = &mut self.target else { return };
+        for (name, resource) in &mut target.spec.resources {
+            if let Some(spec_resource) = spec.resources.get(name) {
+                restore_params(&mut resource.params, &spec_resource.params);
+            }
+        }
+        for (name, device) in &mut target.spec.devices {
             if let Some(spec_device) = spec.devices.get(name) {
                 restore_params(&mut device.params, &spec_device.params);
             }
@@ -176,11 +180,13 @@ impl StateDocument {
     }
 }
 
+/// Replaces each redacted parameter with its value in the manifests, if redacting that value gives the same text.
 fn restore_params(params: &mut BTreeMap<String, String>, spec_params: &BTreeMap<String, String>) {
     let secrets = SecretRedactor::from_fields(spec_params.iter().map(|(name, text)| (name.as_str(), text.as_str())));
-    for (name, text) in params.iter_mut().filter(|(_, text)| text.contains(REDACTED)) {
-        if let Some(spec_value) =
-            spec_params.get(name).filter(|spec_value| secrets.redact_field(name, spec_value) == *text)
+    for (name, text) in params {
+        if text.contains(REDACTED)
+            && let Some(spec_value) = spec_params.get(name)
+            && secrets.redact_field(name, spec_value) == *text
         {
             *text = spec_value.clone();
         }
@@ -205,17 +211,15 @@ fn redact_json(value: &mut Value, name: &str, origin: JsonTextOrigin, secrets: &
         // The other fields hold names, states and file positions. Only passwords in addresses and settings are hidden
         // there.
         Value::String(text) => *text = hafen_model::text::redact::redact(text),
-        Value::Array(items) => items.iter_mut().for_each(|item| redact_json(item, name, origin, secrets)),
+        Value::Array(items) => {
+            for item in items {
+                redact_json(item, name, origin, secrets);
+            }
+        }
         Value::Object(fields) => {
+            let origin = if USER_MAP_FIELDS.contains(&name) { JsonTextOrigin::UserMap } else { JsonTextOrigin::Field };
             for (key, value) in fields {
-                let is_user_map =
-                    matches!(name, "params" | "attributes" | "permanentAttributes" | "permanent_attributes");
-                redact_json(
-                    value,
-                    key,
-                    if is_user_map { JsonTextOrigin::UserMap } else { JsonTextOrigin::Field },
-                    secrets,
-                );
+                redact_json(value, key, origin, secrets);
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}

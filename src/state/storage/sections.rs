@@ -130,6 +130,7 @@ impl Sections {
         }
     }
 
+    /// Removes a section and returns its value, or the default if there is no such section.
     fn take<T: DeserializeOwned + Default>(&mut self, name: &str) -> Result<T, SnapshotError> {
         let Some(section) = self.0.remove(name) else { return Ok(T::default()) };
         serde_json::from_slice(&section.json)
@@ -164,11 +165,15 @@ impl Sections {
         let agents =
             AgentsSection { attributes: state.cluster_attributes.clone(), node_numbers: state.node_numbers.clone() };
         sections.put("agents", SECTIONS_LEVEL, &agents);
-        let alarms = || state.alarms.iter().enumerate();
-        let alarms = AlarmsSection {
-            causes: alarms().filter_map(|(index, alarm)| Some((index, alarm.cause.clone()?))).collect(),
-            acknowledged: alarms().filter_map(|(index, alarm)| Some((index, alarm.acknowledged_by.clone()?))).collect(),
-        };
+        let mut alarms = AlarmsSection::default();
+        for (index, alarm) in state.alarms.iter().enumerate() {
+            if let Some(cause) = &alarm.cause {
+                alarms.causes.insert(index, cause.clone());
+            }
+            if let Some(actor) = &alarm.acknowledged_by {
+                alarms.acknowledged.insert(index, actor.clone());
+            }
+        }
         sections.put("alarms", SECTIONS_LEVEL, &alarms);
         // An older program would drop the newer fields of these records.
         let records_level = state.feature_level.clamp(SECTIONS_LEVEL, STRICT_LEVEL);
@@ -200,19 +205,25 @@ impl Sections {
     pub fn restore_into_state(mut self, state: &mut State) -> Result<(), SnapshotError> {
         self.check_levels()?;
         let evidence: EvidenceSection = self.take("evidence")?;
-        (state.condemned, state.distrusted_devices) = (evidence.condemned, evidence.distrusted);
-        (state.reprobe_since, state.previously_distrusted) = (evidence.reprobe_since, evidence.once_distrusted);
+        state.condemned = evidence.condemned;
+        state.distrusted_devices = evidence.distrusted;
+        state.reprobe_since = evidence.reprobe_since;
+        state.previously_distrusted = evidence.once_distrusted;
         let agents: AgentsSection = self.take("agents")?;
-        (state.cluster_attributes, state.node_numbers) = (agents.attributes, agents.node_numbers);
+        state.cluster_attributes = agents.attributes;
+        state.node_numbers = agents.node_numbers;
         let mut alarms: AlarmsSection = self.take("alarms")?;
         for (index, alarm) in state.alarms.iter_mut().enumerate() {
-            (alarm.cause, alarm.acknowledged_by) = (alarms.causes.remove(&index), alarms.acknowledged.remove(&index));
+            alarm.cause = alarms.causes.remove(&index);
+            alarm.acknowledged_by = alarms.acknowledged.remove(&index);
         }
         let files: FilesSection = self.take("files")?;
-        (state.file_reports, state.primaries) = (files.file_reports, files.primaries);
+        state.file_reports = files.file_reports;
+        state.primaries = files.primaries;
         state.sessions = self.take("sessions")?;
         let guests: GuestsSection = self.take("guests")?;
-        (state.disks, state.started_guests) = (guests.disks, guests.started);
+        state.disks = guests.disks;
+        state.started_guests = guests.started;
         let RolloutSection { untried, deadline_pending, taken_over } = self.take("rollout")?;
         state.rollout = Rollout { untried, deadline_pending, taken_over, ..std::mem::take(&mut state.rollout) };
         state.awaited_monitors = self.take::<MaintenanceSection>("maintenance")?.awaited_monitors;

@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The newest format that this program reads. A new field goes into a section
-/// (`sections`) and needs no new format.
+/// The newest format that this program reads. A new field goes into a section (`sections`) and needs no new format.
 ///
 /// - 1 is the first format.
 /// - 2 adds [`Format2Fields`] behind the state, and new commands behind the old ones.
@@ -50,6 +49,7 @@ struct Format2Fields {
     outbox: Outbox,
 }
 
+/// The bytes of a state, in the lowest format that can hold it.
 pub fn encode(state: &State) -> Vec<u8> {
     let agents = state.specs.iter().filter(|(_, spec)| !spec.agents.is_empty());
     let format2_fields = Format2Fields {
@@ -62,23 +62,42 @@ pub fn encode(state: &State) -> Vec<u8> {
         rollout: state.rollout.clone(),
         outbox: state.outbox.clone(),
     };
-    let has_format2_phase =
-        state.claims.values().any(|claim| matches!(claim.phase, Phase::Reloading | Phase::Migrated));
-    let failures = state.claims.values().filter_map(|claim| claim.failure.as_ref());
-    let has_format2_action = state.history.values().any(|record| record.last_action.min_storage_format() > 1)
-        || failures.clone().any(|failure| failure.action.min_storage_format() > 1);
     let sections = Sections::from_state(state);
-    let needs_format_3 = state.history.values().any(|record| record.last_status.min_storage_format() > 2)
-        || failures.clone().any(|failure| failure.kind == FailureKind::NotRun);
-    let format = if !sections.is_empty() || needs_format_3 {
-        3
-    } else if format2_fields != Format2Fields::default() || has_format2_phase || has_format2_action {
-        2
-    } else {
-        return encode_with_format(1, state);
-    };
-    let body = append(encode_with_format(format, state), &format2_fields);
-    if format == 2 { body } else { append(body, &sections) }
+    let mut format = format_of_records(state);
+    if format2_fields != Format2Fields::default() {
+        format = format.max(2);
+    }
+    if !sections.is_empty() {
+        format = format.max(3);
+    }
+    let mut bytes = encode_with_format(format, state);
+    if format >= 2 {
+        bytes = append(bytes, &format2_fields);
+    }
+    if format >= 3 {
+        bytes = append(bytes, &sections);
+    }
+    bytes
+}
+
+/// The first format that has all enum variants in the claims and the history of a state.
+fn format_of_records(state: &State) -> u8 {
+    let mut format = 1;
+    for claim in state.claims.values() {
+        if matches!(claim.phase, Phase::Reloading | Phase::Migrated) {
+            format = format.max(2);
+        }
+        if let Some(failure) = &claim.failure {
+            format = format.max(failure.action.min_storage_format());
+            if failure.kind == FailureKind::NotRun {
+                format = format.max(3);
+            }
+        }
+    }
+    for record in state.history.values() {
+        format = format.max(record.last_action.min_storage_format()).max(record.last_status.min_storage_format());
+    }
+    format
 }
 
 pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
@@ -88,13 +107,16 @@ pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
         state.history.clear();
     }
     if format == 1 {
-        return check_fully_read(rest).map(|()| state);
+        check_fully_read(rest)?;
+        return Ok(state);
     }
     let (format2_fields, rest): (Format2Fields, _) = decode_prefix(rest)?;
-    (state.notices, state.reloads, state.halted) =
-        (format2_fields.notices, format2_fields.reloads, format2_fields.halted);
-    (state.tickets, state.durations, state.rollout) =
-        (format2_fields.tickets, format2_fields.durations, format2_fields.rollout);
+    state.notices = format2_fields.notices;
+    state.reloads = format2_fields.reloads;
+    state.halted = format2_fields.halted;
+    state.tickets = format2_fields.tickets;
+    state.durations = format2_fields.durations;
+    state.rollout = format2_fields.rollout;
     state.outbox = format2_fields.outbox;
     for (digest, agents) in format2_fields.agents {
         if let Some(spec) = state.specs.get_mut(&digest) {
@@ -102,11 +124,13 @@ pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
         }
     }
     if format == 2 {
-        return check_fully_read(rest).map(|()| state);
+        check_fully_read(rest)?;
+        return Ok(state);
     }
     let (sections, rest): (Sections, _) = decode_prefix(rest)?;
     sections.restore_into_state(&mut state)?;
-    check_fully_read(rest).map(|()| state)
+    check_fully_read(rest)?;
+    Ok(state)
 }
 
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
@@ -116,7 +140,8 @@ pub fn encode_entry(entry: &Entry) -> Vec<u8> {
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, SnapshotError> {
     let (_, body) = split_format(bytes)?;
     let (entry, rest) = decode_prefix(body)?;
-    check_fully_read(rest).map(|()| entry)
+    check_fully_read(rest)?;
+    Ok(entry)
 }
 
 fn encode_with_format(format: u8, value: &impl Serialize) -> Vec<u8> {
