@@ -500,16 +500,31 @@ fn encode_record<T: Serialize>(key: &[u8], value: &T) -> Result<Vec<u8>, postcar
     Ok(out)
 }
 
-fn decode_record<T: for<'de> Deserialize<'de>>(key: &[u8], record: &[u8]) -> Result<T, String> {
-    let (format, rest) = record.split_first().ok_or("it is empty")?;
+/// Why a stored record cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum RecordError {
+    #[error("it is empty")]
+    Empty,
+    #[error("its format is {0}, this version reads {RECORD_FORMAT}")]
+    UnknownFormat(u8),
+    #[error("it is cut off")]
+    Truncated,
+    #[error("its checksum does not match")]
+    WrongChecksum,
+    #[error(transparent)]
+    Payload(#[from] postcard::Error),
+}
+
+fn decode_record<T: for<'de> Deserialize<'de>>(key: &[u8], record: &[u8]) -> Result<T, RecordError> {
+    let (format, rest) = record.split_first().ok_or(RecordError::Empty)?;
     if *format != RECORD_FORMAT {
-        return Err(format!("its format is {format}, this version reads {RECORD_FORMAT}"));
+        return Err(RecordError::UnknownFormat(*format));
     }
-    let (stored_checksum, payload) = rest.split_at_checked(CHECKSUM_BYTES).ok_or("it is cut off")?;
+    let (stored_checksum, payload) = rest.split_at_checked(CHECKSUM_BYTES).ok_or(RecordError::Truncated)?;
     if stored_checksum != checksum(key, payload) {
-        return Err("its checksum does not match".to_owned());
+        return Err(RecordError::WrongChecksum);
     }
-    postcard::from_bytes(payload).map_err(|error| error.to_string())
+    Ok(postcard::from_bytes(payload)?)
 }
 
 fn checksum(key: &[u8], payload: &[u8]) -> [u8; CHECKSUM_BYTES] {

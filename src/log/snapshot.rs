@@ -1,7 +1,7 @@
 //! The snapshot file: the applied state at one index, with Raft's metadata.
 //!
 //! Layout: magic with a format byte, SHA-256 of the rest, length of the metadata (u32), metadata (postcard), state
-//! bytes (`state::snapshot`). The file is written under a temporary name, fsynced and renamed, and then the directory
+//! bytes (`state::storage`). The file is written under a temporary name, fsynced and renamed, and then the directory
 //! is fsynced. So either the old or the new snapshot exists, complete. A wrong checksum is an error, and never counts
 //! as "no snapshot".
 
@@ -18,7 +18,6 @@ use tokio_util::bytes::Bytes;
 pub(super) const SNAPSHOT_FILE: &str = "log.snapshot";
 /// The last byte is the format.
 const MAGIC: &[u8; 8] = b"hafensn\x01";
-const HEADER_BYTES: usize = MAGIC.len() + 32 + 4;
 
 /// The snapshot of one data directory. The snapshot builder and the installation of a leader's snapshot both write it,
 /// one at a time.
@@ -82,7 +81,7 @@ fn read(path: &Path) -> Result<Option<(SnapshotMeta, Bytes)>, LogError> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(LogError::from_io(path, &error)),
     };
-    parse(&bytes).map(Some).map_err(|reason| LogError::corrupt(path, reason))
+    parse(&bytes).map(Some).map_err(|error| LogError::corrupt(path, error.to_string()))
 }
 
 /// Prepends the magic and a correct checksum to `rest`. For `fuzzing`.
@@ -91,23 +90,34 @@ pub(super) fn with_header(rest: &[u8]) -> Bytes {
     [MAGIC.as_slice(), &digest, rest].concat().into()
 }
 
-pub(super) fn parse(bytes: &Bytes) -> Result<(SnapshotMeta, Bytes), String> {
-    let truncated_error = "the snapshot is cut off";
-    let magic = bytes.get(..MAGIC.len()).ok_or(truncated_error)?;
+/// Why the bytes of a snapshot file cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum SnapshotParseError {
+    #[error("the snapshot is cut off")]
+    Truncated,
+    #[error("it is no snapshot of a format that this version reads")]
+    UnknownFormat,
+    #[error("the checksum of the snapshot does not match")]
+    WrongChecksum,
+    #[error(transparent)]
+    Metadata(#[from] postcard::Error),
+}
+
+/// Checks the bytes of a snapshot file, and splits them into Raft's metadata and the encoded state.
+pub(super) fn parse(bytes: &Bytes) -> Result<(SnapshotMeta, Bytes), SnapshotParseError> {
+    let (magic, rest) = bytes.split_at_checked(MAGIC.len()).ok_or(SnapshotParseError::Truncated)?;
     if magic != MAGIC {
-        return Err("it is no snapshot of a format that this version reads".to_owned());
+        return Err(SnapshotParseError::UnknownFormat);
     }
-    let digest = bytes.get(MAGIC.len()..MAGIC.len() + 32).ok_or(truncated_error)?;
-    let rest = bytes.get(MAGIC.len() + 32..).ok_or(truncated_error)?;
+    let (digest, rest) = rest.split_first_chunk::<32>().ok_or(SnapshotParseError::Truncated)?;
     let actual_digest: [u8; 32] = sha2::Sha256::digest(rest).into();
-    if digest != actual_digest {
-        return Err("the checksum of the snapshot does not match".to_owned());
+    if *digest != actual_digest {
+        return Err(SnapshotParseError::WrongChecksum);
     }
-    let length: [u8; 4] = rest.get(..4).and_then(|length| length.try_into().ok()).ok_or(truncated_error)?;
-    let meta_end = HEADER_BYTES.checked_add(u32::from_be_bytes(length) as usize).ok_or(truncated_error)?;
-    let meta = bytes.get(HEADER_BYTES..meta_end).ok_or(truncated_error)?;
-    let meta = postcard::from_bytes(meta).map_err(|error| error.to_string())?;
-    Ok((meta, bytes.slice(meta_end..)))
+    let (length, rest) = rest.split_first_chunk::<4>().ok_or(SnapshotParseError::Truncated)?;
+    let (meta, state) =
+        rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or(SnapshotParseError::Truncated)?;
+    Ok((postcard::from_bytes(meta)?, bytes.slice_ref(state)))
 }
 
 #[cfg(test)]
