@@ -123,10 +123,7 @@ impl Repo {
         let root = self.find_commit(&git, revision)?.tree_id();
         Ok(move |path: &str| {
             let entry = git.find_tree(root).map_err(to_error)?.get_path(path.as_ref()).ok();
-            let is_plain = |entry: &git2::TreeEntry<'_>| {
-                entry.kind() == Some(ObjectType::Blob) && entry.filemode() != SYMLINK_MODE
-            };
-            let Some(id) = entry.filter(is_plain).map(|entry| entry.id()) else { return Ok(None) };
+            let Some(id) = entry.filter(is_regular_file).map(|entry| entry.id()) else { return Ok(None) };
             let unusable = |kind| SourceError::Unusable {
                 revision: revision.clone(),
                 problems: vec![FileProblem { path: path.to_owned(), kind }],
@@ -178,6 +175,11 @@ impl Repo {
             .collect();
         Ok(paths.into_iter().collect())
     }
+}
+
+/// Whether an entry of a tree is a file, and not a directory, a submodule or a symbolic link.
+pub(super) fn is_regular_file(entry: &git2::TreeEntry<'_>) -> bool {
+    entry.kind() == Some(ObjectType::Blob) && entry.filemode() != SYMLINK_MODE
 }
 
 fn commit_info_of(commit: &git2::Commit<'_>) -> CommitInfo {

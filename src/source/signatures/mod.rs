@@ -22,15 +22,18 @@
 //! Deliberately absent: a push option that skips these checks. An attacker with a stolen account that may push would
 //! use it.
 
+mod refusal;
 mod verify;
 
 pub use verify::{SignatureStatus, Signer};
 
 use super::error::SourceError;
+use super::read::is_regular_file;
 use super::repo::{Repo, parse_oid};
 use git2::Oid;
 use hafen_model::git::signing::SignedPathMatcher;
 use hafen_model::{Origin, Revision, SignatureKind, SignatureRule};
+use refusal::{RuleViolation, SignatureRefusal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use verify::SignatureVerifier;
@@ -41,8 +44,6 @@ const MAX_COMMITS: usize = 1000;
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum size of a file of signers; enough for thousands of keys.
 const MAX_SIGNERS_BYTES: usize = 1024 * 1024;
-/// How many paths a refusal names.
-const MAX_PATHS_SHOWN: usize = 3;
 
 const GPG_BEGIN_MARKER: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
 const GPG_END_MARKER: &str = "-----END PGP PUBLIC KEY BLOCK-----";
@@ -87,8 +88,12 @@ impl SignaturePolicy {
     }
 
     fn first_uncovered_file(&self) -> Option<&String> {
-        let is_covered = |file: &&String| self.rules.iter().any(|rule| rule.covered_paths.matches(file.as_bytes()));
-        self.files.iter().find(|file| !is_covered(file))
+        self.files.iter().find(|file| !self.rules.iter().any(|rule| rule.covered_paths.matches(file.as_bytes())))
+    }
+
+    /// The files that contain the rules and their signers.
+    fn file_paths(&self) -> TouchedPaths {
+        self.files.iter().map(|file| file.clone().into_bytes()).collect()
     }
 }
 
@@ -120,9 +125,13 @@ impl Repo {
             for file in &rule.signers.files {
                 let text = self.read_signers_file(revision, file)?;
                 let keys = extract_armored_keys(&text);
-                let destination = if keys.is_empty() { &mut ssh_signers } else { &mut gpg_keys };
-                destination.push('\n');
-                destination.push_str(if keys.is_empty() { &text } else { &keys });
+                if keys.is_empty() {
+                    ssh_signers.push('\n');
+                    ssh_signers.push_str(&text);
+                } else {
+                    gpg_keys.push('\n');
+                    gpg_keys.push_str(&keys);
+                }
                 policy.files.insert(file.clone());
             }
             // If a rule requires one kind of signature, drop its signers of the other kind.
@@ -143,7 +152,7 @@ impl Repo {
 
     /// Why a push of `tip` onto `target` is refused because of its signatures. None: it is not refused.
     ///
-    /// `now` are the rules of the target (none before the first push), `next` are the rules in `tip`.
+    /// Before the first push there is no `target`, and `target_rules` is empty.
     ///
     /// # Errors
     ///
@@ -155,44 +164,47 @@ impl Repo {
         tip: &Revision,
         tip_rules: PushedRules<'_>,
     ) -> Result<Option<String>, SourceError> {
-        let unreadable = |subject: &str, error: SourceError| match error {
-            SourceError::BadSigners { .. } => {
-                Ok(Some(format!("the rules about signatures of {subject} cannot be read: {error}")))
+        let refusal = self.signature_refusal(target, target_rules, tip, tip_rules)?;
+        Ok(refusal.map(|refusal| refusal.to_string()))
+    }
+
+    fn signature_refusal(
+        &self,
+        target: Option<&Revision>,
+        target_rules: PushedRules<'_>,
+        tip: &Revision,
+        tip_rules: PushedRules<'_>,
+    ) -> Result<Option<SignatureRefusal>, SourceError> {
+        let mut target_policy = SignaturePolicy::default();
+        if let Some(target) = target {
+            if !target_rules.rules.is_empty() && !self.has_commit(target)? {
+                return Ok(Some(SignatureRefusal::TargetMissing));
             }
-            error => Err(error),
-        };
-        let target_policy = match target {
-            Some(target) if !target_rules.rules.is_empty() && !self.has_commit(target)? => {
-                return Ok(Some(
-                    "this node has not got the objects of the target yet, so it cannot tell what is changed; \
-                                push again in a moment, or to another node"
-                        .into(),
-                ));
-            }
-            Some(target) => match self.load_policy(target, target_rules) {
-                Ok(policy) => policy,
-                Err(error) => return unreadable("the target", error),
-            },
-            None => SignaturePolicy::default(),
-        };
+            target_policy = match self.load_policy(target, target_rules) {
+                Err(error @ SourceError::BadSigners { .. }) => {
+                    return Ok(Some(SignatureRefusal::UnreadableTargetRules(error)));
+                }
+                result => result?,
+            };
+        }
         let tip_policy = match self.load_policy(tip, tip_rules) {
-            Ok(policy) => policy,
-            Err(error) => return unreadable("this push", error),
+            Err(error @ SourceError::BadSigners { .. }) => {
+                return Ok(Some(SignatureRefusal::UnreadablePushedRules(error)));
+            }
+            result => result?,
         };
         if target_policy.is_empty() && tip_policy.is_empty() {
             return Ok(None);
         }
         if let Some(file) = tip_policy.first_uncovered_file() {
-            let origin = &tip_policy.rules[0].rule.origin;
-            return Ok(Some(format!(
-                "no rule about signatures covers `{file}`, so whoever may push could change who must sign; add it to the \
-                 `paths` of a rule ({origin})"
-            )));
+            let origin = tip_policy.rules[0].rule.origin.clone();
+            return Ok(Some(SignatureRefusal::UncoveredRuleFile { file: file.clone(), origin }));
         }
         let mut checker =
             SignatureChecker { repo: self, deadline: Instant::now() + VERIFY_TIMEOUT, verifiers: BTreeMap::new() };
         let rules_changed = target_policy.comparison_key() != tip_policy.comparison_key();
-        if let Some(target) = target.filter(|_| !target_policy.is_empty())
+        if let Some(target) = target
+            && !target_policy.is_empty()
             && let Some(refusal) = checker.check_against_target(target, &target_policy, tip, rules_changed)?
         {
             return Ok(Some(refusal));
@@ -201,20 +213,15 @@ impl Repo {
             return Ok(None);
         }
         // Apply the new rules too, to make sure that the new signers can sign.
-        let paths_to_sign: TouchedPaths = match target {
-            Some(_) => tip_policy.files.iter().map(|file| file.clone().into_bytes()).collect(),
-            None => self.all_paths(tip)?,
-        };
-        let refusal = checker.check_commit(tip, &paths_to_sign, &tip_policy, PolicyOrigin::Pushed)?;
-        Ok(refusal.map(|reason| match target {
-            Some(_) => format!(
-                "{reason}; a change of the rules must satisfy the new ones too, so that nobody is locked out by mistake"
-            ),
-            None => reason,
-        }))
+        if target.is_none() {
+            let violation = checker.check_commit(tip, &self.all_paths(tip)?, &tip_policy, PolicyOrigin::Pushed)?;
+            return Ok(violation.map(SignatureRefusal::Violation));
+        }
+        let violation = checker.check_commit(tip, &tip_policy.file_paths(), &tip_policy, PolicyOrigin::Pushed)?;
+        Ok(violation.map(SignatureRefusal::ViolationOfNewRules))
     }
 
-    /// The signature of a commit, checked against the signers of all rules. `patience`: the time limit.
+    /// The signature of a commit, checked against the signers of all rules.
     ///
     /// # Errors
     ///
@@ -243,8 +250,7 @@ impl Repo {
         let git = self.open_libgit2()?;
         let tree = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
         let entry = tree.get_path(file.as_ref()).map_err(|_| bad_signers("it is not in the repository"))?;
-        let is_file = entry.kind() == Some(git2::ObjectType::Blob) && entry.filemode() != 0o120_000;
-        if !is_file {
+        if !is_regular_file(&entry) {
             return Err(bad_signers("it is no file"));
         }
         let (size, _) = git.odb().and_then(|odb| odb.read_header(entry.id())).map_err(to_error)?;
@@ -261,6 +267,7 @@ impl Repo {
         self.changed_paths(&git, None, &commit)
     }
 
+    /// The paths that differ between two commits. `None` stands for the empty tree.
     fn changed_paths(
         &self,
         git: &git2::Repository,
@@ -271,10 +278,13 @@ impl Repo {
         let old = old.map(git2::Commit::tree).transpose().map_err(to_error)?;
         let new = new.tree().map_err(to_error)?;
         let diff = git.diff_tree_to_tree(old.as_ref(), Some(&new), None).map_err(to_error)?;
-        let delta_paths = |delta: git2::DiffDelta<'_>| {
-            [delta.old_file().path_bytes().map(<[u8]>::to_vec), delta.new_file().path_bytes().map(<[u8]>::to_vec)]
-        };
-        Ok(diff.deltas().flat_map(delta_paths).flatten().collect())
+        let mut paths = TouchedPaths::new();
+        for delta in diff.deltas() {
+            for file in [delta.old_file(), delta.new_file()] {
+                paths.extend(file.path_bytes().map(<[u8]>::to_vec));
+            }
+        }
+        Ok(paths)
     }
 }
 
@@ -298,48 +308,46 @@ struct SignatureChecker<'a> {
 }
 
 impl SignatureChecker<'_> {
+    /// Checks every commit that a push adds against the rules of the target.
     fn check_against_target(
         &mut self,
         target: &Revision,
         policy: &SignaturePolicy,
         tip: &Revision,
         rules_changed: bool,
-    ) -> Result<Option<String>, SourceError> {
+    ) -> Result<Option<SignatureRefusal>, SourceError> {
         let repo = self.repo;
         let git = repo.open_libgit2()?;
-        let rule_files = || policy.files.iter().map(|file| file.clone().into_bytes());
+        let changed_rule_files = if rules_changed { policy.file_paths() } else { TouchedPaths::new() };
         if !repo.is_ancestor(target, tip)? {
-            let (old, new) = (repo.find_commit(&git, target)?, repo.find_commit(&git, tip)?);
+            let old = repo.find_commit(&git, target)?;
+            let new = repo.find_commit(&git, tip)?;
             let mut changed_paths = repo.changed_paths(&git, Some(&old), &new)?;
-            changed_paths.extend(rule_files().filter(|_| rules_changed));
-            let covered_change = policy.rules.iter().find_map(|rule| {
-                let path = changed_paths.iter().find(|path| rule.covered_paths.matches(path))?;
-                Some((String::from_utf8_lossy(path).into_owned(), &rule.rule.origin))
-            });
-            if let Some((path, origin)) = covered_change {
-                return Ok(Some(format!(
-                    "going back changes `{path}`, and who may change it must sign (rule at {origin}): a signature on an old commit \
-                     does not say who wants to go back there; make a new commit (`git revert`) on top of {}, and sign it",
-                    target.short()
-                )));
+            changed_paths.extend(changed_rule_files.iter().cloned());
+            for rule in &policy.rules {
+                if let Some(path) = changed_paths.iter().find(|path| rule.covered_paths.matches(path)) {
+                    return Ok(Some(SignatureRefusal::Rewind {
+                        path: String::from_utf8_lossy(path).into_owned(),
+                        origin: rule.rule.origin.clone(),
+                        target: target.clone(),
+                    }));
+                }
             }
         }
-        let commits = self.commits_between(&git, target, tip)?;
-        let Some(commits) = commits else {
-            return Ok(Some(format!(
-                "more than {MAX_COMMITS} commits at once, and each signature is looked at; push them in parts"
-            )));
+        let Some(commits) = self.commits_between(&git, target, tip)? else {
+            return Ok(Some(SignatureRefusal::TooManyCommits));
         };
         for commit in commits {
             let mut touched = self.touched_paths(&git, &commit, target)?;
-            touched.extend(rule_files().filter(|_| rules_changed));
+            touched.extend(changed_rule_files.iter().cloned());
             let revision = Revision::new(commit.id().to_string());
-            if let Some(mut refusal) = self.check_commit(&revision, &touched, policy, PolicyOrigin::Target)? {
-                if rules_changed {
-                    refusal += "; the push changes the rules themselves, so each of its commits needs that: push the rest alone";
-                }
-                return Ok(Some(refusal));
+            let Some(violation) = self.check_commit(&revision, &touched, policy, PolicyOrigin::Target)? else {
+                continue;
+            };
+            if rules_changed {
+                return Ok(Some(SignatureRefusal::ViolationWhileRulesChange(violation)));
             }
+            return Ok(Some(SignatureRefusal::Violation(violation)));
         }
         Ok(None)
     }
@@ -363,6 +371,7 @@ impl SignatureChecker<'_> {
         ids.into_iter().map(|id| git.find_commit(id).map_err(to_error)).collect::<Result<_, _>>().map(Some)
     }
 
+    /// The paths that a commit touches. For a merge, the module's rules say with which parents it is compared.
     fn touched_paths(
         &self,
         git: &git2::Repository,
@@ -372,14 +381,14 @@ impl SignatureChecker<'_> {
         let to_error = |error| self.repo.git_error("reading the history", error);
         let target = parse_oid(target)?;
         let parents: Vec<_> = commit.parents().collect();
-        if parents.is_empty() {
-            return self.repo.changed_paths(git, None, commit);
+        if parents.len() <= 1 {
+            return self.repo.changed_paths(git, parents.first(), commit);
         }
         let mut parents_with_target = Vec::new();
-        for parent in parents.iter().filter(|_| parents.len() > 1) {
-            let contains_target =
-                parent.id() == target || git.graph_descendant_of(parent.id(), target).map_err(to_error)?;
-            parents_with_target.extend(contains_target.then_some(parent));
+        for parent in &parents {
+            if parent.id() == target || git.graph_descendant_of(parent.id(), target).map_err(to_error)? {
+                parents_with_target.push(parent);
+            }
         }
         let compared_parents = match parents_with_target.as_slice() {
             [only] => vec![*only],
@@ -392,14 +401,14 @@ impl SignatureChecker<'_> {
         Ok(touched)
     }
 
-    /// Why a commit that touches these paths is refused. None: it is not refused.
+    /// The first rule that a commit which touches these paths violates.
     fn check_commit(
         &mut self,
         revision: &Revision,
         touched: &TouchedPaths,
         policy: &SignaturePolicy,
         policy_origin: PolicyOrigin,
-    ) -> Result<Option<String>, SourceError> {
+    ) -> Result<Option<RuleViolation>, SourceError> {
         for (rule_index, rule) in policy.rules.iter().enumerate() {
             let paths: Vec<String> = touched
                 .iter()
@@ -415,46 +424,19 @@ impl SignatureChecker<'_> {
                     vacant.insert(SignatureVerifier::new(self.repo, rule_index, &rule.ssh_signers, &rule.gpg_keys)?)
                 }
             };
-            let (problem, help) = match verifier.verify(revision, self.deadline)? {
+            let untrusted_reason = match verifier.verify(revision, self.deadline)? {
                 SignatureStatus::Good(_) => continue,
-                SignatureStatus::None => ("is not signed".to_owned(), HELP_UNSIGNED),
-                SignatureStatus::Untrusted(reason) => {
-                    (format!("is signed, but the signature does not count: {reason}"), HELP_UNTRUSTED)
-                }
+                SignatureStatus::None => None,
+                SignatureStatus::Untrusted(reason) => Some(reason),
             };
-            return Ok(Some(self.refusal_message(revision, &paths, &rule.rule, &problem, help)?));
+            return Ok(Some(RuleViolation {
+                commit: self.repo.commit_info(revision)?,
+                paths,
+                rule_origin: rule.rule.origin.clone(),
+                required_kind: rule.rule.require,
+                untrusted_reason,
+            }));
         }
         Ok(None)
     }
-
-    fn refusal_message(
-        &self,
-        revision: &Revision,
-        paths: &[String],
-        rule: &SignatureRule,
-        problem: &str,
-        help: &str,
-    ) -> Result<String, SourceError> {
-        let info = self.repo.commit_info(revision)?;
-        let mut path_list = paths[..paths.len().min(MAX_PATHS_SHOWN)].join("`, `");
-        path_list = format!("`{path_list}`");
-        if paths.len() > MAX_PATHS_SHOWN {
-            path_list += &format!(" and {} more", paths.len() - MAX_PATHS_SHOWN);
-        }
-        let required_kind = match rule.require {
-            SignatureKind::Any => "a signature",
-            SignatureKind::Ssh => "an SSH signature",
-            SignatureKind::Gpg => "an OpenPGP signature",
-        };
-        Ok(format!(
-            "commit {} ({}: {}) {problem}; it touches {path_list}, for which the rule at {} wants {required_kind} of one of its signers; {help}",
-            revision.short(),
-            info.author,
-            info.subject,
-            rule.origin
-        ))
-    }
 }
-
-const HELP_UNSIGNED: &str = "sign it (`git commit --amend -S --no-edit`; several: `git rebase --exec 'git commit --amend -S --no-edit' origin/main`) and push again";
-const HELP_UNTRUSTED: &str = "sign it with a key of one of them, or let one of them add yours, and push again";

@@ -168,7 +168,10 @@ impl SignatureVerifier {
         }
         let verify_output = self.run_gpg(&["--verify", "signature", "content"], deadline)?;
         let status = String::from_utf8_lossy(&verify_output.stdout).into_owned();
-        Ok(parse_gpg_status(&status).unwrap_or_else(SignatureStatus::Untrusted))
+        match parse_gpg_status(&status) {
+            Ok(signer) => Ok(SignatureStatus::Good(signer)),
+            Err(error) => Ok(SignatureStatus::Untrusted(error.to_string())),
+        }
     }
 
     fn run_gpg(&self, args: &[&str], deadline: Instant) -> Result<ProgramOutput, SourceError> {
@@ -212,40 +215,68 @@ impl SignatureVerifier {
     }
 }
 
-/// Interprets the status lines of `gpg --verify`. Err: why the signature does not count.
-fn parse_gpg_status(status: &str) -> Result<SignatureStatus, String> {
-    let lines = || status.lines().filter_map(|line| line.strip_prefix("[GNUPG:] "));
-    let find_status = |keyword: &str| {
-        lines().find_map(|line| {
-            line.strip_prefix(keyword).filter(|rest| rest.is_empty() || rest.starts_with(' ')).map(str::trim)
-        })
-    };
-    if lines().filter(|line| line.starts_with("NEWSIG")).count() > 1 {
-        return Err("there is more than one OpenPGP signature".into());
+/// Why an OpenPGP signature does not count.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum GpgSignatureError {
+    #[error("there is more than one OpenPGP signature")]
+    SeveralSignatures,
+    #[error("the signature is not one of this commit (OpenPGP key {key})")]
+    BadSignature { key: String },
+    #[error("its key is revoked (OpenPGP key {key})")]
+    RevokedKey { key: String },
+    #[error("its key has expired (OpenPGP key {key})")]
+    ExpiredKey { key: String },
+    #[error("the signature has expired (OpenPGP key {key})")]
+    ExpiredSignature { key: String },
+    #[error("the OpenPGP key {key} is not that of a signer")]
+    UnknownKey { key: String },
+    #[error("the OpenPGP signature cannot be judged")]
+    NoVerdict,
+}
+
+/// Finds the signer in the status lines of `gpg --verify`.
+fn parse_gpg_status(status: &str) -> Result<Signer, GpgSignatureError> {
+    let lines: Vec<&str> = status.lines().filter_map(|line| line.strip_prefix("[GNUPG:] ")).collect();
+    if lines.iter().filter(|line| line.starts_with("NEWSIG")).count() > 1 {
+        return Err(GpgSignatureError::SeveralSignatures);
     }
-    let key_id_of = |rest: &str| printable(rest.split(' ').next().unwrap_or_default());
-    for (keyword, reason) in [
-        ("BADSIG", "the signature is not one of this commit"),
-        ("REVKEYSIG", "its key is revoked"),
-        ("EXPKEYSIG", "its key has expired"),
-        ("EXPSIG", "the signature has expired"),
-    ] {
-        if let Some(rest) = find_status(keyword) {
-            return Err(format!("{reason} (OpenPGP key {})", key_id_of(rest)));
+    if let Some(key) = status_key_id(&lines, "BADSIG") {
+        return Err(GpgSignatureError::BadSignature { key });
+    }
+    if let Some(key) = status_key_id(&lines, "REVKEYSIG") {
+        return Err(GpgSignatureError::RevokedKey { key });
+    }
+    if let Some(key) = status_key_id(&lines, "EXPKEYSIG") {
+        return Err(GpgSignatureError::ExpiredKey { key });
+    }
+    if let Some(key) = status_key_id(&lines, "EXPSIG") {
+        return Err(GpgSignatureError::ExpiredSignature { key });
+    }
+    if let Some(key) = status_key_id(&lines, "NO_PUBKEY").or_else(|| status_key_id(&lines, "ERRSIG")) {
+        return Err(GpgSignatureError::UnknownKey { key });
+    }
+    let good = status_arguments(&lines, "GOODSIG").ok_or(GpgSignatureError::NoVerdict)?;
+    let valid = status_arguments(&lines, "VALIDSIG").ok_or(GpgSignatureError::NoVerdict)?;
+    let name = good.split_once(' ').map_or("", |(_, name)| name);
+    // The last word is the fingerprint of the primary key.
+    let key = valid.split(' ').next_back().unwrap_or_default();
+    Ok(Signer { name: printable(name), key: printable(key) })
+}
+
+/// The rest of the first status line with this keyword.
+fn status_arguments<'a>(lines: &[&'a str], keyword: &str) -> Option<&'a str> {
+    for line in lines {
+        let (line_keyword, arguments) = line.split_once(' ').unwrap_or((line, ""));
+        if line_keyword == keyword {
+            return Some(arguments.trim());
         }
     }
-    if let Some(rest) = find_status("NO_PUBKEY").or_else(|| find_status("ERRSIG")) {
-        return Err(format!("the OpenPGP key {} is not that of a signer", key_id_of(rest)));
-    }
-    match (find_status("GOODSIG"), find_status("VALIDSIG")) {
-        (Some(good), Some(valid)) => {
-            let name = good.split_once(' ').map_or("", |(_, name)| name);
-            // The last word is the fingerprint of the primary key.
-            let key = valid.split(' ').next_back().unwrap_or_default();
-            Ok(SignatureStatus::Good(Signer { name: printable(name), key: printable(key) }))
-        }
-        _ => Err("the OpenPGP signature cannot be judged".into()),
-    }
+    None
+}
+
+/// The id of the key in the first status line with this keyword.
+fn status_key_id(lines: &[&str], keyword: &str) -> Option<String> {
+    status_arguments(lines, keyword)?.split(' ').next().map(printable)
 }
 
 fn last_stderr_line(output: &ProgramOutput) -> String {
