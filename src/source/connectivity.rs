@@ -7,11 +7,11 @@ use hafen_model::Revision;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Walks everything that is reachable from `revision` but not from the commits in `known`, and fails at the first
-/// missing object.
+/// Walks everything that is reachable from `revision` but not from the commits in `known_tips`, and fails at the
+/// first missing object.
 ///
-/// `known` are commits that were checked before. Objects are only looked up and not read again, because their content
-/// was checked when they were indexed.
+/// `known_tips` are commits that were checked before. Objects are only looked up and not read again, because their
+/// content was checked when they were indexed.
 pub(super) fn check_complete(
     git: &Repository,
     revision: &Revision,
@@ -25,7 +25,8 @@ pub(super) fn check_complete(
     let start = parse_oid(revision)?;
     let odb = git.odb().map_err(|error| to_error(start, error))?;
     let mut visited: BTreeSet<Oid> = known_tips.iter().copied().collect();
-    let (mut commits, mut trees) = (vec![start], Vec::new());
+    let mut commits = vec![start];
+    let mut trees = Vec::new();
     while let Some(id) = commits.pop() {
         if !visited.insert(id) {
             continue;

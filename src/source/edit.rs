@@ -1,4 +1,4 @@
-//! Makes a commit that changes one file, and hands it on: to another repository, or as a patch.
+//! Makes a commit that changes one file, and passes it to another repository or formats it as a patch.
 
 use super::error::SourceError;
 use super::process::{self, GitCall};
@@ -8,16 +8,17 @@ use std::io::Write;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Names the last edit. Older ones that nobody kept go with the next gc.
+/// Points to the last edit. The next gc removes older edits that no other ref protects.
 const SCRATCH_REF: &str = "refs/hafen/edit";
-/// Git writes a few small objects.
+/// The timeout for making the commit, for which git writes a few small objects.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 static EDIT_LOCK: Mutex<()> = Mutex::new(());
 
+/// A commit that is to change one file.
 pub struct FileEdit {
     pub parent: Revision,
     pub path: String,
-    /// The parent must have nothing at this path. Otherwise it must have a file there.
+    /// If true, the parent must have nothing at this path. If false, it must have a file there.
     pub is_new: bool,
     pub text: String,
     /// Both are `NAME <MAIL>`, in one line.
@@ -28,46 +29,65 @@ pub struct FileEdit {
     pub message: String,
 }
 
+impl FileEdit {
+    /// The mode that the file gets: that of the existing file, or the default for a new one.
+    fn file_mode(&self, parent: &git2::Commit<'_>) -> Result<i32, git2::Error> {
+        let tree = parent.tree()?;
+        if self.is_new {
+            check_path_is_free(&tree, &self.path)?;
+            return Ok(git2::FileMode::Blob.into());
+        }
+        Ok(tree.get_path(self.path.as_ref())?.filemode())
+    }
+
+    /// The input for git-fast-import(1) that makes the commit and prints its id.
+    fn fast_import_script(&self, mode: i32) -> String {
+        let Self { parent, path, text, author, committer, time, message, is_new: _ } = self;
+        let quoted_path: String = path.bytes().map(|byte| format!("\\{byte:03o}")).collect();
+        [
+            format!("commit {SCRATCH_REF}\nmark :1\n"),
+            format!("author {author} {time} +0000\ncommitter {committer} {time} +0000\n"),
+            data_command(&format!("{}\n", message.trim())),
+            format!("from {parent}\nM {mode:o} inline \"{quoted_path}\"\n"),
+            data_command(text),
+            "\nget-mark :1\ndone\n".to_owned(),
+        ]
+        .concat()
+    }
+}
+
+/// The `data` command of git-fast-import(1) for this text.
+fn data_command(text: &str) -> String {
+    format!("data {}\n{text}\n", text.len())
+}
+
 /// Refuses a path at which a new manifest would not be read, or would replace something.
 fn check_path_is_free(tree: &git2::Tree<'_>, path: &str) -> Result<(), git2::Error> {
     let is_plain =
         path.split('/').all(|name| !name.is_empty() && !name.starts_with('.') && !name.contains(char::is_control));
-    let is_file = |ancestor: &std::path::Path| {
-        tree.get_path(ancestor).is_ok_and(|entry| entry.kind() != Some(git2::ObjectType::Tree))
-    };
     if !is_plain || !hafen_model::git::files::is_manifest(path.as_bytes()) {
-        Err(git2::Error::from_str(&format!("`{path}` is no name for a manifest")))
-    } else if tree.get_path(path.as_ref()).is_ok() || std::path::Path::new(path).ancestors().any(is_file) {
-        Err(git2::Error::from_str(&format!("git has `{path}` already")))
-    } else {
-        Ok(())
+        return Err(git2::Error::from_str(&format!("`{path}` is no name for a manifest")));
     }
+    let is_below_file = std::path::Path::new(path)
+        .ancestors()
+        .any(|ancestor| tree.get_path(ancestor).is_ok_and(|entry| entry.kind() != Some(git2::ObjectType::Tree)));
+    if tree.get_path(path.as_ref()).is_ok() || is_below_file {
+        return Err(git2::Error::from_str(&format!("git has `{path}` already")));
+    }
+    Ok(())
 }
 
 impl Repo {
-    /// `main` does not move.
-    pub fn commit_edit(
-        &self,
-        FileEdit { parent, path, is_new, text, author, committer, time, message }: &FileEdit,
-    ) -> Result<Revision, SourceError> {
-        let (git, operation) = (self.open_libgit2()?, "committing an edit");
-        let mode = self.find_commit(&git, parent)?.tree().and_then(|tree| match is_new {
-            true => check_path_is_free(&tree, path).map(|()| git2::FileMode::Blob.into()),
-            false => tree.get_path(path.as_ref()).map(|entry| entry.filemode()),
-        });
-        let mode: i32 = mode.map_err(|error| self.git_error(operation, error))?;
-        let data_command = |text: &str| format!("data {}\n{text}\n", text.len());
-        let quoted_path: String = path.bytes().map(|byte| format!("\\{byte:03o}")).collect();
-        let script = [
-            format!(
-                "commit {SCRATCH_REF}\nmark :1\nauthor {author} {time} +0000\ncommitter {committer} {time} +0000\n"
-            ),
-            data_command(&format!("{}\n", message.trim())),
-            format!("from {parent}\nM {mode:o} inline \"{quoted_path}\"\n{}\nget-mark :1\ndone\n", data_command(text)),
-        ];
+    /// Makes the commit for an edit, and returns its revision. `main` does not move.
+    pub fn commit_edit(&self, edit: &FileEdit) -> Result<Revision, SourceError> {
+        let operation = "committing an edit";
+        let git = self.open_libgit2()?;
+        let parent = self.find_commit(&git, &edit.parent)?;
+        let mode = edit.file_mode(&parent).map_err(|error| self.git_error(operation, error))?;
+        let script = edit.fast_import_script(mode);
         let (reader, mut writer) = std::io::pipe().map_err(|error| SourceError::io(operation, self.path(), error))?;
         // If the script is cut off, git misses its `done` and fails.
-        std::thread::spawn(move || writer.write_all(script.concat().as_bytes()));
+        std::thread::spawn(move || writer.write_all(script.as_bytes()));
         let _guard = EDIT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         // A killed git may have left this lock.
         let _ = std::fs::remove_file(self.path().join(format!("{SCRATCH_REF}.lock")));
@@ -77,7 +97,7 @@ impl Repo {
         Ok(String::from_utf8_lossy(&process::run_with_stdin(&call, reader.into())?).trim().into())
     }
 
-    /// Pushes without force.
+    /// Pushes a revision to a branch of another repository, without force.
     pub fn push_to_remote(
         &self,
         url: &str,

@@ -57,7 +57,7 @@ pub enum SourceError {
     Unusable { revision: Revision, problems: Vec<FileProblem> },
     #[error("`{}` is in no git repository", path.display())]
     NoRepository { path: PathBuf },
-    #[error("the repository at `{repository}` cannot be read: {}", why.words())]
+    #[error("the repository at `{repository}` cannot be read: {}", why.description())]
     Unreadable { repository: String, why: UnreadableRepoCause },
     #[error("`{name}` names no commit of this repository")]
     NoSuchName { name: String },
@@ -122,7 +122,7 @@ impl SourceError {
             return Self::DiskFull { doing: operation, path: path.to_owned() };
         }
         match UnreadableRepoCause::from_git_message(source.message()) {
-            Some(obstacle) => obstacle.into_error(path.display()),
+            Some(cause) => cause.into_error(path.display()),
             None => Self::Git { doing: operation, source },
         }
     }

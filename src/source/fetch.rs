@@ -6,6 +6,7 @@ use super::repo::{PACK_WRITE_LOCK, Repo};
 use crate::unreadable::UnreadableRepoCause;
 use hafen_model::Revision;
 use std::fs;
+use std::sync::PoisonError;
 use std::time::Duration;
 
 const UPSTREAM_REF_PREFIX: &str = "refs/hafen/upstream/";
@@ -24,12 +25,14 @@ impl Repo {
         self.fetch_with_ssh_command(url, branch, timeout, self.ssh_command(timeout))
     }
 
+    /// The `GIT_SSH_COMMAND` for git. None: the operator has configured a command.
     pub(super) fn ssh_command(&self, timeout: Duration) -> Option<&'static str> {
-        let (git_dir, args) = (self.path(), &["config", "--get", "core.sshCommand"]);
+        let git_dir = self.path();
+        let args = &["config", "--get", "core.sshCommand"];
         let config_query = GitCall { name: "config", operation: "reading settings", git_dir, args, env: &[], timeout };
         let has_custom_command = ["GIT_SSH_COMMAND", "GIT_SSH"].iter().any(|name| std::env::var_os(name).is_some())
             || process::run(&config_query).is_ok();
-        (!has_custom_command).then_some(SSH_COMMAND)
+        if has_custom_command { None } else { Some(SSH_COMMAND) }
     }
 
     pub(super) fn fetch_with_ssh_command(
@@ -64,17 +67,17 @@ impl Repo {
         let env: Vec<_> = ssh_command.iter().map(|command| ("GIT_SSH_COMMAND", *command)).collect();
         let git_dir = self.path();
         let call = GitCall { name: "fetch", operation: "fetching", git_dir, args: &args, env: &env, timeout };
-        let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         // A killed git may have left this lock. No other process writes this ref.
         let _ = fs::remove_file(git_dir.join(format!("{upstream_ref}.lock")));
         if let Err(error) = process::run(&call) {
             self.remove_temp_packs();
-            return Err(match error {
-                SourceError::Command { ref stderr, .. } => {
-                    UnreadableRepoCause::from_git_message(stderr).map_or(error, |obstacle| obstacle.into_error(url))
-                }
-                other => other,
-            });
+            if let SourceError::Command { stderr, .. } = &error
+                && let Some(cause) = UnreadableRepoCause::from_git_message(stderr)
+            {
+                return Err(cause.into_error(url));
+            }
+            return Err(error);
         }
         self.resolve_ref(&upstream_ref)?.ok_or_else(|| SourceError::Command {
             command: "fetch",

@@ -31,12 +31,8 @@ impl Repo {
         let git = self.open_libgit2()?;
         let mut walk = git.revwalk().map_err(to_error)?;
         walk.push(self.find_commit(&git, want)?.id()).map_err(to_error)?;
-        for revision in have {
-            if let Ok(id) = parse_oid(revision)
-                && git.find_commit(id).is_ok()
-            {
-                walk.hide(id).map_err(to_error)?;
-            }
+        for id in known_commits(&git, have) {
+            walk.hide(id).map_err(to_error)?;
         }
         let mut builder = git.packbuilder().map_err(to_error)?;
         builder.set_threads(1);
@@ -44,7 +40,8 @@ impl Repo {
         if builder.object_count() == 0 {
             return Ok(Vec::new());
         }
-        let (mut bytes, mut is_within_limit) = (Vec::new(), true);
+        let mut bytes = Vec::new();
+        let mut is_within_limit = true;
         let write_result = builder.foreach(|part| {
             is_within_limit = (bytes.len() + part.len()) as u64 <= MAX_PACK_BYTES;
             if is_within_limit {
@@ -59,7 +56,7 @@ impl Repo {
         Ok(bytes)
     }
 
-    /// Installs a pack if the repository then has all objects of `expect`, and protects `expect` from gc.
+    /// Installs a pack if the repository then has all objects of `expected_tip`, and protects that revision from gc.
     ///
     /// When this returns `Ok`, the revision is durable. After an error, nothing of the pack remains. Installing a pack
     /// twice is harmless. An empty pack means that the repository should have all objects already.
@@ -99,6 +96,11 @@ impl Repo {
     }
 }
 
+/// The ids of those revisions that are commits of this repository.
+pub(super) fn known_commits(git: &git2::Repository, revisions: &[Revision]) -> Vec<git2::Oid> {
+    revisions.iter().filter_map(|revision| parse_oid(revision).ok()).filter(|id| git.find_commit(*id).is_ok()).collect()
+}
+
 /// The checksum at the end of a pack, which is its name. Git checks it when it indexes the pack.
 pub(super) fn checksum_of(pack: &mut fs::File, path: &Path) -> Result<git2::Oid, SourceError> {
     let to_error = |error| SourceError::io("reading a pack", path, error);
@@ -136,10 +138,12 @@ impl IncomingPackDir {
         let to_error = |error| SourceError::io("writing a pack", pack_path, error);
         let mut file = fs::File::open(pack_path).map_err(to_error)?;
         let name = format!("pack-{}", checksum_of(&mut file, pack_path)?);
-        let (pack, index) = (self.packs.join(format!("{name}.pack")), self.packs.join(format!("{name}.idx")));
+        let pack = self.packs.join(format!("{name}.pack"));
+        let index = self.packs.join(format!("{name}.idx"));
         file.sync_all().and_then(|()| fs::rename(pack_path, &pack)).map_err(to_error)?;
         let timeout_factor = file.metadata().map_err(to_error)?.len() / MAX_PACK_BYTES + 1;
-        let (pack_text, index_text) = (pack.to_string_lossy(), index.to_string_lossy());
+        let pack_text = pack.to_string_lossy();
+        let index_text = index.to_string_lossy();
         // Git checks large files in pieces, and does not load them.
         let threshold = ["-c", "core.bigFileThreshold=4m"];
         let options = ["index-pack", "--fsck-objects", "--no-rev-index", "-o", &index_text, &pack_text];

@@ -1,24 +1,24 @@
 //! Transfers packs of any size between nodes in parts, so that no node holds a large pack in memory.
 //!
-//! Input → output: a revision, and how much of a pack has [`PackProgress`] → an answer of limited length → the part is stored
-//! behind the earlier ones, and the last part installs the pack. After a broken connection the transfer goes on where
-//! it was.
+//! The receiver names a revision and says how much of the pack it has ([`PackProgress`]). The sender answers with the
+//! next part. The receiver appends each part to the earlier ones, and installs the pack after the last part. After a
+//! broken connection the transfer resumes where it stopped.
 //!
 //! A pack that fits into one answer is sent whole, without a header. Nodes of release 0.1 always send it whole, so the
-//! receiver takes both. It tells them apart by the first four bytes.
+//! receiver accepts both forms. It tells them apart by the first four bytes.
 //!
 //! Invariant: nothing of a pack is used before it is complete and checked.
 
 use crate::error::SourceError;
-use crate::pack::{MIN_PACK_BYTES, checksum_of};
+use crate::pack::{MIN_PACK_BYTES, checksum_of, known_commits};
 use crate::process::{self, GitCall};
-use crate::repo::{PACK_WRITE_LOCK, Repo, parse_oid};
+use crate::repo::{PACK_WRITE_LOCK, Repo};
 use hafen_model::{Digest, Revision};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 /// The longest answer without its header. A slow link carries it within the time-out of one request.
@@ -29,7 +29,6 @@ const PACKING_TIMEOUT: Duration = Duration::from_secs(1800);
 const UNUSED_PACK_TTL: Duration = Duration::from_secs(600);
 /// The first bytes of a part. A whole pack begins with `PACK`.
 const PART_MAGIC: &[u8] = b"PART";
-const HEADER_BYTES: usize = PART_MAGIC.len() + 20 + 8 + 8;
 
 /// Held while an answer is made, so that nodes that ask for the same pack share it.
 static PACK_REQUEST_LOCK: Mutex<()> = Mutex::new(());
@@ -59,19 +58,25 @@ impl<'a> PackPart<'a> {
         if !response.starts_with(PART_MAGIC) {
             return Ok(None);
         }
-        let damaged = || SourceError::Corrupt { reason: "a part of it has no valid header".to_owned() };
-        let (header, data) = response.split_at_checked(HEADER_BYTES).ok_or_else(damaged)?;
-        let (header_start, offset) = header.split_last_chunk::<8>().ok_or_else(damaged)?;
-        let (header_start, total) = header_start.split_last_chunk::<8>().ok_or_else(damaged)?;
-        let (total, offset) = (u64::from_be_bytes(*total), u64::from_be_bytes(*offset));
-        let pack =
-            header_start.get(PART_MAGIC.len()..).and_then(|id| git2::Oid::from_bytes(id).ok()).ok_or_else(damaged)?;
-        let end = offset.checked_add(data.len() as u64).filter(|end| *end <= total).ok_or_else(damaged)?;
-        // An empty part before the end would be asked for again without end.
-        if total < MIN_PACK_BYTES as u64 || (data.is_empty() && end < total) {
-            return Err(damaged());
+        match Self::parse_with_header(response) {
+            Some(part) => Ok(Some(part)),
+            None => Err(SourceError::Corrupt { reason: "a part of it has no valid header".to_owned() }),
         }
-        Ok(Some(Self { pack, total, offset, data }))
+    }
+
+    /// None: the header is damaged.
+    fn parse_with_header(response: &'a [u8]) -> Option<Self> {
+        let (pack, rest) = response.strip_prefix(PART_MAGIC)?.split_first_chunk::<20>()?;
+        let (total, rest) = rest.split_first_chunk::<8>()?;
+        let (offset, data) = rest.split_first_chunk::<8>()?;
+        let total = u64::from_be_bytes(*total);
+        let offset = u64::from_be_bytes(*offset);
+        let end = offset.checked_add(data.len() as u64)?;
+        // An empty part before the end would make the receiver ask for the same part for ever.
+        if end > total || total < MIN_PACK_BYTES as u64 || (data.is_empty() && end < total) {
+            return None;
+        }
+        Some(Self { pack: git2::Oid::from_bytes(pack).ok()?, total, offset, data })
     }
 
     fn header(&self) -> Vec<u8> {
@@ -89,12 +94,13 @@ impl Repo {
         progress: &PackProgress,
         limit: u64,
     ) -> Result<Vec<u8>, SourceError> {
-        let _guard = PACK_REQUEST_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let _guard = PACK_REQUEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(path) = self.build_pack_file(want, have)? else { return Ok(Vec::new()) };
         let to_error = |error| SourceError::io("reading a pack", &path, error);
         let mut file = File::open(&path).map_err(to_error)?;
         let total = file.metadata().map_err(to_error)?.len();
-        let (mut response, mut offset) = (Vec::new(), 0);
+        let mut response = Vec::new();
+        let mut offset = 0;
         if total > limit {
             let pack = checksum_of(&mut file, &path)?;
             if progress.pack == pack.to_string() {
@@ -113,35 +119,35 @@ impl Repo {
         Ok(response)
     }
 
-    /// How much is there of a pack that arrives in parts.
+    /// How much of a pack that comes in parts has arrived.
     pub fn pack_progress(&self) -> PackProgress {
-        let first_entry = fs::read_dir(self.parts_dir()).ok().and_then(|mut entries| entries.next()?.ok());
-        let Some((entry, length)) = first_entry.and_then(|entry| entry.metadata().ok().map(|meta| (entry, meta.len())))
-        else {
-            return PackProgress::default();
-        };
-        PackProgress { pack: entry.file_name().to_string_lossy().into_owned(), bytes: length }
+        if let Ok(mut entries) = fs::read_dir(self.parts_dir())
+            && let Some(Ok(entry)) = entries.next()
+            && let Ok(metadata) = entry.metadata()
+        {
+            return PackProgress { pack: entry.file_name().to_string_lossy().into_owned(), bytes: metadata.len() };
+        }
+        PackProgress::default()
     }
 
-    /// Takes an answer of [`Repo::pack_part`]. True: `expect` is installed, as by [`Repo::install_pack`]. False: the next
-    /// part is needed.
+    /// Stores an answer of [`Repo::pack_part`]. True: `expected_tip` is installed, as by [`Repo::install_pack`]. False:
+    /// the next part is needed.
     pub fn receive_part(&self, response: &[u8], expected_tip: &Revision) -> Result<bool, SourceError> {
         let directory = self.parts_dir();
-        let discard_parts = || drop(fs::remove_dir_all(&directory));
         let Some(part) = PackPart::parse(response)? else {
-            discard_parts();
+            self.discard_parts();
             return self.install_pack(response, expected_tip).map(|()| true);
         };
         let path = directory.join(part.pack.to_string());
         let to_error = |error| SourceError::io("storing a part of a pack", &path, error);
         if part.offset == 0 {
             // Another pack begins, so the parts of an earlier one are of no use.
-            discard_parts();
+            self.discard_parts();
             fs::create_dir_all(&directory).map_err(to_error)?;
         }
         let stored_bytes = fs::metadata(&path).map_or(0, |meta| meta.len());
         if stored_bytes != part.offset {
-            discard_parts();
+            self.discard_parts();
             let reason = format!("a part begins at byte {}, and {stored_bytes} bytes are here", part.offset);
             return Err(SourceError::Corrupt { reason });
         }
@@ -152,20 +158,21 @@ impl Repo {
         }
         drop(file);
         let install_result = self.install_file(&path, expected_tip);
-        discard_parts();
+        self.discard_parts();
         install_result.map(|()| true)
+    }
+
+    fn discard_parts(&self) {
+        // The directory does not exist if no part has arrived.
+        let _ = fs::remove_dir_all(self.parts_dir());
     }
 
     /// A file with the pack of everything that is reachable from `want` but not from `have`. None if there is nothing.
     fn build_pack_file(&self, want: &Revision, have: &[Revision]) -> Result<Option<PathBuf>, SourceError> {
         let git = self.open_libgit2()?;
         let mut revisions = format!("{}\n", self.find_commit(&git, want)?.id());
-        for revision in have {
-            if let Ok(id) = parse_oid(revision)
-                && git.find_commit(id).is_ok()
-            {
-                revisions += &format!("^{id}\n");
-            }
+        for id in known_commits(&git, have) {
+            revisions += &format!("^{id}\n");
         }
         let directory = self.outgoing_dir();
         let path = directory.join(format!("{}.pack", Digest::of(revisions.as_bytes())));
@@ -207,7 +214,7 @@ impl Repo {
             env: &[],
             timeout: PACKING_TIMEOUT,
         };
-        let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let name =
             process::run_with_stdin(&call, Stdio::from(revision_list)).inspect_err(|_| self.remove_temp_packs())?;
         let name = String::from_utf8_lossy(&name).trim().to_owned();
@@ -248,11 +255,12 @@ mod tests {
     fn a_part_reads_back_and_a_damaged_header_is_refused() {
         let pack = git2::Oid::from_str(&"5".repeat(40)).unwrap();
         let part = PackPart { pack, total: 100, offset: 90, data: b"0123456789" };
-        let response = [part.header(), part.data.to_vec()].concat();
+        let header = part.header();
+        let response = [&header, part.data].concat();
         assert_eq!(PackPart::parse(&response).unwrap(), Some(part));
         assert_eq!(PackPart::parse(b"PACK and more").unwrap(), None);
         assert_eq!(PackPart::parse(b"").unwrap(), None);
-        for damaged in [&response[..HEADER_BYTES], &response[..10], &[&response[..], b"x"].concat()] {
+        for damaged in [&header[..], &response[..10], &[&response[..], b"x"].concat()] {
             assert!(matches!(PackPart::parse(damaged), Err(SourceError::Corrupt { .. })), "{damaged:?}");
         }
         let endless = PackPart { pack, total: 100, offset: u64::MAX, data: b"" };

@@ -56,6 +56,7 @@ pub(super) type GitStdout = Vec<u8>;
 pub(super) struct GitCall<'a> {
     /// The name of the subcommand, for messages.
     pub(super) name: &'static str,
+    /// What the call is for, as it follows "while" in a message.
     pub(super) operation: &'static str,
     pub(super) git_dir: &'a Path,
     /// All arguments after `git --git-dir DIR`, including the subcommand.
@@ -76,7 +77,7 @@ pub(super) fn run_with_stdin(call: &GitCall<'_>, stdin: Stdio) -> Result<GitStdo
     for name in REMOVED_ENV_VARS {
         command.env_remove(name);
     }
-    // A service manager may not set `FIRST_LINK_IP`, and git would find neither settings nor credentials.
+    // A service manager may not set `HOME`, and git would find neither settings nor credentials.
     command.envs(std::env::home_dir().map(|home| ("HOME", home)));
     command
         .env("LC_ALL", "C")
@@ -87,11 +88,10 @@ pub(super) fn run_with_stdin(call: &GitCall<'_>, stdin: Stdio) -> Result<GitStdo
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .process_group(0);
-    let spawn_error = |error: io::Error| match error.kind() {
+    let child = command.spawn().map_err(|error| match error.kind() {
         io::ErrorKind::NotFound if call.git_dir.is_dir() => SourceError::GitMissing,
         _ => SourceError::io("starting git", call.git_dir, error),
-    };
-    let child = command.spawn().map_err(spawn_error)?;
+    })?;
     let Some(ProgramOutput { status, stdout, stderr }) = wait_with_output(child, call.git_dir, call.timeout)? else {
         return Err(SourceError::TimedOut { command: call.name, after: call.timeout });
     };
@@ -115,7 +115,7 @@ pub(super) struct ProgramOutput {
 }
 
 /// Runs another program in its own process group and waits for its end. The program inherits no environment variable
-/// except `PATH`. `directory` is its working directory and its home. None: the program took longer than `timeout` and
+/// except `PATH`. `directory` is its working directory and its `HOME`. None: the program took longer than `timeout` and
 /// was killed.
 pub(super) fn run_isolated(
     program: &'static str,
@@ -153,8 +153,9 @@ fn wait_with_output(
     let stdout = read_in_background(child.stdout.take());
     let stderr = read_in_background(child.stderr.take());
     let Some(status) = wait_and_kill_group(&mut child, directory, timeout)? else { return Ok(None) };
-    let receive_output = |stream: mpsc::Receiver<Vec<u8>>| stream.recv_timeout(STREAM_GRACE).unwrap_or_default();
-    Ok(Some(ProgramOutput { status, stdout: receive_output(stdout), stderr: receive_output(stderr) }))
+    let stdout = stdout.recv_timeout(STREAM_GRACE).unwrap_or_default();
+    let stderr = stderr.recv_timeout(STREAM_GRACE).unwrap_or_default();
+    Ok(Some(ProgramOutput { status, stdout, stderr }))
 }
 
 /// Waits for the leader of the process group, then kills the rest of the group. `None` after a timeout.

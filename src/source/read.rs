@@ -1,7 +1,8 @@
 //! Reads a revision: its manifests, its author, and the files that it changed.
 //!
-//! `model::files` says which files are manifests. A file is ignored if its name, or the name of a directory between it
-//! and the configured directory, starts with a dot: `.github/` and `.gitlab-ci.yml` belong to other programs.
+//! [`hafen_model::git::files`] says which files are manifests. A file is ignored if its name, or the name of a
+//! directory between it and the configured directory, starts with a dot: `.github/` and `.gitlab-ci.yml` belong to
+//! other programs.
 
 use super::error::{FileProblem, FileProblemKind, SourceError};
 use super::repo::Repo;
@@ -24,7 +25,7 @@ const MAX_LOG_COMMITS: usize = 1000;
 /// The maximum length of a commit's subject in characters; the rest is cut off.
 const MAX_SUBJECT_CHARS: usize = 200;
 
-/// The path and the content of each manifest, and what looks like one and is not read.
+/// The path and the content of each manifest, and the files that look like manifests but are not read.
 type ManifestsAndSkipped = (Vec<(String, Vec<u8>)>, Vec<SkippedFile>);
 
 /// Limits for reading a tree into memory.
@@ -183,21 +184,19 @@ pub(super) fn is_regular_file(entry: &git2::TreeEntry<'_>) -> bool {
 }
 
 fn commit_info_of(commit: &git2::Commit<'_>) -> CommitInfo {
-    let sanitize = |bytes: &[u8], max_chars: usize| -> String {
-        String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()).take(max_chars).collect()
-    };
     let author = commit.author();
     let subject = commit.message_bytes().split(|byte| *byte == b'\n').find(|line| !line.is_empty());
     CommitInfo {
         revision: Revision::new(commit.id().to_string()),
-        author: format!(
-            "{} <{}>",
-            sanitize(author.name_bytes(), MAX_SUBJECT_CHARS),
-            sanitize(author.email_bytes(), MAX_SUBJECT_CHARS)
-        ),
-        subject: sanitize(subject.unwrap_or_default(), MAX_SUBJECT_CHARS),
+        author: format!("{} <{}>", sanitize(author.name_bytes()), sanitize(author.email_bytes())),
+        subject: sanitize(subject.unwrap_or_default()),
         time: commit.time().seconds(),
     }
+}
+
+/// Makes a field of a commit safe to show: without control characters, and cut to [`MAX_SUBJECT_CHARS`].
+fn sanitize(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()).take(MAX_SUBJECT_CHARS).collect()
 }
 
 /// Whether a name cannot be shown. The replacement character means that this name, or a directory above it, is not
@@ -291,8 +290,8 @@ impl ManifestTreeReader<'_> {
         Ok(())
     }
 
-    /// The beginning of a file that is no manifest by its name. Empty if it has more than `most` bytes, or if enough files
-    /// were looked into.
+    /// The beginning of a file whose name is not that of a manifest. Empty if the file has more than `max_bytes` bytes,
+    /// or if [`MAX_SNIFFED_FILES`] files were inspected already.
     fn first_bytes(&mut self, id: git2::Oid, max_bytes: u64) -> Result<Vec<u8>, SourceError> {
         self.sniffed_count += 1;
         if self.sniffed_count > MAX_SNIFFED_FILES {

@@ -16,7 +16,7 @@ use hafen_model::Revision;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 pub(super) const MAIN_REF: &str = "refs/heads/main";
@@ -26,7 +26,7 @@ const KEPT_REF_PREFIX: &str = "refs/hafen/kept/";
 const MAX_PUSH_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The oldest supported git: `proc-receive` exists since 2.29, `core.fsync` since 2.36.
-const MIN_GIT_VERSION: (u32, u32, &str) = (2, 36, "2.36");
+const MIN_GIT_VERSION: &str = "2.36";
 /// Timeout of `git version`, which answers in milliseconds on a healthy machine.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -69,11 +69,7 @@ impl Repo {
             options.bare(true).external_template(false).initial_head("main").mkpath(true);
             Repository::init_opts(path, &options).map_err(|error| repo.git_error("making the repository", error))?;
         }
-        let libgit2_config = path.join(LIBGIT2_CONFIG);
-        let expected = "[core]\n\tfsyncObjectFiles = true\n";
-        if !fs::read(&libgit2_config).is_ok_and(|existing| existing == expected.as_bytes()) {
-            hooks::replace_file(&libgit2_config, expected.as_bytes(), 0o644)?;
-        }
+        ensure_content(&path.join(LIBGIT2_CONFIG), "[core]\n\tfsyncObjectFiles = true\n")?;
         repo.check_git_version()?;
         repo.remove_leftovers();
         repo.configure()?;
@@ -157,7 +153,8 @@ impl Repo {
     /// Whether `new` is `old` or descends from it. Both must be in the repository.
     pub fn is_ancestor(&self, old: &Revision, new: &Revision) -> Result<bool, SourceError> {
         let git = self.open_libgit2()?;
-        let (old, new) = (self.find_commit(&git, old)?.id(), self.find_commit(&git, new)?.id());
+        let old = self.find_commit(&git, old)?.id();
+        let new = self.find_commit(&git, new)?.id();
         Ok(old == new
             || git.graph_descendant_of(new, old).map_err(|error| self.git_error("comparing two commits", error))?)
     }
@@ -209,15 +206,12 @@ impl Repo {
     ///
     /// git never does this by itself in this repository (`gc.auto=0`), so that no push has to wait for it.
     pub fn collect_garbage(&self, timeout: Duration) -> Result<(), SourceError> {
-        let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let args = ["-c", "gc.auto=6700", "-c", "gc.autoDetach=false", "gc", "--auto", "--quiet"];
         let call =
             GitCall { name: "gc", operation: "packing objects", git_dir: &self.path, args: &args, env: &[], timeout };
-        let result = process::run(&call).map(|_| ());
-        if result.is_err() {
-            self.remove_temp_packs();
-        }
-        result
+        process::run(&call).inspect_err(|_| self.remove_temp_packs())?;
+        Ok(())
     }
 
     /// Makes the path absolute, because git runs in the directory of the repository.
@@ -238,10 +232,13 @@ impl Repo {
             let objects = fs::canonicalize(objects)
                 .map_err(|error| SourceError::io("opening the quarantine of a push", objects, error))?;
             let is_inside = fs::canonicalize(&self.path).is_ok_and(|path| objects.starts_with(path));
-            let text = objects.to_str().filter(|_| is_inside).ok_or_else(|| {
-                let error = std::io::Error::other("it is not inside the repository, or its path is not UTF-8");
-                SourceError::io("opening the quarantine of a push", &objects, error)
-            })?;
+            let text = match objects.to_str() {
+                Some(text) if is_inside => text,
+                Some(_) | None => {
+                    let error = std::io::Error::other("it is not inside the repository, or its path is not UTF-8");
+                    return Err(SourceError::io("opening the quarantine of a push", &objects, error));
+                }
+            };
             git.odb().and_then(|odb| odb.add_disk_alternate(text)).map_err(to_error)?;
         }
         Ok(git)
@@ -267,7 +264,7 @@ impl Repo {
     }
 
     pub(super) fn set_ref(&self, name: &str, revision: &Revision) -> Result<(), SourceError> {
-        let _guard = REF_WRITE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let _guard = REF_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let git = self.open_libgit2()?;
         let id = self.find_commit(&git, revision)?.id();
         let mut tries = 1;
@@ -286,18 +283,19 @@ impl Repo {
     /// The commits that the refs point to. Everything that they need is known to be in the repository.
     pub(super) fn known_tips(&self, git: &Repository) -> Result<Vec<Oid>, SourceError> {
         let to_error = |error| self.git_error("listing refs", error);
-        let references = git.references().map_err(to_error)?;
-        references
-            .filter_map(|reference| reference.map(|reference| reference.target()).map_err(to_error).transpose())
-            .collect()
+        let mut tips = Vec::new();
+        for reference in git.references().map_err(to_error)? {
+            tips.extend(reference.map_err(to_error)?.target());
+        }
+        Ok(tips)
     }
 
     pub(super) fn git_error(&self, operation: &'static str, error: git2::Error) -> SourceError {
         SourceError::git(operation, &self.path, error)
     }
 
-    /// Removes incomplete packs that a killed fetch or gc left behind. The caller must hold [`PACK_WRITE_LOCK`] or be the only
-    /// user of the repository.
+    /// Removes incomplete packs that a killed fetch or gc left behind. The caller must hold [`PACK_WRITE_LOCK`] or be
+    /// the only user of the repository.
     pub(super) fn remove_temp_packs(&self) {
         let Ok(entries) = fs::read_dir(self.path.join("objects/pack")) else { return };
         for entry in entries.flatten() {
@@ -308,6 +306,7 @@ impl Repo {
         }
     }
 
+    /// The directory for packs that have arrived and are not checked yet.
     pub(super) fn incoming_dir(&self) -> PathBuf {
         self.path.join("hafen-incoming")
     }
@@ -357,17 +356,15 @@ impl Repo {
         if is_new_enough(&version) {
             Ok(())
         } else {
-            Err(SourceError::GitTooOld { found: version, needed: MIN_GIT_VERSION.2 })
+            Err(SourceError::GitTooOld { found: version, needed: MIN_GIT_VERSION })
         }
     }
 
+    /// Corrects `HEAD` and the settings that the installed git reads.
     fn configure(&self) -> Result<(), SourceError> {
         let to_error = |error| self.git_error("writing the settings of the repository", error);
         // Write HEAD here, because libgit2 refuses to replace a HEAD that a power loss left empty.
-        let (head, expected) = (self.path.join("HEAD"), format!("ref: {MAIN_REF}\n"));
-        if !fs::read(&head).is_ok_and(|existing| existing == expected.as_bytes()) {
-            hooks::replace_file(&head, expected.as_bytes(), 0o644)?;
-        }
+        ensure_content(&self.path.join("HEAD"), &format!("ref: {MAIN_REF}\n"))?;
         let git = self.open_libgit2()?;
         let mut config =
             git.config().and_then(|all_levels| all_levels.open_level(git2::ConfigLevel::Local)).map_err(to_error)?;
@@ -423,9 +420,21 @@ fn git_settings() -> Vec<(&'static str, String)> {
 }
 
 fn is_new_enough(version: &str) -> bool {
+    major_and_minor(version) >= major_and_minor(MIN_GIT_VERSION)
+}
+
+/// The first two numbers of a version. A part that is missing or is not a number counts as 0.
+fn major_and_minor(version: &str) -> (u32, u32) {
     let mut numbers = version.split(['.', ' ', '-']).map(|part| part.parse::<u32>().unwrap_or(0));
-    let (major, minor) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    (major, minor) >= (MIN_GIT_VERSION.0, MIN_GIT_VERSION.1)
+    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+}
+
+/// Writes a small file durably, unless it has this content already.
+fn ensure_content(path: &Path, content: &str) -> Result<(), SourceError> {
+    if fs::read(path).is_ok_and(|existing| existing == content.as_bytes()) {
+        return Ok(());
+    }
+    hooks::replace_file(path, content.as_bytes(), 0o644)
 }
 
 fn remove_stale_lock(path: &Path) {
@@ -438,9 +447,17 @@ fn remove_stale_lock(path: &Path) {
 
 pub(super) fn parse_oid(revision: &Revision) -> Result<Oid, SourceError> {
     let text = revision.as_str();
-    let is_hex = text.len() == 40 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    let bad_revision = || SourceError::BadRevision { text: text.chars().take(80).collect() };
-    if is_hex { Oid::from_str(text).map_err(|_| bad_revision()) } else { Err(bad_revision()) }
+    if is_object_id(text)
+        && let Ok(id) = Oid::from_str(text)
+    {
+        return Ok(id);
+    }
+    Err(SourceError::BadRevision { text: text.chars().take(80).collect() })
+}
+
+/// Whether a text is the full SHA-1 of an object, as git writes it.
+pub(super) fn is_object_id(text: &str) -> bool {
+    text.len() == 40 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 #[cfg(test)]

@@ -24,14 +24,15 @@ impl UnreadableRepoCause {
             ("promisor remote", UnreadableRepoCause::PartialClone),
             ("lazy fetching disabled", UnreadableRepoCause::PartialClone),
         ];
-        PHRASES.iter().find(|(phrase, _)| message.contains(phrase)).map(|(_, obstacle)| *obstacle)
+        PHRASES.iter().find(|(phrase, _)| message.contains(phrase)).map(|(_, cause)| *cause)
     }
 
     pub(super) fn into_error(self, repository: impl std::fmt::Display) -> SourceError {
         SourceError::Unreadable { repository: repository.to_string(), why: self }
     }
 
-    pub(super) fn words(self) -> &'static str {
+    /// What is wrong with the repository, and how to fix it.
+    pub(super) fn description(self) -> &'static str {
         match self {
             Self::Sha256 => {
                 "it names objects by SHA-256, and hafen knows only SHA-1; copy the files into a repository made with \

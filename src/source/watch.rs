@@ -31,13 +31,7 @@ pub fn watch_local(url: &str, hints: tokio::sync::mpsc::Sender<()>) -> Result<Op
     let (change_sender, changes) = mpsc::channel();
     let watched_dir = git_dir.clone();
     let handler = move |event: notify::Result<notify::Event>| {
-        // If the kernel's queue overflowed (an error, or an event without a path), a commit may have been missed, so
-        // send a hint.
-        let is_relevant = event.map_or(true, |event| {
-            !matches!(event.kind, EventKind::Access(_))
-                && (event.paths.is_empty() || event.paths.iter().any(|path| is_ref_path(&watched_dir, path)))
-        });
-        if is_relevant {
+        if may_change_ref(&watched_dir, event) {
             let _ = change_sender.send(());
         }
     };
@@ -67,12 +61,22 @@ fn debounce_changes(changes: &mpsc::Receiver<()>, hints: &tokio::sync::mpsc::Sen
     }
 }
 
+/// Whether a file system event may mean that a ref has changed.
+fn may_change_ref(git_dir: &Path, event: notify::Result<notify::Event>) -> bool {
+    // An error, or an event without a path, means that the kernel's queue overflowed, so a commit may have been missed.
+    let Ok(event) = event else { return true };
+    if matches!(event.kind, EventKind::Access(_)) {
+        return false;
+    }
+    event.paths.is_empty() || event.paths.iter().any(|path| is_ref_path(git_dir, path))
+}
+
 fn is_ref_path(git_dir: &Path, path: &Path) -> bool {
-    let is_lock = path.extension().is_some_and(|extension| extension == "lock");
-    path.strip_prefix(git_dir).is_ok_and(|relative| {
-        let in_directory = relative.starts_with("refs") || relative.starts_with("reftable");
-        !is_lock && (in_directory || relative == Path::new("packed-refs"))
-    })
+    if path.extension().is_some_and(|extension| extension == "lock") {
+        return false;
+    }
+    let Ok(relative) = path.strip_prefix(git_dir) else { return false };
+    relative.starts_with("refs") || relative.starts_with("reftable") || relative == Path::new("packed-refs")
 }
 
 /// The same rule as git's: a url with a scheme is not a path, and `host:path` is not one either, unless a slash comes
@@ -80,11 +84,10 @@ fn is_ref_path(git_dir: &Path, path: &Path) -> bool {
 fn local_path(url: &str) -> Option<PathBuf> {
     if let Some(path) = url.strip_prefix("file://") {
         // Nobody uses `file://localhost/path`, so it is not supported.
-        return path.starts_with('/').then(|| PathBuf::from(path));
+        return if path.starts_with('/') { Some(PathBuf::from(path)) } else { None };
     }
-    let colon = url.find(':').unwrap_or(usize::MAX);
-    let slash = url.find('/').unwrap_or(usize::MAX);
-    (!url.is_empty() && (colon == usize::MAX || slash < colon)).then(|| PathBuf::from(url))
+    let is_remote = url.split_once(':').is_some_and(|(before_colon, _)| !before_colon.contains('/'));
+    if url.is_empty() || is_remote { None } else { Some(PathBuf::from(url)) }
 }
 
 /// The directory of the refs: `path` itself for a bare repository, `path/.git`, or the directory that the `.git` file
@@ -94,12 +97,9 @@ fn find_git_dir(path: &Path) -> PathBuf {
     if dot_git.is_dir() {
         return canonical(dot_git);
     }
-    let Some(linked_dir) =
-        fs::read_to_string(&dot_git).ok().and_then(|text| Some(text.strip_prefix("gitdir:")?.trim().to_owned()))
-    else {
-        return canonical(path.to_owned());
-    };
-    let linked_dir = path.join(linked_dir);
+    let link = fs::read_to_string(&dot_git).unwrap_or_default();
+    let Some(linked_dir) = link.strip_prefix("gitdir:") else { return canonical(path.to_owned()) };
+    let linked_dir = path.join(linked_dir.trim());
     match fs::read_to_string(linked_dir.join("commondir")) {
         Ok(common_dir) => canonical(linked_dir.join(common_dir.trim())),
         Err(_) => canonical(linked_dir),

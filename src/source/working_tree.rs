@@ -8,7 +8,7 @@ use crate::{Repo, SourceError};
 use hafen_model::Revision;
 use std::path::Path;
 
-/// A folder or a file inside a working tree.
+/// A directory or a file inside a working tree.
 #[derive(Debug, Clone)]
 pub struct RepoLocation {
     pub repo: Repo,
@@ -33,40 +33,49 @@ impl RepoLocation {
     }
 }
 
-/// Whether git leaves this path out, so that no push has it. False outside of a repository.
+/// Whether git ignores this path, so that no push has it. False outside of a repository.
 pub fn is_ignored(path: &Path) -> bool {
-    let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else { return false };
-    let directory = if directory == Path::new("") { Path::new(".") } else { directory };
-    let check_ignored = || {
-        // Only the folder is resolved, because the path itself may be a link.
-        let real_path = std::fs::canonicalize(directory).ok()?.join(name);
-        let git = git2::Repository::discover(real_path.parent()?).ok()?;
-        let root = std::fs::canonicalize(git.workdir()?).ok()?;
-        let path = real_path.strip_prefix(root).ok()?;
-        let is_tracked = git.index().ok()?.get_path(path, 0).is_some();
-        Some(!is_tracked && git.is_path_ignored(path).ok()?)
-    };
-    check_ignored().unwrap_or(false)
+    check_ignored(path).unwrap_or(false)
+}
+
+/// Like [`is_ignored`]. None: the path is in no repository that can be read.
+fn check_ignored(path: &Path) -> Option<bool> {
+    let parent = path.parent()?;
+    let directory = if parent == Path::new("") { Path::new(".") } else { parent };
+    // Only the directory is resolved, because the path itself may be a link.
+    let real_path = std::fs::canonicalize(directory).ok()?.join(path.file_name()?);
+    let git = git2::Repository::discover(real_path.parent()?).ok()?;
+    let root = std::fs::canonicalize(git.workdir()?).ok()?;
+    let relative_path = real_path.strip_prefix(root).ok()?;
+    let is_tracked = git.index().ok()?.get_path(relative_path, 0).is_some();
+    Some(!is_tracked && git.is_path_ignored(relative_path).ok()?)
 }
 
 impl Repo {
     /// The commit with this name: a branch, a tag, `HEAD~1`, or the first digits of its id.
     pub fn resolve(&self, name: &str) -> Result<Revision, SourceError> {
         let git = self.open_libgit2()?;
-        let unknown_name = |_| SourceError::NoSuchName { name: name.to_owned() };
-        let commit = git.revparse_single(name).and_then(|object| object.peel_to_commit()).map_err(unknown_name)?;
+        let commit = git
+            .revparse_single(name)
+            .and_then(|object| object.peel_to_commit())
+            .map_err(|_| SourceError::NoSuchName { name: name.to_owned() })?;
         Ok(Revision::new(commit.id().to_string()))
     }
 
     /// Names the cause of a missing object, if this repository is a partial clone.
     pub fn explain_missing_object(&self, error: SourceError) -> SourceError {
-        let has_promisor_remote =
-            || Some(self.open_libgit2().ok()?.config().ok()?.entries(Some(r"\.promisor$")).ok()?.next().is_some());
         let is_missing_object = matches!(error, SourceError::Git { .. } | SourceError::Incomplete { .. });
-        if is_missing_object && has_promisor_remote() == Some(true) {
+        if is_missing_object && self.is_partial_clone() {
             UnreadableRepoCause::PartialClone.into_error(self.path().display())
         } else {
             error
         }
+    }
+
+    /// Whether a remote has promised objects that this repository lacks. False if its settings cannot be read.
+    fn is_partial_clone(&self) -> bool {
+        let Ok(git) = self.open_libgit2() else { return false };
+        let Ok(config) = git.config() else { return false };
+        config.entries(Some(r"\.promisor$")).is_ok_and(|mut entries| entries.next().is_some())
     }
 }

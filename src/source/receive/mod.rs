@@ -26,7 +26,7 @@ use std::io;
 
 /// The ref to which `hafen plan --remote` pushes. It never exists: the hook answers, and refuses the push.
 pub const PLAN_REF: &str = "refs/for-hafen/plan";
-/// How the line begins in which the hook answers.
+/// The prefix of the line in which the hook answers a [`PlanQuery`].
 pub const PLAN_ANSWER_PREFIX: &str = "hafen-plan: ";
 /// The answer to [`PlanQuery::IsSupported`].
 pub const PLAN_READY: &str = "ready";
@@ -37,7 +37,7 @@ pub enum ReceiveError {
     #[error("failed to talk to git")]
     Io(#[from] io::Error),
     #[error("`{text}` is not a folder of the repository: write it from the root on, such as `clusters/prod`")]
-    NoFolder { text: String },
+    BadDirectory { text: String },
     #[error("git sent something unexpected: {what}")]
     Malformed { what: String },
     #[error("{reason}")]

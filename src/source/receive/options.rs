@@ -28,7 +28,7 @@ pub struct PushOptions {
     pub dry_run: bool,
     /// Accept the push only if its plan still has this id.
     pub plan: Option<PlanId>,
-    /// The folder of the manifests. Needed until the cluster follows manifests that name the folder themselves.
+    /// The directory of the manifests. Needed until the cluster follows manifests that name the directory themselves.
     pub path: Option<String>,
 }
 
@@ -84,17 +84,17 @@ fn parse_plan_id(text: &str) -> Result<PlanId, ReceiveError> {
     text.parse().map_err(|()| ReceiveError::NoPlanId { text: printable(text, MAX_SHOWN_CHARS) })
 }
 
-/// Parses the path of a folder in the repository.
+/// Parses the path of a directory in the repository.
 fn parse_directory(text: &str) -> Result<String, ReceiveError> {
     let parts: Vec<&str> = text.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
     let is_invalid = text.len() > MAX_PATH_BYTES
         || text.starts_with('/')
         || text.contains(char::is_control)
         || parts.contains(&"..");
-    match is_invalid {
-        true => Err(ReceiveError::NoFolder { text: printable(text, MAX_SHOWN_CHARS) }),
-        false => Ok(parts.join("/")),
+    if is_invalid {
+        return Err(ReceiveError::BadDirectory { text: printable(text, MAX_SHOWN_CHARS) });
     }
+    Ok(parts.join("/"))
 }
 
 fn unknown_option_error(option: &str) -> ReceiveError {

@@ -1,10 +1,10 @@
 //! The refs that a push wants to change, and the changes that are allowed.
 
 use super::{PLAN_REF, ReceiveError, printable};
+use crate::repo::{MAIN_REF, is_object_id};
 use hafen_model::Revision;
 use std::io::{BufRead, Read};
 
-const MAIN_REF: &str = "refs/heads/main";
 /// The maximum number of updates. hafen accepts only one, so there is no need to read all refs of a `git push
 /// --mirror`.
 const MAX_UPDATES: usize = 1000;
@@ -24,16 +24,19 @@ pub struct RefUpdate {
 impl RefUpdate {
     /// Parses `OLD NEW REF`, the format that both hooks receive.
     pub fn parse(line: &str) -> Result<Self, ReceiveError> {
-        let malformed = || ReceiveError::malformed(format!("`{}`", printable(line, MAX_SHOWN_CHARS)));
-        let mut parts = line.splitn(3, ' ');
-        let (Some(old), Some(new), Some(name)) = (parts.next(), parts.next(), parts.next()) else {
-            return Err(malformed());
-        };
-        if name.is_empty() {
-            return Err(malformed());
+        let parts: Vec<&str> = line.splitn(3, ' ').collect();
+        if let [old, new, name] = parts[..]
+            && is_object_id(old)
+            && is_object_id(new)
+            && !name.is_empty()
+        {
+            return Ok(Self { old: revision_unless_zero(old), new: revision_unless_zero(new), name: name.to_owned() });
         }
-        let parse_id = |text: &str| parse_revision(text).ok_or_else(malformed);
-        Ok(Self { old: parse_id(old)?, new: parse_id(new)?, name: name.to_owned() })
+        Err(ReceiveError::malformed(format!("`{}`", printable(line, MAX_SHOWN_CHARS))))
+    }
+
+    fn is_new_tag(&self) -> bool {
+        self.old.is_none() && self.name.starts_with("refs/tags/")
     }
 }
 
@@ -68,7 +71,7 @@ pub enum PlanQuery<'a> {
     Plan(&'a Revision),
 }
 
-/// Whether a push is a question. None: it is a real push.
+/// The query that a push stands for. None: it is a real push.
 pub fn plan_query(updates: &[RefUpdate]) -> Option<PlanQuery<'_>> {
     match updates {
         [update] if update.name == PLAN_REF => {
@@ -82,9 +85,7 @@ pub fn plan_query(updates: &[RefUpdate]) -> Option<PlanQuery<'_>> {
 /// `push.followTags`: git keeps them on this node, where they mean nothing. Any other update makes the whole push fail.
 pub fn check_updates(updates: &[RefUpdate]) -> Result<(&RefUpdate, &Revision), ReceiveError> {
     let has_main = updates.iter().any(|update| update.name == MAIN_REF);
-    let is_accompanying_tag =
-        |update: &RefUpdate| has_main && update.old.is_none() && update.name.starts_with("refs/tags/");
-    let updates: Vec<&RefUpdate> = updates.iter().filter(|update| !is_accompanying_tag(update)).collect();
+    let updates: Vec<&RefUpdate> = updates.iter().filter(|update| !(has_main && update.is_new_tag())).collect();
     for update in &updates {
         if let Some(reason) = refusal_reason(update) {
             return Err(ReceiveError::RefusedRef { name: update.name.clone(), reason });
@@ -100,35 +101,31 @@ pub fn check_updates(updates: &[RefUpdate]) -> Result<(&RefUpdate, &Revision), R
     }
 }
 
+/// Why hafen does not accept an update, with advice for the pusher.
 fn refusal_reason(update: &RefUpdate) -> Option<String> {
-    let printable_name = printable(&update.name, MAX_SHOWN_CHARS);
-    let only_main = "only the branch `main` is accepted";
+    const ONLY_MAIN: &str = "only the branch `main` is accepted";
+    const MAIN_DELETED: &str = "`main` cannot be deleted: it is what the cluster runs; to stop everything push an \
+                                empty tree with `git push -o allow-removals`";
     if update.name == MAIN_REF {
-        return update.new.is_none().then(|| {
-            "`main` cannot be deleted: it is what the cluster runs; to stop everything push an empty tree with \
-             `git push -o allow-removals`"
-                .to_owned()
-        });
+        return if update.new.is_none() { Some(MAIN_DELETED.to_owned()) } else { None };
     }
-    Some(match update.name.split_once('/').map(|(_, rest)| rest.split_once('/')) {
-        Some(Some(("heads", branch))) if update.new.is_some() => {
-            let branch = printable(branch, MAX_SHOWN_CHARS);
-            format!("{only_main}, not `{branch}`; to run that branch: `git push REMOTE {branch}:main`")
-        }
-        Some(Some(("tags", tag))) => {
-            format!(
-                "{only_main}, not the tag `{}`; push with `--no-follow-tags` and without `--tags`",
-                printable(tag, MAX_SHOWN_CHARS)
-            )
-        }
-        Some(Some(_) | None) | None => format!("{only_main}, not `{printable_name}`"),
-    })
+    let below_refs = update.name.split_once('/').map_or("", |(_, rest)| rest);
+    if let Some(branch) = below_refs.strip_prefix("heads/")
+        && update.new.is_some()
+    {
+        let branch = printable(branch, MAX_SHOWN_CHARS);
+        return Some(format!("{ONLY_MAIN}, not `{branch}`; to run that branch: `git push REMOTE {branch}:main`"));
+    }
+    if let Some(tag) = below_refs.strip_prefix("tags/") {
+        let tag = printable(tag, MAX_SHOWN_CHARS);
+        return Some(format!("{ONLY_MAIN}, not the tag `{tag}`; push with `--no-follow-tags` and without `--tags`"));
+    }
+    Some(format!("{ONLY_MAIN}, not `{}`", printable(&update.name, MAX_SHOWN_CHARS)))
 }
 
-/// Parses 40 hex digits; only zeros mean "none". The outer `None` means that the id is malformed.
-fn parse_revision(text: &str) -> Option<Option<Revision>> {
-    let is_id = text.len() == 40 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    is_id.then(|| text.bytes().any(|byte| byte != b'0').then(|| Revision::new(text)))
+/// Git writes an id of only zeros for a ref that does not exist.
+fn revision_unless_zero(id: &str) -> Option<Revision> {
+    if id.bytes().all(|byte| byte == b'0') { None } else { Some(Revision::new(id)) }
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Verifies the signature of one commit and finds its signer.
 //!
 //! Input → output: a commit, and signers as an `allowed_signers` file and as armored keys → the signer, or the reason
-//! why the signature does not count. It runs `ssh-keygen` and `gpg` with a temporary home that contains only these
-//! signers, so that no key, setting or agent of the daemon's user has an influence. It does not use `git
+//! why the signature does not count. It runs `ssh-keygen` and `gpg` with a temporary `HOME` that contains only
+//! these signers, so that no key, setting or agent of the daemon's user has an influence. It does not use `git
 //! verify-commit`, which checks whether a key was valid at the date in the commit: the owner of an expired key could
 //! write an earlier date.
 //!
@@ -58,7 +58,7 @@ impl fmt::Display for Signer {
 /// dropped.
 pub(super) struct SignatureVerifier {
     repo: Repo,
-    home: PathBuf,
+    directory: PathBuf,
     has_ssh: bool,
     has_gpg: bool,
     /// Whether the OpenPGP keys were already imported into the keyring.
@@ -67,7 +67,7 @@ pub(super) struct SignatureVerifier {
 
 impl Drop for SignatureVerifier {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.home);
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -75,22 +75,22 @@ impl SignatureVerifier {
     pub(super) fn new(repo: &Repo, rule_index: usize, ssh_signers: &str, gpg_keys: &str) -> Result<Self, SourceError> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let number = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        let home = repo.signatures_dir().join(format!("{}-{number}-{rule_index}", std::process::id()));
-        let to_error = |error| SourceError::io("looking at signatures", &home, error);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&home).map_err(to_error)?;
+        let directory = repo.signatures_dir().join(format!("{}-{number}-{rule_index}", std::process::id()));
+        let to_error = |error| SourceError::io("looking at signatures", &directory, error);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(to_error)?;
         let verifier = Self {
             repo: repo.clone(),
-            home: home.clone(),
+            directory: directory.clone(),
             has_ssh: !ssh_signers.trim().is_empty(),
             has_gpg: !gpg_keys.trim().is_empty(),
             is_keyring_imported: false.into(),
         };
-        fs::write(home.join("allowed"), format!("{}\n", ssh_signers.trim())).map_err(to_error)?;
-        fs::write(home.join("keys"), gpg_keys).map_err(to_error)?;
+        fs::write(directory.join("allowed"), format!("{}\n", ssh_signers.trim())).map_err(to_error)?;
+        fs::write(directory.join("keys"), gpg_keys).map_err(to_error)?;
         Ok(verifier)
     }
 
-    /// Verifies the signature of one commit. Fails after the time `until`.
+    /// Verifies the signature of one commit. Fails after the deadline.
     pub(super) fn verify(&self, revision: &Revision, deadline: Instant) -> Result<SignatureStatus, SourceError> {
         let git = self.repo.open_libgit2()?;
         let (signature, content) = match git.extract_signature(&parse_oid(revision)?, None) {
@@ -131,8 +131,12 @@ impl SignatureVerifier {
         }
         let principals_output =
             self.ssh_keygen(&["-Y", "find-principals", "-f", "allowed", "-s", "signature"], deadline)?;
-        let names = String::from_utf8_lossy(&principals_output.stdout).into_owned();
-        for name in names.lines().filter(|_| principals_output.status.success()).take(MAX_PRINCIPALS) {
+        let names = if principals_output.status.success() {
+            String::from_utf8_lossy(&principals_output.stdout)
+        } else {
+            "".into()
+        };
+        for name in names.lines().take(MAX_PRINCIPALS) {
             let verify_output = self
                 .ssh_keygen(&["-Y", "verify", "-n", "git", "-f", "allowed", "-I", name, "-s", "signature"], deadline)?;
             if verify_output.status.success() {
@@ -149,7 +153,7 @@ impl SignatureVerifier {
     }
 
     fn ssh_keygen(&self, args: &[&str], deadline: Instant) -> Result<ProgramOutput, SourceError> {
-        let content = self.home.join("content");
+        let content = self.directory.join("content");
         let stdin =
             fs::File::open(&content).map_err(|error| SourceError::io("looking at signatures", &content, error))?;
         self.run("ssh-keygen", args, stdin.into(), deadline)
@@ -203,14 +207,14 @@ impl SignatureVerifier {
     ) -> Result<ProgramOutput, SourceError> {
         let remaining = deadline.saturating_duration_since(Instant::now()).min(PROGRAM_TIMEOUT);
         let timeout_error = SourceError::TimedOut { command: "verify-commit", after: remaining };
-        match remaining.is_zero() {
-            true => Err(timeout_error),
-            false => run_isolated(program, args, &self.home, stdin, remaining)?.ok_or(timeout_error),
+        if remaining.is_zero() {
+            return Err(timeout_error);
         }
+        run_isolated(program, args, &self.directory, stdin, remaining)?.ok_or(timeout_error)
     }
 
     fn write_file(&self, name: &str, bytes: &[u8]) -> Result<(), SourceError> {
-        let path: &Path = &self.home.join(name);
+        let path: &Path = &self.directory.join(name);
         fs::write(path, bytes).map_err(|error| SourceError::io("looking at signatures", path, error))
     }
 }
