@@ -1,11 +1,11 @@
 //! A voter that starts asks the other members what it acknowledged before, and takes part only after that.
 //!
-//! At every start the node asks all other members for its floor (`known`). The answers also show whether the cluster
+//! At every start the node asks all other members for its floor (`floors`). The answers also show whether the cluster
 //! continued without it (`recover`). Until the round ends, the node answers no vote and no append request, sends none,
 //! does not stand for election, and accepts no proposal, even if openraft believes that this node leads. The round ends
 //! when all members have answered, or when a majority (this node included) has answered and the time for the others is
-//! over (`returning`): a machine that is off may stay off. Asking needs no leader and no log, so a whole cluster can
-//! start at once.
+//! over (`admission_round`): a machine that is off may stay off. Asking needs no leader and no log, so a whole cluster
+//! can start at once.
 //!
 //! A voter whose disk is below its floor stops, and so does a node that learns of a newer generation, at the start or
 //! later. Both record the reason on disk. After that their log is only read, to find out what this node ran.
@@ -22,13 +22,14 @@ use super::types::{LogId, raft_id};
 use crate::admission_round::{AdmissionRound, AdmissionStep, AwaitedMembers, RECENT_QUORUM_WINDOW};
 use crate::floors::{FloorTracker, LogFloor, LogFloors, LogPosition};
 use hafen_model::{LogIndex, NodeId};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// Timeout of one question. Longer than the other node's listener needs for a slow start.
+/// Timeout of one floor query. Longer than the other node's listener needs for a slow start.
 const FLOOR_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a member that has not answered is asked again.
 const FLOOR_QUERY_PAUSE: Duration = Duration::from_millis(100);
@@ -64,18 +65,16 @@ impl Admission {
         startup_snapshot: Option<LogId>,
         elections: ElectionControl,
     ) -> Self {
-        let (floors, generation) = (store.floors(), identity.generation);
-        let (awaited, quorum_contact) = (watch::Sender::default(), Arc::default());
         Self {
             own_id: raft_id(&identity.node),
             joined_at,
-            floors,
+            floors: store.floors(),
             store,
             startup_snapshot,
             elections,
-            generation,
-            awaited,
-            quorum_contact,
+            generation: identity.generation,
+            awaited: watch::Sender::default(),
+            quorum_contact: Arc::default(),
         }
     }
 
@@ -138,8 +137,8 @@ impl Admission {
     /// stays the same: a newer one would stop every member that hears of it.
     pub(super) async fn halt_as_replaced(&self) {
         if self.store.halt_reason().is_none() {
-            let (path, generation) = (self.store.path().to_path_buf(), self.generation);
-            self.store.retire(LogError::LeftBehind { path, generation }).await;
+            let path = self.store.path().to_path_buf();
+            self.store.retire(LogError::LeftBehind { path, generation: self.generation }).await;
         }
     }
 
@@ -164,10 +163,11 @@ impl Admission {
         self.quorum_contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The floor that this node knows for another voter, and whether this node had contact with a quorum recently.
-    pub(super) fn answer_floor_query(&self, id: u64) -> (Option<LogFloor>, bool) {
+    /// Answers the query of the voter with this Raft id.
+    pub(super) fn answer_floor_query(&self, id: u64) -> FloorReply {
         let last_seen_at = self.lock_quorum_contact().last_seen_at;
-        (self.floors.get(id), last_seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECENT_QUORUM_WINDOW))
+        let had_recent_quorum = last_seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECENT_QUORUM_WINDOW);
+        FloorReply { floor: self.floors.get(id), had_recent_quorum }
     }
 
     /// Asks the other members, and then lets this node take part.
@@ -182,7 +182,7 @@ impl Admission {
         if self.store.halt_reason().is_some() {
             return;
         }
-        let Ok((voters, peers)) = self.other_voters_and_members(&raft).await else { return };
+        let Some(OtherMembers { voters, peers }) = self.other_members(&raft).await else { return };
         let (reply_sender, mut reply_receiver) = mpsc::unbounded_channel();
         for peer in &peers {
             tokio::spawn(query_member(transport.clone(), framing, peer.clone(), self.clone(), reply_sender.clone()));
@@ -195,7 +195,7 @@ impl Admission {
                 Some(deadline) => tokio::time::timeout_at(deadline, reply_receiver.recv()).await,
                 None => Ok(reply_receiver.recv().await),
             };
-            let (peer, floor, had_recent_quorum) = match reply {
+            let (peer, FloorReply { floor, had_recent_quorum }) = match reply {
                 Ok(Some(reply)) => reply,
                 // Every task ended without an answer: the cluster continued without this node, or the log is closing.
                 Ok(None) => return,
@@ -225,35 +225,58 @@ impl Admission {
         self.elections.admit(&raft);
     }
 
-    /// The other voters, and all other members. A member without a vote is asked too, because an operator may have
-    /// continued the cluster on it alone.
-    async fn other_voters_and_members(&self, raft: &Raft) -> Result<(BTreeSet<NodeId>, BTreeSet<NodeId>), ()> {
+    /// The members that this node must ask. None: Raft has stopped.
+    async fn other_members(&self, raft: &Raft) -> Option<OtherMembers> {
         let own_id = self.own_id;
         let members = raft.with_raft_state(move |state| {
             let membership = state.membership_state.effective().membership();
-            let name = |id: u64| Some(membership.get_node(&id)?.name.clone());
-            let voters = membership.voter_ids().filter(|id| *id != own_id).filter_map(name).collect();
-            (voters, membership.nodes().filter(|(id, _)| **id != own_id).map(|(_, node)| node.name.clone()).collect())
+            let mut others = OtherMembers::default();
+            for (id, node) in membership.nodes() {
+                if *id == own_id {
+                    continue;
+                }
+                others.peers.insert(node.name.clone());
+                if membership.voter_ids().any(|voter| voter == *id) {
+                    others.voters.insert(node.name.clone());
+                }
+            }
+            others
         });
-        members.await.map_err(drop)
+        members.await.ok()
     }
 }
 
-type FloorReply = (NodeId, Option<LogFloor>, bool);
+/// The members of the log, without this node.
+#[derive(Default)]
+struct OtherMembers {
+    voters: BTreeSet<NodeId>,
+    /// Voters and learners. A learner is asked too, because an operator may have continued the cluster on it alone.
+    peers: BTreeSet<NodeId>,
+}
 
+/// The answer to a floor query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FloorReply {
+    /// The floor that the answering node knows for the node that asked.
+    floor: Option<LogFloor>,
+    /// Whether the answering node had contact with a quorum recently.
+    had_recent_quorum: bool,
+}
+
+/// Asks one member for this node's floor until it answers, or until the answer is no longer needed.
 async fn query_member<T: Transport>(
     transport: T,
     framing: Framing,
     peer: NodeId,
     admission: Admission,
-    reply_sender: mpsc::UnboundedSender<FloorReply>,
+    reply_sender: mpsc::UnboundedSender<(NodeId, FloorReply)>,
 ) {
     let Ok(body) = framing.frame(&LogFloors::new(), &admission.own_id) else { return };
     while !reply_sender.is_closed() && admission.store.halt_reason().is_none() {
         match transport.send(&peer, RpcKind::FloorQuery, body.clone(), FLOOR_QUERY_TIMEOUT).await {
             Ok(reply) => {
-                if let Some((floor, had_recent_quorum)) = decode_floor_reply(&reply) {
-                    let _ = reply_sender.send((peer, floor, had_recent_quorum));
+                if let Some(reply) = decode_floor_reply(&reply) {
+                    let _ = reply_sender.send((peer, reply));
                     return;
                 }
             }
@@ -267,9 +290,12 @@ async fn query_member<T: Transport>(
 
 /// Nodes of the previous release answer without the quorum flag. They also do not wait at their start, so they count as
 /// nodes with a quorum.
-fn decode_floor_reply(reply: &[u8]) -> Option<(Option<LogFloor>, bool)> {
-    let current_format = postcard::from_bytes(reply);
-    current_format.or_else(|_| postcard::from_bytes(reply).map(|floor| (floor, true))).ok()
+fn decode_floor_reply(bytes: &[u8]) -> Option<FloorReply> {
+    if let Ok(reply) = postcard::from_bytes(bytes) {
+        return Some(reply);
+    }
+    let floor = postcard::from_bytes(bytes).ok()?;
+    Some(FloorReply { floor, had_recent_quorum: true })
 }
 
 #[cfg(test)]
@@ -281,10 +307,15 @@ mod tests {
         let floor = Some(LogFloor::default());
         for (floor, had_recent_quorum) in [(floor, true), (floor, false), (None, false)] {
             let reply = postcard::to_stdvec(&(floor, had_recent_quorum)).expect("encodes");
-            assert_eq!(decode_floor_reply(&reply), Some((floor, had_recent_quorum)));
+            assert_eq!(postcard::to_stdvec(&FloorReply { floor, had_recent_quorum }).expect("encodes"), reply);
+            assert_eq!(decode_floor_reply(&reply), Some(FloorReply { floor, had_recent_quorum }));
             assert_eq!(postcard::from_bytes(&reply), Ok(floor), "as the last release reads it");
             let reply = postcard::to_stdvec(&floor).expect("encodes");
-            assert_eq!(decode_floor_reply(&reply), Some((floor, true)), "as the last release says it");
+            assert_eq!(
+                decode_floor_reply(&reply),
+                Some(FloorReply { floor, had_recent_quorum: true }),
+                "as the last release says it"
+            );
         }
     }
 }

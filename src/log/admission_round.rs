@@ -72,7 +72,7 @@ impl AdmissionRound {
         round
     }
 
-    /// Records the answer of a member. `lives`: that member had a quorum recently.
+    /// Records that a member has answered.
     pub(super) fn record_reply(&mut self, peer: &NodeId, had_recent_quorum: bool, now: Instant) {
         self.silent.remove(peer);
         self.had_recent_quorum |= had_recent_quorum;
@@ -102,15 +102,14 @@ impl AdmissionRound {
     }
 
     pub(super) fn awaited(&self) -> AwaitedMembers {
-        let silent = || self.silent.iter().cloned().collect();
-        match self.majority_since {
-            None => AwaitedMembers::Majority(self.voters.intersection(&self.silent).cloned().collect()),
-            Some(_) if self.silent.is_empty() => AwaitedMembers::Nobody,
-            Some(_) => AwaitedMembers::Silent(
-                silent(),
-                if self.had_recent_quorum { RUNNING_CLUSTER_TIMEOUT } else { self.silent_member_timeout },
-            ),
+        if self.majority_since.is_none() {
+            return AwaitedMembers::Majority(self.voters.intersection(&self.silent).cloned().collect());
         }
+        if self.silent.is_empty() {
+            return AwaitedMembers::Nobody;
+        }
+        let timeout = if self.had_recent_quorum { RUNNING_CLUSTER_TIMEOUT } else { self.silent_member_timeout };
+        AwaitedMembers::Silent(self.silent.iter().cloned().collect(), timeout)
     }
 }
 

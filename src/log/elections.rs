@@ -3,11 +3,11 @@
 //! The voter may stand while all four conditions hold:
 //! - it has applied the entry that admitted its machine. Before that it replays old memberships, which may name a
 //!   previous machine of the same name as the only voter;
-//! - the other members have told this node what it acknowledged before (`admission`);
+//! - the other members have reported what this node acknowledged before (`admission`);
 //! - the daemon allows it ([`RaftLog::allow_elections`](super::RaftLog::allow_elections));
 //! - the node is not in the pause after its last candidacy.
 //!
-//! The pause replaces the random election timeout of Raft (section 5.2), which must be drawn anew for every election.
+//! The pause replaces the random election timeout of Raft (section 5.2), which must be drawn again for every election.
 //! openraft 0.9 draws the timeout only once, at the start, and checks it at fixed intervals. Two voters with similar
 //! timeouts would always stand at the same moment, and each would vote for itself. The cluster would then have no
 //! leader for as long as both run.
@@ -79,7 +79,8 @@ impl ElectionControl {
         }
     }
 
-    /// Starts a pause after every election in which this node stands, until the log is closed. `draw`: uniform in 0..1.
+    /// Starts a pause after every election in which this node stands, until the log is closed. `random` returns a number
+    /// that is uniform in 0..1.
     pub(super) async fn back_off_after_elections(self, raft: Raft, config: LogConfig, random: impl Fn() -> f64) {
         let mut metrics = raft.metrics();
         let mut last_candidate_term = 0;
@@ -98,7 +99,7 @@ impl ElectionControl {
     }
 }
 
-/// How long a voter that stood for election pauses before it may stand again. `draw`: in 0..1.
+/// How long a voter that stood for election pauses before it may stand again. `random` is in 0..1.
 ///
 /// If two voters stood at the same moment, the one with the shorter pause wins, provided that the other hears of it
 /// before its own pause ends. So the range of pauses is several times as wide as the interval at which openraft checks

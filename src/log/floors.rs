@@ -49,8 +49,8 @@ impl LogFloor {
         Self { matched, committed: matched.min(committed), ..Self::of_voter(vote) }
     }
 
-    /// The floor of the leader with this vote. It has sent all entries up to `sent`, and reports `committed` as its
-    /// commit index. A leader writes an entry before it sends it, and replaces no entry of its own term.
+    /// The floor of the leader with this vote. It has sent all entries up to `last_sent`, and reports `committed` as
+    /// its commit index. A leader writes an entry before it sends it, and replaces no entry of its own term.
     pub(super) fn of_leader(vote: &Vote, last_sent: Option<LogId>, committed: Option<LogId>) -> Self {
         Self { matched: last_sent, committed, ..Self::of_voter(vote) }
     }
@@ -70,7 +70,7 @@ impl LogFloor {
         [self.matched, self.committed].into_iter().all(|id| id.map_or(0, |id| id.index) < index.0)
     }
 
-    /// Whether a disk with the position `own` has lost something.
+    /// Whether a disk with this position has lost something.
     pub(super) fn is_above(&self, position: &LogPosition) -> bool {
         position.term < self.term
             || position.last < self.committed
@@ -164,10 +164,10 @@ impl FloorTracker {
     /// The floors to write to disk, if any of them changed.
     pub(super) fn unsaved(&self) -> Option<LogFloors> {
         let inner = self.lock();
-        inner.is_dirty.then(|| inner.floors.clone())
+        if inner.is_dirty { Some(inner.floors.clone()) } else { None }
     }
 
-    /// Notes that these floors are on disk.
+    /// Records that these floors are on disk. Floors that were raised in the meantime stay unsaved.
     pub(super) fn mark_saved(&self, floors: &LogFloors) {
         let mut inner = self.lock();
         inner.is_dirty &= inner.floors != *floors;

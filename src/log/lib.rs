@@ -10,23 +10,27 @@
 //! - a damaged log is never silently shortened: opening it fails, and the error says what to do;
 //! - a node stops its Raft when it must apply a command that it cannot decode; it never guesses;
 //! - a machine neither votes nor stands for election before it has its own join (`admission`, `elections`);
-//! - a request that contradicts what this node has committed is refused before openraft sees it (`plausible`);
+//! - a request that contradicts what this node has committed is refused before openraft sees it (`validate`);
 //! - no code triggers an election by hand, and a leader never accepts a follower whose log went back
 //!   (`loosen-follower-log-revert` stays off).
 //!
 //! Deliberately absent: sockets (see [`Transport`]), evidence and claims (`state`), the choice of voters (`daemon`).
 //!
 //! The disk of a voter can go back in time: restored from an old copy, emptied, or without its last writes. The other
-//! voters tell it so. It then stops, and must join under a new name. `known` and `admission` describe the cases that
+//! voters tell it so. It then stops, and must join under a new name. `floors` and `admission` describe the cases that
 //! nobody notices. A node also stops when it learns of a newer generation. In both cases the node records the reason on
 //! its disk. After that its log can only be read.
 //!
-//! Files: `types` the types for openraft · `disk` the redb file · `snapshot` the snapshot file · `store` openraft's log
-//! storage on its own thread · `machine` the applied state · `network` RPCs over a [`Transport`] · `raft` the handle ·
-//! `propose` proposals · `membership` voters and learners · `known` and `admission` detect disks that went back in
-//! time, and newer generations · `returning` how long a starting node waits for the other members · `reverted` how a
-//! node reports that its disk went back · `elections` when this node may stand for election · `requests` answers to
-//! other nodes · `plausible` checks of their requests · `recover` continue with one node · `error`.
+//! Modules:
+//! - `raft` is the handle of the log. `propose` and `membership` add proposals and changes of the members to it.
+//! - `store` is openraft's log storage, which runs `log_file` on its own thread.
+//! - `state_machine` has the applied state, and `snapshot` its file.
+//! - `network` sends RPCs over a [`Transport`]. `requests` answers them, after `validate` has checked them.
+//! - `floors` and `admission` detect disks that went back in time, and newer generations. `admission_round` decides how
+//!   long a starting node waits for the others, and `reverted` reports a disk that went back.
+//! - `elections` decides when this node may stand for election.
+//! - `recover` continues a cluster with one node.
+//! - `types` and `error` have the types for openraft and the errors.
 
 mod admission;
 mod admission_round;

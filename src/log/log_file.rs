@@ -15,11 +15,10 @@
 use crate::error::LogError;
 use crate::floors::{FloorTracker, LogFloors};
 use crate::raft::LogIdentity;
-use crate::types::{LogId, RaftEntry, Vote};
+use crate::types::{LogId, RaftEntry, Vote, short_digest};
 use openraft::RaftLogId as _;
 use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
 use serde::{Deserialize, Serialize};
-use sha2::Digest as _;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -33,7 +32,7 @@ pub(super) const LOG_FILE: &str = "log.redb";
 /// Name of the temporary copy that replaces the log file at a start.
 pub(super) const COPY_FILE: &str = "log.redb.new";
 const LOCK_FILE: &str = "log.lock";
-/// [`is_open`] holds the lock for a moment. So only after this many tries another process has the log open.
+/// How often the lock is tried. [`is_open`] holds it for a moment, so one failure does not prove that the log is open.
 const LOCK_TRIES: u32 = 5;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
@@ -109,12 +108,7 @@ impl LogFile {
         create: impl FnOnce(&redb::Builder, &Path) -> Result<Database, redb::DatabaseError>,
     ) -> Result<(Self, LoadedLog), LogError> {
         let lock = lock(&dir.join(LOCK_FILE))?;
-        // A damaged file can trigger a panic inside redb. Report that as a damaged file instead of crashing.
-        let open = std::panic::AssertUnwindSafe(|| Self::open_locked(dir, identity, lock, create));
-        match std::panic::catch_unwind(open) {
-            Ok(result) => result,
-            Err(_) => Err(LogError::corrupt(&dir.join(LOG_FILE), "its structure makes no sense")),
-        }
+        catch_redb_panic(&dir.join(LOG_FILE), || Self::open_locked(dir, identity, lock, create))?
     }
 
     fn open_locked(
@@ -133,9 +127,7 @@ impl LogFile {
         let mut builder = Database::builder();
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(existed);
         let db = create(&builder, &path).map_err(|error| open_error(&path, error))?;
-        let mut disk =
-            Self { db, path, committed: None, committed_dirty: false, floors: FloorTracker::default(), _lock: lock };
-        disk.create_tables()?;
+        let mut disk = Self::from_database(db, path, lock)?;
         let mut loaded = disk.load()?;
         disk.committed = loaded.committed;
         loaded.retirement_reason = disk.read_retirement_reason()?;
@@ -146,6 +138,14 @@ impl LogFile {
             sync_dir(dir)?;
         }
         Ok((disk, loaded))
+    }
+
+    /// Wraps an open database, and creates its tables if it has none.
+    fn from_database(db: Database, path: PathBuf, lock: File) -> Result<Self, LogError> {
+        let mut disk =
+            Self { db, path, committed: None, committed_dirty: false, floors: FloorTracker::default(), _lock: lock };
+        disk.create_tables()?;
+        Ok(disk)
     }
 
     pub(super) fn append(&mut self, records: &[EncodedEntry]) -> Result<(), LogError> {
@@ -159,11 +159,7 @@ impl LogFile {
     }
 
     pub(super) fn save_vote(&mut self, vote: &Vote) -> Result<(), LogError> {
-        let bytes = self.encode_meta(VOTE_KEY, vote)?;
-        self.write_transaction(|txn| {
-            txn.open_table(META_TABLE)?.insert(VOTE_KEY, bytes.as_slice())?;
-            Ok(())
-        })
+        self.write_meta(VOTE_KEY, vote)
     }
 
     /// Appends an entry and replaces vote and identity in one transaction. If `purged` is set, the same transaction
@@ -175,8 +171,12 @@ impl LogFile {
         record: &EncodedEntry,
         purged: Option<LogId>,
     ) -> Result<(), LogError> {
-        let (identity, vote) = (self.encode_meta(IDENTITY_KEY, identity)?, self.encode_meta(VOTE_KEY, vote)?);
-        let purged = purged.map(|upto| Ok((upto, self.encode_meta(PURGED_KEY, &upto)?))).transpose()?;
+        let identity = self.encode_meta(IDENTITY_KEY, identity)?;
+        let vote = self.encode_meta(VOTE_KEY, vote)?;
+        let purged = match purged {
+            Some(upto) => Some((upto, self.encode_meta(PURGED_KEY, &upto)?)),
+            None => None,
+        };
         self.write_transaction(|txn| {
             if let Some((upto, bytes)) = purged {
                 txn.open_table(LOG_TABLE)?.retain_in(..=upto.index, |_, _| false)?;
@@ -206,17 +206,11 @@ impl LogFile {
 
     /// Records that this log must not be used again, and why.
     pub(super) fn retire(&mut self, reason: &LogError) -> Result<(), LogError> {
-        let (key, bytes) = match reason {
-            LogError::LeftBehind { generation, .. } => {
-                (LEFT_BEHIND_KEY, self.encode_meta(LEFT_BEHIND_KEY, generation)?)
-            }
-            LogError::Reverted { what: reason, .. } => (REVERTED_KEY, self.encode_meta(REVERTED_KEY, reason)?),
-            other => (REVERTED_KEY, self.encode_meta(REVERTED_KEY, &other.to_string())?),
-        };
-        self.write_transaction(|txn| {
-            txn.open_table(META_TABLE)?.insert(key, bytes.as_slice())?;
-            Ok(())
-        })
+        match reason {
+            LogError::LeftBehind { generation, .. } => self.write_meta(LEFT_BEHIND_KEY, generation),
+            LogError::Reverted { what, .. } => self.write_meta(REVERTED_KEY, what),
+            other => self.write_meta(REVERTED_KEY, &other.to_string()),
+        }
     }
 
     /// The reason that [`Self::retire`] recorded.
@@ -228,7 +222,7 @@ impl LogFile {
         Ok(generation.map(|generation| LogError::LeftBehind { path: self.path.clone(), generation }))
     }
 
-    /// Removes entries from `since` on.
+    /// Removes the entries from this index on.
     pub(super) fn truncate(&mut self, from_index: u64) -> Result<(), LogError> {
         self.write_transaction(|txn| {
             txn.open_table(LOG_TABLE)?.retain_in(from_index.., |_, _| false)?;
@@ -269,6 +263,7 @@ impl LogFile {
         })
     }
 
+    /// Reads the whole log, and checks that it has no gap.
     fn load(&self) -> Result<LoadedLog, LogError> {
         let mut loaded = LoadedLog {
             vote: self.read_meta(VOTE_KEY)?,
@@ -307,19 +302,15 @@ impl LogFile {
         let lock = lock(&dir.join(LOCK_FILE))?;
         // redb writes to a file whenever it opens or closes it, so copy the file first, as at a start.
         rewrite_log_file(dir)?;
-        let read_identity = std::panic::AssertUnwindSafe(|| {
+        catch_redb_panic(&path, || {
             let mut builder = Database::builder();
             builder.set_cache_size(CACHE_BYTES);
             let db = builder.create(&path).map_err(|error| open_error(&path, error))?;
-            let (path, floors) = (path.clone(), FloorTracker::default());
-            let mut disk = Self { db, path, committed: None, committed_dirty: false, floors, _lock: lock };
-            disk.create_tables()?;
-            disk.read_meta::<LogIdentity>(IDENTITY_KEY)
-        });
-        std::panic::catch_unwind(read_identity)
-            .unwrap_or_else(|_| Err(LogError::corrupt(&path, "its structure makes no sense")))
+            Self::from_database(db, path.clone(), lock)?.read_meta::<LogIdentity>(IDENTITY_KEY)
+        })?
     }
 
+    /// Fails if the log belongs to another identity. A new log gets this one.
     fn check_identity(&mut self, expected: &LogIdentity, has_content: bool) -> Result<(), LogError> {
         match self.read_meta::<LogIdentity>(IDENTITY_KEY)? {
             Some(stored) if stored == *expected => Ok(()),
@@ -327,40 +318,35 @@ impl LogFile {
             None if has_content => {
                 Err(self.corrupt_error("it has no identity, or the log was removed while its snapshot stayed"))
             }
-            None => {
-                let bytes = self.encode_meta(IDENTITY_KEY, expected)?;
-                self.write_transaction(|txn| {
-                    txn.open_table(META_TABLE)?.insert(IDENTITY_KEY, bytes.as_slice())?;
-                    Ok(())
-                })
-            }
+            None => self.write_meta(IDENTITY_KEY, expected),
         }
     }
 
+    /// Stores one value of the `meta` table durably.
+    fn write_meta<T: Serialize>(&mut self, key: &str, value: &T) -> Result<(), LogError> {
+        let bytes = self.encode_meta(key, value)?;
+        self.write_transaction(|txn| {
+            txn.open_table(META_TABLE)?.insert(key, bytes.as_slice())?;
+            Ok(())
+        })
+    }
+
+    /// Makes a change durably, together with the values that were waiting for the next transaction.
     fn write_transaction(
         &mut self,
         change: impl FnOnce(&redb::WriteTransaction) -> Result<(), redb::Error>,
     ) -> Result<(), LogError> {
-        let committed = match (self.committed_dirty, &self.committed) {
-            (true, Some(id)) => Some(self.encode_meta(COMMITTED_KEY, id)?),
-            _ => None,
-        };
+        let mut pending_meta = Vec::new();
+        if self.committed_dirty
+            && let Some(id) = &self.committed
+        {
+            pending_meta.push((COMMITTED_KEY, self.encode_meta(COMMITTED_KEY, id)?));
+        }
         let floors = self.floors.unsaved();
-        let floor_bytes = floors.as_ref().map(|floors| self.encode_meta(FLOORS_KEY, floors)).transpose()?;
-        let result = (|| {
-            let mut txn = self.db.begin_write()?;
-            txn.set_durability(Durability::Immediate)?;
-            change(&txn)?;
-            if let Some(bytes) = committed {
-                txn.open_table(META_TABLE)?.insert(COMMITTED_KEY, bytes.as_slice())?;
-            }
-            if let Some(bytes) = floor_bytes {
-                txn.open_table(META_TABLE)?.insert(FLOORS_KEY, bytes.as_slice())?;
-            }
-            txn.commit()?;
-            Ok(())
-        })();
-        result.map_err(|error| LogError::from_redb(&self.path, error))?;
+        if let Some(floors) = &floors {
+            pending_meta.push((FLOORS_KEY, self.encode_meta(FLOORS_KEY, floors)?));
+        }
+        commit_durably(&self.db, change, &pending_meta).map_err(|error| self.redb_error(error))?;
         self.committed_dirty = false;
         if let Some(floors) = floors {
             self.floors.mark_saved(&floors);
@@ -368,17 +354,18 @@ impl LogFile {
         Ok(())
     }
 
+    /// Calls `visit` with each entry in the range and its encoded size.
     fn for_each_entry(
         &self,
         range: RangeInclusive<u64>,
         mut visit: impl FnMut(RaftEntry, u32),
     ) -> Result<(), LogError> {
-        let to_log_error = |error: redb::Error| LogError::from_redb(&self.path, error);
-        let txn = self.db.begin_read().map_err(|error| to_log_error(error.into()))?;
-        let log = txn.open_table(LOG_TABLE).map_err(|error| to_log_error(error.into()))?;
-        for item in log.range(range).map_err(|error| to_log_error(error.into()))? {
-            let (key, value) = item.map_err(|error| to_log_error(error.into()))?;
-            let (index, bytes) = (key.value(), value.value());
+        let txn = self.db.begin_read().map_err(|error| self.redb_error(error))?;
+        let log = txn.open_table(LOG_TABLE).map_err(|error| self.redb_error(error))?;
+        for item in log.range(range).map_err(|error| self.redb_error(error))? {
+            let (key, value) = item.map_err(|error| self.redb_error(error))?;
+            let index = key.value();
+            let bytes = value.value();
             let entry: RaftEntry = decode_record(&index.to_be_bytes(), bytes)
                 .map_err(|reason| self.corrupt_error(format!("entry {index}: {reason}")))?;
             if entry.get_log_id().index != index {
@@ -390,10 +377,9 @@ impl LogFile {
     }
 
     fn read_meta<T: for<'de> Deserialize<'de>>(&self, key: &str) -> Result<Option<T>, LogError> {
-        let to_log_error = |error: redb::Error| LogError::from_redb(&self.path, error);
-        let txn = self.db.begin_read().map_err(|error| to_log_error(error.into()))?;
-        let table = txn.open_table(META_TABLE).map_err(|error| to_log_error(error.into()))?;
-        match table.get(key).map_err(|error| to_log_error(error.into()))? {
+        let txn = self.db.begin_read().map_err(|error| self.redb_error(error))?;
+        let table = txn.open_table(META_TABLE).map_err(|error| self.redb_error(error))?;
+        match table.get(key).map_err(|error| self.redb_error(error))? {
             None => Ok(None),
             Some(value) => match decode_record(key.as_bytes(), value.value()) {
                 Ok(decoded) => Ok(Some(decoded)),
@@ -407,13 +393,39 @@ impl LogFile {
             .map_err(|error| LogError::Io { path: self.path.clone(), text: format!("cannot encode `{key}`: {error}") })
     }
 
+    fn redb_error(&self, error: impl Into<redb::Error>) -> LogError {
+        LogError::from_redb(&self.path, error.into())
+    }
+
     pub(super) fn other_identity_error(&self, expected: &LogIdentity, stored: &LogIdentity) -> LogError {
         LogError::OtherIdentity { path: self.path.clone(), found: stored.to_string(), wanted: expected.to_string() }
     }
 
-    pub(super) fn corrupt_error(&self, reason: impl Into<String>) -> LogError {
+    fn corrupt_error(&self, reason: impl Into<String>) -> LogError {
         LogError::corrupt(&self.path, reason)
     }
+}
+
+/// Commits a change and these records of the `meta` table in one fsynced transaction.
+fn commit_durably(
+    db: &Database,
+    change: impl FnOnce(&redb::WriteTransaction) -> Result<(), redb::Error>,
+    meta: &[(&str, Vec<u8>)],
+) -> Result<(), redb::Error> {
+    let mut txn = db.begin_write()?;
+    txn.set_durability(Durability::Immediate)?;
+    change(&txn)?;
+    for (key, bytes) in meta {
+        txn.open_table(META_TABLE)?.insert(*key, bytes.as_slice())?;
+    }
+    txn.commit()?;
+    Ok(())
+}
+
+/// Runs work on the log file at `path`. A damaged file can trigger a panic inside redb, which becomes an error here.
+pub(super) fn catch_redb_panic<T>(path: &Path, work: impl FnOnce() -> T) -> Result<T, LogError> {
+    std::panic::catch_unwind(std::panic::AssertUnwindSafe(work))
+        .map_err(|_| LogError::corrupt(path, "its structure makes no sense"))
 }
 
 /// Makes changes to a directory (a new file, a rename) durable.
@@ -424,28 +436,30 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), LogError> {
 /// Replaces the log file by a copy of its readable content, and fsyncs the copy. Overwrites the remains of an earlier
 /// attempt.
 fn rewrite_log_file(dir: &Path) -> Result<(), LogError> {
-    let (path, copy_path) = (dir.join(LOG_FILE), dir.join(COPY_FILE));
-    let write_result = (|| {
-        let mut from = File::open(&path)?;
-        let mut to = private_open_options().truncate(true).open(&copy_path)?;
-        // Do not use `io::copy`: on some file systems the kernel clones the disk blocks, and these may lack the data
-        // whose fsync failed.
-        let mut buffer = vec![0; COPY_BUFFER_BYTES];
-        loop {
-            match from.read(&mut buffer)? {
-                0 => break,
-                length => to.write_all(&buffer[..length])?,
-            }
-        }
-        to.sync_all()?;
-        std::fs::rename(&copy_path, &path)
-    })();
-    write_result.map_err(|error: std::io::Error| {
+    let copy_path = dir.join(COPY_FILE);
+    if let Err(error) = replace_with_copy(&dir.join(LOG_FILE), &copy_path) {
         // The unfinished copy would only occupy space on a full disk. An error here does not matter.
         let _ = std::fs::remove_file(&copy_path);
-        LogError::from_io(&copy_path, &error)
-    })?;
+        return Err(LogError::from_io(&copy_path, &error));
+    }
     sync_dir(dir)
+}
+
+/// Copies a file to `copy_path`, fsyncs the copy, and renames it over the original.
+fn replace_with_copy(path: &Path, copy_path: &Path) -> std::io::Result<()> {
+    let mut from = File::open(path)?;
+    let mut to = private_open_options().truncate(true).open(copy_path)?;
+    // Do not use `io::copy`: on some file systems the kernel clones the disk blocks, and these may lack the data whose
+    // fsync failed.
+    let mut buffer = vec![0; COPY_BUFFER_BYTES];
+    loop {
+        match from.read(&mut buffer)? {
+            0 => break,
+            length => to.write_all(&buffer[..length])?,
+        }
+    }
+    to.sync_all()?;
+    std::fs::rename(copy_path, path)
 }
 
 /// Whether a process has the log of this data directory open.
@@ -528,13 +542,7 @@ fn decode_record<T: for<'de> Deserialize<'de>>(key: &[u8], record: &[u8]) -> Res
 }
 
 fn checksum(key: &[u8], payload: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    let mut hasher = sha2::Sha256::new();
-    hasher.update([RECORD_FORMAT]);
-    hasher.update(key);
-    hasher.update(payload);
-    let digest: [u8; 32] = hasher.finalize().into();
-    let [a, b, c, d, e, f, g, h, ..] = digest;
-    [a, b, c, d, e, f, g, h]
+    short_digest(&[&[RECORD_FORMAT], key, payload])
 }
 
 #[cfg(test)]

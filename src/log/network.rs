@@ -1,14 +1,14 @@
 //! RPCs between the nodes of the log, over a [`Transport`] that the caller provides.
 //!
 //! A request is one frame: a format byte, an eight-byte tag of the cluster and its generation, the floors of all voters
-//! that the sender knows (`known`), and the request; the last two are encoded with postcard. This node sends Raft's own
+//! that the sender knows (`floors`), and the request; the last two are encoded with postcard. This node sends Raft's own
 //! requests only after it was admitted (`admission`). A frame of another cluster, generation or format is refused
 //! without decoding it. An answer is plain postcard. This module never retries: Raft does, after a short back-off.
 
 use super::admission::Admission;
 use super::error::RaftRequestError;
 use super::raft::LogIdentity;
-use super::types::{RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use super::types::{RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote, short_digest};
 use crate::floors::{LogFloor, LogFloors};
 use crate::validate::check_single_leader;
 use hafen_model::NodeId;
@@ -17,15 +17,14 @@ use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{OptionalSend, RaftLogId as _};
 use serde::{Deserialize, Serialize};
-use sha2::Digest as _;
 use std::future::Future;
 use std::time::Duration;
 use tokio_util::bytes::Bytes;
 
 /// The limit of a snapshot, which is sent whole in one body. A state has some MiB at most; a larger one is an error.
 pub(super) const MAX_SNAPSHOT_BYTES: usize = 64 << 20;
-/// The limit of any other body: an append request of [`MAX_APPEND_BYTES`](super::store::APPEND_BYTES) plus one entry, with
-/// a reserve.
+/// The limit of any other body: an append request of [`MAX_APPEND_BYTES`](super::store::MAX_APPEND_BYTES) plus one
+/// entry, with a reserve.
 pub(super) const MAX_RPC_BYTES: usize = 4 << 20;
 /// Timeout for sending, fsyncing and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -112,21 +111,22 @@ pub(super) struct Framing([u8; TAG_BYTES]);
 
 impl Framing {
     pub(super) fn new(identity: &LogIdentity) -> Self {
-        let mut hasher = sha2::Sha256::new();
-        hasher.update(identity.generation.to_be_bytes());
-        hasher.update(identity.cluster.as_bytes());
-        let digest: [u8; 32] = hasher.finalize().into();
-        let [a, b, c, d, e, f, g, h, ..] = digest;
-        Self([a, b, c, d, e, f, g, h])
+        Self(short_digest(&[&identity.generation.to_be_bytes(), identity.cluster.as_bytes()]))
     }
 
     /// The generation of a request, if it is a newer generation of this cluster.
     pub(super) fn newer_generation(self, identity: &LogIdentity, body: &[u8]) -> Option<u64> {
-        let tag = body.get(1..=TAG_BYTES).filter(|tag| *tag != self.0)?;
-        let later_generations = (1..=MAX_GENERATIONS_AHEAD).map(|step| identity.generation.saturating_add(step));
-        later_generations
-            .into_iter()
-            .find(|generation| Self::new(&LogIdentity { generation: *generation, ..identity.clone() }).0 == tag)
+        let tag = body.get(1..=TAG_BYTES)?;
+        if tag == self.0 {
+            return None;
+        }
+        for step in 1..=MAX_GENERATIONS_AHEAD {
+            let generation = identity.generation.saturating_add(step);
+            if Self::new(&LogIdentity { generation, ..identity.clone() }).0 == tag {
+                return Some(generation);
+            }
+        }
+        None
     }
 
     pub(super) fn frame<T: Serialize>(self, floors: &LogFloors, request: &T) -> Result<Bytes, postcard::Error> {
@@ -153,7 +153,7 @@ impl Framing {
     }
 }
 
-/// Decodes `body` as each kind of request, as it stands in a frame and alone. For `fuzzing`.
+/// Decodes `body` as each kind of request, with and without the floors of a frame. For `fuzzing`.
 pub(super) fn decode_all(body: &[u8]) {
     fn decode<T: for<'de> Deserialize<'de>>(body: &[u8]) {
         let _ = postcard::from_bytes::<(LogFloors, T)>(body);
@@ -290,8 +290,9 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
 
     fn backoff(&self) -> Backoff {
         let max_backoff = self.max_backoff;
-        let double = move |last: &Duration| Some(last.saturating_mul(2).min(max_backoff));
-        Backoff::new(std::iter::successors(Some(FIRST_BACKOFF.min(max_backoff)), double))
+        Backoff::new(std::iter::successors(Some(FIRST_BACKOFF.min(max_backoff)), move |last| {
+            Some(last.saturating_mul(2).min(max_backoff))
+        }))
     }
 }
 

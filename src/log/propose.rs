@@ -5,11 +5,11 @@
 //! before writing it. Any later failure returns `Unknown`.
 
 use super::network::{RpcKind, Transport, TransportError};
-use super::raft::{LogView, RaftLog};
+use super::raft::{LogView, RaftLog, saturating_ms};
 use super::types::{LogProposal, SerdeBytes};
 use hafen_model::{LogIndex, NodeId};
 use hafen_state::port::{Applied, Leadership, Log, ProposeError};
-use hafen_state::storage::snapshot as codec;
+use hafen_state::storage::snapshot::{self as codec, MAX_ENTRY_BYTES};
 use hafen_state::{Command, Entry, State};
 use openraft::error::{ClientWriteError, RaftError};
 use serde::{Deserialize, Serialize};
@@ -18,9 +18,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{Instant, timeout_at};
 
-/// The maximum size of one encoded entry. A chunk of a spec has 64 KiB, so several more commands fit into the same
-/// entry.
-const MAX_ENTRY_BYTES: usize = 256 << 10;
 /// How long to wait for a new leader before the same leader is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(30);
 /// After this many election timeouts without an answer from a quorum, a leader proposes nothing: the proposal would
@@ -32,7 +29,7 @@ const STALE_ELECTION_TIMEOUTS: u32 = 3;
 pub(super) struct ForwardedProposal {
     entry: SerdeBytes,
     /// How long the sender will wait, in ms.
-    patience_ms: u64,
+    timeout_ms: u64,
 }
 
 /// The leader's answer.
@@ -80,7 +77,7 @@ impl<T: Transport> Log for RaftLog<T> {
         if !self.can_propose(&view) || view.leadership.term != term || self.inner.halt.get().is_some() {
             return Err(ProposeError::NoLeader);
         }
-        // If the term ends before the entry is appended, `machine` refuses each command.
+        // If the term ends before the entry is appended, `state_machine` refuses each command.
         match self.write_as_leader(Some(term), entry, deadline).await {
             LeaderReply::Applied(applied) => self.wait_until_applied(applied, deadline).await,
             LeaderReply::NotLeader => Err(ProposeError::NoLeader),
@@ -108,7 +105,7 @@ impl<T: Transport> RaftLog<T> {
             tracing::warn!(%error, "a forwarded proposal is refused");
             return LeaderReply::NotLeader;
         }
-        let timeout = Duration::from_millis(request.patience_ms).min(self.inner.config.propose_timeout);
+        let timeout = Duration::from_millis(request.timeout_ms).min(self.inner.config.propose_timeout);
         self.write_as_leader(None, request.entry.0.to_vec(), Instant::now() + timeout).await
     }
 
@@ -139,8 +136,8 @@ impl<T: Transport> RaftLog<T> {
 
     async fn forward(&self, leader: &NodeId, entry: &[u8], deadline: Instant) -> LeaderReply {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let patience_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let request = ForwardedProposal { entry: SerdeBytes(entry.to_vec().into()), patience_ms };
+        let request =
+            ForwardedProposal { entry: SerdeBytes(entry.to_vec().into()), timeout_ms: saturating_ms(timeout) };
         let Ok(body) = self.inner.framing.frame(&self.inner.admission.floors.all(), &request) else {
             return LeaderReply::NotLeader;
         };
@@ -168,8 +165,9 @@ impl<T: Transport> RaftLog<T> {
     /// Waits until another node leads. A leader that is cut off from the network cannot report that it was replaced.
     async fn wait_for_other_leader(&self, leader: &NodeId) {
         let mut view_receiver = self.inner.view.subscribe();
-        let has_other_leader = |view: &LogView| view.leadership.leader.as_ref().is_some_and(|view| view != leader);
-        if view_receiver.wait_for(has_other_leader).await.is_err() {
+        let other_leader =
+            view_receiver.wait_for(|view| view.leadership.leader.as_ref().is_some_and(|current| current != leader));
+        if other_leader.await.is_err() {
             std::future::pending::<()>().await;
         }
     }
@@ -190,7 +188,7 @@ impl<T: Transport> RaftLog<T> {
 
 fn encode_commands(commands: Vec<Command>) -> Result<Vec<u8>, ProposeError> {
     let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let at_ms = u64::try_from(unix_time.as_millis()).unwrap_or(u64::MAX);
+    let at_ms = saturating_ms(unix_time);
     let bytes = codec::encode_entry(&Entry { at_ms, commands });
     if bytes.len() > MAX_ENTRY_BYTES { Err(ProposeError::TooLarge { limit: MAX_ENTRY_BYTES }) } else { Ok(bytes) }
 }

@@ -81,7 +81,7 @@ impl LogConfig {
         keep_entries: 1_000,
         propose_timeout: Duration::from_secs(10),
         // A switch that boots together with the machines opens its ports within 6 s (three hellos of rapid spanning
-        // tree), and a question that was lost before that is asked again within 2 s. Keep this short: services do not
+        // tree), and a request that was lost before that is sent again within 2 s. Keep this short: services do not
         // start before it is over.
         silent_member_timeout: Duration::from_secs(10),
         joined_at: LogIndex(0),
@@ -96,16 +96,15 @@ impl LogConfig {
     };
 
     fn to_openraft(self, cluster: &str) -> Result<openraft::Config, LogError> {
-        let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         openraft::Config {
             cluster_name: cluster.to_owned(),
-            heartbeat_interval: ms(self.append_timeout),
+            heartbeat_interval: saturating_ms(self.append_timeout),
             // [`send_heartbeats`] sends heartbeats at the interval of our configuration instead.
             enable_heartbeat: false,
             // `admission` enables elections after it has asked the other members.
             enable_elect: false,
-            election_timeout_min: ms(self.election_min),
-            election_timeout_max: ms(self.election_max),
+            election_timeout_min: saturating_ms(self.election_min),
+            election_timeout_max: saturating_ms(self.election_max),
             install_snapshot_timeout: UNUSED_SNAPSHOT_TIMEOUT_MS,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
             max_in_snapshot_log_to_keep: self.keep_entries,
@@ -116,6 +115,10 @@ impl LogConfig {
         .validate()
         .map_err(|error| LogError::Config(error.to_string()))
     }
+}
+
+pub(super) fn saturating_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The owner of a log. Written into the data directory when the log is created, and compared at every start.
@@ -186,8 +189,10 @@ impl<T: Transport> RaftLog<T> {
     /// read.
     pub async fn start(config: LogConfig, dir: &Path, identity: LogIdentity, transport: T) -> Result<Self, LogError> {
         let openraft_config = Arc::new(config.to_openraft(&identity.cluster)?);
-        let runtime = RaftRuntime::start(dir)?;
-        let (halt, publisher, framing) = (HaltSignal::new(), StatePublisher::new(), Framing::new(&identity));
+        let runtime = RaftRuntime::start().map_err(|error| LogError::from_io(dir, &error))?;
+        let halt = HaltSignal::new();
+        let publisher = StatePublisher::new();
+        let framing = Framing::new(&identity);
         let (store, machine) = open_storage(&runtime, dir, &identity, &publisher, &halt).await?;
         let elections = ElectionControl::new();
         let own_id = raft_id(&identity.node);
@@ -331,12 +336,14 @@ async fn open_storage(
     publisher: &StatePublisher,
     halt: &HaltSignal,
 ) -> Result<(RaftLogStore, LogStateMachine), LogError> {
-    let (dir, identity) = (dir.to_path_buf(), identity.clone());
-    let (publisher, halt) = (publisher.clone(), halt.clone());
+    let dir = dir.to_path_buf();
+    let identity = identity.clone();
+    let publisher = publisher.clone();
+    let halt = halt.clone();
     let opened = runtime.spawn_blocking(move || {
         std::fs::create_dir_all(&dir).map_err(|error| LogError::from_io(&dir, &error))?;
         let store = RaftLogStore::open(&dir, &identity, &halt)?;
-        let machine = LogStateMachine::decrypt_secrets(&dir, publisher, halt)?;
+        let machine = LogStateMachine::open(&dir, publisher, halt)?;
         let store = store.with_snapshot_end(machine.watch_snapshot_end());
         machine.check_covers_purged(dir.as_path(), store.purged())?;
         Ok((store, machine))
@@ -411,7 +418,9 @@ impl MetricsWatcher {
             if !voters.is_empty() {
                 self.admission.floors.set_voters(voters);
             }
-            if let Some(age) = view.quorum_ack_age.filter(|_| view.leadership.voters.len() > 1) {
+            if let Some(age) = view.quorum_ack_age
+                && view.leadership.voters.len() > 1
+            {
                 self.admission.record_quorum(age);
             }
             self.view.send_if_modified(|previous| {
@@ -457,31 +466,33 @@ impl MetricsWatcher {
     }
 }
 
-/// Derives the standing from Raft's metrics. A node that is not `admitted` does not count as leader, even if openraft
-/// made it leader again after its restart.
+/// Derives the leader and the members from Raft's metrics. A node that is not `admitted` does not count as leader, even
+/// if openraft made it leader again after its restart.
 pub(super) fn view_from_metrics(metrics: &LogMetrics, admitted: bool) -> LogView {
     let membership = metrics.membership_config.membership();
-    let name_of = |id: u64| membership.get_node(&id).map(|node| node.name.clone());
     let current_leader = metrics.current_leader.filter(|leader| admitted || *leader != metrics.id);
-    let leader = current_leader.and_then(name_of);
-    let sorted = |mut names: Vec<NodeId>| {
-        names.sort();
-        names
-    };
+    let leader = current_leader.and_then(|id| membership.get_node(&id)).map(|node| node.name.clone());
     let is_self = current_leader == Some(metrics.id);
     LogView {
         leadership: Leadership {
             leader,
             term: metrics.current_term,
             is_self,
-            voters: sorted(membership.voter_ids().filter_map(name_of).collect()),
-            learners: sorted(membership.learner_ids().filter_map(name_of).collect()),
+            voters: sorted_names(membership, membership.voter_ids()),
+            learners: sorted_names(membership, membership.learner_ids()),
             last_log_index: metrics.last_log_index.unwrap_or(0),
             applied_index: metrics.last_applied.map_or(0, |id| id.index),
         },
-        quorum_ack_age: metrics.millis_since_quorum_ack.filter(|_| is_self).map(Duration::from_millis),
+        quorum_ack_age: if is_self { metrics.millis_since_quorum_ack.map(Duration::from_millis) } else { None },
         members: membership.nodes().map(|(_, node)| (node.name.clone(), node.clone())).collect(),
     }
+}
+
+/// The names of the members with these Raft ids.
+fn sorted_names(membership: &openraft::Membership<u64, RaftNode>, ids: impl Iterator<Item = u64>) -> Vec<NodeId> {
+    let mut names: Vec<NodeId> = ids.filter_map(|id| membership.get_node(&id)).map(|node| node.name.clone()).collect();
+    names.sort();
+    names
 }
 
 /// A tokio runtime on its own thread. It can be dropped in any context: the thread then ends by itself.
@@ -492,20 +503,15 @@ struct RaftRuntime {
 }
 
 impl RaftRuntime {
-    fn start(dir: &Path) -> Result<Self, LogError> {
-        let to_log_error = |error: std::io::Error| LogError::from_io(dir, &error);
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .thread_name("raft-blocking")
-            .enable_all()
-            .build()
-            .map_err(to_log_error)?;
+    fn start() -> std::io::Result<Self> {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().thread_name("raft-blocking").enable_all().build()?;
         let handle = runtime.handle().clone();
         let (shutdown_sender, shutdown_receiver) = tokio::sync::oneshot::channel();
-        let work = move || {
+        std::thread::Builder::new().name("raft".into()).spawn(move || {
             let _ = runtime.block_on(shutdown_receiver);
             runtime.shutdown_background();
-        };
-        std::thread::Builder::new().name("raft".into()).spawn(work).map_err(to_log_error)?;
+        })?;
         Ok(Self { handle, _shutdown_sender: shutdown_sender })
     }
 }

@@ -45,17 +45,17 @@ impl SingleNodeRecovery {
         if node.name != identity.node {
             return Err(disk.other_identity_error(&LogIdentity { node: node.name, ..identity.clone() }, identity));
         }
-        let machine = LogStateMachine::decrypt_secrets(dir, StatePublisher::new(), HaltSignal::new())?;
+        let machine = LogStateMachine::open(dir, StatePublisher::new(), HaltSignal::new())?;
         machine.check_covers_purged(dir, loaded.purged)?;
         let snapshot = machine.last_applied();
-        let last_ids = || loaded.last.into_iter().chain(snapshot);
+        let last_ids: Vec<LogId> = loaded.last.into_iter().chain(snapshot).collect();
         // The new entry must be above both. Otherwise it would count as applied, and would never be read.
-        let Some(index) = last_ids().map(|id| id.index.saturating_add(1)).max() else {
+        let Some(index) = last_ids.iter().map(|id| id.index.saturating_add(1)).max() else {
             return Err(LogError::Io { path: dir.to_path_buf(), text: "there is no log to go on with".to_owned() });
         };
         let own_id = raft_id(&identity.node);
         let voted_term = loaded.vote.map_or(0, |vote: Vote| vote.leader_id().term);
-        let term = last_ids().map(|id| id.leader_id.term).fold(voted_term, u64::max).saturating_add(1);
+        let term = last_ids.iter().map(|id| id.leader_id.term).fold(voted_term, u64::max).saturating_add(1);
         let id = LogId::new(CommittedLeaderId::new(term, own_id), index);
         let members = Membership::new(vec![BTreeSet::from([own_id])], BTreeMap::from([(own_id, node)]));
         let entry = RaftEntry { log_id: id, payload: EntryPayload::Membership(members) };

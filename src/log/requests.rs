@@ -22,14 +22,23 @@ impl<T: Transport> RaftLog<T> {
         if let Some(generation) = inner.framing.newer_generation(&inner.identity, &body) {
             inner.admission.halt_if_newer_generation(generation).await;
         }
-        // Pass the news on: the sender may not reach the nodes of the newer generation.
+        // Report the newer generation to the sender, because it may be unable to reach the nodes of that generation.
         if let Some(LogError::LeftBehind { generation, .. }) = inner.halt.get() {
             return Err(RaftRequestError::LeftBehind { generation });
         }
         match kind {
-            RpcKind::Append => self.handle_append(inner.framing.unframe(kind, &body)?).await,
-            RpcKind::Vote => self.handle_vote(inner.framing.unframe(kind, &body)?).await,
-            RpcKind::Snapshot => self.handle_snapshot(inner.framing.unframe(kind, &body)?).await,
+            RpcKind::Append => {
+                let (floors, request) = inner.framing.unframe(kind, &body)?;
+                self.handle_append(&floors, request).await
+            }
+            RpcKind::Vote => {
+                let (floors, request) = inner.framing.unframe(kind, &body)?;
+                self.handle_vote(&floors, request).await
+            }
+            RpcKind::Snapshot => {
+                let (floors, request) = inner.framing.unframe(kind, &body)?;
+                self.handle_snapshot(&floors, request).await
+            }
             // Do not merge the sender's floors here. The sender may have been away for a while, and may know the old
             // floor of a voter that was removed and then came back with an empty disk.
             RpcKind::Forward => {
@@ -42,7 +51,9 @@ impl<T: Transport> RaftLog<T> {
             }
             RpcKind::Reverted => {
                 let (_, report) = inner.framing.unframe::<RevertReport>(kind, &body)?;
-                inner.revert_reports.send_modify(|reports| _ = reports.insert(report.node.clone(), report));
+                inner.revert_reports.send_modify(|reports| {
+                    reports.insert(report.node.clone(), report);
+                });
                 encode_response(&())
             }
         }
@@ -50,11 +61,12 @@ impl<T: Transport> RaftLog<T> {
 
     async fn handle_append(
         &self,
-        (floors, request): (LogFloors, AppendEntriesRequest<TypeConfig>),
+        floors: &LogFloors,
+        request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<Bytes, RaftRequestError> {
         let admission = &self.inner.admission;
         self.validator().check_append(&request)?;
-        admission.merge_and_check_floors(&floors).await?;
+        admission.merge_and_check_floors(floors).await?;
         if let Some(leader) = request.vote.leader_id().voted_for() {
             let last_sent = request.entries.last().map(|entry| *entry.get_log_id()).max(request.prev_log_id);
             admission.floors.raise(leader, &LogFloor::of_leader(&request.vote, last_sent, request.leader_commit));
@@ -63,10 +75,10 @@ impl<T: Transport> RaftLog<T> {
         encode_response(&self.inner.raft.append_entries(request).await.map_err(|error| self.stopped_error(&error))?)
     }
 
-    async fn handle_vote(&self, (floors, request): (LogFloors, VoteRequest<u64>)) -> Result<Bytes, RaftRequestError> {
+    async fn handle_vote(&self, floors: &LogFloors, request: VoteRequest<u64>) -> Result<Bytes, RaftRequestError> {
         let admission = &self.inner.admission;
         self.validator().check_candidate(&request.vote)?;
-        admission.merge_and_check_floors(&floors).await?;
+        admission.merge_and_check_floors(floors).await?;
         // The candidate counts on the previous machine of this name, which had entries that this one still lacks.
         if !admission.has_own_join() {
             return Err(RaftRequestError::Joining);
@@ -76,22 +88,21 @@ impl<T: Transport> RaftLog<T> {
         // Record only a vote that this node grants. A candidate without granted votes leads nobody, so it may lose its
         // own vote without harm. And a rejected candidate may be a copy of a virtual machine: its vote must not make
         // the original look as if its disk had lost something.
-        if let Some(candidate) = vote.leader_id().voted_for().filter(|_| response.vote_granted) {
+        if response.vote_granted
+            && let Some(candidate) = vote.leader_id().voted_for()
+        {
             admission.floors.raise(candidate, &LogFloor::of_voter(&vote));
         }
         encode_response(&response)
     }
 
-    async fn handle_snapshot(
-        &self,
-        (floors, request): (LogFloors, SnapshotRequest),
-    ) -> Result<Bytes, RaftRequestError> {
+    async fn handle_snapshot(&self, floors: &LogFloors, request: SnapshotRequest) -> Result<Bytes, RaftRequestError> {
         self.validator().check_snapshot(&request.vote, request.meta.last_log_id)?;
         // A snapshot of a newer release is passed on: installing it halts this node with the advice to update.
         if let Err(SnapshotError::Damaged(reason)) = codec::decode(&request.state.0) {
             return Err(RaftRequestError::Malformed(reason));
         }
-        self.inner.admission.merge_and_check_floors(&floors).await?;
+        self.inner.admission.merge_and_check_floors(floors).await?;
         let snapshot = Snapshot { meta: request.meta, snapshot: Box::new(request.state) };
         let installed = self.inner.raft.install_full_snapshot(request.vote, snapshot).await;
         encode_response(&installed.map_err(|error| self.stopped_error(&error))?)

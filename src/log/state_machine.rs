@@ -56,7 +56,7 @@ pub(super) struct LogStateMachine {
 
 impl LogStateMachine {
     /// Starts from the snapshot on disk, if there is one. Blocks while it reads the file.
-    pub(super) fn decrypt_secrets(dir: &Path, publisher: StatePublisher, halt: HaltSignal) -> Result<Self, LogError> {
+    pub(super) fn open(dir: &Path, publisher: StatePublisher, halt: HaltSignal) -> Result<Self, LogError> {
         let (snapshot_file, snapshot) = SnapshotFile::open(dir)?;
         let mut machine = Self {
             state: Arc::default(),
@@ -194,7 +194,8 @@ impl RaftStateMachine<TypeConfig> for LogStateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<SerdeBytes>) -> Result<(), StorageError> {
-        let (snapshot_file, owned_meta) = (self.snapshot_file.clone(), meta.clone());
+        let snapshot_file = self.snapshot_file.clone();
+        let owned_meta = meta.clone();
         let installed = run_blocking(move || {
             // Decode first: a snapshot that this version cannot read must not replace one that it can read.
             let state = decode_state(&snapshot.0)?;
@@ -236,7 +237,9 @@ pub(super) struct LogSnapshotBuilder {
 
 impl RaftSnapshotBuilder<TypeConfig> for LogSnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
-        let (state, meta, snapshot_file) = (self.state.clone(), self.meta.clone(), self.snapshot_file.clone());
+        let state = self.state.clone();
+        let meta = self.meta.clone();
+        let snapshot_file = self.snapshot_file.clone();
         let built = run_blocking(move || {
             let bytes = codec::encode(&state);
             snapshot_file.write(&meta, &bytes)?;

@@ -13,7 +13,7 @@ use super::error::LogError;
 use super::raft::LogIdentity;
 use super::types::{LogId, RaftEntry, StorageError, TypeConfig, Vote};
 use crate::floors::{FloorTracker, LogPosition};
-use crate::log_file::{EncodedEntry, LoadedLog, LogFile};
+use crate::log_file::{EncodedEntry, LoadedLog, LogFile, catch_redb_panic};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogId as _, RaftLogReader, StorageIOError};
 use std::collections::BTreeMap;
@@ -44,15 +44,15 @@ impl HaltSignal {
 
     pub(super) fn set(&self, error: &LogError) {
         self.0.send_if_modified(|reason| {
-            let is_first = reason.is_none();
-            if is_first {
-                match error {
-                    LogError::Closed => tracing::info!("the replicated log is closed"),
-                    error => tracing::error!(%error, "the replicated log stopped"),
-                }
-                *reason = Some(error.clone());
+            if reason.is_some() {
+                return false;
             }
-            is_first
+            match error {
+                LogError::Closed => tracing::info!("the replicated log is closed"),
+                error => tracing::error!(%error, "the replicated log stopped"),
+            }
+            *reason = Some(error.clone());
+            true
         });
     }
 
@@ -75,8 +75,7 @@ struct LogFileQueue {
 
 impl LogFileQueue {
     fn send(&self, job: impl FnOnce(&mut LogFile) + Send + 'static) -> Result<(), LogError> {
-        let halt_reason = || self.halt.get().unwrap_or(LogError::Closed);
-        self.jobs.send(Some(Box::new(job))).map_err(|_| halt_reason())
+        self.jobs.send(Some(Box::new(job))).map_err(|_| self.halt.get().unwrap_or(LogError::Closed))
     }
 
     async fn call<T: Send + 'static>(
@@ -131,7 +130,7 @@ impl LogSummary {
         }
     }
 
-    /// Keeps only the entries whose index passes `kept`.
+    /// Keeps only the entries whose index passes `keep`.
     fn retain(&mut self, keep: impl Fn(u64) -> bool) {
         self.entry_sizes.retain(|index, _| keep(*index));
         self.tail.retain(|index, _| keep(*index));
@@ -145,7 +144,8 @@ impl LogSummary {
 
     /// The part of a range that is in the log.
     fn clamp(&self, range: &impl RangeBounds<u64>) -> Option<RangeInclusive<u64>> {
-        let (first, last) = (*self.entry_sizes.first_key_value()?.0, *self.entry_sizes.last_key_value()?.0);
+        let (&first, _) = self.entry_sizes.first_key_value()?;
+        let (&last, _) = self.entry_sizes.last_key_value()?;
         let low = match range.start_bound() {
             Bound::Included(low) => *low,
             Bound::Excluded(low) => low.checked_add(1)?,
@@ -156,8 +156,23 @@ impl LogSummary {
             Bound::Excluded(high) => high.checked_sub(1)?,
             Bound::Unbounded => last,
         };
-        let (low, high) = (low.max(first), high.min(last));
-        (low <= high).then_some(low..=high)
+        let clamped = low.max(first)..=high.min(last);
+        if clamped.is_empty() { None } else { Some(clamped) }
+    }
+
+    /// The beginning of a range that fits into one append request. It has at least one entry.
+    fn limit_to_one_request(&self, range: RangeInclusive<u64>) -> RangeInclusive<u64> {
+        let first = *range.start();
+        let mut last = first;
+        let mut bytes = 0;
+        for (index, size) in self.entry_sizes.range(range) {
+            bytes += u64::from(*size);
+            if bytes > MAX_APPEND_BYTES {
+                break;
+            }
+            last = *index;
+        }
+        first..=last
     }
 }
 
@@ -187,7 +202,8 @@ impl RaftLogStore {
         let (jobs, queue) = mpsc::channel::<Option<LogFileJob>>();
         let (closed_sender, closed) = watch::channel(());
         let thread_halt = halt.clone();
-        let (floors, path) = (disk.floors().clone(), Arc::new(disk.path().to_path_buf()));
+        let floors = disk.floors().clone();
+        let path = Arc::new(disk.path().to_path_buf());
         std::thread::Builder::new()
             .name("raft-store".to_owned())
             .spawn(move || run_store_thread(disk, &queue, &thread_halt, closed_sender))?;
@@ -196,7 +212,8 @@ impl RaftLogStore {
         summary.recount_bytes();
         // Until `with_snapshot_end` names a writer of snapshots, no entry can be purged.
         let (_, snapshot_end) = watch::channel(None);
-        let (queue, summary) = (LogFileQueue { jobs, halt: halt.clone() }, Arc::new(Mutex::new(summary)));
+        let queue = LogFileQueue { jobs, halt: halt.clone() };
+        let summary = Arc::new(Mutex::new(summary));
         Ok(Self { queue, summary, floors, path, retirement_reason, snapshot_end, closed })
     }
 
@@ -246,7 +263,8 @@ impl RaftLogStore {
     /// Stops this node for good, and records on its disk that this log must not be used again.
     pub(super) async fn retire(&self, error: LogError) {
         let halt = self.queue.halt.clone();
-        let (job_halt, reason) = (halt.clone(), error.clone());
+        let job_halt = halt.clone();
+        let reason = error.clone();
         let job = move |disk: &mut LogFile| {
             // Stop even if the record cannot be written. After a restart, the other nodes report the reason again.
             if let Err(error) = disk.retire(&reason) {
@@ -276,7 +294,7 @@ impl RaftLogStore {
     }
 
     fn lock_summary(&self) -> MutexGuard<'_, LogSummary> {
-        // The few updates of the index do not panic halfway. If one did, the node is about to stop anyway.
+        // The few updates of the summary do not panic halfway. If one did, the node is about to stop anyway.
         self.summary.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -326,10 +344,10 @@ fn run_store_thread(
     halt: &HaltSignal,
     _closed: watch::Sender<()>,
 ) {
+    let path = disk.path().to_path_buf();
     while let Ok(Some(job)) = queue.recv() {
-        // A file that is damaged while it is open can trigger a panic inside redb.
-        if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| job(&mut disk))).is_err() {
-            halt.set(&disk.corrupt_error("its structure makes no sense"));
+        if let Err(error) = catch_redb_panic(&path, || job(&mut disk)) {
+            halt.set(&error);
             break;
         }
     }
@@ -348,20 +366,7 @@ impl RaftLogReader<TypeConfig> for RaftLogStore {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, StorageError> {
         let range = {
             let summary = self.lock_summary();
-            summary.clamp(&(start..end)).map(|range| {
-                let mut bytes = 0;
-                let last = summary
-                    .entry_sizes
-                    .range(range.clone())
-                    .take_while(|(_, size)| {
-                        let fits = bytes == 0 || bytes + u64::from(**size) <= MAX_APPEND_BYTES;
-                        bytes += u64::from(**size);
-                        fits
-                    })
-                    .last()
-                    .map_or(*range.start(), |(last, _)| *last);
-                *range.start()..=last
-            })
+            summary.clamp(&(start..end)).map(|range| summary.limit_to_one_request(range))
         };
         self.read(range).await
     }
@@ -427,10 +432,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        {
-            let mut summary = self.lock_summary();
-            summary.retain(|index| index < log_id.index);
-        }
+        self.lock_summary().retain(|index| index < log_id.index);
         let previous = match log_id.index.checked_sub(1) {
             Some(index) => self.try_get_log_entries(index..=index).await?.first().map(|entry| *entry.get_log_id()),
             None => None,
@@ -455,7 +457,8 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
                 summary.last = summary.purged;
             }
         }
-        let (mut snapshot_end, halt) = (self.snapshot_end.clone(), self.queue.halt.clone());
+        let mut snapshot_end = self.snapshot_end.clone();
+        let halt = self.queue.halt.clone();
         let job = move |disk: &mut LogFile| {
             // Ignore the error here: the halt keeps it, and every later write fails with it.
             let _ = run_unless_halted(&halt, || {

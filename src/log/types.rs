@@ -1,7 +1,7 @@
 //! The types that openraft needs: entries, answers, nodes and snapshots.
 //!
-//! An entry is sent and stored as the bytes of `state::snapshot::encode_entry`. So a node can store and pass on an
-//! entry that only a newer version can decode. It halts when it must apply such an entry.
+//! An entry is sent and stored as the bytes of [`hafen_state::storage::snapshot::encode_entry`]. So a node can store
+//! and pass on an entry that only a newer version can decode. It halts when it must apply such an entry.
 
 use hafen_model::NodeId;
 use hafen_state::Refusal;
@@ -48,9 +48,17 @@ pub struct RaftNode {
 
 /// The Raft id of a node: the first eight bytes of the SHA-256 of its name.
 pub fn raft_id(name: &NodeId) -> u64 {
-    let digest: [u8; 32] = sha2::Sha256::digest(name.as_str().as_bytes()).into();
-    let [a, b, c, d, e, f, g, h, ..] = digest;
-    u64::from_be_bytes([a, b, c, d, e, f, g, h])
+    u64::from_be_bytes(short_digest(&[name.as_str().as_bytes()]))
+}
+
+/// The first eight bytes of the SHA-256 of these parts, taken as one sequence of bytes.
+pub(super) fn short_digest(parts: &[&[u8]]) -> [u8; 8] {
+    let mut hasher = sha2::Sha256::new();
+    for part in parts {
+        hasher.update(part);
+    }
+    let digest: [u8; 32] = hasher.finalize().into();
+    std::array::from_fn(|index| digest[index])
 }
 
 /// The content of a client write: an encoded entry.

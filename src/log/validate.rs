@@ -76,13 +76,16 @@ impl RequestValidator {
 
     /// Checks an entry of the log of the leader that has `vote`.
     fn check_entry(&self, vote: &Vote, id: LogId) -> Result<(), ImplausibleRequest> {
-        let (term, index) = (id.leader_id.term, id.index);
+        let term = id.leader_id.term;
+        let index = id.index;
         if term > vote.leader_id().term || index >= MAX_COUNTER {
             return Err(ImplausibleRequest::OutOfSequence);
         }
         // An outdated leader may have any entries. Raft refuses it, and that answer makes it step down.
-        let is_outdated = vote.leader_id().term < self.vote.leader_id().term;
-        let Some(committed) = self.committed.filter(|_| !is_outdated) else { return Ok(()) };
+        if vote.leader_id().term < self.vote.leader_id().term {
+            return Ok(());
+        }
+        let Some(committed) = self.committed else { return Ok(()) };
         // Any other leader has the committed entry. Within one log, the order of ids is that of their indexes.
         if id.cmp(&committed) == index.cmp(&committed.index) {
             Ok(())

@@ -33,7 +33,7 @@ impl StoreBuilder<TypeConfig, RaftLogStore, LogStateMachine, tempfile::TempDir> 
         let dir = tempfile::tempdir().expect("temp dir");
         let halt = HaltSignal::new();
         let store = RaftLogStore::open(dir.path(), &identity("n1"), &halt).expect("opens");
-        let machine = LogStateMachine::decrypt_secrets(dir.path(), StatePublisher::new(), halt).expect("opens");
+        let machine = LogStateMachine::open(dir.path(), StatePublisher::new(), halt).expect("opens");
         // The suite purges entries without writing a snapshot, so pretend that a snapshot contains everything.
         let everything = watch::channel(Some(log_id(u64::MAX, 0, u64::MAX))).1;
         Ok((dir, store.with_snapshot_end(everything), machine))
@@ -250,7 +250,7 @@ async fn nothing_is_purged_before_the_snapshot_that_holds_it_is_durable_and_noth
     fill_log(dir.path(), 5).await;
     let halt = HaltSignal::new();
     let store = RaftLogStore::open(dir.path(), &identity("n1"), &halt).expect("opens");
-    let mut machine = LogStateMachine::decrypt_secrets(dir.path(), StatePublisher::new(), halt.clone()).expect("opens");
+    let mut machine = LogStateMachine::open(dir.path(), StatePublisher::new(), halt.clone()).expect("opens");
     let mut store = store.with_snapshot_end(machine.watch_snapshot_end());
     // Raft does the same when it receives a snapshot that reaches beyond the log: it requests the purge and later
     // writes without waiting for the snapshot to be written.
@@ -279,7 +279,7 @@ async fn a_purge_whose_snapshot_never_comes_stops_the_node_and_purges_nothing() 
         fill_log(dir.path(), 5).await;
         let halt = HaltSignal::new();
         let store = RaftLogStore::open(dir.path(), &identity("n1"), &halt).expect("opens");
-        let machine = LogStateMachine::decrypt_secrets(dir.path(), StatePublisher::new(), halt.clone()).expect("opens");
+        let machine = LogStateMachine::open(dir.path(), StatePublisher::new(), halt.clone()).expect("opens");
         let mut store = store.with_snapshot_end(machine.watch_snapshot_end());
         store.purge(log_id(1, 0, 9)).await.expect("is queued");
         // First case: the snapshot cannot be written. Second case: its writer is gone.
@@ -299,8 +299,7 @@ async fn a_purge_whose_snapshot_never_comes_stops_the_node_and_purges_nothing() 
 #[tokio::test]
 async fn commands_of_another_term_are_refused_one_by_one() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let mut machine =
-        LogStateMachine::decrypt_secrets(dir.path(), StatePublisher::new(), HaltSignal::new()).expect("opens");
+    let mut machine = LogStateMachine::open(dir.path(), StatePublisher::new(), HaltSignal::new()).expect("opens");
     let bytes = codec::encode_entry(&hafen_state::Entry { at_ms: 0, commands: marker_command("x") });
     let entry_for_term = |index, term| {
         let mut entry = RaftEntry::from_app_data(LogProposal::new(Some(term), bytes.clone()).0);

@@ -44,8 +44,8 @@ async fn recovery_continues_from_a_snapshot_that_is_ahead_of_the_log() {
     let dir = tempfile::tempdir().expect("temp dir");
     fill_log(dir.path(), 5).await;
     let published = state_machine::StatePublisher::new();
-    let mut machine = state_machine::LogStateMachine::decrypt_secrets(dir.path(), published, store::HaltSignal::new())
-        .expect("opens");
+    let mut machine =
+        state_machine::LogStateMachine::open(dir.path(), published, store::HaltSignal::new()).expect("opens");
     let meta = SnapshotMeta { last_log_id: Some(log_id(3, 0, 9)), ..SnapshotMeta::default() };
     let body = SerdeBytes(codec::encode(&State::default()).into());
     machine.install_snapshot(&meta, Box::new(body)).await.expect("installs");
