@@ -1,7 +1,7 @@
 //! Tests of voters that start again after the cluster continued on another voter alone.
 
 use super::super::{AwaitedMembers, LogError, RaftLog, RpcKind, SingleNodeRecovery};
-use super::{InMemoryTransport, LogTestCluster, TEST_CONFIG, eventually, identity, marker_command, names, node};
+use super::{InMemoryTransport, LogTestCluster, TEST_CONFIG, eventually, identity, marker_command, node};
 use hafen_model::NodeId;
 use hafen_state::port::Log as _;
 use std::time::Duration;
@@ -108,6 +108,6 @@ async fn a_daemon_that_restarts_beside_a_living_quorum_waits_for_nobody() {
     cluster.stop(others[1]).await;
     cluster.start(others[1]).await;
     cluster.node(others[1]).propose(marker_command("second")).await.expect("commits with two of three");
-    assert_eq!(names(&[leader.as_str(), others[1]]).len(), 2);
+    assert_eq!(*cluster.node(others[1]).watch_awaited().borrow(), AwaitedMembers::Nobody);
     cluster.stop_all().await;
 }
