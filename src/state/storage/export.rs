@@ -22,9 +22,21 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Names of fields with text from people or agents. Such text may repeat a secret.
-const FREE_TEXT_FIELDS: [&str; 10] =
-    ["Unfit", "Refused", "text", "reason", "why", "lastFailure", "last_failure", "Failed", "Unknown", "by"];
+/// The JSON names of fields with text from people or agents. Such text may repeat a secret.
+const FREE_TEXT_FIELDS: [&str; 12] = [
+    "Unfit",
+    "Refused",
+    "note",
+    "trouble",
+    "text",
+    "reason",
+    "why",
+    "lastFailure",
+    "last_failure",
+    "Failed",
+    "Unknown",
+    "by",
+];
 
 /// Names of maps whose keys and values come from people or agents.
 const USER_MAP_FIELDS: [&str; 4] = ["params", "attributes", "permanentAttributes", "permanent_attributes"];

@@ -27,7 +27,7 @@ fn probe_stopped(case: &mut StateFixture, guest: &str) {
 }
 
 /// `vm` runs on n1, with the pair `root`.
-fn running_guest_cluster() -> StateFixture {
+pub(super) fn running_guest_cluster() -> StateFixture {
     let mut case = StateFixture::new();
     case.state.feature_level = FEATURE_LEVEL;
     define_guest(&mut case.world.spec, "vm", mirrored_volume("vg0"));
@@ -37,7 +37,7 @@ fn running_guest_cluster() -> StateFixture {
     case
 }
 
-fn report_disk(case: &mut StateFixture, node: &str, report: DiskReport) -> Result<(), Refusal> {
+pub(super) fn report_disk(case: &mut StateFixture, node: &str, report: DiskReport) -> Result<(), Refusal> {
     let boot = case.state.nodes[node].incarnation.boot.clone();
     case.try_apply(Command::Disk(DiskCommand::Report { disk: "root".into(), node: node.into(), boot, report }))
 }

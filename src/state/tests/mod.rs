@@ -1,10 +1,10 @@
-//! Tests of this module. `claims`, `members`, `fencing`, `target`, `rollout`, `notices`, `reload`, `watchdog`, `outbox`,
-//! `alarms`, `replicas` and `migration` test one topic each, `properties` tests the invariants with random commands, and
-//! `golden` tests the stored formats.
+//! Tests of this crate. `properties` tests the invariants with random commands, and `golden` tests the stored formats.
+//! The other modules test one topic each.
 
 mod alarms;
 mod attributes;
 mod claims;
+mod export;
 mod fencing;
 mod golden;
 mod guests;
