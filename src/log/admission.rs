@@ -133,8 +133,8 @@ impl Admission {
         }
     }
 
-    /// Another machine has joined under the name of this node, so the cluster continues without this one. The generation
-    /// stays the same: a newer one would stop every member that hears of it.
+    /// Another machine has joined under the name of this node, so the cluster continues without this one. The
+    /// generation stays the same: a newer one would stop every member that hears of it.
     pub(super) async fn halt_as_replaced(&self) {
         if self.store.halt_reason().is_none() {
             let path = self.store.path().to_path_buf();

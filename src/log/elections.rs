@@ -79,8 +79,8 @@ impl ElectionControl {
         }
     }
 
-    /// Starts a pause after every election in which this node stands, until the log is closed. `random` returns a number
-    /// that is uniform in 0..1.
+    /// Starts a pause after every election in which this node stands, until the log is closed. `random` returns a
+    /// number that is uniform in 0..1.
     pub(super) async fn back_off_after_elections(self, raft: Raft, config: LogConfig, random: impl Fn() -> f64) {
         let mut metrics = raft.metrics();
         let mut last_candidate_term = 0;

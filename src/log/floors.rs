@@ -5,9 +5,9 @@
 //! for a candidate that lacks committed entries. The disk itself shows no sign of this, because vote and log went back
 //! together. But the other voters know what this voter acknowledged.
 //!
-//! A [`LogFloor`] is the minimum that a voter must have on its disk. It is computed from the voter's own answers and, for
-//! a leader or candidate, from the requests that it sent. Every request carries all floors that its sender knows. Each
-//! voter writes them to disk with its next transaction, without an extra fsync. A voter compares its disk with its
+//! A [`LogFloor`] is the minimum that a voter must have on its disk. It is computed from the voter's own answers and,
+//! for a leader or candidate, from the requests that it sent. Every request carries all floors that its sender knows.
+//! Each voter writes them to disk with its next transaction, without an extra fsync. A voter compares its disk with its
 //! floor at every request, and asks the others for its floor when it starts (`admission`).
 //!
 //! Invariants: a floor is never above what is durable at that voter; a voter that lost nothing is never below its

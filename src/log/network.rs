@@ -1,8 +1,8 @@
 //! RPCs between the nodes of the log, over a [`Transport`] that the caller provides.
 //!
 //! A request is one frame: a format byte, an eight-byte tag of the cluster and its generation, the floors of all voters
-//! that the sender knows (`floors`), and the request; the last two are encoded with postcard. This node sends Raft's own
-//! requests only after it was admitted (`admission`). A frame of another cluster, generation or format is refused
+//! that the sender knows (`floors`), and the request; the last two are encoded with postcard. This node sends Raft's
+//! own requests only after it was admitted (`admission`). A frame of another cluster, generation or format is refused
 //! without decoding it. An answer is plain postcard. This module never retries: Raft does, after a short back-off.
 
 use super::admission::Admission;

@@ -281,13 +281,12 @@ impl RaftLogStore {
 
     /// Closes the file after all jobs in the queue are done. Later calls fail.
     pub(super) async fn close(&self) {
-        let flush = |disk: &mut LogFile| {
+        // An error means that the file is closed, or about to be.
+        let _ = self.queue.send(|disk| {
             if let Err(error) = disk.flush() {
                 tracing::warn!(%error, "the log was closed, but its last hints could not be written");
             }
-        };
-        // An error means that the file is closed, or about to be.
-        let _ = self.queue.send(flush);
+        });
         let _ = self.queue.jobs.send(None);
         let mut closed = self.closed.clone();
         while closed.changed().await.is_ok() {}

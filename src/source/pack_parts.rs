@@ -186,8 +186,8 @@ impl Repo {
         let revision_list =
             fs::write(&revision_list, revisions).and_then(|()| File::open(&revision_list)).map_err(to_error)?;
         let base_name = directory.join("new");
-        // Large files are copied in pieces, and the memory for finding similar ones is limited. The file is temporary, so
-        // it needs no fsync.
+        // Large files are copied in pieces, and the memory for finding similar ones is limited. The file is temporary,
+        // so it needs no fsync.
         let args = [
             "-c",
             "core.bigFileThreshold=4m",

@@ -112,8 +112,8 @@ impl Repo {
         reader.finish()
     }
 
-    /// A function that reads one file of a revision, of at most `limit` bytes. It returns None if there is no plain file at
-    /// the path.
+    /// A function that reads one file of a revision, of at most `limit` bytes. It returns None if there is no plain
+    /// file at the path.
     pub fn file_reader(
         &self,
         revision: &Revision,

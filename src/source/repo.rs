@@ -191,7 +191,8 @@ impl Repo {
         Ok(revisions)
     }
 
-    /// Stops protecting a revision. The next [`Repo::collect_garbage`] may remove its objects if nothing else needs them.
+    /// Stops protecting a revision. The next [`Repo::collect_garbage`] may remove its objects if nothing else needs
+    /// them.
     pub fn unprotect(&self, revision: &Revision) -> Result<(), SourceError> {
         let git = self.open_libgit2()?;
         parse_oid(revision)?;

@@ -32,8 +32,8 @@ impl State {
             return Ok(());
         } else {
             self.now_ms = self.now_ms.saturating_add(elapsed_ms);
-            // The first tick of a leader skips this, because after `hafen recover` that tick spans a time which this log
-            // has not seen.
+            // The first tick of a leader skips this, because after `hafen recover` that tick spans a time which this
+            // log has not seen.
             self.record_current_replicas();
         }
         self.set_deadline();

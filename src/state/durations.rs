@@ -1,7 +1,7 @@
 //! How long actions took. Outages are estimated from these times.
 //!
-//! Keeps the last [`MAX_SAMPLES`] successful starts, stops, role changes, migrations and reloads of every resource, on any
-//! node. No decision of the cluster depends on them. Failed actions are left out: their time says nothing about how
+//! Keeps the last [`MAX_SAMPLES`] successful starts, stops, role changes, migrations and reloads of every resource, on
+//! any node. No decision of the cluster depends on them. Failed actions are left out: their time says nothing about how
 //! long a success takes.
 
 use super::{Claim, OpReport, State};

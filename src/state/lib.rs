@@ -97,8 +97,8 @@ use std::sync::Arc;
 /// The highest feature level that this build can apply.
 ///
 /// - 2 adds notices of clones, reload in place, reports of commits and live migration.
-/// - 3 adds format 3, operations that were not run, condemned boots, distrusted devices, fence requests that name a boot,
-///   alarms that can be acknowledged, and files.
+/// - 3 adds format 3, operations that were not run, condemned boots, distrusted devices, fence requests that name a
+///   boot, alarms that can be acknowledged, and files.
 /// - 4 adds format 4 and the rules of [`STRICT_LEVEL`].
 pub const FEATURE_LEVEL: u32 = 4;
 

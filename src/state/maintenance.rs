@@ -16,8 +16,8 @@ impl State {
         self.spec().is_none_or(|spec| self.is_unmanaged_under(spec, resource, node))
     }
 
-    /// Like [`State::is_unmanaged_on`], under a spec that need not be the target. A service that still has a claim under
-    /// its previous name is unmanaged as long as its new name is.
+    /// Like [`State::is_unmanaged_on`], under a spec that need not be the target. A service that still has a claim
+    /// under its previous name is unmanaged as long as its new name is.
     pub fn is_unmanaged_under(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
         self.is_name_unmanaged(spec, resource, node)
             || self.renamed_to(spec, resource).is_some_and(|new_name| self.is_name_unmanaged(spec, new_name, node))

@@ -96,7 +96,9 @@ impl State {
         if *kind == OverrideKind::Maintenance {
             self.check_no_guest_migrating(scope)?;
         }
-        if let (OverrideKind::Disarm, OverrideScope::Node(node)) = (kind, scope) {
+        if *kind == OverrideKind::Disarm
+            && let OverrideScope::Node(node) = scope
+        {
             if let Some((key, _)) = self.claims_on(node).next() {
                 let message = format!("{node} still holds the claim on {key}: `hafen drain {node}` first");
                 return Err(Refusal::NotAllowed { reason: message });

@@ -66,6 +66,19 @@ pub fn incarnation(node: &str) -> Incarnation {
     Incarnation { boot: BootId::new(format!("boot-{node}")), counter: 1 }
 }
 
+/// Parses `name` or `name.Action`.
+fn order_end(text: &str) -> OrderEnd {
+    let (resource, action) = text.split_once('.').unwrap_or((text, "Start"));
+    let action = match action {
+        "Start" => OrderAction::Start,
+        "Stop" => OrderAction::Stop,
+        "Promote" => OrderAction::Promote,
+        "Demote" => OrderAction::Demote,
+        other => panic!("no action {other}"),
+    };
+    OrderEnd { resource: resource.into(), action }
+}
+
 impl TestCluster {
     /// A cluster of online nodes with one fencing device each, and no resources.
     pub fn new(nodes: &[&str]) -> Self {
@@ -179,19 +192,8 @@ impl TestCluster {
 
     /// Adds an order `first then then`. Each end is `name` or `name.Promote`.
     pub fn add_order(&mut self, first: &str, then: &str) -> &mut Order {
-        let parse_end = |text: &str| {
-            let (resource, action) = text.split_once('.').unwrap_or((text, "Start"));
-            let action = match action {
-                "Start" => OrderAction::Start,
-                "Stop" => OrderAction::Stop,
-                "Promote" => OrderAction::Promote,
-                "Demote" => OrderAction::Demote,
-                other => panic!("no action {other}"),
-            };
-            OrderEnd { resource: resource.into(), action }
-        };
         let name = format!("{first}-{then}");
-        self.spec.orders.insert(name.clone(), Order::new(parse_end(first), parse_end(then)));
+        self.spec.orders.insert(name.clone(), Order::new(order_end(first), order_end(then)));
         self.spec.orders.get_mut(&name).unwrap()
     }
 

@@ -84,7 +84,7 @@ async fn floors_survive_a_restart_of_the_other_voters() {
     cluster.start(&follower).await;
     cluster.node(&leader).propose(marker_command("second")).await.expect("commits");
     cluster.wait_for_same_state(&THREE_NODES).await;
-    // One other node that knows the floor is enough, so the former leader stays off.
+    // One other node that knows the floor is enough, so the previous leader stays off.
     let witness = THREE_NODES.into_iter().find(|name| *name != follower && *name != leader).expect("three");
     let floor_known_by = |name: &str| cluster.node(name).inner.admission.floors.get(raft_id(&follower.as_str().into()));
     eventually("word of it at the third", || floor_known_by(witness) == floor_known_by(&leader)).await;

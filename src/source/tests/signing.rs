@@ -380,7 +380,7 @@ impl GpgFixture<'_> {
 
 impl Drop for GpgFixture<'_> {
     fn drop(&mut self) {
-        // Stop the gpg agent of this test, which serves only this home.
+        // Stop the gpg agent of this test, which serves only this `GNUPGHOME`.
         let _ =
             isolated_command("gpgconf", Path::new("/")).env("GNUPGHOME", &self.home).args(["--kill", "all"]).output();
     }

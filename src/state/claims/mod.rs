@@ -28,7 +28,7 @@ use super::{
 };
 use hafen_model::compat::RELEASED_PROBE_TEXT;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, NodeId, Role};
+use hafen_model::{ActionKind, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, Role};
 
 /// Output of agents is cut to this many characters in the log.
 const MAX_TEXT_CHARS: usize = 240;

@@ -138,8 +138,8 @@ impl DiskCommand {
     }
 }
 
-/// A node's report about a disk. `Fills`, `Wipes` and `Destroys` ask for permission first, because the node's copy of the
-/// state may be old.
+/// A node's report about a disk. `Fills`, `Wipes` and `Destroys` ask for permission first, because the node's copy of
+/// the state may be old.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskReport {
     Fills {
@@ -329,8 +329,8 @@ impl State {
         }
     }
 
-    /// After `hafen recover` the log may lack the marks that say which replica is behind. So no replica is used until an
-    /// operator accepts one, unless its guest never left this node.
+    /// After `hafen recover` the log may lack the marks that say which replica is behind. So no replica is used until
+    /// an operator accepts one, unless its guest never left this node.
     pub(crate) fn distrust_pairs_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
         let mut disks = std::mem::take(&mut self.disks);
         for record in disks.values_mut().filter(|record| record.created && record.place.is_drbd_pair()) {
@@ -585,8 +585,8 @@ impl State {
         None
     }
 
-    /// The nodes that must destroy a disk: each member that has a replica. For a shared disk it is only one node, because
-    /// a second one could be late and destroy the next disk of that name.
+    /// The nodes that must destroy a disk: each member that has a replica. For a shared disk it is only one node,
+    /// because a second one could be late and destroy the next disk of that name.
     fn destroying_nodes(&self, record: &DiskRecord) -> BTreeSet<NodeId> {
         if !record.place.nodes().is_empty() {
             return record.place.nodes().iter().filter(|node| self.nodes.contains_key(*node)).cloned().collect();

@@ -133,7 +133,8 @@ impl State {
         self.raise_alarm_if_running_twice(ctx, name);
     }
 
-    /// Like [`State::record_started_guest`], for a guest that a probe found. It keeps settings that are already recorded.
+    /// Like [`State::record_started_guest`], for a guest that a probe found. It keeps settings that are already
+    /// recorded.
     pub(crate) fn record_found_guest(&mut self, ctx: &mut ApplyContext<'_>, name: &ResourceId) {
         let Some(guest) = self.target_guest(name) else { return };
         self.started_guests.entry(name.clone()).or_insert(guest);

@@ -205,7 +205,8 @@ impl State {
 
     /// Updates the record of a primary after a successful start, promotion or demotion.
     pub fn record_role_change(&mut self, spec: &Spec, key: &ClaimKey, action: ActionKind) {
-        let (resource, node) = (&key.instance.resource, &key.node);
+        let resource = &key.instance.resource;
+        let node = &key.node;
         if !self.tracks_primary(spec, resource) {
             return;
         }
@@ -272,8 +273,8 @@ impl State {
         }
     }
 
-    /// Records the result of a `promoteIf`. It is accepted only if the same primary has served since the check began, so
-    /// the last result stays valid when that primary is lost.
+    /// Records the result of a `promoteIf`. It is accepted only if the same primary has served since the check began,
+    /// so the last result stays valid when that primary is lost.
     pub(crate) fn apply_in_sync(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -342,6 +343,7 @@ impl State {
         if self.feature_level < STRICT_LEVEL {
             return;
         }
+        // Each replica comes with whether its primary serves.
         let mut doubted_replicas = Vec::new();
         for (resource, primary) in &self.primaries {
             let is_unwatched = self.has_unwatched_primary(resource);

@@ -102,8 +102,8 @@ impl State {
         }
     }
 
-    /// Ends the claims on unmanaged resources that the next spec does not have. Their instances go on running. If such a
-    /// resource returns to git, every node must probe it before it can start anywhere.
+    /// Ends the claims on unmanaged resources that the next spec does not have. Their instances go on running. If such
+    /// a resource returns to git, every node must probe it before it can start anywhere.
     fn abandon_unmanaged_claims(&mut self, ctx: &mut ApplyContext<'_>, next_spec: &Spec) {
         let Some(current_spec) = self.spec_from_level(SECTIONS_LEVEL).cloned() else { return };
         let is_strict = self.feature_level >= STRICT_LEVEL;

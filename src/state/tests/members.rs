@@ -382,7 +382,7 @@ fn recover_ends_only_the_claims_of_the_nodes_stated_to_be_off() {
     let claims: Vec<String> = case.state.claims.keys().map(ToString::to_string).collect();
     assert_eq!(claims, ["drbd:0@n3"], "nobody said that n3 is off");
     assert!(case.state.alarms.last().is_some_and(|alarm| alarm.text.contains("burnt down")));
-    // Nodes of the former generation cannot join without a new token, not even with a new boot.
+    // Nodes of the previous generation cannot join without a new token, not even with a new boot.
     assert!(matches!(case.try_apply(StateFixture::join_command("n2", 2, 1)), Err(Refusal::NotAllowed { .. })));
     assert_eq!(case.try_apply(recover(1, &["n3"])), Err(Refusal::NothingToDo), "once is enough");
     case.state.admitted.insert("n2".into(), AdmittedNode { addresses: Vec::new(), port: 7443 });

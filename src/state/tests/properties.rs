@@ -274,11 +274,11 @@ proptest! {
             let previous_index = case.state.index;
             let command = random_command(&mut case, rolls);
             if case.state.index != previous_index {
-                // `command` has uploaded the chunks of a spec in the meantime.
+                // `random_command` has uploaded the chunks of a spec in the meantime.
                 replica = case.state.clone();
             }
             let before = case.state.clone();
-            // `ask` checks that a refused command changes nothing.
+            // `try_apply` checks that a refused command changes nothing.
             let answer = case.try_apply(command.clone());
             let after = &case.state;
 

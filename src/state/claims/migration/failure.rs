@@ -28,8 +28,8 @@ impl Claim {
         self.phase == Phase::Stopping && matches!(failure.action, ActionKind::MigrateTo | ActionKind::MigrateFrom)
     }
 
-    /// Like [`Claim::is_migration_cleanup`], and no agent here was asked to receive the instance. So if a probe does not
-    /// find the instance here, it is not here.
+    /// Like [`Claim::is_migration_cleanup`], and no agent here was asked to receive the instance. So if a probe does
+    /// not find the instance here, it is not here.
     pub fn never_arrived(&self) -> bool {
         self.is_migration_cleanup()
             && self.failure.as_ref().is_some_and(|failure| failure.action == ActionKind::MigrateTo)
