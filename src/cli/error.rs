@@ -6,6 +6,7 @@
 use hafen_api::client::ClientError;
 use hafen_api::{ApiError, ErrorCode};
 use std::io::Write;
+use std::process::ExitCode;
 
 /// Every exit code of `hafen`, documented in `hafen --help`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +32,19 @@ pub enum Exit {
     TimedOut = 124,
     /// SIGTERM ended the daemon, and no operator asked for a stop. Shells use the same code: 128 + 15.
     Terminated = 143,
+}
+
+impl Exit {
+    /// The exit code of a command that answers a question with yes or no.
+    pub fn from_answer(is_yes: bool) -> Self {
+        if is_yes { Self::Ok } else { Self::No }
+    }
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit as u8)
+    }
 }
 
 /// The list of exit codes in `hafen --help`.
@@ -190,7 +204,7 @@ mod tests {
         let error = CliError::usage("no such file").hint("name a folder");
         let plain = anstream::adapter::strip_str(&error.render()).to_string();
         assert_eq!(plain, "error: no such file\n\nhint: name a folder\n");
-        assert_eq!(error.exit() as u8, 64);
+        assert_eq!(error.exit() as u8, 64, "scripts rely on the number");
     }
 
     #[test]

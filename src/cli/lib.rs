@@ -141,15 +141,18 @@ pub fn main() -> ExitCode {
 /// cargo build this crate again.
 pub fn main_with_commit(commit: Option<&str>) -> ExitCode {
     if let Some(exit) = help::completion::complete_if_requested(build_command) {
-        return ExitCode::from(exit as u8);
+        return exit.into();
     }
     error::install_panic_hook();
-    let run = || match parse(std::env::args_os(), commit) {
-        Ok(cli) => dispatch(cli),
-        Err(error) => report_clap_error(&error) as u8,
-    };
-    // The panic hook has already printed the error.
-    ExitCode::from(std::panic::catch_unwind(run).unwrap_or(Exit::Bug as u8))
+    // After a panic, the hook has already printed the error.
+    std::panic::catch_unwind(|| parse_and_run(commit)).unwrap_or(Exit::Bug).into()
+}
+
+fn parse_and_run(commit: Option<&str>) -> Exit {
+    match parse(std::env::args_os(), commit) {
+        Ok(cli) => dispatch(cli).unwrap_or_else(|error| error.report()),
+        Err(error) => report_clap_error(&error),
+    }
 }
 
 /// The command line as people see it.
@@ -172,26 +175,29 @@ fn parse(argv: impl IntoIterator<Item = std::ffi::OsString>, commit: Option<&str
 
 fn report_clap_error(error: &clap::Error) -> Exit {
     let print_result = error.print().and_then(|()| std::io::stdout().flush());
-    // `--help` and `--version` also arrive here. Only they write to stdout.
+    if error.use_stderr() {
+        return Exit::Usage;
+    }
+    // clap also returns `--help` and `--version` as errors. Only they write to stdout.
     match print_result {
-        _ if error.use_stderr() => Exit::Usage,
         Ok(()) => Exit::Ok,
         Err(error) => CliError::from(error).report(),
     }
 }
 
-fn dispatch(cli: Cli) -> u8 {
+/// Runs the chosen command.
+fn dispatch(cli: Cli) -> Result<Exit, CliError> {
     match cli.color {
         Color::Auto => anstream::ColorChoice::Auto.write_global(),
         Color::Always => anstream::ColorChoice::Always.write_global(),
         Color::Never => anstream::ColorChoice::Never.write_global(),
     }
     let context = CliContext { data_dir: cli.data_dir };
-    let result = match &cli.command {
-        CliCommand::Validate(args) => return author::validate::run_with_catalogue(args, installed_agents),
+    match &cli.command {
+        CliCommand::Validate(args) => Ok(author::validate::run_with_catalogue(args, installed_agents)),
         CliCommand::Fmt(args) => author::fmt::run(args),
         CliCommand::Render(args) => author::render::run(args),
-        CliCommand::Schema(args) => return author::schema::run(args),
+        CliCommand::Schema(args) => Ok(author::schema::run(args)),
         CliCommand::Explain(args) => author::explain::run(args),
         CliCommand::Diff(args) => block_on(author::diff::run(args, &context)),
         CliCommand::Plan(args) => block_on(author::plan::run(args, &context)),
@@ -237,10 +243,6 @@ fn dispatch(cli: Cli) -> u8 {
         CliCommand::Start(args) => block_on(operate::stop::start(args, &context)),
         CliCommand::Restart(args) => block_on(operate::restart::run(args, &context)),
         CliCommand::Ack(args) => block_on(operate::ack::run(args, &context)),
-    };
-    match result {
-        Ok(exit) => exit as u8,
-        Err(error) => error.report() as u8,
     }
 }
 

@@ -3,6 +3,7 @@
 //! Input → output: a kind of document → its schema on stdout; without a kind, one schema for all kinds; with `--out`,
 //! all schemas as files. Exit codes: 0 done; 2 a file cannot be written.
 
+use crate::error::Exit;
 use hafen_manifest as manifest;
 use hafen_model::Kind;
 use std::io::{self, Write};
@@ -28,16 +29,16 @@ fn parse_kind(text: &str) -> Result<Kind, String> {
 }
 
 /// Runs the command and returns its exit code.
-pub fn run(args: &SchemaArgs) -> u8 {
+pub fn run(args: &SchemaArgs) -> Exit {
     let result = match &args.out {
         Some(dir) => write_all_schemas(dir),
         None => print_schema(args.kind),
     };
     match result {
-        Ok(()) => 0,
+        Ok(()) => Exit::Ok,
         Err(error) => {
             let _ = writeln!(io::stderr(), "error: {error}");
-            2
+            Exit::CouldNotTell
         }
     }
 }
@@ -71,12 +72,12 @@ mod tests {
     #[test]
     fn every_schema_is_written() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(run(&SchemaArgs { kind: None, out: Some(dir.path().join("schemas")) }), 0);
+        assert_eq!(run(&SchemaArgs { kind: None, out: Some(dir.path().join("schemas")) }), Exit::Ok);
         for (name, schema) in manifest::json_schemas() {
             let written = std::fs::read_to_string(dir.path().join("schemas").join(&name)).unwrap();
             assert_eq!(written, serde_json::to_string_pretty(&schema).unwrap() + "\n", "{name}");
         }
-        assert_eq!(run(&SchemaArgs { kind: None, out: Some("/dev/null/x".into()) }), 2);
+        assert_eq!(run(&SchemaArgs { kind: None, out: Some("/dev/null/x".into()) }), Exit::CouldNotTell);
         assert_eq!(parse_kind("resource"), Ok(Kind::Resource));
         assert!(parse_kind("Pod").is_err());
     }

@@ -4,7 +4,7 @@
 //! path cannot be read, or the findings cannot be written. If a tree contains several clusters, it is loaded once for
 //! each of them. A finding in a base that clusters share is printed once.
 
-use crate::error::CliError;
+use crate::error::{CliError, Exit};
 use crate::input::manifest_dir;
 use crate::print::diagnostics::{self, DiagnosticsFormat};
 use crate::print::term;
@@ -49,12 +49,12 @@ pub enum AgentMetadataSource {
 }
 
 /// Runs the command. Calls `catalogue` once, with the agents that the manifests name, to get their metadata.
-pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<String>) -> AgentCatalogue) -> u8 {
+pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<String>) -> AgentCatalogue) -> Exit {
     let clusters = match read_clusters(&args.path) {
         Ok(clusters) => clusters,
         Err(error) => {
             let _ = writeln!(std::io::stderr(), "error: {error}");
-            return 2;
+            return Exit::CouldNotTell;
         }
     };
     let agent_names: BTreeSet<String> =
@@ -71,7 +71,7 @@ pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<
     let text = diagnostics::render(args.output, &diagnostics, &waived, &files, use_colour);
     match term::print_raw(&text) {
         // After a closed pipe the exit code still gives the result.
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => return CliError::from(error).report() as u8,
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => return CliError::from(error).report(),
         Ok(()) | Err(_) => {}
     }
     let cluster_suffix = if has_several_clusters { " of several clusters" } else { "" };
@@ -196,9 +196,10 @@ fn format_summary(files: usize, cluster_suffix: &str, diagnostics: &[Diagnostic]
     format!("{files}{cluster_suffix}: {parts}{waived}")
 }
 
-fn exit_code(diagnostics: &[Diagnostic], deny_warnings: bool) -> u8 {
+fn exit_code(diagnostics: &[Diagnostic], deny_warnings: bool) -> Exit {
     let has_denied_warnings = deny_warnings && count_severity(diagnostics, Severity::Warning) > 0;
-    u8::from(has_denied_warnings || count_severity(diagnostics, Severity::Error) > 0)
+    let has_errors = count_severity(diagnostics, Severity::Error) > 0;
+    if has_errors || has_denied_warnings { Exit::No } else { Exit::Ok }
 }
 
 #[cfg(test)]
@@ -209,21 +210,21 @@ mod tests {
         ValidateArgs { path, output: DiagnosticsFormat::Text, deny_warnings, agents: AgentMetadataSource::Installed }
     }
 
-    fn run(args: &ValidateArgs) -> u8 {
+    fn run(args: &ValidateArgs) -> Exit {
         run_with_catalogue(args, |_| AgentCatalogue::default())
     }
 
     #[test]
     fn the_exit_code_distinguishes_findings_from_unreadable_input() {
         let root = hafen_model::testing::repository_path("");
-        assert_eq!(run(&args(root.join("manifests/quickstart"), true)), 0);
-        assert_eq!(run(&args(root.join("manifests/nowhere"), false)), 2);
+        assert_eq!(run(&args(root.join("manifests/quickstart"), true)), Exit::Ok);
+        assert_eq!(run(&args(root.join("manifests/nowhere"), false)), Exit::CouldNotTell);
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(run(&args(dir.path().into(), false)), 1, "an empty tree");
+        assert_eq!(run(&args(dir.path().into(), false)), Exit::No, "an empty tree");
         let cluster = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: a }\nspec: {}\n";
         std::fs::write(dir.path().join("a.yaml"), cluster).unwrap();
-        assert_eq!(run(&args(dir.path().into(), false)), 0, "no voters is a warning");
-        assert_eq!(run(&args(dir.path().into(), true)), 1);
+        assert_eq!(run(&args(dir.path().into(), false)), Exit::Ok, "no voters is a warning");
+        assert_eq!(run(&args(dir.path().into(), true)), Exit::No);
     }
 
     #[test]
@@ -269,9 +270,9 @@ mod tests {
             "no voters, once: {:#?}",
             merged.diagnostics
         );
-        assert_eq!(run(&args(dir.path().into(), false)), 0);
+        assert_eq!(run(&args(dir.path().into(), false)), Exit::Ok);
         write("clusters/test/o.yaml", &format!("{}spec: {{ bases: [../../gone] }}\n", header("Overlay", "test")));
-        assert_eq!(run(&args(dir.path().into(), false)), 1, "one of them is broken");
+        assert_eq!(run(&args(dir.path().into(), false)), Exit::No, "one of them is broken");
     }
 
     #[test]

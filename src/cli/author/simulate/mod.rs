@@ -89,7 +89,7 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
     if let Some(terms) = args.survive.survey_options() {
         let view = survive::survey(&spec, &state, &terms)?;
         print_view(args, &view, || survive::format_text(&view))?;
-        return Ok(exit_for(view.survives && view.homeless_before.is_empty()));
+        return Ok(Exit::from_answer(view.survives && view.homeless_before.is_empty()));
     }
     let faults = args.faults.to_faults(&spec)?;
     if faults.is_empty() {
@@ -102,7 +102,7 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
     let step_report = play.step(&faults);
     let view = view::simulation_view(&spec, &[step_report], &placement_before, &play.result());
     print_view(args, &view, || text::format_simulation(&view))?;
-    Ok(exit_for(view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty()))
+    Ok(Exit::from_answer(view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty()))
 }
 
 fn run_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError> {
@@ -119,7 +119,7 @@ fn run_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError> {
         SimulateFormat::Junit => term::print(&suite::format_junit(&view))?,
         SimulateFormat::Text | SimulateFormat::Json => print_view(args, &view, || suite::format_text(&view))?,
     }
-    Ok(exit_for(view.failed == 0))
+    Ok(Exit::from_answer(view.failed == 0))
 }
 
 fn run_outages(args: &SimulateArgs) -> Result<Exit, CliError> {
@@ -129,7 +129,7 @@ fn run_outages(args: &SimulateArgs) -> Result<Exit, CliError> {
     };
     let view = outages::outages_view(&spec);
     print_view(args, &view, || outages::format_text(&view))?;
-    Ok(exit_for(view.outages.iter().all(|outage| outage.allowed)))
+    Ok(Exit::from_answer(view.outages.iter().all(|outage| outage.allowed)))
 }
 
 fn print_view(
@@ -141,10 +141,6 @@ fn print_view(
         SimulateFormat::Json => term::print_json(view),
         SimulateFormat::Text | SimulateFormat::Junit => term::print(&format_text()),
     }
-}
-
-fn exit_for(success: bool) -> Exit {
-    if success { Exit::Ok } else { Exit::No }
 }
 
 /// Reads the manifests, and the state in which the simulation begins.
