@@ -6,6 +6,7 @@
 use hafen_api::client::ClientError;
 use hafen_api::{ApiError, ErrorCode};
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 
 /// Every exit code of `hafen`, documented in `hafen --help`.
@@ -57,6 +58,9 @@ pub const EXIT_CODES_HELP: &str = "Exit codes:
 
 The manual: /usr/share/doc/hafen/install.md and the pages beside it.";
 
+/// The hint that follows a list of findings.
+pub const EXPLAIN_HINT: &str = "`hafen explain CODE` says more about a finding";
+
 /// The reason why a command failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CliError {
@@ -88,6 +92,17 @@ impl CliError {
     }
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(CliErrorKind::Usage, message)
+    }
+    /// An error that keeps the command from finding its answer, such as an input that cannot be read.
+    pub fn could_not_tell(message: impl std::fmt::Display) -> Self {
+        Self::new(CliErrorKind::CouldNotTell, message.to_string())
+    }
+    pub fn write_failed(path: &Path, error: std::io::Error) -> Self {
+        Self::could_not_tell(format!("failed to write `{}`: {error}", path.display()))
+    }
+    /// `consequence` says what is impossible without valid manifests.
+    pub fn invalid_manifests(consequence: &str) -> Self {
+        Self::could_not_tell(format!("the manifests are not valid, so {consequence}")).hint(EXPLAIN_HINT)
     }
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());
@@ -184,15 +199,18 @@ impl From<ClientError> for CliError {
 pub fn install_panic_hook() {
     std::panic::set_hook(Box::new(|info| {
         let location = info.location().map(ToString::to_string).unwrap_or_default();
-        let text = match (info.payload().downcast_ref::<&str>(), info.payload().downcast_ref::<String>()) {
-            (Some(text), _) => (*text).to_owned(),
-            (None, Some(text)) => text.clone(),
-            (None, None) => "a panic".to_owned(),
-        };
+        let text = panic_message(info.payload());
         let error = CliError::new(CliErrorKind::Bug, format!("{text} ({location})"))
             .hint(format!("this is a bug in hafen {}; please report it with this message", env!("CARGO_PKG_VERSION")));
         error.report();
     }));
+}
+
+fn panic_message(payload: &(dyn std::any::Any + Send)) -> &str {
+    if let Some(text) = payload.downcast_ref::<&str>() {
+        return text;
+    }
+    payload.downcast_ref::<String>().map_or("a panic", String::as_str)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 
 mod author;
 mod cluster;
+mod compat;
 mod error;
 mod help;
 mod input;
@@ -129,6 +130,14 @@ struct CliContext {
 impl CliContext {
     fn client(&self) -> Result<Client, CliError> {
         Ok(Client::new(&self.data_dir)?)
+    }
+
+    /// A client for this socket if one is given, or else for the socket in the data directory.
+    fn client_at(&self, socket: Option<PathBuf>) -> Result<Client, CliError> {
+        match socket {
+            Some(socket) => Ok(Client::at(socket)?),
+            None => self.client(),
+        }
     }
 }
 

@@ -16,10 +16,13 @@ pub enum Detail {
 
 /// Counts the changes: `2 added, 1 changed`.
 pub fn format_summary(changes: &[Change]) -> String {
-    let count = |kind| changes.iter().filter(|change| change.change == kind).count();
-    let kinds = [(ChangeKind::Added, "added"), (ChangeKind::Changed, "changed"), (ChangeKind::Removed, "removed")];
-    let counts = kinds.map(|(kind, label)| (count(kind), label));
-    let parts: Vec<String> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, label)| format!("{n} {label}")).collect();
+    let mut parts = Vec::new();
+    for kind in [ChangeKind::Added, ChangeKind::Changed, ChangeKind::Removed] {
+        let count = changes.iter().filter(|change| change.change == kind).count();
+        if count > 0 {
+            parts.push(format!("{count} {}", kind_label(kind)));
+        }
+    }
     parts.join(", ")
 }
 
@@ -29,13 +32,16 @@ pub fn format_text(changes: &[Change], detail: Detail) -> String {
     for change in changes {
         let location = format_location(change.change, change.at.as_deref(), change.was_at.as_deref(), detail);
         rows.push(vec![format!("{} {}", change_sign(change.change), change.object), term::dim(&location)]);
-        let shown_fields =
-            change.fields.iter().filter(|_| change.change == ChangeKind::Changed || detail == Detail::All);
-        rows.extend(shown_fields.map(|field| {
-            let location =
-                super::changes::format_location(field.change, field.at.as_deref(), field.was_at.as_deref(), detail);
-            vec![format!("    {} {}", change_sign(field.change), describe_field(field)), term::dim(&location)]
-        }));
+        if change.change != ChangeKind::Changed && detail == Detail::Concise {
+            continue;
+        }
+        for field in &change.fields {
+            let location = format_location(field.change, field.at.as_deref(), field.was_at.as_deref(), detail);
+            rows.push(vec![
+                format!("    {} {}", change_sign(field.change), describe_field(field)),
+                term::dim(&location),
+            ]);
+        }
     }
     term::format_table(&rows)
 }
@@ -54,12 +60,14 @@ pub fn format_files(changes: &[FileChange], detail: Detail) -> String {
             file.nodes.join(", "),
             term::dim(&file.of)
         );
-        text.extend(file_lines(file, detail).map(|line| format!("      {line}\n")));
+        for line in file_lines(file, detail) {
+            text += &format!("      {line}\n");
+        }
     }
     text
 }
 
-/// The same in Markdown. Each line begins with a sign, so none can end its block.
+/// Like [`format_files`], in Markdown. Each line of a diff begins with a sign, so none can end the code block.
 pub fn format_files_markdown(changes: &[FileChange]) -> String {
     let mut text = String::new();
     for file in changes {
@@ -70,18 +78,24 @@ pub fn format_files_markdown(changes: &[FileChange]) -> String {
             markdown_code(&file.nodes.join(", "))
         );
         if !file.lines.is_empty() {
-            text += &format!("```diff\n{}\n```\n", file_lines(file, Detail::Concise).collect::<Vec<_>>().join("\n"));
+            text += &format!("```diff\n{}\n```\n", file_lines(file, Detail::Concise).join("\n"));
         }
     }
     text
 }
 
-fn file_lines(file: &FileChange, detail: Detail) -> impl Iterator<Item = String> {
+/// The changed lines of a file that are shown, with control characters replaced.
+fn file_lines(file: &FileChange, detail: Detail) -> Vec<String> {
     let max_lines = if detail == Detail::All { usize::MAX } else { MAX_SHOWN_LINES };
-    let omitted = file.lines.len().saturating_sub(max_lines);
-    let lines =
-        file.lines.iter().take(max_lines).map(|line| line.replace(|c: char| c.is_control() && c != '\t', "\u{FFFD}"));
-    lines.chain((omitted > 0).then(|| format!("and {omitted} more: `hafen plan --verbose`")))
+    let mut lines = Vec::new();
+    for line in file.lines.iter().take(max_lines) {
+        lines.push(line.replace(|c: char| c.is_control() && c != '\t', "\u{FFFD}"));
+    }
+    let omitted = file.lines.len() - lines.len();
+    if omitted > 0 {
+        lines.push(format!("and {omitted} more: `hafen plan --verbose`"));
+    }
+    lines
 }
 
 fn change_sign(change: ChangeKind) -> String {
@@ -143,8 +157,8 @@ pub fn format_markdown(changes: &[Change]) -> String {
         }
         for field in &change.fields {
             let location = field.at.as_deref().or(field.was_at.as_deref()).unwrap_or_default();
-            let code_cell = |text: &Option<String>| text.as_deref().map(markdown_code).unwrap_or_default();
-            let (from, to) = (code_cell(&field.from), code_cell(&field.to));
+            let from = field.from.as_deref().map(markdown_code).unwrap_or_default();
+            let to = field.to.as_deref().map(markdown_code).unwrap_or_default();
             text += &format!(
                 "| {kind} | {} | {} | {from} | {to} | {} |\n",
                 markdown_code(&change.object),
@@ -167,10 +181,12 @@ fn kind_label(change: ChangeKind) -> &'static str {
 /// Formats a text as Markdown code within a table cell. Nothing in the text can end the code or the cell.
 pub fn markdown_code(text: &str) -> String {
     let text = single_line(text).replace('|', "\\|").replace(['\n', '\r'], " ");
-    // A run of backticks ends at a run of the same length (CommonMark 6.1).
-    match text.contains('`') {
-        true => format!("`` {text} ``").replace("```", "` ` `"),
-        false if text.is_empty() => String::new(),
-        false => format!("`{text}`"),
+    if text.is_empty() {
+        return String::new();
     }
+    if text.contains('`') {
+        // A run of backticks ends at a run of the same length (CommonMark 6.1).
+        return format!("`` {text} ``").replace("```", "` ` `");
+    }
+    format!("`{text}`")
 }

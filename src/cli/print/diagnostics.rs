@@ -5,8 +5,9 @@
 //!
 //! Invariants: no format loses a finding; the same findings give the same bytes.
 //!
-//! Deliberately absent: printing, and the decision whether findings are a failure (`validate`).
+//! Deliberately absent: the decision whether findings are a failure (`validate`).
 
+use super::term;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet, normalize_untrusted_str};
 use hafen_manifest::codes;
 use hafen_manifest::{API_VERSION, SourceFile, Waived};
@@ -36,7 +37,7 @@ pub enum DiagnosticsFormat {
     Junit,
 }
 
-/// Formats findings. `colour` only affects the text format. Without findings the text is empty, and the other formats
+/// Formats findings. `use_colour` only affects the text format. Without findings the text is empty, and the other formats
 /// give an empty report. Only `Json` and `Sarif` include waived findings (SARIF: as suppressed results), because the
 /// other formats have no place for them.
 pub fn render(
@@ -60,6 +61,39 @@ pub fn render(
         DiagnosticsFormat::Gitlab => pretty_json(&gitlab_report(diagnostics)),
         DiagnosticsFormat::Junit => junit_report(diagnostics, files),
     }
+}
+
+/// Prints a finding on stderr without its source line, for commands whose main output is something else.
+pub fn print_brief(diagnostic: &Diagnostic) {
+    let severity = match diagnostic.severity {
+        Severity::Error => term::style_error("error"),
+        Severity::Warning => term::style_warning("warning"),
+        Severity::Note => term::style_progress("note"),
+    };
+    let help = diagnostic.help.as_ref().map(|help| format!("\n  help: {help}")).unwrap_or_default();
+    let location = if diagnostic.line == 0 {
+        diagnostic.file.clone()
+    } else {
+        format!("{}:{}:{}", diagnostic.file, diagnostic.line, diagnostic.column)
+    };
+    term::print_stderr(&format!("{severity}[{}]: {}\n  at {location}{help}", diagnostic.code, diagnostic.message));
+}
+
+/// Prints the errors among these findings with [`print_brief`].
+pub fn print_errors(diagnostics: &[Diagnostic]) {
+    for diagnostic in diagnostics {
+        if is_error(diagnostic) {
+            print_brief(diagnostic);
+        }
+    }
+}
+
+pub fn is_error(diagnostic: &Diagnostic) -> bool {
+    diagnostic.severity == Severity::Error
+}
+
+pub fn count_severity(diagnostics: &[Diagnostic], severity: Severity) -> usize {
+    diagnostics.iter().filter(|diagnostic| diagnostic.severity == severity).count()
 }
 
 fn pretty_json(value: &Value) -> String {
@@ -104,12 +138,9 @@ fn snippet_group<'a>(diagnostic: &'a Diagnostic, line: Option<&'a str>) -> Group
     let title = level.primary_title(diagnostic.message.as_str()).id(diagnostic.code.as_str());
     let mut group = Group::with_title(title);
     if let Some(line) = line {
-        let byte_offset = |column: u32| {
-            let skip = (column as usize).saturating_sub(1);
-            line.char_indices().nth(skip).map_or(line.len(), |(offset, _)| offset)
-        };
-        let end = if diagnostic.end_line == diagnostic.line { byte_offset(diagnostic.end_column) } else { line.len() };
-        let start = byte_offset(diagnostic.column).min(end);
+        let ends_on_this_line = diagnostic.end_line == diagnostic.line;
+        let end = if ends_on_this_line { byte_offset(line, diagnostic.end_column) } else { line.len() };
+        let start = byte_offset(line, diagnostic.column).min(end);
         let snippet = Snippet::source(line)
             .line_start(diagnostic.line as usize)
             .path(diagnostic.file.as_str())
@@ -124,54 +155,66 @@ fn snippet_group<'a>(diagnostic: &'a Diagnostic, line: Option<&'a str>) -> Group
     }
 }
 
+/// The offset of a column in a line. Columns count characters, from 1.
+fn byte_offset(line: &str, column: u32) -> usize {
+    let preceding_chars = (column as usize).saturating_sub(1);
+    line.char_indices().nth(preceding_chars).map_or(line.len(), |(offset, _)| offset)
+}
+
 fn sarif_report(diagnostics: &[Diagnostic], waived: &[Waived], files: &[SourceFile]) -> Value {
-    let all_diagnostics = diagnostics.iter().chain(waived.iter().map(|waived| &waived.diagnostic));
-    let codes: BTreeSet<&str> = all_diagnostics.map(|diagnostic| diagnostic.code.as_str()).collect();
-    let sarif_rule = |code: &&str| {
-        let known_code = codes::parse_code(code);
-        json!({
-            "id": code,
-            "shortDescription": { "text": known_code.map_or("", codes::Code::title) },
-            "fullDescription": { "text": known_code.map_or("", codes::Code::explanation) },
-        })
-    };
-    let sarif_result = |diagnostic: &Diagnostic| {
-        // GitHub refuses the whole report if a result has no location. A finding about all files gets the first one.
-        let first_path = || files.iter().map(|file| file.path.as_str()).min().unwrap_or(".");
-        let artifact =
-            json!({ "uri": path_to_uri(if diagnostic.file.is_empty() { first_path() } else { &diagnostic.file }) });
-        let mut location =
-            json!({ "physicalLocation": { "artifactLocation": artifact, "region": { "startLine": 1 } } });
-        if diagnostic.line > 0 {
-            location["physicalLocation"]["region"] = json!({
-                "startLine": diagnostic.line, "startColumn": diagnostic.column,
-                "endLine": diagnostic.end_line, "endColumn": diagnostic.end_column,
-            });
-        }
-        json!({
-            "ruleId": diagnostic.code,
-            "level": diagnostic.severity.to_string(),
-            "message": { "text": message_with_help(diagnostic) },
-            "locations": [location],
-        })
-    };
-    let suppressed_result = |waived: &Waived| {
-        let mut result = sarif_result(&waived.diagnostic);
+    let mut codes = BTreeSet::new();
+    let mut results = Vec::new();
+    for diagnostic in diagnostics {
+        codes.insert(diagnostic.code.as_str());
+        results.push(sarif_result(diagnostic, files));
+    }
+    for waived in waived {
+        codes.insert(waived.diagnostic.code.as_str());
+        let mut result = sarif_result(&waived.diagnostic, files);
         result["suppressions"] = json!([{ "kind": "inSource", "justification": waived.reason }]);
-        result
-    };
+        results.push(result);
+    }
+    let rules: Vec<Value> = codes.into_iter().map(sarif_rule).collect();
     json!({
         "$schema": "https://json.schemastore.org/sarif-2.1.0.json",
         "version": "2.1.0",
         "runs": [{
-            "tool": { "driver": {
-                "name": "hafen",
-                "version": env!("CARGO_PKG_VERSION"),
-                "rules": codes.iter().map(sarif_rule).collect::<Vec<_>>(),
-            } },
+            "tool": { "driver": { "name": "hafen", "version": env!("CARGO_PKG_VERSION"), "rules": rules } },
             "columnKind": "unicodeCodePoints",
-            "results": diagnostics.iter().map(sarif_result).chain(waived.iter().map(suppressed_result)).collect::<Vec<_>>(),
+            "results": results,
         }],
+    })
+}
+
+fn sarif_rule(code: &str) -> Value {
+    let known_code = codes::parse_code(code);
+    json!({
+        "id": code,
+        "shortDescription": { "text": known_code.map_or("", codes::Code::title) },
+        "fullDescription": { "text": known_code.map_or("", codes::Code::explanation) },
+    })
+}
+
+fn sarif_result(diagnostic: &Diagnostic, files: &[SourceFile]) -> Value {
+    // GitHub refuses the whole report if a result has no location. A finding about all files gets the first one.
+    let path = if diagnostic.file.is_empty() {
+        files.iter().map(|file| file.path.as_str()).min().unwrap_or(".")
+    } else {
+        &diagnostic.file
+    };
+    let region = if diagnostic.line > 0 {
+        json!({
+            "startLine": diagnostic.line, "startColumn": diagnostic.column,
+            "endLine": diagnostic.end_line, "endColumn": diagnostic.end_column,
+        })
+    } else {
+        json!({ "startLine": 1 })
+    };
+    json!({
+        "ruleId": diagnostic.code,
+        "level": diagnostic.severity.to_string(),
+        "message": { "text": message_with_help(diagnostic) },
+        "locations": [{ "physicalLocation": { "artifactLocation": { "uri": path_to_uri(path) }, "region": region } }],
     })
 }
 
@@ -193,11 +236,10 @@ fn github_annotation(diagnostic: &Diagnostic) -> String {
         Severity::Warning => "warning",
         Severity::Note => "notice",
     };
-    let escape_data = |text: &str| text.replace('%', "%25").replace('\r', "%0D").replace('\n', "%0A");
-    let escape_property = |text: &str| escape_data(text).replace(':', "%3A").replace(',', "%2C");
+
     let mut properties = format!("title={}", diagnostic.code);
     if !diagnostic.file.is_empty() {
-        properties += &format!(",file={}", escape_property(&diagnostic.file));
+        properties += &format!(",file={}", escape_github_property(&diagnostic.file));
     }
     if diagnostic.line > 0 {
         properties += &format!(",line={},endLine={}", diagnostic.line, diagnostic.end_line);
@@ -206,30 +248,41 @@ fn github_annotation(diagnostic: &Diagnostic) -> String {
             properties += &format!(",col={},endColumn={}", diagnostic.column, diagnostic.end_column);
         }
     }
-    format!("::{command} {properties}::{}\n", escape_data(&message_with_help(diagnostic)))
+    format!("::{command} {properties}::{}\n", escape_github_data(&message_with_help(diagnostic)))
+}
+
+fn escape_github_data(text: &str) -> String {
+    text.replace('%', "%25").replace('\r', "%0D").replace('\n', "%0A")
+}
+
+fn escape_github_property(text: &str) -> String {
+    escape_github_data(text).replace(':', "%3A").replace(',', "%2C")
 }
 
 fn gitlab_report(diagnostics: &[Diagnostic]) -> Value {
-    // The fingerprint leaves out the line number, so that a finding stays the same when lines are added above it.
     let mut occurrences: BTreeMap<String, u32> = BTreeMap::new();
-    let mut to_issue = |diagnostic: &Diagnostic| {
+    let mut issues = Vec::new();
+    for diagnostic in diagnostics {
+        // The fingerprint leaves out the line number, so that a finding stays the same when lines are added above it.
         let identity = format!("{}\0{}\0{}", diagnostic.code, diagnostic.file, diagnostic.message);
         let count = occurrences.entry(identity.clone()).or_insert(0);
         *count += 1;
-        json!({
+        let severity = match diagnostic.severity {
+            Severity::Error => "critical",
+            Severity::Warning => "minor",
+            Severity::Note => "info",
+        };
+        // GitLab ignores entries without a path, so findings about the whole tree get a made-up one.
+        let path = if diagnostic.file.is_empty() { "manifests" } else { &diagnostic.file };
+        issues.push(json!({
             "description": message_with_help(diagnostic),
             "check_name": diagnostic.code,
             "fingerprint": Digest::of(format!("{identity}\0{count}").as_bytes()).to_string(),
-            "severity": match diagnostic.severity {
-                Severity::Error => "critical",
-                Severity::Warning => "minor",
-                Severity::Note => "info",
-            },
-            // GitLab ignores entries without a path, so findings about the whole tree get a made-up one.
-            "location": { "path": if diagnostic.file.is_empty() { "manifests" } else { &diagnostic.file }, "lines": { "begin": diagnostic.line.max(1) } },
-        })
-    };
-    diagnostics.iter().map(&mut to_issue).collect()
+            "severity": severity,
+            "location": { "path": path, "lines": { "begin": diagnostic.line.max(1) } },
+        }));
+    }
+    Value::Array(issues)
 }
 
 fn junit_report(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
@@ -238,34 +291,20 @@ fn junit_report(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
     for diagnostic in diagnostics {
         cases.entry(&diagnostic.file).or_default().push(diagnostic);
     }
-    let is_error = |diagnostic: &&&Diagnostic| diagnostic.severity == Severity::Error;
-    let failures = cases.values().filter(|in_file| in_file.iter().any(|in_file| is_error(&in_file))).count();
-    let format_line = |diagnostic: &Diagnostic| {
-        let position = format!("{}:{}", diagnostic.line, diagnostic.column);
-        format!("{position}: {}[{}]: {}\n", diagnostic.severity, diagnostic.code, message_with_help(diagnostic))
-    };
+    let mut failures = 0;
     let mut body = String::new();
-    for (file, in_file) in &cases {
+    for (file, findings) in &cases {
         let name = if file.is_empty() { "(the whole tree)" } else { file };
-        let errors: Vec<&Diagnostic> = in_file.iter().filter(is_error).copied().collect();
-        let non_error_text: String = in_file
-            .iter()
-            .filter(|diagnostic| !is_error(diagnostic))
-            .map(|diagnostic| format_line(diagnostic))
-            .collect();
+        let (errors, others): (Vec<&Diagnostic>, Vec<&Diagnostic>) =
+            findings.iter().copied().partition(|diagnostic| is_error(diagnostic));
         let _ = writeln!(body, "    <testcase classname=\"hafen.validate\" name=\"{}\">", escape_xml(name));
         if let Some(first) = errors.first() {
-            let error_text: String = errors.iter().map(|diagnostic| format_line(diagnostic)).collect();
-            let message = format!("{} errors, the first: {}", errors.len(), first.message);
-            let _ = writeln!(
-                body,
-                "      <failure message=\"{}\">{}</failure>",
-                escape_xml(&message),
-                escape_xml(&error_text)
-            );
+            failures += 1;
+            let message = escape_xml(&format!("{} errors, the first: {}", errors.len(), first.message));
+            let _ = writeln!(body, "      <failure message=\"{message}\">{}</failure>", junit_text(&errors));
         }
-        if !non_error_text.is_empty() {
-            let _ = writeln!(body, "      <system-out>{}</system-out>", escape_xml(&non_error_text));
+        if !others.is_empty() {
+            let _ = writeln!(body, "      <system-out>{}</system-out>", junit_text(&others));
         }
         body += "    </testcase>\n";
     }
@@ -273,6 +312,16 @@ fn junit_report(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n  <testsuite name=\"hafen validate\" tests=\"{}\" failures=\"{failures}\">\n{body}  </testsuite>\n</testsuites>\n",
         cases.len()
     )
+}
+
+/// Lists findings as the escaped content of an XML element.
+fn junit_text(diagnostics: &[&Diagnostic]) -> String {
+    let mut text = String::new();
+    for diagnostic in diagnostics {
+        let Diagnostic { line, column, severity, code, .. } = diagnostic;
+        let _ = writeln!(text, "{line}:{column}: {severity}[{code}]: {}", message_with_help(diagnostic));
+    }
+    escape_xml(&text)
 }
 
 /// Escapes text for XML 1.0. Most control characters are not allowed there, even escaped.

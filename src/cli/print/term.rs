@@ -59,13 +59,20 @@ pub fn print_stderr(text: &str) {
     let _ = writeln!(anstream::stderr(), "{text}");
 }
 
+/// Prints `warning: …` on stderr.
+pub fn print_warning(text: &str) {
+    print_stderr(&format!("{}: {text}", style_warning("warning")));
+}
+
 /// Formats rows as a table. Columns are two spaces apart, and lines are indented by two. Styles do not count as width.
 pub fn format_table(rows: &[Vec<String>]) -> String {
     let column_count = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let column_width = |column: usize| {
-        rows.iter().filter_map(|row| row.get(column)).map(|cell| visible_width(cell)).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..column_count).map(column_width).collect();
+    let mut widths = vec![0; column_count];
+    for row in rows {
+        for (width, cell) in widths.iter_mut().zip(row) {
+            *width = visible_width(cell).max(*width);
+        }
+    }
     let mut text = String::new();
     for row in rows {
         let mut line = String::from("  ");
@@ -102,31 +109,65 @@ pub fn format_time(ms: u64) -> String {
     jiff::Timestamp::from_second(seconds).map_or_else(|_| format!("{ms} ms"), |timestamp| timestamp.to_string())
 }
 
-/// Like `time`, with milliseconds.
+/// Like [`format_time`], with milliseconds.
 pub fn format_time_ms(ms: u64) -> String {
     let parsed = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     parsed.map_or_else(|| format!("{ms} ms"), |timestamp| format!("{timestamp:.3}"))
 }
 
-/// Parses a point in time. Accepts a duration from now (`10m`), a local time of day (`18:30`, its next occurrence), a
-/// local date and time, or RFC 3339. Returns milliseconds since 1970.
-pub fn parse_until(text: &str, now: &jiff::Zoned) -> Result<u64, String> {
-    let to_ms = |timestamp: jiff::Timestamp| u64::try_from(timestamp.as_millisecond()).unwrap_or(0);
-    let now_ms = to_ms(now.timestamp());
-    let until_ms = if let Ok(duration) = hafen_model::duration::parse(text) {
-        now_ms.saturating_add(duration.as_millis() as u64)
-    } else if let Ok(timestamp) = text.parse::<jiff::Timestamp>() {
-        to_ms(timestamp)
-    } else if let Ok(local) = text.parse::<jiff::civil::DateTime>().map(|dt| dt.to_zoned(now.time_zone().clone())) {
-        to_ms(local.map_err(|error| error.to_string())?.timestamp())
-    } else if let (true, Ok(clock)) = (text.contains(':'), text.parse::<jiff::civil::Time>()) {
-        let today = now.date().to_datetime(clock).to_zoned(now.time_zone().clone()).map_err(|e| e.to_string())?;
-        let next = if &today > now { today } else { today.tomorrow().map_err(|e| e.to_string())? };
-        to_ms(next.timestamp())
-    } else {
-        return Err(format!("`{text}` is no time: write `10m`, `18:30`, `2026-05-01T12:00` or `2026-05-01T12:00:00Z`"));
+/// Why the value of `--until` is not accepted.
+#[derive(Debug, thiserror::Error)]
+pub enum ParseUntilError {
+    #[error("`{0}` is no time: write `10m`, `18:30`, `2026-05-01T12:00` or `2026-05-01T12:00:00Z`")]
+    UnknownFormat(String),
+    #[error("`{0}` has passed already")]
+    InThePast(String),
+    #[error(transparent)]
+    OutOfRange(#[from] jiff::Error),
+}
+
+impl From<ParseUntilError> for CliError {
+    fn from(error: ParseUntilError) -> Self {
+        Self::usage(error.to_string())
+    }
+}
+
+/// Parses a future point in time. Accepts a duration from now (`10m`), a local time of day (`18:30`, its next
+/// occurrence), a local date and time, or RFC 3339. Returns milliseconds since 1970.
+pub fn parse_until(text: &str, now: &jiff::Zoned) -> Result<u64, ParseUntilError> {
+    let now_ms = unix_ms(now.timestamp());
+    let until_ms = match hafen_model::duration::parse(text) {
+        Ok(duration) => now_ms.saturating_add(duration.as_millis() as u64),
+        Err(_) => unix_ms(parse_timestamp(text, now)?),
     };
-    if until_ms <= now_ms { Err(format!("`{text}` has passed already")) } else { Ok(until_ms) }
+    if until_ms <= now_ms {
+        return Err(ParseUntilError::InThePast(text.to_owned()));
+    }
+    Ok(until_ms)
+}
+
+/// Parses RFC 3339, a local date and time, or the next occurrence of a local time of day.
+fn parse_timestamp(text: &str, now: &jiff::Zoned) -> Result<jiff::Timestamp, ParseUntilError> {
+    if let Ok(timestamp) = text.parse::<jiff::Timestamp>() {
+        return Ok(timestamp);
+    }
+    if let Ok(local) = text.parse::<jiff::civil::DateTime>() {
+        return Ok(local.to_zoned(now.time_zone().clone())?.timestamp());
+    }
+    // Without the colon, `10` would be read as ten o'clock.
+    if text.contains(':')
+        && let Ok(time_of_day) = text.parse::<jiff::civil::Time>()
+    {
+        let today = now.date().to_datetime(time_of_day).to_zoned(now.time_zone().clone())?;
+        let next = if &today > now { today } else { today.tomorrow()? };
+        return Ok(next.timestamp());
+    }
+    Err(ParseUntilError::UnknownFormat(text.to_owned()))
+}
+
+/// Milliseconds since 1970. Earlier times become 0.
+pub fn unix_ms(timestamp: jiff::Timestamp) -> u64 {
+    u64::try_from(timestamp.as_millisecond()).unwrap_or(0)
 }
 
 /// Parses a duration such as `5m`, for clap.
@@ -177,7 +218,7 @@ mod tests {
         assert_eq!(parse("09:00").unwrap(), "2026-05-02T07:00:00Z", "the next one");
         assert_eq!(parse("2026-05-01T12:00:01").unwrap(), "2026-05-01T10:00:01Z");
         assert_eq!(parse("2026-05-01T13:00:00Z").unwrap(), "2026-05-01T13:00:00Z");
-        assert!(parse("2026-04-01T13:00:00Z").unwrap_err().contains("has passed"));
+        assert!(matches!(parse("2026-04-01T13:00:00Z"), Err(ParseUntilError::InThePast(_))));
         assert!(parse("soon").is_err() && parse("10").is_err());
     }
 }
