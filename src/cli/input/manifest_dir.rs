@@ -1,18 +1,17 @@
-//! Reads a folder of manifests from disk.
+//! Reads a directory of manifests from disk.
 //!
-//! Input → output: a path → the manifests below it, in order of their names, and what looks like one and is not read.
-//! Their paths are relative to the given path, with `/` between parts on every system. If the path is a file, only that
-//! file is read. The bases that overlays build on are read too: the path of a base begins with `../` if the base is not
-//! below the given path.
+//! Input → output: a path → the manifests below it, sorted by name, and the files that look like manifests but are
+//! skipped. Paths are relative to the given path, with `/` between parts on every system. If the path is a file, only
+//! that file is read. The bases that overlays build on are read too: the path of a base begins with `../` if the base
+//! is not below the given path.
 //!
-//! The same files count as in a push, with the same limits (`model::files`), and the same links are refused. What git
-//! ignores is not named, because a push does not have it.
+//! The same files count as in a push, with the same limits (`model::git::files`), and the same links are refused. Files
+//! that git ignores are not reported as skipped, because a push does not contain them.
 //!
 //! Deliberately absent: following symbolic links below the path, because a push does not carry the files that they
 //! point to; reading names that begin with a dot. Errors: the system's message with the path; a limit was exceeded.
 
-use crate::author::plan;
-use crate::print::term;
+use crate::print::diagnostics;
 use hafen_files::MAX_TEMPLATE_BYTES;
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::Severity;
@@ -27,58 +26,57 @@ use std::path::{Component, Path, PathBuf};
 
 /// Reads all manifests below `path`, the bases that their overlays build on, and their templates.
 pub fn scan_tree(path: &Path) -> io::Result<SourceTree> {
-    let root = if path.is_dir() { path } else { path.parent().unwrap_or(Path::new("")) };
+    let root = containing_dir(path);
     let root = if root == Path::new("") { Path::new(".") } else { root };
     let repository = repository_root(root);
     let mut reader = ManifestDirReader::default();
     let own_files = reader.read(path, "")?;
-    let read_base = |dir: &str| -> io::Result<Vec<SourceFile>> {
-        let base_dir = root.join(dir);
-        match std::fs::canonicalize(&base_dir) {
-            // A push carries only files of the repository, so ignore a base outside it.
-            Ok(real_path) if repository.as_ref().is_some_and(|repository| !real_path.starts_with(repository)) => {
-                Ok(Vec::new())
-            }
-            Ok(real_path) if real_path.is_dir() => {
-                let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
-                reader.read(&base_dir, &prefix)
-            }
-            Ok(_) => Ok(Vec::new()),
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-                Ok(Vec::new())
-            }
-            Err(error) => Err(read_error(&base_dir, error)),
-        }
-    };
-    let files = manifest::with_bases(own_files, read_base)?;
+    let files = manifest::with_bases(own_files, |dir: &str| reader.read_base(root, repository.as_deref(), dir))?;
     let files = manifest::with_templates(files, |name| read_template(root, repository.as_deref(), name))?;
-    // A base may be a folder that was read already.
+    // A base may be a directory that was read already.
     reader.skipped.sort();
     reader.skipped.dedup();
     Ok(SourceTree { files, skipped: reader.skipped })
 }
 
-/// None: a push would not carry it, because it is missing, behind a link or outside of the repository.
+/// The directory to which the names of manifests are relative: the path itself, or the parent of a file.
+pub fn containing_dir(path: &Path) -> &Path {
+    if path.is_dir() { path } else { path.parent().unwrap_or(Path::new("")) }
+}
+
+/// Whether an error says that nothing exists at a path.
+pub fn is_not_found(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+/// Reads a template. Returns `None` if a push would not contain it: it is missing, behind a symbolic link or outside of
+/// the repository.
 fn read_template(root: &Path, repository: Option<&Path>, name: &str) -> io::Result<Option<Vec<u8>>> {
     let path = normalize(&std::fs::canonicalize(root)?.join(name));
     let is_regular_file = std::fs::canonicalize(&path).is_ok_and(|real_path| real_path == path) && path.is_file();
-    if !is_regular_file
-        || repository
-            .is_some_and(|repository| !path.starts_with(repository) || path.starts_with(repository.join(".git")))
+    if !is_regular_file {
+        return Ok(None);
+    }
+    if let Some(repository) = repository
+        && (!path.starts_with(repository) || path.starts_with(repository.join(".git")))
     {
         return Ok(None);
     }
-    let mut bytes = Vec::new();
-    let read_result =
-        std::fs::File::open(&path).and_then(|file| file.take(MAX_TEMPLATE_BYTES as u64 + 1).read_to_end(&mut bytes));
-    read_result.map(|_| Some(bytes)).map_err(|error| read_error(&path, error))
+    let bytes = read_at_most(&path, MAX_TEMPLATE_BYTES as u64 + 1).map_err(|error| read_error(&path, error))?;
+    Ok(Some(bytes))
 }
 
-/// Like [`scan_tree`], for commands that do not check manifests: names on stderr what looks like a manifest and is not read.
-/// Fails at links, as a push does.
+fn read_at_most(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(max_bytes).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Like [`scan_tree`], for commands that do not check manifests. Reports skipped files on stderr, and fails at the
+/// symbolic links that a push refuses.
 pub fn read_tree(path: &Path) -> io::Result<Vec<SourceFile>> {
-    let SourceTree { files, skipped: passed_over } = scan_tree(path)?;
-    for mut diagnostic in manifest::skipped_file_diagnostics(&passed_over) {
+    let SourceTree { files, skipped } = scan_tree(path)?;
+    for mut diagnostic in manifest::skipped_file_diagnostics(&skipped) {
         diagnostic.file = relative_to_cwd(path, &diagnostic.file);
         if diagnostic.severity == Severity::Error {
             let help = diagnostic.help.unwrap_or_default();
@@ -87,12 +85,12 @@ pub fn read_tree(path: &Path) -> io::Result<Vec<SourceFile>> {
                 diagnostic.file, diagnostic.message
             )));
         }
-        term::print_stderr(&plan::format_diagnostic(&diagnostic));
+        diagnostics::print_brief(&diagnostic);
     }
     Ok(files)
 }
 
-/// The root of the git repository that contains a folder, without symbolic links. `None` if no repository contains it.
+/// The root of the git repository that contains a directory, without symbolic links. `None` if no repository contains it.
 pub fn repository_root(dir: &Path) -> Option<PathBuf> {
     let real_path = std::fs::canonicalize(dir).ok()?;
     real_path.ancestors().find(|dir| dir.join(".git").exists()).map(Path::to_owned)
@@ -106,13 +104,15 @@ pub fn read_without_bases(path: &Path) -> io::Result<Vec<SourceFile>> {
 /// Like [`read_tree`], but with paths relative to the working directory, so that editors and code hosts find the files.
 pub fn read_relative_to_cwd(path: &Path) -> io::Result<Vec<SourceFile>> {
     let mut files = read_tree(path)?;
-    files.iter_mut().for_each(|file| file.path = relative_to_cwd(path, &file.path));
+    for file in &mut files {
+        file.path = relative_to_cwd(path, &file.path);
+    }
     Ok(files)
 }
 
 /// Converts a path that is relative to `path` into one that is relative to the working directory.
 pub fn relative_to_cwd(path: &Path, file: &str) -> String {
-    let root = if path.is_dir() { path } else { path.parent().unwrap_or(Path::new("")) };
+    let root = containing_dir(path);
     normalize(&root.strip_prefix(".").unwrap_or(root).join(file)).to_string_lossy().into_owned()
 }
 
@@ -130,10 +130,10 @@ fn normalize(path: &Path) -> PathBuf {
     normalized
 }
 
-/// Reads folders. The limits hold for all of them together.
+/// Reads directories. The limits hold for all of them together.
 #[derive(Default)]
 struct ManifestDirReader {
-    /// The manifests of the present folder.
+    /// The manifests that the current call of `read` has found.
     files: Vec<SourceFile>,
     skipped: Vec<SkippedFile>,
     file_count: usize,
@@ -157,6 +157,23 @@ impl ManifestDirReader {
         Ok(files)
     }
 
+    /// The manifests of the base `dir` of an overlay. Empty if that is not a directory in the repository.
+    fn read_base(&mut self, root: &Path, repository: Option<&Path>, dir: &str) -> io::Result<Vec<SourceFile>> {
+        let base_dir = root.join(dir);
+        let real_path = match std::fs::canonicalize(&base_dir) {
+            Ok(real_path) => real_path,
+            Err(error) if is_not_found(&error) => return Ok(Vec::new()),
+            Err(error) => return Err(read_error(&base_dir, error)),
+        };
+        // A push contains only files of the repository, so ignore a base outside it.
+        let is_outside_repository = repository.is_some_and(|repository| !real_path.starts_with(repository));
+        if is_outside_repository || !real_path.is_dir() {
+            return Ok(Vec::new());
+        }
+        let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
+        self.read(&base_dir, &prefix)
+    }
+
     fn read_dir(&mut self, path: &Path, prefix: &str, depth: usize) -> io::Result<()> {
         if depth > MAX_DEPTH {
             return Err(limit_error(path, format!("more than {MAX_DEPTH} folders deep")));
@@ -167,7 +184,8 @@ impl ManifestDirReader {
             if self.entry_count > MAX_ENTRIES {
                 return Err(limit_error(path, format!("more than {MAX_ENTRIES} files and folders")));
             }
-            let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+            let path = entry.path();
+            let name = entry.file_name().to_string_lossy().into_owned();
             let kind = entry.file_type().map_err(|error| read_error(&path, error))?;
             if name.starts_with('.') {
                 continue;
@@ -201,20 +219,15 @@ impl ManifestDirReader {
         }
     }
 
-    /// The beginning of a file that is no manifest by its name. Empty if it has more than `most` bytes, if enough files
-    /// were looked into, or if it cannot be read: it is probably none of ours.
+    /// The beginning of a file that is not named like a manifest. Empty if the file has more than `max_bytes`, if too
+    /// many files were inspected already, or if it cannot be read: such a file is probably not a manifest.
     fn first_bytes(&mut self, path: &Path, max_bytes: u64) -> Result<Vec<u8>, Infallible> {
-        let mut bytes = Vec::new();
         self.sniffed_count += 1;
-        if self.sniffed_count <= MAX_SNIFFED_FILES && std::fs::metadata(path).is_ok_and(|meta| meta.len() <= max_bytes)
+        if self.sniffed_count > MAX_SNIFFED_FILES || !std::fs::metadata(path).is_ok_and(|meta| meta.len() <= max_bytes)
         {
-            let read_result =
-                std::fs::File::open(path).and_then(|file| file.take(SNIFF_BYTES as u64).read_to_end(&mut bytes));
-            if read_result.is_err() {
-                bytes.clear();
-            }
+            return Ok(Vec::new());
         }
-        Ok(bytes)
+        Ok(read_at_most(path, SNIFF_BYTES as u64).unwrap_or_default())
     }
 
     fn read_file(&mut self, path: &Path, name: String) -> io::Result<()> {
@@ -222,12 +235,9 @@ impl ManifestDirReader {
         if self.file_count > MAX_FILES {
             return Err(limit_error(path, format!("more than {MAX_FILES} files")));
         }
-        let mut bytes = Vec::new();
-        let file = std::fs::File::open(path).map_err(|error| read_error(path, error))?;
-        file.take(MAX_TOTAL_BYTES - self.total_bytes + 1)
-            .read_to_end(&mut bytes)
-            .map_err(|error| read_error(path, error))?;
-        if bytes.len() as u64 > MAX_TOTAL_BYTES - self.total_bytes {
+        let remaining_bytes = MAX_TOTAL_BYTES - self.total_bytes;
+        let bytes = read_at_most(path, remaining_bytes + 1).map_err(|error| read_error(path, error))?;
+        if bytes.len() as u64 > remaining_bytes {
             return Err(limit_error(path, format!("more than {MAX_TOTAL_BYTES} bytes of manifests")));
         }
         self.total_bytes += bytes.len() as u64;
@@ -236,17 +246,19 @@ impl ManifestDirReader {
     }
 }
 
-/// Whether a push would refuse this link: it has the name of a manifest, or leads to a folder or out of the repository.
+/// Whether a push would refuse this link: it has the name of a manifest, or leads to a directory or out of the repository.
 fn is_refused_link(link: &Path, name: &str) -> bool {
     if files::is_manifest(name.as_bytes()) || link.is_dir() {
         return true;
     }
     let Some(dir) = link.parent().and_then(|dir| std::fs::canonicalize(dir).ok()) else { return false };
-    let (Some(root), Ok(target)) = (repository_root(&dir), std::fs::read_link(link)) else { return false };
+    let Some(root) = repository_root(&dir) else { return false };
+    let Ok(target) = std::fs::read_link(link) else { return false };
     target.is_absolute() || !normalize(&dir.join(target)).starts_with(root)
 }
 
-fn read_error(path: &Path, error: io::Error) -> io::Error {
+/// Adds the path to the message of an error.
+pub fn read_error(path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("failed to read `{}`: {error}", path.display()))
 }
 
@@ -315,7 +327,7 @@ mod tests {
         assert_eq!(scan_tree(&root).unwrap().skipped, expected);
         let error = read_tree(&root).unwrap_err().to_string();
         assert!(error.contains("symbolic links are not followed"), "{error}");
-        // What git ignores and has all the same is in a push.
+        // A file that git tracks is in a push even if a rule ignores it.
         let mut index = git.index().unwrap();
         index.add_path(Path::new("m/old.yaml.bak")).unwrap();
         index.write().unwrap();

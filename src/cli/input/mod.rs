@@ -4,3 +4,4 @@ pub(crate) mod cib;
 pub(crate) mod heap;
 pub(crate) mod manifest_dir;
 pub(crate) mod offline;
+mod transition_view;

@@ -1,0 +1,183 @@
+//! Presents the planner's transition as a plan, for a cluster whose target is unknown.
+//!
+//! A CIB, or a State document without a target, has no manifests to compare with. So this plan has no changes of
+//! documents and no estimates, only actions and outages.
+
+use hafen_api::report::planned;
+use hafen_api::types::{Impact, OutageView, PlanView, PlannedAction};
+use hafen_model::{InstanceId, Kind, NodeId, Reason, Spec};
+use hafen_plan::{SequencedEntry, TransitionAction, TransitionOp, TransitionOutcome, Verdict};
+use hafen_state::State;
+use std::collections::BTreeMap;
+
+/// Plans the transition of a cluster, and converts it to the form that the daemon gives.
+pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
+    let outcome = hafen_plan::transition(spec, state);
+    let actions = runnable_actions(spec, &outcome);
+    let mut outages: Vec<OutageView> = actions.iter().filter_map(outage_of).collect();
+    outages.dedup();
+    let unplaced =
+        planned::unplaced_instances(spec, state, &outcome.assignment, |name: &str| origin(spec, Kind::Resource, name));
+    PlanView {
+        from: Some("the state".to_owned()),
+        actions,
+        outages,
+        unplaced,
+        warnings: warnings(&outcome),
+        ..PlanView::default()
+    }
+}
+
+/// The fencing operations and the actions that are not blocked, in a possible order.
+fn runnable_actions(spec: &Spec, outcome: &TransitionOutcome) -> Vec<PlannedAction> {
+    let steps: Vec<&SequencedEntry> = outcome.sequence.iter().filter(|step| !is_blocked(outcome, step)).collect();
+    let position_by_entry: BTreeMap<usize, u32> =
+        steps.iter().zip(0..).map(|(step, position)| (step.entry, position)).collect();
+    let mut actions = Vec::new();
+    for step in steps {
+        let mut action = match action_index(outcome, step) {
+            Some(index) => resource_action(spec, outcome, index),
+            None => fence_action(spec, &outcome.fenced[step.entry]),
+        };
+        action.after = step.after.iter().filter_map(|entry| position_by_entry.get(entry).copied()).collect();
+        action.after.sort_unstable();
+        actions.push(action);
+    }
+    actions
+}
+
+/// The index of a step in `outcome.actions`. `None` for a fencing operation, because those are numbered first.
+fn action_index(outcome: &TransitionOutcome, step: &SequencedEntry) -> Option<usize> {
+    step.entry.checked_sub(outcome.fenced.len())
+}
+
+fn is_blocked(outcome: &TransitionOutcome, step: &SequencedEntry) -> bool {
+    action_index(outcome, step).is_some_and(|index| outcome.actions[index].blocked)
+}
+
+fn resource_action(spec: &Spec, outcome: &TransitionOutcome, index: usize) -> PlannedAction {
+    let action = &outcome.actions[index];
+    let moved_from = match (&action.from, &action.to) {
+        (Some(from), Some(to)) if from != to => Some(from.to_string()),
+        _ => None,
+    };
+    PlannedAction {
+        impact: impact_of(action),
+        object: action.resource.clone(),
+        node: node_of(action).map(ToString::to_string),
+        from: moved_from,
+        role: action.to_role,
+        reason: reason_of(outcome, index).map(ToString::to_string).unwrap_or_default(),
+        at: origin(spec, Kind::Resource, resource_name(action)),
+        takes: None,
+        after: Vec::new(),
+    }
+}
+
+fn fence_action(spec: &Spec, node: &NodeId) -> PlannedAction {
+    PlannedAction {
+        impact: Impact::Fence,
+        object: node.to_string(),
+        node: Some(node.to_string()),
+        from: None,
+        role: None,
+        reason: Reason::NodeLost { node: node.clone() }.to_string(),
+        at: origin(spec, Kind::Node, node.as_str()),
+        takes: None,
+        after: Vec::new(),
+    }
+}
+
+/// Why an action is planned. The reason of its placement explains most, then why an instance of the resource waits,
+/// then the reason of its first step. `InPlace` explains nothing.
+fn reason_of(outcome: &TransitionOutcome, index: usize) -> Option<&Reason> {
+    let action = &outcome.actions[index];
+    let assignment = &outcome.assignment;
+    let first_instance = InstanceId { resource: resource_name(action).into(), number: None };
+    let instances =
+        assignment.placements.range(&first_instance..).take_while(|(id, _)| id.resource == first_instance.resource);
+
+    let mut placements = instances.clone().filter_map(|(_, placement)| placement.as_ref());
+    if let Some(placement) = placements.find(|placement| Some(&placement.node) == node_of(action))
+        && placement.reason != Reason::InPlace
+    {
+        return Some(&placement.reason);
+    }
+    for (id, _) in instances {
+        if let Some(Verdict::Wait(reason) | Verdict::Blocked(reason)) = assignment.verdicts.get(id) {
+            return Some(reason);
+        }
+    }
+    outcome.reasons[index].as_ref().filter(|reason| **reason != Reason::InPlace)
+}
+
+/// The name of the resource, without the number of the instance.
+fn resource_name(action: &TransitionAction) -> &str {
+    action.resource.split(':').next().unwrap_or("")
+}
+
+/// The node where the instance ends up, or else the node where it is stopped.
+fn node_of(action: &TransitionAction) -> Option<&NodeId> {
+    action.to.as_ref().or(action.from.as_ref())
+}
+
+fn origin(spec: &Spec, kind: Kind, name: &str) -> Option<String> {
+    spec.origin(kind, name).map(ToString::to_string)
+}
+
+fn outage_of(action: &PlannedAction) -> Option<OutageView> {
+    if !matches!(action.impact, Impact::Restart | Impact::Move | Impact::Stop) {
+        return None;
+    }
+    Some(OutageView {
+        object: action.object.clone(),
+        node: action.from.clone().or_else(|| action.node.clone()),
+        role: None,
+        lasts: None,
+        returns: action.impact != Impact::Stop,
+        at: action.at.clone(),
+    })
+}
+
+fn warnings(outcome: &TransitionOutcome) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for node in &outcome.unfenced {
+        warnings.push(format!("{node} is to be switched on first"));
+    }
+    for action in outcome.actions.iter().filter(|action| action.blocked) {
+        let resource = &action.resource;
+        let op = op_label(action.op);
+        warnings
+            .push(format!("{resource}: {op} is wanted, but something that does not happen would have to come before"));
+    }
+    warnings
+}
+
+fn op_label(op: TransitionOp) -> &'static str {
+    match op {
+        TransitionOp::Start => "start",
+        TransitionOp::Stop => "stop",
+        TransitionOp::Move => "move",
+        TransitionOp::Migrate => "migrate",
+        TransitionOp::Recover => "recover",
+        TransitionOp::Restart => "restart",
+        TransitionOp::Reload => "reload",
+        TransitionOp::Promote => "promote",
+        TransitionOp::Demote => "demote",
+        TransitionOp::Repromote => "repromote",
+    }
+}
+
+fn impact_of(action: &TransitionAction) -> Impact {
+    match action.op {
+        TransitionOp::Start => Impact::Start,
+        TransitionOp::Stop => Impact::Stop,
+        TransitionOp::Recover if action.from != action.to => Impact::Move,
+        TransitionOp::Recover | TransitionOp::Restart => Impact::Restart,
+        TransitionOp::Move => Impact::Move,
+        TransitionOp::Migrate => Impact::Migrate,
+        TransitionOp::Reload => Impact::Reload,
+        TransitionOp::Promote => Impact::Promote,
+        TransitionOp::Demote | TransitionOp::Repromote => Impact::Demote,
+    }
+}
