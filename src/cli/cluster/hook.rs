@@ -9,7 +9,7 @@
 
 use crate::CliContext;
 use crate::author::plan;
-use crate::error::{CliError, CliErrorKind, Exit};
+use crate::error::{CliError, CliErrorKind, EXPLAIN_HINT, Exit};
 use crate::print::{changes, diagnostics, term};
 use hafen_api::client::{Client, ClientError};
 use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView};
@@ -21,6 +21,7 @@ use hafen_source::receive::{
     PLAN_ANSWER_PREFIX, PLAN_READY, PlanQuery, PushOptions, RefReport, check_updates, parse_updates, plan_query,
     read_request, write_report,
 };
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
 
@@ -41,10 +42,7 @@ enum GitHook {
 }
 
 pub async fn run(args: &HookArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let client = match &args.socket {
-        Some(socket) => Client::at(socket.clone())?,
-        None => context.client()?,
-    };
+    let client = context.client_at(args.socket.clone())?;
     match args.name {
         GitHook::PreReceive => pre_receive(&client).await,
         GitHook::ProcReceive => proc_receive(&client).await,
@@ -60,11 +58,11 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
     match plan_query(&updates) {
         Some(PlanQuery::IsSupported) => return answer_plan_request(PLAN_READY),
         Some(PlanQuery::Plan(revision)) => {
-            let (options, repo) =
-                (PushOptions::from_env().map_err(push_refused)?, Repo::open_in_hook().map_err(push_refused)?);
+            let options = PushOptions::from_env().map_err(push_refused)?;
+            let repo = Repo::open_in_hook().map_err(push_refused)?;
             let check = check_revision(client, revision, None, &options, &repo).await?;
             let json = serde_json::to_string(&check).map_err(push_refused)?;
-            // git shows a control character as something else.
+            // git replaces control characters in the output of a hook, and JSON does not escape DEL.
             return answer_plan_request(&json.replace('\u{7f}', "\\u007f"));
         }
         None => {}
@@ -75,7 +73,7 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
     let check = check_revision(client, revision, update.old.as_ref(), &options, &repo).await?;
     show_findings(&check, &repo, revision);
     if check.has_errors() {
-        return Err(push_refused("the manifests are not valid").hint("`hafen explain CODE` says more about a finding"));
+        return Err(push_refused("the manifests are not valid").hint(EXPLAIN_HINT));
     }
     if let Some(plan_view) = &check.plan {
         term::print_stderr(plan::format_text(plan_view, changes::Detail::Concise).trim_end());
@@ -125,13 +123,19 @@ fn push_option_names(options: &PushOptions) -> Vec<String> {
         ("outside-window", outside_window),
         ("dry-run", dry_run),
     ];
-    flags
-        .into_iter()
-        .filter(|(_, is_set)| *is_set)
-        .map(|(name, _)| name.to_owned())
-        .chain(plan.map(|id| format!("plan={id}")))
-        .chain(path.map(|dir| format!("path={dir}")))
-        .collect()
+    let mut names = Vec::new();
+    for (name, is_set) in flags {
+        if is_set {
+            names.push(name.to_owned());
+        }
+    }
+    if let Some(id) = plan {
+        names.push(format!("plan={id}"));
+    }
+    if let Some(dir) = path {
+        names.push(format!("path={dir}"));
+    }
+    names
 }
 
 fn show_findings(check: &CheckView, repo: &Repo, revision: &Revision) {
@@ -142,22 +146,28 @@ fn show_findings(check: &CheckView, repo: &Repo, revision: &Revision) {
         return;
     }
     // If the files cannot be read, show the findings without the source lines.
-    let read_file = repo.file_reader(revision, MAX_FILE_BYTES).ok();
-    let paths: std::collections::BTreeSet<&String> = diagnostics.iter().map(|diagnostic| &diagnostic.file).collect();
-    let source_file = |path: &String| Some(SourceFile { path: path.clone(), bytes: read_file.as_ref()?(path).ok()?? });
-    let files: Vec<SourceFile> = paths.into_iter().filter_map(source_file).collect();
+    let mut files = Vec::new();
+    if let Ok(read_file) = repo.file_reader(revision, MAX_FILE_BYTES) {
+        let paths: BTreeSet<&String> = diagnostics.iter().map(|diagnostic| &diagnostic.file).collect();
+        for path in paths {
+            if let Ok(Some(bytes)) = read_file(path) {
+                files.push(SourceFile { path: path.clone(), bytes });
+            }
+        }
+    }
     term::print_stderr(
         diagnostics::render(diagnostics::DiagnosticsFormat::Text, &diagnostics, &[], &files, true).trim_end(),
     );
 }
 
 async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
-    let (mut input, mut output) = (std::io::stdin().lock(), std::io::stdout().lock());
+    let mut input = std::io::stdin().lock();
+    let mut output = std::io::stdout().lock();
     let request = read_request(&mut input, &mut output).map_err(push_refused)?;
     let reports: Vec<RefReport> = match check_updates(&request.updates) {
         Err(error) => {
-            let refusal_for = |name: &String| RefReport::Refused { name: name.clone(), reason: error.to_string() };
-            request.updates.iter().map(|update| refusal_for(&update.name)).collect()
+            let names = request.updates.iter().map(|update| update.name.clone());
+            names.map(|name| RefReport::Refused { name, reason: error.to_string() }).collect()
         }
         Ok((update, revision)) => {
             let push = PushRequest {
@@ -168,7 +178,7 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
             };
             let answer = client.post::<PushView>("/v1/push", &push).await;
             for warning in answer.iter().flat_map(|view| &view.warnings) {
-                term::print_stderr(&format!("{}: {warning}", term::style_warning("warning")));
+                term::print_warning(warning);
             }
             vec![push_report(&update.name, revision, answer)]
         }
@@ -180,15 +190,12 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
 /// What to tell git about the pushed ref.
 fn push_report(name: &str, revision: &Revision, answer: Result<PushView, ClientError>) -> RefReport {
     let name = name.to_owned();
-    // Begin with what to do, because git may cut the line.
-    let unknown_outcome = |reason: &str| {
-        format!("UNKNOWN, it may have been accepted: run `hafen status --revision {}` ({reason})", revision.short())
-    };
+
     let reason = match answer {
         Ok(PushView { answer: PushAnswer::Accepted, .. }) => return RefReport::Accepted { name },
         Ok(PushView { answer: PushAnswer::Refused, reason, .. }) => reason.unwrap_or_else(|| "refused".to_owned()),
         Ok(PushView { answer: PushAnswer::Unknown, reason, .. }) => {
-            unknown_outcome(reason.as_deref().unwrap_or("no answer from the cluster"))
+            unknown_outcome(revision, reason.as_deref().unwrap_or("no answer from the cluster"))
         }
         Err(ClientError::Refused(error)) if error.code != hafen_api::ErrorCode::Unknown => error.message,
         Err(error @ (ClientError::Unreachable { .. } | ClientError::Denied { .. })) => {
@@ -199,9 +206,15 @@ fn push_report(name: &str, revision: &Revision, answer: Result<PushView, ClientE
             | ClientError::TimedOut { .. }
             | ClientError::Broken(_)
             | ClientError::BadAnswer(_)),
-        ) => unknown_outcome(&error.to_string()),
+        ) => unknown_outcome(revision, &error.to_string()),
     };
     RefReport::Refused { name, reason }
+}
+
+/// The reason for git if nobody knows whether the push was accepted. The advice comes first, because git may cut the
+/// line.
+fn unknown_outcome(revision: &Revision, cause: &str) -> String {
+    format!("UNKNOWN, it may have been accepted: run `hafen status --revision {}` ({cause})", revision.short())
 }
 
 #[cfg(test)]

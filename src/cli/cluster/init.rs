@@ -6,25 +6,25 @@ use crate::print::term;
 use hafen_daemon::{self as daemon, InitOptions};
 use std::net::IpAddr;
 
+#[derive(Debug, thiserror::Error)]
+#[error("a name has letters, digits, `_`, `.` and `-`, begins with one of the first three, and has 128 at most")]
+pub struct InvalidName;
+
 /// Parses the name of a node, by the same rules as manifests.
-pub fn parse_name(text: &str) -> Result<String, String> {
-    let is_first_valid = text.chars().next().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
+pub fn parse_name(text: &str) -> Result<String, InvalidName> {
+    let is_first_valid = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
     let are_all_valid = text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
-    if is_first_valid && are_all_valid && text.len() <= 128 {
-        Ok(text.to_owned())
-    } else {
-        Err("a name has letters, digits, `_`, `.` and `-`, begins with one of the first three, and has 128 at most"
-            .into())
-    }
+    if is_first_valid && are_all_valid && text.len() <= 128 { Ok(text.to_owned()) } else { Err(InvalidName) }
 }
 
 /// Warns if the node's name is not the name of the machine.
 pub fn warn_if_hostname_differs(name: &str) {
-    if let Some(host) = nix::unistd::gethostname().ok().filter(|host| host != name) {
-        term::print_stderr(&format!(
-            "{}: this machine is called `{}`, and some agents, such as those of DRBD and conntrackd, take that for the \
+    if let Ok(host) = nix::unistd::gethostname()
+        && host != name
+    {
+        term::print_warning(&format!(
+            "this machine is called `{}`, and some agents, such as those of DRBD and conntrackd, take that for the \
              node's name; for them run `hostnamectl hostname {name}`",
-            term::style_warning("warning"),
             host.display()
         ));
     }

@@ -1,6 +1,6 @@
 //! `hafen keygen`: creates this node's key for secrets in git.
 
-use crate::error::{CliError, CliErrorKind, Exit};
+use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{OutputFormat, OutputFormatArgs};
 use hafen_agent::secrets::{self, AgeKeys};
@@ -36,7 +36,7 @@ pub struct KeygenArgs {
 
 pub fn run(args: &KeygenArgs) -> Result<Exit, CliError> {
     let keys = if args.show { AgeKeys::read(&args.file) } else { secrets::generate_key(&args.file, args.another) };
-    let recipients = keys.map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?.recipients();
+    let recipients = keys.map_err(CliError::could_not_tell)?.recipients();
     match args.format.output {
         OutputFormat::Json => {
             let file = args.file.display().to_string();

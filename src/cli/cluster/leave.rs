@@ -1,4 +1,4 @@
-//! `hafen leave`, and the function with which it and `hafen agent --stop` stop the daemon.
+//! `hafen leave`: takes this node out of the cluster. `hafen agent --stop` shares its way of stopping the daemon.
 
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};

@@ -51,7 +51,8 @@ pub async fn login(args: &LoginArgs, context: &CliContext) -> Result<Exit, CliEr
         LoginRequest { author: args.author.clone(), may_act: !args.viewer, ttl_ms: args.ttl.as_millis() as u64 };
     let response: LoginView = context.client()?.post("/v1/login", &request).await?;
     if args.format.output == OutputFormat::Json {
-        return term::print_json(&response).map(|()| Exit::Ok);
+        term::print_json(&response)?;
+        return Ok(Exit::Ok);
     }
     if args.qr {
         let qr_code = qrcode::QrCode::new(&response.link).map_err(|error| CliError::usage(error.to_string()))?;
@@ -69,10 +70,7 @@ pub async fn login(args: &LoginArgs, context: &CliContext) -> Result<Exit, CliEr
     ));
     term::print_stderr(&format!("the browser will not know the certificate; its SHA-256 is {}", response.fingerprint));
     if session.local {
-        term::print_stderr(&format!(
-            "{}: without a quorum, or during an upgrade, a session only reads, and only on this node",
-            term::style_warning("warning")
-        ));
+        term::print_warning("without a quorum, or during an upgrade, a session only reads, and only on this node");
     }
     Ok(Exit::Ok)
 }
@@ -82,28 +80,31 @@ pub async fn sessions(args: &SessionsArgs, context: &CliContext) -> Result<Exit,
         Some(id) => context.client()?.post(&format!("/v1/sessions/{}/end", escape(id)), &()).await?,
         None => context.client()?.get("/v1/sessions", &[]).await?,
     };
-    let session_row = |session: &SessionView| {
-        let until = session.link_ends_ms.map_or_else(
-            || term::format_time(session.ends_ms),
-            |end| format!("{} (unused link)", term::format_time(end)),
-        );
-        vec![
+
+    match args.format.output {
+        OutputFormat::Json => term::print_json(&view)?,
+        OutputFormat::Text if view.sessions.is_empty() => term::print_stderr("nobody is signed in"),
+        OutputFormat::Text => term::print(&format_sessions(&view.sessions))?,
+    }
+    Ok(Exit::Ok)
+}
+
+fn format_sessions(sessions: &[SessionView]) -> String {
+    let mut rows = vec![["ID", "WHO", "MADE BY", "MAY", "UNTIL"].map(term::dim).to_vec()];
+    for session in sessions {
+        let until = match session.link_ends_ms {
+            Some(link_ends_ms) => format!("{} (unused link)", term::format_time(link_ends_ms)),
+            None => term::format_time(session.ends_ms),
+        };
+        rows.push(vec![
             session.id.clone(),
             session.author.clone(),
             format!("{} on {}", session.user, session.node),
             permission_label(session).to_owned(),
             until,
-        ]
-    };
-    let header = ["ID", "WHO", "MADE BY", "MAY", "UNTIL"].map(term::dim).to_vec();
-    match args.format.output {
-        OutputFormat::Json => term::print_json(&view)?,
-        OutputFormat::Text if view.sessions.is_empty() => term::print_stderr("nobody is signed in"),
-        OutputFormat::Text => term::print(&term::format_table(
-            &[header].into_iter().chain(view.sessions.iter().map(session_row)).collect::<Vec<_>>(),
-        ))?,
+        ]);
     }
-    Ok(Exit::Ok)
+    term::format_table(&rows)
 }
 
 fn permission_label(session: &SessionView) -> &'static str {

@@ -1,6 +1,6 @@
 //! `hafen renumber`: tells a stopped node the new addresses of the cluster's nodes.
 
-use super::init::parse_name;
+use super::init::{InvalidName, parse_name};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
@@ -24,17 +24,31 @@ pub struct RenumberArgs {
     nodes: Vec<(String, Vec<IpAddr>)>,
 }
 
-fn parse_node(text: &str) -> Result<(String, Vec<IpAddr>), String> {
-    let (name, addresses) = text.split_once('=').ok_or("expected NODE=ADDRESS, such as n1=192.0.2.11")?;
-    let parse = |address: &str| address.parse().map_err(|_| format!("`{address}` is no IP address"));
-    Ok((parse_name(name)?, addresses.split(',').map(parse).collect::<Result<_, _>>()?))
+#[derive(Debug, thiserror::Error)]
+enum ParseNodeError {
+    #[error("expected NODE=ADDRESS, such as n1=192.0.2.11")]
+    MissingAddresses,
+    #[error(transparent)]
+    InvalidName(#[from] InvalidName),
+    #[error("`{0}` is no IP address")]
+    InvalidAddress(String),
+}
+
+/// Parses `NODE=A[,B]`.
+fn parse_node(text: &str) -> Result<(String, Vec<IpAddr>), ParseNodeError> {
+    let (name, address_list) = text.split_once('=').ok_or(ParseNodeError::MissingAddresses)?;
+    let name = parse_name(name)?;
+    let mut addresses = Vec::new();
+    for address in address_list.split(',') {
+        addresses.push(address.parse().map_err(|_| ParseNodeError::InvalidAddress(address.to_owned()))?);
+    }
+    Ok((name, addresses))
 }
 
 pub fn run(args: &RenumberArgs, context: &CliContext) -> Result<Exit, CliError> {
     let addresses = args.nodes.iter().map(|(name, addresses)| (name.as_str().into(), addresses.clone())).collect();
     let node = daemon::renumber(&RenumberOptions { data_dir: context.data_dir.clone(), addresses })?;
-    let format_addresses =
-        |addresses: &[IpAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+
     term::print_stderr(&format!("{} listens on {}", node.name, format_addresses(&node.addresses)));
     for (name, addresses) in node.renumbered.iter().filter(|(name, _)| **name != node.name) {
         term::print_stderr(&format!("{} expects {name} at {}", node.name, format_addresses(addresses)));
@@ -42,6 +56,10 @@ pub fn run(args: &RenumberArgs, context: &CliContext) -> Result<Exit, CliError> 
     term::print_stderr("next: the same command on every other node, then `systemctl start hafen` on each");
     term::print_stderr("then change `addresses` in the Node documents and push");
     Ok(Exit::Ok)
+}
+
+fn format_addresses(addresses: &[IpAddr]) -> String {
+    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

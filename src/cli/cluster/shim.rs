@@ -5,7 +5,7 @@
 
 use crate::CliContext;
 use crate::error::{CliError, Exit};
-use hafen_api::client::Client;
+
 use hafen_api::types::{ShimCall, ShimView};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -33,10 +33,7 @@ fn is_forwarded(name: &str) -> bool {
 }
 
 pub async fn run(args: &ShimArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let client = match &args.socket {
-        Some(socket) => Client::at(socket.clone())?,
-        None => context.client()?,
-    };
+    let client = context.client_at(args.socket.clone())?;
     let environment: BTreeMap<String, String> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .filter(|(name, _)| is_forwarded(name))
