@@ -8,6 +8,27 @@ use hafen_model::scenario::{FailedOperation, ScenarioFault};
 use hafen_model::text::suggest;
 use hafen_model::{NodeRole, OpName, Spec};
 
+/// The most names that a hint lists.
+const MAX_LISTED_NAMES: usize = 20;
+
+/// The operations that `--fail` accepts.
+const FAILING_OPERATIONS: [OpName; 5] = [OpName::Monitor, OpName::Start, OpName::Stop, OpName::Promote, OpName::Demote];
+
+/// Why the value of `--attribute` or `--fail` is not accepted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseFaultError {
+    #[error("write `NAME=VALUE@NODE`, such as `pingd=0@n1`")]
+    MalformedAttribute,
+    #[error("write `RESOURCE:OPERATION@NODE`, such as `db:monitor@n1`")]
+    MalformedOperation,
+    #[error("`{0}` is no operation that can fail here: {names}", names = failing_operation_names())]
+    UnknownOperation(String),
+}
+
+fn failing_operation_names() -> String {
+    FAILING_OPERATIONS.map(|operation| operation.to_string()).join(", ")
+}
+
 /// The options for faults. All faults happen at the same time.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct FaultArgs {
@@ -38,15 +59,15 @@ pub struct AttributeArg {
 }
 
 impl std::str::FromStr for AttributeArg {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parts = text.split_once('=').and_then(|(name, rest)| Some((name, rest.rsplit_once('@')?)));
-        match parts {
-            Some((name, (value, node))) if !name.is_empty() && !node.is_empty() => {
-                Ok(Self { name: name.to_owned(), value: value.to_owned(), node: node.to_owned() })
-            }
-            Some(_) | None => Err("write `NAME=VALUE@NODE`, such as `pingd=0@n1`".into()),
+    type Err = ParseFaultError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (name, rest) = text.split_once('=').ok_or(ParseFaultError::MalformedAttribute)?;
+        let (value, node) = rest.rsplit_once('@').ok_or(ParseFaultError::MalformedAttribute)?;
+        if name.is_empty() || node.is_empty() {
+            return Err(ParseFaultError::MalformedAttribute);
         }
+        Ok(Self { name: name.to_owned(), value: value.to_owned(), node: node.to_owned() })
     }
 }
 
@@ -59,24 +80,15 @@ pub struct FailingOperationArg {
 }
 
 impl std::str::FromStr for FailingOperationArg {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parts = text.split_once(':').and_then(|(resource, rest)| Some((resource, rest.split_once('@')?)));
-        let Some((resource, (operation, node))) = parts else {
-            return Err("write `RESOURCE:OPERATION@NODE`, such as `db:monitor@n1`".into());
+    type Err = ParseFaultError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (resource, rest) = text.split_once(':').ok_or(ParseFaultError::MalformedOperation)?;
+        let (name, node) = rest.split_once('@').ok_or(ParseFaultError::MalformedOperation)?;
+        let Some(operation) = FAILING_OPERATIONS.into_iter().find(|operation| operation.to_string() == name) else {
+            return Err(ParseFaultError::UnknownOperation(name.to_owned()));
         };
-        const OPERATIONS: [(&str, OpName); 5] = [
-            ("monitor", OpName::Monitor),
-            ("start", OpName::Start),
-            ("stop", OpName::Stop),
-            ("promote", OpName::Promote),
-            ("demote", OpName::Demote),
-        ];
-        let Some((_, operation)) = OPERATIONS.iter().find(|(name, _)| *name == operation) else {
-            let valid_names = OPERATIONS.map(|(name, _)| name).join(", ");
-            return Err(format!("`{operation}` is no operation that can fail here: {valid_names}"));
-        };
-        Ok(Self { resource: resource.to_owned(), operation: *operation, node: node.to_owned() })
+        Ok(Self { resource: resource.to_owned(), operation, node: node.to_owned() })
     }
 }
 
@@ -88,41 +100,24 @@ impl FaultArgs {
             ensure_known("fencing device", device, spec.devices.keys().map(|name| name.as_str()))?;
             faults.push(ScenarioFault::DeviceDown(device.as_str().into()));
         }
-        let link_count = spec.nodes.values().map(|node| node.addresses.len()).max().unwrap_or(0);
         for &link in &self.link_down {
-            if link >= link_count {
-                let existing_links = match link_count {
-                    0 => "no node has an address".to_owned(),
-                    1 => "the only one is 0, that of the first addresses".to_owned(),
-                    _ => format!("they are 0 to {}", link_count - 1),
-                };
-                return Err(CliError::new(
-                    CliErrorKind::NoSuchObject,
-                    format!("there is no link {link}: {existing_links}"),
-                ));
-            }
+            ensure_link(spec, link)?;
             faults.push(ScenarioFault::LinkDown(link));
         }
         for AttributeArg { name, value, node } in &self.attribute {
             ensure_member(spec, node)?;
-            let (node, name, value) = (node.as_str().into(), name.clone(), value.clone());
-            faults.push(ScenarioFault::Attribute { node, name, value });
+            faults.push(ScenarioFault::Attribute {
+                node: node.as_str().into(),
+                name: name.clone(),
+                value: value.clone(),
+            });
         }
         for node in &self.node_down {
             ensure_member(spec, node)?;
             faults.push(ScenarioFault::NodeDown(node.as_str().into()));
         }
         for failing in &self.fail {
-            ensure_known("resource", &failing.resource, spec.resources.keys().map(|name| name.as_str())).map_err(
-                |error| {
-                    let name = failing.resource.as_str().into();
-                    let members = spec.primitives_of(&name);
-                    let is_group = members.iter().any(|member| spec.resources.contains_key(*member));
-                    let names: Vec<&str> = members.iter().map(|member| member.as_str()).collect();
-                    let hint = || format!("{} stands for {}: name one of these", failing.resource, names.join(", "));
-                    if is_group { error.hint(hint()) } else { error }
-                },
-            )?;
+            ensure_primitive(spec, &failing.resource)?;
             ensure_member(spec, &failing.node)?;
             faults.push(ScenarioFault::Fail(FailedOperation {
                 resource: failing.resource.as_str().into(),
@@ -132,6 +127,34 @@ impl FaultArgs {
         }
         Ok(faults)
     }
+}
+
+/// Checks that some node has an address with this number.
+fn ensure_link(spec: &Spec, link: usize) -> Result<(), CliError> {
+    let link_count = spec.nodes.values().map(|node| node.addresses.len()).max().unwrap_or(0);
+    if link < link_count {
+        return Ok(());
+    }
+    let existing_links = match link_count {
+        0 => "no node has an address".to_owned(),
+        1 => "the only one is 0, that of the first addresses".to_owned(),
+        _ => format!("they are 0 to {}", link_count - 1),
+    };
+    Err(CliError::new(CliErrorKind::NoSuchObject, format!("there is no link {link}: {existing_links}")))
+}
+
+/// Checks that a name is that of a single resource. For a group or a clone, the hint lists its members.
+fn ensure_primitive(spec: &Spec, name: &str) -> Result<(), CliError> {
+    let Err(error) = ensure_known("resource", name, spec.resources.keys().map(|id| id.as_str())) else {
+        return Ok(());
+    };
+    let id = name.into();
+    let members = spec.primitives_of(&id);
+    if !members.iter().any(|member| spec.resources.contains_key(*member)) {
+        return Err(error);
+    }
+    let member_names: Vec<&str> = members.iter().map(|member| member.as_str()).collect();
+    Err(error.hint(format!("{name} stands for {}: name one of these", member_names.join(", "))))
 }
 
 /// Checks that a node exists and is a member of the cluster, not a remote node.
@@ -149,6 +172,6 @@ fn ensure_known<'a>(noun: &str, name: &str, names: impl Iterator<Item = &'a str>
     Err(match suggest::closest_match(name, names.iter().copied()) {
         Some(suggestion) => error.hint(format!("did you mean `{suggestion}`?")),
         None if names.is_empty() => error,
-        None => error.hint(format!("there are {}", names.iter().take(20).copied().collect::<Vec<_>>().join(", "))),
+        None => error.hint(format!("there are {}", names[..names.len().min(MAX_LISTED_NAMES)].join(", "))),
     })
 }

@@ -86,8 +86,8 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
         return run_outages(args);
     }
     let (spec, state) = read_spec_and_state(args)?;
-    if let Some(terms) = args.survive.survey_options() {
-        let view = survive::survey(&spec, &state, &terms)?;
+    if let Some(options) = args.survive.survey_options() {
+        let view = survive::survey(&spec, &state, &options)?;
         print_view(args, &view, || survive::format_text(&view))?;
         return Ok(Exit::from_answer(view.survives && view.homeless_before.is_empty()));
     }
@@ -98,11 +98,11 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
             .hint("`hafen simulate --survive 1` tries every loss"));
     }
     let placement_before = whatif::RunningResources::from_state(&state);
-    let mut play = FaultSimulation::new(&spec, state);
-    let step_report = play.step(&faults);
-    let view = view::simulation_view(&spec, &[step_report], &placement_before, &play.result());
+    let mut simulation = FaultSimulation::new(&spec, state);
+    let step_report = simulation.step(&faults);
+    let view = view::simulation_view(&spec, &[step_report], &placement_before, &simulation.result());
     print_view(args, &view, || text::format_simulation(&view))?;
-    Ok(Exit::from_answer(view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty()))
+    Ok(Exit::from_answer(text::can_everything_run(&view)))
 }
 
 fn run_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError> {
@@ -116,7 +116,7 @@ fn run_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError> {
     };
     let view = suite::run_scenarios(&spec, &state, &scenarios);
     match args.output {
-        SimulateFormat::Junit => term::print(&suite::format_junit(&view))?,
+        SimulateFormat::Junit => term::print(&suite::format_junit(&scenarios, &view))?,
         SimulateFormat::Text | SimulateFormat::Json => print_view(args, &view, || suite::format_text(&view))?,
     }
     Ok(Exit::from_answer(view.failed == 0))

@@ -6,32 +6,36 @@ use hafen_model::{Kind, Spec, duration};
 use hafen_whatif::{self as whatif, OutageBound};
 use std::time::Duration;
 
+/// The worst-case outage of each service, compared with its `maxOutage`.
 pub fn outages_view(spec: &Spec) -> OutagesView {
-    let worst_view = |worst_case: &OutageBound| WorstView {
-        total_ms: match worst_case {
-            OutageBound::Bounded(sum) => Some(sum.total().as_millis() as u64),
-            OutageBound::Unbounded(_) => None,
-        },
-        sum: worst_case.to_string(),
-    };
-    let outages = whatif::worst_case_outages(spec).into_iter().map(|outage| {
+    let mut outages = Vec::new();
+    for outage in whatif::worst_case_outages(spec) {
         let max_outage = spec.resources.get(&outage.resource).and_then(|resource| resource.max_outage);
-        let (node_lost, on_failure) = (worst_view(&outage.after_node_loss), worst_view(&outage.after_failure));
-        let is_within = |max_outage: Duration| {
-            [&node_lost, &on_failure]
-                .iter()
-                .all(|case| case.total_ms.is_some_and(|total| u128::from(total) <= max_outage.as_millis()))
-        };
-        WorstOutageView {
+        let node_lost = worst_view(&outage.after_node_loss);
+        let on_failure = worst_view(&outage.after_failure);
+        let keeps_limit = max_outage.is_none_or(|limit| is_within(&node_lost, limit) && is_within(&on_failure, limit));
+        outages.push(WorstOutageView {
             at: spec.origin(Kind::Resource, outage.resource.as_str()).map(ToString::to_string),
             resource: outage.resource.to_string(),
             most_ms: max_outage.map(|max_outage| max_outage.as_millis() as u64),
-            allowed: !outage.is_unplaced && max_outage.is_none_or(is_within),
+            allowed: !outage.is_unplaced && keeps_limit,
             node_lost,
             fails: on_failure,
-        }
-    });
-    OutagesView { outages: outages.collect(), ..OutagesView::default() }
+        });
+    }
+    OutagesView { outages, ..OutagesView::default() }
+}
+
+fn worst_view(bound: &OutageBound) -> WorstView {
+    let total_ms = match bound {
+        OutageBound::Bounded(sum) => Some(sum.total().as_millis() as u64),
+        OutageBound::Unbounded(_) => None,
+    };
+    WorstView { total_ms, sum: bound.to_string() }
+}
+
+fn is_within(worst_case: &WorstView, limit: Duration) -> bool {
+    worst_case.total_ms.is_some_and(|total| u128::from(total) <= limit.as_millis())
 }
 
 pub fn format_text(view: &OutagesView) -> String {

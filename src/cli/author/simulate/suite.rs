@@ -1,71 +1,68 @@
-//! `--suite DIR`: plays every scenario below a folder, and compares each with what it expects.
+//! `--suite DIR`: plays every scenario below a directory, and compares each with what it expects.
 //!
-//! Input → output: manifests and scenarios, in one folder or in two → the scenarios that end differently, as text, JSON
+//! Input → output: manifests and scenarios, in one directory or in two → the scenarios that end differently, as text, JSON
 //! or a JUnit report.
 
 use super::{manifests, text, view};
-use crate::error::{CliError, CliErrorKind};
+use crate::error::CliError;
 use crate::input::manifest_dir;
 use crate::print::term;
 use hafen_api::types::{ScenarioView, SuiteView};
 use hafen_manifest::SourceFile;
-use hafen_model::Spec;
 use hafen_model::scenario::Scenario;
+use hafen_model::{Origin, Spec};
 use hafen_state::State;
 use hafen_whatif::{self as whatif, RunningResources};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// Reads the manifests below `tree` and the scenarios below `suite`. `suite` may be a folder within `tree`.
+/// Reads the manifests below `manifests_dir` and the scenarios below `suite_dir`, which may be inside the first.
 pub fn read_suite(manifests_dir: &Path, suite_dir: &Path) -> Result<(Spec, Vec<Scenario>), CliError> {
-    let read_error = |path: &Path, error: std::io::Error| {
-        CliError::new(CliErrorKind::CouldNotTell, format!("failed to read `{}`: {error}", path.display()))
-    };
-    let canonicalize = |path: &Path| std::fs::canonicalize(path).map_err(|error| read_error(path, error));
-    let mut files = manifest_dir::read_tree(manifests_dir)
-        .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
-    let prefix = match canonicalize(suite_dir)?.strip_prefix(canonicalize(manifests_dir)?) {
+    let mut files = manifest_dir::read_tree(manifests_dir).map_err(CliError::could_not_tell)?;
+    let suite_prefix = match canonicalize(suite_dir)?.strip_prefix(canonicalize(manifests_dir)?) {
         Ok(relative) => relative.to_string_lossy().into_owned(),
         Err(_) => {
-            let suite_files = manifest_dir::read_tree(suite_dir)
-                .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
-            let root = if suite_dir.is_dir() { suite_dir } else { suite_dir.parent().unwrap_or(Path::new("")) };
-            let with_root =
-                |file: SourceFile| SourceFile { path: root.join(&file.path).to_string_lossy().into_owned(), ..file };
-            files.extend(suite_files.into_iter().map(with_root));
+            let root = manifest_dir::containing_dir(suite_dir);
+            for file in manifest_dir::read_tree(suite_dir).map_err(CliError::could_not_tell)? {
+                files.push(SourceFile { path: root.join(&file.path).to_string_lossy().into_owned(), ..file });
+            }
             suite_dir.to_string_lossy().trim_end_matches('/').to_owned()
         }
     };
-    let loaded = manifests::load(&files, manifests_dir)?;
-    let is_in_suite = |scenario: &Scenario| {
-        let rest = scenario.origin.file.strip_prefix(prefix.as_str());
-        rest.is_some_and(|rest| prefix.is_empty() || rest.is_empty() || rest.starts_with('/'))
-    };
-    let scenarios: Vec<Scenario> = loaded.1.into_iter().filter(is_in_suite).collect();
+    let (spec, mut scenarios) = manifests::load(&files, manifests_dir)?;
+    scenarios.retain(|scenario| is_at_or_below(&scenario.origin.file, &suite_prefix));
     if scenarios.is_empty() {
         let message = format!("there is no document of kind Scenario below `{}`", suite_dir.display());
-        return Err(
-            CliError::new(CliErrorKind::CouldNotTell, message).hint("manifests/mariadb/scenarios.yaml is an example")
-        );
+        return Err(CliError::could_not_tell(message).hint("manifests/mariadb/scenarios.yaml is an example"));
     }
-    Ok((loaded.0, scenarios))
+    Ok((spec, scenarios))
+}
+
+fn canonicalize(path: &Path) -> Result<PathBuf, CliError> {
+    std::fs::canonicalize(path).map_err(|error| CliError::could_not_tell(manifest_dir::read_error(path, error)))
+}
+
+/// Whether a file is `prefix` itself or lies below it. Every file lies below the empty prefix.
+fn is_at_or_below(file: &str, prefix: &str) -> bool {
+    let Some(rest) = file.strip_prefix(prefix) else { return false };
+    prefix.is_empty() || rest.is_empty() || rest.starts_with('/')
 }
 
 /// Plays all scenarios.
 pub fn run_scenarios(spec: &Spec, state: &State, scenarios: &[Scenario]) -> SuiteView {
     let placement_before = RunningResources::from_state(state);
-    let views = scenarios.iter().map(|scenario| {
+    let mut views = Vec::new();
+    for scenario in scenarios {
         let result = whatif::run_scenario(spec, state, scenario);
-        ScenarioView {
+        views.push(ScenarioView {
             name: scenario.name.clone(),
             at: scenario.origin.to_string(),
             passed: result.differences.is_empty(),
             simulation: view::simulation_view(spec, &result.events_by_step, &placement_before, &result.result),
             differences: result.differences,
-        }
-    });
-    let scenarios: Vec<ScenarioView> = views.collect();
-    let passed = scenarios.iter().filter(|scenario| scenario.passed).count();
-    SuiteView { passed: passed as u32, failed: (scenarios.len() - passed) as u32, scenarios, ..SuiteView::default() }
+        });
+    }
+    let passed = views.iter().filter(|scenario| scenario.passed).count();
+    SuiteView { passed: passed as u32, failed: (views.len() - passed) as u32, scenarios: views, ..SuiteView::default() }
 }
 
 /// The results as text for people. Failed scenarios include what happened.
@@ -78,9 +75,13 @@ pub fn format_text(view: &SuiteView) -> String {
             continue;
         }
         text += &format!("{}  {}  {location}\n", term::style_error("failed"), term::bold(&scenario.name));
-        scenario.differences.iter().for_each(|difference| text += &format!("  - {difference}\n"));
-        let story = text::format_simulation(&scenario.simulation);
-        story.lines().for_each(|line| text += &format!("{}\n", format!("    {line}").trim_end()));
+        for difference in &scenario.differences {
+            text += &format!("  - {difference}\n");
+        }
+        for line in text::format_simulation(&scenario.simulation).lines() {
+            text += format!("    {line}").trim_end();
+            text.push('\n');
+        }
     }
     let failed = format!("{} failed", view.failed);
     let failed = if view.failed == 0 { failed } else { term::style_error(&failed) };
@@ -88,33 +89,32 @@ pub fn format_text(view: &SuiteView) -> String {
     text
 }
 
-/// A JUnit report: a test case for each scenario.
-pub fn format_junit(view: &SuiteView) -> String {
-    let escape = |text: &str| {
-        let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-        text.replace('"', "&quot;").replace('\n', "&#10;")
-    };
+/// A JUnit report with one test case per scenario. `view` is the result of running `scenarios`.
+pub fn format_junit(scenarios: &[Scenario], view: &SuiteView) -> String {
     let total = view.scenarios.len();
     let mut text = format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n  <testsuite name=\"hafen simulate\" \
          tests=\"{total}\" failures=\"{}\" errors=\"0\" skipped=\"0\">\n",
         view.failed
     );
-    for scenario in &view.scenarios {
-        let mut location_parts = scenario.at.rsplitn(3, ':');
-        let (_, line, file) =
-            (location_parts.next(), location_parts.next().unwrap_or("0"), location_parts.next().unwrap_or(""));
+    for (definition, scenario) in scenarios.iter().zip(&view.scenarios) {
+        let Origin { file, line, .. } = &definition.origin;
         text += &format!(
             "    <testcase classname=\"hafen.scenario\" name=\"{}\" file=\"{}\" line=\"{line}\"",
-            escape(&scenario.name),
-            escape(file)
+            escape_attribute(&scenario.name),
+            escape_attribute(file)
         );
         if scenario.passed {
             text += "/>\n";
         } else {
-            let message = escape(&scenario.differences.join("\n"));
+            let message = escape_attribute(&scenario.differences.join("\n"));
             text += &format!(">\n      <failure message=\"{message}\"/>\n    </testcase>\n");
         }
     }
     text + "  </testsuite>\n</testsuites>\n"
+}
+
+/// Escapes a text as the value of an XML attribute.
+fn escape_attribute(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;").replace('\n', "&#10;")
 }

@@ -4,9 +4,9 @@
 //! or JSON. All processor cores plan in parallel. On a terminal, a progress bar is shown on stderr.
 
 use super::{text, view};
-use crate::error::{CliError, CliErrorKind};
+use crate::error::CliError;
 use crate::print::term;
-use hafen_api::types::{LossView, SurvivalView};
+use hafen_api::types::{HomelessView, LossView, SurvivalView};
 use hafen_model::Spec;
 use hafen_state::State;
 use hafen_whatif::{self as whatif, ClusterComponent, ComponentKind, SurveyOptions, SurvivalReport};
@@ -47,18 +47,24 @@ pub enum LossKindArg {
     Devices,
 }
 
+impl From<LossKindArg> for ComponentKind {
+    fn from(kind: LossKindArg) -> Self {
+        match kind {
+            LossKindArg::Nodes => Self::Nodes,
+            LossKindArg::Racks => Self::Racks,
+            LossKindArg::Links => Self::Links,
+            LossKindArg::Devices => Self::Devices,
+        }
+    }
+}
+
 impl SurviveArgs {
+    /// What to try. `None` without `--survive`.
     pub fn survey_options(&self) -> Option<SurveyOptions> {
         let mut options = SurveyOptions::all_kinds(usize::from(self.survive?));
         options.rack_label.clone_from(&self.rack_label);
         if !self.among.is_empty() {
-            let to_among = |loss_kind: &LossKindArg| match loss_kind {
-                LossKindArg::Nodes => ComponentKind::Nodes,
-                LossKindArg::Racks => ComponentKind::Racks,
-                LossKindArg::Links => ComponentKind::Links,
-                LossKindArg::Devices => ComponentKind::Devices,
-            };
-            options.component_kinds = self.among.iter().map(to_among).collect();
+            options.component_kinds = self.among.iter().copied().map(ComponentKind::from).collect();
         }
         Some(options)
     }
@@ -67,8 +73,7 @@ impl SurviveArgs {
 /// Tries every loss, and returns those that the cluster does not survive.
 pub fn survey(spec: &Spec, state: &State, options: &SurveyOptions) -> Result<SurvivalView, CliError> {
     let survival = whatif::survey(spec, state, options, &run_on_all_cores).map_err(|error| {
-        CliError::new(CliErrorKind::CouldNotTell, error.to_string())
-            .hint("take fewer at once, or only some kinds: `--among nodes`")
+        CliError::could_not_tell(error).hint("take fewer at once, or only some kinds: `--among nodes`")
     })?;
     Ok(survival_view(spec, options, &survival))
 }
@@ -77,8 +82,10 @@ pub fn survey(spec: &Spec, state: &State, options: &SurveyOptions) -> Result<Sur
 pub fn run_on_all_cores(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
     let thread_count =
         std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS).min(job_count.max(1));
-    let (next_job, finished) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    let progress_bar = std::io::stderr().is_terminal().then(|| Mutex::new(Instant::now()));
+    let next_job = AtomicUsize::new(0);
+    let finished = AtomicUsize::new(0);
+    let shows_progress = std::io::stderr().is_terminal();
+    let last_drawn = Mutex::new(Instant::now());
     let worker = || loop {
         let job_index = next_job.fetch_add(1, Ordering::Relaxed);
         if job_index >= job_count {
@@ -86,7 +93,8 @@ pub fn run_on_all_cores(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
         }
         job(job_index);
         let finished = finished.fetch_add(1, Ordering::Relaxed) + 1;
-        if let Some(Ok(mut last_drawn)) = progress_bar.as_ref().map(Mutex::try_lock)
+        if shows_progress
+            && let Ok(mut last_drawn) = last_drawn.try_lock()
             && last_drawn.elapsed() >= REDRAW_INTERVAL
         {
             *last_drawn = Instant::now();
@@ -100,7 +108,8 @@ pub fn run_on_all_cores(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
         }
         worker();
     });
-    if progress_bar.is_some() {
+    if shows_progress {
+        // Erase the line with the progress bar.
         let _ = write!(std::io::stderr(), "\r\x1b[K");
     }
 }
@@ -115,32 +124,36 @@ fn format_progress_bar(finished: usize, job_count: usize) -> String {
 }
 
 fn survival_view(spec: &Spec, options: &SurveyOptions, survival: &SurvivalReport) -> SurvivalView {
-    let part_names = |parts: &Vec<ClusterComponent>| parts.iter().map(ToString::to_string).collect::<Vec<String>>();
-    let unplaced_views = |resources: &[whatif::UnplacedResource]| {
-        resources.iter().map(|unplaced| view::unplaced_view(spec, unplaced)).collect()
-    };
+    let mut without_quorum = Vec::new();
+    for components in &survival.quorum_losses {
+        without_quorum.push(LossView { lost: component_names(components), same: Vec::new(), homeless: Vec::new() });
+    }
+    let mut found = Vec::new();
+    for loss in &survival.harmful_losses {
+        found.push(LossView {
+            lost: component_names(&loss.lost_components),
+            same: loss.equivalent_losses.iter().map(|components| component_names(components)).collect(),
+            homeless: unplaced_views(spec, &loss.unplaced),
+        });
+    }
     SurvivalView {
         survive: options.max_losses as u32,
         survives: survival.survives(),
         losses: survival.loss_count,
         tried: survival.planned_count,
-        homeless_before: unplaced_views(&survival.already_unplaced),
-        without_quorum: survival
-            .quorum_losses
-            .iter()
-            .map(|lost_parts| LossView { lost: part_names(lost_parts), same: Vec::new(), homeless: Vec::new() })
-            .collect(),
-        found: survival
-            .harmful_losses
-            .iter()
-            .map(|loss| LossView {
-                lost: part_names(&loss.lost_components),
-                same: loss.equivalent_losses.iter().map(part_names).collect(),
-                homeless: unplaced_views(&loss.unplaced),
-            })
-            .collect(),
+        homeless_before: unplaced_views(spec, &survival.already_unplaced),
+        without_quorum,
+        found,
         ..SurvivalView::default()
     }
+}
+
+fn component_names(components: &[ClusterComponent]) -> Vec<String> {
+    components.iter().map(ToString::to_string).collect()
+}
+
+fn unplaced_views(spec: &Spec, resources: &[whatif::UnplacedResource]) -> Vec<HomelessView> {
+    resources.iter().map(|unplaced| view::unplaced_view(spec, unplaced)).collect()
 }
 
 /// The result as text for people.
@@ -155,7 +168,9 @@ pub fn format_text(view: &SurvivalView) -> String {
     }
     if !view.without_quorum.is_empty() {
         text += &format!("{}\n", term::style_error("no quorum without"));
-        view.without_quorum.iter().for_each(|loss| text += &format!("  {}\n", loss.lost.join(", ")));
+        for loss in &view.without_quorum {
+            text += &format!("  {}\n", loss.lost.join(", "));
+        }
         text.push('\n');
     }
     for loss in &view.found {
@@ -175,10 +190,11 @@ pub fn format_text(view: &SurvivalView) -> String {
         1 => format!("{quantifier} single loss"),
         count => format!("{quantifier} loss of {count}"),
     };
-    text += &match view.survives {
-        true => term::style_success(&format!("survives {subject}")),
-        false => term::style_error(&format!("does not survive {subject}")),
-    };
+    if view.survives {
+        text += &term::style_success(&format!("survives {subject}"));
+    } else {
+        text += &term::style_error(&format!("does not survive {subject}"));
+    }
     let losses = term::pluralize(view.losses as usize, "loss", "losses");
     text += &term::dim(&format!("  ({losses}, {} planned for; the others come to the same)\n", view.tried));
     text

@@ -5,7 +5,7 @@ use crate::inspect::status::tests::expect_golden;
 use hafen_manifest::{self as manifest, SourceFile};
 use hafen_model::AgentCatalogue;
 
-/// The spec of an example folder in `manifests/`.
+/// The spec of an example directory in `manifests/`.
 pub fn example_spec(name: &str) -> Spec {
     let root = hafen_model::testing::repository_path("manifests").join(name);
     manifests::read_spec(&root).unwrap()
@@ -168,8 +168,8 @@ fn scenarios_that_end_unexpectedly_are_reported() {
     let view = suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &scenarios);
     assert_eq!((view.passed, view.failed), (1, 1), "{}", suite::format_text(&view));
     expect_golden("simulate-suite.txt", &suite::format_text(&view));
-    expect_golden("simulate-suite.xml", &suite::format_junit(&view));
-    let report = suite::format_junit(&view);
+    expect_golden("simulate-suite.xml", &suite::format_junit(&scenarios, &view));
+    let report = suite::format_junit(&scenarios, &view);
     let report = roxmltree::Document::parse(&report).unwrap();
     assert_eq!(report.descendants().filter(|node| node.has_tag_name("failure")).count(), 1);
 
@@ -232,7 +232,7 @@ fn an_attribute_is_set_on_the_command_line_and_in_a_scenario() {
         !hopeful_scenario.differences.iter().any(|difference| difference.contains("tape")),
         "{hopeful_scenario:#?}"
     );
-    assert!("pingd@n1".parse::<faults::AttributeArg>().unwrap_err().contains("NAME=VALUE@NODE"));
+    assert_eq!("pingd@n1".parse::<faults::AttributeArg>(), Err(faults::ParseFaultError::MalformedAttribute));
 }
 
 #[test]
@@ -245,8 +245,22 @@ fn faults_with_unknown_names_are_refused() {
     assert_eq!(error_for(&["--link-down", "2"]).message, "there is no link 2: they are 0 to 1");
     assert!(error_for(&["--fail", "web:stop@n1"]).hints.iter().any(|hint| hint.contains("web-ip, web-server")));
     let parse_error = |text: &str| text.parse::<faults::FailingOperationArg>().unwrap_err();
-    assert!(parse_error("db@n1").contains("RESOURCE:OPERATION@NODE"));
-    assert!(parse_error("db:reload@n1").contains("monitor, start, stop, promote, demote"));
+    assert_eq!(parse_error("db@n1"), faults::ParseFaultError::MalformedOperation);
+    assert_eq!(parse_error("db:reload@n1"), faults::ParseFaultError::UnknownOperation("reload".into()));
+}
+
+#[test]
+fn malformed_faults_are_explained() {
+    let errors = [
+        faults::ParseFaultError::MalformedAttribute,
+        faults::ParseFaultError::MalformedOperation,
+        faults::ParseFaultError::UnknownOperation("reload".into()),
+    ];
+    expect_test::expect![[r#"
+        write `NAME=VALUE@NODE`, such as `pingd=0@n1`
+        write `RESOURCE:OPERATION@NODE`, such as `db:monitor@n1`
+        `reload` is no operation that can fail here: monitor, start, stop, promote, demote"#]]
+    .assert_eq(&errors.map(|error| error.to_string()).join("\n"));
 }
 
 #[test]

@@ -48,7 +48,13 @@ fn story_label(kind: StoryWord) -> String {
     }
 }
 
-fn format_end_state(view: &SimulationView) -> String {
+/// Whether the cluster keeps its quorum, and every resource has a node at the end.
+pub fn can_everything_run(view: &SimulationView) -> bool {
+    view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty()
+}
+
+/// The nodes of the resources that moved, and the number of those that did not.
+fn format_placements(view: &SimulationView) -> String {
     let mut text = String::new();
     let mut nodes_by_resource: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let mut moved_resources: BTreeSet<&str> = BTreeSet::new();
@@ -78,8 +84,14 @@ fn format_end_state(view: &SimulationView) -> String {
             term::dim(&term::pluralize(stayed_count, "resource stays where it was", "resources stay where they were"))
         );
     }
+    text
+}
+
+fn format_end_state(view: &SimulationView) -> String {
+    let mut text = format_placements(view);
     if !view.quorum.kept {
-        let (votes, voters) = (view.quorum.votes, view.quorum.of);
+        let votes = view.quorum.votes;
+        let voters = view.quorum.of;
         text += &format!(
             "\n{}: {votes} of {voters} voters hear each other, and it takes {}; nothing is started or moved\n",
             term::style_error("no quorum"),
@@ -96,7 +108,7 @@ fn format_end_state(view: &SimulationView) -> String {
     for note in &view.notes {
         text += &format!("\n{}: {note}\n", term::style_warning("unknown"));
     }
-    if view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty() {
+    if can_everything_run(view) {
         text += &format!("\n{}\n", term::style_success("everything has a home"));
     }
     text
