@@ -1,107 +1,169 @@
 //! Turns the document of a `VirtualDomain` resource into a VirtualMachine, with its domain as a template.
 //!
-//! The domain stays as it is, so that a running guest is taken over. Its disks become devices, which hafen does not make;
-//! the DRBD and file system resources below them stay, with their constraints.
+//! The domain is not changed, so that hafen adopts a running guest. Its disks become devices that hafen does not create.
+//! The DRBD and file system resources below them stay, with their constraints.
 
 use hafen_model::spec::guest::SizeMib;
-use hafen_model::{Resource, ResourceId, Spec};
+use hafen_model::{OpName, Resource, ResourceId, Spec, duration};
+use roxmltree::Node;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
+use std::fmt;
 
 const VIRTUAL_DOMAIN_AGENT: &str = "ocf:heartbeat:VirtualDomain";
 
-/// What became of the `VirtualDomain` resources.
+/// Returns the XML of a libvirt domain, given the path of its file.
+pub type ReadDomain<'f> = &'f dyn Fn(&str) -> Result<String, ReadDomainError>;
+
+/// Why the caller does not provide the XML of a domain.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadDomainError {
+    #[error("`{path}`: {error}; import on one of its hosts")]
+    Unreadable { path: String, error: Box<dyn std::error::Error + Send + Sync> },
+    #[error("its domain becomes a file of its own, so it needs `--out`")]
+    NoOutputDirectory,
+}
+
+/// Why a `VirtualDomain` resource cannot become a VirtualMachine.
+#[derive(Debug, thiserror::Error)]
+enum ConvertGuestError {
+    #[error("it is cloned, or is a node of the cluster")]
+    ClonedOrNode,
+    #[error("it has no `config`")]
+    NoConfig,
+    #[error(transparent)]
+    Read(#[from] ReadDomainError),
+    #[error("its domain is no XML: {0}")]
+    InvalidXml(roxmltree::Error),
+    #[error("it is no guest of QEMU")]
+    NotQemu,
+    #[error("its domain has no `<uuid>`; add the one that `virsh domuuid` prints")]
+    NoUuid,
+    #[error("its `<memory>` cannot be read")]
+    InvalidMemory,
+}
+
+/// A `VirtualDomain` resource that stays a Resource.
+#[derive(Debug)]
+pub struct UnconvertedGuest {
+    name: ResourceId,
+    reason: ConvertGuestError,
+}
+
+impl fmt::Display for UnconvertedGuest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} stays a Resource with `{VIRTUAL_DOMAIN_AGENT}`: {}", self.name, self.reason)
+    }
+}
+
+/// How guests migrate, if not over SSH. The variants are the values of `hosts.connect` in the Cluster document.
+#[derive(Debug, Clone, Copy, serde::Serialize)]
+pub(crate) enum MigrationTransport {
+    Tcp,
+    Tls,
+}
+
+/// The result of converting the `VirtualDomain` resources.
 #[derive(Debug, Default)]
 pub struct GuestConversion {
-    /// By file name.
+    /// The file name and the text of each domain template.
     pub templates: Vec<(String, String)>,
-    /// Why a resource stays as it is.
-    pub notes: Vec<String>,
+    pub unconverted: Vec<UnconvertedGuest>,
+    /// A disk that several guests share is listed only for the first of them.
     used_devices: BTreeSet<String>,
-    /// How the guests migrate, if not over SSH.
-    pub(crate) migration_transport: Option<&'static str>,
+    pub(crate) migration_transport: Option<MigrationTransport>,
 }
 
 impl GuestConversion {
-    /// `read` returns the text of a file of this machine.
-    pub(crate) fn convert_document(
-        &mut self,
-        spec: &Spec,
-        document: &mut Value,
-        read_host_file: &dyn Fn(&str) -> Result<String, String>,
-    ) {
-        let name = ResourceId::from(document["metadata"]["name"].as_str().unwrap_or_default());
-        let Some(resource) = spec.resources.get(&name).filter(|_| document["spec"]["agent"] == VIRTUAL_DOMAIN_AGENT)
-        else {
+    /// Turns a document into a VirtualMachine if it is a `VirtualDomain` resource that can be converted.
+    pub(crate) fn convert_document(&mut self, spec: &Spec, document: &mut Value, read_domain: ReadDomain<'_>) {
+        if document["spec"]["agent"] != VIRTUAL_DOMAIN_AGENT {
             return;
-        };
-        match self.guest_fields(spec, (&name, resource), read_host_file) {
+        }
+        let name = ResourceId::from(document["metadata"]["name"].as_str().unwrap_or_default());
+        let Some(resource) = spec.resources.get(&name) else { return };
+        match self.guest_fields(spec, &name, resource, read_domain) {
             Ok(fields) => {
                 let Some(spec_fields) = document["spec"].as_object_mut() else { return };
                 spec_fields.retain(|field, _| !matches!(field.as_str(), "agent" | "params"));
                 spec_fields.extend(fields);
                 document["kind"] = "VirtualMachine".into();
             }
-            Err(reason) => self.notes.push(format!("{name} stays a Resource with `{VIRTUAL_DOMAIN_AGENT}`: {reason}")),
+            Err(reason) => self.unconverted.push(UnconvertedGuest { name, reason }),
         }
     }
 
+    /// The fields that a VirtualMachine has in addition to those of a Resource. Records its template.
     fn guest_fields(
         &mut self,
         spec: &Spec,
-        (name, resource): (&ResourceId, &Resource),
-        read_host_file: &dyn Fn(&str) -> Result<String, String>,
-    ) -> Result<Map<String, Value>, String> {
+        name: &ResourceId,
+        resource: &Resource,
+        read_domain: ReadDomain<'_>,
+    ) -> Result<Map<String, Value>, ConvertGuestError> {
         let is_container = spec.resources.values().any(|other| other.inside.as_ref() == Some(name));
         if spec.clone_of(name).is_some() || is_container || resource.inside.is_some() {
-            return Err("it is cloned, or is a node of the cluster".into());
+            return Err(ConvertGuestError::ClonedOrNode);
         }
-        let xml = read_host_file(resource.params.get("config").ok_or("it has no `config`")?)?;
-        let domain = roxmltree::Document::parse(&xml).map_err(|error| format!("its domain is no XML: {error}"))?;
-        let root = domain.root_element();
-        let child = |name: &str| root.children().find(|node| node.has_tag_name(name));
-        if !matches!(root.attribute("type"), Some("kvm" | "qemu")) {
-            return Err("it is no guest of QEMU".into());
+        let xml = read_domain(resource.params.get("config").ok_or(ConvertGuestError::NoConfig)?)?;
+        let document = roxmltree::Document::parse(&xml).map_err(ConvertGuestError::InvalidXml)?;
+        let domain = document.root_element();
+        if !matches!(domain.attribute("type"), Some("kvm" | "qemu")) {
+            return Err(ConvertGuestError::NotQemu);
         }
-        let uuid = child("uuid").and_then(|node| node.text());
-        let uuid = uuid.ok_or("its domain has no `<uuid>`; add the one that `virsh domuuid` prints")?.trim();
-        let memory = child("memory").and_then(parse_memory).ok_or("its `<memory>` cannot be read")?;
-        let drives =
-            root.descendants().filter(|node| node.has_tag_name("disk") && node.attribute("device") != Some("cdrom"));
-        let sources = drives.flat_map(|disk| disk.children()).filter(|node| node.has_tag_name("source"));
-        let paths = sources.filter_map(|source| source.attribute("file").or(source.attribute("dev")));
-        let disk_entry = |(index, path): (usize, &str)| {
-            (if index == 0 { "root".to_owned() } else { format!("disk{index}") }, json!({ "device": path }))
-        };
-        let disks: Map<_, _> =
-            paths.filter(|path| self.used_devices.insert((*path).to_owned())).enumerate().map(disk_entry).collect();
+        let uuid = child(domain, "uuid").and_then(|node| node.text()).ok_or(ConvertGuestError::NoUuid)?;
+        let memory = child(domain, "memory").and_then(parse_memory).ok_or(ConvertGuestError::InvalidMemory)?;
+        let cpus = child(domain, "vcpu").and_then(|node| node.text()?.trim().parse::<u32>().ok()).unwrap_or(1);
         let template = format!("{name}.xml.j2");
         let mut fields = json!({
             "memory": memory.to_string(),
-            "cpus": child("vcpu").and_then(|node| node.text()?.trim().parse::<u32>().ok()).unwrap_or(1),
-            "uuid": uuid,
+            "cpus": cpus,
+            "uuid": uuid.trim(),
             "domain": template,
-            "disks": disks,
+            "disks": self.take_disks(domain),
             "migratable": resource.migratable,
         });
-        if let Some(stop) = resource.operations.get(&hafen_model::OpName::Stop) {
-            fields["shutdownTimeout"] = hafen_model::duration::format(stop.timeout).into();
+        if let Some(stop) = resource.operations.get(&OpName::Stop) {
+            fields["shutdownTimeout"] = duration::format(stop.timeout).into();
         }
-        let transport = resource.params.get("migration_transport").map(String::as_str);
-        self.migration_transport = [("tcp", "Tcp"), ("tls", "Tls")]
-            .into_iter()
-            .find(|(transport_name, _)| transport == Some(transport_name))
-            .map(|(_, variant)| variant)
-            .or(self.migration_transport);
+        match resource.params.get("migration_transport").map(String::as_str) {
+            Some("tcp") => self.migration_transport = Some(MigrationTransport::Tcp),
+            Some("tls") => self.migration_transport = Some(MigrationTransport::Tls),
+            Some(_) | None => {}
+        }
+        // The domain becomes a Jinja template, in which a brace could begin an expression.
         self.templates.push((template, xml.replace('{', "{{ '{' }}")));
         Ok(fields.as_object().cloned().unwrap_or_default())
     }
+
+    /// The disks of a domain that no earlier guest has, by name. Marks them as used.
+    fn take_disks(&mut self, domain: Node<'_, '_>) -> Map<String, Value> {
+        let mut disks = Map::new();
+        for disk in domain.descendants() {
+            if !disk.has_tag_name("disk") || disk.attribute("device") == Some("cdrom") {
+                continue;
+            }
+            for source in disk.children().filter(|node| node.has_tag_name("source")) {
+                let Some(path) = source.attribute("file").or(source.attribute("dev")) else { continue };
+                if self.used_devices.insert(path.to_owned()) {
+                    let name = if disks.is_empty() { "root".to_owned() } else { format!("disk{}", disks.len()) };
+                    disks.insert(name, json!({ "device": path }));
+                }
+            }
+        }
+        disks
+    }
+}
+
+fn child<'a, 'input>(parent: Node<'a, 'input>, tag: &str) -> Option<Node<'a, 'input>> {
+    parent.children().find(|node| node.has_tag_name(tag))
 }
 
 /// libvirt counts in KiB unless `unit` says otherwise.
-fn parse_memory(node: roxmltree::Node<'_, '_>) -> Option<SizeMib> {
+fn parse_memory(node: Node<'_, '_>) -> Option<SizeMib> {
     let unit = node.attribute("unit").unwrap_or("k").to_ascii_lowercase();
     let exponent = "bkmgt".find(unit.chars().next()?)? as u32;
+    // `KB` is decimal; `K` and `KiB` are binary.
     let base: u64 = if unit.len() == 2 { 1_000 } else { 1_024 };
     node.text()?.trim().parse::<u64>().ok()?.checked_mul(base.pow(exponent)).map(SizeMib::from_bytes_ceil)
 }

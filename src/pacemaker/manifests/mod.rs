@@ -12,8 +12,9 @@
 pub(crate) mod guests;
 pub(crate) mod yaml;
 
+pub use guests::{GuestConversion, ReadDomain, ReadDomainError, UnconvertedGuest};
+
 use super::SetConstraints;
-use guests::GuestConversion;
 use hafen_model::{
     Bundle, BundleMount, BundlePart, CloneSpec, Cluster, Colocation, ColocationSet, ColocationSets, Discovery,
     FailureDetection, FenceWhen, FencingDevice, FencingPolicy, ForgeReportTarget, Influence, Kind, Location,
@@ -37,15 +38,19 @@ pub fn to_manifests(spec: &Spec, sets: &SetConstraints) -> Vec<(&'static str, St
     assemble_files(spec, sets, cluster_spec(&spec.cluster, &common), service_documents(spec, &common))
 }
 
-/// Like [`to_manifests()`], with a VirtualMachine for each `VirtualDomain` whose domain `read` returns.
+/// Like [`to_manifests()`], with a VirtualMachine for each `VirtualDomain` whose domain can be read.
 pub fn to_manifests_with_guests(
     spec: &Spec,
     sets: &SetConstraints,
-    read_host_file: &dyn Fn(&str) -> Result<String, String>,
+    read_domain: ReadDomain<'_>,
 ) -> (Vec<(&'static str, String)>, GuestConversion) {
-    let (common, mut conversion) = (CommonDefaults::from_spec(spec), GuestConversion::default());
-    let (mut cluster, mut services) = (cluster_spec(&spec.cluster, &common), service_documents(spec, &common));
-    services.iter_mut().for_each(|document| conversion.convert_document(spec, document, read_host_file));
+    let common = CommonDefaults::from_spec(spec);
+    let mut cluster = cluster_spec(&spec.cluster, &common);
+    let mut services = service_documents(spec, &common);
+    let mut conversion = GuestConversion::default();
+    for document in &mut services {
+        conversion.convert_document(spec, document, read_domain);
+    }
     if let Some(transport) = conversion.migration_transport {
         cluster["hosts"] = json!({ "connect": transport });
     }

@@ -4,13 +4,13 @@
 //! what was left out. Exit codes: 0 nothing was left out that can change a plan; 1 something was, or the manifests must
 //! be corrected by hand before they can be loaded; 2 the file cannot be read.
 
-use crate::error::{CliError, CliErrorKind, Exit};
+use crate::error::{CliError, Exit};
 use crate::input::cib;
-use crate::print::term;
+use crate::print::{diagnostics, term};
 use hafen_manifest::codes::Code;
 use hafen_manifest::{self as manifest, Loaded, Purpose, SourceFile};
-use hafen_model::Severity;
-use hafen_pacemaker::{CibImport, manifests};
+use hafen_pacemaker::CibImport;
+use hafen_pacemaker::manifests::{self, ReadDomainError, UnconvertedGuest};
 use hafen_state::StateDocument;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -52,56 +52,71 @@ struct PacemakerImportArgs {
 pub fn run(args: &ImportArgs) -> Result<Exit, CliError> {
     let ImportSource::Pacemaker(args) = &args.from;
     let import = cib::read(&args.cib, args.now)?;
-    let read_host_file = |path: &str| match args.out {
-        Some(_) => {
-            std::fs::read_to_string(path).map_err(|error| format!("`{path}`: {error}; import on one of its hosts"))
-        }
-        None => Err("its domain becomes a file of its own, so it needs `--out`".to_owned()),
-    };
-    let (files, loaded, notes) = convert(&import, &read_host_file);
-    let write_error = |path: &Path, error: std::io::Error| {
-        CliError::new(CliErrorKind::CouldNotTell, format!("failed to write `{}`: {error}", path.display()))
+    let conversion = match args.out {
+        Some(_) => convert(&import, &read_domain),
+        None => convert(&import, &|_| Err(ReadDomainError::NoOutputDirectory)),
     };
     if let Some(path) = &args.state {
         let text = StateDocument::from_state(&import.state_with_overrides()).to_json();
-        std::fs::write(path, text).map_err(|error| write_error(path, error))?;
+        std::fs::write(path, text).map_err(|error| CliError::write_failed(path, error))?;
     }
     match &args.out {
-        None => {
-            let texts: Vec<Cow<'_, str>> = files.iter().map(|file| String::from_utf8_lossy(&file.bytes)).collect();
-            term::print(&texts.join("---\n"))?;
-        }
-        Some(dir) => {
-            std::fs::create_dir_all(dir).map_err(|error| write_error(dir, error))?;
-            for file in &files {
-                let path = dir.join(&file.path);
-                std::fs::write(&path, &file.bytes).map_err(|error| write_error(&path, error))?;
-            }
-        }
+        Some(dir) => write_files(dir, &conversion.files)?,
+        None => print_files(&conversion.files)?,
     }
     cib::print_losses(&import);
-    notes.iter().for_each(|note| term::print_stderr(note));
-    // The user must change these by hand.
+    for guest in &conversion.unconverted_guests {
+        term::print_stderr(&guest.to_string());
+    }
+    // The user must fix these findings by hand.
     let odd_character_code = Code::OddCharacter.to_string();
-    let needs_manual_fix = loaded
-        .diagnostics
-        .iter()
-        .filter(|diagnostic| diagnostic.severity == Severity::Error || diagnostic.code == odd_character_code);
-    needs_manual_fix.for_each(|diagnostic| term::print_stderr(&super::plan::format_diagnostic(diagnostic)));
-    Ok(if !import.is_lossy() && loaded.spec.is_some() { Exit::Ok } else { Exit::No })
+    for diagnostic in &conversion.loaded.diagnostics {
+        if diagnostics::is_error(diagnostic) || diagnostic.code == odd_character_code {
+            diagnostics::print_brief(diagnostic);
+        }
+    }
+    Ok(Exit::from_answer(!import.is_lossy() && conversion.loaded.spec.is_some()))
 }
 
-/// The files of an import, what reading them finds, and why guests stay resources. `read` returns a file of this machine.
-fn convert(
-    import: &CibImport,
-    read_host_file: &dyn Fn(&str) -> Result<String, String>,
-) -> (Vec<SourceFile>, Loaded, Vec<String>) {
-    let (files, converted) =
-        manifests::to_manifests_with_guests(&import.permanent_spec(), &import.sets, &read_host_file);
-    let files = files.into_iter().map(|(path, text)| (path.to_owned(), text)).chain(converted.templates);
-    let files: Vec<_> = files.map(|(path, text)| SourceFile { path, bytes: text.into_bytes() }).collect();
+/// Reads the libvirt domain of a guest from this machine.
+fn read_domain(path: &str) -> Result<String, ReadDomainError> {
+    std::fs::read_to_string(path)
+        .map_err(|error| ReadDomainError::Unreadable { path: path.to_owned(), error: error.into() })
+}
+
+fn write_files(dir: &Path, files: &[SourceFile]) -> Result<(), CliError> {
+    std::fs::create_dir_all(dir).map_err(|error| CliError::write_failed(dir, error))?;
+    for file in files {
+        let path = dir.join(&file.path);
+        std::fs::write(&path, &file.bytes).map_err(|error| CliError::write_failed(&path, error))?;
+    }
+    Ok(())
+}
+
+fn print_files(files: &[SourceFile]) -> Result<(), CliError> {
+    let texts: Vec<Cow<'_, str>> = files.iter().map(|file| String::from_utf8_lossy(&file.bytes)).collect();
+    term::print(&texts.join("---\n"))
+}
+
+/// An import, written as manifests.
+struct Conversion {
+    files: Vec<SourceFile>,
+    /// The result of loading `files`.
+    loaded: Loaded,
+    unconverted_guests: Vec<UnconvertedGuest>,
+}
+
+fn convert(import: &CibImport, read_domain: manifests::ReadDomain<'_>) -> Conversion {
+    let (documents, guests) = manifests::to_manifests_with_guests(&import.permanent_spec(), &import.sets, read_domain);
+    let mut files = Vec::new();
+    for (path, text) in documents {
+        files.push(SourceFile { path: path.to_owned(), bytes: text.into_bytes() });
+    }
+    for (path, text) in guests.templates {
+        files.push(SourceFile { path, bytes: text.into_bytes() });
+    }
     let loaded = manifest::load_for(Purpose::Plan, &files, &Default::default());
-    (files, loaded, converted.notes)
+    Conversion { files, loaded, unconverted_guests: guests.unconverted }
 }
 
 #[cfg(test)]
