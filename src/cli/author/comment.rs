@@ -13,11 +13,12 @@ use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::types::{CommentOutcome, CommentView};
 use hafen_forge::{ForgeClient, ForgeCommentResult, ForgeError, ForgeToken};
 use hafen_model::Provider;
-use std::io::Read;
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Read at most this much, so that an endless input ends. Forges accept less anyway, so the comment is cut.
+/// The most bytes to read, in case the input never ends. Forges accept less than this, so a long comment is cut anyway.
 const MAX_TEXT_BYTES: u64 = 4 * 1024 * 1024;
 const MAX_TOKEN_BYTES: u64 = 4096;
 /// Retries when the forge is busy. They are few and short, so that the CI job does not hang.
@@ -95,9 +96,8 @@ struct MergeRequestRef {
 }
 
 pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliError> {
-    let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let request_ref = resolve_merge_request(args, &env)?;
-    let token = read_token(args, request_ref.provider, &env)?;
+    let request_ref = resolve_merge_request(args, &non_empty_variable)?;
+    let token = read_token(args, request_ref.provider, &non_empty_variable)?;
     let text = read_comment_text(&args.file)?;
     let forge =
         ForgeClient::new(request_ref.provider, &request_ref.url, &request_ref.project, token, args.ca.as_deref());
@@ -110,9 +110,16 @@ pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliE
         ForgeCommentResult::Updated => CommentOutcome::Updated,
         ForgeCommentResult::Unchanged => CommentOutcome::Unchanged,
     };
-    let (api_version, kind) = Default::default();
+
     let MergeRequestRef { provider, project, merge_request, .. } = request_ref;
-    let view = CommentView { api_version, kind, provider, project, merge_request, outcome };
+    let view = CommentView {
+        api_version: Default::default(),
+        kind: Default::default(),
+        provider,
+        project,
+        merge_request,
+        outcome,
+    };
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => {
@@ -129,6 +136,10 @@ pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliE
         }
     }
     Ok(Exit::Ok)
+}
+
+fn non_empty_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Writes the comment, and retries after temporary errors. A retry writes no second comment: it finds the first one if
@@ -204,55 +215,79 @@ fn resolve_merge_request(
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<MergeRequestRef, CliError> {
     let ci_provider = detect_ci_provider(env);
-    let missing_option = |subject: &str, option: &str| {
-        CliError::usage(format!(
-            "{subject} is not known here: this is no job of GitHub Actions, GitLab CI or Gitea Actions"
-        ))
-        .hint(format!("say `{option}`"))
+    let Some(provider) = args.provider.map(Provider::from).or(ci_provider) else {
+        return Err(missing_option("the forge", "--provider github|gitlab|gitea"));
     };
-    let or_ci_provider = |explicit: Option<Provider>| explicit.or(ci_provider);
-    let provider = or_ci_provider(args.provider.map(Provider::from))
-        .ok_or_else(|| missing_option("the forge", "--provider github|gitlab|gitea"))?;
     // If the job runs on another forge, its variables describe that forge, so ignore them.
-    let ci_variable = |name: &str| if ci_provider == Some(provider) { env(name) } else { None };
-    let provider_variable = |github: &str, gitlab: &str| match provider {
-        Provider::GitHub | Provider::Gitea => ci_variable(github),
-        Provider::GitLab => ci_variable(gitlab),
+    let is_job_of_provider = ci_provider == Some(provider);
+    let job = if is_job_of_provider { CiJob::from_env(provider, env) } else { CiJob::default() };
+    let Some(url) = args.url.clone().or(job.url).or(provider.default_url().map(str::to_owned)) else {
+        return Err(missing_option("the forge's address", "--url https://git.example.com"));
     };
-    let url = args.url.clone().or_else(|| provider_variable("GITHUB_SERVER_URL", "CI_SERVER_URL"));
-    let url = url.or_else(|| provider.default_url().map(str::to_owned));
-    // The job of a merge request from a fork runs in the fork, but the number belongs to the target.
-    let project = args.project.clone().or_else(|| ci_variable("CI_MERGE_REQUEST_PROJECT_ID"));
-    let project = project.or_else(|| provider_variable("GITHUB_REPOSITORY", "CI_PROJECT_ID"));
-    let number = args.merge_request.or_else(|| match provider {
-        Provider::GitHub | Provider::Gitea => {
-            ci_variable("GITHUB_REF")?.strip_prefix("refs/pull/")?.split('/').next()?.parse().ok()
+    let Some(project) = args.project.clone().or(job.project) else {
+        return Err(missing_option("the project", "--project OWNER/REPOSITORY"));
+    };
+    let Some(merge_request) = args.merge_request.or(job.merge_request) else {
+        if is_job_of_provider {
+            return Err(CliError::usage("this job does not run for a merge request")
+                .hint("let it run for those alone, or say `--merge-request NUMBER`"));
         }
-        Provider::GitLab => ci_variable("CI_MERGE_REQUEST_IID")?.parse().ok(),
-    });
-    Ok(MergeRequestRef {
-        provider,
-        url: url.ok_or_else(|| missing_option("the forge's address", "--url https://git.example.com"))?,
-        project: project.ok_or_else(|| missing_option("the project", "--project OWNER/REPOSITORY"))?,
-        merge_request: number.ok_or_else(|| match ci_provider == Some(provider) {
-            true => CliError::usage("this job does not run for a merge request")
-                .hint("let it run for those alone, or say `--merge-request NUMBER`"),
-            false => missing_option("the merge request", "--merge-request NUMBER"),
-        })?,
-    })
+        return Err(missing_option("the merge request", "--merge-request NUMBER"));
+    };
+    Ok(MergeRequestRef { provider, url, project, merge_request })
 }
 
-/// Whose CI runs this process. Check Gitea first, because its jobs also set `GITHUB_ACTIONS`.
-fn detect_ci_provider(env: &dyn Fn(&str) -> Option<String>) -> Option<Provider> {
-    let is_true = |name: &str| env(name).as_deref() == Some("true");
-    match (is_true("GITEA_ACTIONS") || is_true("FORGEJO_ACTIONS"), is_true("GITHUB_ACTIONS"), is_true("GITLAB_CI")) {
-        (true, _, _) => Some(Provider::Gitea),
-        (false, true, _) => Some(Provider::GitHub),
-        (false, false, true) => Some(Provider::GitLab),
-        (false, false, false) => None,
+fn missing_option(subject: &str, option: &str) -> CliError {
+    let message = format!("{subject} is not known here: this is no job of GitHub Actions, GitLab CI or Gitea Actions");
+    CliError::usage(message).hint(format!("say `{option}`"))
+}
+
+/// What the variables of a CI job say about its merge request.
+#[derive(Default)]
+struct CiJob {
+    url: Option<String>,
+    project: Option<String>,
+    merge_request: Option<u64>,
+}
+
+impl CiJob {
+    fn from_env(provider: Provider, env: &dyn Fn(&str) -> Option<String>) -> Self {
+        // The job of a merge request from a fork runs in the fork, but the number belongs to the target project.
+        let target_project = env("CI_MERGE_REQUEST_PROJECT_ID");
+        match provider {
+            Provider::GitHub | Provider::Gitea => Self {
+                url: env("GITHUB_SERVER_URL"),
+                project: target_project.or_else(|| env("GITHUB_REPOSITORY")),
+                merge_request: env("GITHUB_REF").and_then(|name| pull_request_number(&name)),
+            },
+            Provider::GitLab => Self {
+                url: env("CI_SERVER_URL"),
+                project: target_project.or_else(|| env("CI_PROJECT_ID")),
+                merge_request: env("CI_MERGE_REQUEST_IID").and_then(|number| number.parse().ok()),
+            },
+        }
     }
 }
 
+/// The number in a ref such as `refs/pull/12/merge`.
+fn pull_request_number(ref_name: &str) -> Option<u64> {
+    ref_name.strip_prefix("refs/pull/")?.split('/').next()?.parse().ok()
+}
+
+/// The forge whose CI runs this process.
+fn detect_ci_provider(env: &dyn Fn(&str) -> Option<String>) -> Option<Provider> {
+    // Gitea comes first, because its jobs also set `GITHUB_ACTIONS`.
+    const MARKER_VARIABLES: [(&str, Provider); 4] = [
+        ("GITEA_ACTIONS", Provider::Gitea),
+        ("FORGEJO_ACTIONS", Provider::Gitea),
+        ("GITHUB_ACTIONS", Provider::GitHub),
+        ("GITLAB_CI", Provider::GitLab),
+    ];
+    let (_, provider) = MARKER_VARIABLES.into_iter().find(|(name, _)| env(name).as_deref() == Some("true"))?;
+    Some(provider)
+}
+
+/// Reads the token from `--token-file`, or else from the environment.
 fn read_token(
     args: &CommentArgs,
     provider: Provider,
@@ -263,38 +298,42 @@ fn read_token(
         Provider::GitLab => "GITLAB_TOKEN",
         Provider::Gitea => "GITEA_TOKEN",
     };
-    let (text, source) = match &args.token_file {
-        Some(path) => {
-            let read_error = |error: &dyn std::fmt::Display| {
-                CliError::usage(format!("the token in `{}` cannot be read: {error}", path.display()))
-            };
-            let mut text = String::new();
-            let file = std::fs::File::open(path).map_err(|error| read_error(&error))?;
-            file.take(MAX_TOKEN_BYTES).read_to_string(&mut text).map_err(|error| read_error(&error.kind()))?;
-            (text, format!("`{}`", path.display()))
+    if let Some(path) = &args.token_file {
+        return parse_token(&read_token_file(path)?, &format!("`{}`", path.display()));
+    }
+    for variable in [TOKEN_VARIABLE, provider_variable] {
+        if let Some(text) = env(variable) {
+            return parse_token(&text, variable);
         }
-        None => env(TOKEN_VARIABLE)
-            .map(|text| (text, TOKEN_VARIABLE.to_owned()))
-            .or_else(|| Some((env(provider_variable)?, provider_variable.into())))
-            .ok_or_else(|| {
-                CliError::usage("there is no token")
-                    .hint(format!("set {TOKEN_VARIABLE} or {provider_variable}, or say `--token-file FILE`"))
-            })?,
-    };
-    ForgeToken::new(&text).map_err(|error| CliError::usage(format!("{source}: {error}")))
+    }
+    Err(CliError::usage("there is no token")
+        .hint(format!("set {TOKEN_VARIABLE} or {provider_variable}, or say `--token-file FILE`")))
 }
 
-fn read_comment_text(path: &std::path::Path) -> Result<String, CliError> {
-    let display_name = if path == "-" { "stdin".to_owned() } else { format!("`{}`", path.display()) };
-    let read_error = |error: &dyn std::fmt::Display| {
-        CliError::new(CliErrorKind::CouldNotTell, format!("{display_name} cannot be read: {error}"))
+/// `source` names the file or the variable for an error message, which must never contain the token.
+fn parse_token(text: &str, source: &str) -> Result<ForgeToken, CliError> {
+    ForgeToken::new(text).map_err(|error| CliError::usage(format!("{source}: {error}")))
+}
+
+fn read_token_file(path: &Path) -> Result<String, CliError> {
+    let file = File::open(path).map_err(|error| unreadable_token(path, error))?;
+    io::read_to_string(file.take(MAX_TOKEN_BYTES)).map_err(|error| unreadable_token(path, error.kind()))
+}
+
+fn unreadable_token(path: &Path, reason: impl std::fmt::Display) -> CliError {
+    CliError::usage(format!("the token in `{}` cannot be read: {reason}", path.display()))
+}
+
+fn read_comment_text(path: &Path) -> Result<String, CliError> {
+    let is_stdin = path == "-";
+    let display_name = if is_stdin { "stdin".to_owned() } else { format!("`{}`", path.display()) };
+    let read_result = if is_stdin {
+        io::read_to_string(io::stdin().take(MAX_TEXT_BYTES))
+    } else {
+        File::open(path).and_then(|file| io::read_to_string(file.take(MAX_TEXT_BYTES)))
     };
-    let mut text = String::new();
-    let read_result = match path == "-" {
-        true => std::io::stdin().take(MAX_TEXT_BYTES).read_to_string(&mut text),
-        false => std::fs::File::open(path).and_then(|file| file.take(MAX_TEXT_BYTES).read_to_string(&mut text)),
-    };
-    read_result.map_err(|error| read_error(&error))?;
+    let text =
+        read_result.map_err(|error| CliError::could_not_tell(format!("{display_name} cannot be read: {error}")))?;
     if text.trim().is_empty() {
         return Err(CliError::usage(format!("{display_name} is empty: there is nothing to say"))
             .hint("did the command before it fail? `set -o pipefail` stops a job there"));

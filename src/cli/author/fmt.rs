@@ -7,14 +7,14 @@
 //! Invariant: at any moment a file has either its old or its new content, never a part of it. The new content is
 //! written to a file beside it, which is then renamed.
 
-use crate::error::{CliError, CliErrorKind, Exit};
+use crate::error::{CliError, Exit};
 use crate::input::manifest_dir;
-use crate::print::term;
+use crate::print::{diagnostics, term};
 use crate::{OutputFormat, OutputFormatArgs};
 use hafen_api::types::{FormattedFile, FormattedResult, FormattedView};
 use hafen_fs::{FileMode, Replacement};
 use hafen_manifest::{self as manifest, FormatFileError, SourceFile};
-use hafen_model::Severity;
+
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
@@ -52,7 +52,7 @@ pub fn run(args: &FmtArgs) -> Result<Exit, CliError> {
     if args.path == Path::new("-") {
         return format_stdin(args.check);
     }
-    let sources = manifest_dir::read_without_bases(&args.path).map_err(|error| could_not_tell(error.to_string()))?;
+    let sources = manifest_dir::read_without_bases(&args.path).map_err(CliError::could_not_tell)?;
     let results: Vec<FormattedFile> = sources.iter().map(|file| format_file(args, file)).collect();
     match args.format.output {
         OutputFormat::Text => print_results(&results)?,
@@ -62,15 +62,14 @@ pub fn run(args: &FmtArgs) -> Result<Exit, CliError> {
             files: results.clone(),
         })?,
     }
-    let has_result = |result: FormattedResult| results.iter().any(|file| file.result == result);
-    if has_result(FormattedResult::LeftAlone) {
+    if count_files(&results, FormattedResult::LeftAlone) > 0 {
         return Ok(Exit::CouldNotTell);
     }
-    Ok(if has_result(FormattedResult::WouldChange) { Exit::No } else { Exit::Ok })
+    Ok(Exit::from_answer(count_files(&results, FormattedResult::WouldChange) == 0))
 }
 
-fn could_not_tell(message: String) -> CliError {
-    CliError::new(CliErrorKind::CouldNotTell, message)
+fn count_files(files: &[FormattedFile], result: FormattedResult) -> usize {
+    files.iter().filter(|file| file.result == result).count()
 }
 
 fn format_stdin(check: bool) -> Result<Exit, CliError> {
@@ -78,44 +77,41 @@ fn format_stdin(check: bool) -> Result<Exit, CliError> {
     io::stdin().take(MAX_INPUT_BYTES + 1).read_to_end(&mut bytes)?;
     let file = SourceFile { path: "-".to_owned(), bytes };
     match manifest::format_file(&file) {
-        Ok(text) if check => Ok(if text.as_bytes() == file.bytes { Exit::Ok } else { Exit::No }),
+        Ok(text) if check => Ok(Exit::from_answer(text.as_bytes() == file.bytes)),
         Ok(text) => {
             io::stdout().write_all(text.as_bytes())?;
             Ok(Exit::Ok)
         }
-        Err(FormatFileError::InvalidFile(diagnostics)) => {
-            diagnostics.iter().for_each(|diagnostic| term::print_stderr(&super::plan::format_diagnostic(diagnostic)));
-            Err(could_not_tell("standard input cannot be read as manifests".to_owned()))
+        Err(FormatFileError::InvalidFile(findings)) => {
+            findings.iter().for_each(diagnostics::print_brief);
+            Err(CliError::could_not_tell("standard input cannot be read as manifests"))
         }
         Err(FormatFileError::WouldChangeContent) => {
-            Err(could_not_tell(format!("standard input {WOULD_CHANGE_MEANING}")))
+            Err(CliError::could_not_tell(format!("standard input {WOULD_CHANGE_MEANING}")))
         }
     }
 }
 
 const WOULD_CHANGE_MEANING: &str = "cannot be reformatted without a change of its meaning";
 
+/// Formats one file in place, or with `--check` only finds out whether it would change.
 fn format_file(args: &FmtArgs, file: &SourceFile) -> FormattedFile {
     let name = manifest_dir::relative_to_cwd(&args.path, &file.path);
     let path = if args.path.is_dir() { args.path.join(&file.path) } else { args.path.clone() };
-    let skipped_with = |reason: Option<String>, diagnostics| FormattedFile {
-        file: name.clone(),
-        result: FormattedResult::LeftAlone,
-        reason,
-        diagnostics,
-    };
     let renamed_file = SourceFile { path: name.clone(), bytes: file.bytes.clone() };
-    let with_result = |result| FormattedFile { file: name.clone(), result, reason: None, diagnostics: Vec::new() };
+    let mut report =
+        FormattedFile { file: name, result: FormattedResult::LeftAlone, reason: None, diagnostics: Vec::new() };
     match manifest::format_file(&renamed_file) {
-        Ok(text) if text.as_bytes() == file.bytes => with_result(FormattedResult::Unchanged),
-        Ok(_) if args.check => with_result(FormattedResult::WouldChange),
+        Ok(text) if text.as_bytes() == file.bytes => report.result = FormattedResult::Unchanged,
+        Ok(_) if args.check => report.result = FormattedResult::WouldChange,
         Ok(text) => match replace_atomically(&path, &file.bytes, text.as_bytes()) {
-            Ok(()) => with_result(FormattedResult::Changed),
-            Err(error) => skipped_with(Some(error.to_string()), Vec::new()),
+            Ok(()) => report.result = FormattedResult::Changed,
+            Err(error) => report.reason = Some(error.to_string()),
         },
-        Err(FormatFileError::InvalidFile(diagnostics)) => skipped_with(None, diagnostics),
-        Err(FormatFileError::WouldChangeContent) => skipped_with(Some(WOULD_CHANGE_MEANING.to_owned()), Vec::new()),
+        Err(FormatFileError::InvalidFile(findings)) => report.diagnostics = findings,
+        Err(FormatFileError::WouldChangeContent) => report.reason = Some(WOULD_CHANGE_MEANING.to_owned()),
     }
+    report
 }
 
 /// Replaces the content of a file and keeps its mode and owner.
@@ -137,39 +133,40 @@ fn replace_atomically(path: &Path, old: &[u8], new: &[u8]) -> io::Result<()> {
     replacement.commit()
 }
 
-fn print_results(results: &[FormattedFile]) -> Result<(), CliError> {
-    let files_with = |result: FormattedResult| results.iter().filter(move |file| file.result == result);
-    let count_files = |result| match files_with(result).count() {
-        1 => "1 file".to_owned(),
-        count => format!("{count} files"),
-    };
+/// Prints the names of changed files on stdout, and errors and a summary on stderr.
+fn print_results(files: &[FormattedFile]) -> Result<(), CliError> {
     let mut names = String::new();
-    for file in
-        results.iter().filter(|file| matches!(file.result, FormattedResult::Changed | FormattedResult::WouldChange))
-    {
-        names += &format!("{}\n", file.file);
+    for file in files {
+        if matches!(file.result, FormattedResult::Changed | FormattedResult::WouldChange) {
+            names += &format!("{}\n", file.file);
+        }
     }
     term::print(&names)?;
-    for file in files_with(FormattedResult::LeftAlone) {
-        let errors = file.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
-        errors.for_each(|diagnostic| term::print_stderr(&super::plan::format_diagnostic(diagnostic)));
+    for file in files.iter().filter(|file| file.result == FormattedResult::LeftAlone) {
+        diagnostics::print_errors(&file.diagnostics);
         if let Some(reason) = &file.reason {
             term::print_stderr(&format!("{}: {}: {reason}", term::style_error("error"), file.file));
         }
     }
-    let parts = [
+    term::print_stderr(&format_summary(files));
+    Ok(())
+}
+
+fn format_summary(files: &[FormattedFile]) -> String {
+    let labels = [
         (FormattedResult::Changed, "formatted"),
         (FormattedResult::WouldChange, "to be formatted"),
         (FormattedResult::Unchanged, "as they should be"),
         (FormattedResult::LeftAlone, "left alone"),
     ];
-    let parts: Vec<String> = parts
-        .into_iter()
-        .filter(|(result, _)| files_with(*result).count() > 0)
-        .map(|(result, label)| format!("{} {label}", count_files(result)))
-        .collect();
-    term::print_stderr(&if parts.is_empty() { "no manifests here".to_owned() } else { parts.join(", ") });
-    Ok(())
+    let mut parts = Vec::new();
+    for (result, label) in labels {
+        let count = count_files(files, result);
+        if count > 0 {
+            parts.push(format!("{} {label}", term::pluralize(count, "file", "files")));
+        }
+    }
+    if parts.is_empty() { "no manifests here".to_owned() } else { parts.join(", ") }
 }
 
 #[cfg(test)]

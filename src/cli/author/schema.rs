@@ -3,7 +3,7 @@
 //! Input → output: a kind of document → its schema on stdout; without a kind, one schema for all kinds; with `--out`,
 //! all schemas as files. Exit codes: 0 done; 2 a file cannot be written.
 
-use crate::error::Exit;
+use crate::error::{CliError, Exit};
 use hafen_manifest as manifest;
 use hafen_model::Kind;
 use std::io::{self, Write};
@@ -23,9 +23,12 @@ pub struct SchemaArgs {
     pub out: Option<PathBuf>,
 }
 
-fn parse_kind(text: &str) -> Result<Kind, String> {
-    let matching = Kind::ALL.into_iter().find(|kind| kind.as_str().eq_ignore_ascii_case(text));
-    matching.ok_or_else(|| format!("the kinds are {}", Kind::ALL.map(Kind::as_str).join(", ")))
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the kinds are {}", Kind::ALL.map(Kind::as_str).join(", "))]
+struct UnknownKind;
+
+fn parse_kind(text: &str) -> Result<Kind, UnknownKind> {
+    Kind::ALL.into_iter().find(|kind| kind.as_str().eq_ignore_ascii_case(text)).ok_or(UnknownKind)
 }
 
 /// Runs the command and returns its exit code.
@@ -37,30 +40,27 @@ pub fn run(args: &SchemaArgs) -> Exit {
     match result {
         Ok(()) => Exit::Ok,
         Err(error) => {
-            let _ = writeln!(io::stderr(), "error: {error}");
+            let _ = writeln!(io::stderr(), "error: {}", error.message);
             Exit::CouldNotTell
         }
     }
 }
 
-fn print_schema(kind: Option<Kind>) -> io::Result<()> {
+fn print_schema(kind: Option<Kind>) -> Result<(), CliError> {
     let name = kind.map_or_else(|| "manifest.json".to_owned(), |kind| format!("{}.json", kind.as_str().to_lowercase()));
     let text = manifest::json_schemas().remove(&name).map(|schema| format!("{schema:#}\n")).unwrap_or_default();
     match io::stdout().write_all(text.as_bytes()) {
         // The reader closed the pipe early, which is no error.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        result => result,
+        result => Ok(result?),
     }
 }
 
-fn write_all_schemas(dir: &Path) -> io::Result<()> {
-    let write_error = |path: &Path, error: io::Error| {
-        io::Error::new(error.kind(), format!("failed to write `{}`: {error}", path.display()))
-    };
-    std::fs::create_dir_all(dir).map_err(|error| write_error(dir, error))?;
+fn write_all_schemas(dir: &Path) -> Result<(), CliError> {
+    std::fs::create_dir_all(dir).map_err(|error| CliError::write_failed(dir, error))?;
     for (name, schema) in manifest::json_schemas() {
         let path = dir.join(name);
-        std::fs::write(&path, format!("{schema:#}\n")).map_err(|error| write_error(&path, error))?;
+        std::fs::write(&path, format!("{schema:#}\n")).map_err(|error| CliError::write_failed(&path, error))?;
     }
     Ok(())
 }

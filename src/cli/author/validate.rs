@@ -6,7 +6,7 @@
 
 use crate::error::{CliError, Exit};
 use crate::input::manifest_dir;
-use crate::print::diagnostics::{self, DiagnosticsFormat};
+use crate::print::diagnostics::{self, DiagnosticsFormat, count_severity};
 use crate::print::term;
 use hafen_manifest::codes::Code;
 use hafen_manifest::{self as manifest, SignersFile, SourceFile, SourceTree, Waived};
@@ -79,18 +79,20 @@ pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<
     exit_code(&diagnostics, args.deny_warnings)
 }
 
-/// The files of each cluster below a path, and the folder to which their paths are relative.
+/// The files of each cluster below a path, and the directory to which their paths are relative.
 fn read_clusters(path: &Path) -> std::io::Result<Vec<(PathBuf, SourceTree)>> {
     let tree = manifest_dir::scan_tree(path)?;
     let cluster_dirs = manifest::cluster_dirs(&tree.files);
     if cluster_dirs.is_empty() {
         return Ok(vec![(path.to_owned(), tree)]);
     }
-    let read_cluster = |dir: String| {
-        let path = path.join(dir);
-        manifest_dir::scan_tree(&path).map(|tree| (path, tree))
-    };
-    cluster_dirs.into_iter().map(read_cluster).collect()
+    let mut clusters = Vec::new();
+    for dir in cluster_dirs {
+        let cluster_path = path.join(dir);
+        let tree = manifest_dir::scan_tree(&cluster_path)?;
+        clusters.push((cluster_path, tree));
+    }
+    Ok(clusters)
 }
 
 /// The result of a check. Its paths are relative to the working directory.
@@ -114,18 +116,22 @@ impl ValidationResult {
         Self { files, diagnostics, waived }
     }
 
+    /// Whether this cluster reads the file of a finding, but does not have the finding.
+    fn reads_file_without(&self, finding: &Diagnostic) -> bool {
+        self.files.iter().any(|file| file.path == finding.file) && !self.diagnostics.contains(finding)
+    }
+
     /// Merges the results of several clusters, with each file and each finding once. Drops the finding that a waiver is
     /// unused if one of the clusters that read the file uses the waiver.
     fn merge(mut clusters: Vec<Self>) -> Self {
         let unused_waiver_code = Code::UnusedWaiver.to_string();
-        let is_used_elsewhere = |finding: &Diagnostic, clusters: &[Self]| {
-            let reads_file = |cluster: &&Self| cluster.files.iter().any(|file| file.path == finding.file);
-            finding.code == unused_waiver_code
-                && !clusters.iter().filter(reads_file).all(|cluster| cluster.diagnostics.contains(finding))
-        };
         let mut merged = Self { files: Vec::new(), diagnostics: Vec::new(), waived: Vec::new() };
         for cluster in &clusters {
-            for finding in cluster.diagnostics.iter().filter(|finding| !is_used_elsewhere(finding, &clusters)) {
+            for finding in &cluster.diagnostics {
+                if finding.code == unused_waiver_code && clusters.iter().any(|other| other.reads_file_without(finding))
+                {
+                    continue;
+                }
                 if !merged.diagnostics.contains(finding) {
                     merged.diagnostics.push(finding.clone());
                 }
@@ -144,23 +150,29 @@ impl ValidationResult {
     }
 }
 
-/// The findings about files of signers that do not exist. Their paths count from the root of the repository. Manifests
-/// outside of a repository may be a part of one, so there any folder above them will do, and the finding is a warning.
+/// The findings about files of signers that do not exist. Their paths are relative to the root of the repository.
+///
+/// Manifests outside of a repository may be a copy of a part of one. For them, any directory above may be the root,
+/// and the finding is only a warning.
 fn missing_signers(path: &Path, signer_files: Vec<SignersFile>) -> Vec<Diagnostic> {
-    // A folder that cannot be found says nothing about the files in it.
+    // If the path cannot be resolved, it is unknown whether the files exist.
     let Ok(real_path) = std::fs::canonicalize(path) else { return Vec::new() };
     let repository = manifest_dir::repository_root(&real_path);
     let (roots, severity): (Vec<&Path>, _) = match &repository {
         Some(root) => (vec![root], Severity::Error),
         None => (real_path.ancestors().collect(), Severity::Warning),
     };
-    let is_missing = |file: &Path| match std::fs::symlink_metadata(file) {
-        Ok(metadata) => metadata.is_dir(),
-        Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
-    };
+
     let missing =
         signer_files.into_iter().filter(|signers| roots.iter().all(|root| is_missing(&root.join(&signers.path))));
     missing.map(|signers| Diagnostic { severity, ..signers.if_missing }).collect()
+}
+
+fn is_missing(file: &Path) -> bool {
+    match std::fs::symlink_metadata(file) {
+        Ok(metadata) => metadata.is_dir(),
+        Err(error) => manifest_dir::is_not_found(&error),
+    }
 }
 
 /// Makes paths relative to the working directory, so that editors and code hosts find the files.
@@ -169,28 +181,27 @@ fn relative_to_cwd(
     mut files: Vec<SourceFile>,
     mut diagnostics: Vec<Diagnostic>,
 ) -> (Vec<SourceFile>, Vec<Diagnostic>) {
-    let to_cwd_path = |file: &str| manifest_dir::relative_to_cwd(path, file);
-    files.iter_mut().for_each(|file| file.path = to_cwd_path(&file.path));
-    diagnostics
-        .iter_mut()
-        .filter(|diagnostic| !diagnostic.file.is_empty())
-        .for_each(|diagnostic| diagnostic.file = to_cwd_path(&diagnostic.file));
+    for file in &mut files {
+        file.path = manifest_dir::relative_to_cwd(path, &file.path);
+    }
+    for diagnostic in &mut diagnostics {
+        // A finding about the whole tree has no file.
+        if !diagnostic.file.is_empty() {
+            diagnostic.file = manifest_dir::relative_to_cwd(path, &diagnostic.file);
+        }
+    }
     (files, diagnostics)
 }
 
-fn count_severity(diagnostics: &[Diagnostic], severity: Severity) -> usize {
-    diagnostics.iter().filter(|diagnostic| diagnostic.severity == severity).count()
-}
-
 fn format_summary(files: usize, cluster_suffix: &str, diagnostics: &[Diagnostic], waived: usize) -> String {
-    let pluralize = |count: usize, noun: &str| term::pluralize(count, noun, &format!("{noun}s"));
-    let parts: Vec<String> = [(Severity::Error, "error"), (Severity::Warning, "warning"), (Severity::Note, "note")]
-        .iter()
-        .map(|(severity, noun)| (count_severity(diagnostics, *severity), noun))
-        .filter(|(count, _)| *count > 0)
-        .map(|(count, noun)| pluralize(count, noun))
-        .collect();
-    let files = pluralize(files, "file");
+    let mut parts = Vec::new();
+    for (severity, noun) in [(Severity::Error, "error"), (Severity::Warning, "warning"), (Severity::Note, "note")] {
+        let count = count_severity(diagnostics, severity);
+        if count > 0 {
+            parts.push(term::pluralize(count, noun, &format!("{noun}s")));
+        }
+    }
+    let files = term::pluralize(files, "file", "files");
     let waived = if waived == 0 { String::new() } else { format!(", {waived} waived") };
     let parts = if parts.is_empty() { "no findings".to_owned() } else { parts.join(", ") };
     format!("{files}{cluster_suffix}: {parts}{waived}")

@@ -7,10 +7,10 @@
 //! Deliberately absent: the actions that a difference would cause (`plan`).
 
 use crate::CliContext;
-use crate::error::{CliError, CliErrorKind, Exit};
+use crate::error::{CliError, Exit};
 use crate::input::manifest_dir;
 use crate::print::changes::{self, Detail};
-use crate::print::term;
+use crate::print::{diagnostics, term};
 use hafen_api::differences;
 use hafen_api::types::{CheckRequest, DiffView, FileText};
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};
@@ -71,46 +71,49 @@ pub async fn run(args: &DiffArgs, context: &CliContext) -> Result<Exit, CliError
         DiffFormat::Json => term::print_json(&view)?,
         DiffFormat::Md => term::print(&format_markdown(&view))?,
     }
-    Ok(if view.changes.is_empty() { Exit::Ok } else { Exit::No })
+    Ok(Exit::from_answer(view.changes.is_empty()))
 }
 
+/// Compares the two sides that the options name.
 async fn compare(args: &DiffArgs, context: &CliContext) -> Result<DiffView, CliError> {
     if let Some(from) = &args.from {
-        let repo_path = RepoLocation::discover(&args.path).map_err(source_error)?;
-        let (from, old) = manifests_at_commit(&repo_path, from)?;
-        let old = manifest::listing(&old.files);
-        let (to, new) = match &args.to {
-            Some(to) => {
-                let (to, tree) = manifests_at_commit(&repo_path, to)?;
-                manifest::skipped_file_diagnostics(&tree.skipped)
-                    .iter()
-                    .for_each(|diagnostic| term::print_stderr(&super::plan::format_diagnostic(diagnostic)));
-                (Some(to.to_string()), manifest::listing(&tree.files))
-            }
-            None => (None, working_tree_listing(&args.path)?),
-        };
-        // Paths from a commit begin at the root of the repository. Paths of current files begin at the working
-        // directory.
-        return Ok(DiffView { from: Some(from.to_string()), to, ..differences(&old, &new) });
+        return compare_with_commit(&args.path, from, args.to.as_deref());
     }
     if let Some(file) = &args.state {
         let (from, old) = exported_target(file)?;
         return Ok(DiffView { from: Some(from), ..differences(&old, &working_tree_listing(&args.path)?) });
     }
-    let to_file_text = |file: SourceFile| match file.text() {
-        Some(text) => Ok(FileText { path: file.path, text }),
-        None => Err(could_not_tell(format!("`{}` is no text", file.path))),
-    };
-    let files = read_valid_files(&args.path)?.into_iter().map(to_file_text).collect::<Result<_, _>>()?;
+    let mut files = Vec::new();
+    for file in read_valid_files(&args.path)? {
+        let Some(text) = file.text() else {
+            return Err(CliError::could_not_tell(format!("`{}` is no text", file.path)));
+        };
+        files.push(FileText { path: file.path, text });
+    }
     Ok(context.client()?.post("/v1/diff", &CheckRequest { files }).await?)
 }
 
-fn could_not_tell(error: impl std::fmt::Display) -> CliError {
-    CliError::new(CliErrorKind::CouldNotTell, error.to_string())
+/// Compares a commit with another one, or with the working tree if `to` is `None`.
+///
+/// Paths from a commit are relative to the root of the repository, and those of the working tree to the working
+/// directory.
+fn compare_with_commit(path: &Path, from: &str, to: Option<&str>) -> Result<DiffView, CliError> {
+    let location = RepoLocation::discover(path).map_err(source_error)?;
+    let (old_revision, old_tree) = manifests_at_commit(&location, from)?;
+    let from = Some(old_revision.to_string());
+    let old = manifest::listing(&old_tree.files);
+    let Some(to) = to else {
+        return Ok(DiffView { from, to: None, ..differences(&old, &working_tree_listing(path)?) });
+    };
+    let (new_revision, new_tree) = manifests_at_commit(&location, to)?;
+    for diagnostic in manifest::skipped_file_diagnostics(&new_tree.skipped) {
+        diagnostics::print_brief(&diagnostic);
+    }
+    Ok(DiffView { from, to: Some(new_revision.to_string()), ..differences(&old, &manifest::listing(&new_tree.files)) })
 }
 
 fn source_error(error: hafen_source::SourceError) -> CliError {
-    could_not_tell(hafen_model::text::error::error_chain(&error))
+    CliError::could_not_tell(hafen_model::text::error::error_chain(&error))
 }
 
 /// The current manifests. Fails if one cannot be read, because the diff would show its documents as removed.
@@ -119,7 +122,7 @@ fn working_tree_listing(path: &Path) -> Result<ManifestListing, CliError> {
 }
 
 fn read_valid_files(path: &Path) -> Result<Vec<SourceFile>, CliError> {
-    let files = manifest_dir::read_relative_to_cwd(path).map_err(could_not_tell)?;
+    let files = manifest_dir::read_relative_to_cwd(path).map_err(CliError::could_not_tell)?;
     crate::input::offline::load_valid_spec(&files, path, "there is nothing to compare")?;
     Ok(files)
 }
@@ -128,19 +131,19 @@ fn read_valid_files(path: &Path) -> Result<Vec<SourceFile>, CliError> {
 fn manifests_at_commit(repo_path: &RepoLocation, name: &str) -> Result<(Revision, SourceTree), CliError> {
     let revision = repo_path.repo.resolve(name).map_err(source_error)?;
     let is_single_file = is_manifest(repo_path.path.as_bytes());
-    let dir = match is_single_file {
-        true => Path::new(&repo_path.path).parent().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default(),
-        false => repo_path.path.clone(),
+    let dir = if is_single_file {
+        Path::new(&repo_path.path).parent().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default()
+    } else {
+        repo_path.path.clone()
     };
     let mut tree = hafen_daemon::read_manifests(&repo_path.repo, &revision, &dir)
         .map_err(|error| source_error(repo_path.repo.explain_missing_object(error)))?;
     if is_single_file {
-        // The path is a single file, so drop the other files of its folder. Keep files outside the folder: an overlay
+        // The path is a single file, so drop the other files of its directory. Keep files outside the directory: an overlay
         // in this file may build on them.
-        let is_in_same_dir =
-            |path: &str| dir.is_empty() || path.strip_prefix(&dir).is_some_and(|rest| rest.starts_with('/'));
+
         tree.skipped.clear();
-        tree.files.retain(|file| file.path == repo_path.path || !is_in_same_dir(&file.path));
+        tree.files.retain(|file| file.path == repo_path.path || !Path::new(&file.path).starts_with(&dir));
     }
     Ok((revision, tree))
 }
@@ -149,7 +152,7 @@ fn manifests_at_commit(repo_path: &RepoLocation, name: &str) -> Result<(Revision
 fn exported_target(file: &Path) -> Result<(String, ManifestListing), CliError> {
     match crate::input::offline::read_state_document(file)?.target {
         Some(target) => Ok((target.revision.to_string(), target.documents)),
-        None => Err(could_not_tell(format!("`{}` does not say what its cluster follows", file.display()))
+        None => Err(CliError::could_not_tell(format!("`{}` does not say what its cluster follows", file.display()))
             .hint("`hafen status --export FILE` writes one that does")),
     }
 }
@@ -174,7 +177,8 @@ fn format_markdown(view: &DiffView) -> String {
     if view.changes.is_empty() {
         return format!("**hafen diff** from {} to {to}: no differences\n", changes::markdown_code(from));
     }
-    let (from, summary) = (changes::markdown_code(from), changes::format_summary(&view.changes));
+    let from = changes::markdown_code(from);
+    let summary = changes::format_summary(&view.changes);
     format!("**hafen diff** from {from} to {to}: {summary}\n\n{}", changes::format_markdown(&view.changes))
 }
 

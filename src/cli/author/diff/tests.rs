@@ -1,4 +1,4 @@
-//! Tests `hafen diff` with real folders and a real repository, and checks its output.
+//! Tests `hafen diff` with real directories and a real repository, and checks its output.
 
 use super::*;
 use crate::inspect::status::tests::expect_golden;
@@ -59,7 +59,7 @@ impl DiffTestRepo {
         let args = DiffCommandLine::try_parse_from(full_argv).unwrap().args;
         let context = CliContext { data_dir: self.dir.path().into() };
         let mut view = crate::block_on(compare(&args, &context))?;
-        // Every run uses another temporary folder, so remove its name from the output.
+        // Every run uses another temporary directory, so remove its name from the output.
         let root = format!("{}/", self.dir.path().display());
         for change in &mut view.changes {
             change.at.iter_mut().for_each(|location| *location = location.replace(&root, ""));

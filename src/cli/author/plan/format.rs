@@ -24,18 +24,21 @@ pub fn format_text(plan: &PlanView, detail: Detail) -> String {
         return format!("nothing to do: the same as {base_revision}\n");
     }
     let mut text = format!("plan against {base_revision}\n");
-    let mut push_section = |title: &str, rows: String| {
-        if !rows.is_empty() {
-            text += &format!("\n{}\n{rows}", term::bold(title));
-        }
-    };
-    push_section("changes", changes::format_text(&plan.changes, detail));
-    let rows: Vec<Vec<String>> =
+    let action_rows: Vec<Vec<String>> =
         plan.actions.iter().enumerate().map(|(index, action)| action_row(index, action, detail)).collect();
-    push_section("actions", term::format_table(&rows));
-    push_section("files", changes::format_files(&plan.files, detail));
-    push_section("down for a while", term::format_table(&plan.outages.iter().map(outage_row).collect::<Vec<_>>()));
-    push_section("left alone", term::format_table(&untouched_rows(plan)));
+    let outage_rows: Vec<Vec<String>> = plan.outages.iter().map(outage_row).collect();
+    let sections = [
+        ("changes", changes::format_text(&plan.changes, detail)),
+        ("actions", term::format_table(&action_rows)),
+        ("files", changes::format_files(&plan.files, detail)),
+        ("down for a while", term::format_table(&outage_rows)),
+        ("left alone", term::format_table(&untouched_rows(plan))),
+    ];
+    for (title, body) in sections {
+        if !body.is_empty() {
+            text += &format!("\n{}\n{body}", term::bold(title));
+        }
+    }
     if !(plan.unplaced.is_empty() && plan.dangers.is_empty() && plan.warnings.is_empty()) {
         text.push('\n');
     }
@@ -134,22 +137,23 @@ fn outage_subject(outage: &OutageView) -> String {
 
 /// The duration of an outage, and what the estimate is based on.
 fn describe_outage(outage: &OutageView) -> (String, &'static str) {
-    match (outage.returns, outage.lasts) {
-        (false, _) => ("stays down".into(), ""),
-        (true, None) => ("for a while".into(), "how long is not known"),
-        (true, Some(estimate)) => match estimate.basis {
-            EstimateBasis::Measured => (format_estimate(estimate), "as measured"),
-            EstimateBasis::TimeOut => (format_estimate(estimate), "by time-outs: not measured yet"),
-        },
+    if !outage.returns {
+        return ("stays down".into(), "");
     }
+    let Some(estimate) = outage.lasts else { return ("for a while".into(), "how long is not known") };
+    let basis = match estimate.basis {
+        EstimateBasis::Measured => "as measured",
+        EstimateBasis::TimeOut => "by time-outs: not measured yet",
+    };
+    (format_estimate(estimate), basis)
 }
 
 fn untouched_rows(plan: &PlanView) -> Vec<Vec<String>> {
-    let row = |untouched: &hafen_api::types::Untouched| {
+    let mut rows = Vec::new();
+    for untouched in &plan.untouched {
         let location = term::dim(untouched.at.as_deref().unwrap_or_default());
-        vec![untouched.resource.clone(), untouched.reason.clone(), location]
-    };
-    let mut rows: Vec<Vec<String>> = plan.untouched.iter().map(row).collect();
+        rows.push(vec![untouched.resource.clone(), untouched.reason.clone(), location]);
+    }
     if plan.unchanged > 0 {
         let (singular, plural) = if rows.is_empty() { ("resource", "resources") } else { ("other", "others") };
         let unchanged_text = if plan.unchanged == 1 { "as it was" } else { "as they were" };
@@ -169,30 +173,13 @@ pub fn format_markdown(plan: &PlanView) -> String {
     }
     let mut text = format!("**hafen plan** against {base_revision}: {}\n", headline(plan));
     if !plan.outages.is_empty() {
-        let rows = plan.outages.iter().map(|outage| {
-            let (duration_text, basis) = describe_outage(outage);
-            vec![
-                changes::markdown_code(&outage_subject(outage)),
-                duration_text,
-                basis.to_owned(),
-                location_cell(outage.at.as_deref()),
-            ]
-        });
-        push_markdown_table(&mut text, &["down", "for", "", "at"], rows.collect());
+        let rows = plan.outages.iter().map(markdown_outage_row).collect();
+        push_markdown_table(&mut text, &["down", "for", "", "at"], rows);
     }
     text += &changes::format_files_markdown(&plan.files);
     if !plan.actions.is_empty() {
-        let rows = plan.actions.iter().enumerate().map(|(index, action)| {
-            vec![
-                (index + 1).to_string(),
-                anstream::adapter::strip_str(&impact_label(action.impact)).to_string(),
-                changes::markdown_code(&action.object),
-                describe_nodes(action),
-                action.takes.map(format_estimate).unwrap_or_default(),
-                escape_cell(&action.reason),
-            ]
-        });
-        push_markdown_table(&mut text, &["#", "action", "object", "where", "takes", "why"], rows.collect());
+        let rows = plan.actions.iter().enumerate().map(|(index, action)| markdown_action_row(index, action)).collect();
+        push_markdown_table(&mut text, &["#", "action", "object", "where", "takes", "why"], rows);
     }
     if !plan.changes.is_empty() {
         text += &format!("\n<details><summary>changes: {}</summary>\n\n", changes::format_summary(&plan.changes));
@@ -201,11 +188,7 @@ pub fn format_markdown(plan: &PlanView) -> String {
         push_omitted_count(&mut text, omitted.len());
         text += "\n</details>\n";
     }
-    let untouched_notes = untouched_rows(plan).into_iter().map(|row| format!("left alone: {}: {}", row[0], row[1]));
-    let unplaced = plan.unplaced.iter().map(|unplaced| format!("**cannot be placed**: {}", unplaced.words()));
-    let dangers = plan.dangers.iter().map(|danger| format!("**unsafe**: {danger}"));
-    let warnings = plan.warnings.iter().map(|warning| format!("warning: {warning}"));
-    let notes: Vec<String> = dangers.chain(unplaced).chain(warnings).chain(untouched_notes).collect();
+    let notes = markdown_notes(plan);
     if !notes.is_empty() {
         text.push('\n');
     }
@@ -220,6 +203,45 @@ pub fn format_markdown(plan: &PlanView) -> String {
     text
 }
 
+fn markdown_outage_row(outage: &OutageView) -> Vec<String> {
+    let (duration_text, basis) = describe_outage(outage);
+    vec![
+        changes::markdown_code(&outage_subject(outage)),
+        duration_text,
+        basis.to_owned(),
+        location_cell(outage.at.as_deref()),
+    ]
+}
+
+fn markdown_action_row(index: usize, action: &PlannedAction) -> Vec<String> {
+    vec![
+        (index + 1).to_string(),
+        anstream::adapter::strip_str(&impact_label(action.impact)).to_string(),
+        changes::markdown_code(&action.object),
+        describe_nodes(action),
+        action.takes.map(format_estimate).unwrap_or_default(),
+        escape_cell(&action.reason),
+    ]
+}
+
+/// The items of the list at the end of a comment, the most important first.
+fn markdown_notes(plan: &PlanView) -> Vec<String> {
+    let mut notes = Vec::new();
+    for danger in &plan.dangers {
+        notes.push(format!("**unsafe**: {danger}"));
+    }
+    for unplaced in &plan.unplaced {
+        notes.push(format!("**cannot be placed**: {}", unplaced.words()));
+    }
+    for warning in &plan.warnings {
+        notes.push(format!("warning: {warning}"));
+    }
+    for row in untouched_rows(plan) {
+        notes.push(format!("left alone: {}: {}", row[0], row[1]));
+    }
+    notes
+}
+
 /// The summary of a plan: `3 actions, 2 outages, the longest up to 40s`.
 fn headline(plan: &PlanView) -> String {
     let mut parts = vec![term::pluralize(plan.actions.len(), "action", "actions")];
@@ -229,9 +251,9 @@ fn headline(plan: &PlanView) -> String {
     if let Some(longest) = plan.outages.iter().filter_map(|outage| outage.lasts).max_by_key(|estimate| estimate.ms) {
         parts.push(format!("the longest {}", format_estimate(longest)));
     }
-    match plan.outages.iter().filter(|outage| !outage.returns).count() {
-        0 => {}
-        permanent_count => parts.push(format!("{permanent_count} for good")),
+    let permanent_count = plan.outages.iter().filter(|outage| !outage.returns).count();
+    if permanent_count > 0 {
+        parts.push(format!("{permanent_count} for good"));
     }
     parts.join(", ")
 }

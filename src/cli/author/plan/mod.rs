@@ -9,9 +9,9 @@ use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::input::offline::{self, LineNumbers, OfflineArgs};
 use crate::print::changes::Detail;
-use crate::print::term;
+use crate::print::{diagnostics, term};
 use hafen_api::types::{CheckRequest, CheckView, FailOn, FileText, PlanView};
-use hafen_model::{Diagnostic, Severity};
+
 use std::path::{Path, PathBuf};
 
 pub use format::{format_markdown, format_text};
@@ -78,7 +78,7 @@ impl PlanArgs {
 pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError> {
     let line_numbers = if args.output == PlanFormat::Transition { LineNumbers::Skipped } else { LineNumbers::Needed };
     if let Some(cluster) = args.elsewhere.read_with_diff(&args.path, line_numbers)? {
-        // The process ends next, and freeing a large state takes a twentieth of its time.
+        // The process exits next, and freeing a large state would add 5 % to its run time.
         let cluster = std::mem::ManuallyDrop::new(cluster);
         return match args.output {
             PlanFormat::Transition => offline::print_transition(&cluster.spec, &cluster.state),
@@ -95,14 +95,13 @@ pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError
         None => context.client()?.post("/v1/plan", &CheckRequest { files: read_manifests(&args.path)? }).await?,
     };
     for diagnostic in &check.diagnostics {
-        term::print_stderr(&format_diagnostic(diagnostic));
+        diagnostics::print_brief(diagnostic);
     }
     let Some(plan) = &check.plan else {
         if args.output == PlanFormat::Json {
             term::print_json(&check)?;
         }
-        return Err(CliError::new(CliErrorKind::CouldNotTell, "the manifests are not valid, so there is no plan")
-            .hint("`hafen explain CODE` says more about a finding"));
+        return Err(CliError::invalid_manifests("there is no plan"));
     };
     write_plan(args, plan)?;
     exit_for_check(&check, plan, &args.fail_on)
@@ -122,22 +121,17 @@ fn write_plan(args: &PlanArgs, plan: &PlanView) -> Result<(), CliError> {
         PlanFormat::Json => {
             let text = serde_json::to_string_pretty(plan)
                 .map_err(|error| CliError::new(CliErrorKind::Bug, error.to_string()))?;
-            // Removing styles would remove this character too.
+            // The filter that removes terminal styles would also remove an unescaped DEL character.
             text.replace('\u{7F}', "\\u007f") + "\n"
         }
     };
-    match &args.out {
-        None => term::print(&document),
-        Some(file) => {
-            std::fs::write(file, anstream::adapter::strip_str(&document).to_string()).map_err(|error| {
-                CliError::new(CliErrorKind::CouldNotTell, format!("failed to write `{}`: {error}", file.display()))
-            })?;
-            match &plan.id {
-                Some(id) => term::print(&format!("{id}\n")),
-                None => Ok(()),
-            }
-        }
+    let Some(file) = &args.out else { return term::print(&document) };
+    let plain_text = anstream::adapter::strip_str(&document).to_string();
+    std::fs::write(file, plain_text).map_err(|error| CliError::write_failed(file, error))?;
+    if let Some(id) = &plan.id {
+        term::print(&format!("{id}\n"))?;
     }
+    Ok(())
 }
 
 fn exit_for_check(check: &CheckView, plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
@@ -147,7 +141,7 @@ fn exit_for_check(check: &CheckView, plan: &PlanView, fail_on: &[FailOn]) -> Res
     exit_for_plan(plan, fail_on)
 }
 
-/// The exit code for a plan, whoever made it.
+/// The exit code for a plan, whether the daemon or this process made it.
 fn exit_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
     if let Some(danger) = plan.dangers.first() {
         return Err(CliError::new(CliErrorKind::Unsafe, format!("this is unsafe: {danger}")));
@@ -160,30 +154,16 @@ fn exit_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> 
 
 /// Reads the manifests below a path, the same files as `hafen validate`.
 fn read_manifests(path: &Path) -> Result<Vec<FileText>, CliError> {
-    let files = crate::input::manifest_dir::read_relative_to_cwd(path)
-        .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
-    let to_file_text = |file: hafen_manifest::SourceFile| match file.text() {
-        Some(text) => Ok(FileText { path: file.path, text }),
-        None => Err(CliError::new(CliErrorKind::CouldNotTell, format!("`{}` is no text", file.path))
-            .hint(format!("`hafen validate {}` shows where", path.display()))),
-    };
-    files.into_iter().map(to_file_text).collect()
-}
-
-/// Formats a finding about the manifests of a plan.
-pub fn format_diagnostic(diagnostic: &Diagnostic) -> String {
-    let severity = match diagnostic.severity {
-        Severity::Error => term::style_error("error"),
-        Severity::Warning => term::style_warning("warning"),
-        Severity::Note => term::style_progress("note"),
-    };
-    let help = diagnostic.help.as_ref().map(|help| format!("\n  help: {help}")).unwrap_or_default();
-    let location = if diagnostic.line == 0 {
-        diagnostic.file.clone()
-    } else {
-        format!("{}:{}:{}", diagnostic.file, diagnostic.line, diagnostic.column)
-    };
-    format!("{severity}[{}]: {}\n  at {location}{help}", diagnostic.code, diagnostic.message)
+    let files = crate::input::manifest_dir::read_relative_to_cwd(path).map_err(CliError::could_not_tell)?;
+    let mut texts = Vec::new();
+    for file in files {
+        let Some(text) = file.text() else {
+            return Err(CliError::could_not_tell(format!("`{}` is no text", file.path))
+                .hint(format!("`hafen validate {}` shows where", path.display())));
+        };
+        texts.push(FileText { path: file.path, text });
+    }
+    Ok(texts)
 }
 
 #[cfg(test)]

@@ -5,37 +5,29 @@
 //! it. So the first push only deletes that ref, which never exists: a server that does not answer as a cluster gets no
 //! commit.
 
-use crate::error::{CliError, CliErrorKind};
+use crate::compat;
+use crate::error::CliError;
 use crate::print::term;
 use hafen_api::types::CheckView;
 use hafen_source::receive::{PLAN_ANSWER_PREFIX, PLAN_READY, PLAN_REF};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// What a refusal by a release without this command contains.
-const OLD_RELEASE_REFUSAL: &str = "only the branch `main` is accepted";
-
-/// Asks a remote of the git repository in this folder.
+/// Asks the cluster behind a remote of the git repository in `dir` for the plan of `HEAD`.
 pub fn request_plan(dir: &Path, remote: &str) -> Result<CheckView, CliError> {
     let handshake = git_push(dir, remote, &format!(":{PLAN_REF}"))?;
     if handshake.cluster_answer() != Some(PLAN_READY) {
         return Err(handshake.handshake_error(remote));
     }
     if has_uncommitted_changes(dir) {
-        term::print_stderr(&format!(
-            "{}: changes that are not committed are not in this plan",
-            term::style_warning("warning")
-        ));
+        term::print_warning("changes that are not committed are not in this plan");
     }
     let push_output = git_push(dir, remote, &format!("HEAD:{PLAN_REF}"))?;
     let Some(answer) = push_output.cluster_answer() else {
-        return Err(CliError::new(
-            CliErrorKind::CouldNotTell,
-            format!("`{remote}` made no plan: {}", push_output.error_message()),
-        ));
+        return Err(CliError::could_not_tell(format!("`{remote}` made no plan: {}", push_output.error_message())));
     };
     serde_json::from_str(answer).map_err(|error| {
-        CliError::new(CliErrorKind::CouldNotTell, format!("the plan of `{remote}` cannot be read: {error}"))
+        CliError::could_not_tell(format!("the plan of `{remote}` cannot be read: {error}"))
             .hint(format!("is it of another version than {}? Use the same here", env!("CARGO_PKG_VERSION")))
     })
 }
@@ -59,27 +51,25 @@ impl GitPushOutput {
 
     /// The message of the other side, or of git if there is none.
     fn error_message(&self) -> String {
-        let remote_messages: Vec<&str> = self.remote_lines().filter(|line| !line.is_empty()).collect();
-        let all_lines = || self.stderr.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>();
-        let lines = if remote_messages.is_empty() { all_lines() } else { remote_messages };
+        let mut lines: Vec<&str> = self.remote_lines().filter(|line| !line.is_empty()).collect();
+        if lines.is_empty() {
+            lines = self.stderr.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        }
         lines.join("; ")
     }
 
     fn handshake_error(&self, remote: &str) -> CliError {
-        if self.stderr.contains(OLD_RELEASE_REFUSAL) {
+        if compat::is_refusal_of_unknown_ref(&self.stderr) {
             let message = format!("the cluster behind `{remote}` is of an older release, which has no answer to this");
-            return CliError::new(CliErrorKind::CouldNotTell, message)
+            return CliError::could_not_tell(message)
                 .hint(format!("`git push -o dry-run {remote} HEAD:main` shows its plan and changes nothing"));
         }
         // The server decided about the ref itself, so it was reached.
         if self.accepted || self.stderr.contains("[remote rejected]") || self.stderr.contains("the receiving end") {
-            return CliError::new(
-                CliErrorKind::CouldNotTell,
-                format!("`{remote}` is no hafen cluster; nothing was pushed"),
-            )
-            .hint("`git remote -v` lists the remotes; a cluster is NODE:/var/lib/hafen/repo.git");
+            return CliError::could_not_tell(format!("`{remote}` is no hafen cluster; nothing was pushed"))
+                .hint("`git remote -v` lists the remotes; a cluster is NODE:/var/lib/hafen/repo.git");
         }
-        CliError::new(CliErrorKind::CouldNotTell, format!("`{remote}` cannot be asked: {}", self.error_message()))
+        CliError::could_not_tell(format!("`{remote}` cannot be asked: {}", self.error_message()))
     }
 }
 
@@ -87,11 +77,11 @@ fn git_push(dir: &Path, remote: &str, refspec: &str) -> Result<GitPushOutput, Cl
     let output = Command::new("git")
         .args(["push", "--no-follow-tags", "--recurse-submodules=no", "--", remote, refspec])
         .current_dir(dir)
-        // The texts of git are compared.
+        // `handshake_error` looks for English messages of git.
         .env("LC_ALL", "C")
         .stdin(Stdio::inherit())
         .output()
-        .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, format!("git cannot be run: {error}")))?;
+        .map_err(|error| CliError::could_not_tell(format!("git cannot be run: {error}")))?;
     Ok(GitPushOutput {
         accepted: output.status.success(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),

@@ -5,13 +5,12 @@
 
 mod node;
 
-use crate::error::{CliError, CliErrorKind, Exit};
+use crate::error::{CliError, EXPLAIN_HINT, Exit};
 use crate::input::manifest_dir;
-use crate::print::term;
+use crate::print::{diagnostics, term};
 use crate::{OutputFormat, OutputFormatArgs};
 use hafen_api::types::{RenderedDocumentView, RenderedView};
-use hafen_manifest::{self as manifest, RenderedDocument};
-use hafen_model::Severity;
+use hafen_manifest::{self as manifest, RenderedDocument, SourceFile};
 use std::path::PathBuf;
 
 /// Show the documents of a cluster with its overlay applied, or the files of a node
@@ -47,42 +46,54 @@ pub struct RenderArgs {
 }
 
 pub fn run(args: &RenderArgs) -> Result<Exit, CliError> {
-    let files = manifest_dir::read_relative_to_cwd(&args.path)
-        .map_err(|error| CliError::new(CliErrorKind::CouldNotTell, error.to_string()))?;
-    if let Some(name) = &args.node {
-        let spec = crate::input::offline::load_valid_spec(&files, &args.path, "no files can be rendered")?;
-        let files = node::files_of_node(&spec, name, &args.lost, args.of.as_deref())?;
-        match args.format.output {
-            OutputFormat::Text if files.is_empty() => term::print_stderr(&format!("{name} gets no such files")),
-            OutputFormat::Text => term::print(&node::format_text(&files))?,
-            OutputFormat::Json => term::print_json(&RenderedView { files, ..rendered_view(Vec::new(), false) })?,
-        }
-        return Ok(Exit::Ok);
-    }
-    let mut rendered = manifest::render_manifests(&files);
-    let errors: Vec<_> =
-        rendered.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).collect();
-    if !errors.is_empty() {
-        errors.iter().for_each(|diagnostic| term::print_stderr(&super::plan::format_diagnostic(diagnostic)));
-        return Err(CliError::new(CliErrorKind::CouldNotTell, "the manifests cannot be put together")
-            .hint("`hafen explain CODE` says more about a finding"));
-    }
-    if let Some(name) = &args.of {
-        let matching = rendered.documents.iter().filter(|document| document.value["metadata"]["name"] == **name);
-        let locations: Vec<_> = matching.map(|document| document.origin.clone()).collect();
-        if locations.is_empty() {
-            return Err(CliError::usage(format!("no document is called `{name}`")).hint("`hafen render` shows all"));
-        }
-        let address_name = format!("{name}-address");
-        rendered.documents.retain(|document| {
-            locations.contains(&document.origin) || document.value["metadata"]["name"] == *address_name
-        });
-    }
-    match args.format.output {
-        OutputFormat::Text => term::print(&format_text(&rendered.documents, args.show_origin))?,
-        OutputFormat::Json => term::print_json(&rendered_view(rendered.documents, args.show_origin))?,
+    let files = manifest_dir::read_relative_to_cwd(&args.path).map_err(CliError::could_not_tell)?;
+    match &args.node {
+        Some(node_name) => print_files_of_node(args, &files, node_name)?,
+        None => print_documents(args, &files)?,
     }
     Ok(Exit::Ok)
+}
+
+fn print_files_of_node(args: &RenderArgs, sources: &[SourceFile], node_name: &str) -> Result<(), CliError> {
+    let spec = crate::input::offline::load_valid_spec(sources, &args.path, "no files can be rendered")?;
+    let files = node::files_of_node(&spec, node_name, &args.lost, args.of.as_deref())?;
+    match args.format.output {
+        OutputFormat::Text if files.is_empty() => term::print_stderr(&format!("{node_name} gets no such files")),
+        OutputFormat::Text => term::print(&node::format_text(&files))?,
+        OutputFormat::Json => term::print_json(&RenderedView { files, ..rendered_view(Vec::new(), false) })?,
+    }
+    Ok(())
+}
+
+fn print_documents(args: &RenderArgs, sources: &[SourceFile]) -> Result<(), CliError> {
+    let mut rendered = manifest::render_manifests(sources);
+    if rendered.diagnostics.iter().any(diagnostics::is_error) {
+        diagnostics::print_errors(&rendered.diagnostics);
+        return Err(CliError::could_not_tell("the manifests cannot be put together").hint(EXPLAIN_HINT));
+    }
+    if let Some(name) = &args.of {
+        retain_expansion_of(&mut rendered.documents, name)?;
+    }
+    match args.format.output {
+        OutputFormat::Text => term::print(&format_text(&rendered.documents, args.show_origin)),
+        OutputFormat::Json => term::print_json(&rendered_view(rendered.documents, args.show_origin)),
+    }
+}
+
+/// Keeps the documents with this name, those that they expand to, and their address.
+fn retain_expansion_of(documents: &mut Vec<RenderedDocument>, name: &str) -> Result<(), CliError> {
+    let named = documents.iter().filter(|document| has_name(document, name));
+    let origins: Vec<_> = named.map(|document| document.origin.clone()).collect();
+    if origins.is_empty() {
+        return Err(CliError::usage(format!("no document is called `{name}`")).hint("`hafen render` shows all"));
+    }
+    let address_name = format!("{name}-address");
+    documents.retain(|document| origins.contains(&document.origin) || has_name(document, &address_name));
+    Ok(())
+}
+
+fn has_name(document: &RenderedDocument, name: &str) -> bool {
+    document.value["metadata"]["name"] == name
 }
 
 fn format_text(documents: &[RenderedDocument], show_origins: bool) -> String {
@@ -93,13 +104,12 @@ fn format_text(documents: &[RenderedDocument], show_origins: bool) -> String {
         if index > 0 {
             text += "---\n";
         }
-        let line_width = |line: &str| line.chars().count();
-        let max_width =
-            document.lines.iter().map(|line| line_width(&line.text)).filter(|width| *width <= MAX_ALIGNED_WIDTH).max();
+        let widths = document.lines.iter().map(|line| line.text.chars().count());
+        let max_width = widths.filter(|width| *width <= MAX_ALIGNED_WIDTH).max().unwrap_or(0);
         for line in &document.lines {
             text += &line.text;
-            if let Some(field) = line.field.as_ref().filter(|_| show_origins) {
-                text += &" ".repeat(max_width.unwrap_or(0).saturating_sub(line_width(&line.text)) + 2);
+            if show_origins && let Some(field) = &line.field {
+                text += &" ".repeat(max_width.saturating_sub(line.text.chars().count()) + 2);
                 text += &term::dim(&format!("# {}", field.origin));
             }
             text.push('\n');
@@ -109,15 +119,11 @@ fn format_text(documents: &[RenderedDocument], show_origins: bool) -> String {
 }
 
 fn rendered_view(documents: Vec<RenderedDocument>, show_origins: bool) -> RenderedView {
-    let document_view = |rendered: RenderedDocument| RenderedDocumentView {
-        at: rendered.origin.to_string(),
-        document: rendered.value,
-        fields: rendered.lines.into_iter().filter_map(|line| line.field).filter(|_| show_origins).collect(),
-    };
-    RenderedView {
-        api_version: Default::default(),
-        kind: Default::default(),
-        documents: documents.into_iter().map(document_view).collect(),
-        files: Vec::new(),
+    let mut views = Vec::new();
+    for rendered in documents {
+        let fields =
+            if show_origins { rendered.lines.into_iter().filter_map(|line| line.field).collect() } else { Vec::new() };
+        views.push(RenderedDocumentView { at: rendered.origin.to_string(), document: rendered.value, fields });
     }
+    RenderedView { api_version: Default::default(), kind: Default::default(), documents: views, files: Vec::new() }
 }

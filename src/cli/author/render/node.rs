@@ -1,6 +1,6 @@
 //! `hafen render --node`: the files that a node gets in a healthy cluster, or after other nodes were lost.
 
-use crate::error::{CliError, CliErrorKind};
+use crate::error::CliError;
 use crate::print::term;
 use hafen_api::report::planned::file_changes::FilePreview;
 use hafen_api::types::RenderedFileView;
@@ -9,22 +9,22 @@ use hafen_plan as plan;
 use hafen_state::Membership;
 use hafen_whatif as whatif;
 
-/// `of`: only the files of this Resource or Files document.
+/// Renders the files of a node. With `owner`, only those of that Resource or Files document.
 pub fn files_of_node(
     spec: &Spec,
     node: &str,
     lost_nodes: &[String],
     owner: Option<&str>,
 ) -> Result<Vec<RenderedFileView>, CliError> {
-    let node_names = || spec.nodes.keys().map(NodeId::as_str).collect();
-    lost_nodes
-        .iter()
-        .map(String::as_str)
-        .chain([node])
-        .try_for_each(|name| ensure_known("node", name, node_names()))?;
-    owner.map_or(Ok(()), |name| {
-        ensure_known("owner of files", name, spec.files.sets.keys().map(|id| id.name()).collect())
-    })?;
+    let node_names: Vec<&str> = spec.nodes.keys().map(NodeId::as_str).collect();
+    for name in lost_nodes {
+        ensure_known("node", name, &node_names)?;
+    }
+    ensure_known("node", node, &node_names)?;
+    if let Some(name) = owner {
+        let owner_names: Vec<&str> = spec.files.sets.keys().map(|id| id.name()).collect();
+        ensure_known("owner of files", name, &owner_names)?;
+    }
     let mut state = whatif::healthy_state(spec);
     for name in lost_nodes {
         state.claims.retain(|key, _| key.node.as_str() != name);
@@ -32,11 +32,12 @@ pub fn files_of_node(
     }
     let mut dry_run = plan::DryRun::new(spec, &state);
     dry_run.finish();
-    let (preview, mut views) = (FilePreview::new(&spec.files, dry_run.state.resource_placements()), Vec::new());
+    let preview = FilePreview::new(&spec.files, dry_run.state.resource_placements());
+    let mut views = Vec::new();
     for id in spec.files.sets.keys().filter(|id| owner.is_none_or(|name| id.name() == name)) {
         let Some((role, files)) = preview.render(id, &node.into()) else { continue };
-        let role = Some(role).filter(|_| spec.files.sets[id].promotable);
-        for (path, file) in files.map_err(|fault| CliError::new(CliErrorKind::CouldNotTell, fault.to_string()))? {
+        let role = spec.files.sets[id].promotable.then_some(role);
+        for (path, file) in files.map_err(CliError::could_not_tell)? {
             views.push(RenderedFileView {
                 path,
                 of: id.to_string(),
@@ -49,18 +50,20 @@ pub fn files_of_node(
     Ok(views)
 }
 
-fn ensure_known(noun: &str, name: &str, known_names: Vec<&str>) -> Result<(), CliError> {
+fn ensure_known(noun: &str, name: &str, known_names: &[&str]) -> Result<(), CliError> {
     if known_names.contains(&name) {
         return Ok(());
     }
     Err(CliError::usage(format!("there is no {noun} `{name}`")).hint(format!("there are: {}", known_names.join(", "))))
 }
 
+/// The files as text for people, each below a header line.
 pub fn format_text(files: &[RenderedFileView]) -> String {
-    let format_file = |file: &RenderedFileView| {
-        let role = file.role.map(|role| format!("  as {role}")).unwrap_or_default();
-        let header = term::bold(&format!("# {}  {}  {}{role}", file.path, file.access, file.of));
-        format!("{header}\n{}\n", file.text.strip_suffix('\n').unwrap_or(&file.text))
-    };
     files.iter().map(format_file).collect::<Vec<_>>().join("\n")
+}
+
+fn format_file(file: &RenderedFileView) -> String {
+    let role = file.role.map(|role| format!("  as {role}")).unwrap_or_default();
+    let header = term::bold(&format!("# {}  {}  {}{role}", file.path, file.access, file.of));
+    format!("{header}\n{}\n", file.text.strip_suffix('\n').unwrap_or(&file.text))
 }
