@@ -11,6 +11,7 @@ use super::constraints::{ConstraintReader, insert_numbered, parse_role};
 use super::options::IdResolver;
 use super::rules::{CibNodeFacts, CibRuleInput, rule_holds, to_model_rule};
 use super::transient::{self, TransientConstraint};
+use crate::manifests::defaults;
 use crate::values::parse_score;
 use crate::xml::XmlElement;
 use hafen_model::{Discovery, LabelComparison, Location, NodeId, NodeSelector, Operator, Role, Rule, Score, Strength};
@@ -18,8 +19,6 @@ use std::collections::BTreeMap;
 
 /// The loss to report for a rule that a plan cannot evaluate.
 const FROZEN_RULE_MESSAGE: &str = "a plan cannot evaluate this rule again, so its present result is kept";
-/// The weight to write if an attribute of the node has the real one.
-const DEFAULT_WEIGHT: u32 = 100;
 
 /// When a constraint is in force.
 struct ConstraintLifetime {
@@ -173,7 +172,7 @@ impl<'a> LocationReader<'_, 'a> {
 
     /// Adds a location with a rule. `score` is a score, or the name of the node attribute that contains it.
     fn add_rule(&mut self, id: &str, name: &str, role: Option<Role>, rule: Rule, score: Result<Score, &str>) {
-        let (strength, weight) = score.map_or((Strength::Preferred, DEFAULT_WEIGHT), location_strength);
+        let (strength, weight) = score.map_or((Strength::Preferred, defaults::WEIGHT), location_strength);
         let weight_from = score.err().map(str::to_owned);
         let location =
             Location { strength, weight, role, weight_from, ..Location::new(name, NodeSelector::Rule(rule)) };

@@ -9,6 +9,7 @@
 //!
 //! Deliberately absent: writing files, and the state.
 
+pub(crate) mod defaults;
 pub(crate) mod guests;
 pub(crate) mod yaml;
 
@@ -17,20 +18,15 @@ pub use guests::{GuestConversion, ReadDomain, ReadDomainError, UnconvertedGuest}
 use super::SetConstraints;
 use hafen_model::{
     Bundle, BundleMount, BundlePart, CloneSpec, Cluster, Colocation, ColocationSet, ColocationSets, Discovery,
-    FailureDetection, FenceWhen, FencingDevice, FencingPolicy, ForgeReportTarget, Influence, Kind, Location,
-    MonitorDepths, MultipleActive, NodeDefinition, NodeRole, NodeSelector, ObjectRef, OnFail, OnLoss, OpName, Order,
-    OrderAction, OrderEnd, OrderSet, OrderSets, OrderStrength, Origin, Placement, QuorumLoss, Requires, Resource,
-    ResourceId, Rule, Score, ScoresOf, Scoring, SecretRef, Spec, Strength, TargetRole, UnixTime, duration,
+    FailureDetection, FailurePolicy, FencingDevice, FencingPolicy, ForgeReportTarget, GitSource, Kind, Location,
+    MonitorDepths, NodeDefinition, NodeSelector, ObjectRef, OnLoss, OpName, OperationSettings, Order, OrderEnd,
+    OrderSet, OrderSets, Origin, QuorumLoss, Resource, ResourceId, Rule, Score, ScoresOf, SecretRef, Spec, Strength,
+    UnixTime, duration,
 };
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use yaml::to_yaml;
-
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
-const DEFAULT_FENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The default interval of monitors.
-const DEFAULT_MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The manifests, with the names of their files. Files without documents are left out.
 pub fn to_manifests(spec: &Spec, sets: &SetConstraints) -> Vec<(&'static str, String)> {
@@ -117,49 +113,61 @@ struct CommonDefaults {
 impl CommonDefaults {
     /// The most frequent values of all resources.
     fn from_spec(spec: &Spec) -> Self {
-        let resources = || spec.resources.values();
-        let monitor_interval =
-            |resource: &Resource| resource.operations.get(&OpName::Monitor).map(|monitor| monitor.interval);
+        let resources = spec.resources.values();
+        let thresholds = resources.clone().map(|resource| resource.failure.threshold);
+        let timeouts = resources.clone().map(|resource| resource.failure.timeout);
+        let stickiness = resources.clone().map(|resource| resource.stickiness);
+        let monitors = resources.filter_map(|resource| resource.operations.get(&OpName::Monitor));
+        let intervals = monitors.map(|monitor| monitor.interval);
         Self {
-            failure_threshold: most_frequent(resources().map(|resource| resource.failure.threshold)).unwrap_or(3),
-            failure_timeout: most_frequent(resources().map(|resource| resource.failure.timeout))
-                .unwrap_or(Duration::from_secs(600)),
-            stickiness: most_frequent(resources().map(|resource| resource.stickiness)).unwrap_or(1),
-            monitor_interval: most_frequent(resources().filter_map(monitor_interval))
-                .unwrap_or(DEFAULT_MONITOR_INTERVAL),
+            failure_threshold: most_frequent(thresholds).unwrap_or(FailurePolicy::DEFAULT.threshold),
+            failure_timeout: most_frequent(timeouts).unwrap_or(FailurePolicy::DEFAULT.timeout),
+            stickiness: most_frequent(stickiness).unwrap_or_else(default_stickiness),
+            monitor_interval: most_frequent(intervals).unwrap_or(OperationSettings::DEFAULT_INTERVAL),
             fencing_enabled: spec.cluster.fencing.enabled,
             quorum_loss: spec.cluster.quorum_loss,
         }
     }
 }
 
+/// The stickiness of a resource that sets none. It is the same for every agent.
+fn default_stickiness() -> i32 {
+    Resource::new(crate::config::resources::connection_agent()).stickiness
+}
+
 /// The most frequent value; the lowest one if several are equally frequent.
 fn most_frequent<T: Ord>(values: impl Iterator<Item = T>) -> Option<T> {
-    let mut sorted: Vec<T> = values.collect();
-    sorted.sort();
-    let mut best: Option<(usize, T)> = None;
-    let mut remaining = sorted.into_iter().peekable();
-    while let Some(value) = remaining.next() {
-        let mut count = 1;
-        while remaining.next_if_eq(&value).is_some() {
-            count += 1;
-        }
-        if best.as_ref().is_none_or(|(best_count, _)| count > *best_count) {
-            best = Some((count, value));
-        }
+    let mut counts: BTreeMap<T, usize> = BTreeMap::new();
+    for value in values {
+        *counts.entry(value).or_default() += 1;
     }
-    best.map(|(_, value)| value)
+    // Of equal elements `min_by_key` returns the first, which is the lowest value.
+    let (value, _) = counts.into_iter().min_by_key(|(_, count)| std::cmp::Reverse(*count))?;
+    Some(value)
 }
 
 /// An object without the fields that are null or an empty map.
 fn compact_object<const N: usize>(fields: [(&str, Value); N]) -> Value {
-    let has_content = |value: &Value| match value {
-        Value::Null => false,
-        Value::Object(map) => !map.is_empty(),
-        Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => true,
-    };
-    let fields = fields.into_iter().filter(|(_, value)| has_content(value));
-    Value::Object(fields.map(|(name, value)| (name.to_owned(), value)).collect::<Map<String, Value>>())
+    let mut object = Map::new();
+    for (name, value) in fields {
+        let is_empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
+        if !is_empty {
+            object.insert(name.to_owned(), value);
+        }
+    }
+    Value::Object(object)
+}
+
+/// Adds the fields of another object to an object.
+fn append_fields(object: &mut Value, other: Value) {
+    if let (Value::Object(fields), Value::Object(other_fields)) = (object, other) {
+        fields.extend(other_fields);
+    }
+}
+
+/// A list, or null if it is empty.
+fn unless_empty<T: serde::Serialize>(items: &[T]) -> Value {
+    if items.is_empty() { Value::Null } else { json!(items) }
 }
 
 /// A value, or null if it is the default.
@@ -176,6 +184,7 @@ fn duration_unless_default(value: Duration, default: Duration) -> Value {
 }
 
 fn cluster_spec(cluster: &Cluster, common: &CommonDefaults) -> Value {
+    let default = Cluster::new(cluster.name.as_str());
     let detection = match cluster.detection {
         FailureDetection::DEFAULT => Value::Null,
         FailureDetection::FAST => json!({ "profile": "Fast" }),
@@ -183,39 +192,43 @@ fn cluster_spec(cluster: &Cluster, common: &CommonDefaults) -> Value {
             json!({ "heartbeat": duration::format(heartbeat), "suspectAfter": duration::format(suspect_after) })
         }
     };
-    let source = cluster.source.as_ref().map(|source| {
-        compact_object([
-            ("url", json!(source.url)),
-            ("branch", unless_default(source.branch.as_str(), "main")),
-            ("path", unless_default(source.path.as_str(), "")),
-            ("interval", duration_unless_default(source.interval, Duration::from_secs(60))),
-            ("webhook", json!(source.webhook.as_ref().map(|secret| json!({ "secret": { "file": secret.file } })))),
-            ("report", json!(source.report.as_ref().map(|report| report_spec(report, &cluster.name)))),
-        ])
-    });
-    let failure = compact_object([
-        ("threshold", unless_default(common.failure_threshold, 3)),
-        ("timeout", duration_unless_default(common.failure_timeout, Duration::from_secs(600))),
-    ]);
-    let monitor =
-        compact_object([("interval", duration_unless_default(common.monitor_interval, DEFAULT_MONITOR_INTERVAL))]);
-    let operations = compact_object([("monitor", monitor)]);
-    let defaults = compact_object([
-        ("operations", operations),
-        ("failure", failure),
-        ("stickiness", unless_default(common.stickiness, 1)),
-    ]);
+    let source = cluster.source.as_ref().map(|source| source_spec(source, &cluster.name));
     compact_object([
         ("detection", detection),
         ("fencing", fencing_spec(&cluster.fencing)),
-        ("quorumLoss", unless_default(cluster.quorum_loss, QuorumLoss::Stop)),
-        ("joinGrace", duration_unless_default(cluster.join_grace, Duration::from_secs(120))),
-        ("maxRemovals", unless_default(cluster.max_removals, 5)),
-        ("symmetric", unless_default(cluster.symmetric, true)),
-        ("placement", unless_default(cluster.placement, Placement::Spread)),
-        ("scoring", unless_default(cluster.scoring, Scoring::Plain)),
+        ("quorumLoss", unless_default(cluster.quorum_loss, default.quorum_loss)),
+        ("joinGrace", duration_unless_default(cluster.join_grace, default.join_grace)),
+        ("maxRemovals", unless_default(cluster.max_removals, default.max_removals)),
+        ("symmetric", unless_default(cluster.symmetric, default.symmetric)),
+        ("placement", unless_default(cluster.placement, default.placement)),
+        ("scoring", unless_default(cluster.scoring, default.scoring)),
         ("source", json!(source)),
-        ("defaults", defaults),
+        ("defaults", common_defaults_spec(common)),
+    ])
+}
+
+/// The field `defaults` of the Cluster document.
+fn common_defaults_spec(common: &CommonDefaults) -> Value {
+    let interval = duration_unless_default(common.monitor_interval, OperationSettings::DEFAULT_INTERVAL);
+    let failure = compact_object([
+        ("threshold", unless_default(common.failure_threshold, FailurePolicy::DEFAULT.threshold)),
+        ("timeout", duration_unless_default(common.failure_timeout, FailurePolicy::DEFAULT.timeout)),
+    ]);
+    compact_object([
+        ("operations", compact_object([("monitor", compact_object([("interval", interval)]))])),
+        ("failure", failure),
+        ("stickiness", unless_default(common.stickiness, default_stickiness())),
+    ])
+}
+
+fn source_spec(source: &GitSource, cluster_name: &str) -> Value {
+    compact_object([
+        ("url", json!(source.url)),
+        ("branch", unless_default(source.branch.as_str(), defaults::SOURCE_BRANCH)),
+        ("path", unless_default(source.path.as_str(), "")),
+        ("interval", duration_unless_default(source.interval, defaults::SOURCE_INTERVAL)),
+        ("webhook", json!(source.webhook.as_ref().map(|secret| json!({ "secret": { "file": secret.file } })))),
+        ("report", json!(source.report.as_ref().map(|report| report_spec(report, cluster_name)))),
     ])
 }
 
@@ -225,20 +238,21 @@ fn report_spec(report: &ForgeReportTarget, cluster_name: &str) -> Value {
         ("url", unless_default(report.url.as_str(), report.provider.default_url().unwrap_or_default())),
         ("project", json!(report.project)),
         ("token", json!({ "file": report.token.file })),
-        ("context", unless_default(report.context.as_str(), &format!("hafen/{cluster_name}"))),
+        ("context", unless_default(report.context.as_str(), &defaults::report_context(cluster_name))),
         ("targetUrl", json!(report.target_url)),
         ("ca", json!(report.ca)),
     ])
 }
 
 fn fencing_spec(policy: &FencingPolicy) -> Value {
+    let default = FencingPolicy::DEFAULT;
     compact_object([
-        ("enabled", unless_default(policy.enabled, true)),
-        ("when", unless_default(policy.when, FenceWhen::Needed)),
-        ("action", unless_default(policy.action, hafen_model::FencingAction::Reboot)),
-        ("timeout", duration_unless_default(policy.timeout, DEFAULT_FENCE_TIMEOUT)),
-        ("requireTested", unless_default(policy.require_tested, false)),
-        ("maxFences", unless_default(policy.max_fences, 5)),
+        ("enabled", unless_default(policy.enabled, default.enabled)),
+        ("when", unless_default(policy.when, default.when)),
+        ("action", unless_default(policy.action, default.action)),
+        ("timeout", duration_unless_default(policy.timeout, default.timeout)),
+        ("requireTested", unless_default(policy.require_tested, default.require_tested)),
+        ("maxFences", unless_default(policy.max_fences, default.max_fences)),
         ("assumeOff", json!(policy.assume_off.map(duration::format))),
     ])
 }
@@ -252,6 +266,7 @@ fn file_secret(secret: &SecretRef) -> Option<Value> {
 }
 
 fn device_spec(device: &FencingDevice) -> Value {
+    let default = FencingDevice::new(device.agent.as_str());
     let secrets: Map<String, Value> =
         device.secrets.iter().filter_map(|(name, secret)| Some((name.clone(), file_secret(secret)?))).collect();
     compact_object([
@@ -259,22 +274,20 @@ fn device_spec(device: &FencingDevice) -> Value {
         ("params", json!(device.params)),
         ("secrets", Value::Object(secrets)),
         ("targets", json!(device.targets)),
-        ("timeout", duration_unless_default(device.timeout, DEFAULT_FENCE_TIMEOUT)),
-        ("delay", duration_unless_default(device.delay, Duration::ZERO)),
-        ("retries", unless_default(device.retries, 2)),
-        ("check", duration_unless_default(device.check, Duration::from_secs(600))),
+        ("timeout", duration_unless_default(device.timeout, default.timeout)),
+        ("delay", duration_unless_default(device.delay, default.delay)),
+        ("retries", unless_default(device.retries, default.retries)),
+        ("check", duration_unless_default(device.check, default.check)),
     ])
 }
 
 fn node_document(name: &str, node: &NodeDefinition) -> Value {
-    let levels: Vec<Vec<&str>> =
-        node.fencing.iter().map(|level| level.iter().map(|device| device.as_str()).collect()).collect();
     let spec = compact_object([
-        ("addresses", if node.addresses.is_empty() { Value::Null } else { json!(node.addresses) }),
-        ("role", unless_default(node.role, NodeRole::Voter)),
+        ("addresses", unless_empty(&node.addresses)),
+        ("role", unless_default(node.role, defaults::NODE_ROLE)),
         ("connection", json!(node.connection)),
         ("capacity", json!(node.capacity)),
-        ("fencing", if levels.is_empty() { Value::Null } else { json!(levels) }),
+        ("fencing", unless_empty(&node.fencing)),
     ]);
     let mut document = document("Node", name, spec);
     if !node.labels.is_empty() {
@@ -312,43 +325,43 @@ fn service_documents(spec: &Spec, common: &CommonDefaults) -> Vec<Value> {
 }
 
 fn clone_spec(clone: &CloneSpec) -> Value {
-    let promotable = clone.promotable.map(|promotable| {
-        let fields = [("max", unless_default(promotable.max, 1)), ("perNode", unless_default(promotable.per_node, 1))];
-        compact_object(fields)
-    });
+    let default = CloneSpec::new(clone.resource.clone());
     let mut fields = compact_object([
         ("resource", json!(clone.resource)),
         ("max", json!(clone.max)),
-        ("perNode", unless_default(clone.per_node, 1)),
-        ("notify", unless_default(clone.notify, false)),
-        ("interleave", unless_default(clone.interleave, false)),
-        ("ordered", unless_default(clone.ordered, false)),
-        ("globallyUnique", unless_default(clone.globally_unique, false)),
+        ("perNode", unless_default(clone.per_node, default.per_node)),
+        ("notify", unless_default(clone.notify, default.notify)),
+        ("interleave", unless_default(clone.interleave, default.interleave)),
+        ("ordered", unless_default(clone.ordered, default.ordered)),
+        ("globallyUnique", unless_default(clone.globally_unique, default.globally_unique)),
         ("enough", json!(clone.min_running)),
     ]);
-    // The field `promotable` makes the clone promotable even if it is empty, so `object` must not remove it.
-    if let Some(promotable) = promotable {
-        fields["promotable"] = promotable;
+    // Even an empty `promotable` makes the clone promotable, so `compact_object` must not get to remove it.
+    if let Some(promotable) = clone.promotable {
+        fields["promotable"] = compact_object([
+            ("max", unless_default(promotable.max, defaults::PROMOTABLE.max)),
+            ("perNode", unless_default(promotable.per_node, defaults::PROMOTABLE.per_node)),
+        ]);
     }
     fields
 }
 
+fn mount_spec(mount: &BundleMount) -> Value {
+    compact_object([
+        ("from", json!(mount.from)),
+        ("to", json!(mount.to)),
+        ("perReplica", unless_default(mount.per_replica, false)),
+        ("options", unless_default(mount.options.as_str(), "")),
+    ])
+}
+
 fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common: &CommonDefaults) -> Value {
     let network = &bundle.network;
-    let publish = if network.publish.is_empty() { Value::Null } else { json!(network.publish) };
-    let mount_spec = |mount: &BundleMount| {
-        compact_object([
-            ("from", json!(mount.from)),
-            ("to", json!(mount.to)),
-            ("perReplica", unless_default(mount.per_replica, false)),
-            ("options", unless_default(mount.options.as_str(), "")),
-        ])
-    };
     let container = compact_object([
         ("runtime", json!(bundle.runtime)),
         ("image", json!(bundle.image)),
-        ("replicas", unless_default(bundle.replicas, bundle.promoted.unwrap_or(1))),
-        ("perHost", unless_default(bundle.per_host, 1)),
+        ("replicas", unless_default(bundle.replicas, defaults::bundle_replicas(bundle.promoted))),
+        ("perHost", unless_default(bundle.per_host, defaults::BUNDLE_REPLICAS_PER_HOST)),
         ("promoted", json!(bundle.promoted)),
         ("runOptions", unless_default(bundle.run_options.as_str(), "")),
         ("command", json!(bundle.command)),
@@ -359,24 +372,19 @@ fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common: &CommonDefa
         ("interface", json!(network.interface)),
         ("port", json!(network.port)),
         ("mode", json!(network.mode)),
-        ("publish", publish),
+        ("publish", unless_empty(&network.publish)),
     ]);
-    let storage = if bundle.storage.is_empty() {
-        Value::Null
-    } else {
-        Value::Array(bundle.storage.iter().map(mount_spec).collect())
-    };
+    let storage: Vec<Value> = bundle.storage.iter().map(mount_spec).collect();
     let mut fields = compact_object([
         ("container", container),
         ("network", network),
-        ("storage", storage),
+        ("storage", unless_empty(&storage)),
         ("resource", json!(bundle.resource)),
         ("interleave", unless_default(bundle.interleave, false)),
-        ("scoresOf", unless_default(bundle.scores, ScoresOf::Inside)),
+        ("scoresOf", unless_default(bundle.scores, ScoresOf::default())),
     ]);
-    let settings = settings.map(|settings| settings_spec(settings, None, common));
-    if let (Value::Object(fields), Some(Value::Object(settings))) = (&mut fields, settings) {
-        fields.extend(settings);
+    if let Some(settings) = settings {
+        append_fields(&mut fields, settings_spec(settings, None, common));
     }
     fields
 }
@@ -384,18 +392,14 @@ fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common: &CommonDefa
 fn resource_spec(resource: &Resource, depths: Option<&MonitorDepths>, common: &CommonDefaults) -> Value {
     let mut fields = compact_object([("agent", json!(resource.agent)), ("params", json!(resource.params))]);
     let extra = compact_object([("utilization", json!(resource.utilization)), ("inside", json!(resource.inside))]);
-    if let (Value::Object(fields), Value::Object(settings), Value::Object(extra)) =
-        (&mut fields, settings_spec(resource, depths, common), extra)
-    {
-        fields.extend(settings);
-        fields.extend(extra);
-    }
+    append_fields(&mut fields, settings_spec(resource, depths, common));
+    append_fields(&mut fields, extra);
     fields
 }
 
 /// The settings of a resource that differ from the defaults.
 fn settings_spec(resource: &Resource, depths: Option<&MonitorDepths>, common: &CommonDefaults) -> Value {
-    let requires = if common.fencing_enabled { Requires::Fencing } else { Requires::Quorum };
+    let default = Resource::new(resource.agent.clone());
     let failure = compact_object([
         ("threshold", unless_default(resource.failure.threshold, common.failure_threshold)),
         ("timeout", duration_unless_default(resource.failure.timeout, common.failure_timeout)),
@@ -404,37 +408,29 @@ fn settings_spec(resource: &Resource, depths: Option<&MonitorDepths>, common: &C
         ("operations", operations_spec(resource, &depths.copied().unwrap_or_default(), common)),
         ("failure", failure),
         ("stickiness", unless_default(resource.stickiness, common.stickiness)),
-        ("priority", unless_default(resource.priority, 0)),
-        ("targetRole", unless_default(resource.target_role, TargetRole::Started)),
-        ("managed", unless_default(resource.managed, true)),
-        ("maintenance", unless_default(resource.maintenance, false)),
-        ("requires", unless_default(resource.requires, requires)),
+        ("priority", unless_default(resource.priority, default.priority)),
+        ("targetRole", unless_default(resource.target_role, default.target_role)),
+        ("managed", unless_default(resource.managed, default.managed)),
+        ("maintenance", unless_default(resource.maintenance, default.maintenance)),
+        ("requires", unless_default(resource.requires, defaults::requires(common.fencing_enabled))),
         ("quorumLoss", unless_default(resource.quorum_loss, common.quorum_loss)),
-        ("migratable", unless_default(resource.migratable, false)),
-        ("multipleActive", unless_default(resource.multiple_active, MultipleActive::StopStart)),
-        ("influence", unless_default(resource.influence, Influence::Always)),
+        ("migratable", unless_default(resource.migratable, default.migratable)),
+        ("multipleActive", unless_default(resource.multiple_active, default.multiple_active)),
+        ("influence", unless_default(resource.influence, default.influence)),
     ])
 }
 
 fn operations_spec(resource: &Resource, depths: &MonitorDepths, common: &CommonDefaults) -> Value {
     let mut operations = Map::new();
     for (name, operation) in &resource.operations {
-        let default_on_fail = match name {
-            OpName::Stop if common.fencing_enabled => OnFail::Fence,
-            OpName::Stop => OnFail::Block,
-            OpName::Start
-            | OpName::Monitor
-            | OpName::MonitorPromoted
-            | OpName::Promote
-            | OpName::Demote
-            | OpName::Notify
-            | OpName::MigrateTo
-            | OpName::MigrateFrom
-            | OpName::Reload => OnFail::Restart,
-        };
-        let interval = match name {
-            OpName::Monitor => duration_unless_default(operation.interval, common.monitor_interval),
-            OpName::MonitorPromoted => duration_unless_default(operation.interval, DEFAULT_MONITOR_INTERVAL),
+        let default = OperationSettings::new(*name, common.fencing_enabled);
+        let default_timeout = OperationSettings::default_timeout(&resource.agent, *name);
+        // Only monitors have an interval and a depth.
+        let (interval, depth) = match name {
+            OpName::Monitor => (duration_unless_default(operation.interval, common.monitor_interval), depths.monitor),
+            OpName::MonitorPromoted => {
+                (duration_unless_default(operation.interval, default.interval), depths.monitor_promoted)
+            }
             OpName::Start
             | OpName::Stop
             | OpName::Promote
@@ -442,23 +438,12 @@ fn operations_spec(resource: &Resource, depths: &MonitorDepths, common: &CommonD
             | OpName::Notify
             | OpName::MigrateTo
             | OpName::MigrateFrom
-            | OpName::Reload => Value::Null,
-        };
-        let depth = match name {
-            OpName::Monitor => depths.monitor,
-            OpName::MonitorPromoted => depths.monitor_promoted,
-            _ => None,
+            | OpName::Reload => (Value::Null, None),
         };
         let fields = compact_object([
             ("interval", interval),
-            (
-                "timeout",
-                duration_unless_default(
-                    operation.timeout,
-                    hafen_model::OperationSettings::default_timeout(&resource.agent, *name),
-                ),
-            ),
-            ("onFail", unless_default(operation.on_fail, default_on_fail)),
+            ("timeout", duration_unless_default(operation.timeout, default_timeout)),
+            ("onFail", unless_default(operation.on_fail, default.on_fail)),
             ("depth", json!(depth)),
         ]);
         let is_implicit = matches!(name, OpName::Start | OpName::Stop | OpName::Monitor);
@@ -469,7 +454,7 @@ fn operations_spec(resource: &Resource, depths: &MonitorDepths, common: &CommonD
     if let Some(deep) = depths.deep {
         let fields = compact_object([
             ("interval", json!(duration::format(deep.interval))),
-            ("timeout", duration_unless_default(deep.timeout, DEFAULT_TIMEOUT)),
+            ("timeout", duration_unless_default(deep.timeout, OperationSettings::DEFAULT_TIMEOUT)),
             ("depth", json!(deep.depth)),
         ]);
         operations.insert("monitorDeep".to_owned(), fields);
@@ -548,7 +533,10 @@ fn numbered_parts<'s, T>(map: &'s BTreeMap<String, T>, name: &str) -> impl Itera
 
 fn order_spec(order: &Order) -> Value {
     let end_spec = |end: &OrderEnd| {
-        compact_object([("resource", json!(end.resource)), ("action", unless_default(end.action, OrderAction::Start))])
+        compact_object([
+            ("resource", json!(end.resource)),
+            ("action", unless_default(end.action, defaults::ORDER_ACTION)),
+        ])
     };
     let mut first = end_spec(&order.first);
     if !order.alternatives.is_empty() {
@@ -556,7 +544,7 @@ fn order_spec(order: &Order) -> Value {
             std::iter::once(&order.first).chain(&order.alternatives).map(|end| &end.resource).collect();
         first = compact_object([
             ("anyOf", json!(any_of)),
-            ("action", unless_default(order.first.action, OrderAction::Start)),
+            ("action", unless_default(order.first.action, defaults::ORDER_ACTION)),
         ]);
     }
     if order.any_copy {
@@ -565,8 +553,8 @@ fn order_spec(order: &Order) -> Value {
     compact_object([
         ("first", first),
         ("then", end_spec(&order.then)),
-        ("strength", unless_default(order.strength, OrderStrength::Required)),
-        ("symmetric", unless_default(order.symmetric, order.strength != OrderStrength::Serialize)),
+        ("strength", unless_default(order.strength, defaults::ORDER_STRENGTH)),
+        ("symmetric", unless_default(order.symmetric, defaults::order_is_symmetric(order.strength))),
     ])
 }
 
@@ -574,22 +562,22 @@ fn order_sets_spec(sets: &OrderSets) -> Value {
     let set_spec = |set: &OrderSet| {
         compact_object([
             ("members", json!(set.members)),
-            ("sequential", unless_default(set.sequential, true)),
-            ("requireAll", unless_default(set.require_all, true)),
-            ("action", unless_default(set.action, OrderAction::Start)),
+            ("sequential", unless_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
+            ("requireAll", unless_default(set.require_all, defaults::SET_REQUIRES_ALL)),
+            ("action", unless_default(set.action, defaults::ORDER_ACTION)),
         ])
     };
     compact_object([
         ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(set_spec).collect()),
-        ("strength", unless_default(sets.strength, OrderStrength::Required)),
-        ("symmetric", unless_default(sets.symmetric, sets.strength != OrderStrength::Serialize)),
+        ("strength", unless_default(sets.strength, defaults::ORDER_STRENGTH)),
+        ("symmetric", unless_default(sets.symmetric, defaults::order_is_symmetric(sets.strength))),
     ])
 }
 
 fn weight_value(strength: Strength, weight: u32) -> Value {
     match strength {
         Strength::Preferred | Strength::Avoid if weight >= Score::INFINITY.value().unsigned_abs() => json!("Infinite"),
-        Strength::Preferred | Strength::Avoid => unless_default(weight, 100),
+        Strength::Preferred | Strength::Avoid => unless_default(weight, defaults::WEIGHT),
         Strength::Required | Strength::Forbidden => Value::Null,
     }
 }
@@ -602,7 +590,7 @@ fn colocation_spec(colocation: &Colocation, spec: &Spec) -> Value {
             "with",
             compact_object([("resource", json!(colocation.with.resource)), ("role", json!(colocation.with.role))]),
         ),
-        ("strength", unless_default(colocation.strength, Strength::Required)),
+        ("strength", unless_default(colocation.strength, defaults::STRENGTH)),
         ("weight", weight_value(colocation.strength, colocation.weight)),
         ("nodeLabel", json!(colocation.node_label)),
         ("influence", unless_default(colocation.influence, spec.influence_of(&colocation.resource.resource))),
@@ -614,7 +602,7 @@ fn colocation_sets_spec(sets: &ColocationSets) -> Value {
         let own_strength = set.strength.filter(|own_strength| *own_strength != (sets.strength, sets.weight));
         compact_object([
             ("members", json!(set.members)),
-            ("sequential", unless_default(set.sequential, true)),
+            ("sequential", unless_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
             ("role", json!(set.role)),
             ("strength", json!(own_strength.map(|(strength, _)| strength))),
             ("weight", own_strength.map_or(Value::Null, |(strength, own_weight)| weight_value(strength, own_weight))),
@@ -622,7 +610,7 @@ fn colocation_sets_spec(sets: &ColocationSets) -> Value {
     };
     compact_object([
         ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(set_spec).collect()),
-        ("strength", unless_default(sets.strength, Strength::Required)),
+        ("strength", unless_default(sets.strength, defaults::STRENGTH)),
         ("weight", weight_value(sets.strength, sets.weight)),
         ("nodeLabel", json!(sets.node_label)),
         ("influence", json!(sets.influence)),
@@ -639,10 +627,10 @@ fn location_spec(location: &Location) -> Value {
         ("resource", json!(location.resource)),
         ("nodes", nodes),
         ("role", json!(location.role)),
-        ("strength", unless_default(location.strength, Strength::Required)),
+        ("strength", unless_default(location.strength, defaults::STRENGTH)),
         ("weight", weight_value(location.strength, location.weight)),
         ("weightFrom", json!(location.weight_from)),
-        ("discovery", unless_default(location.discovery, Discovery::Always)),
+        ("discovery", unless_default(location.discovery, Discovery::default())),
     ])
 }
 

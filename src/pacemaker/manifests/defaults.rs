@@ -1,0 +1,41 @@
+//! The defaults of manifest fields that no constructor of their type provides.
+//!
+//! The other defaults come from `Cluster::new`, `Resource::new`, `CloneSpec::new`, `FencingDevice::new` and
+//! `OperationSettings::new`.
+
+use hafen_model::{NodeRole, OrderAction, OrderStrength, Promotable, Requires, Strength};
+use std::time::Duration;
+
+pub const SOURCE_BRANCH: &str = "main";
+pub const SOURCE_INTERVAL: Duration = Duration::from_secs(60);
+pub const NODE_ROLE: NodeRole = NodeRole::Voter;
+pub const PROMOTABLE: Promotable = Promotable { max: 1, per_node: 1 };
+pub const BUNDLE_REPLICAS_PER_HOST: u32 = 1;
+pub const ORDER_ACTION: OrderAction = OrderAction::Start;
+pub const ORDER_STRENGTH: OrderStrength = OrderStrength::Required;
+/// The strength of locations and colocations.
+pub const STRENGTH: Strength = Strength::Required;
+/// The weight of `Preferred` and `Avoid`.
+pub const WEIGHT: u32 = 100;
+pub const SET_IS_SEQUENTIAL: bool = true;
+pub const SET_REQUIRES_ALL: bool = true;
+
+/// The name under which a forge shows the status of a commit.
+pub fn report_context(cluster_name: &str) -> String {
+    format!("hafen/{cluster_name}")
+}
+
+/// What a resource requires before it starts.
+pub fn requires(fencing_enabled: bool) -> Requires {
+    if fencing_enabled { Requires::Fencing } else { Requires::Quorum }
+}
+
+/// The number of replicas of a bundle, given how many of them are promoted.
+pub fn bundle_replicas(promoted: Option<u32>) -> u32 {
+    promoted.unwrap_or(1)
+}
+
+/// Whether an order also applies in reverse. Two actions that only must not overlap have no order to reverse.
+pub fn order_is_symmetric(strength: OrderStrength) -> bool {
+    strength != OrderStrength::Serialize
+}
