@@ -69,13 +69,16 @@ fn assemble_files(
         ("resources.yaml", services),
         ("constraints.yaml", constraint_documents(spec, sets)),
     ];
-    let to_text =
-        |documents: Vec<Value>| -> String { documents.iter().map(to_yaml).collect::<Vec<String>>().join("---\n") };
-    let files = files.into_iter().filter(|(_, documents)| !documents.is_empty());
-    files.map(|(name, documents)| (name, to_text(documents))).collect()
+    let mut texts = Vec::new();
+    for (name, documents) in files {
+        if !documents.is_empty() {
+            texts.push((name, documents.iter().map(to_yaml).collect::<Vec<String>>().join("---\n")));
+        }
+    }
+    texts
 }
 
-/// Where the names of the documents stand in the files that [`to_manifests()`] returned.
+/// The position of each document's name in the files that [`to_manifests()`] returned.
 pub fn find_origins(files: &[(&'static str, String)]) -> BTreeMap<ObjectRef, Origin> {
     let mut origins = BTreeMap::new();
     for (file, text) in files {
@@ -96,7 +99,7 @@ pub fn find_origins(files: &[(&'static str, String)]) -> BTreeMap<ObjectRef, Ori
     origins
 }
 
-/// What stands before the name of a document.
+/// The start of the line with the name of a document.
 const NAME_LINE_PREFIX: &str = "  name: ";
 
 /// The values that become defaults in the Cluster document, so that resources need not repeat them.
@@ -502,43 +505,47 @@ impl CoveredBySets {
     fn new(spec: &Spec, sets: &SetConstraints) -> Self {
         let mut covered = Self { orders: BTreeSet::new(), colocations: BTreeSet::new() };
         for (name, sets) in &sets.orders {
-            let (mut names, pairs) = (numbered_parts(&spec.orders, name), sets.pairs());
-            let covered_names =
-                pairs.iter().map_while(|pair| names.find(|(_, order)| *order == pair)).map(|(name, _)| name);
-            covered.orders.extend(covered_names.cloned());
+            covered.orders.extend(names_of_pairs(&spec.orders, name, &sets.pairs()));
         }
         for (name, sets) in &sets.colocations {
-            let (mut names, pairs) =
-                (numbered_parts(&spec.colocations, name), sets.pairs(|dependent| spec.influence_of(dependent)));
-            let covered_names =
-                pairs.iter().map_while(|pair| names.find(|(_, other)| *other == pair)).map(|(name, _)| name);
-            covered.colocations.extend(covered_names.cloned());
+            let pairs = sets.pairs(|dependent| spec.influence_of(dependent));
+            covered.colocations.extend(names_of_pairs(&spec.colocations, name, &pairs));
         }
         covered
     }
 }
 
+/// The names under which the pairs of the constraint `name` are stored.
+fn names_of_pairs<T: PartialEq>(constraints: &BTreeMap<String, T>, name: &str, pairs: &[T]) -> Vec<String> {
+    let mut candidates = numbered_parts(constraints, name);
+    let mut names = Vec::new();
+    for pair in pairs {
+        let Some((pair_name, _)) = candidates.find(|(_, constraint)| *constraint == pair) else { break };
+        names.push(pair_name.clone());
+    }
+    names
+}
+
 /// The constraints that come from one document with sets, in their original order.
 fn numbered_parts<'s, T>(map: &'s BTreeMap<String, T>, name: &str) -> impl Iterator<Item = (&'s String, &'s T)> {
     let prefix = format!("{name}.");
-    let suffix_number = |key: &str| key.strip_prefix(&prefix).and_then(|suffix| suffix.parse::<usize>().ok());
-    let mut numbered: Vec<(usize, (&String, &T))> = map
-        .range(prefix.clone()..)
-        .map_while(|(key, value)| key.starts_with(&prefix).then(|| suffix_number(key).map(|n| (n, (key, value)))))
-        .flatten()
-        .collect();
+    let mut numbered = Vec::new();
+    for (key, value) in map.range(prefix.clone()..) {
+        let Some(suffix) = key.strip_prefix(&prefix) else { break };
+        if let Ok(number) = suffix.parse::<usize>() {
+            numbered.push((number, (key, value)));
+        }
+    }
     numbered.sort_by_key(|(number, _)| *number);
     map.get_key_value(name).into_iter().chain(numbered.into_iter().map(|(_, part)| part))
 }
 
+fn order_end_spec(end: &OrderEnd) -> Value {
+    compact_object([("resource", json!(end.resource)), ("action", unless_default(end.action, defaults::ORDER_ACTION))])
+}
+
 fn order_spec(order: &Order) -> Value {
-    let end_spec = |end: &OrderEnd| {
-        compact_object([
-            ("resource", json!(end.resource)),
-            ("action", unless_default(end.action, defaults::ORDER_ACTION)),
-        ])
-    };
-    let mut first = end_spec(&order.first);
+    let mut first = order_end_spec(&order.first);
     if !order.alternatives.is_empty() {
         let any_of: Vec<&ResourceId> =
             std::iter::once(&order.first).chain(&order.alternatives).map(|end| &end.resource).collect();
@@ -552,23 +559,24 @@ fn order_spec(order: &Order) -> Value {
     }
     compact_object([
         ("first", first),
-        ("then", end_spec(&order.then)),
+        ("then", order_end_spec(&order.then)),
         ("strength", unless_default(order.strength, defaults::ORDER_STRENGTH)),
         ("symmetric", unless_default(order.symmetric, defaults::order_is_symmetric(order.strength))),
     ])
 }
 
-fn order_sets_spec(sets: &OrderSets) -> Value {
-    let set_spec = |set: &OrderSet| {
-        compact_object([
-            ("members", json!(set.members)),
-            ("sequential", unless_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
-            ("requireAll", unless_default(set.require_all, defaults::SET_REQUIRES_ALL)),
-            ("action", unless_default(set.action, defaults::ORDER_ACTION)),
-        ])
-    };
+fn order_set_spec(set: &OrderSet) -> Value {
     compact_object([
-        ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(set_spec).collect()),
+        ("members", json!(set.members)),
+        ("sequential", unless_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
+        ("requireAll", unless_default(set.require_all, defaults::SET_REQUIRES_ALL)),
+        ("action", unless_default(set.action, defaults::ORDER_ACTION)),
+    ])
+}
+
+fn order_sets_spec(sets: &OrderSets) -> Value {
+    compact_object([
+        ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(order_set_spec).collect()),
         ("strength", unless_default(sets.strength, defaults::ORDER_STRENGTH)),
         ("symmetric", unless_default(sets.symmetric, defaults::order_is_symmetric(sets.strength))),
     ])
@@ -597,19 +605,22 @@ fn colocation_spec(colocation: &Colocation, spec: &Spec) -> Value {
     ])
 }
 
-fn colocation_sets_spec(sets: &ColocationSets) -> Value {
-    let set_spec = |set: &ColocationSet| {
-        let own_strength = set.strength.filter(|own_strength| *own_strength != (sets.strength, sets.weight));
-        compact_object([
-            ("members", json!(set.members)),
-            ("sequential", unless_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
-            ("role", json!(set.role)),
-            ("strength", json!(own_strength.map(|(strength, _)| strength))),
-            ("weight", own_strength.map_or(Value::Null, |(strength, own_weight)| weight_value(strength, own_weight))),
-        ])
-    };
+/// One of `sets`. Its strength is written only if it differs from that of the whole constraint.
+fn colocation_set_spec(set: &ColocationSet, sets: &ColocationSets) -> Value {
+    let own_strength = set.strength.filter(|own_strength| *own_strength != (sets.strength, sets.weight));
     compact_object([
-        ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(set_spec).collect()),
+        ("members", json!(set.members)),
+        ("sequential", unless_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
+        ("role", json!(set.role)),
+        ("strength", json!(own_strength.map(|(strength, _)| strength))),
+        ("weight", own_strength.map_or(Value::Null, |(strength, own_weight)| weight_value(strength, own_weight))),
+    ])
+}
+
+fn colocation_sets_spec(sets: &ColocationSets) -> Value {
+    let non_empty_sets = sets.sets.iter().filter(|set| !set.members.is_empty());
+    compact_object([
+        ("sets", non_empty_sets.map(|set| colocation_set_spec(set, sets)).collect()),
         ("strength", unless_default(sets.strength, defaults::STRENGTH)),
         ("weight", weight_value(sets.strength, sets.weight)),
         ("nodeLabel", json!(sets.node_label)),
@@ -635,7 +646,6 @@ fn location_spec(location: &Location) -> Value {
 }
 
 fn rule_spec(rule: &Rule) -> Value {
-    let rule_list = |rules: &[Rule]| -> Value { rules.iter().map(rule_spec).collect() };
     match rule {
         Rule::All(rules) => json!({ "all": rule_list(rules) }),
         Rule::Any(rules) => json!({ "any": rule_list(rules) }),
@@ -646,8 +656,9 @@ fn rule_spec(rule: &Rule) -> Value {
             ("as", json!(comparison.compare_as)),
         ]),
         Rule::Between(from, until) => {
-            let format_bound = |time: &Option<UnixTime>| json!(time.map(|time| time.to_string()));
-            json!({ "between": compact_object([("from", format_bound(from)), ("until", format_bound(until))]) })
+            let from = json!(from.as_ref().map(UnixTime::to_string));
+            let until = json!(until.as_ref().map(UnixTime::to_string));
+            json!({ "between": compact_object([("from", from), ("until", until)]) })
         }
         Rule::After(time) => json!({ "after": time.to_string() }),
         Rule::Before(time) => json!({ "before": time.to_string() }),
@@ -656,4 +667,8 @@ fn rule_spec(rule: &Rule) -> Value {
             json!({ "calendar": fields.collect::<Map<String, Value>>() })
         }
     }
+}
+
+fn rule_list(rules: &[Rule]) -> Value {
+    rules.iter().map(rule_spec).collect()
 }

@@ -11,15 +11,15 @@ use serde_json::{Map, Value};
 pub(crate) fn to_yaml(document: &Value) -> String {
     let mut text = String::new();
     if let Value::Object(map) = document {
-        write_block(map, 0, "", &mut text);
+        write_block(map, 0, false, &mut text);
     }
     text
 }
 
-/// Writes a map. `first` replaces the indentation of the first key.
-fn write_block(map: &Map<String, Value>, depth: usize, first_indent: &str, text: &mut String) {
+/// Writes a map. If `continues_line` is true, the caller has written a dash where the first key would be indented.
+fn write_block(map: &Map<String, Value>, depth: usize, continues_line: bool, text: &mut String) {
     for (index, (name, value)) in map.iter().enumerate() {
-        if index > 0 || first_indent.is_empty() {
+        if index > 0 || !continues_line {
             text.push_str(&"  ".repeat(depth));
         }
         text.push_str(&format_scalar(name));
@@ -27,7 +27,7 @@ fn write_block(map: &Map<String, Value>, depth: usize, first_indent: &str, text:
         match value {
             Value::Object(nested) if !nested.is_empty() => {
                 text.push('\n');
-                write_block(nested, depth + 1, "", text);
+                write_block(nested, depth + 1, false, text);
             }
             Value::Array(list) if list.iter().any(Value::is_object) => {
                 text.push('\n');
@@ -35,7 +35,7 @@ fn write_block(map: &Map<String, Value>, depth: usize, first_indent: &str, text:
                     text.push_str(&"  ".repeat(depth + 1));
                     text.push_str("- ");
                     match item {
-                        Value::Object(nested) if !nested.is_empty() => write_block(nested, depth + 2, "- ", text),
+                        Value::Object(nested) if !nested.is_empty() => write_block(nested, depth + 2, true, text),
                         other => text.push_str(&(format_inline(other) + "\n")),
                     }
                 }

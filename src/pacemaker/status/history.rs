@@ -8,6 +8,7 @@
 //!
 //! Deliberately absent: other nodes. `migrations` combines what both sides of a migration report.
 
+use super::codes::{OpStatus, ocf};
 use crate::config::operations::{CibOperation, default_on_fail};
 use crate::xml::XmlElement;
 use hafen_model::{ActionKind, ExecStatus, OnFail, Role};
@@ -91,10 +92,35 @@ struct LrmOperation<'a> {
     action: ActionKind,
     interval_ms: u64,
     call_id: i64,
-    op_status: i32,
+    op_status: OpStatus,
     rc: i32,
     expected_rc: Option<i32>,
     timestamp: i64,
+}
+
+impl LrmOperation<'_> {
+    /// Whether the agent ran to its end, so that its exit code counts.
+    fn was_executed(&self) -> bool {
+        matches!(self.op_status, OpStatus::Done | OpStatus::Error)
+    }
+
+    /// The exit code by which the entry is judged. A degraded resource counts as running.
+    fn effective_rc(&self) -> i32 {
+        match self.rc {
+            // If the agent could not be executed properly, its exit code does not mean success.
+            ocf::SUCCESS | ocf::DEGRADED if !self.was_executed() => ocf::ERR_GENERIC,
+            ocf::DEGRADED => ocf::SUCCESS,
+            ocf::DEGRADED_PROMOTED => ocf::RUNNING_PROMOTED,
+            rc => rc,
+        }
+    }
+
+    /// Whether the operation would fail again on this node.
+    fn is_hard_error(&self) -> bool {
+        matches!(self.op_status, OpStatus::NotSupported | OpStatus::ErrorHard | OpStatus::NotInstalled)
+            || matches!(self.rc, ocf::ERR_ARGS | ocf::ERR_PERM | ocf::ERR_INSTALLED)
+            || (self.rc == ocf::ERR_UNIMPLEMENTED && self.action != ActionKind::Monitor)
+    }
 }
 
 fn parse_or_default<T: std::str::FromStr + Default>(text: Option<&str>) -> T {
@@ -122,7 +148,8 @@ fn read_entries<'a>(resource: XmlElement<'a>) -> Vec<LrmOperation<'a>> {
             _ => return None,
         };
         let (call_id, timestamp) = (parse_or_default(el.attr("call-id")), parse_or_default(el.attr("last-rc-change")));
-        let (op_status, rc) = (parse_or_default(el.attr("op-status")), parse_or_default(el.attr("rc-code")));
+        let op_status = OpStatus::from_code(parse_or_default(el.attr("op-status")));
+        let rc = parse_or_default(el.attr("rc-code"));
         let expected_rc = el.attr("transition-key").and_then(parse_expected_rc);
         Some(LrmOperation { el, action, interval_ms, call_id, op_status, rc, expected_rc, timestamp })
     };
@@ -144,7 +171,7 @@ pub(crate) fn read_history<'a>(resource: XmlElement<'a>, context: &HistoryContex
         has_ignored_failure: false,
         not_installed: false,
         migration: None,
-        last_result: (ActionKind::Probe, ExecStatus::Exited(0)),
+        last_result: (ActionKind::Probe, ExecStatus::Exited(ocf::SUCCESS)),
         changed_at: 0,
         has_non_probe_entry: false,
         outdated: None,
@@ -163,7 +190,8 @@ pub(crate) fn read_history<'a>(resource: XmlElement<'a>, context: &HistoryContex
 fn detect_param_change(entries: &[LrmOperation<'_>], context: &HistoryContext<'_>) -> Option<ParameterChange> {
     let params = context.params?;
     let is_start = |entry: &LrmOperation<'_>| matches!(entry.action, ActionKind::Start | ActionKind::MigrateFrom);
-    let last_start = entries.iter().rposition(|entry| is_start(entry) && entry.op_status != 1).unwrap_or(0);
+    let last_start =
+        entries.iter().rposition(|entry| is_start(entry) && entry.op_status != OpStatus::Cancelled).unwrap_or(0);
     let mut outdated = None;
     for entry in &entries[last_start..] {
         let has_digest = is_start(entry) || matches!(entry.action, ActionKind::Probe | ActionKind::Promote);
@@ -207,7 +235,7 @@ fn detect_param_change(entries: &[LrmOperation<'_>], context: &HistoryContext<'_
         let restart_values =
             params.iter().filter(|(name, _)| forces_restart(name)).map(|(name, value)| (*name, *value));
         match entry.el.attr("op-restart-digest") {
-            Some(recorded) if recorded == params_digest(restart_values) && entry.op_status != -1 => {
+            Some(recorded) if recorded == params_digest(restart_values) && entry.op_status != OpStatus::Pending => {
                 outdated = outdated.or(Some(ParameterChange::Reload))
             }
             Some(_) | None => return Some(ParameterChange::Restart),
@@ -251,36 +279,29 @@ impl<'a> HistorySummary<'a> {
     }
 
     fn apply_entry(&mut self, entry: &LrmOperation<'a>, context: &HistoryContext<'_>) {
-        match entry.op_status {
-            1 => return,
-            -1 => return self.apply_pending(entry, context),
-            _ => {}
+        if entry.op_status == OpStatus::Cancelled {
+            return;
         }
-        let mut rc = match entry.rc {
-            190 => 0,
-            191 => 8,
-            rc => rc,
-        };
-        let expected_rc = entry.expected_rc.unwrap_or(if entry.action == ActionKind::Probe { 7 } else { 0 });
+        if entry.op_status == OpStatus::Pending {
+            return self.apply_pending(entry, context);
+        }
         let is_probe = entry.action == ActionKind::Probe;
-        let exec_status = if entry.op_status == 2 { ExecStatus::TimedOut } else { ExecStatus::Exited(entry.rc) };
+        let expected_rc = entry.expected_rc.unwrap_or(if is_probe { ocf::NOT_RUNNING } else { ocf::SUCCESS });
+        let exec_status =
+            if entry.op_status == OpStatus::TimedOut { ExecStatus::TimedOut } else { ExecStatus::Exited(entry.rc) };
         self.last_result = (entry.action, exec_status);
-        // If the agent could not be executed properly, an exit code of 0 does not mean success.
-        let was_executed = matches!(entry.op_status, 0 | 4);
-        if !was_executed && rc == 0 {
-            rc = 1;
-        }
-        let seen_stopped = context.is_unmanaged && rc == 7;
+        let rc = entry.effective_rc();
+        let seen_stopped = context.is_unmanaged && rc == ocf::NOT_RUNNING;
         // An error is a failure even if it was expected.
-        let succeeded = was_executed && matches!(rc, 0 | 7 | 8) && (rc == expected_rc || seen_stopped || is_probe);
-        if succeeded {
+        let is_error = !entry.was_executed() || !matches!(rc, ocf::SUCCESS | ocf::NOT_RUNNING | ocf::RUNNING_PROMOTED);
+        if !is_error && (rc == expected_rc || seen_stopped || is_probe) {
             return self.apply_success(entry, rc);
         }
         if context.expired_until.is_some_and(|until| entry.timestamp <= until) {
             self.is_known = true;
             return;
         }
-        if is_probe && (matches!(rc, 2 | 5) || entry.op_status == 7) {
+        if is_probe && (matches!(rc, ocf::ERR_ARGS | ocf::ERR_INSTALLED) || entry.op_status == OpStatus::NotInstalled) {
             // The node lacks what the resource needs, so the resource does not run there.
             self.is_known = true;
             self.not_installed = true;
@@ -323,12 +344,12 @@ impl<'a> HistorySummary<'a> {
         let mut clears_failure = false;
         match entry.action {
             // Whatever the action was: the resource does not run, and that is no failure.
-            _ if rc == 7 => {
+            _ if rc == ocf::NOT_RUNNING => {
                 (self.role, clears_failure) = (None, true);
                 self.migration = None;
             }
             ActionKind::Probe | ActionKind::Monitor => match rc {
-                8 => self.role = Some(Role::Promoted),
+                ocf::RUNNING_PROMOTED => self.role = Some(Role::Promoted),
                 _ if self.role.is_none() => self.role = Some(Role::Started),
                 _ => clears_failure = self.failure.is_some_and(|failure| failure.action == entry.action),
             },
@@ -370,7 +391,9 @@ impl<'a> HistorySummary<'a> {
         self.pending_action = None;
         let active_role = Some(self.role.unwrap_or(Role::Started));
         self.role = match (entry.action, rc) {
-            (ActionKind::Promote, _) | (_, 8 | 9) if context.is_promotable => Some(Role::Promoted),
+            (ActionKind::Promote, _) | (_, ocf::RUNNING_PROMOTED | ocf::FAILED_PROMOTED) if context.is_promotable => {
+                Some(Role::Promoted)
+            }
             // A blocked resource is left alone, so it is still promoted.
             (ActionKind::Demote, _) if on_fail == OnFail::Block => Some(Role::Promoted),
             (ActionKind::Demote, _) => Some(Role::Unpromoted),
@@ -382,20 +405,18 @@ impl<'a> HistorySummary<'a> {
             _ => {}
         }
         let kind = match (entry.op_status, rc) {
-            (2, _) => FailureKind::TimedOut,
-            (_, 7) => FailureKind::Died,
-            (_, 5) => FailureKind::NotInstalled,
+            (OpStatus::TimedOut, _) => FailureKind::TimedOut,
+            (_, ocf::NOT_RUNNING) => FailureKind::Died,
+            (_, ocf::ERR_INSTALLED) => FailureKind::NotInstalled,
             (_, _) => FailureKind::Failed,
         };
-        let is_stop = entry.action == ActionKind::Stop;
-        match (entry.op_status, rc) {
-            (6, _) | (_, 6) if !is_stop => self.is_banned_everywhere = true,
+        if entry.action == ActionKind::Stop {
             // If a stop failed, the resource does not start on this node again.
-            (_, _) if is_stop => self.is_banned = true,
-            (3, _) => self.is_banned = true,
-            (5 | 7, _) | (_, 2 | 4 | 5) => self.is_banned = true,
-            (_, 3) if entry.action != ActionKind::Monitor => self.is_banned = true,
-            (_, _) => {}
+            self.is_banned = true;
+        } else if entry.op_status == OpStatus::ErrorFatal || rc == ocf::ERR_CONFIGURED {
+            self.is_banned_everywhere = true;
+        } else if entry.is_hard_error() {
+            self.is_banned = true;
         }
         let failure = HistoryFailure { action: entry.action, kind, on_fail, rc, timestamp: entry.timestamp };
         if self.failure.is_none_or(|previous| severity(previous.on_fail) <= severity(on_fail)) {

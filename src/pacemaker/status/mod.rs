@@ -9,6 +9,7 @@
 //! Deliberately absent: reading single histories (see `history`), and the consequences for the plan.
 
 pub(crate) mod bundles;
+mod codes;
 pub(crate) mod history;
 pub(crate) mod migrations;
 pub(crate) mod nodes;
