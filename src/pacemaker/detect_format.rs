@@ -1,8 +1,8 @@
-//! Names files that people take for a CIB: what the tools of Pacemaker print, and other configuration.
+//! Identifies files that people mistake for a CIB: the output of Pacemaker's tools, and other configuration.
 //!
-//! Input: a text that does not begin like XML. Output: what it is, in words.
+//! Input: a text that does not begin like XML. Output: a description of its format, for an error message.
 
-/// What a file is, and how lines of it begin. The first match counts: `corosync.conf` has lines with `node` too.
+/// Each format, with typical starts of its lines. The first match counts: `corosync.conf` has lines with `node` too.
 const KNOWN_FORMATS: [(&str, &[&str]); 4] = [
     ("the output of `crm_mon`", &["Cluster Summary:", "Cluster name:", "Stack:"]),
     ("the output of `pcs config`", &["Cluster Name:", "Corosync Nodes:", "Pacemaker Nodes:", "pcs "]),
@@ -18,12 +18,13 @@ pub(super) fn describe_format(text: &str) -> &'static str {
         Some('{' | '[') => return "JSON",
         Some(_) => {}
     }
-    let has_line_starting =
-        |prefix: &&str| text.lines().take(MAX_SNIFFED_LINES).any(|line| line.trim_start().starts_with(*prefix));
-    KNOWN_FORMATS
-        .iter()
-        .find(|(_, prefixes)| prefixes.iter().any(&has_line_starting))
-        .map_or("plain text", |(description, _)| *description)
+    let lines: Vec<&str> = text.lines().take(MAX_SNIFFED_LINES).map(str::trim_start).collect();
+    for (description, prefixes) in KNOWN_FORMATS {
+        if lines.iter().any(|line| prefixes.iter().any(|prefix| line.starts_with(prefix))) {
+            return description;
+        }
+    }
+    "plain text"
 }
 
 #[cfg(test)]

@@ -1,20 +1,22 @@
 //! Imports a Pacemaker cluster: converts its CIB to a spec and a state of hafen.
 //!
 //! Answers: what is configured there, what condition the cluster is in, and what has no counterpart in hafen. Input:
-//! the XML and the time. Output: an [`CibImport`]: [`Spec`], [`State`] and a list of [`ImportLoss`]es.
+//! the XML and the time. Output: a [`CibImport`]: [`Spec`], [`State`] and a list of [`ImportLoss`]es.
 //!
 //! Invariants: total (no input makes it panic); deterministic. Everything in the CIB that has no part in the result is
 //! reported as a loss, unless `vocabulary` gives the reason why this is not necessary.
 //!
 //! Deliberately absent: planning. An imported state repeats what the CIB says; it is no evidence.
 //!
-//! Files, in reading order: `xml`: the text as a tree · `other`: files that are not a CIB · `renames`: names that hafen
-//! does not allow · `words`: single values · `rules`:
-//! conditions · `options`: blocks of settings · `operations`, `resources`: what runs · `bundles` · `constraints`,
-//! `location`, `by_hand`, `pattern`, `tickets` · `nodes` · `remote`: resources inside others · `history`: one resource
-//! on one node; `inside`: the same in containers · `roster`: finds configured primitives · `status`: all histories as a
-//! state, with `migrations` and `locks` · `loss`, and `unread` with its `vocabulary`: what is left out · `manifests`:
-//! the spec as documents, in `yaml`.
+//! The modules, in reading order:
+//!
+//! - `xml` parses the text, and `detect_format` identifies files that are not a CIB.
+//! - `renames` replaces names that hafen does not allow.
+//! - `values` parses single values.
+//! - `config` reads the `configuration` section into a spec.
+//! - `status` reads the `status` section into a state.
+//! - `unsupported` reports what `vocabulary` does not list, and `loss` collects everything that is left out.
+//! - `manifests` writes the spec as documents.
 
 mod config;
 mod detect_format;
@@ -50,6 +52,7 @@ use loss::LossCollector;
 use renames::sanitize_name;
 use status::StatusReader;
 use status::nodes::ImportedNode;
+use status::sections::{lrm_resources, node_states};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use xml::{XmlElement, XmlTree};
@@ -62,12 +65,12 @@ pub struct CibImport {
     pub losses: Vec<ImportLoss>,
     /// Orders and colocations that the CIB defines with sets.
     pub sets: SetConstraints,
-    /// Constraints that tools wrote for the hour. They are in the spec, because they count now.
+    /// Temporary constraints that tools wrote. They are in the spec, because they are in force now.
     pub transient_constraints: Vec<TransientConstraint>,
 }
 
 impl CibImport {
-    /// The spec without the constraints that were only for the hour.
+    /// The spec without the temporary constraints.
     pub fn permanent_spec(&self) -> Spec {
         let mut spec = self.spec.clone();
         spec.locations
@@ -78,23 +81,13 @@ impl CibImport {
     /// The state that belongs to [`CibImport::permanent_spec`]: moves and bans are overrides in it.
     pub fn state_with_overrides(&self) -> State {
         let mut state = self.state.clone();
-        let now_ms = state.now_ms;
-        for constraint in
-            self.transient_constraints.iter().filter(|constraint| constraint.expires_ms.is_none_or(|end| end > now_ms))
-        {
+        for constraint in &self.transient_constraints {
+            if constraint.expires_ms.is_some_and(|end| end <= state.now_ms) {
+                continue;
+            }
             for (resource, kind) in &constraint.overrides {
-                status::add_override(
-                    &mut state,
-                    OverrideScope::Resource(resource.clone()),
-                    kind.clone(),
-                    "moved by hand",
-                );
-                let last_id = state.last_override;
-                state
-                    .overrides
-                    .get_mut(&last_id)
-                    .into_iter()
-                    .for_each(|override_| override_.expires_ms = constraint.expires_ms);
+                let scope = OverrideScope::Resource(resource.clone());
+                status::add_override(&mut state, scope, kind.clone(), "moved by hand", constraint.expires_ms);
             }
         }
         state
@@ -105,6 +98,9 @@ impl CibImport {
         self.losses.iter().any(|loss| loss.changes_plan)
     }
 }
+
+/// Pacemaker's default of `fencing-timeout`.
+const DEFAULT_FENCING_TIMEOUT_MS: u64 = 60_000;
 
 /// What to report for a CIB without a status.
 const NO_STATUS_MESSAGE: &str = "this file holds no status (the file of a node never does): planned as if all nodes were up and \
@@ -141,7 +137,7 @@ pub fn import(text: &str, now: Option<i64>) -> Result<CibImport, ImportError> {
     Ok(convert(text, root, configuration, &bundles, losses, now))
 }
 
-/// What the parts of an import need to know.
+/// The parts of a CIB that are read first, and that constraints and histories refer to.
 struct ImportContext<'g, 'a> {
     configuration: XmlElement<'a>,
     status: Option<XmlElement<'a>>,
@@ -190,17 +186,14 @@ fn convert<'a>(
         }
         Some(_) => {}
     }
-    let provides_unfencing = |el: XmlElement<'a>| {
-        let meta = ids.block_values(el, "meta_attributes", &rule_input);
-        el.attr("class") == Some("stonith") && meta.get("provides") == Some(&"unfencing")
-    };
+
     let resources = configuration.child("resources");
     let settings = CibClusterSettings {
         fencing_enabled,
         quorum_loss,
         ignores_quorum: no_quorum_policy == "ignore",
         uses_utilization: status::nodes::uses_utilization(&options),
-        has_unfencing: resources.is_some_and(|el| el.children_named("primitive").any(provides_unfencing)),
+        has_unfencing: resources.is_some_and(|el| has_unfencing_device(el, &ids, &rule_input)),
         now,
     };
     let reader = ResourceReader {
@@ -221,17 +214,7 @@ fn convert<'a>(
     let dc_uuid = root.attr("dc-uuid");
     let (facts, mut nodes) = status::nodes::read_nodes(&ids, configuration, status, &options, dc_uuid, &services, now);
     let configured_count = nodes.iter().filter(|node| node.is_configured).count();
-    for el in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
-        if !nodes.iter().any(|node| node.el.index() == el.index()) {
-            match el.attr("type") {
-                // No connection uses this node, or it is the inside of a bundle's container.
-                Some("remote") => losses.add_harmless(el, "no connection leads there"),
-                node_type => losses
-                    .add_significant(el, format!("a node of type {} has no counterpart yet", node_type.unwrap_or(""))),
-            }
-        }
-    }
-    let mut spec = build_spec(&services, &facts, &nodes, &options, quorum_loss, (configuration, status), &mut losses);
+    report_dropped_nodes(configuration, &nodes, &mut losses);
     let context = ImportContext {
         configuration,
         status,
@@ -244,15 +227,20 @@ fn convert<'a>(
         fencing_enabled,
         now,
     };
-    let (mut skipped_probes, sets, transient_constraints) = read_constraints(&mut spec, &context, &mut losses);
+    report_manual_settings(&context, &nodes, &mut losses);
+    let mut spec = build_spec(&context, &nodes, quorum_loss, &mut losses);
+    let ConstraintDetails { mut skipped_probes, sets, transient_constraints } =
+        read_constraints(&mut spec, &context, &mut losses);
     config::containers::apply_containers(&mut spec, &services);
     let reader = StatusReader::new(&spec, &context, &mut nodes);
     let mut state = reader.read();
-    skipped_probes.extend(bundles.iter().flat_map(|layout| {
-        let inner_parts =
-            [layout.part_id(BundlePart::Connection), layout.part_id(BundlePart::Inner)].into_iter().flatten();
-        inner_parts.flat_map(|part| facts.iter().map(move |node| (part.as_str(), node.name)))
-    }));
+    // Pacemaker does not probe the connection of a bundle, or the resource inside it, on the hosts.
+    for layout in bundles {
+        for part in [BundlePart::Connection, BundlePart::Inner] {
+            let Some(id) = layout.part_id(part) else { continue };
+            skipped_probes.extend(facts.iter().map(|node| (id.as_str(), node.name)));
+        }
+    }
     config::locks::record_skipped_probes(&mut state, &spec, &services, &skipped_probes);
     for el in config::locks::apply_shutdown_locks(&mut spec, &services, &facts, &nodes, &options, &state, now) {
         losses.add_significant(
@@ -271,21 +259,30 @@ fn convert<'a>(
     CibImport { spec, state, losses: losses.finish(text), sets, transient_constraints }
 }
 
-fn build_spec<'a>(
-    services: &CibServices<'a>,
-    facts: &[CibNodeFacts<'a>],
-    nodes: &[ImportedNode<'a>],
-    options: &CibOptions<'a>,
-    quorum_loss: QuorumLoss,
-    (configuration, status): (XmlElement<'a>, Option<XmlElement<'a>>),
-    losses: &mut LossCollector,
-) -> Spec {
-    // A device may name nodes that are only in the status section. These get no document, so ignore them.
-    let node_names: Vec<&str> =
-        nodes.iter().filter(|node| node.is_configured).map(|node| facts[node.facts_index].name).collect();
-    let fencers = read_fence_devices(services, options, status, &node_names, losses);
+/// Whether a top-level fence device has the meta-attribute `provides=unfencing`.
+fn has_unfencing_device<'a>(resources: XmlElement<'a>, ids: &IdResolver<'a>, rule_input: &CibRuleInput<'_>) -> bool {
+    let mut devices = resources.children_named("primitive").filter(|el| el.attr("class") == Some("stonith"));
+    devices.any(|el| ids.block_values(el, "meta_attributes", rule_input).get("provides") == Some(&"unfencing"))
+}
+
+/// Reports the `node` elements that did not become one of `nodes`.
+fn report_dropped_nodes(configuration: XmlElement<'_>, nodes: &[ImportedNode<'_>], losses: &mut LossCollector) {
+    for el in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
+        if nodes.iter().any(|node| node.el.index() == el.index()) {
+            continue;
+        }
+        match el.attr("type").unwrap_or("") {
+            // No connection uses this node, or it is the inside of a bundle's container.
+            "remote" => losses.add_harmless(el, "no connection leads there"),
+            node_type => losses.add_significant(el, format!("a node of type {node_type} has no counterpart yet")),
+        }
+    }
+}
+
+/// Reports standby and maintenance. In hafen an operator sets them with a command, so manifests do not contain them.
+fn report_manual_settings(context: &ImportContext<'_, '_>, nodes: &[ImportedNode<'_>], losses: &mut LossCollector) {
     for node in nodes {
-        let name = facts[node.facts_index].name;
+        let name = context.facts[node.facts_index].name;
         if node.in_standby {
             losses.add_harmless(node.el, format!("drained by hand: `hafen drain {name}` does the same"));
         }
@@ -293,25 +290,42 @@ fn build_spec<'a>(
             losses.add_harmless(node.el, format!("set by hand: `hafen maintenance on --node {name}` does the same"));
         }
     }
-    if let Some(el) = configuration.child("crm_config").filter(|_| options.bool_or(&["maintenance-mode"], false)) {
+    if context.options.bool_or(&["maintenance-mode"], false)
+        && let Some(el) = context.configuration.child("crm_config")
+    {
         losses.add_harmless(el, "`maintenance-mode` is set by hand: `hafen maintenance on` does the same");
     }
-    let node_document = |node: &ImportedNode<'a>| {
-        let facts = &facts[node.facts_index];
+}
+
+/// The spec without its constraints.
+fn build_spec<'a>(
+    context: &ImportContext<'_, 'a>,
+    nodes: &[ImportedNode<'a>],
+    quorum_loss: QuorumLoss,
+    losses: &mut LossCollector,
+) -> Spec {
+    let ImportContext { configuration, status, options, services, .. } = *context;
+    // A device may name nodes that are only in the status section. These get no document, so ignore them.
+    let configured_nodes = nodes.iter().filter(|node| node.is_configured);
+    let node_names: Vec<&str> = configured_nodes.clone().map(|node| context.facts[node.facts_index].name).collect();
+    let fencers = read_fence_devices(services, options, status, &node_names, losses);
+    let mut definitions = BTreeMap::new();
+    for node in configured_nodes {
+        let facts = &context.facts[node.facts_index];
+        let mut definition = NodeDefinition::new(if node.is_remote { NodeRole::Remote } else { NodeRole::Voter });
+        if node.is_remote {
+            definition.connection = Some(facts.name.into());
+        }
+        definition.labels = config::options::to_owned_map(&facts.permanent_attrs);
         // The state has these two as overrides.
-        let labels = facts.permanent_attrs.iter().filter(|(name, _)| !matches!(**name, "standby" | "maintenance"));
-        let labels = labels.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let document = NodeDefinition {
-            connection: node.is_remote.then(|| facts.name.into()),
-            labels: labels.collect(),
-            capacity: node.capacity.clone(),
-            fencing: fencing_levels(configuration, facts, &fencers),
-            ..NodeDefinition::new(if node.is_remote { NodeRole::Remote } else { NodeRole::Voter })
-        };
-        (NodeId::new(facts.name), document)
-    };
+        definition.labels.remove("standby");
+        definition.labels.remove("maintenance");
+        definition.capacity = node.capacity.clone();
+        definition.fencing = fencing_levels(configuration, facts, &fencers);
+        definitions.insert(NodeId::new(facts.name), definition);
+    }
     Spec {
-        nodes: nodes.iter().filter(|node| node.is_configured).map(node_document).collect(),
+        nodes: definitions,
         resources: services.resources.clone(),
         groups: services.groups.clone(),
         clones: services.clones.clone(),
@@ -328,11 +342,11 @@ fn build_cluster(options: &CibOptions<'_>, quorum_loss: QuorumLoss) -> Cluster {
         Some("off" | "poweroff") => FencingAction::Off,
         Some(_) | None => FencingAction::Reboot,
     };
-    let timeout = options.get(&["fencing-timeout", "stonith-timeout"]).and_then(values::parse_duration_ms);
+    let timeout = options.duration_ms(&["fencing-timeout", "stonith-timeout"]);
     Cluster {
         fencing: FencingPolicy {
             enabled: status::nodes::fencing_enabled(options),
-            timeout: Duration::from_millis(timeout.unwrap_or(60_000)),
+            timeout: Duration::from_millis(timeout.unwrap_or(DEFAULT_FENCING_TIMEOUT_MS)),
             action,
             when: FenceWhen::Always,
             ..FencingPolicy::DEFAULT
@@ -359,7 +373,6 @@ fn read_fence_devices<'a>(
     nodes: &[&str],
     losses: &mut LossCollector,
 ) -> BTreeMap<DeviceId, ImportedFenceDevice> {
-    let default_device = |agent: &str| FencingDevice::new(fence_agent_name(agent));
     let mut devices = BTreeMap::new();
     for (name, primitive) in services.primitives.iter().filter(|(_, primitive)| primitive.is_fence_device()) {
         devices.insert(
@@ -367,9 +380,7 @@ fn read_fence_devices<'a>(
             config::fence_devices::read_fence_device(primitive, default_device(primitive.agent_type), nodes, losses),
         );
     }
-    let histories = status.into_iter().flat_map(|status| status.children_named("node_state"));
-    let histories = histories.filter_map(|node| node.child("lrm")?.child("lrm_resources"));
-    for el in histories.flat_map(|resources| resources.children_named("lrm_resource")) {
+    for el in node_states(status).flat_map(|state| lrm_resources(Some(state))) {
         // The copies of a cloned device are one device.
         let name = el.id().split(':').next().unwrap_or("");
         if el.attr("class") == Some("stonith") && !devices.contains_key(name) {
@@ -378,8 +389,7 @@ fn read_fence_devices<'a>(
                 .insert(DeviceId::new(name), ImportedFenceDevice { device: default_device(agent), served_nodes: None });
         }
     }
-    let watchdog_timeout_ms =
-        options.get(&["fencing-watchdog-timeout", "stonith-watchdog-timeout"]).and_then(values::parse_duration_ms);
+    let watchdog_timeout_ms = options.duration_ms(&["fencing-watchdog-timeout", "stonith-watchdog-timeout"]);
     if options.bool_or(&["have-watchdog"], false) && watchdog_timeout_ms.is_some_and(|ms| ms > 0) && devices.is_empty()
     {
         devices.insert(
@@ -390,10 +400,14 @@ fn read_fence_devices<'a>(
     devices
 }
 
-/// The name of a fence agent. An agent of an older kind gets the prefix `stonith:`: it appears in plans, but is never
-/// used.
-fn fence_agent_name(name: &str) -> String {
-    if name.starts_with("fence_") || name == "watchdog" { name.to_owned() } else { format!("stonith:{name}") }
+/// A device with this agent and no other settings. A Linux-HA style agent gets the prefix `stonith:`: it appears in
+/// plans, but is never run.
+fn default_device(agent: &str) -> FencingDevice {
+    if agent.starts_with("fence_") || agent == "watchdog" {
+        FencingDevice::new(agent)
+    } else {
+        FencingDevice::new(format!("stonith:{agent}"))
+    }
 }
 
 /// The fencing levels of a node: those of the topology, or one level for each device that serves the node.
@@ -404,46 +418,50 @@ fn fencing_levels(
     facts: &CibNodeFacts<'_>,
     fencers: &BTreeMap<DeviceId, ImportedFenceDevice>,
 ) -> Vec<Vec<DeviceId>> {
-    let serves_node = |device: &DeviceId| {
-        let served_nodes = fencers.get(device).and_then(|fencer| fencer.served_nodes.as_ref());
-        served_nodes.is_none_or(|nodes| nodes.contains(facts.name))
-    };
-    match topology_levels(configuration, facts, fencers) {
-        Some(levels) => levels.into_iter().filter(|level| level.iter().all(serves_node)).collect(),
-        None => fencers.keys().filter(|device| serves_node(device)).map(|device| vec![device.clone()]).collect(),
+    let mut levels = topology_levels(configuration, facts, fencers);
+    if levels.is_empty() {
+        levels = fencers.keys().map(|device| vec![device.clone()]).collect();
     }
+    levels.retain(|level| level.iter().all(|device| fencers[device].serves(facts.name)));
+    levels
 }
 
-/// The fencing levels that the topology defines for a node; None: it defines none.
+/// The fencing levels that the topology defines for a node, with only the devices that exist.
 fn topology_levels(
     configuration: XmlElement<'_>,
     facts: &CibNodeFacts<'_>,
     devices: &BTreeMap<DeviceId, ImportedFenceDevice>,
-) -> Option<Vec<Vec<DeviceId>>> {
-    let targets_node = |level: &XmlElement<'_>| {
-        let by_name = level.attr("target").is_some_and(|target| target == facts.name);
-        let by_pattern = level.attr("target-pattern").is_some_and(|pattern| {
-            config::pattern::matching_names(pattern, std::iter::once(facts.name)).is_some_and(|names| !names.is_empty())
-        });
-        let by_attribute = level
-            .attr("target-attribute")
-            .is_some_and(|name| facts.attribute(name).is_some() && facts.attribute(name) == level.attr("target-value"));
-        by_name || by_pattern || by_attribute
-    };
-    let topology = configuration.child("fencing-topology")?;
-    let mut levels: Vec<(u32, Vec<DeviceId>)> = topology
-        .children_named("fencing-level")
-        .filter(targets_node)
-        .map(|level| {
-            let index = level.attr("index").and_then(|index| index.parse().ok()).unwrap_or(1);
-            let names = level.attr("devices").unwrap_or("").split(',').map(str::trim).map(DeviceId::new);
-            (index, names.filter(|name| devices.contains_key(name)).collect())
-        })
-        .collect();
+) -> Vec<Vec<DeviceId>> {
+    let Some(topology) = configuration.child("fencing-topology") else { return Vec::new() };
+    let mut levels: Vec<(u32, Vec<DeviceId>)> = Vec::new();
+    for level in topology.children_named("fencing-level") {
+        if !level_targets_node(level, facts) {
+            continue;
+        }
+        let index = level.attr("index").and_then(|index| index.parse().ok()).unwrap_or(1);
+        let names = level.attr("devices").unwrap_or("").split(',').map(str::trim).map(DeviceId::new);
+        let known_names: Vec<DeviceId> = names.filter(|name| devices.contains_key(name)).collect();
+        if !known_names.is_empty() {
+            levels.push((index, known_names));
+        }
+    }
     levels.sort_by_key(|(index, _)| *index);
-    let levels: Vec<Vec<DeviceId>> =
-        levels.into_iter().map(|(_, level)| level).filter(|level| !level.is_empty()).collect();
-    (!levels.is_empty()).then_some(levels)
+    levels.into_iter().map(|(_, level)| level).collect()
+}
+
+/// Whether a `fencing-level` selects a node by its name, by a pattern or by an attribute.
+fn level_targets_node(level: XmlElement<'_>, facts: &CibNodeFacts<'_>) -> bool {
+    if level.attr("target") == Some(facts.name) {
+        return true;
+    }
+    if let Some(pattern) = level.attr("target-pattern")
+        && let Some(matches) = config::pattern::matching_names(pattern, std::iter::once(facts.name))
+        && !matches.is_empty()
+    {
+        return true;
+    }
+    let value = level.attr("target-attribute").and_then(|name| facts.attribute(name));
+    value.is_some() && value == level.attr("target-value")
 }
 
 /// Names that stand for several resources: a tag for everything that carries it, a template for the primitives made
@@ -463,24 +481,41 @@ fn tag_members<'a>(configuration: XmlElement<'a>, services: &CibServices<'a>) ->
     members_by_name
 }
 
-/// Pairs of a resource and a node on which it is not probed.
-type SkippedProbes<'a> = Vec<(&'a str, &'a str)>;
+/// What the constraints say beyond their part of the spec.
+struct ConstraintDetails<'a> {
+    /// Pairs of a resource and a node on which it is not probed.
+    skipped_probes: Vec<(&'a str, &'a str)>,
+    sets: SetConstraints,
+    transient_constraints: Vec<TransientConstraint>,
+}
 
+/// Adds the constraints to a spec.
 fn read_constraints<'a>(
     spec: &mut Spec,
     context: &ImportContext<'_, 'a>,
     losses: &mut LossCollector,
-) -> (SkippedProbes<'a>, SetConstraints, Vec<TransientConstraint>) {
-    let ImportContext { configuration, ids, options, services, now, .. } = *context;
+) -> ConstraintDetails<'a> {
+    let ImportContext { configuration, ids, services, now, .. } = *context;
     let facts = &context.facts[..context.configured_count];
     let tags = tag_members(configuration, services);
-    let (orders, colocations) = (BTreeMap::new(), BTreeMap::new());
-    let sets = SetConstraints::default();
-    let mut constraints = ConstraintReader { services, tags: &tags, losses, orders, colocations, sets, pair_count: 0 };
-    let container_nodes = services.container_nodes.clone();
-    let (locations, skipped_probes, transient_constraints) = (BTreeMap::new(), Vec::new(), Vec::new());
-    let mut location_reader =
-        LocationReader { ids, nodes: facts, container_nodes, now, locations, skipped_probes, transient_constraints };
+    let mut constraints = ConstraintReader {
+        services,
+        tags: &tags,
+        losses,
+        orders: BTreeMap::new(),
+        colocations: BTreeMap::new(),
+        sets: SetConstraints::default(),
+        pair_count: 0,
+    };
+    let mut location_reader = LocationReader {
+        ids,
+        nodes: facts,
+        container_nodes: services.container_nodes.clone(),
+        now,
+        locations: BTreeMap::new(),
+        skipped_probes: Vec::new(),
+        transient_constraints: Vec::new(),
+    };
     for el in configuration.child("constraints").into_iter().flat_map(XmlElement::children) {
         match el.tag() {
             "rsc_order" => constraints.read_order(el),
@@ -490,25 +525,44 @@ fn read_constraints<'a>(
             tag => constraints.losses.add_significant(el, format!("constraints of kind {tag} are not known")),
         }
     }
-    let health_scores: BTreeMap<&str, Score> = facts
-        .iter()
-        .map(|facts| (facts.name, status::nodes::node_health_score(facts, options)))
-        .filter(|(_, score)| *score != Score::ZERO)
-        .collect();
-    if !health_scores.is_empty() {
-        let message = "`node-health-strategy` is written as what it comes to now, in the Locations `health-NAME`";
-        configuration.child("crm_config").into_iter().for_each(|el| constraints.losses.add_significant(el, message));
-        for name in &services.top_level {
-            let is_exempt = services.primitives_of(name).iter().all(|member| {
-                let meta = services.primitives.get(member).map(|primitive| &primitive.meta);
-                config::rules::is_true(meta.and_then(|meta| meta.get("allow-unhealthy-nodes").copied()))
-            });
-            if !is_exempt {
-                location_reader.add_by_score(&format!("health-{name}"), name, None, &health_scores);
-            }
+    add_health_locations(&mut location_reader, context, constraints.losses);
+    spec.orders = constraints.orders;
+    spec.colocations = constraints.colocations;
+    spec.locations = location_reader.locations;
+    ConstraintDetails {
+        skipped_probes: location_reader.skipped_probes,
+        sets: constraints.sets,
+        transient_constraints: location_reader.transient_constraints,
+    }
+}
+
+/// Turns the current health of the nodes into a Location for each resource that does not allow unhealthy nodes.
+fn add_health_locations(
+    reader: &mut LocationReader<'_, '_>,
+    context: &ImportContext<'_, '_>,
+    losses: &mut LossCollector,
+) {
+    let mut scores = BTreeMap::new();
+    for facts in reader.nodes {
+        let score = status::nodes::node_health_score(facts, context.options);
+        if score != Score::ZERO {
+            scores.insert(facts.name, score);
         }
     }
-    (spec.orders, spec.colocations) = (constraints.orders, constraints.colocations);
-    spec.locations = location_reader.locations;
-    (location_reader.skipped_probes, constraints.sets, location_reader.transient_constraints)
+    if scores.is_empty() {
+        return;
+    }
+    if let Some(el) = context.configuration.child("crm_config") {
+        let message = "`node-health-strategy` is written as what it comes to now, in the Locations `health-NAME`";
+        losses.add_significant(el, message);
+    }
+    let services = context.services;
+    for name in &services.top_level {
+        let is_exempt = services.primitives_of(name).iter().all(|member| {
+            config::rules::is_true(services.primitives[member].meta.get("allow-unhealthy-nodes").copied())
+        });
+        if !is_exempt {
+            reader.add_by_score(&format!("health-{name}"), name, None, &scores);
+        }
+    }
 }

@@ -44,7 +44,7 @@ impl LossCollector {
         self.add(el, message.into(), false);
     }
 
-    /// Reports, before all else, what the whole document lacks. The import itself leaves nothing out.
+    /// Reports something that the whole document lacks. It is listed first, and does not make the import lossy.
     pub fn add_document_note(&mut self, root: XmlElement<'_>, message: &str) {
         self.losses.push(ImportLoss {
             element: root.tag().to_owned(),
@@ -64,13 +64,15 @@ impl LossCollector {
 
     /// Sorts the losses, and replaces offsets by line numbers in one pass over the text.
     pub fn finish(mut self, text: &str) -> Vec<ImportLoss> {
-        self.losses.sort_by(|a, b| (a.line, a).cmp(&(b.line, b)));
+        self.losses.sort_by(|a, b| a.line.cmp(&b.line).then_with(|| a.cmp(b)));
         self.losses.dedup();
-        let (mut line, mut counted_up_to) = (1, 0);
+        let mut line = 1;
+        let mut counted_up_to = 0;
         for loss in &mut self.losses {
             let offset = loss.line.min(text.len()).max(counted_up_to);
             line += text.as_bytes()[counted_up_to..offset].iter().filter(|byte| **byte == b'\n').count();
-            (loss.line, counted_up_to) = (line, offset);
+            loss.line = line;
+            counted_up_to = offset;
         }
         self.losses
     }

@@ -7,10 +7,9 @@ use hafen_model::Score;
 
 /// `true`, `yes`, `on`, `y`, `1` and their opposites, in any case.
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
-    let is_one_of = |words: [&str; 5]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
-    if is_one_of(["true", "yes", "on", "y", "1"]) {
+    if ["true", "yes", "on", "y", "1"].iter().any(|word| word.eq_ignore_ascii_case(text)) {
         Some(true)
-    } else if is_one_of(["false", "no", "off", "n", "0"]) {
+    } else if ["false", "no", "off", "n", "0"].iter().any(|word| word.eq_ignore_ascii_case(text)) {
         Some(false)
     } else {
         None
@@ -47,25 +46,26 @@ pub(super) fn parse_duration_ms(text: &str) -> Option<u64> {
 
 /// Reads the part of an ISO 8601 duration after the `P`. Months and years are not supported: no option uses them.
 fn parse_iso_duration_ms(text: &str) -> Option<u64> {
-    let (mut total, mut number, mut in_time_part) = (0_u64, None, false);
+    let mut total: u64 = 0;
+    let mut number: Option<u64> = None;
+    let mut in_time_part = false;
     for c in text.chars() {
-        let unit = match (c, in_time_part) {
-            ('T', false) => {
-                in_time_part = true;
-                continue;
-            }
-            ('0'..='9', _) => {
-                let digit = u64::from(c as u32 - '0' as u32);
-                number = Some(number.unwrap_or(0_u64).saturating_mul(10).saturating_add(digit));
-                continue;
-            }
-            ('W', false) => 7 * 86_400_000,
-            ('D', false) => 86_400_000,
+        if let Some(digit) = c.to_digit(10) {
+            number = Some(number.unwrap_or(0).saturating_mul(10).saturating_add(u64::from(digit)));
+            continue;
+        }
+        if c == 'T' && !in_time_part {
+            in_time_part = true;
+            continue;
+        }
+        let unit = match c {
+            'W' if !in_time_part => 7 * 86_400_000,
+            'D' if !in_time_part => 86_400_000,
             // Hours and seconds are accepted without the `T`, because a date part cannot have them.
-            ('H', _) => 3_600_000,
-            ('M', true) => 60_000,
-            ('S', _) => 1000,
-            (_, _) => return None,
+            'H' => 3_600_000,
+            'M' if in_time_part => 60_000,
+            'S' => 1000,
+            _ => return None,
         };
         total = total.saturating_add(number.take()?.saturating_mul(unit));
     }

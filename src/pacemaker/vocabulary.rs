@@ -1,10 +1,10 @@
-//! The words of a CIB: which elements, attributes and settings an import reads, and which it may ignore without a
+//! The vocabulary of a CIB: which elements, attributes and settings an import reads, and which it may ignore without a
 //! report.
 //!
-//! Input: a name and where it occurs. Output: what is known of it. The words are those of Pacemaker Explained.
+//! Input: a name and where it occurs. Output: how it is supported. The names are those of Pacemaker Explained.
 //!
-//! Invariant: everything marked as read has an effect (a test removes each word and looks for a difference). Everything
-//! marked as harmless has its reason beside it. Everything else is reported as a loss (`unread`).
+//! Invariant: everything marked as imported has an effect (a test removes each name and looks for a difference).
+//! Everything marked as harmless has its reason beside it. Everything else is reported as a loss (`unsupported`).
 
 /// The format of a value. A value in another format is a loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub(super) enum CibValueType {
     Text,
 }
 
-/// What is known of a name.
+/// How the import treats an attribute or a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NameSupport {
     Imported(CibValueType),
@@ -125,7 +125,7 @@ pub(super) fn op_setting_support(name: &str) -> Option<NameSupport> {
     lookup(OPERATION, name)
 }
 
-/// What is known of an element: its attributes, and the children it may have.
+/// The attributes and the children that an element may have.
 pub(super) struct ElementSchema {
     pub imported_attrs: &'static [&'static str],
     pub harmless_attrs: &'static [&'static str],
@@ -143,7 +143,7 @@ impl ElementSchema {
 /// Attributes that every element may have: names, descriptions, and references to other elements.
 pub(super) const COMMON_ATTRS: [&str; 4] = ["id", "description", "id-ref", "name"];
 
-/// What is known of an element; None: it is unknown.
+/// The schema of an element, or `None` if the element is unknown.
 pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
     const SETTING_BLOCKS: &[&str] = &["meta_attributes", "instance_attributes", "utilization"];
     const RULE_CHILDREN: &[&str] = &["rule", "expression", "date_expression", "rsc_expression", "op_expression"];

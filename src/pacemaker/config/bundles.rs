@@ -1,7 +1,7 @@
 //! Bundles: replicas of a container, each with an address, a connection and the resource that runs inside.
 //!
-//! Input: `bundle` elements. Output: [`BundleLayout`]: the definition of each bundle and the names of its parts. They are read
-//! before everything else. See Pacemaker Explained, "Bundles".
+//! Input: `bundle` elements. Output: a [`BundleLayout`] for each: its definition and the names of its parts. Bundles
+//! are read before everything else. See Pacemaker Explained, "Bundles".
 //!
 //! Invariants: the parts have the same names as in Pacemaker, so that their histories and fail counts are found.
 //!
@@ -41,6 +41,11 @@ impl BundleLayout {
     pub fn part_id(&self, wanted_part: BundlePart) -> Option<&ResourceId> {
         self.parts.iter().find(|(kind, _)| *kind == wanted_part).map(|(_, id)| id)
     }
+
+    /// Whether this primitive is the one that runs inside the containers.
+    pub fn runs_inside(&self, primitive_id: &str) -> bool {
+        self.part_id(BundlePart::Inner).is_some_and(|inner| inner.as_str() == primitive_id)
+    }
 }
 
 pub(crate) fn read_layouts(configuration: XmlElement<'_>) -> Vec<BundleLayout> {
@@ -55,8 +60,8 @@ fn bundle_elements(configuration: XmlElement<'_>) -> impl Iterator<Item = XmlEle
 pub(crate) fn report_excess_replicas(configuration: XmlElement<'_>, losses: &mut LossCollector) {
     for el in bundle_elements(configuration) {
         let containers = RUNTIMES.iter().filter_map(|(tag, _)| el.child(tag));
-        let requested_counts = containers
-            .flat_map(|el| REPLICA_COUNT_ATTRS.iter().filter_map(move |name| el.attr(name)?.parse::<u32>().ok()));
+        let requested_counts =
+            containers.flat_map(|container| REPLICA_COUNT_ATTRS.map(|name| count_attr(container, name))).flatten();
         if requested_counts.max() > Some(MAX_BUNDLE_REPLICAS) {
             losses.add_significant(el, format!("of its replicas {MAX_BUNDLE_REPLICAS} are planned at most"));
         }
@@ -66,24 +71,21 @@ pub(crate) fn report_excess_replicas(configuration: XmlElement<'_>, losses: &mut
 fn read_layout(el: XmlElement<'_>) -> Option<BundleLayout> {
     let (runtime, container) = RUNTIMES.iter().find_map(|(tag, runtime)| Some((*runtime, el.child(tag)?)))?;
     // Either the container element or a meta-attribute of the bundle makes it promotable.
-    let meta = el.children_named("meta_attributes").flat_map(|meta| meta.children_named("nvpair"));
-    let promotable =
-        meta.into_iter().any(|pair| pair.attr("name") == Some("promotable") && is_true(pair.attr("value")));
-    let count_attr = |name: &str| container.attr(name).and_then(|count| count.parse::<u32>().ok());
-    let promoted = count_attr("promoted-max").or_else(|| count_attr("masters")).filter(|max| *max > 0);
-    let replicas = count_attr("replicas").unwrap_or(promoted.unwrap_or(1)).clamp(1, MAX_BUNDLE_REPLICAS);
-    let string_attr = |name: &str| container.attr(name).map(str::to_owned);
+    let mut meta = el.children_named("meta_attributes").flat_map(|meta| meta.children_named("nvpair"));
+    let promotable = meta.any(|pair| pair.attr("name") == Some("promotable") && is_true(pair.attr("value")));
+    let promoted = count_attr(container, "promoted-max").or(count_attr(container, "masters")).filter(|max| *max > 0);
+    let replicas = count_attr(container, "replicas").or(promoted).unwrap_or(1).clamp(1, MAX_BUNDLE_REPLICAS);
     let id = ResourceId::new(el.id());
     let bundle = Bundle {
         runtime,
-        image: string_attr("image").unwrap_or_default(),
+        image: string_attr(container, "image").unwrap_or_default(),
         replicas,
-        per_host: count_attr("replicas-per-host").unwrap_or(1).max(1),
+        per_host: count_attr(container, "replicas-per-host").unwrap_or(1).max(1),
         promoted: promoted.or(promotable.then_some(1)),
-        run_options: string_attr("options").unwrap_or_default(),
-        command: string_attr("run-command"),
+        run_options: string_attr(container, "options").unwrap_or_default(),
+        command: string_attr(container, "run-command"),
         network: BundleNetwork {
-            mode: string_attr("network"),
+            mode: string_attr(container, "network"),
             ..el.child("network").map(read_network).unwrap_or_default()
         },
         storage: el
@@ -98,29 +100,47 @@ fn read_layout(el: XmlElement<'_>) -> Option<BundleLayout> {
         rank: 0,
     };
     let parts = bundle.parts(&id);
-    let replica_names = |number| BundleReplicaNames {
-        parts: parts.iter().map(|(part, _)| (*part, bundle.pacemaker_name(&id, *part, number))).collect(),
-        inner_node: bundle.pacemaker_name(&id, BundlePart::Connection, number),
-    };
-    let replicas = (0..replicas).map(replica_names).collect();
+    let replicas = (0..replicas).map(|number| replica_names(&bundle, &id, &parts, number)).collect();
     Some(BundleLayout { id, replicas, parts, bundle })
 }
 
+fn replica_names(
+    bundle: &Bundle,
+    id: &ResourceId,
+    parts: &[(BundlePart, ResourceId)],
+    number: u32,
+) -> BundleReplicaNames {
+    BundleReplicaNames {
+        parts: parts.iter().map(|(part, _)| (*part, bundle.pacemaker_name(id, *part, number))).collect(),
+        inner_node: bundle.pacemaker_name(id, BundlePart::Connection, number),
+    }
+}
+
+fn count_attr(el: XmlElement<'_>, name: &str) -> Option<u32> {
+    el.attr(name)?.parse().ok()
+}
+
+fn string_attr(el: XmlElement<'_>, name: &str) -> Option<String> {
+    el.attr(name).map(str::to_owned)
+}
+
+/// A published port as `HOST:CONTAINER`, or as one number if both are the same.
+fn read_port_mapping(el: XmlElement<'_>) -> Option<String> {
+    let host_port = el.attr("port").or_else(|| el.attr("range"))?;
+    match el.attr("internal-port") {
+        Some(container_port) if container_port != host_port => Some(format!("{host_port}:{container_port}")),
+        Some(_) | None => Some(host_port.to_owned()),
+    }
+}
+
 fn read_network(el: XmlElement<'_>) -> BundleNetwork {
-    let port_mapping = |el: XmlElement<'_>| {
-        let host_port = el.attr("port").or_else(|| el.attr("range"))?;
-        Some(match el.attr("internal-port").filter(|container_port| *container_port != host_port) {
-            Some(container_port) => format!("{host_port}:{container_port}"),
-            None => host_port.to_owned(),
-        })
-    };
     BundleNetwork {
         address: el.attr("ip-range-start").and_then(|ip| ip.parse().ok()),
         prefix: el.attr("host-netmask").and_then(|prefix| prefix.parse().ok()),
         interface: el.attr("host-interface").map(str::to_owned),
         port: el.attr("control-port").and_then(|port| port.parse().ok()),
         mode: None,
-        publish: el.children_named("port-mapping").filter_map(port_mapping).collect(),
+        publish: el.children_named("port-mapping").filter_map(read_port_mapping).collect(),
     }
 }
 

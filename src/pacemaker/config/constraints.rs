@@ -25,9 +25,9 @@ pub(crate) struct ConstraintReader<'c, 'a> {
     pub losses: &'c mut LossCollector,
     pub orders: BTreeMap<String, Order>,
     pub colocations: BTreeMap<String, Colocation>,
-    /// The sets from which some of them were made, by the name of the constraint.
+    /// The constraints with sets from which some of `orders` and `colocations` were made.
     pub sets: SetConstraints,
-    /// How many pairs all sets so far stand for.
+    /// How many pairs all sets so far expand to.
     pub pair_count: usize,
 }
 
@@ -38,7 +38,7 @@ pub struct SetConstraints {
     pub colocations: BTreeMap<String, ColocationSets>,
 }
 
-/// A promoted or unpromoted role by its old and new names; None for any.
+/// Parses the promoted or unpromoted role, by its old or its new name. `None` stands for any role.
 pub(crate) fn parse_role(text: Option<&str>) -> Option<Role> {
     match text.map(str::to_lowercase).as_deref() {
         Some("promoted" | "master") => Some(Role::Promoted),
@@ -47,7 +47,7 @@ pub(crate) fn parse_role(text: Option<&str>) -> Option<Role> {
     }
 }
 
-/// A score as a strength and a weight; None for 0.
+/// Converts a score to a strength and a weight. Returns `None` for a score of 0.
 pub(crate) fn score_to_strength(score: Score) -> Option<(Strength, u32)> {
     let weight = score.value().unsigned_abs();
     match score {
@@ -75,12 +75,23 @@ fn parse_order_action(text: Option<&str>) -> Option<OrderAction> {
 }
 
 impl<'a> ConstraintReader<'_, 'a> {
-    /// The `resource_set`s of a constraint, each with its known members and whether it is sequential.
-    fn resource_sets(&self, el: XmlElement<'a>) -> impl Iterator<Item = (XmlElement<'a>, Vec<ResourceId>, bool)> {
-        el.children_named("resource_set").map(|set| {
-            let members = self.set_members(set).into_iter().map(ResourceId::new).collect();
-            (set, members, set.attr("sequential").and_then(parse_bool).unwrap_or(true))
+    /// Reads a `resource_set` of an order. Returns `None` if its action is unknown.
+    fn read_order_set(&self, set: XmlElement<'a>) -> Option<OrderSet> {
+        Some(OrderSet {
+            members: self.set_members(set).into_iter().map(ResourceId::new).collect(),
+            sequential: is_sequential(set),
+            require_all: set.attr("require-all").and_then(parse_bool).unwrap_or(true),
+            action: parse_order_action(set.attr("action"))?,
         })
+    }
+
+    fn read_colocation_set(&self, set: XmlElement<'a>) -> ColocationSet {
+        ColocationSet {
+            members: self.set_members(set).into_iter().map(ResourceId::new).collect(),
+            sequential: is_sequential(set),
+            role: parse_role(set.attr("role")),
+            strength: set.attr("score").and_then(parse_score).map(set_strength),
+        }
     }
 
     /// The known members of a set. A tag stands for everything that carries it.
@@ -97,7 +108,13 @@ impl<'a> ConstraintReader<'_, 'a> {
         tagged.filter(|name| self.services.contains(name)).collect()
     }
 
-    fn report_unknown_ends(&mut self, el: XmlElement<'a>, names: &[Option<&str>]) {
+    /// Like [`Self::resolve_name`], for an attribute that may be missing.
+    fn resolve_end(&self, name: Option<&'a str>) -> Vec<&'a str> {
+        name.map(|name| self.resolve_name(name)).unwrap_or_default()
+    }
+
+    /// Reports a constraint that is ignored, because one of these names does not resolve to a resource.
+    pub fn report_unknown_ends(&mut self, el: XmlElement<'a>, names: &[Option<&str>]) {
         let names_dropped = names.iter().flatten().any(|name| self.services.dropped.contains(name));
         if names_dropped {
             self.losses.add_significant(el, "it names something that was left out");
@@ -108,12 +125,12 @@ impl<'a> ConstraintReader<'_, 'a> {
 
     pub fn read_order(&mut self, el: XmlElement<'a>) {
         let kind = el.attr("kind").map(str::to_lowercase);
-        let has_zero_score = || el.attr("score").and_then(parse_score) == Some(Score::ZERO);
+        let has_zero_score = el.attr("score").and_then(parse_score) == Some(Score::ZERO);
         let strength = match kind.as_deref() {
             Some("optional") => OrderStrength::Advisory,
             Some("serialize") => OrderStrength::Serialize,
             Some("mandatory") => OrderStrength::Required,
-            Some(_) | None if has_zero_score() => OrderStrength::Advisory,
+            Some(_) | None if has_zero_score => OrderStrength::Advisory,
             Some(_) | None => OrderStrength::Required,
         };
         let can_be_symmetric = strength != OrderStrength::Serialize;
@@ -121,25 +138,24 @@ impl<'a> ConstraintReader<'_, 'a> {
         if el.child("resource_set").is_some() {
             return self.read_order_sets(el, strength, symmetric);
         }
-        let (first, then) = (el.attr("first"), el.attr("then"));
-        let first_action = el.attr("first-action");
-        let actions = (parse_order_action(first_action), parse_order_action(el.attr("then-action").or(first_action)));
-        let (Some(first_action), Some(then_action)) = actions else {
+        let first = el.attr("first");
+        let then = el.attr("then");
+        let first_action = parse_order_action(el.attr("first-action"));
+        let then_action = parse_order_action(el.attr("then-action").or(el.attr("first-action")));
+        let (Some(first_action), Some(then_action)) = (first_action, then_action) else {
             return self.losses.add_significant(el, "it orders an unknown action");
         };
-        let resolve = |name: Option<&'a str>| name.map(|name| self.resolve_name(name)).unwrap_or_default();
-        let (firsts, thens) = (resolve(first), resolve(then));
+        let firsts = self.resolve_end(first);
+        let thens = self.resolve_end(then);
         if firsts.is_empty() || thens.is_empty() {
             return self.report_unknown_ends(el, &[first, then]);
         }
         let any_instance = el.attr("require-all").and_then(parse_bool) == Some(false);
         for first in &firsts {
             for then in &thens {
-                let (first, then) = (order_end(first, first_action), order_end(then, then_action));
-                let is_duplicate = |existing: &Order| {
-                    existing.first == first && existing.then == then && existing.alternatives.is_empty()
-                };
-                if self.orders.values().any(is_duplicate) {
+                let first = order_end(first, first_action);
+                let then = order_end(then, then_action);
+                if self.has_order(&first, &then) {
                     self.losses.add_harmless(el, "an earlier constraint orders the same");
                     continue;
                 }
@@ -150,12 +166,14 @@ impl<'a> ConstraintReader<'_, 'a> {
         }
     }
 
+    fn has_order(&self, first: &OrderEnd, then: &OrderEnd) -> bool {
+        self.orders.values().any(|order| order.first == *first && order.then == *then && order.alternatives.is_empty())
+    }
+
     fn read_order_sets(&mut self, el: XmlElement<'a>, strength: OrderStrength, symmetric: bool) {
-        let to_order_set = |(set_el, members, sequential): (XmlElement<'a>, Vec<ResourceId>, bool)| {
-            let require_all = set_el.attr("require-all").and_then(parse_bool).unwrap_or(true);
-            Some(OrderSet { members, sequential, require_all, action: parse_order_action(set_el.attr("action"))? })
-        };
-        let Some(sets) = self.resource_sets(el).map(to_order_set).collect::<Option<Vec<OrderSet>>>() else {
+        let sets: Option<Vec<OrderSet>> =
+            el.children_named("resource_set").map(|set| self.read_order_set(set)).collect();
+        let Some(sets) = sets else {
             return self.losses.add_significant(el, "it orders an unknown action");
         };
         let sets = OrderSets { sets, strength, symmetric };
@@ -178,39 +196,32 @@ impl<'a> ConstraintReader<'_, 'a> {
         if el.child("resource_set").is_some() {
             return self.read_colocation_sets(el, constraint_score);
         }
-        let (rsc, with_rsc) = (el.attr("rsc"), el.attr("with-rsc"));
-        let resolve = |name: Option<&'a str>| name.map(|name| self.resolve_name(name)).unwrap_or_default();
-        let (dependents, primaries) = (resolve(rsc), resolve(with_rsc));
+        let rsc = el.attr("rsc");
+        let with_rsc = el.attr("with-rsc");
+        let dependents = self.resolve_end(rsc);
+        let primaries = self.resolve_end(with_rsc);
         if dependents.is_empty() || primaries.is_empty() {
             return self.report_unknown_ends(el, &[rsc, with_rsc]);
         }
-        let is_tag = |name: Option<&str>| name.is_some_and(|name| !self.services.contains(name));
-        if is_tag(rsc) && is_tag(with_rsc) {
+        let are_both_tags = [rsc, with_rsc].into_iter().flatten().all(|name| !self.services.contains(name));
+        if are_both_tags {
             return self.losses.add_harmless(el, "one of its ends at most may mean several resources");
         }
-        let (dependent_role, primary_role) = (parse_role(el.attr("rsc-role")), parse_role(el.attr("with-rsc-role")));
+        let dependent_role = parse_role(el.attr("rsc-role"));
+        let primary_role = parse_role(el.attr("with-rsc-role"));
         for dependent in &dependents {
             for primary in &primaries {
-                self.add_colocation(el, constraint_score, (dependent, dependent_role), (primary, primary_role));
+                let dependent = ColocationEnd { resource: ResourceId::new(*dependent), role: dependent_role };
+                let primary = ColocationEnd { resource: ResourceId::new(*primary), role: primary_role };
+                self.add_colocation(el, constraint_score, dependent, primary);
             }
         }
     }
 
     fn read_colocation_sets(&mut self, el: XmlElement<'a>, constraint_score: Score) {
-        let to_colocation_set =
-            |(set_el, members, sequential): (XmlElement<'a>, Vec<ResourceId>, bool)| ColocationSet {
-                members,
-                sequential,
-                role: parse_role(set_el.attr("role")),
-                strength: set_el
-                    .attr("score")
-                    .and_then(parse_score)
-                    .map(|set_score| score_to_strength(set_score).unwrap_or((Strength::Preferred, 0))),
-            };
-        let (strength, weight) = score_to_strength(constraint_score).unwrap_or((Strength::Preferred, 0));
-        let influence = el.attr("influence").and_then(parse_bool).map(influence_from_bool);
-        let (sets, node_label) = (self.resource_sets(el).map(to_colocation_set).collect(), node_label(el));
-        let sets = ColocationSets { sets, strength, weight, node_label, influence };
+        let sets = el.children_named("resource_set").map(|set| self.read_colocation_set(set)).collect();
+        let (strength, weight) = set_strength(constraint_score);
+        let sets = ColocationSets { sets, strength, weight, node_label: node_label(el), influence: read_influence(el) };
         if !self.check_pair_limit(el, sets.max_pair_count()) {
             return;
         }
@@ -239,36 +250,36 @@ impl<'a> ConstraintReader<'_, 'a> {
     /// The influence of a colocation that does not set it: it depends on whether all members of the dependent are
     /// critical.
     fn default_influence(&self, name: &str) -> Influence {
-        let is_critical = |member: &&str| {
-            self.services.resources.get(*member).is_none_or(|resource| resource.influence == Influence::Always)
-        };
-        influence_from_bool(self.services.primitives_of(name).iter().all(is_critical))
+        let members = self.services.primitives_of(name);
+        let mut resources = members.iter().filter_map(|member| self.services.resources.get(*member));
+        influence_from_bool(resources.all(|resource| resource.influence == Influence::Always))
     }
 
-    fn add_colocation(
-        &mut self,
-        el: XmlElement<'a>,
-        constraint_score: Score,
-        dependent: (&str, Option<Role>),
-        primary: (&str, Option<Role>),
-    ) {
+    fn add_colocation(&mut self, el: XmlElement<'a>, score: Score, dependent: ColocationEnd, primary: ColocationEnd) {
         // A colocation with score 0 has no effect.
-        let Some((strength, weight)) = score_to_strength(constraint_score) else { return };
-        let influence = el
-            .attr("influence")
-            .and_then(parse_bool)
-            .map_or_else(|| self.default_influence(dependent.0), influence_from_bool);
-        let colocation_end =
-            |(name, role): (&str, Option<Role>)| ColocationEnd { resource: ResourceId::new(name), role };
-        let node_label = node_label(el);
-        let (resource, with) = (colocation_end(dependent), colocation_end(primary));
-        let colocation = Colocation { resource, with, strength, weight, node_label, influence };
+        let Some((strength, weight)) = score_to_strength(score) else { return };
+        let influence = read_influence(el).unwrap_or_else(|| self.default_influence(dependent.resource.as_str()));
+        let colocation =
+            Colocation { resource: dependent, with: primary, strength, weight, node_label: node_label(el), influence };
         insert_numbered(&mut self.colocations, el.id(), colocation);
     }
 }
 
 fn order_end(name: &str, action: OrderAction) -> OrderEnd {
     OrderEnd { resource: ResourceId::new(name), action }
+}
+
+fn is_sequential(set: XmlElement<'_>) -> bool {
+    set.attr("sequential").and_then(parse_bool).unwrap_or(true)
+}
+
+/// Like [`score_to_strength`], but a score of 0 becomes a preference without weight.
+fn set_strength(score: Score) -> (Strength, u32) {
+    score_to_strength(score).unwrap_or((Strength::Preferred, 0))
+}
+
+fn read_influence(el: XmlElement<'_>) -> Option<Influence> {
+    el.attr("influence").and_then(parse_bool).map(influence_from_bool)
 }
 
 fn influence_from_bool(always: bool) -> Influence {

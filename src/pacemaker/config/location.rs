@@ -8,9 +8,11 @@
 //! means.
 
 use super::constraints::{ConstraintReader, insert_numbered, parse_role};
-use super::options::IdResolver;
+use super::options::{IdResolver, score_or_zero};
+use super::resources::inherit;
 use super::rules::{CibNodeFacts, CibRuleInput, rule_holds, to_model_rule};
 use super::transient::{self, TransientConstraint};
+use crate::loss::LossCollector;
 use crate::manifests::defaults;
 use crate::values::parse_score;
 use crate::xml::XmlElement;
@@ -24,6 +26,33 @@ const FROZEN_RULE_MESSAGE: &str = "a plan cannot evaluate this rule again, so it
 struct ConstraintLifetime {
     rule: Option<Rule>,
     holds_now: bool,
+}
+
+impl ConstraintLifetime {
+    /// A rule that holds only while `rule` holds and the constraint is in force.
+    fn restrict(&self, rule: Rule) -> Rule {
+        match &self.rule {
+            Some(lifetime) => Rule::All(vec![lifetime.clone(), rule]),
+            None => rule,
+        }
+    }
+}
+
+/// Where the score of a rule comes from.
+#[derive(Clone, Copy)]
+enum RuleScore<'a> {
+    Fixed(Score),
+    /// The name of the node attribute that contains the score.
+    FromAttribute(&'a str),
+}
+
+impl<'a> RuleScore<'a> {
+    fn of(rule: XmlElement<'a>) -> Self {
+        match rule.attr("score-attribute") {
+            Some(attribute) => Self::FromAttribute(attribute),
+            None => Self::Fixed(score_or_zero(rule)),
+        }
+    }
 }
 
 pub(crate) struct LocationReader<'l, 'a> {
@@ -43,17 +72,7 @@ type NodeScores<'a> = BTreeMap<&'a str, Score>;
 
 impl<'a> LocationReader<'_, 'a> {
     pub fn read_location(&mut self, el: XmlElement<'a>, constraints: &mut ConstraintReader<'_, 'a>) {
-        let lifetime = el.child("lifetime").and_then(|lifetime| lifetime.child("rule"));
-        let holds_now =
-            lifetime.is_none_or(|rule| rule_holds(rule, &CibRuleInput { now: self.now, ..CibRuleInput::default() }));
-        let lifetime = lifetime.map(|rule| (rule, to_model_rule(rule, self.nodes)));
-        if let Some((rule, None)) = lifetime {
-            constraints.losses.add_significant(rule, FROZEN_RULE_MESSAGE);
-            if !holds_now {
-                return;
-            }
-        }
-        let lifetime = ConstraintLifetime { rule: lifetime.and_then(|(_, rule)| rule), holds_now };
+        let Some(lifetime) = self.read_lifetime(el, constraints.losses) else { return };
         let mut resources: Vec<(&'a str, Option<Role>)> = Vec::new();
         let constraint_role = parse_promoted_role(el.attr("role"));
         if let Some(rsc) = el.attr("rsc") {
@@ -70,11 +89,7 @@ impl<'a> LocationReader<'_, 'a> {
             resources.extend(constraints.set_members(set).into_iter().map(|name| (name, role)));
         }
         if resources.is_empty() {
-            let names_dropped = el.attr("rsc").is_some_and(|name| constraints.services.dropped.contains(&name));
-            return match names_dropped {
-                true => constraints.losses.add_significant(el, "it names something that was left out"),
-                false => constraints.losses.add_harmless(el, "it names nothing that is configured"),
-            };
+            return constraints.report_unknown_ends(el, &[el.attr("rsc")]);
         }
         for &(name, role) in &resources {
             self.add_for_resource(el, name, role, &lifetime, constraints);
@@ -82,6 +97,24 @@ impl<'a> LocationReader<'_, 'a> {
         self.transient_constraints.extend(transient::read_transient(el, &resources, self.nodes, constraints.losses));
     }
 
+    /// Reads when a constraint is in force. Returns `None` if it is not in force now, and a plan cannot find out when
+    /// it will be.
+    fn read_lifetime(&self, el: XmlElement<'a>, losses: &mut LossCollector) -> Option<ConstraintLifetime> {
+        let Some(rule_el) = el.child("lifetime").and_then(|lifetime| lifetime.child("rule")) else {
+            return Some(ConstraintLifetime { rule: None, holds_now: true });
+        };
+        let holds_now = rule_holds(rule_el, &CibRuleInput { now: self.now, ..CibRuleInput::default() });
+        let rule = to_model_rule(rule_el, self.nodes);
+        if rule.is_none() {
+            losses.add_significant(rule_el, FROZEN_RULE_MESSAGE);
+            if !holds_now {
+                return None;
+            }
+        }
+        Some(ConstraintLifetime { rule, holds_now })
+    }
+
+    /// Adds the locations that a constraint gives one of its resources.
     fn add_for_resource(
         &mut self,
         el: XmlElement<'a>,
@@ -90,24 +123,15 @@ impl<'a> LocationReader<'_, 'a> {
         lifetime: &ConstraintLifetime,
         constraints: &mut ConstraintReader<'_, 'a>,
     ) {
-        let (is_first, previous_count) = (!self.locations.contains_key(el.id()), self.locations.len());
+        let is_first = !self.locations.contains_key(el.id());
+        let previous_count = self.locations.len();
         let mut named_scores = NodeScores::new();
-        if let Some(node) = el.attr("node") {
-            let known_node = self.nodes.iter().map(|facts| facts.name).find(|name| name.eq_ignore_ascii_case(node));
-            let known_node = known_node.or_else(|| self.container_nodes.contains(&node).then_some(node));
-            if known_node.is_none() {
-                constraints.losses.add_harmless(el, format!("there is no node `{node}`"));
-            }
-            if let (Some(node), Some(score)) = (known_node, el.attr("score").map_or(Some(Score::ZERO), parse_score)) {
-                let scores = NodeScores::from([(node, score)]);
-                match &lifetime.rule {
-                    Some(rule) => {
-                        let rule = Rule::All(vec![rule.clone(), node_name_rule(node)]);
-                        self.add_rule(el.id(), name, role, rule, Ok(score));
-                    }
-                    None => self.add_by_score(el.id(), name, role, &scores),
-                }
-                named_scores.extend(scores);
+        if let Some((node, score)) = self.read_node_score(el, constraints.losses) {
+            named_scores.insert(node, score);
+            if lifetime.rule.is_some() {
+                self.add_rule(el.id(), name, role, lifetime.restrict(node_name_rule(node)), RuleScore::Fixed(score));
+            } else {
+                self.add_by_score(el.id(), name, role, &named_scores);
             }
         }
         for rule in el.children_named("rule") {
@@ -115,10 +139,7 @@ impl<'a> LocationReader<'_, 'a> {
             let scores = self.evaluate_rule(rule, name, constraints);
             match to_model_rule(rule, self.nodes) {
                 Some(model_rule) if lifetime.rule.is_some() || !only_names_nodes(&model_rule) => {
-                    let with_lifetime = lifetime.rule.iter().cloned().chain([model_rule.clone()]).collect();
-                    let model_rule = if lifetime.rule.is_some() { Rule::All(with_lifetime) } else { model_rule };
-                    let score = rule.attr("score").and_then(parse_score).unwrap_or(Score::ZERO);
-                    self.add_rule(el.id(), name, role, model_rule, rule.attr("score-attribute").map_or(Ok(score), Err));
+                    self.add_rule(el.id(), name, role, lifetime.restrict(model_rule), RuleScore::of(rule));
                 }
                 // A rule that only names nodes is written as a list of names.
                 Some(_) if rule.attr("score-attribute").is_none() => self.add_by_score(el.id(), name, role, &scores),
@@ -132,53 +153,93 @@ impl<'a> LocationReader<'_, 'a> {
         if !lifetime.holds_now {
             named_scores.clear();
         }
-        let other_nodes =
-            || self.nodes.iter().filter(|facts| !named_scores.contains_key(facts.name)).map(|facts| facts.name);
+        let is_single_location = is_first && self.locations.len() == previous_count + 1;
+        self.apply_discovery(el, name, role, &named_scores, is_single_location);
+    }
+
+    /// The attributes `node` and `score` of a constraint. Reports a node that does not exist.
+    fn read_node_score(&self, el: XmlElement<'a>, losses: &mut LossCollector) -> Option<(&'a str, Score)> {
+        let name = el.attr("node")?;
+        let node = match self.nodes.iter().find(|facts| facts.name.eq_ignore_ascii_case(name)) {
+            Some(facts) => facts.name,
+            None if self.container_nodes.contains(&name) => name,
+            None => {
+                losses.add_harmless(el, format!("there is no node `{name}`"));
+                return None;
+            }
+        };
+        let score = el.attr("score").map_or(Some(Score::ZERO), parse_score)?;
+        Some((node, score))
+    }
+
+    /// Applies `resource-discovery`. `named_scores` has the nodes that the constraint names now, and
+    /// `is_single_location` says whether it became exactly one Location.
+    fn apply_discovery(
+        &mut self,
+        el: XmlElement<'a>,
+        name: &'a str,
+        role: Option<Role>,
+        named_scores: &NodeScores<'a>,
+        is_single_location: bool,
+    ) {
         let discovery = match el.attr("resource-discovery") {
             Some("exclusive") => Discovery::Exclusive,
             Some("never") => Discovery::Never,
-            Some(_) | None => Discovery::Always,
+            Some(_) | None => return,
         };
-        let other_nodes: Vec<&'a str> = other_nodes().collect();
-        match discovery {
-            Discovery::Exclusive => self.skipped_probes.extend(other_nodes.iter().map(|node| (name, *node))),
-            Discovery::Never => self.skipped_probes.extend(named_scores.keys().map(|node| (name, *node))),
-            Discovery::Always => return,
+        let is_exclusive = discovery == Discovery::Exclusive;
+        if is_exclusive {
+            let other_nodes = self.nodes.iter().filter(|facts| !named_scores.contains_key(facts.name));
+            self.skipped_probes.extend(other_nodes.map(|facts| (name, facts.name)));
+        } else {
+            self.skipped_probes.extend(named_scores.keys().map(|node| (name, *node)));
         }
         // A constraint on the promoted role names no node where the copies themselves may run.
-        if role == Some(Role::Promoted) && discovery == Discovery::Exclusive {
-            let forbidden_everywhere: NodeScores<'a> =
-                self.nodes.iter().map(|facts| (facts.name, Score::NEVER)).collect();
-            return self.add_by_score(el.id(), name, None, &forbidden_everywhere);
+        if is_exclusive && role == Some(Role::Promoted) {
+            return self.forbid_everywhere(el.id(), name);
         }
-        // If there is only one document, discovery is a field of it. If there are several with different nodes, one more
-        // names them all: the nodes of other exclusive constraints remain allowed.
-        let is_single_location = is_first && self.locations.len() == previous_count + 1;
-        match self.locations.get_mut(el.id()).filter(|location| is_single_location && location.role.is_none()) {
-            Some(location) => location.discovery = discovery,
-            None if discovery == Discovery::Exclusive && !named_scores.is_empty() => {
-                let nodes = NodeSelector::Names(named_scores.keys().map(|node| NodeId::new(*node)).collect());
-                let (strength, weight) = location_strength(Score::ZERO);
-                let location = Location { strength, weight, discovery, ..Location::new(name, nodes) };
-                insert_numbered(&mut self.locations, el.id(), location);
-            }
-            None if discovery == Discovery::Exclusive => {
-                let scores: NodeScores<'a> = other_nodes.into_iter().map(|node| (node, Score::NEVER)).collect();
-                self.add_by_score(el.id(), name, None, &scores);
-            }
-            None => {}
+        // If there is only one Location, discovery is a field of it.
+        if is_single_location
+            && let Some(location) = self.locations.get_mut(el.id())
+            && location.role.is_none()
+        {
+            location.discovery = discovery;
+            return;
         }
+        if !is_exclusive {
+            return;
+        }
+        if named_scores.is_empty() {
+            return self.forbid_everywhere(el.id(), name);
+        }
+        // One more Location names all the nodes, so that those of other exclusive constraints remain allowed.
+        let nodes = NodeSelector::Names(named_scores.keys().map(|node| NodeId::new(*node)).collect());
+        let (strength, weight) = location_strength(Score::ZERO);
+        let location = Location { strength, weight, discovery, ..Location::new(name, nodes) };
+        insert_numbered(&mut self.locations, el.id(), location);
     }
 
-    /// Adds a location with a rule. `score` is a score, or the name of the node attribute that contains it.
-    fn add_rule(&mut self, id: &str, name: &str, role: Option<Role>, rule: Rule, score: Result<Score, &str>) {
-        let (strength, weight) = score.map_or((Strength::Preferred, defaults::WEIGHT), location_strength);
-        let weight_from = score.err().map(str::to_owned);
-        let location =
-            Location { strength, weight, role, weight_from, ..Location::new(name, NodeSelector::Rule(rule)) };
+    fn forbid_everywhere(&mut self, id: &str, name: &str) {
+        let scores: NodeScores<'a> = self.nodes.iter().map(|facts| (facts.name, Score::NEVER)).collect();
+        self.add_by_score(id, name, None, &scores);
+    }
+
+    /// Adds a location with a rule.
+    fn add_rule(&mut self, id: &str, name: &str, role: Option<Role>, rule: Rule, score: RuleScore<'_>) {
+        let mut location = Location { role, ..Location::new(name, NodeSelector::Rule(rule)) };
+        match score {
+            RuleScore::Fixed(score) => (location.strength, location.weight) = location_strength(score),
+            RuleScore::FromAttribute(attribute) => {
+                location.strength = Strength::Preferred;
+                // The attribute replaces the weight, so the default keeps it out of the manifest.
+                location.weight = defaults::WEIGHT;
+                location.weight_from = Some(attribute.to_owned());
+            }
+        }
         insert_numbered(&mut self.locations, id, location);
     }
 
+    /// The score of each node on which a rule holds now.
     fn evaluate_rule(
         &self,
         rule: XmlElement<'a>,
@@ -186,22 +247,19 @@ impl<'a> LocationReader<'_, 'a> {
         constraints: &ConstraintReader<'_, 'a>,
     ) -> NodeScores<'a> {
         let mut scores = NodeScores::new();
-        let primitive = constraints
-            .services
-            .primitives_of(name)
-            .first()
-            .and_then(|primitive| constraints.services.primitives.get(primitive));
-        let primitive = primitive.filter(|_| uses_value_source(rule));
+        let services = constraints.services;
+        let primitive = if uses_value_source(rule) {
+            services.primitives_of(name).first().and_then(|id| services.primitives.get(id))
+        } else {
+            None
+        };
         for facts in self.nodes {
             let rule_input = CibRuleInput { node: Some(facts), now: self.now, ..CibRuleInput::default() };
             // A parameter may differ from node to node.
-            let params =
-                primitive.map(|primitive| self.ids.block_values(primitive.el, "instance_attributes", &rule_input));
-            let params = params.map(|mut node_params| {
-                for (name, value) in primitive.into_iter().flat_map(|primitive| &primitive.params) {
-                    node_params.entry(name).or_insert(value);
-                }
-                node_params
+            let params = primitive.map(|primitive| {
+                let mut params = self.ids.block_values(primitive.el, "instance_attributes", &rule_input);
+                inherit(&mut params, &primitive.params);
+                params
             });
             let rule_input = CibRuleInput {
                 params: params.as_ref(),
@@ -211,10 +269,10 @@ impl<'a> LocationReader<'_, 'a> {
             if !rule_holds(rule, &rule_input) {
                 continue;
             }
-            let score = match rule.attr("score-attribute") {
+            let score = match RuleScore::of(rule) {
+                RuleScore::Fixed(score) => score,
                 // A node without this attribute may not run the resource.
-                Some(attribute) => facts.attribute(attribute).and_then(parse_score).unwrap_or(Score::NEVER),
-                None => rule.attr("score").and_then(parse_score).unwrap_or(Score::ZERO),
+                RuleScore::FromAttribute(name) => facts.attribute(name).and_then(parse_score).unwrap_or(Score::NEVER),
             };
             scores.insert(facts.name, score);
         }
@@ -246,16 +304,16 @@ fn location_strength(score: Score) -> (Strength, u32) {
 }
 
 fn node_name_rule(name: &str) -> Rule {
-    let (key, value) = ("#uname".to_owned(), Some(name.to_owned()));
-    Rule::Label(LabelComparison { key, operator: Operator::Equal, value, compare_as: None })
+    Rule::Label(LabelComparison {
+        key: "#uname".to_owned(),
+        operator: Operator::Equal,
+        value: Some(name.to_owned()),
+        compare_as: None,
+    })
 }
 
 /// Whether a rule does nothing but name nodes.
 fn only_names_nodes(rule: &Rule) -> bool {
-    let is_name_match = |rule: &Rule| match rule {
-        Rule::Label(comparison) => comparison.key == "#uname" && comparison.operator == Operator::Equal,
-        Rule::All(_) | Rule::Any(_) | Rule::Between(..) | Rule::After(_) | Rule::Before(_) | Rule::Calendar(_) => false,
-    };
     match rule {
         Rule::All(rules) => matches!(rules.as_slice(), [single] if is_name_match(single)),
         Rule::Any(rules) => !rules.is_empty() && rules.iter().all(is_name_match),
@@ -263,6 +321,10 @@ fn only_names_nodes(rule: &Rule) -> bool {
             is_name_match(rule)
         }
     }
+}
+
+fn is_name_match(rule: &Rule) -> bool {
+    matches!(rule, Rule::Label(comparison) if comparison.key == "#uname" && comparison.operator == Operator::Equal)
 }
 
 /// Whether a rule compares with a parameter of the resource.

@@ -7,6 +7,7 @@ use super::options::CibOptions;
 use super::resources::CibServices;
 use super::rules::CibNodeFacts;
 use crate::status::nodes::{CibNodeCondition, ImportedNode};
+use crate::status::sections::lrm_resources;
 use crate::status::{IMPORT_INDEX, incarnation};
 use crate::xml::XmlElement;
 use hafen_model::{InstanceId, Location, MonitorResult, NodeId, NodeSelector, ResourceId, Spec, Strength};
@@ -37,7 +38,7 @@ pub(crate) fn record_skipped_probes(
     }
 }
 
-/// Makes resources wait for their node if it was shut down in good order (Pacemaker Explained, `shutdown-lock`).
+/// Makes resources wait for their node if it was shut down cleanly (Pacemaker Explained, `shutdown-lock`).
 /// Returns the histories of these resources.
 pub(crate) fn apply_shutdown_locks<'a>(
     spec: &mut Spec,
@@ -52,20 +53,15 @@ pub(crate) fn apply_shutdown_locks<'a>(
     if !options.bool_or(&["shutdown-lock"], false) {
         return locked_histories;
     }
-    let limit_secs =
-        options.get(&["shutdown-lock-limit"]).and_then(crate::values::parse_duration_ms).unwrap_or(0) / 1000;
+    let limit_secs = options.duration_ms(&["shutdown-lock-limit"]).unwrap_or(0) / 1000;
     for node in nodes {
         let name = facts[node.facts_index].name;
         let is_away = node.condition != CibNodeCondition::Online || node.is_shutting_down;
-        let lrm = node.state_el.and_then(|state| state.child("lrm")).and_then(|lrm| lrm.child("lrm_resources"));
-        for el in lrm.into_iter().flat_map(|resources| resources.children_named("lrm_resource")) {
-            let Some(primitive) = services
-                .primitives
-                .get(el.id())
-                .filter(|candidate| candidate.clone_id.is_none() && !candidate.is_fence_device())
-            else {
+        for el in lrm_resources(node.state_el) {
+            let Some(primitive) = services.primitives.get(el.id()) else { continue };
+            if primitive.clone_id.is_some() || primitive.is_fence_device() {
                 continue;
-            };
+            }
             let locked_since = el
                 .attr("shutdown-lock")
                 .and_then(|locked_since| locked_since.parse::<i64>().ok())

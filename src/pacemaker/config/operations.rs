@@ -1,19 +1,25 @@
 //! The operations of a primitive: interval, timeout, and the consequence of a failure.
 //!
-//! Input: its `op` elements, those of its template, and `op_defaults`. Output: a list of [`CibOperation`]s, and the same as
-//! operations of the spec. The first of these that has a setting decides: an attribute of the `op`, its
-//! meta-attributes, `op_defaults` (Pacemaker Explained, "Operation Properties").
+//! Input: its `op` elements, those of its template, and `op_defaults`. Output: a list of [`CibOperation`]s, and the
+//! same as operations of the spec. An attribute of the `op` takes precedence over its meta-attributes, and those over
+//! `op_defaults` (Pacemaker Explained, "Operation Properties").
 //!
 //! Deliberately absent: the judgement of failures (see `history`).
 
-use super::options::{IdResolver, NvPairs};
+use super::constraints::parse_role;
+use super::options::{IdResolver, NvPairs, to_owned_map};
+use super::resources::inherit;
 use super::rules::{CibRuleInput, OpFacts};
+use crate::loss::LossCollector;
 use crate::values::{parse_bool, parse_duration_ms};
 use crate::xml::XmlElement;
-use hafen_model::{CHECK_LEVEL_VARIABLE, DeepMonitor, MonitorDepths, OnFail, OpName, OperationSettings, duration};
+use hafen_model::{
+    CHECK_LEVEL_VARIABLE, DeepMonitor, MonitorDepths, OnFail, OpName, OperationSettings, Role, duration,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// Pacemaker's default, which need not be that of manifests.
 const DEFAULT_TIMEOUT_MS: u64 = 20_000;
 
 /// One operation of a primitive.
@@ -26,15 +32,16 @@ pub(crate) struct CibOperation {
     pub for_promoted: bool,
     /// A monitor for nodes where the resource should be stopped (`role="Stopped"`).
     pub for_stopped: bool,
-    /// None: the CIB does not set it.
+    /// `None` if the CIB does not set it.
     pub on_fail: Option<OnFail>,
     pub enabled: bool,
-    /// How deeply a monitor looks: its own parameter, or else that of the resource.
+    /// The check level of a monitor (`OCF_CHECK_LEVEL`): its own parameter, or else that of the resource.
     pub depth: Option<u32>,
     /// Parameters that only this operation gets.
     pub params: BTreeMap<String, String>,
 }
 
+/// The operations of a primitive, followed by those of its template that it does not override.
 pub(crate) fn read_ops<'a>(
     ids: &IdResolver<'a>,
     el: XmlElement<'a>,
@@ -53,9 +60,10 @@ pub(crate) fn read_ops<'a>(
             operation_blocks.flat_map(|operations| operations.children_named("op")).filter_map(|op| ids.resolve(op))
         {
             let mut op = read_op(ids, op, defaults, rule_input, fencing_enabled);
-            op.depth = op.depth.or(depth).filter(|_| op.name == "monitor");
-            let is_same_op = |other: &CibOperation| (&other.name, other.interval_ms) == (&op.name, op.interval_ms);
-            if !is_inherited || !ops.iter().any(is_same_op) {
+            op.depth = if op.name == "monitor" { op.depth.or(depth) } else { None };
+            let is_overridden =
+                is_inherited && ops.iter().any(|other| other.name == op.name && other.interval_ms == op.interval_ms);
+            if !is_overridden {
                 ops.push(op);
             }
         }
@@ -63,9 +71,21 @@ pub(crate) fn read_ops<'a>(
     ops
 }
 
-/// The depth of monitors among these parameters. None: there is none, or it is no number.
+/// The value of `OCF_CHECK_LEVEL` among these parameters, if it is a number.
 pub(crate) fn check_depth_in(params: &NvPairs<'_>) -> Option<u32> {
     params.get(CHECK_LEVEL_VARIABLE).and_then(|depth| depth.trim().parse().ok())
+}
+
+/// The settings of an `op` element. Its attributes take precedence over `values`.
+struct OpSettings<'a> {
+    el: XmlElement<'a>,
+    values: NvPairs<'a>,
+}
+
+impl<'a> OpSettings<'a> {
+    fn get(&self, name: &str) -> Option<&'a str> {
+        self.el.attr(name).or_else(|| self.values.get(name).copied())
+    }
 }
 
 fn read_op<'a>(
@@ -76,26 +96,26 @@ fn read_op<'a>(
     fencing_enabled: bool,
 ) -> CibOperation {
     let name = el.attr("name").unwrap_or("");
-    let meta = ids.block_values(el, "meta_attributes", rule_input);
     let instance_attrs = ids.block_values(el, "instance_attributes", rule_input);
-    let explicit_value =
-        |key: &str| el.attr(key).or_else(|| meta.get(key).or_else(|| instance_attrs.get(key)).copied());
-    let interval_ms = explicit_value("interval").and_then(parse_duration_ms).unwrap_or(0);
-    let default_values = op_defaults(ids, defaults, rule_input, name, interval_ms);
-    let value_of = |key: &str| explicit_value(key).or_else(|| default_values.get(key).copied());
-    let for_promoted =
-        value_of("role").is_some_and(|role| matches!(role.to_lowercase().as_str(), "promoted" | "master"));
+    let mut settings = OpSettings { el, values: ids.block_values(el, "meta_attributes", rule_input) };
+    inherit(&mut settings.values, &instance_attrs);
+    // The rules in `op_defaults` may ask for the interval, so it cannot come from there.
+    let interval_ms = settings.get("interval").and_then(parse_duration_ms).unwrap_or(0);
+    inherit(&mut settings.values, &op_defaults(ids, defaults, rule_input, name, interval_ms));
+    let role = settings.get("role");
+    let for_promoted = parse_role(role) == Some(Role::Promoted);
     CibOperation {
         name: name.to_owned(),
         interval_ms,
-        timeout_ms: value_of("timeout").and_then(parse_duration_ms).unwrap_or(DEFAULT_TIMEOUT_MS),
+        timeout_ms: settings.get("timeout").and_then(parse_duration_ms).unwrap_or(DEFAULT_TIMEOUT_MS),
         for_promoted,
-        for_stopped: value_of("role").is_some_and(|role| role.eq_ignore_ascii_case("stopped")),
-        on_fail: value_of("on-fail")
+        for_stopped: role.is_some_and(|role| role.eq_ignore_ascii_case("stopped")),
+        on_fail: settings
+            .get("on-fail")
             .and_then(|text| parse_on_fail(text, name, interval_ms, for_promoted, fencing_enabled)),
-        enabled: value_of("enabled").and_then(parse_bool).unwrap_or(true),
+        enabled: settings.get("enabled").and_then(parse_bool).unwrap_or(true),
         depth: check_depth_in(&instance_attrs),
-        params: instance_attrs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        params: to_owned_map(&instance_attrs),
     }
 }
 
@@ -111,7 +131,7 @@ pub(crate) fn op_defaults<'a>(
     defaults.map(|el| ids.block_values(el, "meta_attributes", &rule_input)).unwrap_or_default()
 }
 
-/// The consequence of a failure. None: the value is not allowed here, so the default counts.
+/// Parses `on-fail`. Returns `None` if this operation does not allow the value, so that the default applies.
 pub(crate) fn parse_on_fail(
     text: &str,
     name: &str,
@@ -136,10 +156,10 @@ pub(crate) fn parse_on_fail(
 
 /// The default consequence of a failure.
 pub(crate) fn default_on_fail(name: &str, fencing_enabled: bool) -> OnFail {
-    match (name, fencing_enabled) {
-        ("stop", true) => OnFail::Fence,
-        ("stop", false) => OnFail::Block,
-        (_, _) => OnFail::Restart,
+    match name {
+        "stop" if fencing_enabled => OnFail::Fence,
+        "stop" => OnFail::Block,
+        _ => OnFail::Restart,
     }
 }
 
@@ -163,13 +183,12 @@ pub(crate) fn to_spec_operations(ops: &[CibOperation], fencing_enabled: bool) ->
     spec_operations
 }
 
-/// How deeply the monitors look.
+/// The check levels of the monitors.
 pub(crate) fn monitor_depths(ops: &[CibOperation]) -> MonitorDepths {
     let selected = select_operations(ops);
-    let depth_of = |name| selected.regular.get(&name).and_then(|op| op.depth);
     MonitorDepths {
-        monitor: depth_of(OpName::Monitor),
-        monitor_promoted: depth_of(OpName::MonitorPromoted),
+        monitor: selected.regular.get(&OpName::Monitor).and_then(|op| op.depth),
+        monitor_promoted: selected.regular.get(&OpName::MonitorPromoted).and_then(|op| op.depth),
         deep: selected.deep.map(|op| DeepMonitor {
             interval: Duration::from_millis(op.interval_ms),
             timeout: Duration::from_millis(op.timeout_ms),
@@ -178,41 +197,42 @@ pub(crate) fn monitor_depths(ops: &[CibOperation]) -> MonitorDepths {
     }
 }
 
-/// The operations for which a manifest has a place.
+/// The operations that a manifest can express.
 struct SelectedOperations<'o> {
     regular: BTreeMap<OpName, &'o CibOperation>,
     deep: Option<&'o CibOperation>,
 }
 
-/// Of several operations of one name the first one counts. Of several monitors it is the first of those that look least
-/// deeply, and the first that looks deeper is the deep one.
+/// Selects the first operation of each name. Among monitors the lowest check level wins, and the first monitor with a
+/// higher level becomes the deep monitor.
 fn select_operations(ops: &[CibOperation]) -> SelectedOperations<'_> {
-    let enabled_ops = || ops.iter().filter(|op| op.enabled).filter_map(|op| Some((op.op_name()?, op)));
+    let enabled_ops = ops.iter().filter(|op| op.enabled);
     let mut regular: BTreeMap<OpName, &CibOperation> = BTreeMap::new();
-    for (name, op) in enabled_ops() {
-        // A monitor without an interval only has the settings of probes.
-        let rank = |op: &CibOperation| (op.interval_ms == 0, op.effective_depth());
-        if regular.get(&name).is_none_or(|first| rank(op) < rank(first)) {
+    for op in enabled_ops.clone() {
+        let Some(name) = op.op_name() else { continue };
+        if regular.get(&name).is_none_or(|selected| op.selection_key() < selected.selection_key()) {
             regular.insert(name, op);
         }
     }
-    let min_depth = regular.get(&OpName::Monitor).map(|op| op.effective_depth());
-    let is_deep = |(name, op): &(OpName, &CibOperation)| {
-        *name == OpName::Monitor
-            && op.interval_ms > 0
-            && min_depth.is_some_and(|min_depth| op.effective_depth() > min_depth)
-    };
-    let deep = enabled_ops().find(is_deep).map(|(_, op)| op);
+    let Some(monitor) = regular.get(&OpName::Monitor) else { return SelectedOperations { regular, deep: None } };
+    let mut recurring_monitors = enabled_ops.filter(|op| op.interval_ms > 0 && op.op_name() == Some(OpName::Monitor));
+    let deep = recurring_monitors.find(|op| op.effective_depth() > monitor.effective_depth());
     SelectedOperations { regular, deep }
 }
 
 impl CibOperation {
+    /// Of the operations with one name, that with the lowest key is selected. A monitor without an interval comes
+    /// last, because it only has the settings of probes.
+    fn selection_key(&self) -> (bool, u32) {
+        (self.interval_ms == 0, self.effective_depth())
+    }
+
     /// The depth that an agent assumes.
     fn effective_depth(&self) -> u32 {
         self.depth.unwrap_or(0)
     }
 
-    /// The name of the operation in a manifest; None: manifests do not have it.
+    /// The name of the operation in a manifest, or `None` if manifests cannot express it.
     fn op_name(&self) -> Option<OpName> {
         Some(match self.name.as_str() {
             "start" => OpName::Start,
@@ -231,39 +251,43 @@ impl CibOperation {
     }
 }
 
-/// The operations of a primitive that are left out, and whether each of them can change a plan.
-pub(crate) fn dropped_operations(ops: &[CibOperation]) -> Vec<(String, bool)> {
+/// Reports the operations of the primitive `el` that a manifest cannot express.
+pub(crate) fn report_dropped_operations(el: XmlElement<'_>, ops: &[CibOperation], losses: &mut LossCollector) {
     let SelectedOperations { regular, deep } = select_operations(ops);
-    let mut dropped = Vec::new();
     for op in ops.iter().filter(|op| op.enabled) {
         let interval = duration::format(Duration::from_millis(op.interval_ms));
         if op.name != "monitor" && op.params.contains_key(CHECK_LEVEL_VARIABLE) {
-            dropped.push((format!("only monitors have a depth: not `{CHECK_LEVEL_VARIABLE}` of `{}`", op.name), false));
+            losses
+                .add_harmless(el, format!("only monitors have a depth: not `{CHECK_LEVEL_VARIABLE}` of `{}`", op.name));
         }
-        let Some(first) = op.op_name().and_then(|name| regular.get(&name)) else {
+        let Some(selected) = op.op_name().and_then(|name| regular.get(&name)) else {
             if op.for_stopped {
-                dropped.push((
-                    format!("copies that are to be stopped are not watched: no monitor every {interval}"),
-                    false,
-                ));
+                let message = format!("copies that are to be stopped are not watched: no monitor every {interval}");
+                losses.add_harmless(el, message);
             }
             continue;
         };
-        // The `on-fail` of this operation is lost, which matters if it differs from that of the first one.
-        let changes_plan = first.on_fail != op.on_fail;
-        if std::ptr::eq(*first, op) {
+        if std::ptr::eq(*selected, op) {
             continue;
         }
-        if !deep.is_some_and(|deep| std::ptr::eq(deep, op)) {
-            let message = match op.effective_depth() > first.effective_depth() && deep.is_some() {
-                true => format!("one deep monitor is kept, the first: not that of every {interval}"),
-                false => format!("one {} of each role is kept, the first: not that of every {interval}", op.name),
-            };
-            dropped.push((message, changes_plan));
-        } else if changes_plan {
-            let message = format!("the deep monitor of every {interval} has the `on-fail` of the other monitor");
-            dropped.push((message, true));
+        // The `on-fail` of this operation is lost, which matters if it differs from that of the selected one.
+        let changes_plan = selected.on_fail != op.on_fail;
+        if deep.is_some_and(|deep| std::ptr::eq(deep, op)) {
+            if changes_plan {
+                let message = format!("the deep monitor of every {interval} has the `on-fail` of the other monitor");
+                losses.add_significant(el, message);
+            }
+            continue;
+        }
+        let message = if deep.is_some() && op.effective_depth() > selected.effective_depth() {
+            format!("one deep monitor is kept, the first: not that of every {interval}")
+        } else {
+            format!("one {} of each role is kept, the first: not that of every {interval}", op.name)
+        };
+        if changes_plan {
+            losses.add_significant(el, message);
+        } else {
+            losses.add_harmless(el, message);
         }
     }
-    dropped
 }

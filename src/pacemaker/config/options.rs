@@ -8,7 +8,7 @@
 //! Deliberately absent: the meaning of the options.
 
 use super::rules::{CibRuleInput, block_applies};
-use crate::values::parse_score;
+use crate::values::{parse_bool, parse_duration_ms, parse_score};
 use crate::xml::XmlElement;
 use hafen_model::Score;
 use std::cell::OnceCell;
@@ -16,6 +16,10 @@ use std::collections::BTreeMap;
 
 /// Values by name.
 pub(crate) type NvPairs<'a> = BTreeMap<&'a str, &'a str>;
+
+pub(crate) fn to_owned_map(values: &NvPairs<'_>) -> BTreeMap<String, String> {
+    values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+}
 
 /// The set of properties that takes precedence over all others.
 const BOOTSTRAP_SET_ID: &str = "cib-bootstrap-options";
@@ -34,17 +38,7 @@ impl<'a> IdResolver<'a> {
     /// The element itself, or the one that its `id-ref` names.
     pub fn resolve(&self, el: XmlElement<'a>) -> Option<XmlElement<'a>> {
         let Some(id) = el.attr("id-ref") else { return Some(el) };
-        let by_id = self.by_id.get_or_init(|| {
-            let mut by_id = BTreeMap::new();
-            let mut stack = vec![self.root];
-            while let Some(el) = stack.pop() {
-                if let Some(id) = el.attr("id") {
-                    by_id.entry(id).or_insert(el);
-                }
-                stack.extend(el.children());
-            }
-            by_id
-        });
+        let by_id = self.by_id.get_or_init(|| index_by_id(self.root));
         // A reference to another reference is invalid.
         by_id.get(id).copied().filter(|target| target.attr("id-ref").is_none())
     }
@@ -65,9 +59,10 @@ impl<'a> IdResolver<'a> {
             return values;
         }
         let mut blocks: Vec<XmlElement<'a>> = std::iter::once(first).chain(blocks).collect();
-        let block_score = |block: &XmlElement<'_>| block.attr("score").and_then(parse_score).unwrap_or(Score::ZERO);
-        blocks.sort_by_key(|block| (block.id() != BOOTSTRAP_SET_ID, std::cmp::Reverse(block_score(block))));
-        blocks.into_iter().for_each(|block| self.add_block(block, rule_input, &mut values));
+        blocks.sort_by_key(|block| (block.id() != BOOTSTRAP_SET_ID, std::cmp::Reverse(score_or_zero(*block))));
+        for block in blocks {
+            self.add_block(block, rule_input, &mut values);
+        }
         values
     }
 
@@ -87,6 +82,24 @@ impl<'a> IdResolver<'a> {
     }
 }
 
+/// All elements below `root` that have an id.
+fn index_by_id(root: XmlElement<'_>) -> BTreeMap<&str, XmlElement<'_>> {
+    let mut by_id = BTreeMap::new();
+    let mut stack = vec![root];
+    while let Some(el) = stack.pop() {
+        if let Some(id) = el.attr("id") {
+            by_id.entry(id).or_insert(el);
+        }
+        stack.extend(el.children());
+    }
+    by_id
+}
+
+/// The attribute `score` of an element, or zero if it is missing or invalid.
+pub(crate) fn score_or_zero(el: XmlElement<'_>) -> Score {
+    el.attr("score").and_then(parse_score).unwrap_or(Score::ZERO)
+}
+
 /// Options that can be looked up by their new name or their old one.
 pub(crate) struct CibOptions<'a>(pub NvPairs<'a>);
 
@@ -97,7 +110,20 @@ impl<'a> CibOptions<'a> {
     }
 
     pub fn bool_or(&self, names: &[&str], default: bool) -> bool {
-        self.get(names).and_then(crate::values::parse_bool).unwrap_or(default)
+        self.get(names).and_then(parse_bool).unwrap_or(default)
+    }
+
+    pub fn score(&self, names: &[&str]) -> Option<Score> {
+        self.get(names).and_then(parse_score)
+    }
+
+    /// An option that counts something. It may be `INFINITY`, and a negative value counts as zero.
+    pub fn count(&self, names: &[&str]) -> Option<u32> {
+        self.score(names).map(|score| score.value().max(0) as u32)
+    }
+
+    pub fn duration_ms(&self, names: &[&str]) -> Option<u64> {
+        self.get(names).and_then(parse_duration_ms)
     }
 }
 

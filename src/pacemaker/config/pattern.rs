@@ -1,14 +1,13 @@
 //! Patterns of names (`rsc-pattern`): POSIX extended regular expressions.
 //!
-//! Input: a pattern and names. Output: the names that it matches; None if it cannot be read. A leading `!` inverts the
-//! pattern.
+//! Input: a pattern and names. Output: the names that it matches. A leading `!` inverts the pattern.
 
 use regex::Regex;
 
-/// The names that a pattern matches, in order. None: the pattern cannot be read.
+/// The names that a pattern matches, in order. Returns `None` if the pattern is invalid.
 pub(crate) fn matching_names<'a>(pattern: &str, names: impl Iterator<Item = &'a str>) -> Option<Vec<&'a str>> {
-    let (is_negated, pattern) = pattern.strip_prefix('!').map_or((false, pattern), |rest| (true, rest));
-    let regex = Regex::new(pattern).ok()?;
+    let is_negated = pattern.starts_with('!');
+    let regex = Regex::new(pattern.strip_prefix('!').unwrap_or(pattern)).ok()?;
     Some(names.filter(|name| regex.is_match(name) != is_negated).collect())
 }
 

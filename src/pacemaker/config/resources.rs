@@ -3,19 +3,19 @@
 //! Input: the section with its defaults. Output: a [`CibServices`]: the definitions, and what the other files need to
 //! know, such as operations and members.
 //!
-//! Semantics as in Pacemaker Explained. The first of these that has a setting decides: the primitive, its template, the
-//! group or clone around it, `rsc_defaults`, the next element further out.
+//! Semantics as in Pacemaker Explained. A setting is looked up in this order: the primitive, its template, the group or
+//! clone around it, `rsc_defaults`, the clone around its group.
 //!
 //! Deliberately absent: constraints and status.
 
 use super::bundles::BundleLayout;
 use super::operations::{
-    CibOperation, check_depth_in, dropped_operations, monitor_depths, read_ops, to_spec_operations,
+    CibOperation, check_depth_in, monitor_depths, read_ops, report_dropped_operations, to_spec_operations,
 };
-use super::options::{CibOptions, IdResolver, NvPairs};
-use super::rules::{CibRuleInput, RscFacts};
+use super::options::{CibOptions, IdResolver, NvPairs, to_owned_map};
+use super::rules::{CibRuleInput, RscFacts, is_true};
 use crate::loss::LossCollector;
-use crate::values::{parse_bool, parse_duration_ms, parse_score};
+use crate::values::parse_bool;
 use crate::xml::XmlElement;
 use hafen_model::{
     AgentRef, Bundle, BundlePart, CHECK_LEVEL_VARIABLE, CloneSpec, FailurePolicy, Group, Influence,
@@ -60,6 +60,11 @@ impl CibPrimitive<'_> {
     pub fn is_fence_device(&self) -> bool {
         self.class == "stonith"
     }
+
+    /// Whether the import generated this primitive for a bundle.
+    pub fn is_bundle_part(&self) -> bool {
+        self.el.tag() == "bundle"
+    }
 }
 
 /// Everything that runs: resources, and the groups, clones and bundles around them.
@@ -98,11 +103,15 @@ impl<'a> CibServices<'a> {
     /// The primitives behind a name, in order.
     pub fn primitives_of(&self, name: &str) -> Vec<&'a str> {
         let name = self.clones.get(name).map_or(name, |clone| clone.resource.as_str());
-        let primitive_id = |name: &str| self.primitives.get_key_value(name).map(|(name, _)| *name);
         match self.groups.get(name) {
-            Some(group) => group.members.iter().filter_map(|member| primitive_id(member.as_str())).collect(),
-            None => primitive_id(name).into_iter().collect(),
+            Some(group) => group.members.iter().filter_map(|member| self.primitive_id(member.as_str())).collect(),
+            None => self.primitive_id(name).into_iter().collect(),
         }
+    }
+
+    /// The name of a primitive as borrowed from the CIB, or `None` if there is no such primitive.
+    fn primitive_id(&self, name: &str) -> Option<&'a str> {
+        self.primitives.get_key_value(name).map(|(id, _)| *id)
     }
 }
 
@@ -116,9 +125,18 @@ struct ParentSettings<'p, 'a> {
 }
 
 impl<'a> ParentSettings<'_, 'a> {
-    /// The priority of the outermost element. The members are placed as one, so a member has no priority of its own.
-    fn priority(&self) -> Option<&'a str> {
-        self.outer_meta.unwrap_or(self.meta).get("priority").copied()
+    /// Completes the meta-attributes of a member from these elements and from `rsc_defaults`.
+    fn pass_meta_to(&self, meta: &mut NvPairs<'a>, defaults: &NvPairs<'a>) {
+        inherit(meta, self.meta);
+        inherit(meta, defaults);
+        if let Some(outer_meta) = self.outer_meta {
+            inherit(meta, outer_meta);
+        }
+        // The members are placed as one, so they all have the priority of the outermost element.
+        match self.outer_meta.unwrap_or(self.meta).get("priority").or(defaults.get("priority")) {
+            Some(priority) => meta.insert("priority", priority),
+            None => meta.remove("priority"),
+        };
     }
 }
 
@@ -140,7 +158,7 @@ impl<'a> ResourceReader<'_, 'a> {
         for el in resources.children() {
             let is_imported = match el.tag() {
                 "primitive" => self.read_primitive(el, None, None),
-                "group" => self.read_group(el, None),
+                "group" => self.read_group(el, None, None),
                 "clone" | "master" => self.read_clone(el),
                 "bundle" => self.read_bundle(el),
                 "template" => continue,
@@ -165,21 +183,31 @@ impl<'a> ResourceReader<'_, 'a> {
         let CibServices { resources, groups, clones, bundles, .. } = &mut self.services;
         let bundle_parts: BTreeSet<ResourceId> =
             bundles.iter().flat_map(|(name, bundle)| bundle.generated_ids(name)).collect();
-        let is_standalone = |name: &ResourceId| !bundle_parts.contains(name);
-        let resource_ranks =
-            resources.iter_mut().filter(|(name, _)| is_standalone(name)).map(|(_, resource)| &mut resource.rank);
-        let group_ranks = groups.iter_mut().filter(|(name, _)| is_standalone(name)).map(|(_, group)| &mut group.rank);
-        let clone_ranks = clones.iter_mut().filter(|(name, _)| is_standalone(name)).map(|(_, clone)| &mut clone.rank);
-        let bundle_ranks = bundles.values_mut().map(|bundle| &mut bundle.rank);
-        let mut ranks: Vec<&mut u32> =
-            resource_ranks.chain(group_ranks).chain(clone_ranks).chain(bundle_ranks).collect();
+        let resource_ranks = resources.iter_mut().map(|(name, resource)| (name, &mut resource.rank));
+        let group_ranks = groups.iter_mut().map(|(name, group)| (name, &mut group.rank));
+        let clone_ranks = clones.iter_mut().map(|(name, clone)| (name, &mut clone.rank));
+        let mut ranks: Vec<&mut u32> = Vec::new();
+        for (name, rank) in resource_ranks.chain(group_ranks).chain(clone_ranks) {
+            if !bundle_parts.contains(name) {
+                ranks.push(rank);
+            }
+        }
+        ranks.extend(bundles.values_mut().map(|bundle| &mut bundle.rank));
         ranks.sort();
-        (0..).zip(ranks).for_each(|(number, rank)| *rank = number);
+        for (number, rank) in (0..).zip(ranks) {
+            *rank = number;
+        }
         for (name, bundle) in bundles {
             for part_id in bundle.generated_ids(name) {
-                resources.get_mut(&part_id).into_iter().for_each(|resource| resource.rank = bundle.rank);
-                groups.get_mut(&part_id).into_iter().for_each(|group| group.rank = bundle.rank);
-                clones.get_mut(&part_id).into_iter().for_each(|clone| clone.rank = bundle.rank);
+                if let Some(resource) = resources.get_mut(&part_id) {
+                    resource.rank = bundle.rank;
+                }
+                if let Some(group) = groups.get_mut(&part_id) {
+                    group.rank = bundle.rank;
+                }
+                if let Some(clone) = clones.get_mut(&part_id) {
+                    clone.rank = bundle.rank;
+                }
             }
         }
     }
@@ -189,8 +217,7 @@ impl<'a> ResourceReader<'_, 'a> {
     fn collect_connections(&mut self) {
         let mut guests = Vec::new();
         for (id, primitive) in &self.services.primitives {
-            let is_bundle_part = primitive.el.tag() == "bundle";
-            if is_connection(primitive) && !is_bundle_part {
+            if is_connection(primitive) && !primitive.is_bundle_part() {
                 self.services.remotes.push(RemoteConnection { name: id, container: None });
             }
             if let Some(name) = primitive.meta.get("remote-node") {
@@ -198,11 +225,8 @@ impl<'a> ResourceReader<'_, 'a> {
             }
         }
         for (name, container) in guests {
-            let (Some(primitive), Some(container_resource)) =
-                (self.services.primitives.get(container), self.services.resources.get(container))
-            else {
-                continue;
-            };
+            let Some(primitive) = self.services.primitives.get(container) else { continue };
+            let Some(container_resource) = self.services.resources.get(container) else { continue };
             let connection = CibPrimitive {
                 el: primitive.el,
                 class: "ocf",
@@ -214,16 +238,13 @@ impl<'a> ResourceReader<'_, 'a> {
                 clone_id: None,
             };
             let resource = Resource {
-                agent: super::resources::connection_agent(),
+                agent: connection_agent(),
                 params: BTreeMap::new(),
                 operations: to_spec_operations(&[], self.settings.fencing_enabled),
                 secrets: BTreeMap::new(),
                 utilization: BTreeMap::new(),
                 stickiness: 0,
-                migratable: primitive
-                    .meta
-                    .get("remote-allow-migrate")
-                    .is_some_and(|value| parse_bool(value) == Some(true)),
+                migratable: is_true(primitive.meta.get("remote-allow-migrate").copied()),
                 inside: Some(container.into()),
                 ..container_resource.clone()
             };
@@ -247,20 +268,27 @@ impl<'a> ResourceReader<'_, 'a> {
         self.rsc_defaults.map(|el| self.ids.block_values(el, "meta_attributes", &rule_input)).unwrap_or_default()
     }
 
+    /// The meta-attributes of a clone or a bundle, completed from `rsc_defaults`.
+    fn with_default_meta(&self, explicit_meta: &NvPairs<'a>) -> NvPairs<'a> {
+        let mut meta = explicit_meta.clone();
+        inherit(&mut meta, &self.default_meta(None));
+        meta
+    }
+
+    /// Reads a clone and its content. Returns whether it was imported.
     fn read_clone(&mut self, el: XmlElement<'a>) -> bool {
         let rank = self.next_rank();
         let explicit_meta = self.ids.block_values(el, "meta_attributes", &self.rule_input(None));
-        let defaults = self.default_meta(None);
-        let meta_value = |names: &[&str]| {
-            names.iter().find_map(|name| explicit_meta.get(name).or_else(|| defaults.get(name)).copied())
-        };
-        let is_enabled = |name: &str| meta_value(&[name]).and_then(parse_bool).unwrap_or(false);
-        let count_of = |names: &[&str]| meta_value(names).and_then(parse_score).map(|n| n.value().max(0) as u32);
+        let meta = CibOptions(self.with_default_meta(&explicit_meta));
         let params = self.ids.block_values(el, "instance_attributes", &self.rule_input(None));
-        let per_node = count_of(&["clone-node-max"]).unwrap_or(1);
-        let promotable = el.tag() == "master" || is_enabled("promotable");
-        let is_unique = meta_value(&["globally-unique"]).and_then(parse_bool).unwrap_or(per_node > 1);
-        let max = count_of(&["clone-max"]);
+        let per_node = meta.count(&["clone-node-max"]).unwrap_or(1);
+        let is_promotable = el.tag() == "master" || meta.bool_or(&["promotable"], false);
+        let promotable = Promotable {
+            max: meta.count(&["promoted-max", "master-max"]).unwrap_or(1),
+            per_node: meta.count(&["promoted-node-max", "master-node-max"]).unwrap_or(1),
+        };
+        let is_unique = meta.bool_or(&["globally-unique"], per_node > 1);
+        let max = meta.count(&["clone-max"]);
         // A node runs at most one copy of an anonymous clone, so there even INFINITY copies are not too many.
         if is_unique && max > Some(MAX_CLONE_INSTANCES) {
             self.losses.add_significant(el, format!("of its copies {MAX_CLONE_INSTANCES} are planned at most"));
@@ -269,16 +297,13 @@ impl<'a> ResourceReader<'_, 'a> {
             resource: ResourceId::default(),
             max: max.map(|max| max.min(MAX_CLONE_INSTANCES)),
             per_node: per_node.min(MAX_CLONE_INSTANCES),
-            promotable: promotable.then(|| Promotable {
-                max: count_of(&["promoted-max", "master-max"]).unwrap_or(1),
-                per_node: count_of(&["promoted-node-max", "master-node-max"]).unwrap_or(1),
-            }),
-            notify: is_enabled("notify"),
-            interleave: is_enabled("interleave"),
-            ordered: is_enabled("ordered"),
+            promotable: is_promotable.then_some(promotable),
+            notify: meta.bool_or(&["notify"], false),
+            interleave: meta.bool_or(&["interleave"], false),
+            ordered: meta.bool_or(&["ordered"], false),
             globally_unique: is_unique,
             rank,
-            min_running: count_of(&["clone-min"]).filter(|min| *min > 0),
+            min_running: meta.count(&["clone-min"]).filter(|min| *min > 0),
         };
         let child = el.children().find(|child| matches!(child.tag(), "primitive" | "group"));
         let Some(child) = child else {
@@ -287,7 +312,7 @@ impl<'a> ResourceReader<'_, 'a> {
         };
         let parent = ParentSettings { meta: &explicit_meta, outer_meta: None, params: &params };
         let is_imported = match child.tag() {
-            "group" => self.read_group(child, Some((el.id(), parent))),
+            "group" => self.read_group(child, Some(el.id()), Some(parent)),
             _ => self.read_primitive(child, Some(el.id()), Some(parent)),
         };
         if is_imported {
@@ -302,7 +327,7 @@ impl<'a> ResourceReader<'_, 'a> {
         is_imported
     }
 
-    /// Reads a bundle, and adds the resources that it consists of.
+    /// Reads a bundle, and adds the resources that it consists of. Returns whether it was imported.
     fn read_bundle(&mut self, el: XmlElement<'a>) -> bool {
         let Some(layout) = self.bundles.iter().find(|layout| layout.id.as_str() == el.id()) else {
             self.losses.add_significant(el, "it has no container that is known");
@@ -311,28 +336,12 @@ impl<'a> ResourceReader<'_, 'a> {
         };
         let rank = self.next_rank();
         let explicit_meta = self.ids.block_values(el, "meta_attributes", &self.rule_input(None));
-        let defaults = self.default_meta(None);
-        let mut meta = explicit_meta.clone();
-        defaults.iter().for_each(|(name, value)| _ = meta.entry(name).or_insert(value));
+        let mut meta = self.with_default_meta(&explicit_meta);
         // The copies of a clone stick to their nodes by default; containers do not.
         meta.entry("resource-stickiness").or_insert("0");
         let role = target_role(&meta);
-        let part_primitive = |part: BundlePart| CibPrimitive {
-            el,
-            class: "ocf",
-            provider: Some(if part == BundlePart::Connection { "pacemaker" } else { "heartbeat" }),
-            agent_type: match part {
-                BundlePart::Address => "IPaddr2",
-                BundlePart::Container => "container",
-                BundlePart::Connection | BundlePart::Inner => "remote",
-            },
-            ops: Vec::new(),
-            params: NvPairs::new(),
-            meta: meta.clone(),
-            clone_id: Some(layout.id.as_str()),
-        };
-        let container_resource =
-            self.build_resource(&part_primitive(BundlePart::Container), role, BTreeMap::new(), rank);
+        let container = bundle_part_primitive(el, layout, BundlePart::Container, &meta);
+        let container_resource = self.build_resource(&container, role, BTreeMap::new(), rank);
         let mut attribute_target = meta.get(ATTRIBUTE_TARGET_META).copied();
         if let Some(child) = el.child("primitive") {
             let parent = ParentSettings { meta: &explicit_meta, outer_meta: None, params: &NvPairs::new() };
@@ -349,7 +358,7 @@ impl<'a> ResourceReader<'_, 'a> {
             }
         }
         let bundle = Bundle {
-            interleave: meta.get("interleave").and_then(|value| parse_bool(value)).unwrap_or(false),
+            interleave: is_true(meta.get("interleave").copied()),
             scores: if attribute_target == Some("host") { ScoresOf::Host } else { ScoresOf::Inside },
             rank,
             ..layout.bundle.clone()
@@ -357,7 +366,7 @@ impl<'a> ResourceReader<'_, 'a> {
         let expanded = bundle.expand(&layout.id, &container_resource);
         self.services.container_nodes.extend(layout.replicas.iter().map(|replica| replica.inner_node.as_str()));
         for (part, id) in layout.parts.iter().filter(|(part, _)| *part != BundlePart::Inner) {
-            self.services.primitives.insert(id.as_str(), part_primitive(*part));
+            self.services.primitives.insert(id.as_str(), bundle_part_primitive(el, layout, *part, &meta));
         }
         self.services.resources.extend(expanded.parts);
         self.services.groups.extend([expanded.group]);
@@ -366,7 +375,13 @@ impl<'a> ResourceReader<'_, 'a> {
         true
     }
 
-    fn read_group(&mut self, el: XmlElement<'a>, clone: Option<(&'a str, ParentSettings<'_, 'a>)>) -> bool {
+    /// Reads a group and its members. Returns whether it was imported.
+    fn read_group(
+        &mut self,
+        el: XmlElement<'a>,
+        clone_id: Option<&'a str>,
+        clone: Option<ParentSettings<'_, 'a>>,
+    ) -> bool {
         let rank = self.next_rank();
         let explicit_meta = self.ids.block_values(el, "meta_attributes", &self.rule_input(None));
         for name in ["ordered", "collocated"] {
@@ -375,12 +390,14 @@ impl<'a> ResourceReader<'_, 'a> {
             }
         }
         let mut params = self.ids.block_values(el, "instance_attributes", &self.rule_input(None));
-        clone.iter().for_each(|(_, parent)| inherit(&mut params, parent.params));
+        if let Some(clone) = clone {
+            inherit(&mut params, clone.params);
+        }
         let parent =
-            ParentSettings { meta: &explicit_meta, outer_meta: clone.map(|(_, parent)| parent.meta), params: &params };
+            ParentSettings { meta: &explicit_meta, outer_meta: clone.map(|clone| clone.meta), params: &params };
         let mut members = Vec::new();
         for child in el.children_named("primitive") {
-            if self.read_primitive(child, clone.map(|(clone, _)| clone), Some(parent)) {
+            if self.read_primitive(child, clone_id, Some(parent)) {
                 members.push(child.id().into());
             }
         }
@@ -392,6 +409,22 @@ impl<'a> ResourceReader<'_, 'a> {
         true
     }
 
+    /// The values of one kind of block in a primitive, completed from its template.
+    fn values_with_template(
+        &self,
+        el: XmlElement<'a>,
+        template: Option<XmlElement<'a>>,
+        block_tag: &'static str,
+        rule_input: &CibRuleInput<'_>,
+    ) -> NvPairs<'a> {
+        let mut values = self.ids.block_values(el, block_tag, rule_input);
+        if let Some(template) = template {
+            inherit(&mut values, &self.ids.block_values(template, block_tag, rule_input));
+        }
+        values
+    }
+
+    /// Reads a primitive. Returns whether it was imported.
     fn read_primitive(
         &mut self,
         el: XmlElement<'a>,
@@ -400,49 +433,29 @@ impl<'a> ResourceReader<'_, 'a> {
     ) -> bool {
         let rank = self.next_rank();
         let template = el.attr("template").and_then(|name| self.templates.get(name).copied());
-        let attr = |name: &str| el.attr(name).or_else(|| template.and_then(|template| template.attr(name)));
-        let (Some(class), Some(agent_type)) = (attr("class"), attr("type")) else {
+        let class = attr_with_template(el, template, "class");
+        let agent_type = attr_with_template(el, template, "type");
+        let (Some(class), Some(agent_type)) = (class, agent_type) else {
             self.losses.add_significant(el, "it has no class and type");
             return false;
         };
-        let provider = attr("provider").or((class == "ocf").then_some("heartbeat"));
+        let provider = attr_with_template(el, template, "provider").or((class == "ocf").then_some("heartbeat"));
         let facts = RscFacts { class, provider, agent_type };
         let rule_input = self.rule_input(Some(facts));
-        let with_template = |block_tag: &'static str| {
-            let mut values = self.ids.block_values(el, block_tag, &rule_input);
-            if let Some(template) = template {
-                inherit(&mut values, &self.ids.block_values(template, block_tag, &rule_input));
-            }
-            values
-        };
-        let mut params = with_template("instance_attributes");
-        parent.iter().for_each(|parent| inherit(&mut params, parent.params));
-        let own_meta = with_template("meta_attributes");
-        let utilization = with_template("utilization");
+        let mut params = self.values_with_template(el, template, "instance_attributes", &rule_input);
+        let mut meta = self.values_with_template(el, template, "meta_attributes", &rule_input);
+        let utilization = self.values_with_template(el, template, "utilization", &rule_input);
         let defaults = self.default_meta(Some(facts));
-        let mut meta = own_meta.clone();
-        let inherited_layers = [
-            parent.map(|enclosing| enclosing.meta),
-            Some(&defaults),
-            parent.and_then(|enclosing| enclosing.outer_meta),
-        ];
-        for (name, value) in inherited_layers.into_iter().flatten().flatten() {
-            meta.entry(name).or_insert(value);
-        }
         if let Some(parent) = parent {
-            let priority = parent.priority().or(defaults.get("priority").copied());
-            meta.remove("priority");
-            meta.extend(priority.map(|priority| ("priority", priority)));
+            inherit(&mut params, parent.params);
+            parent.pass_meta_to(&mut meta, &defaults);
+        } else {
+            inherit(&mut meta, &defaults);
         }
         let role = target_role(&meta);
         let ops =
             read_ops(self.ids, el, template, self.op_defaults, &rule_input, self.settings.fencing_enabled, &params);
-        for (message, changes_plan) in dropped_operations(&ops) {
-            match changes_plan {
-                true => self.losses.add_significant(el, message),
-                false => self.losses.add_harmless(el, message),
-            }
-        }
+        report_dropped_operations(el, &ops, self.losses);
         let depths = monitor_depths(&ops);
         if depths != MonitorDepths::default() {
             self.services.depths.insert(el.id().into(), depths);
@@ -464,32 +477,30 @@ impl<'a> ResourceReader<'_, 'a> {
         rank: u32,
     ) -> Resource {
         let options = CibOptions(primitive.meta.clone());
-        let meta_value = |name: &str| options.get(&[name]);
-        let score_of = |name: &str| meta_value(name).and_then(parse_score).map(|score| score.value());
         let default_stickiness = i32::from(primitive.clone_id.is_some());
-        // The operations have it.
-        let is_depth = |name: &str| name == CHECK_LEVEL_VARIABLE && check_depth_in(&primitive.params).is_some();
-        let params = primitive.params.iter().filter(|(name, _)| !is_depth(name));
+        let mut params = to_owned_map(&primitive.params);
+        if check_depth_in(&primitive.params).is_some() {
+            // The check level is a setting of the monitors in hafen, not a parameter.
+            params.remove(CHECK_LEVEL_VARIABLE);
+        }
         Resource {
             agent: agent_ref(primitive.class, primitive.provider, primitive.agent_type),
-            params: params.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            params,
             secrets: BTreeMap::new(),
             operations: to_spec_operations(&primitive.ops, self.settings.fencing_enabled),
             failure: FailurePolicy {
-                threshold: score_of("migration-threshold").map_or(INFINITE_FAILURES, |n| n.max(0) as u32),
-                timeout: meta_value("failure-timeout")
-                    .and_then(parse_duration_ms)
-                    .map_or(Duration::ZERO, Duration::from_millis),
+                threshold: options.count(&["migration-threshold"]).unwrap_or(INFINITE_FAILURES),
+                timeout: options.duration_ms(&["failure-timeout"]).map_or(Duration::ZERO, Duration::from_millis),
             },
-            stickiness: score_of("resource-stickiness").unwrap_or(default_stickiness),
-            priority: score_of("priority").unwrap_or(0),
+            stickiness: options.score(&["resource-stickiness"]).map_or(default_stickiness, |score| score.value()),
+            priority: options.score(&["priority"]).map_or(0, |score| score.value()),
             target_role,
             managed: options.bool_or(&["is-managed"], true),
             maintenance: options.bool_or(&["maintenance"], false),
-            requires: self.requires(primitive, meta_value("requires")),
+            requires: self.requires(primitive, options.get(&["requires"])),
             quorum_loss: self.settings.quorum_loss,
             migratable: options.bool_or(&["allow-migrate"], is_connection(primitive)),
-            multiple_active: match meta_value("multiple-active") {
+            multiple_active: match options.get(&["multiple-active"]) {
                 Some("stop_only") => MultipleActive::StopOnly,
                 Some("block") => MultipleActive::Block,
                 Some("stop_unexpected") => MultipleActive::StopUnexpected,
@@ -519,6 +530,34 @@ impl<'a> ResourceReader<'_, 'a> {
     }
 }
 
+/// An attribute of a primitive, or else of its template.
+fn attr_with_template<'a>(el: XmlElement<'a>, template: Option<XmlElement<'a>>, name: &str) -> Option<&'a str> {
+    el.attr(name).or_else(|| template?.attr(name))
+}
+
+/// The primitive that Pacemaker generates for a part of the bundle `el`.
+fn bundle_part_primitive<'a>(
+    el: XmlElement<'a>,
+    layout: &'a BundleLayout,
+    part: BundlePart,
+    meta: &NvPairs<'a>,
+) -> CibPrimitive<'a> {
+    CibPrimitive {
+        el,
+        class: "ocf",
+        provider: Some(if part == BundlePart::Connection { "pacemaker" } else { "heartbeat" }),
+        agent_type: match part {
+            BundlePart::Address => "IPaddr2",
+            BundlePart::Container => "container",
+            BundlePart::Connection | BundlePart::Inner => "remote",
+        },
+        ops: Vec::new(),
+        params: NvPairs::new(),
+        meta: meta.clone(),
+        clone_id: Some(layout.id.as_str()),
+    }
+}
+
 /// The agent of the connections to remote nodes.
 pub(crate) fn connection_agent() -> AgentRef {
     AgentRef::Ocf { provider: "pacemaker".into(), name: "remote".into() }
@@ -536,25 +575,38 @@ pub(crate) fn agent_ref(class: &str, provider: Option<&str>, name: &str) -> Agen
         (class, Some(provider)) => format!("{class}:{provider}:{name}"),
         (class, None) => format!("{class}:{name}"),
     };
-    agent_name.parse().unwrap_or_else(|_| {
-        let sanitize = |text: &str| -> String {
-            let text = text.trim_matches('/').replace("//", "/");
-            let sanitize_char = |c: char| if c.is_ascii_alphanumeric() || "_-/".contains(c) { c } else { '_' };
-            if text.is_empty() { "_".into() } else { text.chars().map(sanitize_char).collect() }
-        };
-        let provider = provider.map(|provider| sanitize(provider).replace('/', "_"));
-        AgentRef::Foreign { class: "other".into(), provider, name: sanitize(name) }
-    })
+    if let Ok(agent) = agent_name.parse() {
+        return agent;
+    }
+    let provider = provider.map(|provider| sanitize_agent_name(provider).replace('/', "_"));
+    AgentRef::Foreign { class: "other".into(), provider, name: sanitize_agent_name(name) }
 }
 
-/// Adds the values of an element further out. The nearest value counts.
-fn inherit<'a>(values: &mut NvPairs<'a>, outer: &NvPairs<'a>) {
-    outer.iter().for_each(|(name, value)| _ = values.entry(name).or_insert(value));
+/// Replaces the characters that the name of an agent may not contain.
+fn sanitize_agent_name(text: &str) -> String {
+    let text = text.trim_matches('/').replace("//", "/");
+    if text.is_empty() {
+        return "_".into();
+    }
+    text.replace(|c: char| !c.is_ascii_alphanumeric() && !"_-/".contains(c), "_")
 }
 
+/// Adds the values of an enclosing element that `values` does not set.
+pub(crate) fn inherit<'a>(values: &mut NvPairs<'a>, outer: &NvPairs<'a>) {
+    for (name, value) in outer {
+        values.entry(name).or_insert(value);
+    }
+}
+
+/// The entries whose value is a number.
 fn parse_utilization(values: &NvPairs<'_>) -> BTreeMap<String, i64> {
-    let parse_entry = |(name, value): (&&str, &&str)| Some(((*name).to_owned(), value.trim().parse().ok()?));
-    values.iter().filter_map(parse_entry).collect()
+    let mut utilization = BTreeMap::new();
+    for (name, value) in values {
+        if let Ok(amount) = value.trim().parse() {
+            utilization.insert((*name).to_owned(), amount);
+        }
+    }
+    utilization
 }
 
 fn target_role(meta: &NvPairs<'_>) -> TargetRole {

@@ -7,7 +7,7 @@
 //!
 //! Deliberately absent: scores. The caller knows what follows from a rule.
 
-use crate::values::{parse_bool, parse_timestamp};
+use crate::values::{parse_bool, parse_duration_ms, parse_timestamp};
 use crate::xml::XmlElement;
 use hafen_model::{CalendarRange, CompareAs, Field, LabelComparison, Operator, Rule, UnixTime};
 use std::collections::BTreeMap;
@@ -70,34 +70,39 @@ pub(crate) struct OpFacts<'a> {
 
 /// Whether a rule holds. A rule without conditions does.
 pub(crate) fn rule_holds(rule: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
-    let is_or = rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"));
     let mut results = rule.children().filter_map(|child| evaluate_condition(child, input)).peekable();
     if results.peek().is_none() {
         return true;
     }
-    if is_or { results.any(|holds| holds) } else { results.all(|holds| holds) }
+    if is_disjunction(rule) { results.any(|holds| holds) } else { results.all(|holds| holds) }
 }
 
-/// Whether a condition holds; None: the element is not a condition.
+/// Whether a condition holds. Returns `None` if the element is not a condition.
 fn evaluate_condition(el: XmlElement<'_>, input: &CibRuleInput<'_>) -> Option<bool> {
     Some(match el.tag() {
         "rule" => rule_holds(el, input),
         "expression" => expression_holds(el, input),
         "date_expression" => date_expression_holds(el, input.now),
-        "rsc_expression" => input.rsc.is_some_and(|rsc| {
-            let attr_matches =
-                |key: &str, value: Option<&str>| el.attr(key).is_none_or(|expected| Some(expected) == value);
-            attr_matches("class", Some(rsc.class))
-                && attr_matches("provider", rsc.provider)
-                && attr_matches("type", Some(rsc.agent_type))
-        }),
-        "op_expression" => input.op.is_some_and(|op| {
-            let interval = el.attr("interval").map(crate::values::parse_duration_ms);
-            el.attr("name").is_none_or(|name| name == op.name)
-                && interval.is_none_or(|interval| interval == Some(op.interval_ms))
-        }),
+        "rsc_expression" => input.rsc.is_some_and(|rsc| rsc_expression_holds(el, rsc)),
+        "op_expression" => input.op.is_some_and(|op| op_expression_holds(el, op)),
         _ => return None,
     })
+}
+
+fn rsc_expression_holds(el: XmlElement<'_>, rsc: RscFacts<'_>) -> bool {
+    el.attr("class").is_none_or(|class| class == rsc.class)
+        && el.attr("provider").is_none_or(|provider| Some(provider) == rsc.provider)
+        && el.attr("type").is_none_or(|agent_type| agent_type == rsc.agent_type)
+}
+
+fn op_expression_holds(el: XmlElement<'_>, op: OpFacts<'_>) -> bool {
+    el.attr("name").is_none_or(|name| name == op.name)
+        && el.attr("interval").is_none_or(|interval| parse_duration_ms(interval) == Some(op.interval_ms))
+}
+
+/// Whether a rule joins its conditions with "or" instead of "and".
+fn is_disjunction(rule: XmlElement<'_>) -> bool {
+    rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"))
 }
 
 fn expression_holds(el: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
@@ -112,7 +117,7 @@ fn expression_holds(el: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
     read_comparison(el, key, reference).is_some_and(|comparison| comparison.is_satisfied(node.attribute(key)))
 }
 
-/// Reads a comparison; None: its operation is unknown.
+/// Reads a comparison. Returns `None` if its operation is unknown.
 fn read_comparison(el: XmlElement<'_>, key: &str, value: Option<&str>) -> Option<LabelComparison> {
     let operator = match el.attr("operation").unwrap_or("") {
         "defined" => Operator::Exists,
@@ -132,7 +137,7 @@ fn read_comparison(el: XmlElement<'_>, key: &str, value: Option<&str>) -> Option
         Some("number") => Some(CompareAs::Number),
         Some(_) | None => None,
     };
-    let value = value.filter(|_| !matches!(operator, Operator::Exists | Operator::DoesNotExist));
+    let value = if matches!(operator, Operator::Exists | Operator::DoesNotExist) { None } else { value };
     Some(LabelComparison { key: key.to_owned(), operator, value: value.map(str::to_owned), compare_as })
 }
 
@@ -140,15 +145,17 @@ fn date_expression_holds(el: XmlElement<'_>, now: Option<i64>) -> bool {
     now.is_some_and(|now| read_date_rule(el).is_some_and(|rule| rule.is_satisfied(&|_| None, now)))
 }
 
-/// A date condition as a rule; None: it is never true, or cannot be read.
+/// Converts a `date_expression` to a rule. Returns `None` if it is never true or cannot be read.
 fn read_date_rule(el: XmlElement<'_>) -> Option<Rule> {
     // A date that cannot be read must not count as a range without an end.
-    let read_time = |name: &str| match el.attr(name) {
-        Some(text) => parse_timestamp(text).map(Some),
-        None => Some(None),
+    let start = match el.attr("start") {
+        Some(text) => Some(parse_timestamp(text)?),
+        None => None,
     };
-    let start = read_time("start")?;
-    let end = read_time("end")?.or_else(|| add_duration(start?, el.child("duration")?));
+    let end = match el.attr("end") {
+        Some(text) => Some(parse_timestamp(text)?),
+        None => start.zip(el.child("duration")).and_then(|(start, duration)| add_duration(start, duration)),
+    };
     Some(match el.attr("operation").unwrap_or("in_range") {
         "gt" => Rule::After(UnixTime(start?)),
         "lt" => Rule::Before(UnixTime(end?)),
@@ -169,49 +176,62 @@ fn read_date_spec(el: XmlElement<'_>) -> Option<BTreeMap<Field, CalendarRange>> 
     Some(fields)
 }
 
-/// Adds a `duration` element to a point in time, by the calendar. None: the result is too far away to be represented.
+/// Adds a `duration` element to a point in time, by the calendar. Returns `None` if the result is out of range.
 fn add_duration(start: i64, el: XmlElement<'_>) -> Option<i64> {
-    let count = |name: &str| -> i64 { el.attr(name).and_then(|count| count.trim().parse().ok()).unwrap_or(0) };
-    let span = jiff::Span::new().try_years(count("years")).ok()?.try_months(count("months")).ok()?;
-    let span = span.try_weeks(count("weeks")).ok()?.try_days(count("days")).ok()?.try_hours(count("hours")).ok()?;
-    let span = span.try_minutes(count("minutes")).ok()?.try_seconds(count("seconds")).ok()?;
+    let span = read_duration(el).ok()?;
     let start = jiff::Timestamp::from_second(start).ok()?.to_zoned(jiff::tz::TimeZone::UTC);
     Some(start.checked_add(span).ok()?.timestamp().as_second())
 }
 
-/// Converts a rule to the model. None: it asks for something that a plan does not know (about the resource or the
-/// controller), or it cannot be read.
+fn read_duration(el: XmlElement<'_>) -> Result<jiff::Span, jiff::Error> {
+    jiff::Span::new()
+        .try_years(number_or_zero(el, "years"))?
+        .try_months(number_or_zero(el, "months"))?
+        .try_weeks(number_or_zero(el, "weeks"))?
+        .try_days(number_or_zero(el, "days"))?
+        .try_hours(number_or_zero(el, "hours"))?
+        .try_minutes(number_or_zero(el, "minutes"))?
+        .try_seconds(number_or_zero(el, "seconds"))
+}
+
+fn number_or_zero(el: XmlElement<'_>, name: &str) -> i64 {
+    el.attr(name).and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+}
+
+/// Converts a rule to the model. Returns `None` if it cannot be read, or if it depends on something that a plan does
+/// not know, such as the parameters of the resource.
 pub(crate) fn to_model_rule(rule: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<Rule> {
-    let is_or = rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"));
     let mut rules = Vec::new();
     for child in rule.children() {
         rules.push(match child.tag() {
             "rule" => to_model_rule(child, nodes)?,
-            "expression" => {
-                if child.attr("value-source").is_some() {
-                    return None;
-                }
-                let key = child.attr("attribute")?;
-                let value = child.attr("value").unwrap_or("");
-                match key {
-                    "#cluster-name" | "#site-name" => return None,
-                    "#id" => {
-                        // Only Pacemaker has node IDs, so compare with the name of the node instead.
-                        let name = nodes.iter().find(|node| node.id == value)?.name;
-                        if !matches!(child.attr("operation"), Some("eq" | "ne")) {
-                            return None;
-                        }
-                        Rule::Label(read_comparison(child, "#uname", Some(name))?)
-                    }
-                    key => Rule::Label(read_comparison(child, key, Some(value))?),
-                }
-            }
+            "expression" => Rule::Label(to_model_comparison(child, nodes)?),
             "date_expression" => read_date_rule(child)?,
             "rsc_expression" | "op_expression" => return None,
             _ => continue,
         });
     }
-    Some(if is_or { Rule::Any(rules) } else { Rule::All(rules) })
+    Some(if is_disjunction(rule) { Rule::Any(rules) } else { Rule::All(rules) })
+}
+
+/// Converts an `expression` to the model. Returns `None` if a plan cannot evaluate it.
+fn to_model_comparison(el: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<LabelComparison> {
+    if el.attr("value-source").is_some() {
+        return None;
+    }
+    let value = el.attr("value").unwrap_or("");
+    match el.attr("attribute")? {
+        "#cluster-name" | "#site-name" => None,
+        "#id" => {
+            if !matches!(el.attr("operation"), Some("eq" | "ne")) {
+                return None;
+            }
+            // Only Pacemaker has node IDs, so compare with the name of the node instead.
+            let node = nodes.iter().find(|node| node.id == value)?;
+            read_comparison(el, "#uname", Some(node.name))
+        }
+        key => read_comparison(el, key, Some(value)),
+    }
 }
 
 /// Whether a block of settings applies: it has no rule, or its rule holds.

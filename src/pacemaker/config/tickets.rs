@@ -18,20 +18,21 @@ impl<'a> ConstraintReader<'_, 'a> {
         let Some(name) = el.attr("ticket") else {
             return self.losses.add_harmless(el, "it names no ticket");
         };
-        // Resources that need the ticket for the same role go into one document.
-        let mut by_role: Vec<(Option<Role>, Vec<ResourceId>)> = Vec::new();
-        let mut add_resources = |role: Option<Role>, names: Vec<&'a str>| {
-            let names = names.into_iter().map(ResourceId::new);
-            match by_role.iter_mut().find(|(other, _)| *other == role) {
-                Some((_, members)) => members.extend(names),
-                None => by_role.push((role, names.collect())),
-            }
-        };
+        let mut lists = Vec::new();
         if let Some(resource) = el.attr("rsc") {
-            add_resources(parse_role(el.attr("rsc-role")), self.resolve_name(resource));
+            lists.push((parse_role(el.attr("rsc-role")), self.resolve_name(resource)));
         }
         for set in el.children_named("resource_set") {
-            add_resources(parse_role(set.attr("role")), self.set_members(set));
+            lists.push((parse_role(set.attr("role")), self.set_members(set)));
+        }
+        // Resources that need the ticket for the same role go into one document.
+        let mut by_role: Vec<(Option<Role>, Vec<ResourceId>)> = Vec::new();
+        for (role, names) in lists {
+            let resources = names.into_iter().map(ResourceId::new);
+            match by_role.iter_mut().find(|(other, _)| *other == role) {
+                Some((_, members)) => members.extend(resources),
+                None => by_role.push((role, resources.collect())),
+            }
         }
         by_role.retain(|(_, resources)| !resources.is_empty());
         if by_role.is_empty() {
@@ -54,9 +55,10 @@ impl<'a> ConstraintReader<'_, 'a> {
 /// The state of each ticket.
 pub(crate) fn read_ticket_states(root: XmlElement<'_>) -> BTreeMap<String, TicketState> {
     let tickets = root.child("status").and_then(|status| status.child("tickets"));
-    let read_state = |el: XmlElement<'_>| {
-        let (granted, standby) = (is_true(el.attr("granted")), is_true(el.attr("standby")));
-        (el.id().to_owned(), TicketState { granted, standby })
-    };
-    tickets.into_iter().flat_map(|tickets| tickets.children_named("ticket_state")).map(read_state).collect()
+    let mut states = BTreeMap::new();
+    for el in tickets.into_iter().flat_map(|tickets| tickets.children_named("ticket_state")) {
+        let state = TicketState { granted: is_true(el.attr("granted")), standby: is_true(el.attr("standby")) };
+        states.insert(el.id().to_owned(), state);
+    }
+    states
 }

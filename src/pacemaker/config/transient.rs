@@ -1,7 +1,7 @@
-//! Location constraints that a tool wrote for the hour: moves, bans, and what DRBD's fence handler sets.
+//! Temporary location constraints that a tool wrote: moves, bans, and those of DRBD's fence handler.
 //!
-//! Input: an `rsc_location` and what it names. Output: a [`TransientConstraint`], which says what to leave out of the manifests, and
-//! what does the same in a state.
+//! Input: an `rsc_location` and the resources that it names. Output: a [`TransientConstraint`], which says what to
+//! leave out of the manifests, and which overrides have the same effect.
 
 use super::rules::{CibNodeFacts, to_model_rule};
 use crate::loss::LossCollector;
@@ -13,7 +13,7 @@ use hafen_state::OverrideKind;
 const MOVE_ID_PREFIXES: [&str; 2] = ["cli-prefer-", "cli-ban-"];
 const DRBD_FENCE_ID_PREFIX: &str = "drbd-fence-by-handler-";
 
-/// A constraint that counts now, but is no configuration.
+/// A constraint that is in force now, but is not part of the permanent configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransientConstraint {
     /// The name of the constraint. If it became several Locations, the others have a number too.
@@ -32,31 +32,33 @@ impl TransientConstraint {
     }
 }
 
+/// Reads a location constraint as a temporary one. Returns `None` if its id does not mark it as such.
 pub(crate) fn read_transient(
     el: XmlElement<'_>,
     resources: &[(&str, Option<Role>)],
     nodes: &[CibNodeFacts<'_>],
     losses: &mut LossCollector,
 ) -> Option<TransientConstraint> {
-    let transient =
-        |overrides, expires_ms| Some(TransientConstraint { name: el.id().to_owned(), overrides, expires_ms });
+    let mut constraint = TransientConstraint { name: el.id().to_owned(), overrides: Vec::new(), expires_ms: None };
     if el.id().starts_with(DRBD_FENCE_ID_PREFIX) {
         losses.add_significant(el, "DRBD set this while a copy was outdated, so the manifests leave it out");
-        return transient(Vec::new(), None);
+        return Some(constraint);
     }
     if !MOVE_ID_PREFIXES.iter().any(|prefix| el.id().starts_with(prefix)) {
         return None;
     }
     let is_for_any_role = resources.iter().all(|(_, role)| role.is_none());
-    let Some(ManualMove { kind, cli_option, expires_ms }) = read_manual_move(el, nodes).filter(|_| is_for_any_role)
-    else {
+    let manual_move = if is_for_any_role { read_manual_move(el, nodes) } else { None };
+    let Some(ManualMove { kind, cli_option, expires_ms }) = manual_move else {
         losses.add_significant(el, "set by hand, so the manifests leave it out");
-        return transient(Vec::new(), None);
+        return Some(constraint);
     };
     for (name, _) in resources {
         losses.add_harmless(el, format!("moved by hand: `hafen move {name} {cli_option}` does the same"));
+        constraint.overrides.push((ResourceId::new(*name), kind.clone()));
     }
-    transient(resources.iter().map(|(name, _)| (ResourceId::new(*name), kind.clone())).collect(), expires_ms)
+    constraint.expires_ms = expires_ms;
+    Some(constraint)
 }
 
 /// What an operator asked for.
@@ -67,7 +69,7 @@ struct ManualMove {
     expires_ms: Option<u64>,
 }
 
-/// Reads a move or a ban; None: hafen has no command for it.
+/// Reads a move or a ban. Returns `None` if hafen has no command for it.
 fn read_manual_move(el: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<ManualMove> {
     let rule = el.child("rule");
     if el.child("lifetime").is_some() || rule.is_some_and(|rule| rule.attr("role").is_some()) {
@@ -77,8 +79,10 @@ fn read_manual_move(el: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<Ma
         Some(rule) => {
             let Rule::All(parts) = to_model_rule(rule, nodes)? else { return None };
             let [Rule::Label(comparison), Rule::Before(end)] = parts.as_slice() else { return None };
-            let compares_node_name = comparison.key == "#uname" && comparison.operator == Operator::Equal;
-            (comparison.value.clone().filter(|_| compares_node_name)?, Some(seconds_to_ms(end.0)))
+            if comparison.key != "#uname" || comparison.operator != Operator::Equal {
+                return None;
+            }
+            (comparison.value.clone()?, Some(seconds_to_ms(end.0)))
         }
         None => (el.attr("node")?.to_owned(), None),
     };

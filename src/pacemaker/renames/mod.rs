@@ -10,9 +10,9 @@ use super::xml::{XmlElement, XmlTree};
 use crate::config::pattern;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names of up to so many letters are valid.
+/// The length of the longest valid name.
 const MAX_NAME_LENGTH: usize = 128;
-/// To this length a longer name is cut. The import puts prefixes and numbers before and behind some names.
+/// A name that is too long is cut to this length, which leaves room for the prefixes and numbers that the import adds.
 const TRUNCATED_LENGTH: usize = 100;
 /// Attributes whose value is a name.
 const REFERENCE_ATTRS: [&str; 11] =
@@ -24,18 +24,18 @@ const SETTINGS_WITH_NAMES: [&str; 5] =
 /// Makes a valid name from a text. Characters that a name may not contain become `_`.
 pub(super) fn sanitize_name(text: &str) -> String {
     let length = if text.chars().count() > MAX_NAME_LENGTH { TRUNCATED_LENGTH } else { MAX_NAME_LENGTH };
-    let sanitize_char = |(index, c): (usize, char)| match c {
-        '.' | '-' if index > 0 => c,
-        _ if c.is_ascii_alphanumeric() => c,
-        _ => '_',
-    };
-    let name: String = text.chars().take(length).enumerate().map(sanitize_char).collect();
+    let mut name = String::new();
+    for c in text.chars().take(length) {
+        let is_allowed = c.is_ascii_alphanumeric() || (matches!(c, '.' | '-') && !name.is_empty());
+        name.push(if is_allowed { c } else { '_' });
+    }
     if name.is_empty() { "imported".to_owned() } else { name }
 }
 
 fn is_valid_name(text: &str) -> bool {
-    let is_allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'_' | b'.' | b'-');
-    text.len() <= MAX_NAME_LENGTH && !text.starts_with(['.', '-']) && text.bytes().all(is_allowed)
+    text.len() <= MAX_NAME_LENGTH
+        && !text.starts_with(['.', '-'])
+        && text.bytes().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'_' | b'.' | b'-'))
 }
 
 /// Gives every object of a CIB a valid name.
@@ -58,21 +58,22 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut LossColl
     }
     tree.replace_values(|el, name, value| {
         let is_reference = REFERENCE_ATTRS.contains(&name) || (name == "value" && is_setting_with_names(el));
-        is_reference.then(|| replace_names(&new_names, value)).filter(|new| new != value)
+        if !is_reference {
+            return None;
+        }
+        Some(replace_names(&new_names, value)).filter(|new| new != value)
     });
 }
 
 /// The new name for each old one that is not valid.
 fn choose_new_names(tree: &XmlTree<'_>, losses: &mut LossCollector) -> BTreeMap<String, String> {
-    let all_names =
-        || tree.elements().flat_map(|el| defined_names(el).into_iter().flatten().map(move |name| (el, name)));
-    let invalid: Vec<(XmlElement<'_>, &str)> = all_names().filter(|(_, name)| !is_valid_name(name)).collect();
+    let invalid: Vec<(XmlElement<'_>, &str)> = all_names(tree).filter(|(_, name)| !is_valid_name(name)).collect();
     let mut new_names: BTreeMap<String, String> = BTreeMap::new();
     if invalid.is_empty() {
         return new_names;
     }
     let mut taken: BTreeSet<String> =
-        all_names().map(|(_, name)| name).filter(|name| is_valid_name(name)).map(str::to_owned).collect();
+        all_names(tree).map(|(_, name)| name).filter(|name| is_valid_name(name)).map(str::to_owned).collect();
     for (el, old) in invalid {
         let is_new = !new_names.contains_key(old);
         let new = new_names.entry(old.to_owned()).or_insert_with(|| reserve_free_name(&sanitize_name(old), &mut taken));
@@ -84,6 +85,11 @@ fn choose_new_names(tree: &XmlTree<'_>, losses: &mut LossCollector) -> BTreeMap<
         }
     }
     new_names
+}
+
+/// Every name that the CIB defines, with the element that defines it.
+fn all_names<'a>(tree: &'a XmlTree<'a>) -> impl Iterator<Item = (XmlElement<'a>, &'a str)> {
+    tree.elements().flat_map(|el| defined_names(el).into_iter().flatten().map(move |name| (el, name)))
 }
 
 /// The name, with a number if another object has it.
@@ -125,11 +131,13 @@ fn replace_names(new_names: &BTreeMap<String, String>, value: &str) -> String {
     if let Some(new) = new_names.get(value) {
         return new.clone();
     }
-    let replace_word = |word: &str| {
-        let end = word.find([':', '=', ',', ';', ' ', '\t', '\n']).unwrap_or(word.len());
-        format!("{}{}", new_names.get(&word[..end]).map_or(&word[..end], String::as_str), &word[end..])
-    };
-    value.split_inclusive([',', ';', ' ', '\t', '\n']).map(replace_word).collect()
+    let mut replaced = String::new();
+    for entry in value.split_inclusive([',', ';', ' ', '\t', '\n']) {
+        let (name, rest) = entry.split_at(entry.find([':', '=', ',', ';', ' ', '\t', '\n']).unwrap_or(entry.len()));
+        replaced += new_names.get(name).map_or(name, String::as_str);
+        replaced += rest;
+    }
+    replaced
 }
 
 #[cfg(test)]

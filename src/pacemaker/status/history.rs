@@ -9,6 +9,7 @@
 //! Deliberately absent: other nodes. `migrations` combines what both sides of a migration report.
 
 use super::codes::{OpStatus, ocf};
+use crate::config::fence_devices::FENCER_PARAM_PREFIX;
 use crate::config::operations::{CibOperation, default_on_fail};
 use crate::xml::XmlElement;
 use hafen_model::{ActionKind, ExecStatus, OnFail, Role};
@@ -18,7 +19,7 @@ use std::collections::BTreeMap;
 /// The result of reading a history.
 #[derive(Debug, Clone)]
 pub(crate) struct HistorySummary<'a> {
-    /// None: the resource is stopped.
+    /// `None` if the resource is stopped.
     pub role: Option<Role>,
     /// The history says at least something about the resource.
     pub is_known: bool,
@@ -64,9 +65,16 @@ pub(crate) struct HistoryFailure {
 pub(crate) struct MigrationRecord<'a> {
     pub peer: &'a str,
     pub is_outgoing: bool,
-    pub has_failed: bool,
-    pub is_pending: bool,
+    pub status: MigrationStatus,
     pub timestamp: i64,
+}
+
+/// How one node's half of a migration went.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MigrationStatus {
+    Pending,
+    Succeeded,
+    Failed,
 }
 
 /// Facts from outside the history that decide how to read it.
@@ -81,12 +89,13 @@ pub(crate) struct HistoryContext<'c> {
     pub recovers_via_container: bool,
     /// The resource is unmanaged: if a check finds it stopped, that is no failure.
     pub is_unmanaged: bool,
-    /// The parameters with which it would start now; None: do not compare them.
+    /// The parameters with which it would start now, or `None` to skip the comparison.
     pub params: Option<&'c BTreeMap<&'c str, &'c str>>,
     /// Failures at or before this second have expired.
     pub expired_until: Option<i64>,
 }
 
+/// One `lrm_rsc_op` entry of a history.
 struct LrmOperation<'a> {
     el: XmlElement<'a>,
     action: ActionKind,
@@ -115,6 +124,22 @@ impl LrmOperation<'_> {
         }
     }
 
+    fn is_start(&self) -> bool {
+        matches!(self.action, ActionKind::Start | ActionKind::MigrateFrom)
+    }
+
+    /// The name of the operation in the CIB.
+    fn name(&self) -> &str {
+        self.el.attr("operation").unwrap_or("")
+    }
+
+    /// The configured operation with the same name and interval. The settings of a recurring monitor therefore do not
+    /// apply to a probe.
+    fn configured_op<'c>(&self, context: &HistoryContext<'c>) -> Option<&'c CibOperation> {
+        let name = self.name();
+        context.ops.iter().find(|op| op.name == name && op.interval_ms == self.interval_ms)
+    }
+
     /// Whether the operation would fail again on this node.
     fn is_hard_error(&self) -> bool {
         matches!(self.op_status, OpStatus::NotSupported | OpStatus::ErrorHard | OpStatus::NotInstalled)
@@ -133,26 +158,30 @@ fn parse_expected_rc(key: &str) -> Option<i32> {
     key[colons.nth(1)? + 1..colons.next()?].parse().ok()
 }
 
-fn read_entries<'a>(resource: XmlElement<'a>) -> Vec<LrmOperation<'a>> {
-    let read_entry = |el: XmlElement<'a>| {
-        let interval_ms = parse_or_default(el.attr("interval"));
-        let action = match el.attr("operation")? {
-            "monitor" if interval_ms == 0 => ActionKind::Probe,
-            "monitor" | "asyncmon" => ActionKind::Monitor,
-            "start" => ActionKind::Start,
-            "stop" => ActionKind::Stop,
-            "promote" => ActionKind::Promote,
-            "demote" => ActionKind::Demote,
-            "migrate_to" => ActionKind::MigrateTo,
-            "migrate_from" => ActionKind::MigrateFrom,
-            _ => return None,
-        };
-        let (call_id, timestamp) = (parse_or_default(el.attr("call-id")), parse_or_default(el.attr("last-rc-change")));
-        let op_status = OpStatus::from_code(parse_or_default(el.attr("op-status")));
-        let rc = parse_or_default(el.attr("rc-code"));
-        let expected_rc = el.attr("transition-key").and_then(parse_expected_rc);
-        Some(LrmOperation { el, action, interval_ms, call_id, op_status, rc, expected_rc, timestamp })
+/// Reads an entry. Returns `None` if its operation does not affect the state of the resource.
+fn read_entry(el: XmlElement<'_>) -> Option<LrmOperation<'_>> {
+    let interval_ms = parse_or_default(el.attr("interval"));
+    let action = match el.attr("operation")? {
+        "monitor" if interval_ms == 0 => ActionKind::Probe,
+        "monitor" | "asyncmon" => ActionKind::Monitor,
+        "start" => ActionKind::Start,
+        "stop" => ActionKind::Stop,
+        "promote" => ActionKind::Promote,
+        "demote" => ActionKind::Demote,
+        "migrate_to" => ActionKind::MigrateTo,
+        "migrate_from" => ActionKind::MigrateFrom,
+        _ => return None,
     };
+    let call_id = parse_or_default(el.attr("call-id"));
+    let timestamp = parse_or_default(el.attr("last-rc-change"));
+    let op_status = OpStatus::from_code(parse_or_default(el.attr("op-status")));
+    let rc = parse_or_default(el.attr("rc-code"));
+    let expected_rc = el.attr("transition-key").and_then(parse_expected_rc);
+    Some(LrmOperation { el, action, interval_ms, call_id, op_status, rc, expected_rc, timestamp })
+}
+
+/// The entries of a history, oldest first.
+fn read_entries<'a>(resource: XmlElement<'a>) -> Vec<LrmOperation<'a>> {
     let mut entries: Vec<LrmOperation<'a>> = resource.children_named("lrm_rsc_op").filter_map(read_entry).collect();
     // A pending operation was requested last. A repeated operation keeps its number, and the entry of its last failure
     // has the same number, so the time decides.
@@ -189,59 +218,64 @@ pub(crate) fn read_history<'a>(resource: XmlElement<'a>, context: &HistoryContex
 /// Compares the parameters that were used with the configured ones, by their digest (Pacemaker Explained, `op-digest`).
 fn detect_param_change(entries: &[LrmOperation<'_>], context: &HistoryContext<'_>) -> Option<ParameterChange> {
     let params = context.params?;
-    let is_start = |entry: &LrmOperation<'_>| matches!(entry.action, ActionKind::Start | ActionKind::MigrateFrom);
     let last_start =
-        entries.iter().rposition(|entry| is_start(entry) && entry.op_status != OpStatus::Cancelled).unwrap_or(0);
-    let mut outdated = None;
+        entries.iter().rposition(|entry| entry.is_start() && entry.op_status != OpStatus::Cancelled).unwrap_or(0);
+    let mut change = None;
     for entry in &entries[last_start..] {
-        let has_digest = is_start(entry) || matches!(entry.action, ActionKind::Probe | ActionKind::Promote);
+        let has_digest = entry.is_start() || matches!(entry.action, ActionKind::Probe | ActionKind::Promote);
         if !has_digest {
             continue;
         }
-        let name = entry.el.attr("operation").unwrap_or("");
-        let configured_op = context.ops.iter().find(|op| op.name == name && op.interval_ms == entry.interval_ms);
-        let mut params = params.clone();
-        let op_params: BTreeMap<&str, &str> = configured_op
-            .into_iter()
-            .flat_map(|op| &op.params)
-            .map(|(name, value)| (name.as_str(), value.as_str()))
-            .collect();
-        params.extend(&op_params);
-        let digest_matches = |name: &str, is_included: &dyn Fn(&str) -> bool| {
-            let included = params.iter().filter(|(name, _)| is_included(name));
-            entry
-                .el
-                .attr(name)
-                .is_some_and(|recorded| recorded == params_digest(included.map(|(name, value)| (*name, *value))))
-        };
-        // Secret parameters are masked in the CIB and cannot be compared. Parameters that the fencer itself reads are
-        // not passed to the fence agent.
-        let is_public = |name: &str, secure_params: &str| {
-            let is_fencer_param = context.is_fence_device && name.starts_with("pcmk_");
-            !is_fencer_param && !secure_params.split_whitespace().any(|other| other == name)
-        };
-        let secure_params = entry.el.attr("op-secure-params").unwrap_or("");
-        let is_hidden = |name: &str| params.get(name).is_some_and(|value| is_masked(value));
-        let has_masked_secret = secure_params.split_whitespace().any(is_hidden);
-        if digest_matches("op-digest", &|_| true)
-            || (has_masked_secret && digest_matches("op-secure-digest", &|name| is_public(name, secure_params)))
-        {
-            continue;
-        }
-        let restart_params = entry.el.attr("op-force-restart").unwrap_or("");
-        // A parameter that only this operation gets cannot be reloaded.
-        let forces_restart =
-            |name: &str| op_params.contains_key(name) || restart_params.split_whitespace().any(|other| other == name);
-        let restart_values =
-            params.iter().filter(|(name, _)| forces_restart(name)).map(|(name, value)| (*name, *value));
-        match entry.el.attr("op-restart-digest") {
-            Some(recorded) if recorded == params_digest(restart_values) && entry.op_status != OpStatus::Pending => {
-                outdated = outdated.or(Some(ParameterChange::Reload))
-            }
-            Some(_) | None => return Some(ParameterChange::Restart),
+        match param_change_since(entry, params, context) {
+            Some(ParameterChange::Restart) => return Some(ParameterChange::Restart),
+            Some(ParameterChange::Reload) => change = Some(ParameterChange::Reload),
+            None => {}
         }
     }
-    outdated
+    change
+}
+
+/// Compares the digests of one entry with the configured parameters.
+fn param_change_since(
+    entry: &LrmOperation<'_>,
+    resource_params: &BTreeMap<&str, &str>,
+    context: &HistoryContext<'_>,
+) -> Option<ParameterChange> {
+    let op_params = entry.configured_op(context).map(|op| &op.params);
+    let mut params = resource_params.clone();
+    for (name, value) in op_params.into_iter().flatten() {
+        params.insert(name, value);
+    }
+    if digest_matches(entry.el.attr("op-digest"), &params, |_| true) {
+        return None;
+    }
+
+    // Secret parameters are masked in the CIB and cannot be compared. Parameters that the fencer itself reads are not
+    // passed to the fence agent.
+    let secret_names: Vec<&str> = entry.el.attr("op-secure-params").unwrap_or("").split_whitespace().collect();
+    let has_masked_secret = secret_names.iter().any(|name| params.get(name).is_some_and(|value| is_masked(value)));
+    let is_public = |name: &str| {
+        let is_fencer_param = context.is_fence_device && name.starts_with(FENCER_PARAM_PREFIX);
+        !is_fencer_param && !secret_names.contains(&name)
+    };
+    if has_masked_secret && digest_matches(entry.el.attr("op-secure-digest"), &params, is_public) {
+        return None;
+    }
+
+    // A parameter that only this operation gets cannot be reloaded.
+    let restart_names: Vec<&str> = entry.el.attr("op-force-restart").unwrap_or("").split_whitespace().collect();
+    let forces_restart =
+        |name: &str| op_params.is_some_and(|params| params.contains_key(name)) || restart_names.contains(&name);
+    let can_reload = entry.op_status != OpStatus::Pending
+        && digest_matches(entry.el.attr("op-restart-digest"), &params, forces_restart);
+    Some(if can_reload { ParameterChange::Reload } else { ParameterChange::Restart })
+}
+
+/// Whether a digest was recorded, and is that of the parameters whose names `is_included` accepts.
+fn digest_matches(recorded: Option<&str>, params: &BTreeMap<&str, &str>, is_included: impl Fn(&str) -> bool) -> bool {
+    let Some(recorded) = recorded else { return false };
+    let included = params.iter().filter(|(name, _)| is_included(name));
+    recorded == params_digest(included.map(|(name, value)| (*name, *value)))
 }
 
 /// Whether the CIB shows asterisks instead of the value.
@@ -320,10 +354,10 @@ impl<'a> HistorySummary<'a> {
         match entry.action {
             ActionKind::Start => self.role = Some(active_role),
             ActionKind::Promote => self.role = self.role.or(Some(active_role)),
-            ActionKind::MigrateTo => self.record_migration(entry, true, false, true),
+            ActionKind::MigrateTo => self.record_migration(entry, MigrationStatus::Pending),
             ActionKind::MigrateFrom => {
                 self.role = Some(active_role);
-                self.record_migration(entry, false, false, true);
+                self.record_migration(entry, MigrationStatus::Pending);
             }
             ActionKind::Probe | ActionKind::Monitor | ActionKind::Stop | ActionKind::Demote => return,
             ActionKind::Notify | ActionKind::Reload => return,
@@ -332,10 +366,11 @@ impl<'a> HistorySummary<'a> {
         self.pending_action = Some(entry.action);
     }
 
-    fn record_migration(&mut self, entry: &LrmOperation<'a>, is_outgoing: bool, has_failed: bool, is_pending: bool) {
+    /// Records a `migrate_to` or `migrate_from` entry.
+    fn record_migration(&mut self, entry: &LrmOperation<'a>, status: MigrationStatus) {
+        let is_outgoing = entry.action == ActionKind::MigrateTo;
         let peer = entry.el.attr(if is_outgoing { "migrate_target" } else { "migrate_source" });
-        self.migration =
-            peer.map(|peer| MigrationRecord { peer, is_outgoing, has_failed, is_pending, timestamp: entry.timestamp });
+        self.migration = peer.map(|peer| MigrationRecord { peer, is_outgoing, status, timestamp: entry.timestamp });
     }
 
     fn apply_success(&mut self, entry: &LrmOperation<'a>, rc: i32) {
@@ -345,8 +380,9 @@ impl<'a> HistorySummary<'a> {
         match entry.action {
             // Whatever the action was: the resource does not run, and that is no failure.
             _ if rc == ocf::NOT_RUNNING => {
-                (self.role, clears_failure) = (None, true);
+                self.role = None;
                 self.migration = None;
+                clears_failure = true;
             }
             ActionKind::Probe | ActionKind::Monitor => match rc {
                 ocf::RUNNING_PROMOTED => self.role = Some(Role::Promoted),
@@ -354,19 +390,28 @@ impl<'a> HistorySummary<'a> {
                 _ => clears_failure = self.failure.is_some_and(|failure| failure.action == entry.action),
             },
             ActionKind::Start => {
-                (self.role, clears_failure, self.migration) = (Some(Role::Started), true, None);
+                self.role = Some(Role::Started);
+                self.migration = None;
                 self.not_installed = false;
+                clears_failure = true;
             }
-            ActionKind::Stop => (self.role, clears_failure) = (None, true),
-            ActionKind::Promote => (self.role, clears_failure) = (Some(Role::Promoted), true),
+            ActionKind::Stop => {
+                self.role = None;
+                clears_failure = true;
+            }
+            ActionKind::Promote => {
+                self.role = Some(Role::Promoted);
+                clears_failure = true;
+            }
             ActionKind::Demote => {
                 self.role = Some(Role::Unpromoted);
                 clears_failure = self.failure.is_some_and(|failure| failure.on_fail == OnFail::Demote);
             }
-            ActionKind::MigrateTo => self.record_migration(entry, true, false, false),
+            ActionKind::MigrateTo => self.record_migration(entry, MigrationStatus::Succeeded),
             ActionKind::MigrateFrom => {
-                (self.role, clears_failure) = (Some(Role::Started), true);
-                self.record_migration(entry, false, false, false);
+                self.role = Some(Role::Started);
+                self.record_migration(entry, MigrationStatus::Succeeded);
+                clears_failure = true;
             }
             ActionKind::Notify | ActionKind::Reload => {}
         }
@@ -399,10 +444,8 @@ impl<'a> HistorySummary<'a> {
             (ActionKind::Demote, _) => Some(Role::Unpromoted),
             (_, _) => active_role,
         };
-        match entry.action {
-            ActionKind::MigrateTo => self.record_migration(entry, true, true, false),
-            ActionKind::MigrateFrom => self.record_migration(entry, false, true, false),
-            _ => {}
+        if matches!(entry.action, ActionKind::MigrateTo | ActionKind::MigrateFrom) {
+            self.record_migration(entry, MigrationStatus::Failed);
         }
         let kind = match (entry.op_status, rc) {
             (OpStatus::TimedOut, _) => FailureKind::TimedOut,
@@ -440,13 +483,14 @@ pub(crate) fn severity(on_fail: OnFail) -> u8 {
     }
 }
 
-/// The consequence of a failure. An operation is found by its name and interval, so the settings of a repeated monitor
-/// do not apply to a probe.
+/// The consequence of a failed operation.
 fn on_fail_of(entry: &LrmOperation<'_>, context: &HistoryContext<'_>) -> OnFail {
-    let name = entry.el.attr("operation").unwrap_or("");
-    let op = context.ops.iter().find(|op| op.name == name && op.interval_ms == entry.interval_ms);
-    let default_policy = || {
-        if context.recovers_via_container { OnFail::Restart } else { default_on_fail(name, context.fencing_enabled) }
-    };
-    op.and_then(|op| op.on_fail).unwrap_or_else(default_policy)
+    if let Some(on_fail) = entry.configured_op(context).and_then(|op| op.on_fail) {
+        return on_fail;
+    }
+    if context.recovers_via_container {
+        OnFail::Restart
+    } else {
+        default_on_fail(entry.name(), context.fencing_enabled)
+    }
 }

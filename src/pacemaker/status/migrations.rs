@@ -6,7 +6,7 @@
 //!
 //! Deliberately absent: clones, because their copies are never migrated.
 
-use super::history;
+use super::history::{MigrationRecord, MigrationStatus};
 use super::{ResourceHistory, StatusReader, incarnation};
 use hafen_model::{ActionKind, NodeId, Role};
 use hafen_state::{ClaimFailure, ClaimKey, FailureKind, Membership, Phase, ProbeKey};
@@ -17,17 +17,15 @@ impl<'a> StatusReader<'_, 'a> {
         &mut self,
         histories: &[ResourceHistory<'a>],
         index: usize,
-        migration: history::MigrationRecord<'a>,
+        migration: MigrationRecord<'a>,
     ) {
         let history = &histories[index];
         if !migration.is_outgoing || self.is_cloned(history.primitive_id) {
             return;
         }
-        let is_peer = |candidate: &&ResourceHistory<'a>| {
-            candidate.primitive_id == history.primitive_id
-                && self.context.facts[self.nodes[candidate.node_index].facts_index].name == migration.peer
-        };
-        let peer_history = histories.iter().find(is_peer);
+        let peer_history = histories.iter().find(|other| {
+            other.primitive_id == history.primitive_id && self.node_name(other.node_index) == migration.peer
+        });
         let source_key = self.claim_key(history.primitive_id, None, history.node_index);
         let target_key = ClaimKey { instance: source_key.instance.clone(), node: NodeId::new(migration.peer) };
         let is_target_online =
@@ -42,25 +40,27 @@ impl<'a> StatusReader<'_, 'a> {
         let arrival = peer_history.filter(|peer| peer.summary.role.is_some()).and_then(|peer| peer.summary.migration);
         let arrival = arrival.filter(|arrival| !arrival.is_outgoing);
         let is_stopped_on_source = history.summary.role.is_none();
-        match arrival {
-            // If the other node has no history of the resource, somebody cleaned it up meanwhile, and a probe will
-            // tell.
-            _ if is_stopped_on_source && is_target_online && !is_target_newer && peer_history.is_some() => {
-                self.ensure_claim(history, &target_key, Phase::Running)
+        if is_stopped_on_source {
+            // If the target has no history of the resource, somebody has cleaned it up, and a probe will find out
+            // whether it runs there.
+            if is_target_online && !is_target_newer && peer_history.is_some() {
+                self.ensure_claim(history, &target_key, Phase::Running);
             }
-            _ if is_stopped_on_source => {}
-            Some(arrival) if arrival.has_failed => self.fail_migration(&source_key, ActionKind::MigrateTo),
+            return;
+        }
+        match arrival.map(|arrival| arrival.status) {
+            Some(MigrationStatus::Failed) => self.fail_migration(&source_key, ActionKind::MigrateTo),
             // The instance has arrived. Only the stop on this node is still due.
-            Some(arrival) if !arrival.is_pending => self.set_phase(&source_key, Phase::Stopping),
+            Some(MigrationStatus::Succeeded) => self.set_phase(&source_key, Phase::Stopping),
             None if is_target_newer || !is_target_online => self.fail_migration(&source_key, ActionKind::MigrateTo),
             None if peer_history.is_none() => {}
             // It is unknown how far the migration got.
-            None if migration.has_failed => {
+            None if migration.status == MigrationStatus::Failed => {
                 self.ensure_claim(history, &target_key, Phase::Running);
                 self.fail_migration(&target_key, ActionKind::MigrateFrom);
             }
             // The migration is still under way.
-            Some(_) | None => {
+            Some(MigrationStatus::Pending) | None => {
                 self.set_phase(&source_key, Phase::MigratingTo);
                 self.ensure_claim(history, &target_key, Phase::MigratingFrom);
             }

@@ -14,11 +14,13 @@ pub(crate) mod history;
 pub(crate) mod migrations;
 pub(crate) mod nodes;
 pub(crate) mod primitive_index;
+pub(crate) mod sections;
 
 use super::ImportContext;
 use super::xml::XmlElement;
 use crate::config::bundles::aliases;
-use crate::config::resources::agent_ref;
+use crate::config::options::{NvPairs, to_owned_map};
+use crate::config::resources::{CibPrimitive, INFINITE_FAILURES, agent_ref};
 use crate::values::{parse_score, seconds_to_ms};
 use hafen_model::{
     ActionKind, BootId, Digest, Epoch, ExecStatus, FailurePolicy, Incarnation, InstanceDefinition, InstanceId,
@@ -29,10 +31,12 @@ use hafen_state::{
     Claim, ClaimFailure, ClaimKey, FEATURE_LEVEL, FailureKind, Membership, NodeDocument, NodeState, OpRecord, Override,
     OverrideKind, OverrideScope, Phase, Probe, ProbeKey, State, Suspicion,
 };
-use history::{HistoryContext, HistorySummary, ParameterChange};
+use history::{HistoryContext, HistoryFailure, HistorySummary, ParameterChange};
 use nodes::{CibNodeCondition, ImportedNode};
 use primitive_index::{ConfiguredPrimitive, PrimitiveIndex};
+use sections::{lrm_resources, node_states};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,10 +64,18 @@ pub(super) struct ResourceHistory<'a> {
     /// The name of the primitive, without the number of the copy.
     pub primitive_id: &'a str,
     pub instance_number: Option<u32>,
-    /// Its index in the roster; None: it is not configured.
+    /// Its position in the [`PrimitiveIndex`], or `None` if it is not configured.
     pub primitive_index: Option<usize>,
     pub el: XmlElement<'a>,
     pub summary: HistorySummary<'a>,
+}
+
+/// What an id in the status section refers to.
+struct ResolvedId<'a> {
+    primitive_id: &'a str,
+    instance_number: Option<u32>,
+    /// `None` if the primitive is not configured.
+    primitive_index: Option<usize>,
 }
 
 impl<'s, 'a> StatusReader<'s, 'a> {
@@ -86,69 +98,77 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         let mut histories = self.read_histories();
         self.mark_unclean_nodes(&histories);
         // An unclean node will be fenced, so failures on it need no other remedy.
-        let is_on_unclean_node =
-            |history: &&mut ResourceHistory<'a>| self.nodes[history.node_index].condition == CibNodeCondition::Unclean;
-        for failure in
-            histories.iter_mut().filter(is_on_unclean_node).filter_map(|history| history.summary.failure.as_mut())
-        {
-            failure.on_fail = OnFail::Restart;
+        for history in &mut histories {
+            if self.nodes[history.node_index].condition == CibNodeCondition::Unclean
+                && let Some(failure) = &mut history.summary.failure
+            {
+                failure.on_fail = OnFail::Restart;
+            }
         }
         self.add_members();
         self.add_overrides();
-        self.add_records(&histories);
+        self.add_fail_counts(&histories);
+        for history in &histories {
+            if history.primitive_index.is_some() && history.summary.has_failure_to_record() {
+                self.add_lasting_failure(history);
+            }
+        }
         self.add_claims(&histories);
         self.copy_container_scores(&histories);
         self.state
     }
 
-    /// Splits `id:N` into name and number, and says whether the primitive is configured.
-    pub(super) fn split_id(&self, id: &'a str) -> (&'a str, Option<u32>, bool) {
-        let (primitive_id, number, index) = self.resolve_id(id);
-        (primitive_id, number, index.is_some())
+    /// The name of the node at this index of `nodes`.
+    fn node_name(&self, node_index: usize) -> &'a str {
+        self.context.facts[self.nodes[node_index].facts_index].name
     }
 
-    /// Like `split_id`, but with the index in the roster.
-    fn resolve_id(&self, id: &'a str) -> (&'a str, Option<u32>, Option<usize>) {
+    /// Resolves the id of a primitive, of a bundle's replica, or of a clone's instance (`id:N`).
+    fn resolve_id(&self, id: &'a str) -> ResolvedId<'a> {
         if let Some(index) = self.primitives.index_of(id) {
-            return (id, None, Some(index));
+            return ResolvedId { primitive_id: id, instance_number: None, primitive_index: Some(index) };
         }
-        if let Some((part, number)) = self.aliases.get(id) {
-            return (part, Some(*number), self.primitives.index_of(part));
-        }
-        match id.rsplit_once(':').and_then(|(primitive_id, number)| Some((primitive_id, number.parse().ok()?))) {
-            Some((primitive_id, number)) => (primitive_id, Some(number), self.primitives.index_of(primitive_id)),
-            None => (id, None, None),
+        let Some((primitive_id, number)) = self.aliases.get(id).copied().or_else(|| split_instance_id(id)) else {
+            return ResolvedId { primitive_id: id, instance_number: None, primitive_index: None };
+        };
+        ResolvedId {
+            primitive_id,
+            instance_number: Some(number),
+            primitive_index: self.primitives.index_of(primitive_id),
         }
     }
 
     fn read_histories(&self) -> Vec<ResourceHistory<'a>> {
-        let mut histories = Vec::with_capacity(self.nodes.iter().flat_map(history_elements).count());
+        let history_count = self.nodes.iter().flat_map(|node| lrm_resources(node.state_el)).count();
+        let mut histories = Vec::with_capacity(history_count);
         // Read the cluster nodes first: their histories show which remote nodes are connected.
         let (remote_nodes, cluster_nodes): (Vec<usize>, Vec<usize>) =
             (0..self.nodes.len()).partition(|node_index| self.nodes[*node_index].is_remote);
         for node_index in cluster_nodes.into_iter().chain(remote_nodes) {
             let node = &self.nodes[node_index];
             // Without fencing nobody can find out what still runs on a lost node, so its resources count as gone too.
-            let is_gone = || match node.is_remote {
-                true => !self.is_connected(&histories, node),
-                false => matches!(node.condition, CibNodeCondition::Offline | CibNodeCondition::Unclean),
-            };
-            if !self.context.fencing_enabled && is_gone() {
+            if !self.context.fencing_enabled && self.is_lost(&histories, node) {
                 continue;
             }
-            for el in history_elements(node) {
+            for el in lrm_resources(node.state_el) {
                 histories.push(self.read_resource_history(el, node_index, self.removed_replica(el, node)));
             }
         }
         self.add_container_histories(&mut histories);
-        // If several nodes run a resource, the node that comes first in the status section is its home.
-        let states = self.context.status.into_iter().flat_map(|status| status.children_named("node_state"));
+        // If several nodes run a resource, the node that comes first in the status section counts as its current node.
         let status_position: BTreeMap<&str, usize> =
-            states.enumerate().map(|(position, state)| (state.id(), position)).collect();
+            node_states(self.context.status).enumerate().map(|(position, state)| (state.id(), position)).collect();
         let ranks: Vec<Option<&usize>> =
             self.nodes.iter().map(|node| status_position.get(node.state_el?.id())).collect();
         histories.sort_by_key(|history| ranks[history.node_index]);
         histories
+    }
+
+    fn is_lost(&self, histories: &[ResourceHistory<'a>], node: &ImportedNode<'a>) -> bool {
+        if node.is_remote {
+            return !self.is_connected(histories, node);
+        }
+        matches!(node.condition, CibNodeCondition::Offline | CibNodeCondition::Unclean)
     }
 
     pub(super) fn read_resource_history(
@@ -157,8 +177,8 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         node_index: usize,
         replica_number: Option<u32>,
     ) -> ResourceHistory<'a> {
-        let (primitive_id, number, primitive_index) = self.resolve_id(el.id());
-        let number = replica_number.or(number);
+        let ResolvedId { primitive_id, instance_number, primitive_index } = self.resolve_id(el.id());
+        let instance_number = replica_number.or(instance_number);
         let configured = primitive_index.map(|index| &self.primitives[index]);
         let primitive = configured.map(|configured| configured.primitive);
         let history_context = HistoryContext {
@@ -167,12 +187,12 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             is_promotable: configured.is_some_and(ConfiguredPrimitive::is_promotable),
             is_unmanaged: self.is_unmanaged(configured, node_index),
             recovers_via_container: configured.is_some_and(|configured| configured.recovers_via_container),
-            is_fence_device: primitive.is_some_and(crate::config::resources::CibPrimitive::is_fence_device),
-            params: primitive.filter(|primitive| primitive.el.tag() != "bundle").map(|primitive| &primitive.params),
+            is_fence_device: primitive.is_some_and(CibPrimitive::is_fence_device),
+            params: primitive.filter(|primitive| !primitive.is_bundle_part()).map(|primitive| &primitive.params),
             expired_until: configured.and_then(|configured| self.failures_expired_until(configured.resource)),
         };
         let summary = history::read_history(el, &history_context);
-        ResourceHistory { node_index, primitive_id, instance_number: number, primitive_index, el, summary }
+        ResourceHistory { node_index, primitive_id, instance_number, primitive_index, el, summary }
     }
 
     fn is_unmanaged(&self, configured: Option<&ConfiguredPrimitive<'_, '_>>, node: usize) -> bool {
@@ -210,14 +230,11 @@ impl<'s, 'a> StatusReader<'s, 'a> {
                 continue;
             }
             let (id, incarnation) = self.identities[node_index].clone();
-            let placeholder = (!node.is_configured).then(|| NodeDefinition {
-                connection: Some(facts.name.into()),
-                ..NodeDefinition::new(NodeRole::Remote)
-            });
-            let placeholder_document =
-                || placeholder.map(|node| Arc::new(NodeDocument { node, devices: BTreeMap::new() }));
-            let document = NodeDocument::from_spec(self.spec, &id).or_else(placeholder_document);
-            let fenced_boots = node.is_fenced.then(|| incarnation.boot.clone()).into_iter().collect();
+            let mut document = NodeDocument::from_spec(self.spec, &id);
+            if document.is_none() && !node.is_configured {
+                document = Some(Arc::new(removed_remote_document(facts.name)));
+            }
+            let fenced_boots = node.is_fenced.then_some(incarnation.boot.clone()).into_iter().collect();
             let membership = match node.condition {
                 CibNodeCondition::Online => Membership::Online,
                 CibNodeCondition::Pending => Membership::Joining,
@@ -226,22 +243,20 @@ impl<'s, 'a> StatusReader<'s, 'a> {
                 CibNodeCondition::Unclean => Membership::Suspect,
                 CibNodeCondition::Offline => Membership::Left,
             };
-            let suspicion = (node.condition == CibNodeCondition::Unclean).then(|| Suspicion {
-                number: 1,
-                boot: incarnation.boot.clone(),
-                since_ms: self.state.now_ms,
-                reason: "not heard".into(),
-            });
-            let to_owned_map = |values: &BTreeMap<&str, &str>| {
-                values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
-            };
+            let mut suspicion = None;
+            if node.condition == CibNodeCondition::Unclean {
+                let boot = incarnation.boot.clone();
+                suspicion =
+                    Some(Suspicion { number: 1, boot, since_ms: self.state.now_ms, reason: "not heard".into() });
+            }
+
             let state = NodeState {
                 membership,
                 joined_at: IMPORT_INDEX,
                 feature_level: FEATURE_LEVEL,
                 recipient: None,
-                attributes: self.with_plain_score_names(to_owned_map(&facts.transient_attrs)),
-                permanent_attributes: self.with_plain_score_names(to_owned_map(&facts.permanent_attrs)),
+                attributes: self.with_plain_score_names(&facts.transient_attrs),
+                permanent_attributes: self.with_plain_score_names(&facts.permanent_attrs),
                 fenced_boots,
                 suspicion,
                 last_suspicion: 1,
@@ -254,34 +269,36 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     }
 
     /// Adds each promotion score under its plain name. Old agents of anonymous clones added the number of the copy.
-    fn with_plain_score_names(&self, mut attributes: BTreeMap<String, String>) -> BTreeMap<String, String> {
-        let plain_name = |name: &String| {
-            let (primitive_id, number) = name.strip_prefix("master-")?.rsplit_once(':')?;
-            number.parse::<u32>().ok()?;
-            let clone =
-                self.context.services.clones.get(self.context.services.primitives.get(primitive_id)?.clone_id?)?;
-            (!clone.globally_unique).then(|| format!("master-{primitive_id}"))
-        };
-        let numbered: Vec<(String, String)> =
-            attributes.iter().filter_map(|(name, value)| Some((plain_name(name)?, value.clone()))).collect();
-        for (name, value) in numbered {
-            attributes.entry(name).or_insert(value);
+    fn with_plain_score_names(&self, attributes: &NvPairs<'_>) -> BTreeMap<String, String> {
+        let mut result = to_owned_map(attributes);
+        for (name, value) in attributes {
+            if let Some(plain_name) = self.plain_score_name(name) {
+                result.entry(plain_name).or_insert_with(|| (*value).to_owned());
+            }
         }
-        attributes
+        result
+    }
+
+    /// `master-ID` for the attribute `master-ID:N` of an anonymous clone, and `None` for any other attribute.
+    fn plain_score_name(&self, attribute: &str) -> Option<String> {
+        let (primitive_id, _) = split_instance_id(attribute.strip_prefix("master-")?)?;
+        let services = self.context.services;
+        let clone = services.clones.get(services.primitives.get(primitive_id)?.clone_id?)?;
+        if clone.globally_unique { None } else { Some(format!("master-{primitive_id}")) }
     }
 
     fn add_overrides(&mut self) {
         let mut overrides = Vec::new();
         for node in self.nodes.iter() {
-            let scope = || OverrideScope::Node(NodeId::new(self.context.facts[node.facts_index].name));
+            let scope = OverrideScope::Node(NodeId::new(self.context.facts[node.facts_index].name));
             if node.is_shutting_down {
-                overrides.push((scope(), OverrideKind::Shutdown, "shutdown"));
+                overrides.push((scope.clone(), OverrideKind::Shutdown, "shutdown"));
             }
             if node.in_standby {
-                overrides.push((scope(), OverrideKind::Drain, "standby"));
+                overrides.push((scope.clone(), OverrideKind::Drain, "standby"));
             }
             if node.in_maintenance {
-                overrides.push((scope(), OverrideKind::Maintenance, "maintenance"));
+                overrides.push((scope.clone(), OverrideKind::Maintenance, "maintenance"));
             }
         }
         // If fencing is enabled but there is no device, Pacemaker does nothing at all.
@@ -302,12 +319,12 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             }
         }
         for (scope, kind, reason) in overrides {
-            add_override(&mut self.state, scope, kind, reason);
+            add_override(&mut self.state, scope, kind, reason, None);
         }
     }
 
     pub(super) fn claim_key(&self, resource: &str, number: Option<u32>, node: usize) -> ClaimKey {
-        let configured_id = self.primitives.get(resource).map(|configured_id| configured_id.id.clone());
+        let configured_id = self.primitives.get(resource).map(|configured| configured.id.clone());
         let resource = configured_id.unwrap_or_else(|| ResourceId::new(resource));
         ClaimKey { instance: InstanceId { resource, number }, node: self.identities[node].0.clone() }
     }
@@ -324,8 +341,20 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         self.state.history.entry(key).or_insert_with(|| OpRecord::new(last_result.0, last_result.1))
     }
 
-    /// Adds the records: fail counts, and failures with consequences that last longer than the instance.
-    fn add_records(&mut self, histories: &[ResourceHistory<'a>]) {
+    /// The key of a record. All instances of an anonymous clone on a node share the record of instance 0.
+    fn record_key(&self, primitive_id: &str, instance_number: Option<u32>, node_index: usize) -> ClaimKey {
+        let number = if self.is_unique(primitive_id) {
+            Some(instance_number.unwrap_or(0))
+        } else if self.is_cloned(primitive_id) {
+            Some(0)
+        } else {
+            None
+        };
+        self.claim_key(primitive_id, number, node_index)
+    }
+
+    /// Records the node attributes `fail-count-ID#OPERATION` and `last-failure-ID#OPERATION`.
+    fn add_fail_counts(&mut self, histories: &[ResourceHistory<'a>]) {
         let now_ms = self.state.now_ms;
         let ignored_resources: BTreeSet<&str> = histories
             .iter()
@@ -335,85 +364,84 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         for node_index in 0..self.nodes.len() {
             let facts = &self.context.facts[self.nodes[node_index].facts_index];
             for (name, value) in facts.transient_attrs.iter().chain(&facts.permanent_attrs) {
-                let Some(rest) = name.strip_prefix("fail-count-") else { continue };
-                let id = rest.split_once('#').map_or(rest, |(id, _)| id);
-                let (primitive_id, number, is_configured) = self.split_id(id);
+                let Some(suffix) = name.strip_prefix("fail-count-") else { continue };
+                let id = self.resolve_id(suffix.split_once('#').map_or(suffix, |(id, _)| id));
                 // Ignored failures are not counted either.
-                if !is_configured || ignored_resources.contains(primitive_id) {
+                if id.primitive_index.is_none() || ignored_resources.contains(id.primitive_id) {
                     continue;
                 }
                 let count = parse_score(value).map_or(0, |score| score.value().max(0) as u32);
-                let failed_at = facts
-                    .attribute(&format!("last-failure-{rest}"))
-                    .and_then(|failed_at| failed_at.trim().parse::<u64>().ok());
-                let number = if self.is_cloned(primitive_id) { Some(number.unwrap_or(0)) } else { None };
-                let number = if self.is_unique(primitive_id) { number } else { number.map(|_| 0) };
-                let key = self.claim_key(primitive_id, number, node_index);
+                let last_failure = facts.attribute(&format!("last-failure-{suffix}"));
+                let failed_at_ms = match last_failure.and_then(|seconds| seconds.trim().parse::<u64>().ok()) {
+                    Some(0) | None => now_ms,
+                    Some(seconds) => seconds.saturating_mul(1000),
+                };
+                let key = self.record_key(id.primitive_id, id.instance_number, node_index);
                 let record = self.record_mut(key, (ActionKind::Monitor, ExecStatus::Failed));
-                record.fail_count =
-                    record.fail_count.saturating_add(count).min(crate::config::resources::INFINITE_FAILURES);
-                let at_ms = failed_at
-                    .filter(|failed_at| *failed_at > 0)
-                    .map_or(now_ms, |failed_at| failed_at.saturating_mul(1000));
-                record.last_failure_ms = record.last_failure_ms.max(at_ms);
+                record.fail_count = record.fail_count.saturating_add(count).min(INFINITE_FAILURES);
+                record.last_failure_ms = record.last_failure_ms.max(failed_at_ms);
             }
-        }
-        for history in histories
-            .iter()
-            .filter(|history| history.primitive_index.is_some() && history.summary.has_failure_to_record())
-        {
-            let number =
-                if self.is_cloned(history.primitive_id) { Some(history.instance_number.unwrap_or(0)) } else { None };
-            let number = if self.is_unique(history.primitive_id) { number } else { number.map(|_| 0) };
-            let key = self.claim_key(history.primitive_id, number, history.node_index);
-            let summary = &history.summary;
-            let banned_nodes = match (summary.is_banned_everywhere, summary.is_banned) {
-                (true, _) => 0..self.nodes.len(),
-                // A resource in a container needs no ban: a new container is a new node, also on the same host.
-                (false, true) if !self.is_in_container(history.primitive_id) => {
-                    history.node_index..history.node_index + 1
-                }
-                (false, true | false) => 0..0,
-            };
-            for node in banned_nodes {
-                let node = NodeId::new(self.context.facts[self.nodes[node].facts_index].name);
-                let record = self.record_mut(ClaimKey { node, ..key.clone() }, summary.last_result);
-                // Expired failures were skipped when the history was read, so this one still counts.
-                (record.moved, record.last_failure_ms) = (true, now_ms);
-            }
-            let Some(failure) = summary.failure else { continue };
-            if failure.action == ActionKind::Promote {
-                // After a failed promotion the instance is not promoted again until an operator cleans up.
-                let record = self.record_mut(key.clone(), summary.last_result);
-                (record.demoted, record.last_failure_ms) = (true, now_ms);
-            }
-            let record = match failure.on_fail {
-                OnFail::Standby | OnFail::Move if self.is_in_container(history.primitive_id) => continue,
-                OnFail::Stop | OnFail::Standby | OnFail::Move => self.record_mut(key, summary.last_result),
-                OnFail::Restart | OnFail::Ignore | OnFail::Block | OnFail::Demote | OnFail::Fence => continue,
-            };
-            record.stopped |= failure.on_fail == OnFail::Stop;
-            record.standby |= failure.on_fail == OnFail::Standby;
-            record.moved |= failure.on_fail == OnFail::Move;
-            let at_ms = if failure.timestamp > 0 { seconds_to_ms(failure.timestamp) } else { now_ms };
-            record.last_failure_ms = record.last_failure_ms.max(at_ms);
         }
     }
 
+    /// Records the consequences of a failure that outlast the failed instance.
+    fn add_lasting_failure(&mut self, history: &ResourceHistory<'a>) {
+        let now_ms = self.state.now_ms;
+        let summary = &history.summary;
+        let key = self.record_key(history.primitive_id, history.instance_number, history.node_index);
+        for node_index in self.banned_nodes(history) {
+            let node = NodeId::new(self.node_name(node_index));
+            let record = self.record_mut(ClaimKey { node, ..key.clone() }, summary.last_result);
+            record.moved = true;
+            // Expired failures were skipped when the history was read, so this one still counts.
+            record.last_failure_ms = now_ms;
+        }
+        let Some(failure) = summary.failure else { return };
+        if failure.action == ActionKind::Promote {
+            // After a failed promotion the instance is not promoted again until an operator cleans up.
+            let record = self.record_mut(key.clone(), summary.last_result);
+            record.demoted = true;
+            record.last_failure_ms = now_ms;
+        }
+        let record = match failure.on_fail {
+            OnFail::Standby | OnFail::Move if self.is_in_container(history.primitive_id) => return,
+            OnFail::Stop | OnFail::Standby | OnFail::Move => self.record_mut(key, summary.last_result),
+            OnFail::Restart | OnFail::Ignore | OnFail::Block | OnFail::Demote | OnFail::Fence => return,
+        };
+        record.stopped |= failure.on_fail == OnFail::Stop;
+        record.standby |= failure.on_fail == OnFail::Standby;
+        record.moved |= failure.on_fail == OnFail::Move;
+        let failed_at_ms = if failure.timestamp > 0 { seconds_to_ms(failure.timestamp) } else { now_ms };
+        record.last_failure_ms = record.last_failure_ms.max(failed_at_ms);
+    }
+
+    /// The indexes of the nodes from which the failures in a history ban the resource.
+    fn banned_nodes(&self, history: &ResourceHistory<'a>) -> Range<usize> {
+        if history.summary.is_banned_everywhere {
+            return 0..self.nodes.len();
+        }
+        // A resource in a container needs no ban: a new container is a new node, also on the same host.
+        if history.summary.is_banned && !self.is_in_container(history.primitive_id) {
+            return history.node_index..history.node_index + 1;
+        }
+        0..0
+    }
+
+    /// Adds a claim for each instance that runs, and a probe for each that is known to be stopped.
     fn add_claims(&mut self, histories: &[ResourceHistory<'a>]) {
         let mut instance_numbers = InstanceNumbering::default();
-        let (mut migrations, mut probes) = (Vec::new(), Vec::new());
+        let mut migrations = Vec::new();
+        let mut probes = Vec::new();
         for (index, history) in histories.iter().enumerate() {
             if let Some(migration) = history.summary.migration {
                 migrations.push((index, migration));
             }
             let Some(role) = history.summary.role else {
-                probes.extend(
-                    history
-                        .primitive_index
-                        .filter(|_| history.summary.is_known)
-                        .map(|primitive_index| (primitive_index, history)),
-                );
+                if history.summary.is_known
+                    && let Some(primitive_index) = history.primitive_index
+                {
+                    probes.push((primitive_index, history));
+                }
                 continue;
             };
             let number = self.instance_number(history, &mut instance_numbers);
@@ -423,9 +451,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         }
         // There are many probes, and a map is built fastest from sorted ones. If a key occurs more than once, the last
         // probe counts.
-        let node_rank =
-            |(node, _): &(NodeId, Incarnation)| self.identities.iter().filter(|(other, _)| other < node).count();
-        let ranks: Vec<usize> = self.identities.iter().map(node_rank).collect();
+        let ranks = self.node_ranks_by_name();
         probes
             .sort_by_cached_key(|(primitive_index, history)| primitive_index * ranks.len() + ranks[history.node_index]);
         self.state.probes =
@@ -435,6 +461,15 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         }
         self.assign_epochs(histories);
         self.propagate_blocks();
+    }
+
+    /// For each node, its position among all nodes sorted by name.
+    fn node_ranks_by_name(&self) -> Vec<usize> {
+        let mut ranks = Vec::new();
+        for (node, _) in &self.identities {
+            ranks.push(self.identities.iter().filter(|(other, _)| other < node).count());
+        }
+        ranks
     }
 
     /// Gives the claims their epochs, in the order in which the histories name them. If a node reports a migration, the
@@ -459,13 +494,14 @@ impl<'s, 'a> StatusReader<'s, 'a> {
 
     /// A resource that is blocked on one node is blocked on all nodes where it runs.
     fn propagate_blocks(&mut self) {
-        let blocking_failure = |claim: &Claim| claim.failure.as_ref().filter(|failure| failure.blocked).cloned();
-        let blocked_instances: BTreeMap<InstanceId, ClaimFailure> = self
-            .state
-            .claims
-            .iter()
-            .filter_map(|(key, claim)| Some((key.instance.clone(), blocking_failure(claim)?)))
-            .collect();
+        let mut blocked_instances: BTreeMap<InstanceId, ClaimFailure> = BTreeMap::new();
+        for (key, claim) in &self.state.claims {
+            if let Some(failure) = &claim.failure
+                && failure.blocked
+            {
+                blocked_instances.insert(key.instance.clone(), failure.clone());
+            }
+        }
         for (key, claim) in &mut self.state.claims {
             if let Some(failure) = blocked_instances.get(&key.instance) {
                 claim.failure = Some(failure.clone());
@@ -487,27 +523,36 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         Some(instance_numbers.number_for(clone, history.primitive_id, history.node_index, history.instance_number))
     }
 
-    /// The probe for a resource that does not run on a node. `number`: its index in the roster.
+    /// The probe for a resource that does not run on a node.
     fn stopped_probe(&self, primitive_index: usize, history: &ResourceHistory<'a>) -> (ProbeKey, Probe) {
         let configured = &self.primitives[primitive_index];
         let (node, incarnation) = &self.identities[history.node_index];
         let probe_key = ProbeKey { resource: configured.id.clone(), node: node.clone() };
         let reading = if history.summary.not_installed { MonitorResult::NotInstalled } else { MonitorResult::Stopped };
-        let (incarnation, identity) = (incarnation.clone(), configured.identity);
-        (probe_key, Probe { incarnation, identity, reading, at: IMPORT_INDEX, text: String::new() })
+        let probe = Probe {
+            incarnation: incarnation.clone(),
+            identity: configured.identity,
+            reading,
+            at: IMPORT_INDEX,
+            text: String::new(),
+        };
+        (probe_key, probe)
     }
 
     fn configured_primitive(&self, history: &ResourceHistory<'_>) -> Option<&ConfiguredPrimitive<'s, 'a>> {
         history.primitive_index.map(|primitive_index| &self.primitives[primitive_index])
     }
 
+    /// The claim for an instance that runs in this role.
     pub(super) fn build_claim(&mut self, history: &ResourceHistory<'a>, role: Role) -> Claim {
         let summary = &history.summary;
         let configured = self.configured_primitive(history);
-        let role = match (configured.is_some_and(ConfiguredPrimitive::is_promotable), role) {
-            (false, _) => Role::Started,
-            (true, Role::Started) => Role::Unpromoted,
-            (true, role) => role,
+        let role = if !configured.is_some_and(ConfiguredPrimitive::is_promotable) {
+            Role::Started
+        } else if role == Role::Started {
+            Role::Unpromoted
+        } else {
+            role
         };
         let is_unmanaged = history.primitive_index.is_some() && self.is_unmanaged(configured, history.node_index);
         let is_outdated = summary.outdated == Some(ParameterChange::Restart) || self.has_other_agent(history);
@@ -516,8 +561,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             Some(digest) => digest,
             None => self.define_orphan(history),
         };
-        // A failure of an unmanaged resource has no consequence, unless it blocks the resource or fences the node.
-        let has_consequence = |on_fail: OnFail| !is_unmanaged || matches!(on_fail, OnFail::Block | OnFail::Fence);
+
         let epoch = Epoch(self.state.last_epoch.0 + 1);
         self.state.last_epoch = epoch;
         let must_demote =
@@ -528,6 +572,13 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             Some(ActionKind::Promote) => Phase::Promoting,
             Some(_) | None if summary.outdated == Some(ParameterChange::Reload) => Phase::Reloading,
             Some(_) | None => Phase::Running,
+        };
+        let failure = match summary.failure {
+            // The demotion already is the consequence of this failure.
+            Some(_) if must_demote => None,
+            // A failure of an unmanaged resource has no consequence, unless it blocks the resource or fences the node.
+            Some(failure) if is_unmanaged && !matches!(failure.on_fail, OnFail::Block | OnFail::Fence) => None,
+            failure => failure.map(claim_failure),
         };
         Claim {
             incarnation: self.identities[history.node_index].1.clone(),
@@ -540,24 +591,21 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             since_ms: seconds_to_ms(summary.changed_at),
             after: Vec::new(),
             found_by_probe: false,
-            failure: self.orphan_block(history).or(summary
-                .failure
-                .filter(|failure| !must_demote && has_consequence(failure.on_fail))
-                .map(|failure| ClaimFailure {
-                    action: failure.action,
-                    kind: failure.kind,
-                    at_ms: seconds_to_ms(failure.timestamp),
-                    text: format!("{} failed with {}", failure.action, failure.rc),
-                    blocked: failure.on_fail == OnFail::Block,
-                    fence: failure.on_fail == OnFail::Fence,
-                })),
+            failure: self.orphan_block(history).or(failure),
         }
+    }
+
+    /// Whether Pacemaker stops resources that are not configured any more.
+    fn stops_orphans(&self) -> bool {
+        self.context.options.bool_or(&["stop-removed-resources", "stop-orphan-resources"], true)
     }
 
     /// A resource that is not configured any more, but may not be stopped either, counts as blocked.
     fn orphan_block(&self, history: &ResourceHistory<'a>) -> Option<ClaimFailure> {
-        let stops_orphans = self.context.options.bool_or(&["stop-removed-resources", "stop-orphan-resources"], true);
-        (history.primitive_index.is_none() && !stops_orphans).then(|| ClaimFailure {
+        if history.primitive_index.is_some() || self.stops_orphans() {
+            return None;
+        }
+        Some(ClaimFailure {
             action: ActionKind::Probe,
             kind: FailureKind::Unknown,
             at_ms: 0,
@@ -569,19 +617,15 @@ impl<'s, 'a> StatusReader<'s, 'a> {
 
     /// Whether it was started by another agent than the configured one.
     fn has_other_agent(&self, history: &ResourceHistory<'_>) -> bool {
-        let Some(primitive) = self
-            .context
-            .services
-            .primitives
-            .get(history.primitive_id)
-            .filter(|primitive| primitive.el.tag() != "bundle")
-        else {
+        let Some(primitive) = self.context.services.primitives.get(history.primitive_id) else { return false };
+        if primitive.is_bundle_part() {
             return false;
-        };
-        let (class, provider, name) = (history.el.attr("class"), history.el.attr("provider"), history.el.attr("type"));
-        let has_agent = class.is_some() && name.is_some();
-        has_agent
-            && (class != Some(primitive.class) || name != Some(primitive.agent_type) || provider != primitive.provider)
+        }
+        let Some(class) = history.el.attr("class") else { return false };
+        let Some(agent_type) = history.el.attr("type") else { return false };
+        class != primitive.class
+            || agent_type != primitive.agent_type
+            || history.el.attr("provider") != primitive.provider
     }
 
     /// A definition for an instance that runs with other parameters than the configured ones. Only their digest is
@@ -597,15 +641,14 @@ impl<'s, 'a> StatusReader<'s, 'a> {
 
     /// A definition for a running resource that is not configured any more.
     fn define_orphan(&mut self, history: &ResourceHistory<'a>) -> Digest {
-        let stops_orphans = self.context.options.bool_or(&["stop-removed-resources", "stop-orphan-resources"], true);
         let class = history.el.attr("class").unwrap_or("ocf");
         let agent = agent_ref(class, history.el.attr("provider"), history.el.attr("type").unwrap_or(""));
         let resource = Resource {
             operations: crate::config::operations::to_spec_operations(&[], self.context.fencing_enabled),
-            failure: FailurePolicy { threshold: crate::config::resources::INFINITE_FAILURES, timeout: Duration::ZERO },
+            failure: FailurePolicy { threshold: INFINITE_FAILURES, timeout: Duration::ZERO },
             stickiness: 0,
             target_role: TargetRole::Stopped,
-            managed: stops_orphans,
+            managed: self.stops_orphans(),
             requires: Requires::Nothing,
             quorum_loss: self.spec.cluster.quorum_loss,
             rank: u32::MAX,
@@ -615,29 +658,56 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     }
 }
 
-fn history_elements<'a>(node: &ImportedNode<'a>) -> impl Iterator<Item = XmlElement<'a>> + use<'a> {
-    let resources = node.state_el.and_then(|state| state.child("lrm")).and_then(|lrm| lrm.child("lrm_resources"));
-    resources.into_iter().flat_map(|resources| resources.children_named("lrm_resource"))
+/// Splits `id:N` into the id of a primitive and the number of its instance.
+fn split_instance_id(id: &str) -> Option<(&str, u32)> {
+    let (primitive_id, number) = id.rsplit_once(':')?;
+    Some((primitive_id, number.parse().ok()?))
 }
 
-/// Adds an override.
-pub(super) fn add_override(state: &mut State, scope: OverrideScope, kind: OverrideKind, reason: &str) {
+/// The document of a remote node that is only in the status section.
+fn removed_remote_document(name: &str) -> NodeDocument {
+    let node = NodeDefinition { connection: Some(name.into()), ..NodeDefinition::new(NodeRole::Remote) };
+    NodeDocument { node, devices: BTreeMap::new() }
+}
+
+fn claim_failure(failure: HistoryFailure) -> ClaimFailure {
+    ClaimFailure {
+        action: failure.action,
+        kind: failure.kind,
+        at_ms: seconds_to_ms(failure.timestamp),
+        text: format!("{} failed with {}", failure.action, failure.rc),
+        blocked: failure.on_fail == OnFail::Block,
+        fence: failure.on_fail == OnFail::Fence,
+    }
+}
+
+/// Adds an override under the next free id.
+pub(super) fn add_override(
+    state: &mut State,
+    scope: OverrideScope,
+    kind: OverrideKind,
+    reason: &str,
+    expires_ms: Option<u64>,
+) {
     let id = OverrideId(state.last_override.0 + 1);
     state.last_override = id;
-    let (by, reason) = (OVERRIDE_AUTHOR.into(), reason.into());
-    state.overrides.insert(id, Override { scope, kind, by, reason, since_ms: state.now_ms, expires_ms: None });
+    let by = OVERRIDE_AUTHOR.into();
+    state.overrides.insert(id, Override { scope, kind, by, reason: reason.into(), since_ms: state.now_ms, expires_ms });
 }
 
+/// A made-up incarnation of a node, because a CIB does not record boots.
 pub(super) fn incarnation(node: &str) -> Incarnation {
     Incarnation { boot: BootId::new(format!("cib-{node}")), counter: 1 }
 }
 
-/// Assigns numbers to the copies of anonymous clones. The key in `given` is the clone, the node, and how many copies of
-/// the same member the node had before.
+/// Assigns numbers to the copies of anonymous clones.
 #[derive(Default)]
 struct InstanceNumbering<'a> {
+    /// The key is the clone, the node, and how many copies of the same member the node had before.
     assigned: BTreeMap<(&'a str, usize, usize), u32>,
+    /// The numbers that each clone has in use.
     used: BTreeMap<&'a str, BTreeSet<u32>>,
+    /// How many copies of a member were seen on a node.
     occurrences: BTreeMap<(&'a str, usize), usize>,
 }
 

@@ -1,17 +1,18 @@
 //! Nodes: their attributes and their condition.
 //!
-//! Input: the `nodes` section, `node_state` entries and the options. Output: [`CibNodeFacts`] for rules, documents for the
-//! spec, memberships and overrides for the state.
+//! Input: the `nodes` section, `node_state` entries and the options. Output: for each node, [`CibNodeFacts`] for rules
+//! and an [`ImportedNode`] for the spec and the state.
 //!
 //! Semantics as in Pacemaker Explained, "Node State" and "Special node attributes": which nodes are online, which are
 //! pending, and which must be fenced.
 //!
 //! Deliberately absent: the resources on a node. `status` looks at them, and they can make an offline node unclean.
 
+use super::sections::{lrm_resources, node_states};
 use crate::config::options::{CibOptions, IdResolver};
-use crate::config::resources::{CibServices, RemoteConnection};
+use crate::config::resources::CibServices;
 use crate::config::rules::{CibNodeFacts, CibRuleInput, is_true};
-use crate::values::{parse_bool, parse_duration_ms, parse_score};
+use crate::values::{parse_bool, parse_score};
 use crate::xml::XmlElement;
 use hafen_model::Score;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,14 +25,14 @@ pub(crate) enum CibNodeCondition {
     Pending,
     /// Lost: any resource may still run there.
     Unclean,
-    /// The node has left in good order.
+    /// The node was shut down cleanly.
     Offline,
 }
 
 pub(crate) struct ImportedNode<'a> {
     pub facts_index: usize,
     pub el: XmlElement<'a>,
-    /// None: the status section does not contain the node.
+    /// `None` if the status section does not contain the node.
     pub state_el: Option<XmlElement<'a>>,
     pub condition: CibNodeCondition,
     /// A remote node or a guest, not a full member of the cluster.
@@ -58,41 +59,26 @@ pub(crate) fn read_nodes<'a>(
     now: Option<i64>,
 ) -> (Vec<CibNodeFacts<'a>>, Vec<ImportedNode<'a>>) {
     let rule_input = CibRuleInput { now, ..CibRuleInput::default() };
-    let states: BTreeMap<&str, XmlElement<'a>> = status
-        .into_iter()
-        .flat_map(|status| status.children_named("node_state"))
-        .map(|state| (state.id(), state))
-        .collect();
+    let states: BTreeMap<&str, XmlElement<'a>> = node_states(status).map(|state| (state.id(), state)).collect();
     let by_name: BTreeMap<&str, XmlElement<'a>> =
         states.values().filter_map(|state| Some((state.attr("uname")?, *state))).collect();
-    let (mut all_facts, mut imported) = (Vec::new(), Vec::new());
-    let configured = configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node"));
-    let is_member = |el: &XmlElement<'_>| matches!(el.attr("type"), None | Some("member" | "normal"));
-    let (members, non_members): (Vec<XmlElement<'a>>, Vec<XmlElement<'a>>) = configured.partition(is_member);
-    let members = members.into_iter().map(|el| (el.attr("uname").unwrap_or(el.id()), el, None));
-    // A remote node may be missing in the `nodes` section. Then the element of its connection represents it.
-    let remote_entry = |connection: &RemoteConnection<'a>| {
-        let node_el = non_members.iter().find(|el| el.attr("uname").unwrap_or(el.id()) == connection.name).copied();
-        let el = node_el.or_else(|| services.primitives.get(connection.name).map(|primitive| primitive.el))?;
-        Some((connection.name, el, Some((connection.container.is_some(), node_el.is_some()))))
-    };
-    for (name, el, remote) in members.chain(services.remotes.iter().filter_map(remote_entry)) {
+    let mut all_facts = Vec::new();
+    let mut imported = Vec::new();
+    for ConfiguredNode { name, el, kind, has_node_element } in configured_nodes(configuration, services) {
+        let is_remote = kind != CibNodeKind::Cluster;
         let state = states.get(el.id()).or_else(|| by_name.get(name)).copied();
         let transient = state.and_then(|state| state.child("transient_attributes"));
         let facts = CibNodeFacts {
             name,
             id: el.id(),
-            kind: match remote {
-                None => "cluster",
-                Some((true, _)) => "container",
-                Some((false, _)) => "remote",
-            },
+            kind: kind.as_str(),
             cluster_name: options.get(&["cluster-name"]).unwrap_or(""),
             site: None,
             is_dc: dc_uuid == Some(el.id()),
-            permanent_attrs: match remote {
-                Some((_, false)) => BTreeMap::new(),
-                Some((_, true)) | None => ids.block_values(el, "instance_attributes", &rule_input),
+            permanent_attrs: if has_node_element {
+                ids.block_values(el, "instance_attributes", &rule_input)
+            } else {
+                BTreeMap::new()
             },
             transient_attrs: transient
                 .map(|attrs| ids.block_values(attrs, "instance_attributes", &rule_input))
@@ -108,19 +94,20 @@ pub(crate) fn read_nodes<'a>(
                 }
             }
         }
+        // The planner derives the condition of a remote node from its connection.
+        let condition = if is_remote || status.is_none() {
+            CibNodeCondition::Online
+        } else {
+            node_condition(state, &facts, is_shutting_down, options, now)
+        };
         imported.push(ImportedNode {
             facts_index: all_facts.len(),
             el,
             state_el: state,
-            condition: match remote {
-                None if status.is_none() => CibNodeCondition::Online,
-                None => node_condition(state, &facts, is_shutting_down, options, now),
-                // The planner derives the condition of a remote node from its connection.
-                Some(_) => CibNodeCondition::Online,
-            },
-            is_remote: remote.is_some(),
+            condition,
+            is_remote,
             is_configured: true,
-            is_fenced: remote.is_some() && state.is_some_and(|state| is_up(state, "node_fenced")),
+            is_fenced: is_remote && state.is_some_and(|state| is_up(state, "node_fenced")),
             is_shutting_down,
             in_standby: is_true(facts.attribute("standby")),
             in_maintenance: is_true(facts.attribute("maintenance")),
@@ -130,7 +117,7 @@ pub(crate) fn read_nodes<'a>(
     }
     let connections = connection_names(&states);
     for state in states.values() {
-        let name = state.attr("uname").unwrap_or(state.id());
+        let name = node_name(*state);
         let is_remote = is_true(state.attr("remote_node")) || connections.contains(name);
         if !is_remote || all_facts.iter().any(|facts| facts.name == name) || services.container_nodes.contains(&name) {
             continue;
@@ -151,24 +138,80 @@ pub(crate) fn read_nodes<'a>(
         all_facts.push(CibNodeFacts {
             name,
             id: state.id(),
-            kind: "remote",
-            cluster_name: "",
-            site: None,
-            is_dc: false,
-            permanent_attrs: BTreeMap::new(),
-            transient_attrs: BTreeMap::new(),
+            kind: CibNodeKind::Remote.as_str(),
+            ..CibNodeFacts::default()
         });
     }
     (all_facts, imported)
 }
 
 /// The names of all connections that appear in the history of any node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CibNodeKind {
+    Cluster,
+    Remote,
+    /// A remote node inside a resource, such as a virtual machine.
+    Guest,
+}
+
+impl CibNodeKind {
+    /// The value of the node attribute `#kind`.
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Cluster => "cluster",
+            Self::Remote => "remote",
+            Self::Guest => "container",
+        }
+    }
+}
+
+/// A node that the `configuration` section defines.
+struct ConfiguredNode<'a> {
+    name: &'a str,
+    /// Its `node` element, or that of its connection if it has none.
+    el: XmlElement<'a>,
+    kind: CibNodeKind,
+    has_node_element: bool,
+}
+
+/// The members of the cluster, then the nodes that are reached through a connection.
+fn configured_nodes<'a>(configuration: XmlElement<'a>, services: &CibServices<'a>) -> Vec<ConfiguredNode<'a>> {
+    let mut nodes = Vec::new();
+    let mut non_members = Vec::new();
+    for el in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
+        if matches!(el.attr("type"), None | Some("member" | "normal")) {
+            nodes.push(ConfiguredNode { name: node_name(el), el, kind: CibNodeKind::Cluster, has_node_element: true });
+        } else {
+            non_members.push(el);
+        }
+    }
+    for connection in &services.remotes {
+        let name = connection.name;
+        let node_el = non_members.iter().copied().find(|el| node_name(*el) == name);
+        let connection_el = services.primitives.get(name).map(|primitive| primitive.el);
+        let Some(el) = node_el.or(connection_el) else { continue };
+        let kind = if connection.container.is_some() { CibNodeKind::Guest } else { CibNodeKind::Remote };
+        nodes.push(ConfiguredNode { name, el, kind, has_node_element: node_el.is_some() });
+    }
+    nodes
+}
+
+/// The name in a `node` or `node_state` element.
+fn node_name(el: XmlElement<'_>) -> &str {
+    el.attr("uname").unwrap_or(el.id())
+}
+
+/// The names of all connections that appear in the history of any node.
 fn connection_names<'a>(states: &BTreeMap<&str, XmlElement<'a>>) -> BTreeSet<&'a str> {
-    let histories = states.values().filter_map(|state| state.child("lrm")?.child("lrm_resources"));
-    let histories = histories.flat_map(|resources| resources.children_named("lrm_resource"));
-    let is_connection =
-        |el: &XmlElement<'_>| el.attr("type") == Some("remote") && el.attr("provider") == Some("pacemaker");
-    histories.filter(is_connection).map(XmlElement::id).collect()
+    let mut names = BTreeSet::new();
+    for state in states.values() {
+        for el in lrm_resources(Some(*state)) {
+            if el.attr("type") == Some("remote") && el.attr("provider") == Some("pacemaker") {
+                names.insert(el.id());
+            }
+        }
+    }
+    names
 }
 
 /// Whether the placement strategy takes the capacity of nodes into account.
@@ -199,37 +242,53 @@ fn node_condition(
         let fences_at_startup = fencing && options.bool_or(&["startup-fencing"], true);
         return if fences_at_startup { CibNodeCondition::Unclean } else { CibNodeCondition::Offline };
     };
-    let (is_in_membership, is_controller_up) = (is_up(state, "in_ccm"), is_up(state, "crmd"));
-    let (join, expected) = (state.attr("join"), state.attr("expected"));
+    let is_in_membership = is_up(state, "in_ccm");
+    let is_controller_up = is_up(state, "crmd");
+    let join = state.attr("join");
+    let expected = state.attr("expected");
     if !fencing {
-        return match (is_in_membership, is_controller_up, join, expected) {
-            (true, true, Some("member"), _) => CibNodeCondition::Online,
-            (true, false, _, Some("member")) if !is_shutting_down => CibNodeCondition::Unclean,
-            (_, _, _, _) => CibNodeCondition::Offline,
+        if is_in_membership && is_controller_up && join == Some("member") {
+            return CibNodeCondition::Online;
+        }
+        let has_lost_controller = is_in_membership && !is_controller_up && expected == Some("member");
+        return if has_lost_controller && !is_shutting_down {
+            CibNodeCondition::Unclean
+        } else {
+            CibNodeCondition::Offline
         };
     }
-    let terminate = facts.attribute("terminate");
-    let terminate = is_true(terminate) || terminate.and_then(parse_score).is_some_and(|n| n > Score::ZERO);
-    let is_leaving = matches!(expected, None | Some("down"));
+    if is_shutting_down {
+        return if is_controller_up { CibNodeCondition::Online } else { CibNodeCondition::Offline };
+    }
+    if state.attr("in_ccm").is_none() || join == Some("banned") {
+        return CibNodeCondition::Unclean;
+    }
+    let is_present = is_in_membership || is_controller_up;
+    if is_fencing_requested(facts) {
+        return if join == Some("down") && !is_present { CibNodeCondition::Offline } else { CibNodeCondition::Unclean };
+    }
+    if matches!(expected, None | Some("down")) {
+        return if is_present { pending_condition(state, options, now) } else { CibNodeCondition::Offline };
+    }
+    if !is_in_membership || !is_controller_up {
+        return CibNodeCondition::Unclean;
+    }
     match join {
-        _ if is_shutting_down && is_controller_up => CibNodeCondition::Online,
-        _ if is_shutting_down => CibNodeCondition::Offline,
-        _ if state.attr("in_ccm").is_none() => CibNodeCondition::Unclean,
-        Some("banned") => CibNodeCondition::Unclean,
-        Some("down") if terminate && !is_in_membership && !is_controller_up => CibNodeCondition::Offline,
-        _ if terminate => CibNodeCondition::Unclean,
-        _ if is_leaving && (is_in_membership || is_controller_up) => pending_condition(state, options, now),
-        _ if is_leaving => CibNodeCondition::Offline,
-        _ if !is_in_membership || !is_controller_up => CibNodeCondition::Unclean,
         Some("member") => CibNodeCondition::Online,
         Some("pending" | "down") => pending_condition(state, options, now),
         Some(_) | None => CibNodeCondition::Unclean,
     }
 }
 
+/// Whether the node attribute `terminate` asks for the node to be fenced.
+fn is_fencing_requested(facts: &CibNodeFacts<'_>) -> bool {
+    let terminate = facts.attribute("terminate");
+    is_true(terminate) || terminate.and_then(parse_score).is_some_and(|score| score > Score::ZERO)
+}
+
 /// The condition of a pending node. It counts as lost if it is pending for too long.
 fn pending_condition(state: XmlElement<'_>, options: &CibOptions<'_>, now: Option<i64>) -> CibNodeCondition {
-    let timeout_ms = options.get(&["node-pending-timeout"]).and_then(parse_duration_ms).unwrap_or(0);
+    let timeout_ms = options.duration_ms(&["node-pending-timeout"]).unwrap_or(0);
     let since = state.attr("in_ccm").and_then(|since| since.parse::<i64>().ok()).filter(|since| *since > 1);
     let has_timed_out =
         since.zip(now).is_some_and(|(since, now)| now >= since.saturating_add_unsigned(timeout_ms / 1000));
@@ -238,28 +297,50 @@ fn pending_condition(state: XmlElement<'_>, options: &CibOptions<'_>, now: Optio
 
 /// What a node's health adds to every score (Pacemaker Explained, "Tracking Node Health").
 pub(crate) fn node_health_score(facts: &CibNodeFacts<'_>, options: &CibOptions<'_>) -> Score {
-    let strategy = options.get(&["node-health-strategy"]).unwrap_or("none");
-    let score_option = |name: &str, default: Score| options.get(&[name]).and_then(parse_score).unwrap_or(default);
-    let (red, yellow, green, base) = match strategy {
-        "migrate-on-red" => (Score::NEVER, Score::ZERO, Score::ZERO, Score::ZERO),
-        "only-green" => (Score::NEVER, Score::NEVER, Score::ZERO, Score::ZERO),
-        "progressive" | "custom" => (
-            score_option("node-health-red", Score::NEVER),
-            score_option("node-health-yellow", Score::ZERO),
-            score_option("node-health-green", Score::ZERO),
-            score_option("node-health-base", Score::ZERO),
-        ),
-        _ => return Score::ZERO,
-    };
-    let names = facts
-        .permanent_attrs
-        .keys()
-        .chain(facts.transient_attrs.keys().filter(|name| !facts.permanent_attrs.contains_key(*name)));
-    let health_score = |name: &&str| match facts.attribute(name).unwrap_or("") {
-        "red" => red,
-        "yellow" => yellow,
-        "green" => green,
-        number => parse_score(number).unwrap_or(Score::ZERO),
-    };
-    names.filter(|name| name.starts_with("#health")).map(health_score).fold(base, |sum, part| sum + part)
+    let Some(scores) = HealthScores::from_options(options) else { return Score::ZERO };
+    let only_transient = facts.transient_attrs.keys().filter(|name| !facts.permanent_attrs.contains_key(*name));
+    let mut sum = scores.base;
+    for name in facts.permanent_attrs.keys().chain(only_transient) {
+        if name.starts_with("#health") {
+            sum += scores.score_of(facts.attribute(name).unwrap_or(""));
+        }
+    }
+    sum
+}
+
+/// The scores that `node-health-strategy` gives to the colours of health attributes.
+struct HealthScores {
+    red: Score,
+    yellow: Score,
+    green: Score,
+    /// The score of a node without health attributes.
+    base: Score,
+}
+
+impl HealthScores {
+    const DEFAULT: Self = Self { red: Score::NEVER, yellow: Score::ZERO, green: Score::ZERO, base: Score::ZERO };
+
+    /// Returns `None` if the cluster ignores the health of nodes.
+    fn from_options(options: &CibOptions<'_>) -> Option<Self> {
+        match options.get(&["node-health-strategy"])? {
+            "migrate-on-red" => Some(Self::DEFAULT),
+            "only-green" => Some(Self { yellow: Score::NEVER, ..Self::DEFAULT }),
+            "progressive" | "custom" => Some(Self {
+                red: options.score(&["node-health-red"]).unwrap_or(Self::DEFAULT.red),
+                yellow: options.score(&["node-health-yellow"]).unwrap_or(Self::DEFAULT.yellow),
+                green: options.score(&["node-health-green"]).unwrap_or(Self::DEFAULT.green),
+                base: options.score(&["node-health-base"]).unwrap_or(Self::DEFAULT.base),
+            }),
+            _ => None,
+        }
+    }
+
+    fn score_of(&self, value: &str) -> Score {
+        match value {
+            "red" => self.red,
+            "yellow" => self.yellow,
+            "green" => self.green,
+            number => parse_score(number).unwrap_or(Score::ZERO),
+        }
+    }
 }

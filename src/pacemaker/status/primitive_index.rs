@@ -2,7 +2,7 @@
 //!
 //! Input: the primitives and their definitions. Output: a [`PrimitiveIndex`].
 //!
-//! The histories of all nodes name the same thousands of primitives in the same order. So the roster remembers which
+//! The histories of all nodes name the same thousands of primitives in the same order. So the index remembers which
 //! primitive was looked up after which, and tries that one first.
 
 use crate::config::resources::{CibPrimitive, CibServices};
@@ -47,11 +47,12 @@ pub(crate) struct PrimitiveIndex<'s, 'a> {
 impl<'s, 'a> PrimitiveIndex<'s, 'a> {
     /// `state` must contain the definitions of `resources`.
     pub fn new(resources: &'s BTreeMap<ResourceId, Resource>, services: &'s CibServices<'a>, state: &State) -> Self {
-        let (mut names, mut entries) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut entries = Vec::new();
         let connection = crate::config::resources::connection_agent();
         for (name, primitive) in &services.primitives {
-            let definition_key = resources.get_key_value(*name).zip(state.current_definitions.get(*name));
-            let Some(((id, resource), digest)) = definition_key else { continue };
+            let Some((id, resource)) = resources.get_key_value(*name) else { continue };
+            let Some(digest) = state.current_definitions.get(*name) else { continue };
             let Some(definition) = state.definitions.get(digest) else { continue };
             names.push(*name);
             entries.push(ConfiguredPrimitive {

@@ -3,8 +3,8 @@
 //! Input: the CIB. Output: losses. A loss that can change a plan makes the import lossy. Others are reported too,
 //! unless `vocabulary` says that they are harmless, and why.
 //!
-//! These make the import lossy: words that are `Lost` in the vocabulary; values of known settings that cannot be read;
-//! settings under rules about nodes or times. Pacemaker evaluates such rules again and again, but the import only once.
+//! These make the import lossy: names that the vocabulary marks as `Unsupported`; values of known settings that cannot
+//! be read; settings under rules about nodes or times, which Pacemaker evaluates repeatedly but the import only once.
 //!
 //! Deliberately absent: references to unknown objects (`constraints` and `resources` report them), and entries of
 //! histories.
@@ -23,23 +23,22 @@ pub(super) fn report_unread(root: XmlElement<'_>, losses: &mut LossCollector) {
     check_element(root, "", losses);
 }
 
-/// `owner` is the tag of the element around a block of settings.
+/// Checks an element and its descendants. `owner_tag` is the tag of the element around a block of settings.
 fn check_element(el: XmlElement<'_>, owner_tag: &str, losses: &mut LossCollector) {
     let tag = el.tag();
-    let Some(shape) = element_schema(tag) else { return };
+    let Some(schema) = element_schema(tag) else { return };
     for name in el.attr_names() {
-        if COMMON_ATTRS.contains(&name) || shape.imported_attrs.contains(&name) || shape.harmless_attrs.contains(&name)
+        if COMMON_ATTRS.contains(&name)
+            || schema.imported_attrs.contains(&name)
+            || schema.harmless_attrs.contains(&name)
         {
             continue;
         }
-        match if tag == "op" { op_setting_support(name) } else { None } {
-            Some(NameSupport::Imported(_) | NameSupport::Harmless) => {}
-            Some(NameSupport::Unsupported) => losses.add_significant(el, format!("`{name}` has no counterpart")),
-            None if shape.unsupported_attrs.contains(&name) => {
-                losses.add_significant(el, format!("`{name}` has no counterpart"))
-            }
-            None => losses.add_harmless(el, format!("`{name}` is unknown and has no effect")),
+        let mut support = if tag == "op" { op_setting_support(name) } else { None };
+        if support.is_none() && schema.unsupported_attrs.contains(&name) {
+            support = Some(NameSupport::Unsupported);
         }
+        report_name(el, name, support, losses);
     }
     check_attr_values(el, losses);
     let is_block = matches!(tag, "cluster_property_set" | "meta_attributes" | "instance_attributes" | "utilization");
@@ -49,16 +48,16 @@ fn check_element(el: XmlElement<'_>, owner_tag: &str, losses: &mut LossCollector
     for child in el.children() {
         match child.tag() {
             // The readers of these sections report unknown children themselves.
-            _ if matches!(tag, "resources" | "constraints") && !shape.children.contains(&child.tag()) => {}
+            _ if matches!(tag, "resources" | "constraints") && !schema.children.contains(&child.tag()) => {}
             "acls" | "alerts" => {
-                child
-                    .children()
-                    .for_each(|entry| losses.add_harmless(entry, "it has no counterpart; no plan asks for it"));
+                for entry in child.children() {
+                    losses.add_harmless(entry, "it has no counterpart; no plan asks for it");
+                }
             }
             "lrm_rsc_op" | "lrm_agents" => {}
             "lrm_resource" if tag == "lrm_resources" && is_plain_history(child) => {}
             "nvpair" => check_nvpair(child, tag, owner_tag, losses),
-            child_tag if shape.children.contains(&child_tag) => {
+            child_tag if schema.children.contains(&child_tag) => {
                 check_element(child, if is_block { owner_tag } else { tag }, losses)
             }
             child_tag => losses.add_significant(child, format!("a `{child_tag}` here has no counterpart")),
@@ -66,7 +65,7 @@ fn check_element(el: XmlElement<'_>, owner_tag: &str, losses: &mut LossCollector
     }
 }
 
-/// Most elements of a large CIB are histories with nothing to report.
+/// Whether a history has nothing to report. This is a fast path, because most elements of a large CIB are histories.
 fn is_plain_history(el: XmlElement<'_>) -> bool {
     el.attr_names().all(|name| matches!(name, "id" | "class" | "provider" | "type"))
         && el.children().all(|child| child.tag() == "lrm_rsc_op")
@@ -104,9 +103,21 @@ fn check_nvpair(el: XmlElement<'_>, block_tag: &str, owner_tag: &str, losses: &m
         (_, _) => return,
     };
     match support {
-        Some(NameSupport::Imported(value_type)) if !is_parsable(value_type, value) => {
-            losses.add_significant(el, format!("`{value}` cannot be read, so what is usual for `{name}` counts"));
-        }
+        Some(NameSupport::Imported(value_type)) => check_value(el, name, value, value_type, losses),
+        support => report_name(el, name, support, losses),
+    }
+}
+
+/// Reports a value that does not have the format of its setting.
+fn check_value(el: XmlElement<'_>, name: &str, value: &str, value_type: CibValueType, losses: &mut LossCollector) {
+    if !is_parsable(value_type, value) {
+        losses.add_significant(el, format!("`{value}` cannot be read, so what is usual for `{name}` counts"));
+    }
+}
+
+/// Reports an attribute or a setting that is unsupported or unknown.
+fn report_name(el: XmlElement<'_>, name: &str, support: Option<NameSupport>, losses: &mut LossCollector) {
+    match support {
         Some(NameSupport::Imported(_) | NameSupport::Harmless) => {}
         Some(NameSupport::Unsupported) => losses.add_significant(el, format!("`{name}` has no counterpart")),
         None => losses.add_harmless(el, format!("`{name}` is unknown and has no effect")),
@@ -142,8 +153,8 @@ fn check_attr_values(el: XmlElement<'_>, losses: &mut LossCollector) {
         _ => &[],
     };
     for (name, value_type) in typed_attrs {
-        if let Some(value) = el.attr(name).filter(|value| !is_parsable(*value_type, value)) {
-            losses.add_significant(el, format!("`{value}` cannot be read, so what is usual for `{name}` counts"));
+        if let Some(value) = el.attr(name) {
+            check_value(el, name, value, *value_type, losses);
         }
     }
 }
