@@ -90,7 +90,7 @@ pub fn read_tree(path: &Path) -> io::Result<Vec<SourceFile>> {
     Ok(files)
 }
 
-/// The root of the git repository that contains a directory, without symbolic links. `None` if no repository contains it.
+/// The root of the git repository that contains a directory, if there is one. Symbolic links are resolved.
 pub fn repository_root(dir: &Path) -> Option<PathBuf> {
     let real_path = std::fs::canonicalize(dir).ok()?;
     real_path.ancestors().find(|dir| dir.join(".git").exists()).map(Path::to_owned)
@@ -246,7 +246,8 @@ impl ManifestDirReader {
     }
 }
 
-/// Whether a push would refuse this link: it has the name of a manifest, or leads to a directory or out of the repository.
+/// Whether a push would refuse this link: it has the name of a manifest, or it leads to a directory or out of the
+/// repository.
 fn is_refused_link(link: &Path, name: &str) -> bool {
     if files::is_manifest(name.as_bytes()) || link.is_dir() {
         return true;

@@ -37,9 +37,9 @@ pub enum DiagnosticsFormat {
     Junit,
 }
 
-/// Formats findings. `use_colour` only affects the text format. Without findings the text is empty, and the other formats
-/// give an empty report. Only `Json` and `Sarif` include waived findings (SARIF: as suppressed results), because the
-/// other formats have no place for them.
+/// Formats findings. `use_colour` only affects the text format. Without findings the text is empty, and the other
+/// formats give an empty report. Only `Json` and `Sarif` include waived findings (SARIF: as suppressed results),
+/// because the other formats have no place for them.
 pub fn render(
     format: DiagnosticsFormat,
     diagnostics: &[Diagnostic],

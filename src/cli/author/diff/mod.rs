@@ -139,8 +139,8 @@ fn manifests_at_commit(repo_path: &RepoLocation, name: &str) -> Result<(Revision
     let mut tree = hafen_daemon::read_manifests(&repo_path.repo, &revision, &dir)
         .map_err(|error| source_error(repo_path.repo.explain_missing_object(error)))?;
     if is_single_file {
-        // The path is a single file, so drop the other files of its directory. Keep files outside the directory: an overlay
-        // in this file may build on them.
+        // The path is a single file, so drop the other files of its directory. Keep files outside the directory,
+        // because an overlay in this file may build on them.
 
         tree.skipped.clear();
         tree.files.retain(|file| file.path == repo_path.path || !Path::new(&file.path).starts_with(&dir));

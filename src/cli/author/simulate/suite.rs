@@ -1,7 +1,7 @@
 //! `--suite DIR`: plays every scenario below a directory, and compares each with what it expects.
 //!
-//! Input → output: manifests and scenarios, in one directory or in two → the scenarios that end differently, as text, JSON
-//! or a JUnit report.
+//! Input → output: manifests and scenarios, in one directory or in two → the scenarios that do not end as expected,
+//! as text, JSON or a JUnit report.
 
 use super::{manifests, text, view};
 use crate::error::CliError;
