@@ -38,21 +38,20 @@ pub use xml::{MAX_XML_BYTES, XmlError};
 
 use config::bundles::BundleLayout;
 use config::constraints::ConstraintReader;
-use config::fence_devices::ImportedFenceDevice;
+use config::fencing::{fencing_levels, read_fence_devices};
 use config::location::LocationReader;
 use config::options::{CibOptions, IdResolver};
 use config::resources::{CibClusterSettings, CibServices, ResourceReader};
 use config::rules::{CibNodeFacts, CibRuleInput};
 use hafen_model::{
-    BundlePart, Cluster, DeviceId, FenceWhen, FencingAction, FencingDevice, FencingPolicy, NodeDefinition, NodeId,
-    NodeRole, Placement, QuorumLoss, Score, Scoring, Spec,
+    BundlePart, Cluster, FenceWhen, FencingAction, FencingPolicy, NodeDefinition, NodeId, NodeRole, Placement,
+    QuorumLoss, Score, Scoring, Spec,
 };
 use hafen_state::{Leader, OverrideScope, State};
 use loss::LossCollector;
 use renames::sanitize_name;
 use status::StatusReader;
 use status::nodes::ImportedNode;
-use status::sections::{lrm_resources, node_states};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use xml::{XmlElement, XmlTree};
@@ -362,106 +361,6 @@ fn build_cluster(options: &CibOptions<'_>, quorum_loss: QuorumLoss) -> Cluster {
         scoring: Scoring::Pacemaker,
         ..Cluster::new(options.get(&["cluster-name"]).map_or("imported".to_owned(), sanitize_name))
     }
-}
-
-/// Every fence device that is configured or appears in a history. If there is none, the watchdog, if it is used for
-/// fencing.
-fn read_fence_devices<'a>(
-    services: &CibServices<'a>,
-    options: &CibOptions<'a>,
-    status: Option<XmlElement<'a>>,
-    nodes: &[&str],
-    losses: &mut LossCollector,
-) -> BTreeMap<DeviceId, ImportedFenceDevice> {
-    let mut devices = BTreeMap::new();
-    for (name, primitive) in services.primitives.iter().filter(|(_, primitive)| primitive.is_fence_device()) {
-        devices.insert(
-            DeviceId::new(*name),
-            config::fence_devices::read_fence_device(primitive, default_device(primitive.agent_type), nodes, losses),
-        );
-    }
-    for el in node_states(status).flat_map(|state| lrm_resources(Some(state))) {
-        // The copies of a cloned device are one device.
-        let name = el.id().split(':').next().unwrap_or("");
-        if el.attr("class") == Some("stonith") && !devices.contains_key(name) {
-            let agent = el.attr("type").unwrap_or("");
-            devices
-                .insert(DeviceId::new(name), ImportedFenceDevice { device: default_device(agent), served_nodes: None });
-        }
-    }
-    let watchdog_timeout_ms = options.duration_ms(&["fencing-watchdog-timeout", "stonith-watchdog-timeout"]);
-    if options.bool_or(&["have-watchdog"], false) && watchdog_timeout_ms.is_some_and(|ms| ms > 0) && devices.is_empty()
-    {
-        devices.insert(
-            DeviceId::new("watchdog"),
-            ImportedFenceDevice { device: default_device("watchdog"), served_nodes: None },
-        );
-    }
-    devices
-}
-
-/// A device with this agent and no other settings. A Linux-HA style agent gets the prefix `stonith:`: it appears in
-/// plans, but is never run.
-fn default_device(agent: &str) -> FencingDevice {
-    if agent.starts_with("fence_") || agent == "watchdog" {
-        FencingDevice::new(agent)
-    } else {
-        FencingDevice::new(format!("stonith:{agent}"))
-    }
-}
-
-/// The fencing levels of a node: those of the topology, or one level for each device that serves the node.
-///
-/// A device that serves only other nodes is left out, because it would switch off another machine.
-fn fencing_levels(
-    configuration: XmlElement<'_>,
-    facts: &CibNodeFacts<'_>,
-    fencers: &BTreeMap<DeviceId, ImportedFenceDevice>,
-) -> Vec<Vec<DeviceId>> {
-    let mut levels = topology_levels(configuration, facts, fencers);
-    if levels.is_empty() {
-        levels = fencers.keys().map(|device| vec![device.clone()]).collect();
-    }
-    levels.retain(|level| level.iter().all(|device| fencers[device].serves(facts.name)));
-    levels
-}
-
-/// The fencing levels that the topology defines for a node, with only the devices that exist.
-fn topology_levels(
-    configuration: XmlElement<'_>,
-    facts: &CibNodeFacts<'_>,
-    devices: &BTreeMap<DeviceId, ImportedFenceDevice>,
-) -> Vec<Vec<DeviceId>> {
-    let Some(topology) = configuration.child("fencing-topology") else { return Vec::new() };
-    let mut levels: Vec<(u32, Vec<DeviceId>)> = Vec::new();
-    for level in topology.children_named("fencing-level") {
-        if !level_targets_node(level, facts) {
-            continue;
-        }
-        let index = level.attr("index").and_then(|index| index.parse().ok()).unwrap_or(1);
-        let names = level.attr("devices").unwrap_or("").split(',').map(str::trim).map(DeviceId::new);
-        let known_names: Vec<DeviceId> = names.filter(|name| devices.contains_key(name)).collect();
-        if !known_names.is_empty() {
-            levels.push((index, known_names));
-        }
-    }
-    levels.sort_by_key(|(index, _)| *index);
-    levels.into_iter().map(|(_, level)| level).collect()
-}
-
-/// Whether a `fencing-level` selects a node by its name, by a pattern or by an attribute.
-fn level_targets_node(level: XmlElement<'_>, facts: &CibNodeFacts<'_>) -> bool {
-    if level.attr("target") == Some(facts.name) {
-        return true;
-    }
-    if let Some(pattern) = level.attr("target-pattern")
-        && let Some(matches) = config::pattern::matching_names(pattern, std::iter::once(facts.name))
-        && !matches.is_empty()
-    {
-        return true;
-    }
-    let value = level.attr("target-attribute").and_then(|name| facts.attribute(name));
-    value.is_some() && value == level.attr("target-value")
 }
 
 /// Names that stand for several resources: a tag for everything that carries it, a template for the primitives made

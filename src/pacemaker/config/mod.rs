@@ -4,6 +4,7 @@ pub(crate) mod bundles;
 pub(crate) mod constraints;
 pub(crate) mod containers;
 pub(crate) mod fence_devices;
+pub(crate) mod fencing;
 pub(crate) mod location;
 pub(crate) mod locks;
 pub(crate) mod operations;

@@ -1,0 +1,114 @@
+//! Collects the fence devices of a cluster, and the fencing levels of each node.
+//!
+//! See Pacemaker Explained, "Fencing Topologies". `fence_devices` reads the parameters of a single device.
+
+use super::fence_devices::{ImportedFenceDevice, read_fence_device};
+use super::options::CibOptions;
+use super::pattern;
+use super::resources::CibServices;
+use super::rules::CibNodeFacts;
+use crate::loss::LossCollector;
+use crate::status::sections::{lrm_resources, node_states};
+use crate::xml::XmlElement;
+use hafen_model::{DeviceId, FencingDevice};
+use std::collections::BTreeMap;
+
+/// Every fence device that is configured or appears in a history. If there is none, the watchdog, if it is used for
+/// fencing.
+pub(crate) fn read_fence_devices<'a>(
+    services: &CibServices<'a>,
+    options: &CibOptions<'a>,
+    status: Option<XmlElement<'a>>,
+    nodes: &[&str],
+    losses: &mut LossCollector,
+) -> BTreeMap<DeviceId, ImportedFenceDevice> {
+    let mut devices = BTreeMap::new();
+    for (name, primitive) in services.primitives.iter().filter(|(_, primitive)| primitive.is_fence_device()) {
+        devices.insert(
+            DeviceId::new(*name),
+            read_fence_device(primitive, default_device(primitive.agent_type), nodes, losses),
+        );
+    }
+    for el in node_states(status).flat_map(|state| lrm_resources(Some(state))) {
+        // The copies of a cloned device are one device.
+        let name = el.id().split(':').next().unwrap_or("");
+        if el.attr("class") == Some("stonith") && !devices.contains_key(name) {
+            let agent = el.attr("type").unwrap_or("");
+            devices
+                .insert(DeviceId::new(name), ImportedFenceDevice { device: default_device(agent), served_nodes: None });
+        }
+    }
+    let watchdog_timeout_ms = options.duration_ms(&["fencing-watchdog-timeout", "stonith-watchdog-timeout"]);
+    if options.bool_or(&["have-watchdog"], false) && watchdog_timeout_ms.is_some_and(|ms| ms > 0) && devices.is_empty()
+    {
+        devices.insert(
+            DeviceId::new("watchdog"),
+            ImportedFenceDevice { device: default_device("watchdog"), served_nodes: None },
+        );
+    }
+    devices
+}
+
+/// A device with this agent and no other settings. A Linux-HA style agent gets the prefix `stonith:`: it appears in
+/// plans, but is never run.
+fn default_device(agent: &str) -> FencingDevice {
+    if agent.starts_with("fence_") || agent == "watchdog" {
+        FencingDevice::new(agent)
+    } else {
+        FencingDevice::new(format!("stonith:{agent}"))
+    }
+}
+
+/// The fencing levels of a node: those of the topology, or one level for each device that serves the node.
+///
+/// A device that serves only other nodes is left out, because it would switch off another machine.
+pub(crate) fn fencing_levels(
+    configuration: XmlElement<'_>,
+    facts: &CibNodeFacts<'_>,
+    fencers: &BTreeMap<DeviceId, ImportedFenceDevice>,
+) -> Vec<Vec<DeviceId>> {
+    let mut levels = topology_levels(configuration, facts, fencers);
+    if levels.is_empty() {
+        levels = fencers.keys().map(|device| vec![device.clone()]).collect();
+    }
+    levels.retain(|level| level.iter().all(|device| fencers[device].serves(facts.name)));
+    levels
+}
+
+/// The fencing levels that the topology defines for a node, with only the devices that exist.
+fn topology_levels(
+    configuration: XmlElement<'_>,
+    facts: &CibNodeFacts<'_>,
+    devices: &BTreeMap<DeviceId, ImportedFenceDevice>,
+) -> Vec<Vec<DeviceId>> {
+    let Some(topology) = configuration.child("fencing-topology") else { return Vec::new() };
+    let mut levels: Vec<(u32, Vec<DeviceId>)> = Vec::new();
+    for level in topology.children_named("fencing-level") {
+        if !level_targets_node(level, facts) {
+            continue;
+        }
+        let index = level.attr("index").and_then(|index| index.parse().ok()).unwrap_or(1);
+        let names = level.attr("devices").unwrap_or("").split(',').map(str::trim).map(DeviceId::new);
+        let known_names: Vec<DeviceId> = names.filter(|name| devices.contains_key(name)).collect();
+        if !known_names.is_empty() {
+            levels.push((index, known_names));
+        }
+    }
+    levels.sort_by_key(|(index, _)| *index);
+    levels.into_iter().map(|(_, level)| level).collect()
+}
+
+/// Whether a `fencing-level` selects a node by its name, by a pattern or by an attribute.
+fn level_targets_node(level: XmlElement<'_>, facts: &CibNodeFacts<'_>) -> bool {
+    if level.attr("target") == Some(facts.name) {
+        return true;
+    }
+    if let Some(pattern) = level.attr("target-pattern")
+        && let Some(matches) = pattern::matching_names(pattern, std::iter::once(facts.name))
+        && !matches.is_empty()
+    {
+        return true;
+    }
+    let value = level.attr("target-attribute").and_then(|name| facts.attribute(name));
+    value.is_some() && value == level.attr("target-value")
+}

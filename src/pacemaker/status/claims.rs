@@ -1,0 +1,283 @@
+//! Converts histories to claims for the instances that run, and to probes for those that are stopped.
+
+use super::history::{HistoryFailure, ParameterChange};
+use super::primitive_index::ConfiguredPrimitive;
+use super::{IMPORT_INDEX, ResourceHistory, StatusReader};
+use crate::config::resources::{INFINITE_FAILURES, agent_ref};
+use crate::values::seconds_to_ms;
+use hafen_model::{
+    ActionKind, Digest, Epoch, FailurePolicy, InstanceDefinition, InstanceId, MonitorResult, OnFail, Requires,
+    Resource, Role, TargetRole,
+};
+use hafen_state::{Claim, ClaimFailure, ClaimKey, FailureKind, Phase, Probe, ProbeKey};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+impl<'a> StatusReader<'_, 'a> {
+    /// Adds a claim for each instance that runs, and a probe for each that is known to be stopped.
+    pub(super) fn add_claims(&mut self, histories: &[ResourceHistory<'a>]) {
+        let mut instance_numbers = InstanceNumbering::default();
+        let mut migrations = Vec::new();
+        let mut probes = Vec::new();
+        for (index, history) in histories.iter().enumerate() {
+            if let Some(migration) = history.summary.migration {
+                migrations.push((index, migration));
+            }
+            let Some(role) = history.summary.role else {
+                if history.summary.is_known
+                    && let Some(primitive_index) = history.primitive_index
+                {
+                    probes.push((primitive_index, history));
+                }
+                continue;
+            };
+            let number = self.instance_number(history, &mut instance_numbers);
+            let key = self.claim_key(history.primitive_id, number, history.node_index);
+            let claim = self.build_claim(history, role);
+            self.state.claims.insert(key, claim);
+        }
+        // There are many probes, and a map is built fastest from sorted ones. If a key occurs more than once, the last
+        // probe counts.
+        let ranks = self.node_ranks_by_name();
+        probes
+            .sort_by_cached_key(|(primitive_index, history)| primitive_index * ranks.len() + ranks[history.node_index]);
+        self.state.probes =
+            probes.into_iter().map(|(primitive_index, history)| self.stopped_probe(primitive_index, history)).collect();
+        for (index, migration) in migrations {
+            self.merge_migration(histories, index, migration);
+        }
+        self.assign_epochs(histories);
+        self.propagate_blocks();
+    }
+
+    /// For each node, its position among all nodes sorted by name.
+    fn node_ranks_by_name(&self) -> Vec<usize> {
+        let mut ranks = Vec::new();
+        for (node, _) in &self.identities {
+            ranks.push(self.identities.iter().filter(|(other, _)| other < node).count());
+        }
+        ranks
+    }
+
+    /// Gives the claims their epochs, in the order in which the histories name them. If a node reports a migration, the
+    /// other node's claim comes before its own.
+    fn assign_epochs(&mut self, histories: &[ResourceHistory<'a>]) {
+        let mut epochs: BTreeMap<ClaimKey, Epoch> = BTreeMap::new();
+        for history in histories.iter().filter(|history| history.summary.role.is_some()) {
+            let own_key = self.claim_key(history.primitive_id, None, history.node_index);
+            let peer_key =
+                history.summary.migration.map(|migration| ClaimKey { node: migration.peer.into(), ..own_key.clone() });
+            for key in peer_key.into_iter().chain([own_key]).filter(|key| self.state.claims.contains_key(key)) {
+                let next = Epoch(epochs.len() as u64 + 1);
+                epochs.entry(key).or_insert(next);
+            }
+        }
+        let numbered_count = epochs.len() as u64;
+        for (key, claim) in &mut self.state.claims {
+            claim.epoch = epochs.get(key).copied().unwrap_or(Epoch(numbered_count + claim.epoch.0));
+        }
+        self.state.last_epoch = Epoch(numbered_count + self.state.last_epoch.0);
+    }
+
+    /// A resource that is blocked on one node is blocked on all nodes where it runs.
+    fn propagate_blocks(&mut self) {
+        let mut blocked_instances: BTreeMap<InstanceId, ClaimFailure> = BTreeMap::new();
+        for (key, claim) in &self.state.claims {
+            if let Some(failure) = &claim.failure
+                && failure.blocked
+            {
+                blocked_instances.insert(key.instance.clone(), failure.clone());
+            }
+        }
+        for (key, claim) in &mut self.state.claims {
+            if let Some(failure) = blocked_instances.get(&key.instance) {
+                claim.failure = Some(failure.clone());
+            }
+        }
+    }
+
+    /// The number of a copy. A unique copy keeps its own number. Otherwise there is one number per node, the same for
+    /// all members of a group.
+    fn instance_number(
+        &self,
+        history: &ResourceHistory<'a>,
+        instance_numbers: &mut InstanceNumbering<'a>,
+    ) -> Option<u32> {
+        let clone = self.context.services.primitives.get(history.primitive_id)?.clone_id?;
+        if self.is_unique(history.primitive_id) {
+            return Some(history.instance_number.unwrap_or(0));
+        }
+        Some(instance_numbers.number_for(clone, history.primitive_id, history.node_index, history.instance_number))
+    }
+
+    /// The probe for a resource that does not run on a node.
+    fn stopped_probe(&self, primitive_index: usize, history: &ResourceHistory<'a>) -> (ProbeKey, Probe) {
+        let configured = &self.primitives[primitive_index];
+        let (node, incarnation) = &self.identities[history.node_index];
+        let probe_key = ProbeKey { resource: configured.id.clone(), node: node.clone() };
+        let reading = if history.summary.not_installed { MonitorResult::NotInstalled } else { MonitorResult::Stopped };
+        let probe = Probe {
+            incarnation: incarnation.clone(),
+            identity: configured.identity,
+            reading,
+            at: IMPORT_INDEX,
+            text: String::new(),
+        };
+        (probe_key, probe)
+    }
+
+    /// The claim for an instance that runs in this role.
+    pub(super) fn build_claim(&mut self, history: &ResourceHistory<'a>, role: Role) -> Claim {
+        let summary = &history.summary;
+        let configured = self.configured_primitive(history);
+        let role = if !configured.is_some_and(ConfiguredPrimitive::is_promotable) {
+            Role::Started
+        } else if role == Role::Started {
+            Role::Unpromoted
+        } else {
+            role
+        };
+        let is_unmanaged = history.primitive_index.is_some() && self.is_unmanaged(configured, history.node_index);
+        let is_outdated = summary.outdated == Some(ParameterChange::Restart) || self.has_other_agent(history);
+        let definition = match configured.map(|configured| configured.digest) {
+            Some(digest) if is_outdated => self.define_outdated(digest),
+            Some(digest) => digest,
+            None => self.define_orphan(history),
+        };
+
+        let epoch = Epoch(self.state.last_epoch.0 + 1);
+        self.state.last_epoch = epoch;
+        let must_demote =
+            summary.failure.is_some_and(|failure| failure.on_fail == OnFail::Demote) && role == Role::Promoted;
+        let phase = match summary.pending_action {
+            _ if must_demote => Phase::Demoting,
+            Some(ActionKind::Start) => Phase::Starting,
+            Some(ActionKind::Promote) => Phase::Promoting,
+            Some(_) | None if summary.outdated == Some(ParameterChange::Reload) => Phase::Reloading,
+            Some(_) | None => Phase::Running,
+        };
+        let failure = match summary.failure {
+            // The demotion already is the consequence of this failure.
+            Some(_) if must_demote => None,
+            // A failure of an unmanaged resource has no consequence, unless it blocks the resource or fences the node.
+            Some(failure) if is_unmanaged && !matches!(failure.on_fail, OnFail::Block | OnFail::Fence) => None,
+            failure => failure.map(claim_failure),
+        };
+        Claim {
+            incarnation: self.identities[history.node_index].1.clone(),
+            epoch,
+            definition,
+            phase,
+            role,
+            granted_at: IMPORT_INDEX,
+            changed_at: IMPORT_INDEX,
+            since_ms: seconds_to_ms(summary.changed_at),
+            after: Vec::new(),
+            found_by_probe: false,
+            failure: self.orphan_block(history).or(failure),
+        }
+    }
+
+    /// Whether Pacemaker stops resources that are not configured any more.
+    fn stops_orphans(&self) -> bool {
+        self.context.options.bool_or(&["stop-removed-resources", "stop-orphan-resources"], true)
+    }
+
+    /// A resource that is not configured any more, but may not be stopped either, counts as blocked.
+    fn orphan_block(&self, history: &ResourceHistory<'a>) -> Option<ClaimFailure> {
+        if history.primitive_index.is_some() || self.stops_orphans() {
+            return None;
+        }
+        Some(ClaimFailure {
+            action: ActionKind::Probe,
+            kind: FailureKind::Unknown,
+            at_ms: 0,
+            text: "it is no longer configured, and `stop-removed-resources` is false".into(),
+            blocked: true,
+            fence: false,
+        })
+    }
+
+    /// Whether it was started by another agent than the configured one.
+    fn has_other_agent(&self, history: &ResourceHistory<'_>) -> bool {
+        let Some(primitive) = self.context.services.primitives.get(history.primitive_id) else { return false };
+        if primitive.is_bundle_part() {
+            return false;
+        }
+        let Some(class) = history.el.attr("class") else { return false };
+        let Some(agent_type) = history.el.attr("type") else { return false };
+        class != primitive.class
+            || agent_type != primitive.agent_type
+            || history.el.attr("provider") != primitive.provider
+    }
+
+    /// A definition for an instance that runs with other parameters than the configured ones. Only their digest is
+    /// known.
+    fn define_outdated(&mut self, current: Digest) -> Digest {
+        let Some(mut definition) = self.state.definitions.get(&current).map(|stored| InstanceDefinition::clone(stored))
+        else {
+            return current;
+        };
+        definition.resource.params.insert("unknown".into(), "other parameters than the configured ones".into());
+        self.state.store_definition(definition)
+    }
+
+    /// A definition for a running resource that is not configured any more.
+    fn define_orphan(&mut self, history: &ResourceHistory<'a>) -> Digest {
+        let class = history.el.attr("class").unwrap_or("ocf");
+        let agent = agent_ref(class, history.el.attr("provider"), history.el.attr("type").unwrap_or(""));
+        let resource = Resource {
+            operations: crate::config::operations::to_spec_operations(&[], self.context.fencing_enabled),
+            failure: FailurePolicy { threshold: INFINITE_FAILURES, timeout: Duration::ZERO },
+            stickiness: 0,
+            target_role: TargetRole::Stopped,
+            managed: self.stops_orphans(),
+            requires: Requires::Nothing,
+            quorum_loss: self.spec.cluster.quorum_loss,
+            rank: u32::MAX,
+            ..Resource::new(agent)
+        };
+        self.state.store_definition(InstanceDefinition { resource, clone: None })
+    }
+}
+
+fn claim_failure(failure: HistoryFailure) -> ClaimFailure {
+    ClaimFailure {
+        action: failure.action,
+        kind: failure.kind,
+        at_ms: seconds_to_ms(failure.timestamp),
+        text: format!("{} failed with {}", failure.action, failure.rc),
+        blocked: failure.on_fail == OnFail::Block,
+        fence: failure.on_fail == OnFail::Fence,
+    }
+}
+
+/// Assigns numbers to the copies of anonymous clones.
+#[derive(Default)]
+struct InstanceNumbering<'a> {
+    /// The key is the clone, the node, and how many copies of the same member the node had before.
+    assigned: BTreeMap<(&'a str, usize, usize), u32>,
+    /// The numbers that each clone has in use.
+    used: BTreeMap<&'a str, BTreeSet<u32>>,
+    /// How many copies of a member were seen on a node.
+    occurrences: BTreeMap<(&'a str, usize), usize>,
+}
+
+impl<'a> InstanceNumbering<'a> {
+    fn number_for(&mut self, clone: &'a str, member: &'a str, node: usize, recorded_number: Option<u32>) -> u32 {
+        let nth = self.occurrences.entry((member, node)).or_default();
+        let slot = (clone, node, *nth);
+        *nth += 1;
+        if let Some(number) = self.assigned.get(&slot) {
+            return *number;
+        }
+        let used = self.used.entry(clone).or_default();
+        let number = match recorded_number.filter(|number| !used.contains(number)) {
+            Some(number) => number,
+            None => (0..).find(|number| !used.contains(number)).unwrap_or(0),
+        };
+        used.insert(number);
+        self.assigned.insert(slot, number);
+        number
+    }
+}

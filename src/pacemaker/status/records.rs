@@ -1,0 +1,101 @@
+//! Converts fail counts, and failures with lasting consequences, to the records of the state.
+
+use super::{ResourceHistory, StatusReader};
+use crate::config::resources::INFINITE_FAILURES;
+use crate::values::{parse_score, seconds_to_ms};
+use hafen_model::{ActionKind, ExecStatus, NodeId, OnFail};
+use hafen_state::{ClaimKey, OpRecord};
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+impl<'a> StatusReader<'_, 'a> {
+    /// Records the node attributes `fail-count-ID#OPERATION` and `last-failure-ID#OPERATION`.
+    pub(super) fn add_fail_counts(&mut self, histories: &[ResourceHistory<'a>]) {
+        let now_ms = self.state.now_ms;
+        let ignored_resources: BTreeSet<&str> = histories
+            .iter()
+            .filter(|history| history.summary.has_ignored_failure)
+            .map(|history| history.primitive_id)
+            .collect();
+        for node_index in 0..self.nodes.len() {
+            let facts = &self.context.facts[self.nodes[node_index].facts_index];
+            for (name, value) in facts.transient_attrs.iter().chain(&facts.permanent_attrs) {
+                let Some(suffix) = name.strip_prefix("fail-count-") else { continue };
+                let id = self.resolve_id(suffix.split_once('#').map_or(suffix, |(id, _)| id));
+                // Ignored failures are not counted either.
+                if id.primitive_index.is_none() || ignored_resources.contains(id.primitive_id) {
+                    continue;
+                }
+                let count = parse_score(value).map_or(0, |score| score.value().max(0) as u32);
+                let last_failure = facts.attribute(&format!("last-failure-{suffix}"));
+                let failed_at_ms = match last_failure.and_then(|seconds| seconds.trim().parse::<u64>().ok()) {
+                    Some(0) | None => now_ms,
+                    Some(seconds) => seconds.saturating_mul(1000),
+                };
+                let key = self.record_key(id.primitive_id, id.instance_number, node_index);
+                let record = self.record_mut(key, (ActionKind::Monitor, ExecStatus::Failed));
+                record.fail_count = record.fail_count.saturating_add(count).min(INFINITE_FAILURES);
+                record.last_failure_ms = record.last_failure_ms.max(failed_at_ms);
+            }
+        }
+    }
+
+    /// Records the consequences of a failure that outlast the failed instance.
+    pub(super) fn add_lasting_failure(&mut self, history: &ResourceHistory<'a>) {
+        let now_ms = self.state.now_ms;
+        let summary = &history.summary;
+        let key = self.record_key(history.primitive_id, history.instance_number, history.node_index);
+        for node_index in self.banned_nodes(history) {
+            let node = NodeId::new(self.node_name(node_index));
+            let record = self.record_mut(ClaimKey { node, ..key.clone() }, summary.last_result);
+            record.moved = true;
+            // Expired failures were skipped when the history was read, so this one still counts.
+            record.last_failure_ms = now_ms;
+        }
+        let Some(failure) = summary.failure else { return };
+        if failure.action == ActionKind::Promote {
+            // After a failed promotion the instance is not promoted again until an operator cleans up.
+            let record = self.record_mut(key.clone(), summary.last_result);
+            record.demoted = true;
+            record.last_failure_ms = now_ms;
+        }
+        let record = match failure.on_fail {
+            OnFail::Standby | OnFail::Move if self.is_in_container(history.primitive_id) => return,
+            OnFail::Stop | OnFail::Standby | OnFail::Move => self.record_mut(key, summary.last_result),
+            OnFail::Restart | OnFail::Ignore | OnFail::Block | OnFail::Demote | OnFail::Fence => return,
+        };
+        record.stopped |= failure.on_fail == OnFail::Stop;
+        record.standby |= failure.on_fail == OnFail::Standby;
+        record.moved |= failure.on_fail == OnFail::Move;
+        let failed_at_ms = if failure.timestamp > 0 { seconds_to_ms(failure.timestamp) } else { now_ms };
+        record.last_failure_ms = record.last_failure_ms.max(failed_at_ms);
+    }
+
+    /// The indexes of the nodes from which the failures in a history ban the resource.
+    fn banned_nodes(&self, history: &ResourceHistory<'a>) -> Range<usize> {
+        if history.summary.is_banned_everywhere {
+            return 0..self.nodes.len();
+        }
+        // A resource in a container needs no ban: a new container is a new node, also on the same host.
+        if history.summary.is_banned && !self.is_in_container(history.primitive_id) {
+            return history.node_index..history.node_index + 1;
+        }
+        0..0
+    }
+
+    /// The key of a record. All instances of an anonymous clone on a node share the record of instance 0.
+    fn record_key(&self, primitive_id: &str, instance_number: Option<u32>, node_index: usize) -> ClaimKey {
+        let number = if self.is_unique(primitive_id) {
+            Some(instance_number.unwrap_or(0))
+        } else if self.is_cloned(primitive_id) {
+            Some(0)
+        } else {
+            None
+        };
+        self.claim_key(primitive_id, number, node_index)
+    }
+
+    fn record_mut(&mut self, key: ClaimKey, last_result: (ActionKind, ExecStatus)) -> &mut OpRecord {
+        self.state.history.entry(key).or_insert_with(|| OpRecord::new(last_result.0, last_result.1))
+    }
+}
