@@ -14,8 +14,8 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::StreamExt;
 use hafen_api::report::text::resource_of;
-use hafen_api::transport::backend::lock;
 use hafen_api::transport::cache::{CachedStatus, losses};
+use hafen_api::transport::lock;
 use hafen_api::{ApiError, Backend, ErrorCode, operate};
 use hafen_manifest::excerpt::DocumentExcerpt;
 use hafen_model::{InstanceId, Kind};
@@ -65,15 +65,14 @@ pub async fn go_to_name<B: Backend>(
 
 impl<B: Backend> WebConsole<B> {
     async fn render(&self, current: &CachedStatus, uri: &Uri, may_act: bool) -> Result<Page, ApiError> {
-        let (query, history): (PageQuery, _) =
-            (parse_form(uri.query().unwrap_or_default())?, &self.backend.cache().history);
+        let query: PageQuery = parse_form(uri.query().unwrap_or_default())?;
         let ctx = PageContext { current, query: &query, may_act };
         if let Some(name) = uri.path().strip_prefix("/s/") {
             let resource = operate::resolve_resource(&current.state, name)?;
             let name = current.state.spec().and_then(|spec| spec.primitives_of(&resource).pop()).unwrap_or(&resource);
             let (why, evidence) =
                 (self.backend.why(name.clone(), None).await?, self.load_evidence(ctx, name.as_str()).await);
-            return Ok(service::service_page(ctx, &why, evidence.as_ref(), &lock(history)));
+            return Ok(service::service_page(ctx, &why, evidence.as_ref(), &self.backend.events().history()));
         }
         if let Some(name) = uri.path().strip_prefix(guests::GUESTS_PATH) {
             let Some(name) = name.strip_prefix('/') else { return Ok(guests::guest_list_page(ctx)) };
@@ -88,7 +87,7 @@ impl<B: Backend> WebConsole<B> {
             ));
         }
         if query.at.is_some() || query.time.is_some() {
-            return cluster::historical_page(ctx, &lock(history));
+            return cluster::historical_page(ctx, &self.backend.events().history());
         }
         let evidence = match current.overview.problems.first().and_then(|problem| problem.instance.as_ref()) {
             Some(instance) => self.load_evidence(ctx, resource_of(instance)).await,
@@ -102,8 +101,8 @@ impl<B: Backend> WebConsole<B> {
             ctx,
             evidence.as_ref(),
             losses.as_ref(),
-            &self.backend.recent_events(cluster::MAX_EVENTS_READ),
-            &lock(history),
+            &self.backend.events().newest(cluster::MAX_EVENTS_READ),
+            &self.backend.events().history(),
         ))
     }
 
@@ -182,8 +181,7 @@ pub async fn event_stream<B: Backend>(
         matches!(uri.path(), "/" | "/what-if")
             || ["/s/", guests::GUESTS_PATH].iter().any(|prefix| uri.path().starts_with(prefix))
     });
-    let mut changes = console.backend.cache().change_counter.subscribe();
-    changes.mark_changed();
+    let changes = console.backend.cache().subscribe();
     let subscriber = PageSubscriber { console, headers, uri, changes, last_sent: None, pause: Duration::ZERO };
     let event_batches = futures_util::stream::unfold(Some(subscriber), |subscriber| async {
         let mut subscriber = subscriber?;

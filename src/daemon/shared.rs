@@ -8,26 +8,24 @@ use crate::serve::cache::{BlameCache, SignatureCache};
 use crate::serve::outputs::AgentOutputs;
 use hafen_agent::AgentRunner;
 use hafen_agent::shim::Dampening;
-use hafen_api::transport::backend::ApiCache;
-pub(super) use hafen_api::transport::backend::lock;
+use hafen_api::transport::cache::ApiCache;
+use hafen_api::transport::events::EventStore;
+pub(super) use hafen_api::transport::lock;
 use hafen_api::{ApiError, Webhooks, operate};
 use hafen_log::RaftLog;
+use hafen_model::BootId;
 use hafen_model::text::error;
-use hafen_model::{BootId, LogIndex};
 use hafen_net::{self as net, HeartbeatService, NodeIdentity, PeerAddr, PeerClients};
 use hafen_reconcile as reconcile;
 use hafen_source::{Repo, SourceError};
+use hafen_state::Command;
 use hafen_state::port::{Applied, Log};
-use hafen_state::{Command, Event};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
-
-/// How many events are kept in memory. This covers days of a quiet cluster, and all events of a bad night.
-pub(super) const MAX_EVENTS: usize = 10_000;
 
 pub(super) struct DaemonParts {
     pub node_config: LocalNodeConfig,
@@ -47,8 +45,7 @@ pub(super) struct DaemonParts {
 /// The daemon, as everything except the core sees it.
 pub(super) struct Daemon {
     pub(super) parts: DaemonParts,
-    pub(super) event_buffer: Mutex<VecDeque<Event>>,
-    pub(super) newest_event_index: watch::Sender<LogIndex>,
+    pub(super) event_store: EventStore,
     pub(super) conditions: Mutex<BTreeMap<&'static str, String>>,
     push_lock: tokio::sync::Mutex<()>,
     fetch_hint: OnceLock<mpsc::Sender<()>>,
@@ -66,8 +63,7 @@ impl Daemon {
     pub fn new(parts: DaemonParts) -> Self {
         Self {
             parts,
-            event_buffer: Mutex::default(),
-            newest_event_index: watch::Sender::new(LogIndex(0)),
+            event_store: EventStore::default(),
             conditions: Mutex::default(),
             push_lock: tokio::sync::Mutex::default(),
             fetch_hint: OnceLock::new(),
@@ -201,14 +197,7 @@ pub(super) async fn collect_events(daemon: Arc<Daemon>) {
                 for event in batch.events.iter() {
                     tracing::info!(index = event.index.0, kind = ?event.kind, "{}", event.text);
                 }
-                let mut buffer = lock(&daemon.event_buffer);
-                // After a start, the log applies entries again whose events are remembered.
-                let last_index = buffer.back().map(|event| event.index);
-                buffer.extend(batch.events.iter().filter(|event| Some(event.index) > last_index).cloned());
-                let surplus = buffer.len().saturating_sub(MAX_EVENTS);
-                buffer.drain(..surplus);
-                drop(buffer);
-                daemon.newest_event_index.send_replace(batch.state.index);
+                daemon.event_store.append(&batch.events, batch.state.index);
             }
             Err(tokio::sync::broadcast::error::RecvError::Lagged(lost)) => {
                 tracing::warn!(lost, "events were lost: this node was too slow to take them");

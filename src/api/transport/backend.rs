@@ -5,6 +5,8 @@
 //! Errors are [`ApiError`]; if the outcome is unknown, the code is [`ErrorCode::Unknown`](crate::ErrorCode::Unknown).
 
 use super::access::Caller;
+use super::cache::ApiCache;
+use super::events::EventStore;
 use super::webhook::Webhooks;
 use crate::error::ApiError;
 use crate::report::guests::OpenConsole;
@@ -19,27 +21,12 @@ use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Re
 use hafen_net::HeartbeatContacts;
 use hafen_state::node_local::DeviceCheckResult;
 use hafen_state::port::{Applied, Leadership, ProposeError};
-use hafen_state::{Command, Event, State};
+use hafen_state::{Command, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 type BackendResult<T> = Result<T, ApiError>;
-
-/// What a node keeps in memory for its API.
-#[derive(Default)]
-pub struct ApiCache {
-    /// Counts up when the status may have changed.
-    pub change_counter: tokio::sync::watch::Sender<u64>,
-    pub history: Mutex<crate::report::history::History>,
-    pub(crate) local_sessions: Mutex<hafen_state::Sessions>,
-    pub(crate) losses: tokio::sync::Mutex<crate::report::overview::losses::LossCache>,
-    pub(crate) status: tokio::sync::Mutex<Option<Arc<super::cache::CachedStatus>>>,
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The daemon, as the API sees it.
 pub trait Backend: Send + Sync + 'static {
@@ -68,12 +55,7 @@ pub trait Backend: Send + Sync + 'static {
     fn device_checks(&self) -> Arc<BTreeMap<DeviceId, DeviceCheckResult>>;
     /// What this node knows while the log tells it nothing.
     fn local_knowledge(&self) -> LocalKnowledge;
-    /// The events after an index, oldest first. About `limit` of them: the events of one log entry are never split.
-    fn events(&self, after: LogIndex, limit: usize) -> Vec<Event>;
-    /// Returns when there may be events after this index. It may also return too early.
-    fn wait_for_events(&self, after: LogIndex) -> impl Future<Output = ()> + Send;
-    /// The newest events, oldest first.
-    fn recent_events(&self, limit: usize) -> Vec<Event>;
+    fn events(&self) -> &EventStore;
 
     /// Commits commands as one log entry.
     fn propose(&self, commands: Vec<Command>) -> impl Future<Output = Result<Applied, ProposeError>> + Send;

@@ -1,67 +1,110 @@
-//! The answers that cost plans. One request at a time works on each, away from the threads of the event loop, and all
-//! callers share the result.
+//! Caches responses that need the planner.
+//!
+//! One request at a time computes each response, on a blocking thread, and all callers share the result.
 
-use super::backend::lock;
 use super::routes::status_of;
-use crate::report::overview;
+use crate::report::overview::{self, losses::LossCache};
 use crate::report::text::resource_of;
 use crate::types::{LossesView, OverviewView, StatusView};
 use crate::{ApiError, Backend};
-use hafen_state::State;
-use std::sync::Arc;
+use hafen_state::port::ProposeError;
+use hafen_state::{Sessions, State};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
-/// How many problems are looked up in the past. Each may read all of it.
+/// How many problems get their start time from the history. Each lookup may read the whole history.
 const MAX_DATED_PROBLEMS: usize = 12;
 
+/// What a node keeps in memory for its API.
+#[derive(Default)]
+pub struct ApiCache {
+    /// Incremented whenever the status may have changed.
+    change_counter: watch::Sender<u64>,
+    /// The sessions that this node could not store in the log.
+    pub(super) local_sessions: Mutex<Sessions>,
+    losses: tokio::sync::Mutex<LossCache>,
+    status: tokio::sync::Mutex<Option<Arc<CachedStatus>>>,
+}
+
+impl ApiCache {
+    /// Marks the cached status as stale, and wakes the open pages and streams.
+    pub fn invalidate(&self) {
+        self.change_counter.send_modify(|count| *count += 1);
+    }
+
+    /// A receiver that reports a change at once, and then after every invalidation.
+    pub fn subscribe(&self) -> watch::Receiver<u64> {
+        let mut changes = self.change_counter.subscribe();
+        changes.mark_changed();
+        changes
+    }
+
+    /// Whether any page or stream is open.
+    pub fn has_subscribers(&self) -> bool {
+        self.change_counter.receiver_count() > 0
+    }
+
+    fn change_count(&self) -> u64 {
+        *self.change_counter.borrow()
+    }
+}
+
+/// The status and the overview, with the state from which they were computed.
 pub struct CachedStatus {
-    /// The count of changes before it was made.
+    /// The value of the change counter before the computation began.
     change_count: u64,
     pub state: Arc<State>,
     pub status: StatusView,
     pub overview: OverviewView,
 }
 
+/// The current status. It is computed only if something has changed since the last call.
 pub async fn present<B: Backend>(backend: &Arc<B>) -> Result<Arc<CachedStatus>, ApiError> {
-    let (change_count, index) = (*backend.cache().change_counter.borrow(), backend.state().index);
+    let change_count = backend.cache().change_count();
+    let index = backend.state().index;
     let mut cached = backend.cache().status.lock().await;
-    if let Some(entry) =
-        cached.as_ref().filter(|entry| entry.change_count >= change_count && entry.state.index >= index)
+    if let Some(entry) = cached.as_ref()
+        && entry.change_count >= change_count
+        && entry.state.index >= index
     {
         return Ok(Arc::clone(entry));
     }
-    let computed = run_blocking(backend, |backend| {
-        let change_count = *backend.cache().change_counter.borrow();
-        let (state, status) = (backend.state(), status_of(backend));
-        let mut overview = overview::overview(&state, &status);
-        // The state knows only the last failure, and each retry is a new one.
-        for problem in overview.problems.iter_mut().take(MAX_DATED_PROBLEMS) {
-            let down_since_ms = problem
-                .instance
-                .as_ref()
-                .and_then(|name| lock(&backend.cache().history).down_since_ms(resource_of(name)));
-            problem.since_ms = down_since_ms.or(problem.since_ms);
-        }
-        CachedStatus { change_count, overview, state, status }
-    });
-    Ok(Arc::clone(cached.insert(Arc::new(computed.await?))))
+    let entry = Arc::new(run_blocking(backend, compute_status).await?);
+    *cached = Some(Arc::clone(&entry));
+    Ok(entry)
 }
 
-/// Begins no further loss after `time`, except `wanted`.
+fn compute_status<B: Backend>(backend: &B) -> CachedStatus {
+    let change_count = backend.cache().change_count();
+    let state = backend.state();
+    let status = status_of(backend);
+    let mut overview = overview::overview(&state, &status);
+    // The state has only the time of the last failed retry. The history knows when the outage began.
+    for problem in overview.problems.iter_mut().take(MAX_DATED_PROBLEMS) {
+        if let Some(instance) = &problem.instance
+            && let Some(down_since_ms) = backend.events().history().down_since_ms(resource_of(instance))
+        {
+            problem.since_ms = Some(down_since_ms);
+        }
+    }
+    CachedStatus { change_count, state, status, overview }
+}
+
+/// Simulates the loss of each part of the cluster until the time is up. `required_part` is simulated in any case.
 pub async fn losses<B: Backend>(
     backend: &Arc<B>,
     required_part: Option<String>,
     time_budget: Duration,
 ) -> Result<LossesView, ApiError> {
     // Without a quorum, the state says that lost nodes are online.
-    backend.leadership().leader.ok_or(hafen_state::port::ProposeError::NoLeader)?;
+    if backend.leadership().leader.is_none() {
+        return Err(ProposeError::NoLeader.into());
+    }
     let deadline = Instant::now() + time_budget;
     run_blocking(backend, move |backend| {
-        backend
-            .cache()
-            .losses
-            .blocking_lock()
-            .view(&backend.state(), required_part.as_deref(), || Instant::now() < deadline)
+        let mut losses = backend.cache().losses.blocking_lock();
+        losses.view(&backend.state(), required_part.as_deref(), || Instant::now() < deadline)
     })
     .await
 }

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod backend;
 pub mod cache;
+pub mod events;
 pub(crate) mod routes;
 pub mod sessions;
 pub mod socket;
@@ -10,3 +11,10 @@ pub mod webhook;
 
 #[cfg(test)]
 mod tests;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex even if it is poisoned, so that one failed request does not make all later ones fail.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -3,7 +3,7 @@
 //! The cluster agrees on sessions. A node that cannot store one keeps it in memory. Such a session only reads, because no
 //! other node could end it.
 
-use super::backend::lock;
+use super::lock;
 use crate::types::{LoginRequest, LoginView, SessionView, SessionsView};
 use crate::{ApiError, Backend, ErrorCode};
 use hafen_model::Digest;

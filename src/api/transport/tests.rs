@@ -1,6 +1,8 @@
 //! Tests the real routes and the real client on a real socket, with a simulated daemon.
 
 use super::backend::Backend;
+use super::cache::ApiCache;
+use super::events::EventStore;
 use super::socket;
 use crate::client::{Client, ClientError};
 use crate::error::{ApiError, ErrorCode};
@@ -22,25 +24,22 @@ use tower::ServiceExt;
 /// A simulated daemon that answers with fixed values and remembers the proposed commands.
 struct FakeBackend {
     state: State,
-    events: Mutex<Vec<Event>>,
-    new_event: tokio::sync::Notify,
+    events: EventStore,
     proposed: Mutex<Vec<Command>>,
     refusal: Option<Refusal>,
     hint_count: std::sync::atomic::AtomicU64,
     contacts: hafen_net::HeartbeatContacts,
     webhooks: crate::Webhooks,
-    cache: super::backend::ApiCache,
+    cache: ApiCache,
     secret: Result<Option<Vec<u8>>, String>,
 }
 
 impl FakeBackend {
     fn new(state: State) -> Self {
-        let (events, proposed) = (Mutex::default(), Mutex::default());
         Self {
             state,
-            events,
-            new_event: tokio::sync::Notify::new(),
-            proposed,
+            events: EventStore::default(),
+            proposed: Mutex::default(),
             refusal: None,
             hint_count: Default::default(),
             contacts: hafen_net::HeartbeatContacts {
@@ -80,7 +79,7 @@ impl Backend for FakeBackend {
     fn agreed_ms(&self) -> u64 {
         1000
     }
-    fn cache(&self) -> &super::backend::ApiCache {
+    fn cache(&self) -> &ApiCache {
         &self.cache
     }
     fn address_and_fingerprint(&self) -> Result<(std::net::SocketAddr, hafen_model::Digest), ApiError> {
@@ -107,14 +106,8 @@ impl Backend for FakeBackend {
     fn conditions(&self) -> Vec<String> {
         vec![]
     }
-    fn events(&self, after: LogIndex, _limit: usize) -> Vec<Event> {
-        self.events.lock().unwrap().iter().filter(|event| event.index > after).cloned().collect()
-    }
-    async fn wait_for_events(&self, _after: LogIndex) {
-        self.new_event.notified().await;
-    }
-    fn recent_events(&self, limit: usize) -> Vec<Event> {
-        self.events(LogIndex(0), limit)
+    fn events(&self) -> &EventStore {
+        &self.events
     }
     async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
         let answers = commands.iter().map(|_| self.refusal.clone().map_or(Ok(()), Err)).collect();
@@ -446,8 +439,7 @@ async fn followed_events_come_as_they_happen() {
             reason: None,
             text: "n1 joined".into(),
         };
-        backend.events.lock().unwrap().push(event);
-        backend.new_event.notify_one();
+        backend.events.append(&[event], LogIndex(index));
         let chunk = stream.chunk().await.unwrap().unwrap();
         let view: EventView = serde_json::from_slice(&chunk).unwrap();
         assert_eq!((view.index, view.kind), (index, EventKind::Joined));

@@ -9,7 +9,7 @@
 use super::push::signature_rules;
 use crate::shared::{Daemon, run_blocking_git};
 use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
-use hafen_api::{ApiError, Backend, ErrorCode};
+use hafen_api::{ApiError, ErrorCode};
 use hafen_model::Revision;
 use hafen_model::compat;
 use hafen_source::{CommitInfo, SignatureStatus};
@@ -37,7 +37,8 @@ pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<Hist
         .map_err(|error| ApiError::new(ErrorCode::Internal, format!("the history cannot be read here: {error}")))?;
     verify_signatures(daemon, &state, commits.iter().map(|commit| commit.revision.clone()).collect()).await;
     let accepted_times: BTreeMap<String, u64> = daemon
-        .recent_events(usize::MAX)
+        .event_store
+        .newest(usize::MAX)
         .iter()
         .filter(|event| event.kind == EventKind::Target)
         .filter_map(|event| Some((compat::revision_of_new_target_event(&event.text)?.to_owned(), event.at_ms)))

@@ -11,6 +11,8 @@ use hafen_api::operate::{self, fence_check, fencing};
 use hafen_api::report::guests::OpenConsole;
 use hafen_api::report::planned::predict;
 use hafen_api::report::verdicts;
+use hafen_api::transport::cache::ApiCache;
+use hafen_api::transport::events::EventStore;
 use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
@@ -24,7 +26,7 @@ use hafen_net::{self as net, JoinGrant, JoinRequest, JoinToken, TokenRole, token
 use hafen_reconcile as reconcile;
 use hafen_source::receive::PushOptions;
 use hafen_state::port::{Applied, Leadership, Log, ProposeError};
-use hafen_state::{Command, Event, State, StateDocument, StoredToken, StoredTokenRole};
+use hafen_state::{Command, State, StateDocument, StoredToken, StoredTokenRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -145,28 +147,8 @@ impl Backend for Daemon {
         }
     }
 
-    fn events(&self, after: LogIndex, limit: usize) -> Vec<Event> {
-        let history = lock(&self.event_buffer);
-        let start = history.partition_point(|event| event.index <= after);
-        let mut events: Vec<Event> = Vec::new();
-        for event in history.iter().skip(start) {
-            let is_same_entry = events.last().is_some_and(|last: &Event| last.index == event.index);
-            if events.len() >= limit && !is_same_entry {
-                break;
-            }
-            events.push(event.clone());
-        }
-        events
-    }
-
-    async fn wait_for_events(&self, after: LogIndex) {
-        let mut newest = self.newest_event_index.subscribe();
-        let _ = newest.wait_for(|index| *index > after).await;
-    }
-
-    fn recent_events(&self, limit: usize) -> Vec<Event> {
-        let history = lock(&self.event_buffer);
-        history.iter().skip(history.len().saturating_sub(limit)).cloned().collect()
+    fn events(&self) -> &EventStore {
+        &self.event_store
     }
 
     async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
@@ -414,7 +396,7 @@ impl Backend for Daemon {
         Daemon::agreed_ms(self)
     }
 
-    fn cache(&self) -> &hafen_api::transport::backend::ApiCache {
+    fn cache(&self) -> &ApiCache {
         &self.api_cache
     }
 

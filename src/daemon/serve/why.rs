@@ -15,7 +15,7 @@ use hafen_api::report::text::parse_location;
 use hafen_api::report::verdicts;
 use hafen_api::report::why::chain;
 use hafen_api::types::{ChainLink, EventWhyView, LineCommit, WhyView};
-use hafen_api::{ApiError, Backend, ErrorCode};
+use hafen_api::{ApiError, ErrorCode};
 use hafen_model::{LogIndex, NodeId, ResourceId, Revision};
 use hafen_source::{CommitInfo, Repo};
 use hafen_state::port::Log;
@@ -39,7 +39,7 @@ pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, not_on_node: Opti
     let mut cache = lock_blame_cache(daemon).await?;
     let state = daemon.log().state();
     let graph = daemon.graph();
-    let events = daemon.recent_events(usize::MAX);
+    let events = daemon.event_store.newest(usize::MAX);
     let task = tokio::task::spawn_blocking(move || {
         let Some(spec) = state.spec() else {
             return Err(ApiError::new(ErrorCode::NoSuchObject, "no manifests were pushed yet"));
@@ -62,7 +62,7 @@ pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, not_on_node: Opti
 /// The causes of the events in one log entry.
 pub(crate) async fn why_event(daemon: &Daemon, index: LogIndex) -> WhyResult<EventWhyView> {
     let mut cache = lock_blame_cache(daemon).await?;
-    let events = daemon.recent_events(usize::MAX);
+    let events = daemon.event_store.newest(usize::MAX);
     let state = daemon.log().state();
     let spec = state.spec();
     let positions = events.iter().enumerate().filter(|(_, event)| event.index == index).map(|(position, _)| position);

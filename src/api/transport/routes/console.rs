@@ -1,7 +1,7 @@
 //! The handlers that give programs what the console shows to people.
 
 use crate::report::guests::OpenConsole;
-use crate::transport::backend::lock;
+
 use crate::transport::{cache, sessions};
 use crate::types::{EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, SessionsView, TextView};
 use crate::{ApiError, Backend, Caller, ErrorCode};
@@ -34,15 +34,14 @@ pub async fn overview<B: Backend>(
 ) -> JsonResult<OverviewView> {
     let current = cache::present(&backend).await?.overview.clone();
     match at {
-        Some(index) => lock(&backend.cache().history).overview_at(index, current.map).map(Json),
+        Some(index) => backend.events().history().overview_at(index, current.map).map(Json),
         None => Ok(Json(current)),
     }
 }
 
 /// Sends the status as a line of JSON, and again after each change.
 pub async fn follow_status<B: Backend>(State(backend): State<Arc<B>>) -> Response {
-    let mut changes = backend.cache().change_counter.subscribe();
-    changes.mark_changed();
+    let changes = backend.cache().subscribe();
     let stream = futures_util::stream::unfold((backend, changes), |(backend, mut changes)| async move {
         changes.changed().await.ok()?;
         let line = serde_json::to_string(&cache::present(&backend).await.ok()?.status).map(|line| line + "\n");

@@ -176,8 +176,8 @@ struct EventsQuery {
 async fn events<B: Backend>(State(backend): State<Arc<B>>, Query(query): Query<EventsQuery>) -> Json<EventsView> {
     let limit = query.limit.unwrap_or(DEFAULT_EVENT_COUNT).min(MAX_EVENTS);
     let events = match query.after {
-        Some(after) => backend.events(LogIndex(after), limit),
-        None => backend.recent_events(limit),
+        Some(after) => backend.events().after(LogIndex(after), limit),
+        None => backend.events().newest(limit),
     };
     let events = events.iter().map(EventView::from).collect();
     Json(EventsView { api_version: ApiVersion::default(), kind: EventsKind::default(), events })
@@ -188,9 +188,9 @@ async fn follow_events<B: Backend>(State(backend): State<Arc<B>>, Query(query): 
     let after = LogIndex(query.after.unwrap_or_else(|| backend.state().index.0));
     let stream = futures_util::stream::unfold((backend, after), |(backend, after)| async move {
         loop {
-            let events = backend.events(after, DEFAULT_EVENT_COUNT);
+            let events = backend.events().after(after, DEFAULT_EVENT_COUNT);
             let Some(last_index) = events.last().map(|event| event.index) else {
-                backend.wait_for_events(after).await;
+                backend.events().wait_for_entry_after(after).await;
                 continue;
             };
             let lines: String = events
