@@ -3,6 +3,7 @@
 use super::types::{ApiVersion, ErrorKind};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use hafen_model::text::suggest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -53,16 +54,41 @@ pub struct ApiError {
 }
 
 impl ApiError {
+    /// An error that only a bug or a broken machine can cause.
     pub fn internal(error: impl ToString) -> Self {
         Self::new(ErrorCode::Internal, error.to_string())
+    }
+
+    /// A request that the cluster cannot carry out at present.
+    pub fn refused(reason: impl ToString) -> Self {
+        Self::new(ErrorCode::Refused, reason.to_string())
+    }
+
+    /// A request that needs a target, before the first push.
+    pub fn no_manifests() -> Self {
+        Self::new(ErrorCode::NoSuchObject, "no manifests were pushed yet")
     }
 
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), hints: Vec::new() }
     }
+    /// Adds a hint.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());
         self
+    }
+
+    /// Adds a hint for an unknown name: the closest known name, or else the command that lists all names.
+    pub fn suggest_name<'a>(
+        self,
+        name: &str,
+        known_names: impl IntoIterator<Item = &'a str>,
+        list_command: &str,
+    ) -> Self {
+        match suggest::closest_match(name, known_names) {
+            Some(closest) => self.hint(format!("did you mean `{closest}`?")),
+            None => self.hint(format!("`{list_command}` lists them")),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::pages::actions::{ActionOptions, ActionPreview, ConsoleAction, action_page};
 use crate::pages::layout::FlashMessage;
-use crate::{ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
+use crate::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use axum::Extension;
 use axum::extract::{RawQuery, State};
 use hafen_api as api;
@@ -10,10 +10,10 @@ use hafen_api::operate::fencing;
 use hafen_api::types::{
     FenceKind, FenceRequest, Impact, OperateRequest, Operation, PushAnswer, PushRequest, SessionView,
 };
-use hafen_api::{ApiError, Backend, ErrorCode};
+use hafen_api::{ApiError, ErrorCode};
 use hafen_model::{Digest, duration};
 
-pub async fn show_preview<B: Backend>(
+pub async fn show_preview<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     RawQuery(form): RawQuery,
@@ -22,7 +22,7 @@ pub async fn show_preview<B: Backend>(
     request.show_form(request.preview_plan().await, false).await
 }
 
-pub async fn execute<B: Backend>(
+pub async fn execute<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     form: String,
@@ -49,7 +49,7 @@ struct ActionRequest<'a, B> {
     boot: Option<String>,
 }
 
-impl<'a, B: Backend> ActionRequest<'a, B> {
+impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
     fn new(console: &'a WebConsole<B>, session: &'a SessionView, form: &str) -> Result<Self, ApiError> {
         let (action, state) = (parse_form(form)?, console.backend.state());
         let boot = match &action {

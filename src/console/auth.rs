@@ -1,15 +1,16 @@
 //! Who may come in: sessions, their cookie, and the defence against other sites.
 
 use crate::pages::{auth, layout};
-use crate::{ConsoleState, CurrentSession, ErrorPage, PageResult};
+use crate::{ConsoleBackend, ConsoleState, CurrentSession, ErrorPage, PageResult};
 use axum::Extension;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Redirect, Response};
+use hafen_api::transport::backend::ClusterBackend;
 use hafen_api::transport::sessions;
 use hafen_api::types::SessionView;
-use hafen_api::{ApiError, Backend, ErrorCode};
+use hafen_api::{ApiError, ErrorCode};
 
 const COOKIE_PREFIX: &str = "__Host-hafen=";
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -45,7 +46,7 @@ pub async fn enforce_same_origin(request: Request, next: Next) -> Response {
 }
 
 /// The secret of a link is no cookie.
-pub fn find_session(backend: &impl Backend, headers: &HeaderMap) -> Option<SessionView> {
+pub fn find_session(backend: &impl ClusterBackend, headers: &HeaderMap) -> Option<SessionView> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let secret = cookies
         .flat_map(|header_value| header_value.split(';'))
@@ -53,7 +54,7 @@ pub fn find_session(backend: &impl Backend, headers: &HeaderMap) -> Option<Sessi
     sessions::find(backend, secret).filter(|session| session.link_ends_ms.is_none())
 }
 
-pub async fn require_session<B: Backend>(
+pub async fn require_session<B: ClusterBackend>(
     State(console): ConsoleState<B>,
     mut request: Request,
     next: Next,
@@ -74,12 +75,12 @@ pub async fn require_operator(Extension(session): CurrentSession, request: Reque
     Ok(next.run(request).await)
 }
 
-pub async fn sign_in_help<B: Backend>(State(console): ConsoleState<B>) -> Html<String> {
+pub async fn sign_in_help<B: ClusterBackend>(State(console): ConsoleState<B>) -> Html<String> {
     Html(layout::bare_document(&auth::sign_in_help("Sign in with a link", &console.backend.node())).0)
 }
 
 /// Only shows a button, so that a program which follows links does not use this one up.
-pub async fn confirm_sign_in<B: Backend>(
+pub async fn confirm_sign_in<B: ClusterBackend>(
     State(console): ConsoleState<B>,
     Path(link): Path<String>,
 ) -> impl IntoResponse {
@@ -92,7 +93,7 @@ pub async fn confirm_sign_in<B: Backend>(
     (status, Html(layout::bare_document(&page).0))
 }
 
-pub async fn sign_in<B: Backend>(State(console): ConsoleState<B>, Path(link): Path<String>) -> PageResult {
+pub async fn sign_in<B: ClusterBackend>(State(console): ConsoleState<B>, Path(link): Path<String>) -> PageResult {
     let backend = &*console.backend;
     let secret =
         sessions::redeem_link(backend, &link).await.map_err(|error| error.hint("`hafen login` makes a new link"))?;
@@ -100,14 +101,17 @@ pub async fn sign_in<B: Backend>(State(console): ConsoleState<B>, Path(link): Pa
     Ok(with_cookie(&secret, ends_ms.saturating_sub(backend.wall_ms()), Redirect::to("/")))
 }
 
-pub async fn sign_out<B: Backend>(State(console): ConsoleState<B>, Extension(session): CurrentSession) -> Response {
+pub async fn sign_out<B: ClusterBackend>(
+    State(console): ConsoleState<B>,
+    Extension(session): CurrentSession,
+) -> Response {
     let fallback_hint =
         format!("this browser has forgotten the session; `hafen sessions --end {}` ends it", session.id);
     let result = sessions::end(&*console.backend, &session.id).await;
     with_cookie("", 0, result.map(|()| Redirect::to("/login")).map_err(|error| ErrorPage(error.hint(fallback_hint))))
 }
 
-pub async fn list_sessions<B: Backend>(
+pub async fn list_sessions<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
 ) -> PageResult {
@@ -116,7 +120,7 @@ pub async fn list_sessions<B: Backend>(
         .await
 }
 
-pub async fn end_session<B: Backend>(State(console): ConsoleState<B>, Path(id): Path<String>) -> PageResult {
+pub async fn end_session<B: ClusterBackend>(State(console): ConsoleState<B>, Path(id): Path<String>) -> PageResult {
     sessions::end(&*console.backend, &id).await?;
     Ok(Redirect::to("/sessions").into_response())
 }

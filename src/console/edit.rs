@@ -1,16 +1,16 @@
 //! Opens a document of git, and sends its changed text on as a commit.
 
 use super::pages::edit::{self, EditDraft, EditQuery, PUSH_OPTIONS};
-use super::{ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
+use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use crate::pages::layout::FlashMessage;
 use axum::Extension;
 use axum::extract::{Path, Query, State};
 use hafen_api::types::{EditRequest, SessionView, TextView};
-use hafen_api::{ApiError, Backend, ErrorCode};
+use hafen_api::{ApiError, ErrorCode};
 use hafen_manifest::excerpt::DocumentExcerpt;
 use std::collections::BTreeMap;
 
-pub async fn list_manifests<B: Backend>(
+pub async fn list_manifests<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
 ) -> PageResult {
@@ -21,7 +21,7 @@ pub async fn list_manifests<B: Backend>(
     console.show(&session, &page).await
 }
 
-pub async fn open_file<B: Backend>(
+pub async fn open_file<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     Path(path): Path<String>,
@@ -40,7 +40,7 @@ pub async fn open_file<B: Backend>(
     console.process_edit(&session, console.backend.read_file(tip, path).await?, query, form_fields).await
 }
 
-pub async fn submit_edit<B: Backend>(
+pub async fn submit_edit<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     Path(path): Path<String>,
@@ -56,7 +56,7 @@ pub async fn submit_edit<B: Backend>(
     console.process_edit(&session, file, query, form_fields).await
 }
 
-impl<B: Backend> WebConsole<B> {
+impl<B: ConsoleBackend> WebConsole<B> {
     pub(super) async fn process_edit(
         &self,
         session: &SessionView,

@@ -2,7 +2,7 @@
 
 use super::pages::edit::EditQuery;
 use super::pages::guests::{self, NewGuestForm};
-use super::{ConsoleState, CurrentSession, PageResult, caller_of};
+use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, caller_of};
 use crate::auth;
 use axum::Extension;
 use axum::body::{Body, Bytes};
@@ -10,8 +10,9 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{Html, IntoResponse};
 use futures_util::StreamExt;
+use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_api::types::TextView;
-use hafen_api::{ApiError, Backend, ErrorCode};
+use hafen_api::{ApiError, ErrorCode};
 use hafen_model::Kind;
 use serde::Deserialize;
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub struct GuestConsoleQuery {
 }
 
 /// Without a name this is the form. With one it is the editor, with the document that the form describes.
-pub async fn new_guest<B: Backend>(
+pub async fn new_guest<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     Query(form): Query<NewGuestForm>,
@@ -61,14 +62,15 @@ pub async fn viewer_frame(
     ([(header::CONTENT_SECURITY_POLICY, FRAME_POLICY)], Html(guests::viewer_document(&name, screen).0))
 }
 
-pub async fn open_console<B: Backend>(
+pub async fn open_console<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     Path(name): Path<String>,
     Query(GuestConsoleQuery { screen }): Query<GuestConsoleQuery>,
     headers: HeaderMap,
 ) -> PageResult {
-    let guest_console = console.backend.open_console(name.into(), screen, caller_of(&session)).await?;
+    let kind = GuestConsoleKind::from_screen_flag(screen);
+    let guest_console = console.backend.open_console(name.into(), kind, caller_of(&session)).await?;
     let signed_out = async move {
         while auth::find_session(&*console.backend, &headers).is_some() {
             tokio::time::sleep(SESSION_CHECK_INTERVAL).await;
@@ -77,7 +79,11 @@ pub async fn open_console<B: Backend>(
     Ok(guest_console.into_response().map(|body| Body::from_stream(body.into_data_stream().take_until(signed_out))))
 }
 
-pub async fn keys<B: Backend>(State(console): ConsoleState<B>, Path(id): Path<String>, keys: Bytes) -> PageResult {
+pub async fn keys<B: ConsoleBackend>(
+    State(console): ConsoleState<B>,
+    Path(id): Path<String>,
+    keys: Bytes,
+) -> PageResult {
     console.backend.send_keys(id, keys).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -21,10 +21,11 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
+use hafen_api::transport::backend::{DeployBackend, GuestBackend, InspectBackend, OperateBackend, StatusBackend};
 use hafen_api::transport::cache::{CachedStatus, present};
 use hafen_api::transport::lock;
 use hafen_api::types::SessionView;
-use hafen_api::{Access, ApiError, Backend, Caller};
+use hafen_api::{Access, ApiError, Caller};
 use pages::layout::{self, FlashMessage, Page};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -32,6 +33,12 @@ use std::sync::{Arc, Mutex};
 /// The largest form: a file of 4 MiB, in which each byte may take three.
 const BODY_LIMIT: usize = 12 << 20;
 
+/// What the console needs from the daemon. It cannot create tokens, admit nodes or stop the daemon.
+pub trait ConsoleBackend: StatusBackend + InspectBackend + OperateBackend + DeployBackend + GuestBackend {}
+
+impl<B: StatusBackend + InspectBackend + OperateBackend + DeployBackend + GuestBackend> ConsoleBackend for B {}
+
+/// The state that all routes of the console share.
 struct WebConsole<B> {
     backend: Arc<B>,
     page_cache: live::PageCache,
@@ -58,7 +65,7 @@ impl IntoResponse for ErrorPage {
     }
 }
 
-pub fn router<B: Backend>(backend: Arc<B>) -> Router {
+pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
     let console =
         Arc::new(WebConsole { backend, page_cache: live::PageCache::default(), flash_messages: Mutex::default() });
     let asset = |content_type: &'static str, text: &'static str| {
@@ -101,7 +108,7 @@ pub fn router<B: Backend>(backend: Arc<B>) -> Router {
         .with_state(console)
 }
 
-impl<B: Backend> WebConsole<B> {
+impl<B: ConsoleBackend> WebConsole<B> {
     async fn current_status(&self) -> Result<Arc<CachedStatus>, ApiError> {
         present(&self.backend).await
     }

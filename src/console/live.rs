@@ -1,7 +1,7 @@
 //! Gathers what the pages that follow the cluster show, and sends them anew when it changes.
 
 use super::pages::{cluster, guests, service, what_if};
-use super::{ConsoleState, CurrentSession, PageResult, WebConsole, parse_form};
+use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, parse_form};
 use crate::auth;
 use crate::pages::auth as errors;
 use crate::pages::failure_details::{FailureDetails, ManifestExcerpt};
@@ -16,7 +16,7 @@ use futures_util::StreamExt;
 use hafen_api::report::text::resource_of;
 use hafen_api::transport::cache::{CachedStatus, losses};
 use hafen_api::transport::lock;
-use hafen_api::{ApiError, Backend, ErrorCode, operate};
+use hafen_api::{ApiError, ErrorCode, operate};
 use hafen_manifest::excerpt::DocumentExcerpt;
 use hafen_model::{InstanceId, Kind};
 use hafen_net::EndlessResponse;
@@ -37,7 +37,7 @@ const MAX_CACHED_PAGES: usize = 100;
 /// The pages of one [`CachedStatus`], by address and by whether their reader may act.
 pub type PageCache = Mutex<(Option<Arc<CachedStatus>>, BTreeMap<(String, bool), Arc<OnceCell<Arc<Page>>>>)>;
 
-pub async fn live_page<B: Backend>(
+pub async fn live_page<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     uri: Uri,
@@ -51,7 +51,7 @@ pub struct SearchQuery {
     name: String,
 }
 
-pub async fn go_to_name<B: Backend>(
+pub async fn go_to_name<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Query(SearchQuery { name }): Query<SearchQuery>,
 ) -> PageResult {
@@ -63,7 +63,7 @@ pub async fn go_to_name<B: Backend>(
     Ok(Redirect::to(&location).into_response())
 }
 
-impl<B: Backend> WebConsole<B> {
+impl<B: ConsoleBackend> WebConsole<B> {
     async fn render(&self, current: &CachedStatus, uri: &Uri, may_act: bool) -> Result<Page, ApiError> {
         let query: PageQuery = parse_form(uri.query().unwrap_or_default())?;
         let ctx = PageContext { current, query: &query, may_act };
@@ -172,7 +172,7 @@ struct PageSubscriber<B> {
     pause: Duration,
 }
 
-pub async fn event_stream<B: Backend>(
+pub async fn event_stream<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     headers: HeaderMap,
     Query(LiveStreamQuery { page }): Query<LiveStreamQuery>,
@@ -197,7 +197,7 @@ pub async fn event_stream<B: Backend>(
         .into_response()
 }
 
-impl<B: Backend> PageSubscriber<B> {
+impl<B: ConsoleBackend> PageSubscriber<B> {
     /// None: the session has ended.
     async fn next_events(&mut self) -> Option<Vec<Event>> {
         let _changed_or_not = tokio::join!(

@@ -21,7 +21,7 @@ mod deploy;
 mod membership;
 mod permissions;
 mod run;
-mod secrets;
+
 mod serve;
 mod shared;
 

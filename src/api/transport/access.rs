@@ -1,12 +1,14 @@
 //! The table of all routes, with the access that each route needs.
 //!
-//! Input → output: a door and a caller → whether the caller may use a route. Every caller on the local socket is an
+//! Input → output: a listener and a caller → whether the caller may use a route. Every caller on the local socket is an
 //! operator, because the socket's file mode admits only root and the group `hafen`. On the network a bearer token makes
 //! the caller a viewer or an operator. Without a token only two routes are open: `join`, whose request carries its own
 //! secret, and `webhook`, which reveals nothing. Routes between nodes are not in this table: the daemon adds them, and
 //! they need a node certificate.
 
+use crate::error::{ApiError, ErrorCode};
 use axum::http::Method;
+use hafen_net::TokenError;
 
 /// The access that a route needs, from the least to the most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +38,19 @@ pub struct Caller {
     /// Appears as `by` in overrides, pushes and statements.
     pub name: String,
     pub access: Access,
+}
+
+/// Why the caller of a request from the network is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum AuthError {
+    #[error("no token was shown")]
+    NoToken,
+    #[error("the token is not one of hafen")]
+    Malformed,
+    #[error(transparent)]
+    Rejected(#[from] TokenError),
+    #[error("this token lets a machine join, and nothing else")]
+    JoinOnly,
 }
 
 /// Every route of this module. The variants have the same order as the table.
@@ -127,18 +142,20 @@ pub fn is_allowed(listener: ApiListener, caller: Option<&Caller>, needed: Access
     }
 }
 
-/// Why a request from the network was refused, and a hint. `caller` is the caller, or the reason why it is unknown.
-pub fn refusal_message(needed: Access, caller: Result<&Caller, &String>) -> (String, &'static str) {
-    const TOKEN_HINT: &str = "`hafen token --role viewer` or `--role operator` on a node makes a token for this";
-    match (needed, caller) {
-        (Access::Local, _) => {
-            ("this is answered on the machine itself only".into(), "call it on a node, over its local socket")
-        }
-        (Access::Anyone | Access::Viewer | Access::Operator, Err(reason)) => (reason.clone(), TOKEN_HINT),
-        (Access::Anyone | Access::Viewer | Access::Operator, Ok(_)) => (
-            "a viewer's token reads, and this changes something or shows all there is".into(),
-            "`hafen token --role operator` on a node makes a token for this",
-        ),
+/// The error for a request from the network that [`is_allowed`] refuses. `auth_error` is None if the token is valid.
+pub fn forbidden_error(needed: Access, auth_error: Option<AuthError>) -> ApiError {
+    if needed == Access::Local {
+        return ApiError::new(ErrorCode::Forbidden, "not allowed: this is answered on the machine itself only")
+            .hint("call it on a node, over its local socket");
+    }
+    match auth_error {
+        Some(error) => ApiError::new(ErrorCode::Forbidden, format!("not allowed: {error}"))
+            .hint("`hafen token --role viewer` or `--role operator` on a node makes a token for this"),
+        None => ApiError::new(
+            ErrorCode::Forbidden,
+            "not allowed: a viewer's token reads, and this changes something or shows all there is",
+        )
+        .hint("`hafen token --role operator` on a node makes a token for this"),
     }
 }
 

@@ -1,12 +1,15 @@
-//! The daemon's functions that the routes use, as one trait. The daemon implements it, and tests have a small
-//! replacement.
+//! What the routes and the console need from the daemon, as one small trait for each group of callers.
+//!
+//! The daemon implements all of them, and so does a fake in the tests. A function asks only for the traits that it
+//! uses. Only the router needs the whole [`Backend`].
 //!
 //! Reads are answered from the state that this node has applied. Writes return when this node has applied the result.
 //! Errors are [`ApiError`]; if the outcome is unknown, the code is [`ErrorCode::Unknown`](crate::ErrorCode::Unknown).
 
-use super::access::Caller;
+use super::access::{AuthError, Caller};
 use super::cache::ApiCache;
 use super::events::EventStore;
+use super::secrets::SecretError;
 use super::webhook::Webhooks;
 use crate::error::ApiError;
 use crate::report::guests::OpenConsole;
@@ -24,43 +27,92 @@ use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{Command, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 type BackendResult<T> = Result<T, ApiError>;
 
-/// The daemon, as the API sees it.
-pub trait Backend: Send + Sync + 'static {
+/// Everything that the router needs. Any type that implements the parts implements this.
+pub trait Backend:
+    StatusBackend + InspectBackend + OperateBackend + DeployBackend + AuthBackend + GuestBackend + LocalBackend
+{
+}
+
+impl<B> Backend for B where
+    B: StatusBackend + InspectBackend + OperateBackend + DeployBackend + AuthBackend + GuestBackend + LocalBackend
+{
+}
+
+/// This node's view of the cluster, and its access to the log. Every other trait here builds on it.
+pub trait ClusterBackend: Send + Sync + 'static {
     /// The name of this node.
     fn node(&self) -> NodeId;
     /// The newest applied state.
     fn state(&self) -> Arc<State>;
+    /// The leader and the voters. A node that is cut off names no leader.
     fn leadership(&self) -> Leadership;
-    /// Every link to every other node, as this node measures it.
-    fn links(&self) -> Vec<LinkView>;
     /// When this node and the others last heard each node.
     fn contacts(&self) -> HeartbeatContacts;
     /// This node's clock, in ms since 1970.
     fn wall_ms(&self) -> u64;
-    /// The present agreed time. Tokens and sessions end by it.
+    /// The current agreed time. Tokens and sessions expire by it.
     fn agreed_ms(&self) -> u64;
     fn cache(&self) -> &ApiCache;
-    /// The first address of this node, and the digest of its certificate.
-    fn address_and_fingerprint(&self) -> BackendResult<(std::net::SocketAddr, Digest)>;
+    fn events(&self) -> &EventStore;
+    /// Commits commands as one log entry.
+    fn propose(&self, commands: Vec<Command>) -> impl Future<Output = Result<Applied, ProposeError>> + Send;
+}
+
+/// For `hafen status` and the overview: the facts that are not in the agreed state. No method waits.
+pub trait StatusBackend: WebhookBackend {
+    /// Every link to every other node, as this node measures it.
+    fn links(&self) -> Vec<LinkView>;
     /// The planner's verdict for each instance of the newest state.
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView>;
-    /// Conditions that degrade the cluster and are not in the state, such as untested fencing levels or an unreadable
-    /// source.
+    /// Conditions that degrade the cluster, such as untested fencing levels or an unreadable source.
     fn conditions(&self) -> Vec<String>;
     /// The results of this node's last checks of fencing devices.
     fn device_checks(&self) -> Arc<BTreeMap<DeviceId, DeviceCheckResult>>;
-    /// What this node knows while the log tells it nothing.
+    /// What this node knows about itself while it cannot commit anything.
     fn local_knowledge(&self) -> LocalKnowledge;
-    fn events(&self) -> &EventStore;
+    /// The signature of a revision, if this node has already checked it.
+    fn signature(&self, revision: &Revision) -> Option<SignatureView>;
+}
 
-    /// Commits commands as one log entry.
-    fn propose(&self, commands: Vec<Command>) -> impl Future<Output = Result<Applied, ProposeError>> + Send;
+/// For the commands that investigate: `hafen why`, `hafen output` and the export of the state.
+pub trait InspectBackend: ClusterBackend {
+    /// All reasons for the placement of a resource, group or clone, and optionally why it is not on a certain node.
+    fn why(
+        &self,
+        resource: ResourceId,
+        not_on_node: Option<NodeId>,
+    ) -> impl Future<Output = BackendResult<WhyView>> + Send;
+    /// The causes of the events in one log entry.
+    fn why_event(&self, index: LogIndex) -> impl Future<Output = BackendResult<EventWhyView>> + Send;
+    /// The commits that last changed these `file:line:column` of the target, as far as they are found in time.
+    fn blame_lines(&self, locations: BTreeSet<String>) -> impl Future<Output = Vec<LineCommit>> + Send;
+    /// The last output of the instance's agent on a node. None: on this node.
+    fn output(
+        &self,
+        instance: InstanceId,
+        node: Option<NodeId>,
+    ) -> impl Future<Output = BackendResult<OutputView>> + Send;
+    /// The agreed state without secrets, as a State document for `hafen plan --state` and bug reports.
+    fn export(&self) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
+}
+
+/// For an operator's commands, such as `hafen drain` and `hafen fence`.
+pub trait OperateBackend: ClusterBackend {
     /// Predicts the effects of these commands.
     fn predict(&self, commands: Vec<Command>) -> impl Future<Output = BackendResult<PlanView>> + Send;
+    /// Carries out a request of `hafen fence`. If it starts an attempt, this returns without waiting for the result.
+    fn fence(&self, request: FenceRequest, caller: Caller) -> impl Future<Output = BackendResult<FenceView>> + Send;
+    /// Queries the fencing devices of the other nodes from this node, and waits for their answers.
+    fn fence_check(&self, request: FenceCheckRequest) -> impl Future<Output = BackendResult<FenceCheckView>> + Send;
+}
+
+/// For git's hooks, `hafen plan` and the console's editor: everything that needs the repository.
+pub trait DeployBackend: ClusterBackend {
     /// Validates manifests and plans them against the newest state.
     fn check(&self, request: CheckRequest) -> impl Future<Output = BackendResult<CheckView>> + Send;
     /// Compares manifests with the target.
@@ -69,63 +121,106 @@ pub trait Backend: Send + Sync + 'static {
     fn check_push(&self, request: PushRequest) -> impl Future<Output = BackendResult<CheckView>> + Send;
     /// Makes a revision of the local repository the target.
     fn push(&self, request: PushRequest, caller: Caller) -> impl Future<Output = BackendResult<PushView>> + Send;
+    /// Reads a text file of a revision.
     fn read_file(&self, revision: Revision, path: String) -> impl Future<Output = BackendResult<TextView>> + Send;
-    /// The commits that last changed these `file:line:column` of the target, as far as they are found in time.
-    fn blame_lines(&self, locations: BTreeSet<String>) -> impl Future<Output = Vec<LineCommit>> + Send;
     /// Commits a changed file, and checks that like a push. With the id of a plan it also delivers the commit.
-    fn edit(&self, request: EditRequest, caller: Caller) -> impl Future<Output = BackendResult<EditView>> + Send;
-    /// The signature of a revision, if this node has already checked it. Never waits.
-    fn signature(&self, revision: &Revision) -> Option<SignatureView>;
+    fn edit(&self, request: EditRequest, caller: Caller) -> impl Future<Output = BackendResult<EditOutcome>> + Send;
     /// The target and the commits before it, newest first. At most `limit` commits.
     fn history(&self, limit: usize) -> impl Future<Output = BackendResult<HistoryView>> + Send;
-    /// All reasons for the place of a resource, group or clone. With `not`, also why it is not on that node.
-    fn why(
-        &self,
-        resource: ResourceId,
-        not_on_node: Option<NodeId>,
-    ) -> impl Future<Output = BackendResult<WhyView>> + Send;
-    /// The causes of the events in one log entry.
-    fn why_event(&self, index: LogIndex) -> impl Future<Output = BackendResult<EventWhyView>> + Send;
-    /// The agreed state without secrets, as a State document for `hafen plan --state` and bug reports.
-    fn export(&self) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
-    /// Starts to fence or to test a node, and returns the attempt without waiting for its end. Or records trust in a
-    /// fencing level.
-    fn fence(&self, request: FenceRequest, caller: Caller) -> impl Future<Output = BackendResult<FenceView>> + Send;
-    /// Has this node ask the fencing devices of the others, and waits for their answers.
-    fn fence_check(&self, request: FenceCheckRequest) -> impl Future<Output = BackendResult<FenceCheckView>> + Send;
+}
+
+/// For the access check, `hafen token`, `hafen login` and `hafen join`.
+pub trait AuthBackend: ClusterBackend {
     fn create_token(
         &self,
         request: TokenRequest,
         caller: Caller,
     ) -> impl Future<Output = BackendResult<TokenView>> + Send;
-    /// The caller to whom this bearer token belongs, or why the token is not valid.
-    fn authenticate_bearer(&self, token: &str) -> impl Future<Output = Result<Caller, String>> + Send;
+    /// The caller to whom this bearer token belongs.
+    fn authenticate_bearer(&self, token: &str) -> impl Future<Output = Result<Caller, AuthError>> + Send;
     /// Answers a join request. Request and answer are encoded by `net`.
     fn join(&self, request: Vec<u8>) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
+    /// The first address of this node and the digest of its certificate, for a login link.
+    fn address_and_fingerprint(&self) -> BackendResult<(SocketAddr, Digest)>;
+}
+
+/// For the webhooks of a forge.
+pub trait WebhookBackend: ClusterBackend {
     /// Handles a hint that `source.url` has new commits. The sender may be unknown.
     fn source_changed(&self);
-    /// Limits and counts the webhooks.
+    /// The rate limit and the counters.
     fn webhooks(&self) -> &Webhooks;
-    /// The secret with which webhooks must be signed. None: they need no signature. Fails if the secret cannot be read
-    /// now.
-    fn webhook_secret(&self) -> impl Future<Output = Result<Option<Vec<u8>>, String>> + Send;
-    /// Answers a call of one of Pacemaker's tools by an agent. Unknown tools and arguments get an exit code, as the
-    /// real tool would give.
-    fn shim(&self, call: ShimCall) -> impl Future<Output = BackendResult<ShimView>> + Send;
-    /// The last output of the instance's agent on a node. None: on this one.
-    fn output(
-        &self,
-        instance: InstanceId,
-        node: Option<NodeId>,
-    ) -> impl Future<Output = BackendResult<OutputView>> + Send;
-    /// Begins to drain and stop this daemon. Returns at once.
-    fn shutdown(&self, kind: ShutdownKind) -> impl Future<Output = BackendResult<()>> + Send;
+    /// The secret with which webhooks must be signed. None: they need no signature.
+    fn webhook_secret(&self) -> impl Future<Output = Result<Option<Vec<u8>>, SecretError>> + Send;
+}
+
+/// For `hafen vm console` and the guest pages of the web console.
+pub trait GuestBackend: ClusterBackend {
     /// Opens the screen or the serial line of a guest, on whichever node it runs.
     fn open_console(
         &self,
         guest: ResourceId,
-        is_graphical: bool,
+        kind: GuestConsoleKind,
         caller: Caller,
     ) -> impl Future<Output = BackendResult<OpenConsole>> + Send;
+    /// Sends input to the open console with this id.
     fn send_keys(&self, console: String, keys: Bytes) -> impl Future<Output = BackendResult<()>> + Send;
+}
+
+/// For processes on this machine: resource agents and the service manager.
+pub trait LocalBackend: ClusterBackend {
+    /// Answers an agent's call of one of Pacemaker's tools. Unknown tools and arguments get an exit code, as the real
+    /// tool would give.
+    fn shim(&self, call: ShimCall) -> impl Future<Output = BackendResult<ShimView>> + Send;
+    /// Begins to drain and stop this daemon. Returns at once.
+    fn shutdown(&self, kind: ShutdownKind) -> impl Future<Output = BackendResult<()>> + Send;
+}
+
+/// The two consoles of a guest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GuestConsoleKind {
+    Screen,
+    Serial,
+}
+
+impl GuestConsoleKind {
+    /// Converts the `screen` parameter of a request.
+    pub fn from_screen_flag(screen: bool) -> Self {
+        if screen { Self::Screen } else { Self::Serial }
+    }
+
+    pub fn is_screen(self) -> bool {
+        self == Self::Screen
+    }
+}
+
+/// The result of [`DeployBackend::edit`].
+#[derive(Debug, Clone)]
+pub struct EditOutcome {
+    pub view: EditView,
+    /// The push option that would waive the refusal in `view`.
+    pub waiver: Option<PushWaiver>,
+}
+
+/// A push option that waives one check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PushWaiver {
+    AllowRemovals,
+    Abandon,
+    AllowHeld,
+    OutsideWindow,
+}
+
+impl PushWaiver {
+    pub const ALL: [Self; 4] = [Self::AllowRemovals, Self::Abandon, Self::AllowHeld, Self::OutsideWindow];
+
+    /// The argument of `git push -o`.
+    pub fn option_name(self) -> &'static str {
+        match self {
+            Self::AllowRemovals => "allow-removals",
+            Self::Abandon => "abandon",
+            Self::AllowHeld => "allow-held",
+            Self::OutsideWindow => "outside-window",
+        }
+    }
 }

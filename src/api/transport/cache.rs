@@ -2,11 +2,12 @@
 //!
 //! One request at a time computes each response, on a blocking thread, and all callers share the result.
 
+use super::backend::{ClusterBackend, StatusBackend};
 use super::routes::status_of;
+use crate::ApiError;
 use crate::report::overview::{self, losses::LossCache};
 use crate::report::text::resource_of;
 use crate::types::{LossesView, OverviewView, StatusView};
-use crate::{ApiError, Backend};
 use hafen_state::port::ProposeError;
 use hafen_state::{Sessions, State};
 use std::sync::{Arc, Mutex};
@@ -60,7 +61,7 @@ pub struct CachedStatus {
 }
 
 /// The current status. It is computed only if something has changed since the last call.
-pub async fn present<B: Backend>(backend: &Arc<B>) -> Result<Arc<CachedStatus>, ApiError> {
+pub async fn present<B: StatusBackend>(backend: &Arc<B>) -> Result<Arc<CachedStatus>, ApiError> {
     let change_count = backend.cache().change_count();
     let index = backend.state().index;
     let mut cached = backend.cache().status.lock().await;
@@ -75,7 +76,7 @@ pub async fn present<B: Backend>(backend: &Arc<B>) -> Result<Arc<CachedStatus>, 
     Ok(entry)
 }
 
-fn compute_status<B: Backend>(backend: &B) -> CachedStatus {
+fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
     let change_count = backend.cache().change_count();
     let state = backend.state();
     let status = status_of(backend);
@@ -92,7 +93,7 @@ fn compute_status<B: Backend>(backend: &B) -> CachedStatus {
 }
 
 /// Simulates the loss of each part of the cluster until the time is up. `required_part` is simulated in any case.
-pub async fn losses<B: Backend>(
+pub async fn losses<B: ClusterBackend>(
     backend: &Arc<B>,
     required_part: Option<String>,
     time_budget: Duration,
@@ -109,7 +110,7 @@ pub async fn losses<B: Backend>(
     .await
 }
 
-async fn run_blocking<B: Backend, T: Send + 'static>(
+async fn run_blocking<B: ClusterBackend, T: Send + 'static>(
     backend: &Arc<B>,
     work: impl FnOnce(&B) -> T + Send + 'static,
 ) -> Result<T, ApiError> {

@@ -5,6 +5,7 @@ pub mod backend;
 pub mod cache;
 pub mod events;
 pub(crate) mod routes;
+pub mod secrets;
 pub mod sessions;
 pub mod socket;
 pub mod webhook;

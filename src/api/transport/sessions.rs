@@ -3,9 +3,10 @@
 //! The cluster agrees on sessions. A node that cannot store one keeps it in memory. Such a session only reads, because no
 //! other node could end it.
 
+use super::backend::{AuthBackend, ClusterBackend};
 use super::lock;
 use crate::types::{LoginRequest, LoginView, SessionView, SessionsView};
-use crate::{ApiError, Backend, ErrorCode};
+use crate::{ApiError, ErrorCode};
 use hafen_model::Digest;
 use hafen_state::{Command, SECTIONS_LEVEL, Session, SessionChange};
 
@@ -29,7 +30,7 @@ pub fn check_author(author: &str) -> SessionResult<()> {
 }
 
 pub async fn create_login_link(
-    backend: &impl Backend,
+    backend: &impl AuthBackend,
     request: LoginRequest,
     user: String,
 ) -> SessionResult<LoginView> {
@@ -49,7 +50,7 @@ pub async fn create_login_link(
 }
 
 /// The link or session with this secret.
-pub fn find(backend: &impl Backend, secret: &str) -> Option<SessionView> {
+pub fn find(backend: &impl ClusterBackend, secret: &str) -> Option<SessionView> {
     let (key, now_ms) = (Digest::of(secret.as_bytes()), backend.agreed_ms());
     let replicated =
         backend.state().sessions.get(&key, now_ms).map(|session| session_view(backend, &key, session, false));
@@ -61,7 +62,7 @@ pub fn find(backend: &impl Backend, secret: &str) -> Option<SessionView> {
 }
 
 /// Uses a link up. Returns the secret for the cookie.
-pub async fn redeem_link(backend: &impl Backend, link: &str) -> SessionResult<String> {
+pub async fn redeem_link(backend: &impl ClusterBackend, link: &str) -> SessionResult<String> {
     let session =
         find(backend, link).ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the link was used, or is too old"))?;
     let (secret, cookie) = new_secret()?;
@@ -70,20 +71,20 @@ pub async fn redeem_link(backend: &impl Backend, link: &str) -> SessionResult<St
         .map(|()| secret)
 }
 
-pub fn list(backend: &impl Backend) -> SessionsView {
+pub fn list(backend: &impl ClusterBackend) -> SessionsView {
     let mut sessions: Vec<SessionView> = all_sessions(backend).into_iter().map(|(_, view)| view).collect();
     sessions.sort_by_key(|session| session.made_ms);
     SessionsView { sessions, ..SessionsView::default() }
 }
 
-pub async fn end(backend: &impl Backend, id: &str) -> SessionResult<()> {
+pub async fn end(backend: &impl ClusterBackend, id: &str) -> SessionResult<()> {
     let not_found =
         || ApiError::new(ErrorCode::NoSuchObject, format!("no session `{id}`")).hint("`hafen sessions` lists them");
     let (key, session) = all_sessions(backend).into_iter().find(|(_, view)| view.id == id).ok_or_else(not_found)?;
     commit_change(backend, SessionChange::End(key), session.local).await
 }
 
-fn all_sessions(backend: &impl Backend) -> Vec<(Digest, SessionView)> {
+fn all_sessions(backend: &impl ClusterBackend) -> Vec<(Digest, SessionView)> {
     let (state, local_sessions, now_ms) = (backend.state(), lock(&backend.cache().local_sessions), backend.agreed_ms());
     let stores = [(&state.sessions, false), (&*local_sessions, true)].into_iter();
     stores
@@ -95,7 +96,7 @@ fn all_sessions(backend: &impl Backend) -> Vec<(Digest, SessionView)> {
         .collect()
 }
 
-async fn commit_change(backend: &impl Backend, change: SessionChange, is_local: bool) -> SessionResult<()> {
+async fn commit_change(backend: &impl ClusterBackend, change: SessionChange, is_local: bool) -> SessionResult<()> {
     if is_local {
         return Ok(lock(&backend.cache().local_sessions).apply(&change, backend.agreed_ms())?);
     }
@@ -109,7 +110,7 @@ fn new_secret() -> SessionResult<(String, Digest)> {
     Ok((secret, digest))
 }
 
-fn session_view(backend: &impl Backend, key: &Digest, session: &Session, is_local: bool) -> SessionView {
+fn session_view(backend: &impl ClusterBackend, key: &Digest, session: &Session, is_local: bool) -> SessionView {
     let to_wall_ms = |ms: u64| (ms + backend.wall_ms()).saturating_sub(backend.agreed_ms());
     SessionView {
         id: key.short(),

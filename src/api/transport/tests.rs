@@ -1,8 +1,10 @@
 //! Tests the real routes and the real client on a real socket, with a simulated daemon.
 
-use super::backend::Backend;
+use super::access::AuthError;
+use super::backend::*;
 use super::cache::ApiCache;
 use super::events::EventStore;
+use super::secrets::{SecretError, SecretProblem};
 use super::socket;
 use crate::client::{Client, ClientError};
 use crate::error::{ApiError, ErrorCode};
@@ -31,7 +33,7 @@ struct FakeBackend {
     contacts: hafen_net::HeartbeatContacts,
     webhooks: crate::Webhooks,
     cache: ApiCache,
-    secret: Result<Option<Vec<u8>>, String>,
+    secret: Result<Option<Vec<u8>>, SecretError>,
 }
 
 impl FakeBackend {
@@ -57,7 +59,7 @@ fn unsupported<T>() -> Result<T, ApiError> {
     Err(ApiError::new(ErrorCode::Internal, "not in this test"))
 }
 
-impl Backend for FakeBackend {
+impl ClusterBackend for FakeBackend {
     fn node(&self) -> NodeId {
         "n1".into()
     }
@@ -66,9 +68,6 @@ impl Backend for FakeBackend {
     }
     fn leadership(&self) -> Leadership {
         Leadership { leader: Some("n1".into()), is_self: true, ..Leadership::default() }
-    }
-    fn links(&self) -> Vec<LinkView> {
-        vec![]
     }
     fn contacts(&self) -> hafen_net::HeartbeatContacts {
         self.contacts.clone()
@@ -82,30 +81,6 @@ impl Backend for FakeBackend {
     fn cache(&self) -> &ApiCache {
         &self.cache
     }
-    fn address_and_fingerprint(&self) -> Result<(std::net::SocketAddr, hafen_model::Digest), ApiError> {
-        unsupported()
-    }
-    async fn read_file(&self, _: hafen_model::Revision, _: String) -> Result<crate::types::TextView, ApiError> {
-        unsupported()
-    }
-    async fn blame_lines(&self, _: std::collections::BTreeSet<String>) -> Vec<crate::types::LineCommit> {
-        Vec::new()
-    }
-    async fn edit(&self, _: crate::types::EditRequest, _: Caller) -> Result<crate::types::EditView, ApiError> {
-        unsupported()
-    }
-    fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
-        BTreeMap::new()
-    }
-    fn device_checks(&self) -> Arc<BTreeMap<hafen_model::DeviceId, hafen_state::node_local::DeviceCheckResult>> {
-        Arc::default()
-    }
-    fn local_knowledge(&self) -> crate::report::status::LocalKnowledge {
-        crate::report::status::LocalKnowledge::default()
-    }
-    fn conditions(&self) -> Vec<String> {
-        vec![]
-    }
     fn events(&self) -> &EventStore {
         &self.events
     }
@@ -114,9 +89,69 @@ impl Backend for FakeBackend {
         self.proposed.lock().unwrap().extend(commands);
         Ok(Applied { index: LogIndex(7), answers })
     }
+}
+
+impl StatusBackend for FakeBackend {
+    fn links(&self) -> Vec<LinkView> {
+        vec![]
+    }
+    fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
+        BTreeMap::new()
+    }
+    fn conditions(&self) -> Vec<String> {
+        vec![]
+    }
+    fn device_checks(&self) -> Arc<BTreeMap<hafen_model::DeviceId, hafen_state::node_local::DeviceCheckResult>> {
+        Arc::default()
+    }
+    fn local_knowledge(&self) -> crate::report::status::LocalKnowledge {
+        crate::report::status::LocalKnowledge::default()
+    }
+    fn signature(&self, _revision: &Revision) -> Option<SignatureView> {
+        None
+    }
+}
+
+impl InspectBackend for FakeBackend {
+    async fn why(&self, resource: ResourceId, not: Option<NodeId>) -> Result<WhyView, ApiError> {
+        let resource = format!("{resource} not on {}", not.map(|node| node.to_string()).unwrap_or_default());
+        Ok(WhyView {
+            api_version: Default::default(),
+            kind: Default::default(),
+            resource,
+            instances: vec![],
+            otherwise: vec![],
+            otherwise_cut_short: false,
+            commits: vec![],
+        })
+    }
+    async fn why_event(&self, _index: LogIndex) -> Result<EventWhyView, ApiError> {
+        unsupported()
+    }
+    async fn blame_lines(&self, _: std::collections::BTreeSet<String>) -> Vec<crate::types::LineCommit> {
+        Vec::new()
+    }
+    async fn output(&self, _instance: InstanceId, _: Option<NodeId>) -> Result<OutputView, ApiError> {
+        unsupported()
+    }
+    async fn export(&self) -> Result<Vec<u8>, ApiError> {
+        Ok(vec![0, 255])
+    }
+}
+
+impl OperateBackend for FakeBackend {
     async fn predict(&self, _commands: Vec<Command>) -> Result<PlanView, ApiError> {
         Ok(PlanView::default())
     }
+    async fn fence(&self, _request: FenceRequest, _caller: Caller) -> Result<FenceView, ApiError> {
+        unsupported()
+    }
+    async fn fence_check(&self, _request: FenceCheckRequest) -> Result<FenceCheckView, ApiError> {
+        unsupported()
+    }
+}
+
+impl DeployBackend for FakeBackend {
     async fn check(&self, request: CheckRequest) -> Result<CheckView, ApiError> {
         let warnings = request.files.into_iter().map(|file| file.path).collect();
         Ok(CheckView { plan: Some(PlanView { warnings, ..PlanView::default() }), ..CheckView::default() })
@@ -130,68 +165,56 @@ impl Backend for FakeBackend {
     async fn push(&self, _request: PushRequest, _caller: Caller) -> Result<PushView, ApiError> {
         unsupported()
     }
-    async fn why(&self, resource: ResourceId, not: Option<NodeId>) -> Result<WhyView, ApiError> {
-        let resource = format!("{resource} not on {}", not.map(|node| node.to_string()).unwrap_or_default());
-        Ok(WhyView {
-            api_version: Default::default(),
-            kind: Default::default(),
-            resource,
-            instances: vec![],
-            otherwise: vec![],
-            otherwise_cut_short: false,
-            commits: vec![],
-        })
+    async fn read_file(&self, _: hafen_model::Revision, _: String) -> Result<crate::types::TextView, ApiError> {
+        unsupported()
     }
-    fn signature(&self, _revision: &Revision) -> Option<SignatureView> {
-        None
+    async fn edit(&self, _: crate::types::EditRequest, _: Caller) -> Result<EditOutcome, ApiError> {
+        unsupported()
     }
     async fn history(&self, _limit: usize) -> Result<HistoryView, ApiError> {
         unsupported()
     }
-    async fn why_event(&self, _index: LogIndex) -> Result<EventWhyView, ApiError> {
-        unsupported()
-    }
-    async fn export(&self) -> Result<Vec<u8>, ApiError> {
-        Ok(vec![0, 255])
-    }
-    async fn fence(&self, _request: FenceRequest, _caller: Caller) -> Result<FenceView, ApiError> {
-        unsupported()
-    }
-    async fn fence_check(&self, _request: FenceCheckRequest) -> Result<FenceCheckView, ApiError> {
-        unsupported()
-    }
+}
+
+impl AuthBackend for FakeBackend {
     async fn create_token(&self, _request: TokenRequest, _caller: Caller) -> Result<TokenView, ApiError> {
         unsupported()
     }
-    async fn authenticate_bearer(&self, token: &str) -> Result<Caller, String> {
+    async fn authenticate_bearer(&self, token: &str) -> Result<Caller, AuthError> {
         let access = match token {
             "viewer" => Access::Viewer,
             "operator" => Access::Operator,
             // It is good for one request.
             "brief" if self.hint_count.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 0 => Access::Viewer,
-            _ => return Err("the token is unknown".into()),
+            _ => return Err(hafen_net::TokenError::Unknown.into()),
         };
         Ok(Caller { name: token.to_owned(), access })
     }
     async fn join(&self, request: Vec<u8>) -> Result<Vec<u8>, ApiError> {
         Ok(request)
     }
+    fn address_and_fingerprint(&self) -> Result<(std::net::SocketAddr, hafen_model::Digest), ApiError> {
+        unsupported()
+    }
+}
+
+impl WebhookBackend for FakeBackend {
     fn source_changed(&self) {
         self.hint_count.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
     }
     fn webhooks(&self) -> &crate::Webhooks {
         &self.webhooks
     }
-    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, String> {
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, SecretError> {
         self.secret.clone()
     }
-    async fn shim(&self, _call: ShimCall) -> Result<ShimView, ApiError> {
-        unsupported()
-    }
+}
+
+impl GuestBackend for FakeBackend {
     async fn open_console(
         &self,
         _: ResourceId,
-        _: bool,
+        _: GuestConsoleKind,
         _: Caller,
     ) -> Result<crate::report::guests::OpenConsole, ApiError> {
         unsupported()
@@ -199,7 +222,10 @@ impl Backend for FakeBackend {
     async fn send_keys(&self, _: String, _: axum::body::Bytes) -> Result<(), ApiError> {
         unsupported()
     }
-    async fn output(&self, _instance: InstanceId, _: Option<NodeId>) -> Result<OutputView, ApiError> {
+}
+
+impl LocalBackend for FakeBackend {
+    async fn shim(&self, _call: ShimCall) -> Result<ShimView, ApiError> {
         unsupported()
     }
     async fn shutdown(&self, _kind: ShutdownKind) -> Result<(), ApiError> {
@@ -549,9 +575,10 @@ async fn a_webhook_with_a_secret_must_be_signed_and_its_cost_is_bounded() {
 
 #[tokio::test]
 async fn a_webhook_is_refused_if_its_secret_is_unreadable_and_accepted_if_none_is_set() {
-    for (secret, expected, hint_count) in
-        [(Err("gone".to_owned()), StatusCode::SERVICE_UNAVAILABLE, 0), (Ok(None), StatusCode::ACCEPTED, 1)]
-    {
+    for (secret, expected, hint_count) in [
+        (Err(SecretError { path: "gone".into(), problem: SecretProblem::Empty }), StatusCode::SERVICE_UNAVAILABLE, 0),
+        (Ok(None), StatusCode::ACCEPTED, 1),
+    ] {
         let backend = Arc::new(FakeBackend { secret, ..FakeBackend::new(state(Membership::Online)) });
         let app = router(backend.clone(), ApiListener::Network);
         // Without a secret the server does not wait for the body.

@@ -35,8 +35,7 @@ const MAX_BURST: u32 = 20;
 const MESSAGES_PER_SECOND: f64 = 5.0;
 /// The shortest time between two log lines about refusals. All refusals are counted.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest secret that is read from a file, in bytes.
-pub const MAX_SECRET_BYTES: usize = 4096;
+
 /// The prefix of signing tokens in the Standard Webhooks specification. The rest of the token is base64.
 const SIGNING_TOKEN_PREFIX: &str = "whsec_";
 

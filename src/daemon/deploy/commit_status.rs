@@ -1,10 +1,11 @@
 //! Reports the status of a commit to a forge: performs `Effect::SendCommitStatus` and returns the result.
 //!
-//! Invariants: the function always returns within the time-outs of `forge`. It reads the token anew every time, so that
+//! Invariants: the function always returns within the time-outs of `forge`. It reads the token every time, so that
 //! a new token is valid at once. No text contains the token. The cluster never waits for a report.
 
-use crate::secrets;
+use hafen_api::transport::secrets;
 use hafen_forge::{ForgeClient, ForgeError, ForgeToken};
+use hafen_model::text::redact::REDACTED;
 use hafen_model::{CommitStatus, ForgeReportTarget, StatusDelivery};
 use std::time::Duration;
 
@@ -22,21 +23,16 @@ pub(crate) async fn report_status(
 }
 
 async fn try_report(destination: ForgeReportTarget, status: &CommitStatus) -> (StatusDelivery, Option<Duration>) {
-    let file = destination.token.file.clone();
-    let token = tokio::task::spawn_blocking(move || secrets::read_secret(&file)).await;
-    let token = match token.map_err(|error| error.to_string()).and_then(|result| result) {
+    let token = match secrets::read_secret(&destination.token.file).await {
         Ok(token) => token,
-        Err(error) => return (StatusDelivery::Failing(error), None),
+        Err(error) => return (StatusDelivery::Failing(error.to_string()), None),
     };
     match send_status(&destination, &token, status).await {
         Ok(()) => (StatusDelivery::Acknowledged, None),
         Err(error @ ForgeError::UnknownCommit { .. }) => (StatusDelivery::GivenUp(error.to_string()), None),
         Err(error) => {
-            let retry_after = error.retry_after();
-            (
-                StatusDelivery::Failing(error.to_string().replace(&token, hafen_model::text::redact::REDACTED)),
-                retry_after,
-            )
+            let message = error.to_string().replace(&token, REDACTED);
+            (StatusDelivery::Failing(message), error.retry_after())
         }
     }
 }

@@ -1,11 +1,16 @@
-//! Implements [`Backend`] with the log, the core's published results and the git repository. It serves people, git's
-//! hooks and agents.
+//! Implements the backend traits of the API with the log, the published results of the core and the git repository.
+//! Tokens and joins are in [`auth`](super::auth).
 
 use super::{outputs, shims};
 use crate::deploy::push;
-use crate::membership::admit::MachineAdmission;
+use hafen_api::transport::backend::{
+    ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend, LocalBackend,
+    OperateBackend, StatusBackend, WebhookBackend,
+};
+use hafen_api::transport::secrets::{self, SecretError};
+
+use crate::DaemonError;
 use crate::shared::{Daemon, lock};
-use crate::{DaemonError, secrets};
 use axum::Router;
 use hafen_api::operate::{self, fence_check, fencing};
 use hafen_api::report::guests::OpenConsole;
@@ -15,33 +20,30 @@ use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
 use hafen_api::transport::socket;
 use hafen_api::types::{
-    CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
-    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall,
-    ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenRoleName, TokenView, VerdictView, WhyView,
+    CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
+    FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall, ShimView,
+    ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
 };
-use hafen_api::{Access, ApiError, ApiListener, Backend, Caller, ErrorCode, LocalKnowledge, Webhooks, router};
+use hafen_api::{ApiError, ApiListener, Caller, ErrorCode, LocalKnowledge, Webhooks, router};
 use hafen_manifest::{SourceFile, SourceTree};
-use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
-use hafen_net::{self as net, JoinGrant, JoinRequest, JoinToken, TokenRole, token};
+use hafen_model::{DeviceId, InstanceId, LogIndex, NodeId, ResourceId, Revision};
+use hafen_net::{self as net};
 use hafen_reconcile as reconcile;
 use hafen_source::receive::PushOptions;
 use hafen_state::port::{Applied, Leadership, Log, ProposeError};
-use hafen_state::{Command, State, StateDocument, StoredToken, StoredTokenRole};
+use hafen_state::{Command, State, StateDocument};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The longest validity of a token: 30 days.
-const MAX_TOKEN_TTL_MS: u64 = 30 * 24 * 3_600_000;
-
 /// How long to wait for the fencing devices. The client waits a little longer.
 const FENCE_CHECK_TIMEOUT: Duration = Duration::from_secs(50);
 
-type DaemonBackendResult<T> = Result<T, ApiError>;
+type BackendResult<T> = Result<T, ApiError>;
 
 /// The routes on the cluster's port that need a token or a session.
 pub(crate) fn remote_routes(daemon: Arc<Daemon>) -> Router {
@@ -64,7 +66,7 @@ pub(crate) async fn serve_socket(
     Ok(())
 }
 
-impl Backend for Daemon {
+impl ClusterBackend for Daemon {
     fn node(&self) -> NodeId {
         self.node_config().name.clone()
     }
@@ -83,6 +85,33 @@ impl Backend for Daemon {
         leadership
     }
 
+    fn contacts(&self) -> net::HeartbeatContacts {
+        self.parts.heartbeats.contacts()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        net::clock::wall_ms()
+    }
+
+    fn agreed_ms(&self) -> u64 {
+        Daemon::agreed_ms(self)
+    }
+
+    fn cache(&self) -> &ApiCache {
+        &self.api_cache
+    }
+
+    fn events(&self) -> &EventStore {
+        &self.event_store
+    }
+
+    async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
+        let commands = operate::convert_to_agreed_time(commands, self.agreed_ms(), self.wall_ms());
+        self.log().propose(commands).await
+    }
+}
+
+impl StatusBackend for Daemon {
     fn links(&self) -> Vec<LinkView> {
         let contacts = self.parts.heartbeats.contacts();
         let mut links = Vec::new();
@@ -100,14 +129,6 @@ impl Backend for Daemon {
             }
         }
         links
-    }
-
-    fn contacts(&self) -> net::HeartbeatContacts {
-        self.parts.heartbeats.contacts()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        net::clock::wall_ms()
     }
 
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
@@ -147,67 +168,32 @@ impl Backend for Daemon {
         }
     }
 
-    fn events(&self) -> &EventStore {
-        &self.event_store
-    }
-
-    async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
-        let commands = operate::convert_to_agreed_time(commands, self.agreed_ms(), self.wall_ms());
-        self.log().propose(commands).await
-    }
-
-    async fn predict(&self, commands: Vec<Command>) -> DaemonBackendResult<PlanView> {
-        let commands = operate::convert_to_agreed_time(commands, self.agreed_ms(), self.wall_ms());
-        Ok(predict(&self.log().state(), commands, self.wall_ms())?)
-    }
-
-    async fn check(&self, request: CheckRequest) -> DaemonBackendResult<CheckView> {
-        let files = request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() });
-        let tree = SourceTree { files: files.collect(), ..SourceTree::default() };
-        Ok(push::check_tree(self, tree, &PushOptions::default()).await.check)
-    }
-
-    async fn diff(&self, request: CheckRequest) -> DaemonBackendResult<DiffView> {
-        let files = request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() });
-        let diff = crate::deploy::compare::diff_with_target(self, &files.collect::<Vec<_>>()).await;
-        diff.map_err(|error| ApiError::new(ErrorCode::Internal, format!("the target cannot be read: {error}")))
-    }
-
-    async fn check_push(&self, request: PushRequest) -> DaemonBackendResult<CheckView> {
-        push::check_revision(self, &request).await.map(|(checked, _, _)| checked.check)
-    }
-
-    async fn push(&self, request: PushRequest, caller: Caller) -> DaemonBackendResult<PushView> {
-        let revision = hafen_model::Revision::from(request.revision.as_str());
-        let view = push::push_revision(self, request, caller).await?;
-        if view.answer == hafen_api::types::PushAnswer::Accepted {
-            // Move `main` at once, so that the pusher's git shows the new tip. `sync` would do the same a little later.
-            let repo = self.repo().clone();
-            let result = tokio::task::spawn_blocking(move || repo.set_main(&revision)).await;
-            if let Ok(Err(error)) = result {
-                tracing::warn!(%error, "main could not be moved yet");
-            }
-        }
-        Ok(view)
-    }
-
-    async fn why(&self, resource: ResourceId, not_on_node: Option<NodeId>) -> DaemonBackendResult<WhyView> {
-        super::why::why(self, resource, not_on_node).await
-    }
-
     fn signature(&self, revision: &Revision) -> Option<SignatureView> {
         lock(&self.signatures).get(revision)
     }
+}
 
-    async fn history(&self, limit: usize) -> DaemonBackendResult<HistoryView> {
-        crate::deploy::history::commit_history(self, limit).await
+impl InspectBackend for Daemon {
+    async fn why(&self, resource: ResourceId, not_on_node: Option<NodeId>) -> BackendResult<WhyView> {
+        super::why::why(self, resource, not_on_node).await
     }
 
-    async fn why_event(&self, index: LogIndex) -> DaemonBackendResult<EventWhyView> {
+    async fn why_event(&self, index: LogIndex) -> BackendResult<EventWhyView> {
         super::why::why_event(self, index).await
     }
 
-    async fn export(&self) -> DaemonBackendResult<Vec<u8>> {
+    async fn blame_lines(&self, locations: BTreeSet<String>) -> Vec<LineCommit> {
+        super::why::blame_lines(self, locations).await
+    }
+
+    async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> BackendResult<OutputView> {
+        match node.filter(|node| *node != self.node_config().name) {
+            Some(node) => outputs::remote_output(self, &instance, &node).await,
+            None => outputs::local_output(self, instance),
+        }
+    }
+
+    async fn export(&self) -> BackendResult<Vec<u8>> {
         let internal_error = |message: String| ApiError::new(ErrorCode::Internal, message);
         let state = self.log().state();
         let target = crate::deploy::compare::target_listing(self, &state).await;
@@ -216,8 +202,15 @@ impl Backend for Daemon {
         let document = StateDocument::export(&state, &documents).map_err(|error| internal_error(error.to_string()))?;
         Ok(document.to_json().into_bytes())
     }
+}
 
-    async fn fence(&self, request: FenceRequest, caller: Caller) -> DaemonBackendResult<FenceView> {
+impl OperateBackend for Daemon {
+    async fn predict(&self, commands: Vec<Command>) -> BackendResult<PlanView> {
+        let commands = operate::convert_to_agreed_time(commands, self.agreed_ms(), self.wall_ms());
+        Ok(predict(&self.log().state(), commands, self.wall_ms())?)
+    }
+
+    async fn fence(&self, request: FenceRequest, caller: Caller) -> BackendResult<FenceView> {
         let prepared = fencing::prepare(&self.log().state(), &request, &caller.name)?;
         if !prepared.commands.is_empty() {
             self.commit(prepared.commands).await?;
@@ -226,7 +219,7 @@ impl Backend for Daemon {
         Ok(FenceView { api_version, kind, attempt: prepared.attempt, summary: prepared.summary })
     }
 
-    async fn fence_check(&self, request: FenceCheckRequest) -> DaemonBackendResult<FenceCheckView> {
+    async fn fence_check(&self, request: FenceCheckRequest) -> BackendResult<FenceCheckView> {
         let (this_node, since_ms) = (self.node_config().name.clone(), self.wall_ms());
         let collect = |answers: &reconcile::DeviceAnswers| {
             fence_check::collect_answers(&self.log().state(), &this_node, &request, answers, since_ms)
@@ -248,109 +241,53 @@ impl Backend for Daemon {
             devices,
         })
     }
+}
 
-    async fn create_token(&self, request: TokenRequest, caller: Caller) -> DaemonBackendResult<TokenView> {
-        let internal_error = |error: net::NetError| ApiError::new(ErrorCode::Internal, error.to_string());
-        let (role, stored_role) = match request.role {
-            TokenRoleName::Node => (TokenRole::Node, StoredTokenRole::Node),
-            TokenRoleName::Viewer => (TokenRole::Viewer, StoredTokenRole::Viewer),
-            TokenRoleName::Operator => (TokenRole::Operator, StoredTokenRole::Operator),
-        };
-        let ttl_ms = request.ttl_ms.min(MAX_TOKEN_TTL_MS);
-        let expires_ms = self.agreed_ms().saturating_add(ttl_ms);
-        let state = self.log().state();
-        let this_node = &self.node_config().name;
-        let mut members =
-            crate::membership::members::peer_addresses(&state, &NodeId::default(), &self.node_config().renumbered);
-        let own_address = members.remove(this_node).unwrap_or_else(|| self.own_address());
-        let members = std::iter::once(own_address).chain(members.into_values());
-        let addresses = members.flat_map(|peer| {
-            peer.link_addresses().into_iter().map(move |(_, address)| SocketAddr::new(address, peer.port))
-        });
-        let addresses = addresses.collect();
-        let fingerprint = self.parts.identity.ca_fingerprint().map_err(internal_error)?;
-        let (token, record) = token::create(addresses, fingerprint, role, expires_ms).map_err(internal_error)?;
-        let text = token.to_text().map_err(internal_error)?;
-        let token = StoredToken {
-            secret_hash: record.secret_hash,
-            role: stored_role,
-            expires_ms,
-            by: caller.name.clone(),
-            used_by: None,
-        };
-        self.commit(vec![Command::PutToken { id: record.id.0, token }]).await?;
-        Ok(TokenView {
-            api_version: Default::default(),
-            kind: Default::default(),
-            token: text,
-            role: request.role,
-            // People read this time by their own clocks, so use the wall clock here.
-            expires_ms: self.wall_ms().saturating_add(ttl_ms),
-        })
+impl DeployBackend for Daemon {
+    async fn check(&self, request: CheckRequest) -> BackendResult<CheckView> {
+        let files = request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() });
+        let tree = SourceTree { files: files.collect(), ..SourceTree::default() };
+        Ok(push::check_tree(self, tree, &PushOptions::default()).await.check)
     }
 
-    async fn authenticate_bearer(&self, text: &str) -> Result<Caller, String> {
-        let token: JoinToken = text.parse().map_err(|_| "the token is not one of hafen".to_owned())?;
-        let unknown_token = || token::TokenError::Unknown.to_string();
-        let state = self.log().state();
-        let record = state.tokens.get(&token.id.0).ok_or_else(unknown_token)?;
-        let (role, access) = match record.role {
-            StoredTokenRole::Node => (TokenRole::Node, None),
-            StoredTokenRole::Viewer => (TokenRole::Viewer, Some(Access::Viewer)),
-            StoredTokenRole::Operator => (TokenRole::Operator, Some(Access::Operator)),
-        };
-        let token_record = to_token_record(token.id, record, role);
-        token::check(Some(&token_record), &token.secret, role, self.agreed_ms()).map_err(|error| error.to_string())?;
-        let access = access.ok_or("this token lets a machine join, and nothing else")?;
-        Ok(Caller { name: format!("token of {}", record.by), access })
+    async fn diff(&self, request: CheckRequest) -> BackendResult<DiffView> {
+        let files = request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() });
+        let diff = crate::deploy::compare::diff_with_target(self, &files.collect::<Vec<_>>()).await;
+        diff.map_err(|error| ApiError::new(ErrorCode::Internal, format!("the target cannot be read: {error}")))
     }
 
-    async fn join(&self, request: Vec<u8>) -> DaemonBackendResult<Vec<u8>> {
-        let request: JoinRequest = serde_json::from_slice(&request)
-            .map_err(|error| ApiError::new(ErrorCode::Usage, format!("not a join request: {error}")))?;
-        let state = self.log().state();
-        let record = state.tokens.get(&request.token.0);
-        let token_record = record.map(|record| {
-            let role = match record.role {
-                StoredTokenRole::Node => TokenRole::Node,
-                StoredTokenRole::Viewer => TokenRole::Viewer,
-                StoredTokenRole::Operator => TokenRole::Operator,
-            };
-            let may_reuse = crate::membership::members::may_reuse_token(&state, record, &request.name);
-            token::TokenRecord {
-                used: record.used_by.is_some() && !may_reuse,
-                ..to_token_record(request.token, record, role)
+    async fn check_push(&self, request: PushRequest) -> BackendResult<CheckView> {
+        push::check_revision(self, &request).await.map(|(checked, _, _)| checked.check)
+    }
+
+    async fn push(&self, request: PushRequest, caller: Caller) -> BackendResult<PushView> {
+        let revision = hafen_model::Revision::from(request.revision.as_str());
+        let view = push::push_revision(self, request, caller).await?;
+        if view.answer == hafen_api::types::PushAnswer::Accepted {
+            // Move `main` at once, so that the pusher's git shows the new tip. `sync` would do the same a little later.
+            let repo = self.repo().clone();
+            let result = tokio::task::spawn_blocking(move || repo.set_main(&revision)).await;
+            if let Ok(Err(error)) = result {
+                tracing::warn!(%error, "main could not be moved yet");
             }
-        });
-        token::check(token_record.as_ref(), &request.secret, TokenRole::Node, self.agreed_ms())
-            .map_err(|error| ApiError::new(ErrorCode::Forbidden, error.to_string()))?;
-        let certificate = self
-            .parts
-            .identity
-            .sign_csr(&request.csr, &request.name, self.wall_ms())
-            .map_err(|error| ApiError::new(ErrorCode::Refused, error.to_string()))?;
-        let MachineAdmission { machine_number: machine, predecessor_note } =
-            crate::membership::admit::admit(self, &request).await?;
-        let state = self.log().state();
-        let mut peers =
-            crate::membership::members::peer_addresses(&state, &request.name, &self.node_config().renumbered);
-        peers.entry(self.node_config().name.clone()).or_insert_with(|| self.own_address());
-        let identity = &self.parts.identity;
-        let grant = JoinGrant {
-            cluster_id: identity.cluster_id.clone(),
-            cluster_name: identity.cluster_name.clone(),
-            ca_certificate_pem: identity.ca_certificate_pem.clone(),
-            ca_key_pem: identity.ca_key_pem().map(str::to_owned),
-            certificate_pem: certificate,
-            heartbeat_key: identity.heartbeat_key,
-            generation: self.log().identity().generation,
-            machine,
-            predecessor_note,
-            peers,
-        };
-        serde_json::to_vec(&grant).map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))
+        }
+        Ok(view)
     }
 
+    async fn read_file(&self, revision: Revision, path: String) -> BackendResult<TextView> {
+        crate::deploy::edit::read_file(self, revision, path).await
+    }
+
+    async fn edit(&self, request: EditRequest, caller: Caller) -> BackendResult<EditOutcome> {
+        crate::deploy::edit::apply_edit(self, request, caller).await
+    }
+
+    async fn history(&self, limit: usize) -> BackendResult<HistoryView> {
+        crate::deploy::history::commit_history(self, limit).await
+    }
+}
+
+impl WebhookBackend for Daemon {
     fn source_changed(&self) {
         self.request_fetch();
     }
@@ -359,77 +296,35 @@ impl Backend for Daemon {
         &self.webhooks
     }
 
-    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, String> {
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, SecretError> {
         let state = self.log().state();
         let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
         let Some(secret) = source.and_then(|source| source.webhook.as_ref()) else { return Ok(None) };
-        let file = secret.file.clone();
-        let result = tokio::task::spawn_blocking(move || secrets::read_secret(&file)).await;
-        result.map_err(|error| error.to_string())?.map(|text| Some(text.into_bytes()))
+        Ok(Some(secrets::read_secret(&secret.file).await?.into_bytes()))
     }
+}
 
-    async fn shim(&self, call: ShimCall) -> DaemonBackendResult<ShimView> {
-        Ok(shims::handle_shim_call(self, call).await)
-    }
-
+impl GuestBackend for Daemon {
     async fn open_console(
         &self,
         guest: ResourceId,
-        is_graphical: bool,
+        kind: GuestConsoleKind,
         caller: Caller,
-    ) -> DaemonBackendResult<OpenConsole> {
-        super::consoles::open_console(self, guest, is_graphical, caller).await
+    ) -> BackendResult<OpenConsole> {
+        super::consoles::open_console(self, guest, kind, caller).await
     }
 
-    async fn send_keys(&self, console: String, keys: axum::body::Bytes) -> DaemonBackendResult<()> {
+    async fn send_keys(&self, console: String, keys: axum::body::Bytes) -> BackendResult<()> {
         super::consoles::send_keys(self, &console, keys).await
     }
+}
 
-    async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> DaemonBackendResult<OutputView> {
-        match node.filter(|node| *node != self.node_config().name) {
-            Some(node) => outputs::remote_output(self, &instance, &node).await,
-            None => outputs::local_output(self, instance),
-        }
+impl LocalBackend for Daemon {
+    async fn shim(&self, call: ShimCall) -> BackendResult<ShimView> {
+        Ok(shims::handle_shim_call(self, call).await)
     }
 
-    fn agreed_ms(&self) -> u64 {
-        Daemon::agreed_ms(self)
-    }
-
-    fn cache(&self) -> &ApiCache {
-        &self.api_cache
-    }
-
-    fn address_and_fingerprint(&self) -> DaemonBackendResult<(SocketAddr, Digest)> {
-        let mut members = crate::membership::members::peer_addresses(
-            &self.log().state(),
-            &NodeId::default(),
-            &self.node_config().renumbered,
-        );
-        let own_address = members.remove(&self.node_config().name).unwrap_or_else(|| self.own_address());
-        let address = own_address
-            .addresses
-            .first()
-            .ok_or_else(|| ApiError::new(ErrorCode::Refused, "this node listens on no address"))?;
-        Ok((
-            SocketAddr::new(*address, own_address.port),
-            self.parts.identity.fingerprint().map_err(ApiError::internal)?,
-        ))
-    }
-
-    async fn read_file(&self, revision: Revision, path: String) -> DaemonBackendResult<TextView> {
-        crate::deploy::edit::read_file(self, revision, path).await
-    }
-
-    async fn blame_lines(&self, locations: BTreeSet<String>) -> Vec<LineCommit> {
-        super::why::blame_lines(self, locations).await
-    }
-
-    async fn edit(&self, request: EditRequest, caller: Caller) -> DaemonBackendResult<EditView> {
-        crate::deploy::edit::apply_edit(self, request, caller).await
-    }
-
-    async fn shutdown(&self, kind: ShutdownKind) -> DaemonBackendResult<()> {
+    async fn shutdown(&self, kind: ShutdownKind) -> BackendResult<()> {
         match kind {
             ShutdownKind::Stop => {}
             ShutdownKind::Leave => {
@@ -445,8 +340,4 @@ impl Backend for Daemon {
         let result = self.parts.events.send(reconcile::Event::Stop);
         result.map_err(|_| ApiError::new(ErrorCode::Internal, "the daemon is ending already"))
     }
-}
-
-fn to_token_record(id: token::TokenId, record: &StoredToken, role: TokenRole) -> token::TokenRecord {
-    token::TokenRecord { id, secret_hash: record.secret_hash, role, expires_ms: record.expires_ms, used: false }
 }

@@ -3,7 +3,7 @@
 //! An idle cluster costs one comparison per second, however many of them are open.
 
 use crate::shared::Daemon;
-use hafen_api::Backend;
+use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
 use hafen_model::{LogIndex, NodeId};
 use hafen_reconcile::UncommittedPhase;
 use hafen_state::ClaimKey;

@@ -6,6 +6,7 @@ use axum::body::{Body, Bytes};
 use futures_util::StreamExt;
 use hafen_agent::guest::GuestConsole;
 use hafen_api::report::guests::{CONSOLE_HEADER, OpenConsole, host_of};
+use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_api::{ApiError, Caller, ErrorCode};
 use hafen_model::{Digest, NodeId, ResourceId};
 use hafen_net::{NetError, RequestRetry};
@@ -62,17 +63,17 @@ fn host_refusal(error: NetError) -> ApiError {
 pub(crate) async fn open_console(
     daemon: &Daemon,
     guest: ResourceId,
-    is_graphical: bool,
+    kind: GuestConsoleKind,
     caller: Caller,
 ) -> Result<OpenConsole, ApiError> {
     let node = host_of(&daemon.log().state(), &guest)?;
     daemon
-        .commit(vec![Command::ConsoleOpened { guest: guest.clone(), is_screen: is_graphical, by: caller.name }])
+        .commit(vec![Command::ConsoleOpened { guest: guest.clone(), is_screen: kind.is_screen(), by: caller.name }])
         .await?;
     if node == daemon.node_config().name {
-        return open_local_console(daemon, &guest, is_graphical).await;
+        return open_local_console(daemon, &guest, kind).await;
     }
-    let path = format!("/node/guests/{guest}/console/{is_graphical}");
+    let path = format!("/node/guests/{guest}/console/{}", kind.is_screen());
     let response = daemon.peers().stream(&node, &path, CONSOLE_TIMEOUT).await.map_err(host_refusal)?;
     let id = response.headers().get(CONSOLE_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
     Ok(OpenConsole { id, output: Body::from_stream(response.bytes_stream()) })
@@ -81,7 +82,7 @@ pub(crate) async fn open_console(
 pub(crate) async fn open_local_console(
     daemon: &Daemon,
     name: &ResourceId,
-    is_graphical: bool,
+    kind: GuestConsoleKind,
 ) -> Result<OpenConsole, ApiError> {
     let guest = daemon
         .log()
@@ -90,7 +91,7 @@ pub(crate) async fn open_local_console(
         .cloned()
         .ok_or_else(|| refusal(format!("there is no guest `{name}`")))?;
     let (output, input, terminal_lock): (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send + Unpin>, _) =
-        match GuestConsole::locate(&guest, is_graphical).await.map_err(refusal)? {
+        match GuestConsole::locate(&guest, kind.is_screen()).await.map_err(refusal)? {
             GuestConsole::Screen(socket) => {
                 let (output, input) = tokio::net::UnixStream::connect(socket).await.map_err(refusal)?.into_split();
                 (Box::new(output), Box::new(input), None)

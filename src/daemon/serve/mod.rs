@@ -1,5 +1,6 @@
 //! Answers the requests of people, git's hooks, agents and other nodes.
 
+mod auth;
 pub(crate) mod backend;
 pub(crate) mod cache;
 pub(crate) mod changes;

@@ -12,6 +12,7 @@ use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_log::{RaftRequestError, RpcKind};
 use hafen_model::{NodeId, Revision};
 use hafen_net::{PeerCert, belongs_to};
@@ -195,7 +196,7 @@ async fn answer_guest_query(State(daemon): State<Arc<Daemon>>, body: Bytes) -> R
 }
 
 async fn open_console(State(daemon): State<Arc<Daemon>>, Path((guest, screen)): Path<(String, bool)>) -> Response {
-    let opened = consoles::open_local_console(&daemon, &guest.into(), screen).await;
+    let opened = consoles::open_local_console(&daemon, &guest.into(), GuestConsoleKind::from_screen_flag(screen)).await;
     opened.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
 }
 

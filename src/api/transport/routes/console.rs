@@ -1,10 +1,13 @@
 //! The handlers that give programs what the console shows to people.
 
 use crate::report::guests::OpenConsole;
+use crate::transport::backend::{
+    AuthBackend, ClusterBackend, DeployBackend, GuestBackend, GuestConsoleKind, InspectBackend, StatusBackend,
+};
 
 use crate::transport::{cache, sessions};
 use crate::types::{EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, SessionsView, TextView};
-use crate::{ApiError, Backend, Caller, ErrorCode};
+use crate::{ApiError, Caller, ErrorCode};
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, Path, Query, State};
@@ -28,7 +31,7 @@ pub struct PositionQuery {
     at: Option<u64>,
 }
 
-pub async fn overview<B: Backend>(
+pub async fn overview<B: StatusBackend>(
     State(backend): State<Arc<B>>,
     Query(PositionQuery { at }): Query<PositionQuery>,
 ) -> JsonResult<OverviewView> {
@@ -40,7 +43,7 @@ pub async fn overview<B: Backend>(
 }
 
 /// Sends the status as a line of JSON, and again after each change.
-pub async fn follow_status<B: Backend>(State(backend): State<Arc<B>>) -> Response {
+pub async fn follow_status<B: StatusBackend>(State(backend): State<Arc<B>>) -> Response {
     let changes = backend.cache().subscribe();
     let stream = futures_util::stream::unfold((backend, changes), |(backend, mut changes)| async move {
         changes.changed().await.ok()?;
@@ -51,11 +54,11 @@ pub async fn follow_status<B: Backend>(State(backend): State<Arc<B>>) -> Respons
         .into_response()
 }
 
-pub async fn losses<B: Backend>(State(backend): State<Arc<B>>) -> JsonResult<LossesView> {
+pub async fn losses<B: ClusterBackend>(State(backend): State<Arc<B>>) -> JsonResult<LossesView> {
     cache::losses(&backend, None, LOSSES_TIME_BUDGET).await.map(Json)
 }
 
-pub async fn file_text<B: Backend>(
+pub async fn file_text<B: DeployBackend + InspectBackend>(
     State(backend): State<Arc<B>>,
     Path(path): Path<String>,
     Query(PositionQuery { at }): Query<PositionQuery>,
@@ -71,15 +74,15 @@ pub async fn file_text<B: Backend>(
     Ok(Json(TextView { commits: backend.blame_lines(locations).await, ..view }))
 }
 
-pub async fn edit<B: Backend>(
+pub async fn edit<B: DeployBackend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<EditRequest>,
 ) -> JsonResult<EditView> {
-    backend.edit(request, caller).await.map(Json)
+    Ok(Json(backend.edit(request, caller).await?.view))
 }
 
-pub async fn login<B: Backend>(
+pub async fn login<B: AuthBackend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<LoginRequest>,
@@ -87,11 +90,11 @@ pub async fn login<B: Backend>(
     sessions::create_login_link(&*backend, request, caller.name).await.map(Json)
 }
 
-pub async fn list_sessions<B: Backend>(State(backend): State<Arc<B>>) -> Json<SessionsView> {
+pub async fn list_sessions<B: ClusterBackend>(State(backend): State<Arc<B>>) -> Json<SessionsView> {
     Json(sessions::list(&*backend))
 }
 
-pub async fn end_session<B: Backend>(
+pub async fn end_session<B: ClusterBackend>(
     State(backend): State<Arc<B>>,
     Path(id): Path<String>,
 ) -> JsonResult<SessionsView> {
@@ -104,16 +107,16 @@ pub struct OpenConsoleQuery {
     screen: bool,
 }
 
-pub async fn open_console<B: Backend>(
+pub async fn open_console<B: GuestBackend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Path(guest): Path<String>,
     Query(OpenConsoleQuery { screen }): Query<OpenConsoleQuery>,
 ) -> Result<OpenConsole, ApiError> {
-    backend.open_console(guest.into(), screen, caller).await
+    backend.open_console(guest.into(), GuestConsoleKind::from_screen_flag(screen), caller).await
 }
 
-pub async fn send_keys<B: Backend>(
+pub async fn send_keys<B: GuestBackend>(
     State(backend): State<Arc<B>>,
     Path(id): Path<String>,
     keys: Bytes,

@@ -4,8 +4,11 @@
 
 mod console;
 
-use super::access::{Access, ApiListener, Caller, Route, is_allowed, refusal_message};
-use super::backend::Backend;
+use super::access::{Access, ApiListener, AuthError, Caller, Route, forbidden_error, is_allowed};
+use super::backend::{
+    AuthBackend, Backend, ClusterBackend, DeployBackend, InspectBackend, LocalBackend, OperateBackend, StatusBackend,
+    WebhookBackend,
+};
 use super::socket;
 use super::webhook::{self, WebhookRefusal};
 use crate::error::{ApiError, ErrorCode};
@@ -109,34 +112,44 @@ impl<B> Clone for AccessGuard<B> {
     }
 }
 
-async fn check_access<B: Backend>(State(guard): State<AccessGuard<B>>, mut request: Request, next: Next) -> Response {
-    let token = bearer_token(request.headers()).filter(|_| guard.listener == ApiListener::Network);
-    let caller = match guard.listener {
-        ApiListener::Local => {
-            let peer = request.extensions().get::<ConnectInfo<socket::SocketPeer>>().map(|info| info.0.clone());
-            Ok(socket::identify_caller(peer.as_ref(), request.headers()))
+/// Identifies the caller, and runs the handler only if the caller may use the route.
+async fn check_access<B: AuthBackend>(
+    State(guard): State<AccessGuard<B>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let token = match guard.listener {
+        ApiListener::Local => None,
+        ApiListener::Network => bearer_token(request.headers()),
+    };
+    let caller = match (guard.listener, &token) {
+        (ApiListener::Local, _) => {
+            let peer = request.extensions().get::<ConnectInfo<socket::SocketPeer>>();
+            Ok(socket::identify_caller(peer.map(|info| &info.0), request.headers()))
         }
-        ApiListener::Network => match &token {
-            Some(token) => guard.backend.authenticate_bearer(token).await,
-            None => Err("no token was shown".to_owned()),
-        },
+        (ApiListener::Network, Some(token)) => guard.backend.authenticate_bearer(token).await,
+        (ApiListener::Network, None) => Err(AuthError::NoToken),
     };
     if !is_allowed(guard.listener, caller.as_ref().ok(), guard.access) {
-        let (reason, hint) = refusal_message(guard.access, caller.as_ref());
-        return ApiError::new(ErrorCode::Forbidden, format!("not allowed: {reason}")).hint(hint).into_response();
+        return forbidden_error(guard.access, caller.err()).into_response();
     }
     let caller = caller.unwrap_or(Caller { name: "unknown".into(), access: Access::Anyone });
     request.extensions_mut().insert(caller);
     let response = next.run(request).await;
-    let Some(token) = token.filter(|_| response.extensions().get::<EndlessResponse>().is_some()) else {
-        return response;
-    };
-    let expired = async move {
-        while guard.backend.authenticate_bearer(&token).await.is_ok() {
-            tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;
-        }
-    };
-    response.map(|body| Body::from_stream(body.into_data_stream().take_until(expired)))
+    if let Some(token) = token
+        && response.extensions().get::<EndlessResponse>().is_some()
+    {
+        let expiry = wait_until_invalid(guard.backend, token);
+        return response.map(|body| Body::from_stream(body.into_data_stream().take_until(expiry)));
+    }
+    response
+}
+
+/// Returns when a token has expired, so that a stream does not outlive it.
+async fn wait_until_invalid<B: AuthBackend>(backend: Arc<B>, token: String) {
+    while backend.authenticate_bearer(&token).await.is_ok() {
+        tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;
+    }
 }
 
 fn bearer_token(headers: &HeaderMap) -> Option<String> {
@@ -144,7 +157,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<String> {
 }
 
 /// The present status, as this node knows it.
-pub fn status_of<B: Backend>(backend: &B) -> StatusView {
+pub fn status_of<B: StatusBackend>(backend: &B) -> StatusView {
     let (state, leadership) = (backend.state(), backend.leadership());
     let signature = state.target.as_ref().and_then(|target| backend.signature(&target.revision));
     let status = status::status_view(&status::StatusInput {
@@ -163,7 +176,7 @@ pub fn status_of<B: Backend>(backend: &B) -> StatusView {
     StatusView { webhook: backend.webhooks().view(), ..status }
 }
 
-async fn status<B: Backend>(State(backend): State<Arc<B>>) -> Json<StatusView> {
+async fn status<B: StatusBackend>(State(backend): State<Arc<B>>) -> Json<StatusView> {
     Json(status_of(&*backend))
 }
 
@@ -173,7 +186,10 @@ struct EventsQuery {
     limit: Option<usize>,
 }
 
-async fn events<B: Backend>(State(backend): State<Arc<B>>, Query(query): Query<EventsQuery>) -> Json<EventsView> {
+async fn events<B: ClusterBackend>(
+    State(backend): State<Arc<B>>,
+    Query(query): Query<EventsQuery>,
+) -> Json<EventsView> {
     let limit = query.limit.unwrap_or(DEFAULT_EVENT_COUNT).min(MAX_EVENTS);
     let events = match query.after {
         Some(after) => backend.events().after(LogIndex(after), limit),
@@ -184,7 +200,7 @@ async fn events<B: Backend>(State(backend): State<Arc<B>>, Query(query): Query<E
 }
 
 /// Sends each event as a line of JSON when it happens, until the client disconnects.
-async fn follow_events<B: Backend>(State(backend): State<Arc<B>>, Query(query): Query<EventsQuery>) -> Response {
+async fn follow_events<B: ClusterBackend>(State(backend): State<Arc<B>>, Query(query): Query<EventsQuery>) -> Response {
     let after = LogIndex(query.after.unwrap_or_else(|| backend.state().index.0));
     let stream = futures_util::stream::unfold((backend, after), |(backend, after)| async move {
         loop {
@@ -211,7 +227,7 @@ struct WhyQuery {
     not: Option<String>,
 }
 
-async fn why<B: Backend>(
+async fn why<B: InspectBackend>(
     State(backend): State<Arc<B>>,
     Path(resource): Path<String>,
     Query(query): Query<WhyQuery>,
@@ -219,14 +235,14 @@ async fn why<B: Backend>(
     backend.why(ResourceId::new(resource), query.not.map(NodeId::new)).await.map(Json)
 }
 
-async fn why_file<B: Backend>(
+async fn why_file<B: ClusterBackend>(
     State(backend): State<Arc<B>>,
     Path(path): Path<String>,
 ) -> Result<Json<FileWhyView>, ApiError> {
     crate::report::why::file::why_file(&backend.state(), &path).map(Json)
 }
 
-async fn why_event<B: Backend>(
+async fn why_event<B: InspectBackend>(
     State(backend): State<Arc<B>>,
     Path(index): Path<String>,
 ) -> Result<Json<EventWhyView>, ApiError> {
@@ -242,14 +258,14 @@ struct HistoryQuery {
     limit: Option<usize>,
 }
 
-async fn history<B: Backend>(
+async fn history<B: DeployBackend>(
     State(backend): State<Arc<B>>,
     Query(query): Query<HistoryQuery>,
 ) -> Result<Json<HistoryView>, ApiError> {
     backend.history(query.limit.unwrap_or(DEFAULT_HISTORY_COUNT)).await.map(Json)
 }
 
-async fn plan<B: Backend>(
+async fn plan<B: DeployBackend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<CheckRequest>,
@@ -263,25 +279,25 @@ async fn plan<B: Backend>(
     Ok(Json(check))
 }
 
-async fn diff<B: Backend>(
+async fn diff<B: DeployBackend>(
     State(backend): State<Arc<B>>,
     Json(request): Json<CheckRequest>,
 ) -> Result<Json<DiffView>, ApiError> {
     backend.diff(request).await.map(Json)
 }
 
-async fn check<B: Backend>(
+async fn check<B: DeployBackend>(
     State(backend): State<Arc<B>>,
     Json(request): Json<PushRequest>,
 ) -> Result<Json<CheckView>, ApiError> {
     backend.check_push(request).await.map(Json)
 }
 
-async fn export<B: Backend>(State(backend): State<Arc<B>>) -> Result<Vec<u8>, ApiError> {
+async fn export<B: InspectBackend>(State(backend): State<Arc<B>>) -> Result<Vec<u8>, ApiError> {
     backend.export().await
 }
 
-async fn run_operation<B: Backend>(
+async fn run_operation<B: OperateBackend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<OperateRequest>,
@@ -291,7 +307,7 @@ async fn run_operation<B: Backend>(
 
 /// Commits an operation, or predicts it.
 pub async fn execute_operation(
-    backend: &impl Backend,
+    backend: &impl OperateBackend,
     mut request: OperateRequest,
     caller: &Caller,
 ) -> Result<OperationView, ApiError> {
@@ -331,7 +347,7 @@ pub async fn execute_operation(
     Ok(view)
 }
 
-async fn fence<B: Backend>(
+async fn fence<B: OperateBackend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<FenceRequest>,
@@ -339,14 +355,14 @@ async fn fence<B: Backend>(
     backend.fence(request, caller).await.map(Json)
 }
 
-async fn fence_check<B: Backend>(
+async fn fence_check<B: OperateBackend>(
     State(backend): State<Arc<B>>,
     Json(request): Json<FenceCheckRequest>,
 ) -> Result<Json<FenceCheckView>, ApiError> {
     backend.fence_check(request).await.map(Json)
 }
 
-async fn create_token<B: Backend>(
+async fn create_token<B: AuthBackend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<TokenRequest>,
@@ -354,7 +370,7 @@ async fn create_token<B: Backend>(
     backend.create_token(request, caller).await.map(Json)
 }
 
-async fn push<B: Backend>(
+async fn push<B: DeployBackend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<PushRequest>,
@@ -367,7 +383,7 @@ struct OutputQuery {
     node: Option<NodeId>,
 }
 
-async fn output<B: Backend>(
+async fn output<B: InspectBackend>(
     State(backend): State<Arc<B>>,
     Path(instance): Path<String>,
     Query(query): Query<OutputQuery>,
@@ -378,14 +394,14 @@ async fn output<B: Backend>(
     backend.output(parsed, query.node).await.map(Json)
 }
 
-async fn shim<B: Backend>(
+async fn shim<B: LocalBackend>(
     State(backend): State<Arc<B>>,
     Json(call): Json<ShimCall>,
 ) -> Result<Json<ShimView>, ApiError> {
     backend.shim(call).await.map(Json)
 }
 
-async fn shutdown<B: Backend>(
+async fn shutdown<B: LocalBackend>(
     State(backend): State<Arc<B>>,
     Json(request): Json<ShutdownRequest>,
 ) -> Result<Json<()>, ApiError> {
@@ -393,7 +409,7 @@ async fn shutdown<B: Backend>(
 }
 
 /// Handles a webhook. Every message only means "fetch the source". Without a secret its body is not even read.
-async fn receive_webhook<B: Backend>(State(backend): State<Arc<B>>, request: Request) -> Response {
+async fn receive_webhook<B: WebhookBackend>(State(backend): State<Arc<B>>, request: Request) -> Response {
     let outcome = verify_webhook(&*backend, request).await;
     backend.webhooks().record_outcome(outcome, Instant::now(), backend.wall_ms());
     match outcome {
@@ -411,7 +427,7 @@ async fn receive_webhook<B: Backend>(State(backend): State<Arc<B>>, request: Req
     }
 }
 
-async fn verify_webhook<B: Backend>(backend: &B, request: Request) -> Result<(), WebhookRefusal> {
+async fn verify_webhook<B: WebhookBackend>(backend: &B, request: Request) -> Result<(), WebhookRefusal> {
     backend.webhooks().check_rate_limit(Instant::now())?;
     let secret = backend.webhook_secret().await.map_err(|error| {
         tracing::error!("webhooks are refused: {error}");
@@ -425,6 +441,6 @@ async fn verify_webhook<B: Backend>(backend: &B, request: Request) -> Result<(),
     webhook::verify(&secret, &head.headers, &body.map_err(|_| WebhookRefusal::TooLarge)?).map(|_| ())
 }
 
-async fn join<B: Backend>(State(backend): State<Arc<B>>, body: Bytes) -> Result<Vec<u8>, ApiError> {
+async fn join<B: AuthBackend>(State(backend): State<Arc<B>>, body: Bytes) -> Result<Vec<u8>, ApiError> {
     backend.join(body.to_vec()).await
 }

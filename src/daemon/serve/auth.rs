@@ -1,0 +1,128 @@
+//! Creates and checks tokens, and answers the request of a machine that joins.
+
+use crate::membership::admit::{self, MachineAdmission};
+use crate::membership::members;
+use crate::shared::Daemon;
+use hafen_api::transport::access::AuthError;
+use hafen_api::transport::backend::{AuthBackend, ClusterBackend};
+use hafen_api::types::{TokenRequest, TokenRoleName, TokenView};
+use hafen_api::{Access, ApiError, Caller, ErrorCode};
+use hafen_model::{Digest, NodeId};
+use hafen_net::token::{self, TokenId};
+use hafen_net::{JoinGrant, JoinRequest, JoinToken, PeerAddr, TokenError, TokenRecord, TokenRole};
+use hafen_state::{Command, StoredToken, StoredTokenRole};
+use std::net::SocketAddr;
+
+/// The longest validity of a token: 30 days.
+const MAX_TOKEN_TTL_MS: u64 = 30 * 24 * 3_600_000;
+
+impl AuthBackend for Daemon {
+    async fn create_token(&self, request: TokenRequest, caller: Caller) -> Result<TokenView, ApiError> {
+        let role = match request.role {
+            TokenRoleName::Node => StoredTokenRole::Node,
+            TokenRoleName::Viewer => StoredTokenRole::Viewer,
+            TokenRoleName::Operator => StoredTokenRole::Operator,
+        };
+        let ttl_ms = request.ttl_ms.min(MAX_TOKEN_TTL_MS);
+        let expires_ms = self.agreed_ms().saturating_add(ttl_ms);
+        let mut addresses = Vec::new();
+        for member in member_addresses(self) {
+            for (_, address) in member.link_addresses() {
+                addresses.push(SocketAddr::new(address, member.port));
+            }
+        }
+        let fingerprint = self.parts.identity.ca_fingerprint().map_err(ApiError::internal)?;
+        let (token, record) =
+            token::create(addresses, fingerprint, token_role(&role), expires_ms).map_err(ApiError::internal)?;
+        let text = token.to_text().map_err(ApiError::internal)?;
+        let stored = StoredToken { secret_hash: record.secret_hash, role, expires_ms, by: caller.name, used_by: None };
+        self.commit(vec![Command::PutToken { id: record.id.0, token: stored }]).await?;
+        Ok(TokenView {
+            api_version: Default::default(),
+            kind: Default::default(),
+            token: text,
+            role: request.role,
+            // People read this time by their own clocks, so use the wall clock here.
+            expires_ms: self.wall_ms().saturating_add(ttl_ms),
+        })
+    }
+
+    async fn authenticate_bearer(&self, text: &str) -> Result<Caller, AuthError> {
+        let token: JoinToken = text.parse().map_err(|_| AuthError::Malformed)?;
+        let state = self.state();
+        let stored = state.tokens.get(&token.id.0).ok_or(TokenError::Unknown)?;
+        let record = token_record(token.id, stored);
+        token::check(Some(&record), &token.secret, record.role, self.agreed_ms())?;
+        let access = match record.role {
+            TokenRole::Node => return Err(AuthError::JoinOnly),
+            TokenRole::Viewer => Access::Viewer,
+            TokenRole::Operator => Access::Operator,
+        };
+        Ok(Caller { name: format!("token of {}", stored.by), access })
+    }
+
+    async fn join(&self, request: Vec<u8>) -> Result<Vec<u8>, ApiError> {
+        let request: JoinRequest = serde_json::from_slice(&request)
+            .map_err(|error| ApiError::new(ErrorCode::Usage, format!("not a join request: {error}")))?;
+        check_join_token(self, &request).map_err(|error| ApiError::new(ErrorCode::Forbidden, error.to_string()))?;
+        let identity = &self.parts.identity;
+        let certificate = identity.sign_csr(&request.csr, &request.name, self.wall_ms()).map_err(ApiError::refused)?;
+        let MachineAdmission { machine_number, predecessor_note } = admit::admit(self, &request).await?;
+        let mut peers = members::peer_addresses(&self.state(), &request.name, &self.node_config().renumbered);
+        peers.entry(self.node()).or_insert_with(|| self.own_address());
+        let grant = JoinGrant {
+            cluster_id: identity.cluster_id.clone(),
+            cluster_name: identity.cluster_name.clone(),
+            ca_certificate_pem: identity.ca_certificate_pem.clone(),
+            ca_key_pem: identity.ca_key_pem().map(str::to_owned),
+            certificate_pem: certificate,
+            heartbeat_key: identity.heartbeat_key,
+            generation: self.log().identity().generation,
+            machine: machine_number,
+            predecessor_note,
+            peers,
+        };
+        serde_json::to_vec(&grant).map_err(ApiError::internal)
+    }
+
+    fn address_and_fingerprint(&self) -> Result<(SocketAddr, Digest), ApiError> {
+        let this_node = member_addresses(self).swap_remove(0);
+        let Some(address) = this_node.addresses.first() else {
+            return Err(ApiError::refused("this node listens on no address"));
+        };
+        let fingerprint = self.parts.identity.fingerprint().map_err(ApiError::internal)?;
+        Ok((SocketAddr::new(*address, this_node.port), fingerprint))
+    }
+}
+
+/// Checks that the token of a request lets this machine join.
+fn check_join_token(daemon: &Daemon, request: &JoinRequest) -> Result<(), TokenError> {
+    let state = daemon.state();
+    let stored = state.tokens.get(&request.token.0).ok_or(TokenError::Unknown)?;
+    let mut record = token_record(request.token, stored);
+    record.used = stored.used_by.is_some() && !members::may_reuse_token(&state, stored, &request.name);
+    token::check(Some(&record), &request.secret, TokenRole::Node, daemon.agreed_ms())
+}
+
+/// The addresses of all members. This node is always the first.
+fn member_addresses(daemon: &Daemon) -> Vec<PeerAddr> {
+    // No node has the empty name, so none is left out.
+    let mut members = members::peer_addresses(&daemon.state(), &NodeId::default(), &daemon.node_config().renumbered);
+    let mut addresses = vec![members.remove(&daemon.node()).unwrap_or_else(|| daemon.own_address())];
+    addresses.extend(members.into_values());
+    addresses
+}
+
+/// Converts a token of the state for [`token::check`]. It counts as unused.
+fn token_record(id: TokenId, stored: &StoredToken) -> TokenRecord {
+    let role = token_role(&stored.role);
+    TokenRecord { id, secret_hash: stored.secret_hash, role, expires_ms: stored.expires_ms, used: false }
+}
+
+fn token_role(role: &StoredTokenRole) -> TokenRole {
+    match role {
+        StoredTokenRole::Node => TokenRole::Node,
+        StoredTokenRole::Viewer => TokenRole::Viewer,
+        StoredTokenRole::Operator => TokenRole::Operator,
+    }
+}
