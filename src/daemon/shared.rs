@@ -14,10 +14,10 @@ pub(super) use hafen_api::transport::lock;
 use hafen_api::{ApiError, Webhooks, operate};
 use hafen_log::RaftLog;
 use hafen_model::BootId;
-use hafen_model::text::error;
+
 use hafen_net::{self as net, HeartbeatService, NodeIdentity, PeerAddr, PeerClients};
 use hafen_reconcile as reconcile;
-use hafen_source::{Repo, SourceError};
+use hafen_source::Repo;
 use hafen_state::Command;
 use hafen_state::port::{Applied, Log};
 use std::collections::{BTreeMap, BTreeSet};
@@ -171,16 +171,6 @@ impl Daemon {
             Some(refusal) => Err(refusal.clone().into()),
             None => Ok(applied),
         }
-    }
-}
-
-/// Runs work with git on a thread of its own. The error is a text for people.
-pub(super) async fn run_blocking_git<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, SourceError> + Send + 'static,
-) -> Result<T, String> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result.map_err(|error| error::error_chain(&error)),
-        Err(error) => Err(error.to_string()),
     }
 }
 

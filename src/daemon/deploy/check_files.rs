@@ -1,12 +1,13 @@
-//! Has the nodes render and check the changed files of a push, before it is accepted. They write nothing.
+//! Asks the nodes to render and check the changed files of a push before it is accepted. They write nothing.
 //!
-//! This runs commands of the pushed manifests, so it comes after all other judgements, and never for a plan.
+//! This runs commands of the pushed manifests, so it comes after all other checks, and never for a plan.
 
 use crate::shared::Daemon;
+use futures_util::future::join_all;
 use hafen_api::report::planned::file_changes::planned_placements;
 use hafen_files::{FileSetProblem, sample_placements};
-use hafen_model::{FileSets, NodeId, ServicePlacements, Spec};
-use hafen_net::RequestRetry;
+use hafen_model::{FileSetId, FileSets, NodeId, ServicePlacements, Spec};
+use hafen_net::{NetError, RequestRetry};
 use hafen_state::{Membership, State};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -14,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) const TRY_FILES_ROUTE: &str = "/node/files/try";
-/// A node begins no further set after `CHECK_TIME_BUDGET`. `RESPONSE_TIMEOUT` leaves its last check time to end, and the pusher's git waits
-/// longer than that.
+/// A node starts to check no further file set after this time.
 const CHECK_TIME_BUDGET: Duration = Duration::from_secs(15);
+/// Leaves a node time to finish its last check. The pusher's git waits longer than this.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -25,44 +26,85 @@ pub(crate) struct TryFilesRequest {
     places: Arc<ServicePlacements>,
 }
 
-/// None: this node did not get through in time.
+/// A file set that a node needs but cannot use.
+#[derive(Debug, thiserror::Error)]
+#[error("the files of {} cannot be used on {node}: {reason}", file_set.name())]
+pub(crate) struct UnusableFiles {
+    file_set: FileSetId,
+    node: NodeId,
+    reason: String,
+}
+
+/// Why a node has not checked the files.
+#[derive(Debug, thiserror::Error)]
+enum NodeCheckError {
+    #[error("it is away")]
+    Offline,
+    #[error("the checks take too long")]
+    TimedOut,
+    #[error(transparent)]
+    Net(#[from] NetError),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
+
+/// Checks the files on this node. None: the time ran out.
 pub(crate) async fn check_locally(daemon: &Daemon, request: TryFilesRequest) -> Option<Vec<FileSetProblem>> {
     daemon.runner().check_file_sets(request.sets, request.places, CHECK_TIME_BUDGET).await
 }
 
-/// Returns warnings, or why the push is refused. A set that fails on a standby is only a warning.
-pub(crate) async fn check_on_all_nodes(daemon: &Daemon, spec: &Spec, state: &State) -> Result<Vec<String>, String> {
+/// Checks the files on every node that may need them, and returns warnings. A file set that fails on a standby node
+/// is only a warning.
+pub(crate) async fn check_on_all_nodes(
+    daemon: &Daemon,
+    spec: &Spec,
+    state: &State,
+) -> Result<Vec<String>, UnusableFiles> {
     if spec.files.is_empty() {
         return Ok(Vec::new());
     }
-    let (mut changed_sets, planned, current) =
-        (FileSets::clone(&spec.files), planned_placements(spec, state), state.resource_placements());
-    let is_moving = |name| planned.get(name).map(|to| &to.nodes) != current.get(name).map(|from| &from.nodes);
-    let moving: BTreeSet<_> = spec.files.sets.keys().filter(|id| id.resource().is_some_and(is_moving)).collect();
-    changed_sets.sets.retain(|id, file_set| {
-        moving.contains(id)
-            || state.spec().and_then(|old| old.files.sets.get(id)).is_none_or(|old| old.stamp != file_set.stamp)
-    });
-    let request =
-        TryFilesRequest { places: sample_placements(&changed_sets, planned.clone()), sets: Arc::new(changed_sets) };
-    let eligible_nodes: BTreeSet<&NodeId> =
-        request.sets.sets.values().flat_map(|file_set| file_set.eligible_nodes.keys()).collect();
-    let results =
-        futures_util::future::join_all(eligible_nodes.iter().map(|node| check_on_node(daemon, state, node, &request)))
-            .await;
+    let planned = planned_placements(spec, state);
+    let sets = sets_to_check(spec, state, &planned);
+    let request = TryFilesRequest { places: sample_placements(&sets, planned.clone()), sets: Arc::new(sets) };
+    let nodes: BTreeSet<&NodeId> = request.sets.sets.values().flat_map(|set| set.eligible_nodes.keys()).collect();
+    let results = join_all(nodes.iter().map(|node| check_on_node(daemon, state, node, &request))).await;
+
     let mut warnings = Vec::new();
-    for (node, result) in eligible_nodes.into_iter().zip(results) {
-        warnings.extend(result.as_ref().err().map(|reason| format!("the files were not tried on {node}: {reason}")));
-        for FileSetProblem { set: file_set, reason, is_path_conflict: in_the_way } in result.unwrap_or_default() {
-            let message = format!("the files of {} cannot be used on {node}: {reason}", file_set.name());
-            let runs_on_node = |resource| planned.get(resource).is_some_and(|placement| placement.nodes.contains(node));
-            if in_the_way || file_set.resource().is_none_or(runs_on_node) {
-                return Err(message);
+    for (node, result) in nodes.into_iter().zip(results) {
+        let problems = match result {
+            Ok(problems) => problems,
+            Err(error) => {
+                warnings.push(format!("the files were not tried on {node}: {error}"));
+                continue;
             }
-            warnings.push(message);
+        };
+        for problem in problems {
+            let is_needed_here = match problem.set.resource() {
+                Some(resource) => planned.get(resource).is_some_and(|placement| placement.nodes.contains(node)),
+                None => true,
+            };
+            let error = UnusableFiles { file_set: problem.set, node: node.clone(), reason: problem.reason };
+            if problem.is_path_conflict || is_needed_here {
+                return Err(error);
+            }
+            warnings.push(error.to_string());
         }
     }
     Ok(warnings)
+}
+
+/// The file sets that are new or changed, or whose resource will move.
+fn sets_to_check(spec: &Spec, state: &State, planned: &ServicePlacements) -> FileSets {
+    let current = state.resource_placements();
+    let mut file_sets = FileSets::clone(&spec.files);
+    file_sets.sets.retain(|id, file_set| {
+        let is_moving = id.resource().is_some_and(|resource| {
+            planned.get(resource).map(|to| &to.nodes) != current.get(resource).map(|from| &from.nodes)
+        });
+        let old_set = state.spec().and_then(|old_spec| old_spec.files.sets.get(id));
+        is_moving || old_set.is_none_or(|old_set| old_set.stamp != file_set.stamp)
+    });
+    file_sets
 }
 
 async fn check_on_node(
@@ -70,19 +112,16 @@ async fn check_on_node(
     state: &State,
     node: &NodeId,
     request: &TryFilesRequest,
-) -> Result<Vec<FileSetProblem>, String> {
+) -> Result<Vec<FileSetProblem>, NodeCheckError> {
     let result = if *node == daemon.node_config().name {
         tokio::time::timeout(RESPONSE_TIMEOUT, check_locally(daemon, request.clone())).await.unwrap_or(None)
     } else if state.nodes.get(node).is_some_and(|node| node.membership == Membership::Online) {
-        let body = serde_json::to_vec(request).map_err(|error| error.to_string())?;
-        let response = daemon
-            .peers()
-            .post(node, TRY_FILES_ROUTE, body.into(), RESPONSE_TIMEOUT, RequestRetry::Never)
-            .await
-            .map_err(|error| error.to_string())?;
-        serde_json::from_slice(&response).map_err(|error| error.to_string())?
+        let body = serde_json::to_vec(request)?;
+        let response =
+            daemon.peers().post(node, TRY_FILES_ROUTE, body.into(), RESPONSE_TIMEOUT, RequestRetry::Never).await?;
+        serde_json::from_slice(&response)?
     } else {
-        return Err("it is away".into());
+        return Err(NodeCheckError::Offline);
     };
-    result.ok_or_else(|| "the checks take too long".into())
+    result.ok_or(NodeCheckError::TimedOut)
 }

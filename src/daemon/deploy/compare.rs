@@ -3,7 +3,8 @@
 //! Input → output: files → all documents and fields that differ from the target's. This node's repository provides the
 //! target's files. Before the first push every document counts as added.
 
-use crate::shared::{Daemon, run_blocking_git};
+use super::git::{GitError, run_git};
+use crate::shared::Daemon;
 use hafen_api::differences;
 use hafen_api::types::DiffView;
 use hafen_manifest::{self as manifest, SourceFile};
@@ -11,26 +12,28 @@ use hafen_model::{ManifestListing, Revision};
 use hafen_state::State;
 use hafen_state::port::Log;
 
-/// The revision and the manifests of the target. The error says why they cannot be read.
+/// The revision and the manifests of the target. None before the first push.
 pub(crate) async fn target_listing(
     daemon: &Daemon,
     state: &State,
-) -> Result<Option<(Revision, ManifestListing)>, String> {
+) -> Result<Option<(Revision, ManifestListing)>, GitError> {
     let Some(target) = &state.target else { return Ok(None) };
-    let source = state.spec().and_then(|spec| spec.cluster.source.clone());
-    let (repo, revision) = (daemon.repo().clone(), target.revision.clone());
-    let subdir = source.map(|source| source.path).unwrap_or_default();
-    let read_listing = move || {
-        let tree = super::revision::read_manifests(&repo, &revision, &subdir)?;
-        Ok((revision, manifest::listing(&tree.files)))
-    };
-    run_blocking_git(read_listing).await.map(Some)
+    let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
+    let dir = source.map(|source| source.path.clone()).unwrap_or_default();
+    let revision = target.revision.clone();
+    run_git(daemon.repo(), move |repo| {
+        let tree = super::revision::read_manifests(repo, &revision, &dir)?;
+        Ok(Some((revision, manifest::listing(&tree.files))))
+    })
+    .await
 }
 
 /// The changes from the target to these files.
-pub(crate) async fn diff_with_target(daemon: &Daemon, files: &[SourceFile]) -> Result<DiffView, String> {
+pub(crate) async fn diff_with_target(daemon: &Daemon, files: &[SourceFile]) -> Result<DiffView, GitError> {
     let state = daemon.log().state();
-    let (from, old) =
-        target_listing(daemon, &state).await?.map(|(revision, listing)| (Some(revision), listing)).unwrap_or_default();
-    Ok(DiffView { from: from.map(|revision| revision.to_string()), ..differences(&old, &manifest::listing(files)) })
+    let (from, old) = match target_listing(daemon, &state).await? {
+        Some((revision, listing)) => (Some(revision.to_string()), listing),
+        None => (None, ManifestListing::default()),
+    };
+    Ok(DiffView { from, ..differences(&old, &manifest::listing(files)) })
 }

@@ -1,13 +1,18 @@
-//! Turns a changed file into a commit, and takes it the way that a person's commit would go.
+//! Turns a changed file into a commit, and delivers it as a person's commit would be delivered.
 //!
-//! That is a push to this cluster, or to `source.url` if the cluster follows one. A commit that needs a signature, or that
-//! the forge refuses, is only proposed. hafen never signs.
+//! That is a push to this cluster, or to `source.url` if the cluster follows one. A commit that needs a signature, or
+//! that the forge refuses, is only proposed. hafen never signs.
 
-use super::push;
-use crate::shared::{Daemon, run_blocking_git};
+use super::check::{check_revision, signature_refusal};
+use super::check_files::check_on_all_nodes;
+use super::git::{GitError, run_git};
+use super::push::{PushOutcome, push_revision};
+use super::refusal::PushRefusal;
+use crate::shared::Daemon;
+use hafen_api::transport::backend::{ClusterBackend, EditOutcome, PushWaiver};
 use hafen_api::transport::sessions;
-use hafen_api::types::{EditRequest, EditView, PushAnswer, PushRequest, TextView};
-use hafen_api::{ApiError, Backend, Caller, ErrorCode};
+use hafen_api::types::{EditRequest, EditView, PushRequest, TextView};
+use hafen_api::{ApiError, Caller, ErrorCode};
 use hafen_model::{Revision, Spec};
 use hafen_source::{FileEdit, SourceError};
 use hafen_state::port::ProposeError;
@@ -15,117 +20,179 @@ use std::time::Duration;
 
 /// The largest file that is shown: as large as all manifests together may be.
 const MAX_FILE_BYTES: u64 = hafen_model::git::files::MAX_TOTAL_BYTES;
-/// A person waits for the forge.
+/// Shorter than the time-out of a fetch, because a person is waiting for the page.
 const FORGE_PUSH_TIMEOUT: Duration = Duration::from_secs(20);
 
-type EditResult<T> = Result<T, ApiError>;
-
-pub(crate) async fn read_file(daemon: &Daemon, revision: Revision, path: String) -> EditResult<TextView> {
-    let (repo, view) =
-        (daemon.repo().clone(), TextView { path: path.clone(), revision: revision.to_string(), ..TextView::default() });
-    let result = run_blocking_git(move || repo.file_reader(&revision, MAX_FILE_BYTES)?(&path)).await;
-    let bytes = result.map_err(|error| ApiError::new(ErrorCode::Refused, error))?;
-    let not_found = || ApiError::new(ErrorCode::NoSuchObject, format!("git has no text file `{}`", view.path));
-    Ok(TextView { text: bytes.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(not_found)?, ..view })
-}
-
-pub(crate) async fn apply_edit(daemon: &Daemon, request: EditRequest, caller: Caller) -> EditResult<EditView> {
-    // A node that is cut off does not learn that a session has ended, and may still reach the forge.
-    daemon.leadership().leader.ok_or(ProposeError::NoLeader)?;
-    let state = daemon.state();
-    let tip = state.git_tip().ok_or_else(|| ApiError::new(ErrorCode::NoSuchObject, "no manifests were pushed yet"))?;
-    let revision = create_commit(daemon, &request, tip).await?;
-    let options = request.options.into_iter().chain(request.plan.iter().map(|id| format!("plan={id}"))).collect();
-    let push_request =
-        PushRequest { revision: revision.to_string(), parent: Some(tip.to_string()), options, quarantine: None };
-    let (checked, ..) = push::check_revision(daemon, &push_request).await?;
-    let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
-    let forge = source.and_then(|source| source.url.clone());
-    let mut view = EditView { revision: revision.to_string(), check: checked.check, forge, ..EditView::default() };
-    if state.rollout.git_tip.is_some() && !push_request.options.iter().any(|option| option == "allow-held") {
-        let refusal = format!(
-            "this also applies {}, from which the cluster has returned; if that is meant: -o allow-held",
-            tip.short()
-        );
-        view.check.refusal.get_or_insert(refusal);
-    }
-    let Some(spec) = checked.spec else { return Ok(view) };
-    view.needs_signature = push::signature_refusal(daemon.repo().clone(), &state, &revision, &spec).await?.is_some();
-    // A proposal is judged when it is pushed with its signature.
-    view.check.refusal.take_if(|_| view.needs_signature);
-    match source.filter(|source| source.url.is_some()) {
-        _ if request.plan.is_none() || view.check.refusal.is_some() => {}
-        _ if view.needs_signature => propose_commit(daemon, &mut view).await?,
-        Some(source) => deliver_to_forge(daemon, &mut view, &spec, &source.branch).await?,
-        None => {
-            let push_view = daemon.push(push_request, caller).await?;
-            if push_view.answer == PushAnswer::Unknown {
-                return Err(ApiError::new(ErrorCode::Unknown, push::first_error_line(&push_view))
-                    .hint("it may still count: `hafen history` shows that"));
-            }
-            (view.applied, view.check.refusal, view.warnings) =
-                (push_view.answer == PushAnswer::Accepted, push_view.reason, push_view.warnings);
-        }
-    }
-    Ok(view)
-}
-
-async fn create_commit(daemon: &Daemon, request: &EditRequest, tip: &Revision) -> EditResult<Revision> {
-    let EditRequest { path, base, text: new_text, author, message, .. } = request.clone();
-    sessions::check_author(&author)?;
-    if !request.new
-        && read_file(daemon, base.as_str().into(), path.clone()).await?.text
-            != read_file(daemon, tip.clone(), path.clone()).await?.text
-    {
-        let conflict = format!("somebody has changed {path} since you opened it");
-        return Err(ApiError::new(ErrorCode::Refused, conflict).hint("copy your change, and open the file anew"));
-    }
-    let message = Some(message.replace('\0', ""))
-        .filter(|text| !text.trim().is_empty())
-        .unwrap_or_else(|| format!("Change {path}"));
-    let (committer, time) = (format!("hafen <hafen@{}>", daemon.node()), daemon.wall_ms() / 1_000);
-    let (repo, edit) = (
-        daemon.repo().clone(),
-        FileEdit { parent: tip.clone(), path, is_new: request.new, text: new_text, author, committer, time, message },
-    );
-    run_blocking_git(move || repo.commit_edit(&edit)).await.map_err(|error| ApiError::new(ErrorCode::Refused, error))
-}
-
-async fn deliver_to_forge(daemon: &Daemon, view: &mut EditView, spec: &Spec, branch: &str) -> EditResult<()> {
-    match super::check_files::check_on_all_nodes(daemon, spec, &daemon.state()).await {
-        Err(refusal) => view.check.refusal = Some(refusal),
-        Ok(warnings) => {
-            view.warnings = warnings;
-            view.applied = push_to_forge(daemon, view, branch.to_owned()).await?;
-            if view.applied { daemon.request_fetch() } else { propose_commit(daemon, view).await? }
-        }
-    }
-    Ok(())
-}
-
-async fn propose_commit(daemon: &Daemon, view: &mut EditView) -> EditResult<()> {
-    let (repo, revision) = (daemon.repo().clone(), Revision::from(view.revision.as_str()));
-    let branch = format!("proposed/{}", revision.short());
-    view.branch = push_to_forge(daemon, view, branch.clone()).await?.then_some(branch);
-    view.patch = Some(run_blocking_git(move || repo.format_patch(&revision)).await.map_err(ApiError::internal)?);
-    Ok(())
-}
-
-/// Whether the forge has taken the commit on this branch.
-async fn push_to_forge(daemon: &Daemon, view: &mut EditView, branch: String) -> EditResult<bool> {
-    let Some(url) = view.forge.clone() else { return Ok(false) };
-    let (repo, revision, branch_name) = (daemon.repo().clone(), Revision::from(view.revision.as_str()), branch.clone());
-    match run_blocking_git(move || Ok(repo.push_to_remote(&url, &revision, &branch_name, FORGE_PUSH_TIMEOUT)))
+/// Reads a text file of a revision.
+pub(crate) async fn read_file(daemon: &Daemon, revision: Revision, path: String) -> Result<TextView, ApiError> {
+    let view = TextView { path: path.clone(), revision: revision.to_string(), ..TextView::default() };
+    let bytes = run_git(daemon.repo(), move |repo| repo.file_reader(&revision, MAX_FILE_BYTES)?(&path))
         .await
-        .map_err(ApiError::internal)?
+        .map_err(ApiError::refused)?;
+    let Some(Ok(text)) = bytes.map(String::from_utf8) else {
+        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("git has no text file `{}`", view.path)));
+    };
+    Ok(TextView { text, ..view })
+}
+
+/// Commits and checks an edit. If the request names a plan and nothing refuses it, this also delivers the commit.
+pub(crate) async fn apply_edit(daemon: &Daemon, request: EditRequest, caller: Caller) -> Result<EditOutcome, ApiError> {
+    // A node that is cut off does not learn that a session has ended, and may still reach the forge.
+    if daemon.leadership().leader.is_none() {
+        return Err(ProposeError::NoLeader.into());
+    }
+    let state = daemon.state();
+    let tip = state.git_tip().ok_or_else(ApiError::no_manifests)?;
+    let revision = create_commit(daemon, &request, tip).await?;
+    let push_request = push_request_for(&request, &revision, tip);
+    let checked = check_revision(daemon, &push_request).await?.manifests;
+    let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
+    let mut view = EditView {
+        revision: revision.to_string(),
+        check: checked.view(),
+        forge: source.and_then(|source| source.url.clone()),
+        ..EditView::default()
+    };
+
+    let mut refusal = checked.refusal;
+    let allows_held = request.options.iter().any(|option| option == PushWaiver::AllowHeld.option_name());
+    if refusal.is_none() && state.rollout.git_tip.is_some() && !allows_held {
+        refusal = Some(PushRefusal::IncludesRolledBack { tip: tip.clone() });
+    }
+    let Some(spec) = checked.spec else { return Ok(edit_outcome(view, refusal)) };
+    view.needs_signature = signature_refusal(daemon.repo(), &state, &revision, &spec).await?.is_some();
+    if view.needs_signature {
+        // The other checks run when the commit is pushed with its signature.
+        refusal = None;
+    }
+    if request.plan.is_none() || refusal.is_some() {
+        return Ok(edit_outcome(view, refusal));
+    }
+
+    if view.needs_signature {
+        propose_commit(daemon, &mut view).await?;
+    } else if let Some(source) = source
+        && source.url.is_some()
     {
-        Err(timeout @ SourceError::TimedOut { .. }) => {
+        refusal = deliver_to_forge(daemon, &mut view, &spec, &source.branch).await?;
+    } else {
+        refusal = deliver_to_cluster(daemon, &mut view, push_request, caller).await?;
+    }
+    Ok(edit_outcome(view, refusal))
+}
+
+fn edit_outcome(mut view: EditView, refusal: Option<PushRefusal>) -> EditOutcome {
+    view.check.refusal = refusal.as_ref().map(ToString::to_string);
+    EditOutcome { view, waiver: refusal.and_then(|refusal| refusal.waiver()) }
+}
+
+fn push_request_for(request: &EditRequest, revision: &Revision, tip: &Revision) -> PushRequest {
+    let mut options = request.options.clone();
+    if let Some(plan_id) = &request.plan {
+        options.push(format!("plan={plan_id}"));
+    }
+    PushRequest { revision: revision.to_string(), parent: Some(tip.to_string()), options, quarantine: None }
+}
+
+/// Creates the commit on top of `tip`. Fails if the file has changed since the editor opened it.
+async fn create_commit(daemon: &Daemon, request: &EditRequest, tip: &Revision) -> Result<Revision, ApiError> {
+    let path = &request.path;
+    sessions::check_author(&request.author)?;
+    if !request.new {
+        let opened = read_file(daemon, request.base.as_str().into(), path.clone()).await?;
+        let current = read_file(daemon, tip.clone(), path.clone()).await?;
+        if opened.text != current.text {
+            return Err(ApiError::refused(format!("somebody has changed {path} since you opened it"))
+                .hint("copy your change, and open the file anew"));
+        }
+    }
+    let mut message = request.message.replace('\0', "");
+    if message.trim().is_empty() {
+        message = format!("Change {path}");
+    }
+    let edit = FileEdit {
+        parent: tip.clone(),
+        path: path.clone(),
+        is_new: request.new,
+        text: request.text.clone(),
+        author: request.author.clone(),
+        committer: format!("hafen <hafen@{}>", daemon.node()),
+        time: daemon.wall_ms() / 1_000,
+        message,
+    };
+    run_git(daemon.repo(), move |repo| repo.commit_edit(&edit)).await.map_err(ApiError::refused)
+}
+
+/// Pushes the commit to this cluster.
+async fn deliver_to_cluster(
+    daemon: &Daemon,
+    view: &mut EditView,
+    request: PushRequest,
+    caller: Caller,
+) -> Result<Option<PushRefusal>, ApiError> {
+    let report = push_revision(daemon, request, caller).await?;
+    view.warnings.clone_from(&report.warnings);
+    match report.outcome {
+        PushOutcome::Accepted => {
+            view.applied = true;
+            Ok(None)
+        }
+        PushOutcome::Refused(refusal) => Ok(Some(refusal)),
+        PushOutcome::Unknown { .. } => Err(ApiError::new(ErrorCode::Unknown, report.first_error_line())
+            .hint("it may still count: `hafen history` shows that")),
+    }
+}
+
+/// Pushes the commit to the branch that the cluster follows, or proposes it if the forge refuses that.
+async fn deliver_to_forge(
+    daemon: &Daemon,
+    view: &mut EditView,
+    spec: &Spec,
+    branch: &str,
+) -> Result<Option<PushRefusal>, ApiError> {
+    match check_on_all_nodes(daemon, spec, &daemon.state()).await {
+        Ok(warnings) => view.warnings = warnings,
+        Err(error) => return Ok(Some(error.into())),
+    }
+    view.applied = push_to_forge(daemon, view, branch).await?;
+    if view.applied {
+        daemon.request_fetch();
+    } else {
+        propose_commit(daemon, view).await?;
+    }
+    Ok(None)
+}
+
+/// Offers the commit as a patch, and on a branch of the forge if there is one.
+async fn propose_commit(daemon: &Daemon, view: &mut EditView) -> Result<(), ApiError> {
+    let revision = Revision::from(view.revision.as_str());
+    let branch = format!("proposed/{}", revision.short());
+    if push_to_forge(daemon, view, &branch).await? {
+        view.branch = Some(branch);
+    }
+    let patch = run_git(daemon.repo(), move |repo| repo.format_patch(&revision)).await.map_err(ApiError::internal)?;
+    view.patch = Some(patch);
+    Ok(())
+}
+
+/// Returns whether the forge has accepted the commit on this branch. A refusal becomes a warning.
+async fn push_to_forge(daemon: &Daemon, view: &mut EditView, branch: &str) -> Result<bool, ApiError> {
+    let Some(url) = view.forge.clone() else { return Ok(false) };
+    let revision = Revision::from(view.revision.as_str());
+    let remote_branch = branch.to_owned();
+    let push =
+        run_git(daemon.repo(), move |repo| repo.push_to_remote(&url, &revision, &remote_branch, FORGE_PUSH_TIMEOUT));
+    match push.await {
+        Ok(_) => Ok(true),
+        Err(GitError::Source(timeout @ SourceError::TimedOut { .. })) => {
             daemon.request_fetch();
             Err(ApiError::new(ErrorCode::Unknown, timeout.to_string())
                 .hint(format!("it may have arrived: look at {branch} on the forge")))
         }
-        result => {
-            Ok(result.map_err(|error| view.warnings.push(format!("the push to {branch} failed: {error}"))).is_ok())
+        Err(GitError::Source(error)) => {
+            view.warnings.push(format!("the push to {branch} failed: {error}"));
+            Ok(false)
         }
+        Err(GitError::Aborted(error)) => Err(ApiError::internal(error)),
     }
 }

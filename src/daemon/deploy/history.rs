@@ -6,10 +6,11 @@
 //! Invariants: `status` only shows signatures that were already checked, and never waits for a program. A checked
 //! signature is remembered until the rules change.
 
-use super::push::signature_rules;
-use crate::shared::{Daemon, run_blocking_git};
+use super::check::{signature_rules, target_revision};
+use super::git::run_git;
+use crate::shared::Daemon;
+use hafen_api::ApiError;
 use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
-use hafen_api::{ApiError, ErrorCode};
 use hafen_model::Revision;
 use hafen_model::compat;
 use hafen_source::{CommitInfo, SignatureStatus};
@@ -28,36 +29,48 @@ const MAX_COMMITS: usize = 500;
 /// The target and the commits before it, newest first.
 pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<HistoryView, ApiError> {
     let state = daemon.log().state();
-    let Some(target) = state.target.as_ref().map(|target| target.revision.clone()) else {
-        return Ok(HistoryView::default());
-    };
-    let (repo, newest) = (daemon.repo().clone(), target.clone());
-    let commits: Vec<CommitInfo> = run_blocking_git(move || repo.log(&newest, limit.min(MAX_COMMITS)))
+    let mut view = HistoryView::default();
+    let Some(target) = target_revision(&state) else { return Ok(view) };
+    let commits: Vec<CommitInfo> = run_git(daemon.repo(), move |repo| repo.log(&target, limit.min(MAX_COMMITS)))
         .await
-        .map_err(|error| ApiError::new(ErrorCode::Internal, format!("the history cannot be read here: {error}")))?;
+        .map_err(|error| ApiError::internal(format!("the history cannot be read here: {error}")))?;
     verify_signatures(daemon, &state, commits.iter().map(|commit| commit.revision.clone()).collect()).await;
-    let accepted_times: BTreeMap<String, u64> = daemon
-        .event_store
-        .newest(usize::MAX)
-        .iter()
-        .filter(|event| event.kind == EventKind::Target)
-        .filter_map(|event| Some((compat::revision_of_new_target_event(&event.text)?.to_owned(), event.at_ms)))
-        .collect();
-    let last_good = state.last_good.as_ref().map(|target| &target.revision);
-    let history_commits = commits.into_iter().map(|commit| HistoryCommit {
-        standing: match &commit.revision {
-            revision if *revision == target => Standing::Target,
-            revision if Some(revision) == last_good => Standing::LastGood,
-            _ => Standing::Past,
-        },
-        accepted_ms: accepted_times.get(commit.revision.short()).copied(),
-        signature: daemon.signatures().get(&commit.revision),
-        revision: commit.revision.to_string(),
-        author: commit.author,
-        subject: commit.subject,
-        time: commit.time,
-    });
-    Ok(HistoryView { commits: history_commits.collect(), ..HistoryView::default() })
+    let accepted_times = accepted_times(daemon);
+    for commit in commits {
+        view.commits.push(HistoryCommit {
+            standing: standing_of(&state, &commit.revision),
+            accepted_ms: accepted_times.get(commit.revision.short()).copied(),
+            signature: daemon.signatures().get(&commit.revision),
+            revision: commit.revision.to_string(),
+            author: commit.author,
+            subject: commit.subject,
+            time: commit.time,
+        });
+    }
+    Ok(view)
+}
+
+/// When each revision last became the target, by its abbreviation, as far as this node remembers the events.
+fn accepted_times(daemon: &Daemon) -> BTreeMap<String, u64> {
+    let mut times = BTreeMap::new();
+    for event in daemon.event_store.newest(usize::MAX) {
+        if event.kind == EventKind::Target
+            && let Some(revision) = compat::revision_of_new_target_event(&event.text)
+        {
+            times.insert(revision.to_owned(), event.at_ms);
+        }
+    }
+    times
+}
+
+fn standing_of(state: &State, revision: &Revision) -> Standing {
+    if state.target.as_ref().is_some_and(|target| target.revision == *revision) {
+        Standing::Target
+    } else if state.last_good.as_ref().is_some_and(|target| target.revision == *revision) {
+        Standing::LastGood
+    } else {
+        Standing::Past
+    }
 }
 
 /// Checks the signature of each target whose objects are here, so that `status` can show it.
@@ -74,7 +87,8 @@ pub(crate) async fn verify_target_signatures(
 
 /// Checks the signatures of these revisions by the rules of the target, until the time is up.
 async fn verify_signatures(daemon: &Daemon, state: &State, mut revisions: Vec<Revision>) {
-    let (Some(target), Some(spec)) = (state.target.clone(), state.spec().cloned()) else { return };
+    let Some(target) = state.target.clone() else { return };
+    let Some(spec) = state.spec().cloned() else { return };
     {
         let mut signatures = daemon.signatures();
         if signatures.spec() != Some(target.spec) {
@@ -85,8 +99,7 @@ async fn verify_signatures(daemon: &Daemon, state: &State, mut revisions: Vec<Re
     if spec.cluster.signatures.is_empty() || revisions.is_empty() {
         return;
     }
-    let repo = daemon.repo().clone();
-    let verification = run_blocking_git(move || {
+    let verification = run_git(daemon.repo(), move |repo| {
         let deadline = Instant::now() + SIGNATURE_TIME_BUDGET;
         let policy = repo.load_policy(&target.revision, signature_rules(&spec))?;
         let mut verified = BTreeMap::new();
@@ -96,7 +109,9 @@ async fn verify_signatures(daemon: &Daemon, state: &State, mut revisions: Vec<Re
                 break;
             }
             match repo.commit_signature(&revision, &policy, remaining) {
-                Ok(signature) => _ = verified.insert(revision, signature_view(signature)),
+                Ok(signature) => {
+                    verified.insert(revision, signature_view(signature));
+                }
                 Err(error) => tracing::info!(revision = %revision.short(), %error, "its signature was not looked at"),
             }
         }
@@ -109,10 +124,11 @@ async fn verify_signatures(daemon: &Daemon, state: &State, mut revisions: Vec<Re
 }
 
 fn signature_view(signature: SignatureStatus) -> SignatureView {
-    let without_signer = |state, reason| SignatureView { state, signer: None, key: None, why: reason };
     match signature {
-        SignatureStatus::None => without_signer(SignatureState::Unsigned, None),
-        SignatureStatus::Untrusted(reason) => without_signer(SignatureState::NotCounted, Some(reason)),
+        SignatureStatus::None => SignatureView { state: SignatureState::Unsigned, signer: None, key: None, why: None },
+        SignatureStatus::Untrusted(reason) => {
+            SignatureView { state: SignatureState::NotCounted, signer: None, key: None, why: Some(reason) }
+        }
         SignatureStatus::Good(signer) => {
             SignatureView { state: SignatureState::Good, signer: Some(signer.name), key: Some(signer.key), why: None }
         }

@@ -1,12 +1,15 @@
 //! From a commit to the target: pushes, fetches, edits in the console, and the git repository of this node.
 
+pub(crate) mod check;
 pub(crate) mod check_files;
 pub(crate) mod commit_status;
 pub(crate) mod compare;
 pub(crate) mod device_names;
 pub(crate) mod edit;
+pub(crate) mod git;
 pub(crate) mod history;
 pub(crate) mod push;
+pub(crate) mod refusal;
 pub(crate) mod revision;
 pub(crate) mod source_poller;
 pub(crate) mod sync;

@@ -7,16 +7,17 @@
 //! Invariants: if the source cannot be read, or a commit is refused, the target stays as it is, and every node's
 //! `status` shows the reason. A refused commit is not tried again until there is a new commit or a new target.
 
-use super::push;
-use crate::shared::{Daemon, run_blocking_git};
-use hafen_api::types::{PushAnswer, PushRequest};
-use hafen_api::{Access, Backend, Caller};
+use super::git::{GitError, run_git};
+use super::push::{PushOutcome, push_revision};
+use crate::shared::Daemon;
+use hafen_api::types::PushRequest;
+use hafen_api::{Access, Caller};
 use hafen_model::text::redact::redact;
 use hafen_model::{ChangeWindow, CommitState, GitSource, Revision};
 use hafen_net::RequestRetry;
 use hafen_source::{LocalWatch, watch_local};
 use hafen_state::port::Log;
-use hafen_state::{Command, OUTBOX_LEVEL};
+use hafen_state::{Command, OUTBOX_LEVEL, State};
 use hyper::body::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,15 +35,57 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Time-out for messages to other nodes. The next fetch sends them again.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What this node remembers about the source. It is reset when the source changes.
 #[derive(Default)]
 struct SourceFollower {
     source: Option<GitSource>,
     watch: Option<LocalWatch>,
-    /// The refused revision, the target at that time, and the reason.
-    last_refusal: Option<(Revision, Option<Revision>, String)>,
-    /// A revision that must wait, and whose status was already noted as waiting.
+    rejected: Option<RejectedRevision>,
+    /// A revision that must wait, and that was already reported to the forge as pending.
     pending_revision: Option<Revision>,
     unreadable_since: Option<jiff::Timestamp>,
+}
+
+/// A revision that is not tried again as long as the tip of the cluster stays the same.
+struct RejectedRevision {
+    revision: Revision,
+    tip: Option<Revision>,
+    /// The line that `status` shows.
+    condition: String,
+}
+
+impl SourceFollower {
+    /// The time until the next regular fetch.
+    fn poll_interval(&self, source: &GitSource) -> Duration {
+        let mut interval = source.interval;
+        if self.unreadable_since.is_some() {
+            interval = interval.min(RETRY_INTERVAL);
+        }
+        interval.max(MIN_FETCH_INTERVAL)
+    }
+
+    /// The condition to show if this revision was rejected and must not be tried again.
+    fn rejection(&self, state: &State, revision: &Revision) -> Option<&str> {
+        let rejected = self.rejected.as_ref()?;
+        if rejected.revision != *revision || rejected.tip.as_ref() != state.git_tip() {
+            return None;
+        }
+        Some(&rejected.condition)
+    }
+
+    /// Decides whether a refused revision is tried again. Returns the status that the forge has yet to get, if any.
+    fn record_refusal(&mut self, state: &State, revision: &Revision, condition: &str) -> Option<CommitState> {
+        if accepts_changes_now(state) {
+            let tip = state.git_tip().cloned();
+            self.rejected = Some(RejectedRevision { revision: revision.clone(), tip, condition: condition.to_owned() });
+            return Some(CommitState::Failure);
+        }
+        if self.pending_revision.as_ref() == Some(revision) {
+            return None;
+        }
+        self.pending_revision = Some(revision.clone());
+        Some(CommitState::Pending)
+    }
 }
 
 /// Follows the source for as long as the daemon runs.
@@ -55,8 +98,7 @@ pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
     let mut last_fetch: Option<Instant> = None;
     let mut got_hint = false;
     loop {
-        let source = states.borrow_and_update().spec().and_then(|spec| spec.cluster.source.clone());
-        let source = source.filter(|source| source.url.is_some());
+        let source = followed_source(&states.borrow_and_update());
         let is_leader = raft_status.borrow_and_update().leadership.is_self;
         if follower.source != source {
             if source.is_none() {
@@ -65,7 +107,9 @@ pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
             follower = SourceFollower { source: source.clone(), ..SourceFollower::default() };
         }
         let mut pause = None;
-        if let Some((source, url)) = source.as_ref().and_then(|source| Some((source, source.url.as_deref()?))) {
+        if let Some(source) = &source
+            && let Some(url) = &source.url
+        {
             if follower.watch.is_none() {
                 // If the URL is not a local path, or cannot be watched, only the interval starts fetches.
                 follower.watch = watch_local(url, hint_sender.clone()).unwrap_or(None);
@@ -73,15 +117,9 @@ pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
             if is_leader {
                 poll_source(&daemon, url, &source.branch, &mut follower).await;
                 last_fetch = Some(Instant::now());
-                let is_unreadable = follower.unreadable_since.is_some();
-                pause = Some(
-                    source
-                        .interval
-                        .min(if is_unreadable { RETRY_INTERVAL } else { source.interval })
-                        .max(MIN_FETCH_INTERVAL),
-                );
-                if is_unreadable {
-                    // The watch belongs to the old folder, which may have been moved away. Create a new watch.
+                pause = Some(follower.poll_interval(source));
+                if follower.unreadable_since.is_some() {
+                    // The watched directory may have been moved away, so create a new watch.
                     follower.watch = None;
                 }
             } else if got_hint {
@@ -89,106 +127,110 @@ pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
                 last_fetch = Some(Instant::now());
             }
         }
-        let (known_source, was_leader) = (follower.source.clone(), is_leader);
-        got_hint = tokio::select! {
+        got_hint = false;
+        tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
-            hint = hints.recv() => hint.is_some(),
-            changed = states.wait_for(|state| followed_source(state) != known_source) => if changed.is_err() { return } else { false },
-            changed = raft_status.wait_for(|status| status.leadership.is_self != was_leader) => {
-                if changed.is_err() { return } else { false }
-            }
-            () = tokio::time::sleep(pause.unwrap_or(Duration::MAX)), if pause.is_some() => false,
-        };
-        if let Some(earliest) = last_fetch.filter(|_| got_hint).map(|fetched_at| fetched_at + MIN_FETCH_INTERVAL) {
-            tokio::time::sleep_until(earliest).await;
+            hint = hints.recv() => got_hint = hint.is_some(),
+            changed = states.wait_for(|state| followed_source(state) != source) => if changed.is_err() { return },
+            changed = raft_status.wait_for(|status| status.leadership.is_self != is_leader) => if changed.is_err() { return },
+            () = tokio::time::sleep(pause.unwrap_or(Duration::MAX)), if pause.is_some() => {}
+        }
+        if got_hint && let Some(fetched_at) = last_fetch {
+            tokio::time::sleep_until(fetched_at + MIN_FETCH_INTERVAL).await;
         }
     }
 }
 
-fn followed_source(state: &hafen_state::State) -> Option<GitSource> {
-    state.spec().and_then(|spec| spec.cluster.source.clone()).filter(|source| source.url.is_some())
+/// The source of the target, if it has a URL to fetch from.
+fn followed_source(state: &State) -> Option<GitSource> {
+    state.spec()?.cluster.source.clone().filter(|source| source.url.is_some())
+}
+
+/// Whether changes are not suspended, and a change window is open.
+fn accepts_changes_now(state: &State) -> bool {
+    let now = jiff::Timestamp::now();
+    let is_window_open =
+        state.spec().is_none_or(|spec| ChangeWindow::check_any_open(&spec.cluster.change_windows, now).is_ok());
+    is_window_open && state.suspension_reason().is_none()
 }
 
 /// Fetches the source, and pushes a new commit.
-async fn poll_source(daemon: &Arc<Daemon>, url: &str, branch: &str, follower: &mut SourceFollower) {
-    let (repo, remote_url, branch_name) = (daemon.repo().clone(), url.to_owned(), branch.to_owned());
-    let fetched = run_blocking_git(move || {
-        let revision = repo.fetch(&remote_url, &branch_name, FETCH_TIMEOUT)?;
-        repo.protect_from_gc(&revision)?;
-        Ok(revision)
-    })
-    .await;
-    let revision = match fetched {
+async fn poll_source(daemon: &Daemon, url: &str, branch: &str, follower: &mut SourceFollower) {
+    let revision = match fetch(daemon, url.to_owned(), branch.to_owned()).await {
         Ok(revision) => revision,
         Err(error) => {
-            let since = *follower.unreadable_since.get_or_insert_with(jiff::Timestamp::now);
+            let since = follower.unreadable_since.get_or_insert_with(jiff::Timestamp::now);
             let since = since.strftime("%Y-%m-%dT%H:%M:%SZ");
-            return broadcast_condition(
-                daemon,
-                Some(format!("the source {url} cannot be read since {since}: {error}")),
-            );
+            broadcast_condition(daemon, Some(format!("the source {url} cannot be read since {since}: {error}")));
+            return;
         }
     };
     follower.unreadable_since = None;
-    let (state, rollback_message) =
-        (daemon.log().state(), |reason: &str| format!("{} of {url} was returned from: {reason}", revision.short()));
-    let target = state.git_tip().cloned();
-    if target.as_ref() == Some(&revision) {
-        let hold = state
-            .rollout
-            .held
-            .iter()
-            .find(|held| held.revision == revision)
-            .filter(|_| state.rollout.git_tip.is_some());
-        return broadcast_condition(daemon, hold.map(|entry| rollback_message(&entry.reason)));
+    let state = daemon.log().state();
+    if state.git_tip() == Some(&revision) {
+        broadcast_condition(daemon, rollback_condition(&state, &revision, url));
+    } else if let Some(condition) = follower.rejection(&state, &revision) {
+        broadcast_condition(daemon, Some(condition.to_owned()));
+    } else {
+        push_fetched(daemon, &state, &revision, url, follower).await;
     }
-    if let Some((refused_revision, refused_against, reason)) = &follower.last_refusal
-        && *refused_revision == revision
-        && *refused_against == target
-    {
-        return broadcast_condition(daemon, Some(reason.clone()));
-    }
+}
+
+/// Fetches a branch, and returns its tip.
+async fn fetch(daemon: &Daemon, url: String, branch: String) -> Result<Revision, GitError> {
+    run_git(daemon.repo(), move |repo| {
+        let revision = repo.fetch(&url, &branch, FETCH_TIMEOUT)?;
+        repo.protect_from_gc(&revision)?;
+        Ok(revision)
+    })
+    .await
+}
+
+/// The condition to show while the newest commit of the source is one that the cluster has rolled back.
+fn rollback_condition(state: &State, revision: &Revision, url: &str) -> Option<String> {
+    state.rollout.git_tip.as_ref()?;
+    let hold = state.rollout.held.iter().find(|hold| hold.revision == *revision)?;
+    Some(format!("{} of {url} was returned from: {}", revision.short(), hold.reason))
+}
+
+/// Pushes a new commit of the source, and reports a refusal in `status` and to the forge.
+async fn push_fetched(daemon: &Daemon, state: &State, revision: &Revision, url: &str, follower: &mut SourceFollower) {
     let request = PushRequest {
         revision: revision.to_string(),
-        parent: target.as_ref().map(ToString::to_string),
+        parent: state.git_tip().map(ToString::to_string),
         options: Vec::new(),
         quarantine: None,
     };
     let caller = Caller { name: format!("source {url}"), access: Access::Local };
-    match Backend::push(daemon.as_ref(), request, caller).await {
-        Ok(view) => match view.answer {
-            PushAnswer::Accepted => broadcast_condition(daemon, None),
-            PushAnswer::Refused => {
-                let first_error = push::first_error_line(&view);
-                let reason = format!("{} of {url} is refused: {first_error}", revision.short());
-                // If changes are suspended or no change window is open, the commit only has to wait, so try it again.
-                let now = jiff::Timestamp::now();
-                let is_window_closed = state
-                    .spec()
-                    .is_some_and(|spec| ChangeWindow::check_any_open(&spec.cluster.change_windows, now).is_err());
-                if state.suspension_reason().is_none() && !is_window_closed {
-                    record_commit_status(daemon, &revision, CommitState::Failure, &format!("refused: {first_error}"))
-                        .await;
-                    follower.last_refusal = Some((revision, target, reason.clone()));
-                } else if follower.pending_revision.as_ref() != Some(&revision) {
-                    record_commit_status(daemon, &revision, CommitState::Pending, &format!("it waits: {first_error}"))
-                        .await;
-                    follower.pending_revision = Some(revision);
-                }
-                broadcast_condition(daemon, Some(reason));
+    let report = match push_revision(daemon, request, caller).await {
+        Ok(report) => report,
+        Err(error) => {
+            broadcast_condition(daemon, Some(format!("{} of {url}: {error}", revision.short())));
+            return;
+        }
+    };
+    match &report.outcome {
+        PushOutcome::Accepted => broadcast_condition(daemon, None),
+        PushOutcome::Refused(_) => {
+            let first_error = report.first_error_line();
+            let condition = format!("{} of {url} is refused: {first_error}", revision.short());
+            if let Some(commit_state) = follower.record_refusal(state, revision, &condition) {
+                let prefix = if commit_state == CommitState::Pending { "it waits" } else { "refused" };
+                record_commit_status(daemon, revision, commit_state, &format!("{prefix}: {first_error}")).await;
             }
-            PushAnswer::Unknown => {}
-        },
-        Err(error) => broadcast_condition(daemon, Some(format!("{} of {url}: {error}", revision.short()))),
+            broadcast_condition(daemon, Some(condition));
+        }
+        PushOutcome::Unknown { .. } => {}
     }
 }
 
 /// Shows a condition on this node and on all others, because an operator may ask any of them.
-fn broadcast_condition(daemon: &Arc<Daemon>, condition: Option<String>) {
+fn broadcast_condition(daemon: &Daemon, condition: Option<String>) {
     let body = Bytes::from(serde_json::to_vec(&condition).unwrap_or_else(|_| b"null".to_vec()));
     daemon.set_condition(SOURCE_CONDITION, condition);
     for peer in daemon.peers().addresses().into_keys() {
-        let (peers, body) = (daemon.peers().clone(), body.clone());
+        let peers = daemon.peers().clone();
+        let body = body.clone();
         tokio::spawn(async move {
             // A node that misses this message gets it after the next fetch.
             let _ = peers.post(&peer, "/node/source/condition", body, PEER_TIMEOUT, RequestRetry::Idempotent).await;
@@ -212,9 +254,9 @@ async fn forward_hint_to_leader(daemon: &Daemon) {
 /// If this node is no longer the leader, it notes nothing: the new leader fetches the source itself.
 async fn record_commit_status(daemon: &Daemon, revision: &Revision, commit_state: CommitState, reason: &str) {
     let state = daemon.log().state();
-    let leader = state.leader.as_ref().filter(|leader| leader.node == daemon.node_config().name);
-    let (Some(leader), Some(_)) = (leader, state.forge_config()) else { return };
-    if state.feature_level < OUTBOX_LEVEL {
+    let Some(leader) = &state.leader else { return };
+    if leader.node != daemon.node_config().name || state.forge_config().is_none() || state.feature_level < OUTBOX_LEVEL
+    {
         return;
     }
     let command = Command::NoteStatus {

@@ -4,11 +4,15 @@
 //! This node's repository is a cache of that revision and its history. A node that was off gets missing objects from
 //! the others. No running service depends on them.
 
-use crate::shared::{Daemon, run_blocking_git};
-use hafen_api::Backend;
+use super::git::{GitError, run_git};
+use crate::shared::Daemon;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use hafen_model::{NodeId, Revision};
+use hafen_net::{NetError, RequestRetry};
 use hafen_source::PackProgress;
 use hafen_state::port::Log;
+use hyper::body::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -19,8 +23,37 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// gets it.
 const PACK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Keeps `main` at the revision that the log names, for as long as the daemon runs. Publishes each revision in `held` once
-/// its objects are here.
+/// Why a voter has not stored a revision, or why a peer has not delivered one.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TransferError {
+    #[error(transparent)]
+    Git(#[from] GitError),
+    #[error(transparent)]
+    Net(#[from] NetError),
+    #[error("this daemon stops")]
+    ShuttingDown,
+}
+
+/// Why a pushed revision is not stored on a quorum of voters.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TooFewCopies {
+    #[error(transparent)]
+    PackFailed(#[from] GitError),
+    #[error("only {stored} of {quorum} voters could store it ({})", describe_failures(failures))]
+    VotersFailed { stored: usize, quorum: usize, failures: Vec<(NodeId, TransferError)> },
+}
+
+/// Why `main` could not be moved to a revision.
+#[derive(Debug, thiserror::Error)]
+enum UpdateError {
+    #[error(transparent)]
+    Git(#[from] GitError),
+    #[error("{}", describe_failures(.0))]
+    PeersFailed(Vec<(NodeId, TransferError)>),
+}
+
+/// Keeps `main` at the revision that the log names, for as long as the daemon runs. Publishes each revision in
+/// `local_revision` once its objects are here.
 pub(crate) async fn follow_target(daemon: Arc<Daemon>, local_revision: watch::Sender<Option<Revision>>) {
     let mut states = daemon.log().watch_state();
     let mut prefetched = None;
@@ -50,115 +83,112 @@ pub(crate) async fn follow_target(daemon: Arc<Daemon>, local_revision: watch::Se
 }
 
 /// Sets `main` to this revision. Gets missing objects from any peer that has them.
-async fn update_main(daemon: &Arc<Daemon>, revision: &Revision) -> Result<(), String> {
-    let repo = daemon.repo().clone();
-    let needed_revision = revision.clone();
-    let local = run_blocking_git(move || {
-        if repo.main_tip()?.as_ref() == Some(&needed_revision) {
-            return Ok((true, repo.main_tip()?));
-        }
-        let has_objects = repo.has_commit(&needed_revision)? && repo.protect_from_gc(&needed_revision).is_ok();
-        Ok((has_objects, repo.main_tip()?))
-    })
-    .await?;
-    let (has_objects, main) = local;
-    if !has_objects {
-        let have = main.map(|main| main.to_string()).unwrap_or_default();
-        let mut errors = Vec::new();
-        let mut installed = false;
-        for peer in daemon.peers().addresses().into_keys() {
-            match fetch_from_peer(daemon, &peer, revision, &have).await {
-                Ok(()) => {
-                    installed = true;
-                    break;
-                }
-                Err(error) => errors.push(format!("{peer}: {error}")),
-            }
-        }
-        if !installed {
-            return Err(errors.join("; "));
-        }
+async fn update_main(daemon: &Daemon, revision: &Revision) -> Result<(), UpdateError> {
+    let main = run_git(daemon.repo(), |repo| repo.main_tip()).await?;
+    if main.as_ref() == Some(revision) {
+        return Ok(());
     }
-    let (repo, needed_revision) = (daemon.repo().clone(), revision.clone());
-    run_blocking_git(move || {
-        if repo.main_tip()?.as_ref() != Some(&needed_revision) {
-            repo.set_main(&needed_revision)?;
+    if !try_protect_objects(daemon, revision.clone()).await? {
+        fetch_from_any_peer(daemon, revision, main.as_ref()).await?;
+    }
+    let revision = revision.clone();
+    run_git(daemon.repo(), move |repo| {
+        if repo.main_tip()?.as_ref() != Some(&revision) {
+            repo.set_main(&revision)?;
         }
         Ok(())
     })
-    .await
+    .await?;
+    Ok(())
+}
+
+/// Protects the objects of a revision from garbage collection. Returns false if they are not all here.
+async fn try_protect_objects(daemon: &Daemon, revision: Revision) -> Result<bool, GitError> {
+    run_git(daemon.repo(), move |repo| Ok(repo.has_commit(&revision)? && repo.protect_from_gc(&revision).is_ok())).await
+}
+
+/// Asks one peer after another for the objects of a revision. `base` is a revision that this node already has.
+async fn fetch_from_any_peer(daemon: &Daemon, revision: &Revision, base: Option<&Revision>) -> Result<(), UpdateError> {
+    let have = base.map(ToString::to_string).unwrap_or_default();
+    let mut failures = Vec::new();
+    for peer in daemon.peers().addresses().into_keys() {
+        match fetch_from_peer(daemon, &peer, revision, &have).await {
+            Ok(()) => return Ok(()),
+            Err(error) => failures.push((peer, error)),
+        }
+    }
+    Err(UpdateError::PeersFailed(failures))
 }
 
 /// Gets the objects of a revision from this peer, in as many parts as it takes. After an error the parts stay here, and
 /// the next call asks for the rest.
-async fn fetch_from_peer(daemon: &Daemon, peer: &NodeId, revision: &Revision, have: &str) -> Result<(), String> {
+async fn fetch_from_peer(daemon: &Daemon, peer: &NodeId, revision: &Revision, have: &str) -> Result<(), TransferError> {
     while !daemon.shutdown_token().is_cancelled() {
-        let repo = daemon.repo().clone();
-        let PackProgress { pack, bytes } = run_blocking_git(move || Ok(repo.pack_progress())).await?;
-        // Nodes of release 0.1 pass over `pack` and `from`, and send the whole pack.
+        let PackProgress { pack, bytes } = run_git(daemon.repo(), |repo| Ok(repo.pack_progress())).await?;
+        // Nodes of release 0.1 ignore `pack` and `from`, and send the whole pack.
         let path = format!("/node/git/pack?revision={revision}&have={have}&pack={pack}&from={bytes}");
-        let response = daemon.peers().get(peer, &path, PACK_TIMEOUT).await.map_err(|error| error.to_string())?;
-        let (repo, needed_revision) = (daemon.repo().clone(), revision.clone());
-        if run_blocking_git(move || repo.receive_part(&response, &needed_revision)).await? {
+        let part = daemon.peers().get(peer, &path, PACK_TIMEOUT).await?;
+        let revision = revision.clone();
+        let is_complete = run_git(daemon.repo(), move |repo| repo.receive_part(&part, &revision)).await?;
+        if is_complete {
             return Ok(());
         }
     }
-    Err("this daemon stops".to_owned())
+    Err(TransferError::ShuttingDown)
 }
 
 /// Stores a pushed revision on enough voters for a quorum. This node counts if it is a voter.
 pub(crate) async fn store_on_quorum(
     daemon: &Daemon,
     revision: &Revision,
-    have: Option<&Revision>,
-) -> Result<(), String> {
-    let leadership = daemon.log().leadership();
-    let this_node = daemon.node();
-    let quorum = leadership.voters.len() / 2 + 1;
-    let local_copies = usize::from(leadership.voters.contains(&this_node));
-    if local_copies >= quorum {
+    base: Option<&Revision>,
+) -> Result<(), TooFewCopies> {
+    let voters = daemon.log().leadership().voters;
+    let this_node = &daemon.node_config().name;
+    let quorum = voters.len() / 2 + 1;
+    let mut stored = usize::from(voters.contains(this_node));
+    if stored >= quorum {
         return Ok(());
     }
-    let (repo, needed_revision, base) = (daemon.repo().clone(), revision.clone(), have.cloned());
-    let pack = run_blocking_git(move || repo.pack(&needed_revision, base.as_slice())).await?;
-    let pack = hyper::body::Bytes::from(pack);
-    let mut sends = futures_util::stream::FuturesUnordered::new();
-    for voter in leadership.voters.into_iter().filter(|voter| *voter != this_node) {
+    let pack = build_pack(daemon, revision.clone(), base.cloned()).await?;
+    let mut sends = FuturesUnordered::new();
+    for voter in voters.into_iter().filter(|voter| voter != this_node) {
         let pack = pack.clone();
         sends.push(async move { send_pack(daemon, &voter, pack, revision).await.map_err(|error| (voter, error)) });
     }
-    let mut stored = local_copies;
-    let mut errors = Vec::new();
-    while let Some(result) = futures_util::StreamExt::next(&mut sends).await {
+    let mut failures = Vec::new();
+    while let Some(result) = sends.next().await {
         match result {
             Ok(()) => stored += 1,
-            Err((voter, error)) => errors.push(format!("{voter}: {error}")),
+            Err(failure) => failures.push(failure),
         }
         if stored >= quorum {
             return Ok(());
         }
     }
-    Err(format!("only {stored} of {quorum} voters could store it ({})", errors.join("; ")))
+    Err(TooFewCopies::VotersFailed { stored, quorum, failures })
 }
 
-async fn send_pack(
-    daemon: &Daemon,
-    voter: &NodeId,
-    pack: hyper::body::Bytes,
-    revision: &Revision,
-) -> Result<(), String> {
+async fn send_pack(daemon: &Daemon, voter: &NodeId, pack: Bytes, revision: &Revision) -> Result<(), TransferError> {
     let path = format!("/node/git/pack?revision={revision}");
-    let result = daemon.peers().post(voter, &path, pack, PACK_TIMEOUT, hafen_net::RequestRetry::Idempotent).await;
-    match result {
+    match daemon.peers().post(voter, &path, pack, PACK_TIMEOUT, RequestRetry::Idempotent).await {
         Ok(_) => Ok(()),
         // The voter lacks the objects on which this pack is based, so send all of them.
-        Err(hafen_net::NetError::Status { .. }) => {
-            let (repo, needed_revision) = (daemon.repo().clone(), revision.clone());
-            let full_pack = run_blocking_git(move || repo.pack(&needed_revision, &[])).await?;
-            let retry =
-                daemon.peers().post(voter, &path, full_pack.into(), PACK_TIMEOUT, hafen_net::RequestRetry::Idempotent);
-            retry.await.map(|_| ()).map_err(|error| error.to_string())
+        Err(NetError::Status { .. }) => {
+            let full_pack = build_pack(daemon, revision.clone(), None).await?;
+            daemon.peers().post(voter, &path, full_pack, PACK_TIMEOUT, RequestRetry::Idempotent).await?;
+            Ok(())
         }
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     }
+}
+
+/// Packs the objects of a revision, without those of `base`.
+async fn build_pack(daemon: &Daemon, revision: Revision, base: Option<Revision>) -> Result<Bytes, GitError> {
+    run_git(daemon.repo(), move |repo| repo.pack(&revision, base.as_slice())).await.map(Bytes::from)
+}
+
+fn describe_failures(failures: &[(NodeId, TransferError)]) -> String {
+    let descriptions: Vec<String> = failures.iter().map(|(node, error)| format!("{node}: {error}")).collect();
+    descriptions.join("; ")
 }

@@ -2,7 +2,8 @@
 //! Tokens and joins are in [`auth`](super::auth).
 
 use super::{outputs, shims};
-use crate::deploy::push;
+use crate::deploy::git::GitError;
+use crate::deploy::{check, compare, edit, history, push};
 use hafen_api::transport::backend::{
     ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend, LocalBackend,
     OperateBackend, StatusBackend, WebhookBackend,
@@ -194,12 +195,10 @@ impl InspectBackend for Daemon {
     }
 
     async fn export(&self) -> BackendResult<Vec<u8>> {
-        let internal_error = |message: String| ApiError::new(ErrorCode::Internal, message);
         let state = self.log().state();
-        let target = crate::deploy::compare::target_listing(self, &state).await;
-        let target = target.map_err(|error| internal_error(format!("the target cannot be read: {error}")))?;
+        let target = compare::target_listing(self, &state).await.map_err(unreadable_target_error)?;
         let documents = target.map(|(_, documents)| documents).unwrap_or_default();
-        let document = StateDocument::export(&state, &documents).map_err(|error| internal_error(error.to_string()))?;
+        let document = StateDocument::export(&state, &documents).map_err(ApiError::internal)?;
         Ok(document.to_json().into_bytes())
     }
 }
@@ -245,45 +244,32 @@ impl OperateBackend for Daemon {
 
 impl DeployBackend for Daemon {
     async fn check(&self, request: CheckRequest) -> BackendResult<CheckView> {
-        let files = request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() });
-        let tree = SourceTree { files: files.collect(), ..SourceTree::default() };
-        Ok(push::check_tree(self, tree, &PushOptions::default()).await.check)
+        let tree = SourceTree { files: source_files(request), ..SourceTree::default() };
+        Ok(check::check_tree(self, tree, &PushOptions::default()).await.view())
     }
 
     async fn diff(&self, request: CheckRequest) -> BackendResult<DiffView> {
-        let files = request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() });
-        let diff = crate::deploy::compare::diff_with_target(self, &files.collect::<Vec<_>>()).await;
-        diff.map_err(|error| ApiError::new(ErrorCode::Internal, format!("the target cannot be read: {error}")))
+        compare::diff_with_target(self, &source_files(request)).await.map_err(unreadable_target_error)
     }
 
     async fn check_push(&self, request: PushRequest) -> BackendResult<CheckView> {
-        push::check_revision(self, &request).await.map(|(checked, _, _)| checked.check)
+        Ok(check::check_revision(self, &request).await?.manifests.view())
     }
 
     async fn push(&self, request: PushRequest, caller: Caller) -> BackendResult<PushView> {
-        let revision = hafen_model::Revision::from(request.revision.as_str());
-        let view = push::push_revision(self, request, caller).await?;
-        if view.answer == hafen_api::types::PushAnswer::Accepted {
-            // Move `main` at once, so that the pusher's git shows the new tip. `sync` would do the same a little later.
-            let repo = self.repo().clone();
-            let result = tokio::task::spawn_blocking(move || repo.set_main(&revision)).await;
-            if let Ok(Err(error)) = result {
-                tracing::warn!(%error, "main could not be moved yet");
-            }
-        }
-        Ok(view)
+        Ok(push::push_revision(self, request, caller).await?.into_view())
     }
 
     async fn read_file(&self, revision: Revision, path: String) -> BackendResult<TextView> {
-        crate::deploy::edit::read_file(self, revision, path).await
+        edit::read_file(self, revision, path).await
     }
 
     async fn edit(&self, request: EditRequest, caller: Caller) -> BackendResult<EditOutcome> {
-        crate::deploy::edit::apply_edit(self, request, caller).await
+        edit::apply_edit(self, request, caller).await
     }
 
     async fn history(&self, limit: usize) -> BackendResult<HistoryView> {
-        crate::deploy::history::commit_history(self, limit).await
+        history::commit_history(self, limit).await
     }
 }
 
@@ -340,4 +326,12 @@ impl LocalBackend for Daemon {
         let result = self.parts.events.send(reconcile::Event::Stop);
         result.map_err(|_| ApiError::new(ErrorCode::Internal, "the daemon is ending already"))
     }
+}
+
+fn source_files(request: CheckRequest) -> Vec<SourceFile> {
+    request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() }).collect()
+}
+
+fn unreadable_target_error(error: GitError) -> ApiError {
+    ApiError::internal(format!("the target cannot be read: {error}"))
 }

@@ -10,7 +10,9 @@
 //! Deliberately absent: decisions. This module only explains decisions that were made from the committed state.
 
 use super::cache::BlameCache;
-use crate::shared::{Daemon, run_blocking_git};
+use crate::deploy::check::target_revision;
+use crate::deploy::git::run_git;
+use crate::shared::Daemon;
 use hafen_api::report::text::parse_location;
 use hafen_api::report::verdicts;
 use hafen_api::report::why::chain;
@@ -132,31 +134,28 @@ fn referenced_locations(view: &WhyView) -> BTreeSet<String> {
 /// are not found in time are left out, because an incomplete answer is better than none.
 async fn find_commits(daemon: &Daemon, cache: &mut BlameCache, locations: BTreeSet<String>) -> Vec<LineCommit> {
     let state = daemon.log().state();
-    let Some(target) = state.target.as_ref().map(|target| target.revision.clone()) else { return Vec::new() };
+    let Some(target) = target_revision(&state) else { return Vec::new() };
     if cache.revision.as_ref() != Some(&target) {
         *cache = BlameCache { revision: Some(target.clone()), ..BlameCache::default() };
     }
     let mut lines = std::mem::take(&mut cache.lines);
-    let repo = daemon.repo().clone();
-    let task = run_blocking_git(move || {
-        blame_uncached_lines(&repo, &target, &locations, &mut lines);
-        let commits = locations.iter().filter_map(|location| {
+    let task = run_git(daemon.repo(), move |repo| {
+        blame_uncached_lines(repo, &target, &locations, &mut lines);
+        let mut commits = Vec::new();
+        for location in &locations {
             let commit = match parse_location(location) {
                 Some((file, line)) => lines.get(&(file.to_owned(), line)).cloned().flatten(),
                 None => repo.find_by_prefix(location).unwrap_or_default(),
             };
-            Some(line_commit(location, commit?))
-        });
-        let commits: Vec<LineCommit> = commits.collect();
+            if let Some(commit) = commit {
+                commits.push(line_commit(location, commit));
+            }
+        }
         Ok((commits, lines))
     });
-    match task.await {
-        Ok((commits, lines)) => {
-            cache.lines = lines;
-            commits
-        }
-        Err(_) => Vec::new(),
-    }
+    let Ok((commits, lines)) = task.await else { return Vec::new() };
+    cache.lines = lines;
+    commits
 }
 
 fn blame_uncached_lines(

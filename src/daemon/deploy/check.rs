@@ -1,0 +1,245 @@
+//! Checks manifests or a revision as a push would, without changing anything.
+//!
+//! Input → output: files, or a revision of the local repository → the diagnostics, the plan, and the [`PushRefusal`] if
+//! there is one.
+
+use super::compare::diff_with_target;
+use super::git::{GitError, run_git};
+use super::refusal::PushRefusal;
+use super::revision::read_manifests;
+use crate::shared::Daemon;
+use hafen_api::report::planned::{plan_id, plan_view};
+use hafen_api::types::{CheckView, PlanView, PushRequest};
+use hafen_api::{ApiError, ErrorCode};
+use hafen_manifest::codes::Code;
+use hafen_manifest::{self as manifest, Loaded, SourceTree};
+use hafen_model::{Diagnostic, Kind, Revision, Spec};
+use hafen_plan::{TargetProposal, WaivedChecks, check_target};
+use hafen_source::receive::PushOptions;
+use hafen_source::{PushedRules, Repo, SourceError};
+use hafen_state::State;
+use hafen_state::port::Log;
+use hafen_whatif as whatif;
+use std::path::Path;
+
+/// The result of checking manifests.
+#[derive(Default)]
+pub(crate) struct CheckedManifests {
+    diagnostics: Vec<Diagnostic>,
+    plan: Option<PlanView>,
+    /// None if the manifests have errors.
+    pub spec: Option<Spec>,
+    /// Why a push would be refused, apart from errors in the manifests.
+    pub refusal: Option<PushRefusal>,
+}
+
+/// The result of checking a pushed revision.
+pub(crate) struct CheckedRevision {
+    pub manifests: CheckedManifests,
+    pub revision: Revision,
+    pub options: PushOptions,
+    /// The target when the check began. Its rules were used for the check.
+    pub checked_against: Option<Revision>,
+}
+
+/// The manifests of a revision.
+struct RevisionContent {
+    tree: SourceTree,
+    /// Whether the target is missing from the ancestors of the revision.
+    is_rewind: bool,
+}
+
+impl CheckedManifests {
+    pub fn view(&self) -> CheckView {
+        CheckView {
+            diagnostics: self.diagnostics.clone(),
+            plan: self.plan.clone(),
+            refusal: self.refusal.as_ref().map(ToString::to_string),
+            ..CheckView::default()
+        }
+    }
+}
+
+/// Checks manifests as if they were pushed now.
+pub(crate) async fn check_tree(daemon: &Daemon, tree: SourceTree, options: &PushOptions) -> CheckedManifests {
+    let agent_names = manifest::agents_named(&tree.files);
+    let catalogue = daemon.runner().catalogue().read(&agent_names).await;
+    let loaded = check_promises(manifest::load_tree(&tree, &catalogue)).await;
+    let Some(spec) = loaded.spec else {
+        return CheckedManifests { diagnostics: loaded.diagnostics, ..CheckedManifests::default() };
+    };
+    let state = daemon.log().state();
+    let mut plan = plan_view(&spec, &state);
+    match diff_with_target(daemon, &tree.files).await {
+        Ok(diff) => plan.changes = diff.changes,
+        Err(error) => plan.warnings.push(format!("what is written differently is not known: {error}")),
+    }
+    let refusal = plan_mismatch(&spec, &state, options).or_else(|| target_refusal(daemon, &spec, &state, options));
+    CheckedManifests { diagnostics: loaded.diagnostics, plan: Some(plan), spec: Some(spec), refusal }
+}
+
+/// Reads and checks the revision that a hook names.
+pub(crate) async fn check_revision(daemon: &Daemon, request: &PushRequest) -> Result<CheckedRevision, ApiError> {
+    let revision = Revision::from(request.revision.as_str());
+    let options = PushOptions::parse(request.options.iter().map(String::as_str))
+        .map_err(|error| ApiError::new(ErrorCode::Usage, error.to_string()))?;
+    let state = daemon.log().state();
+    let checked_against = target_revision(&state);
+    let dir = dir_to_read(&state, &options)?;
+    let repo = match &request.quarantine {
+        Some(path) => daemon.repo().with_quarantine(Path::new(path)),
+        None => daemon.repo().clone(),
+    };
+    let content = match read_revision(&repo, revision.clone(), dir, checked_against.clone()).await {
+        Ok(content) => content,
+        Err(GitError::Source(SourceError::Unusable { problems, .. })) => {
+            let code = Code::UnusableFile.to_string();
+            let diagnostics = problems.iter().map(|problem| problem.to_diagnostic(&code)).collect();
+            let manifests = CheckedManifests { diagnostics, ..CheckedManifests::default() };
+            return Ok(CheckedRevision { manifests, revision, options, checked_against });
+        }
+        Err(GitError::Source(error)) if error.is_refusal() => {
+            return Err(ApiError::new(ErrorCode::Usage, error.to_string()));
+        }
+        Err(GitError::Source(error)) => return Err(ApiError::internal(error)),
+        Err(GitError::Aborted(error)) => return Err(ApiError::internal(error)),
+    };
+
+    let mut manifests = check_tree(daemon, content.tree, &options).await;
+    if manifests.refusal.is_none()
+        && let Some(spec) = &manifests.spec
+    {
+        manifests.refusal = directory_mismatch(spec, &options);
+    }
+    if manifests.refusal.is_none() && content.is_rewind && !options.allow_rewind {
+        manifests.refusal = Some(PushRefusal::Rewind);
+    }
+    // A missing signature takes precedence over all other refusals.
+    if let Some(spec) = &manifests.spec
+        && let Some(refusal) = signature_refusal(&repo, &state, &revision, spec).await?
+    {
+        manifests.refusal = Some(refusal);
+    }
+    Ok(CheckedRevision { manifests, revision, options, checked_against })
+}
+
+/// Why the rules about signatures refuse a revision. None if they accept it. If the signatures cannot be checked, this
+/// is an error, and the push fails.
+pub(crate) async fn signature_refusal(
+    repo: &Repo,
+    state: &State,
+    tip: &Revision,
+    next_spec: &Spec,
+) -> Result<Option<PushRefusal>, ApiError> {
+    let current_spec = state.spec().cloned();
+    let has_current_rules = current_spec.as_ref().is_some_and(|spec| !spec.cluster.signatures.is_empty());
+    if !has_current_rules && next_spec.cluster.signatures.is_empty() {
+        return Ok(None);
+    }
+    let target = target_revision(state);
+    let tip = tip.clone();
+    let next_spec = next_spec.clone();
+    let check = run_git(repo, move |repo| {
+        let current_rules = match &current_spec {
+            Some(spec) => signature_rules(spec),
+            None => PushedRules { rules: &[], cluster: None },
+        };
+        repo.check_signatures(target.as_ref(), current_rules, &tip, signature_rules(&next_spec))
+    });
+    match check.await {
+        Ok(reason) => Ok(reason.map(PushRefusal::Signature)),
+        Err(error) => Err(ApiError::internal(format!("its signatures cannot be looked at: {error}"))),
+    }
+}
+
+/// The rules about signatures in a spec.
+pub(crate) fn signature_rules(spec: &Spec) -> PushedRules<'_> {
+    PushedRules { rules: &spec.cluster.signatures, cluster: spec.origin(Kind::Cluster, &spec.cluster.name) }
+}
+
+/// The revision of the target. None before the first push.
+pub(crate) fn target_revision(state: &State) -> Option<Revision> {
+    state.target.as_ref().map(|target| target.revision.clone())
+}
+
+/// Checks whether the manifests keep their promises about losses and outages (`survive`, `maxOutage`). This needs the
+/// planner, and time.
+async fn check_promises(mut loaded: Loaded) -> Loaded {
+    let task = tokio::task::spawn_blocking(move || {
+        whatif::check_promises(&mut loaded, &whatif::run_sequentially);
+        loaded
+    });
+    // Only a bug can end this task early. The manifests are then refused.
+    task.await.unwrap_or_default()
+}
+
+/// Refuses a push whose plan differs from the one that the pusher agreed to. `SetTarget` compares the target once more
+/// when it is applied. The other inputs of the plan may still change until then.
+fn plan_mismatch(spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
+    let agreed_plan = options.plan?;
+    let changed_input = agreed_plan.first_changed_input(&plan_id(spec, state))?;
+    Some(PushRefusal::PlanChanged { agreed_plan: Box::new(agreed_plan), changed_input })
+}
+
+/// Runs the planner's checks of a new target, except those that the options waive.
+fn target_refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
+    let waived = WaivedChecks {
+        removals: options.allow_removals,
+        abandon: options.abandon,
+        held_revision: options.allow_held,
+        outside_window: options.outside_window,
+    };
+    let proposer = Some(&daemon.node_config().name);
+    let proposal = TargetProposal { spec, waived, proposer, now_ms: hafen_net::clock::wall_ms() };
+    check_target(proposal, state).err().map(PushRefusal::Target)
+}
+
+/// Refuses manifests that declare another directory than the one that `-o path` names.
+fn directory_mismatch(spec: &Spec, options: &PushOptions) -> Option<PushRefusal> {
+    let requested = options.path.clone()?;
+    let declared = manifest_dir(spec);
+    if declared == requested {
+        return None;
+    }
+    Some(PushRefusal::DirectoryMismatch { declared, requested })
+}
+
+/// The directory from which a push is read. Only the first push may choose it.
+fn dir_to_read(state: &State, options: &PushOptions) -> Result<String, ApiError> {
+    let Some(spec) = state.spec() else { return Ok(options.path.clone().unwrap_or_default()) };
+    let followed_dir = manifest_dir(spec);
+    if options.path.as_ref().is_some_and(|requested_dir| *requested_dir != followed_dir) {
+        let message = format!(
+            "the cluster follows the folder `{followed_dir}`: to change that push a Cluster with another `path` in \
+             `source`; `-o path` is for the first push"
+        );
+        return Err(ApiError::new(ErrorCode::Usage, message));
+    }
+    Ok(followed_dir)
+}
+
+/// The directory of the cluster's manifests in its repository. Empty for the whole repository.
+fn manifest_dir(spec: &Spec) -> String {
+    let path = spec.cluster.source.as_ref().map(|source| source.path.as_str()).unwrap_or_default();
+    let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
+    parts.join("/")
+}
+
+async fn read_revision(
+    repo: &Repo,
+    revision: Revision,
+    dir: String,
+    target: Option<Revision>,
+) -> Result<RevisionContent, GitError> {
+    run_git(repo, move |repo| {
+        let tree = read_manifests(repo, &revision, &dir)?;
+        let is_rewind = match &target {
+            Some(target) if repo.has_commit(target)? => !repo.is_ancestor(target, &revision)?,
+            // Without the target's objects this node cannot check the ancestors, so it assumes a rewind.
+            Some(_) => true,
+            None => false,
+        };
+        Ok(RevisionContent { tree, is_rewind })
+    })
+    .await
+}

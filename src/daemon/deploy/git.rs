@@ -1,0 +1,27 @@
+//! Runs work on the git repository without blocking the runtime.
+
+use hafen_model::text::error::error_chain;
+use hafen_source::{Repo, SourceError};
+use tokio::task::JoinError;
+
+/// Why work on the repository has failed. The message includes all causes.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GitError {
+    #[error("{}", error_chain(.0))]
+    Source(SourceError),
+    /// The thread has panicked, or the daemon is shutting down.
+    #[error("{0}")]
+    Aborted(JoinError),
+}
+
+/// Runs `work` on a blocking thread.
+pub(crate) async fn run_git<T: Send + 'static>(
+    repo: &Repo,
+    work: impl FnOnce(&Repo) -> Result<T, SourceError> + Send + 'static,
+) -> Result<T, GitError> {
+    let repo = repo.clone();
+    match tokio::task::spawn_blocking(move || work(&repo)).await {
+        Ok(result) => result.map_err(GitError::Source),
+        Err(error) => Err(GitError::Aborted(error)),
+    }
+}

@@ -1,0 +1,133 @@
+//! The reasons for which a revision does not become the target.
+
+use super::check_files::UnusableFiles;
+use super::sync::TooFewCopies;
+use hafen_api::transport::backend::PushWaiver;
+use hafen_model::{ChangedPlanInput, PlanId, Revision};
+use hafen_plan::TargetRefusal;
+use hafen_state::Refusal;
+use hafen_state::port::ProposeError;
+
+/// Why a push is refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PushRefusal {
+    #[error("the manifests have errors")]
+    InvalidManifests,
+    #[error("it is not the plan {agreed_plan} any more: {changed_input}; look at it again: hafen plan")]
+    PlanChanged { agreed_plan: Box<PlanId>, changed_input: ChangedPlanInput },
+    /// The manifests are valid, but the planner's checks forbid the change.
+    #[error("{}{}", .0, waiver_for(.0).map_or("", waiver_advice))]
+    Target(TargetRefusal),
+    /// The next push would be read from another directory than this one.
+    #[error(
+        "its Cluster says that the manifests are below `{declared}`: write `source: {{ path: {requested} }}` there"
+    )]
+    DirectoryMismatch { declared: String, requested: String },
+    #[error(
+        "the current target is not among its ancestors: pull first, or to go back: git push --force -o allow-rewind"
+    )]
+    Rewind,
+    /// The explanation of the rules about signatures.
+    #[error("{0}")]
+    Signature(String),
+    /// An edit is based on a commit that was rolled back.
+    #[error("this also applies {}, from which the cluster has returned; if that is meant: -o allow-held", tip.short())]
+    IncludesRolledBack { tip: Revision },
+    #[error("{}; pull and push again", Refusal::TargetMoved { current: current.clone() })]
+    TargetMoved { current: Option<Revision> },
+    #[error("dry run: nothing was changed")]
+    DryRun,
+    #[error(transparent)]
+    UnusableFiles(#[from] UnusableFiles),
+    #[error(transparent)]
+    TooFewCopies(#[from] TooFewCopies),
+    /// A chunk of the spec was not committed.
+    #[error("no quorum: {0}")]
+    UploadFailed(ProposeError),
+    /// The command that sets the target did not reach the log.
+    #[error(transparent)]
+    NotProposed(ProposeError),
+    /// The state machine has refused a command.
+    #[error(transparent)]
+    Command(Refusal),
+}
+
+impl PushRefusal {
+    /// The push option that waives this refusal, among those that the console offers.
+    pub fn waiver(&self) -> Option<PushWaiver> {
+        match self {
+            Self::Target(refusal) => waiver_for(refusal),
+            Self::IncludesRolledBack { .. } => Some(PushWaiver::AllowHeld),
+            Self::InvalidManifests
+            | Self::PlanChanged { .. }
+            | Self::DirectoryMismatch { .. }
+            | Self::Rewind
+            | Self::Signature(_)
+            | Self::TargetMoved { .. }
+            | Self::DryRun
+            | Self::UnusableFiles(_)
+            | Self::TooFewCopies(_)
+            | Self::UploadFailed(_)
+            | Self::NotProposed(_)
+            | Self::Command(_) => None,
+        }
+    }
+}
+
+impl From<Refusal> for PushRefusal {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::TargetMoved { current } => Self::TargetMoved { current },
+            other => Self::Command(other),
+        }
+    }
+}
+
+fn waiver_for(refusal: &TargetRefusal) -> Option<PushWaiver> {
+    match refusal {
+        TargetRefusal::Held { .. } => Some(PushWaiver::AllowHeld),
+        TargetRefusal::OutsideWindow { .. } => Some(PushWaiver::OutsideWindow),
+        TargetRefusal::StopsTooMany(_) | TargetRefusal::StopsTakenOver(_) | TargetRefusal::LeavesNoPrimary(_) => {
+            Some(PushWaiver::AllowRemovals)
+        }
+        TargetRefusal::RemovesUnmanaged(_) => Some(PushWaiver::Abandon),
+        TargetRefusal::Suspended(_)
+        | TargetRefusal::OlderNodes
+        | TargetRefusal::RenamesAmongOlderNodes(_)
+        | TargetRefusal::ForgetsDiverged { .. }
+        | TargetRefusal::Unfollowable(_)
+        | TargetRefusal::NoVoter
+        | TargetRefusal::NoQuorum { .. }
+        | TargetRefusal::NoMember => None,
+    }
+}
+
+/// The end of a message, which names the option.
+fn waiver_advice(waiver: PushWaiver) -> &'static str {
+    match waiver {
+        PushWaiver::AllowHeld => "; fix or revert it, or if the fault was elsewhere: git push -o allow-held",
+        PushWaiver::OutsideWindow => "; if it cannot wait: git push -o outside-window",
+        PushWaiver::AllowRemovals => "; if that is meant: git push -o allow-removals",
+        PushWaiver::Abandon => "; to let go of it: -o abandon",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_names_the_option_that_waives_it() {
+        let tip = Revision::new("a".repeat(40));
+        let refusals = [
+            PushRefusal::Target(TargetRefusal::Held { revision: tip.clone(), why: "db failed".into() }),
+            PushRefusal::Target(TargetRefusal::OutsideWindow { disturbed: vec!["db".into()], opens: None }),
+            PushRefusal::Target(TargetRefusal::LeavesNoPrimary("db".into())),
+            PushRefusal::IncludesRolledBack { tip },
+        ];
+        for refusal in refusals {
+            let option = refusal.waiver().unwrap().option_name();
+            assert!(refusal.to_string().ends_with(&format!("-o {option}")), "{refusal}");
+        }
+    }
+}
