@@ -72,6 +72,27 @@ impl PushRefusal {
             | Self::Command(_) => None,
         }
     }
+
+    /// Whether the same push may succeed later, although nobody changes the manifests or gives a command.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::TooFewCopies(_) | Self::TargetMoved { .. } => true,
+            Self::UploadFailed(error) | Self::NotProposed(error) => match error {
+                ProposeError::NoLeader | ProposeError::Unknown(_) => true,
+                ProposeError::TooLarge { .. } => false,
+            },
+            Self::Target(refusal) => matches!(refusal, TargetRefusal::NoQuorum { .. }),
+            Self::Command(refusal) => matches!(refusal, Refusal::IncompleteSpec { .. }),
+            Self::InvalidManifests
+            | Self::PlanChanged { .. }
+            | Self::DirectoryMismatch { .. }
+            | Self::Rewind
+            | Self::Signature(_)
+            | Self::IncludesRolledBack { .. }
+            | Self::DryRun
+            | Self::UnusableFiles(_) => false,
+        }
+    }
 }
 
 impl From<Refusal> for PushRefusal {

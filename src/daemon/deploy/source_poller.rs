@@ -5,10 +5,12 @@
 //! from another node that noticed a change, and only starts a fetch.
 //!
 //! Invariants: if the source cannot be read, or a commit is refused, the target stays as it is, and every node's
-//! `status` shows the reason. A refused commit is not tried again until there is a new commit or a new target.
+//! `status` shows the reason. A refused commit is not tried again until there is a new commit or a new target. The
+//! exception is a commit that only has to wait, for a quorum or a change window: it is tried at every fetch.
 
 use super::git::{GitError, run_git};
 use super::push::{PushOutcome, push_revision};
+use super::refusal::PushRefusal;
 use crate::shared::Daemon;
 use hafen_api::types::PushRequest;
 use hafen_api::{Access, Caller};
@@ -74,8 +76,14 @@ impl SourceFollower {
     }
 
     /// Decides whether a refused revision is tried again. Returns the status that the forge has yet to get, if any.
-    fn record_refusal(&mut self, state: &State, revision: &Revision, condition: &str) -> Option<CommitState> {
-        if accepts_changes_now(state) {
+    fn record_refusal(
+        &mut self,
+        state: &State,
+        revision: &Revision,
+        refusal: &PushRefusal,
+        condition: &str,
+    ) -> Option<CommitState> {
+        if accepts_changes_now(state) && !refusal.is_transient() {
             let tip = state.git_tip().cloned();
             self.rejected = Some(RejectedRevision { revision: revision.clone(), tip, condition: condition.to_owned() });
             return Some(CommitState::Failure);
@@ -211,10 +219,10 @@ async fn push_fetched(daemon: &Daemon, state: &State, revision: &Revision, url: 
     };
     match &report.outcome {
         PushOutcome::Accepted => broadcast_condition(daemon, None),
-        PushOutcome::Refused(_) => {
+        PushOutcome::Refused(refusal) => {
             let first_error = report.first_error_line();
             let condition = format!("{} of {url} is refused: {first_error}", revision.short());
-            if let Some(commit_state) = follower.record_refusal(state, revision, &condition) {
+            if let Some(commit_state) = follower.record_refusal(state, revision, refusal, &condition) {
                 let prefix = if commit_state == CommitState::Pending { "it waits" } else { "refused" };
                 record_commit_status(daemon, revision, commit_state, &format!("{prefix}: {first_error}")).await;
             }
@@ -267,5 +275,42 @@ async fn record_commit_status(daemon: &Daemon, revision: &Revision, commit_state
     };
     if let Err(error) = daemon.log().propose_as_leader(leader.term, vec![command]).await {
         tracing::info!(%error, "what became of a commit could not be noted");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::deploy::sync::TooFewCopies;
+    use hafen_plan::TargetRefusal;
+    use hafen_state::port::ProposeError;
+
+    #[test]
+    fn a_revision_that_lacked_a_quorum_is_tried_again() {
+        let state = State::default();
+        let revision = Revision::new("a".repeat(40));
+        for refusal in [
+            PushRefusal::TooFewCopies(TooFewCopies::VotersFailed { stored: 1, quorum: 2, failures: Vec::new() }),
+            PushRefusal::UploadFailed(ProposeError::NoLeader),
+            PushRefusal::NotProposed(ProposeError::NoLeader),
+            PushRefusal::Target(TargetRefusal::NoQuorum { reachable: 1, voters: 3 }),
+        ] {
+            let mut follower = SourceFollower::default();
+            let first_status = follower.record_refusal(&state, &revision, &refusal, "refused");
+            assert_eq!(follower.rejection(&state, &revision), None, "{refusal:?}");
+            assert_eq!(first_status, Some(CommitState::Pending));
+            assert_eq!(follower.record_refusal(&state, &revision, &refusal, "refused"), None, "the forge knows");
+        }
+    }
+
+    #[test]
+    fn a_revision_with_invalid_manifests_is_not_tried_again() {
+        let state = State::default();
+        let revision = Revision::new("a".repeat(40));
+        let mut follower = SourceFollower::default();
+        let status = follower.record_refusal(&state, &revision, &PushRefusal::InvalidManifests, "refused");
+        assert_eq!(status, Some(CommitState::Failure));
+        assert_eq!(follower.rejection(&state, &revision), Some("refused"));
+        assert_eq!(follower.rejection(&state, &Revision::new("b".repeat(40))), None);
     }
 }
