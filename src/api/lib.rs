@@ -13,6 +13,7 @@
 //! Deliberately absent: decisions (`plan`), TLS and identity (`net`), the routes between nodes (the daemon adds them).
 
 pub mod client;
+mod compat;
 pub mod error;
 pub mod operate;
 pub mod report;

@@ -17,6 +17,7 @@
 //! daemon's own secrets · `try_files` the checks of a push on the nodes · `edit` commits of the console · `changes` wakes
 //! open pages · `journal` stores the last 30 days.
 
+mod compat;
 mod deploy;
 mod membership;
 mod permissions;

@@ -5,6 +5,7 @@
 //! only refuse requests that the operator would regret or that would never take effect. `force` overrides these
 //! refusals. Pure.
 
+mod alarms;
 pub(crate) mod confirm_off;
 pub mod fence_check;
 pub mod fencing;
@@ -14,9 +15,9 @@ pub(crate) mod replicas;
 use super::error::{ApiError, ErrorCode};
 use super::types::{OperateRequest, Operation, WaitFor};
 use hafen_model::text::suggest;
-use hafen_model::{InstanceId, Kind, LogIndex, NodeId, ResourceId, Revision, Spec, TargetRole};
+use hafen_model::{InstanceId, Kind, NodeId, ResourceId, Revision, Spec, TargetRole};
 use hafen_plan::{TargetProposal, WaivedChecks, check_target};
-use hafen_state::{Command, DiskDecision, Membership, Override, OverrideKind, OverrideScope, SECTIONS_LEVEL, State};
+use hafen_state::{Command, DiskDecision, Membership, Override, OverrideKind, OverrideScope, State};
 use preflight::preflight;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,6 +37,12 @@ pub struct PreparedOperation {
     pub summary: String,
     /// Services that will run nowhere because of the operation, and why.
     pub stop_warnings: Vec<String>,
+}
+
+impl PreparedOperation {
+    fn new(commands: Vec<Command>, wait_for: WaitFor, summary: String) -> Self {
+        Self { commands, wait_for, summary, stop_warnings: Vec::new() }
+    }
 }
 
 /// Turns a request into commands, or refuses it if it can have no effect.
@@ -145,7 +152,7 @@ fn build_commands(state: &State, request: &OperateRequest, by: &str) -> Result<P
             )
         }
         Operation::Start { resource } => start(state, resource, by),
-        Operation::Acknowledge { about } => acknowledge(state, about.as_deref(), &request.reason, by),
+        Operation::Acknowledge { about } => alarms::acknowledge(state, about.as_deref(), &request.reason, by),
         Operation::Maintenance { node, resource } => {
             let scope = scope_of(state, node.as_deref(), resource.as_deref())?;
             let summary = format!("{scope} is in maintenance");
@@ -371,44 +378,6 @@ pub(super) fn stopped_by_manifest<'a>(
     let location =
         spec.origin(Kind::Resource, name.as_str()).map_or_else(String::new, |location| format!(" ({location})"));
     Some((name, location))
-}
-
-/// Acknowledges the open alarms, or those that name this node or resource.
-fn acknowledge(state: &State, about: Option<&str>, reason: &str, by: &str) -> Result<PreparedOperation, ApiError> {
-    if state.feature_level < SECTIONS_LEVEL {
-        return Err(ApiError::new(ErrorCode::Refused, "not every node can acknowledge alarms yet")
-            .hint("update hafen on the other nodes; `hafen status` is degraded by an alarm for no more than a day"));
-    }
-    let names: Option<BTreeSet<String>> = match about {
-        None => None,
-        Some(name) if resolve_node(state, name).is_ok() => Some(BTreeSet::from([name.to_owned()])),
-        Some(name) => {
-            let resource = resolve_resource(state, name)
-                .map_err(|error| ApiError { message: format!("no node or resource `{name}`"), ..error })?;
-            let members = primitives(state, &resource).into_iter().map(|member| member.to_string());
-            Some(members.chain([name.to_owned()]).collect())
-        }
-    };
-    let is_name_char = |character: char| character.is_alphanumeric() || "-_.".contains(character);
-    let mentions_subject = |text: &str| {
-        let mut words = text.split(|character| !is_name_char(character)).map(|word| word.trim_end_matches('.'));
-        names.as_ref().is_none_or(|names| words.any(|word| names.contains(word)))
-    };
-    let open_alarms =
-        state.alarms.iter().filter(|alarm| state.alarm_end_reason(alarm).is_none() && mentions_subject(&alarm.text));
-    let alarms: Vec<LogIndex> = open_alarms.map(|alarm| alarm.at).collect();
-    let (commands, summary) = match alarms.len() {
-        0 => {
-            let subject_suffix = about.map_or_else(String::new, |name| format!(" about {name}"));
-            (Vec::new(), format!("nothing to do: there is no open alarm{subject_suffix}"))
-        }
-        count => {
-            let summary = if count == 1 { "1 alarm".to_owned() } else { format!("{count} alarms") };
-            let command = Command::Acknowledge { alarms, by: by.to_owned(), reason: reason.to_owned() };
-            (vec![command], format!("acknowledged {summary}"))
-        }
-    };
-    Ok(PreparedOperation { commands, wait_for: WaitFor::Nothing, summary, stop_warnings: Vec::new() })
 }
 
 fn scope_of(state: &State, node: Option<&str>, resource: Option<&str>) -> Result<OverrideScope, ApiError> {

@@ -11,6 +11,7 @@
 
 use super::setup::{LocalNodeConfig, log_identity};
 use crate::DaemonError;
+use crate::run::transport::LeftBehindNotice;
 use crate::shared::Daemon;
 use hafen_log::{self as log, RaftNode};
 use hafen_model::{BootId, NodeId};
@@ -136,11 +137,16 @@ pub(crate) async fn commit_statement(
 
 /// Shows in `status` that peers say that this node was left behind. Only messages about this node's own generation
 /// count. The log handles a newer generation, and a peer that reports an older one was itself left behind.
-pub(crate) async fn report_left_behind(daemon: Arc<Daemon>, mut left_behind: watch::Receiver<Option<(u64, String)>>) {
+pub(crate) async fn report_left_behind(
+    daemon: Arc<Daemon>,
+    mut left_behind: watch::Receiver<Option<LeftBehindNotice>>,
+) {
     while left_behind.changed().await.is_ok() {
         let notice = left_behind.borrow_and_update().clone();
-        if let Some((_, message)) = notice.filter(|(generation, _)| *generation == daemon.log().identity().generation) {
-            daemon.set_condition(RECOVERY_CONDITION, Some(message));
+        if let Some(notice) = notice
+            && notice.generation == daemon.log().identity().generation
+        {
+            daemon.set_condition(RECOVERY_CONDITION, Some(notice.message));
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Sends the log's requests to peers, over all their links.
 
+use crate::compat::Exclusion;
 use hafen_log::{RpcKind, Transport, TransportError};
 use hafen_model::NodeId;
 use hafen_net::{NetError, PeerClients, RequestRetry};
@@ -7,21 +8,21 @@ use hyper::body::Bytes;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The beginning of every answer to a node that a recovery left behind. The number of the generation follows. The
-/// previous release uses the same text.
-pub(crate) const LEFT_BEHIND_PREFIX: &str = "the cluster goes on in generation ";
-
-/// The beginning of every answer to a machine whose name another machine has now.
-pub(crate) const REPLACED_PREFIX: &str = "another machine has taken the place of ";
+/// A peer's statement that the cluster continues without this node.
+#[derive(Debug, Clone)]
+pub(crate) struct LeftBehindNotice {
+    pub generation: u64,
+    /// The peer's message, for `status`.
+    pub message: String,
+}
 
 #[derive(Clone)]
 pub(crate) struct PeerTransport {
     pub peers: PeerClients,
     /// The number of this machine, which every request carries.
     machine_number: u64,
-    /// The newest generation in which the cluster goes on without this node, according to a peer, and the peer's
-    /// message.
-    pub left_behind: watch::Sender<Option<(u64, String)>>,
+    /// The notice with the newest generation that any peer has sent.
+    pub left_behind: watch::Sender<Option<LeftBehindNotice>>,
 }
 
 impl PeerTransport {
@@ -31,12 +32,29 @@ impl PeerTransport {
 
     fn record_left_behind(&self, generation: u64, message: &str) {
         self.left_behind.send_if_modified(|current| {
-            let is_newer = current.as_ref().is_none_or(|(known_generation, _)| generation > *known_generation);
+            let is_newer = current.as_ref().is_none_or(|notice| generation > notice.generation);
             if is_newer {
-                *current = Some((generation, message.to_owned()));
+                *current = Some(LeftBehindNotice { generation, message: message.to_owned() });
             }
             is_newer
         });
+    }
+
+    /// Converts the error of a request into what the log needs to know.
+    fn classify_error(&self, error: NetError) -> TransportError {
+        if let NetError::NotSent { .. } = error {
+            return TransportError::NotSent(error.to_string());
+        }
+        let NetError::Status { body, .. } = &error else { return TransportError::Unknown(error.to_string()) };
+        let message = String::from_utf8_lossy(body);
+        match Exclusion::parse(&message) {
+            Some(Exclusion::Replaced) => TransportError::Replaced,
+            Some(Exclusion::LeftBehind { generation }) => {
+                self.record_left_behind(generation, &message);
+                TransportError::LeftBehind { generation }
+            }
+            None => TransportError::Unknown(error.to_string()),
+        }
     }
 }
 
@@ -49,51 +67,13 @@ impl Transport for PeerTransport {
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
         // Raft's own requests may arrive twice. A forwarded proposal must not, because it would create two log entries.
-        let repeat = match kind {
+        let retry = match kind {
             RpcKind::Append | RpcKind::Vote | RpcKind::Snapshot | RpcKind::FloorQuery | RpcKind::Reverted => {
                 RequestRetry::Idempotent
             }
             RpcKind::Forward => RequestRetry::Never,
         };
         let path = format!("/node/raft/{}?machine={}", kind.as_str(), self.machine_number);
-        self.peers.post(peer, &path, body, timeout, repeat).await.map_err(|error| match error {
-            NetError::Status { ref body, .. } => {
-                let message = String::from_utf8_lossy(body);
-                match parse_generation(&message) {
-                    _ if message.starts_with(REPLACED_PREFIX) => TransportError::Replaced,
-                    Some(generation) => {
-                        self.record_left_behind(generation, &message);
-                        TransportError::LeftBehind { generation }
-                    }
-                    None => TransportError::Unknown(error.to_string()),
-                }
-            }
-            NetError::NotSent { .. } => TransportError::NotSent(error.to_string()),
-            error => TransportError::Unknown(error.to_string()),
-        })
-    }
-}
-
-/// The generation in which the cluster goes on without this node, if the peer's answer says so.
-fn parse_generation(message: &str) -> Option<u64> {
-    let rest = message.strip_prefix(LEFT_BEHIND_PREFIX)?;
-    let digit_count = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
-    rest[..digit_count].parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_generation_is_read_from_the_answers_of_this_and_the_last_release() {
-        let released =
-            "the cluster goes on in generation 12, without this node: it was stated to be off, or was not there";
-        assert_eq!(parse_generation(released), Some(12));
-        let current = hafen_log::RaftRequestError::LeftBehind { generation: 3 }.to_string();
-        assert_eq!(parse_generation(&current), Some(3));
-        for other in ["", "the cluster goes on in generation , without", "only members of the cluster may ask this"] {
-            assert_eq!(parse_generation(other), None, "{other}");
-        }
+        self.peers.post(peer, &path, body, timeout, retry).await.map_err(|error| self.classify_error(error))
     }
 }

@@ -1,8 +1,9 @@
 //! The routes for other nodes: Raft and git objects. Only members may use them.
 
 use super::{consoles, guests, outputs};
+use crate::compat;
 use crate::deploy::check_files;
-use crate::run::transport::REPLACED_PREFIX;
+use crate::deploy::git::{GitError, run_git};
 use crate::shared::Daemon;
 use axum::Router;
 use axum::body::Bytes;
@@ -83,9 +84,10 @@ async fn handle_raft_rpc(
     request: Request,
 ) -> Response {
     let generation = daemon.log().identity().generation;
-    let names = request.extensions().get::<PeerCert>().and_then(|certificate| certificate.0.clone());
-    if let Some(node) = names.and_then(|names| replaced_node(&daemon.log().state(), &names, query.machine)) {
-        return (StatusCode::GONE, format!("{REPLACED_PREFIX}{node}")).into_response();
+    if let Some(PeerCert(Some(names))) = request.extensions().get::<PeerCert>()
+        && let Some(node) = replaced_node(&daemon.log().state(), names, query.machine)
+    {
+        return (StatusCode::GONE, compat::replaced_body(&node)).into_response();
     }
     let Some(kind) = RpcKind::ALL.into_iter().find(|candidate| candidate.as_str() == kind) else {
         return (StatusCode::NOT_FOUND, "no such request").into_response();
@@ -99,12 +101,15 @@ async fn handle_raft_rpc(
         Ok(response) => response.into_response(),
         // A member of this cluster uses another generation. The older generation is the one that was left behind.
         Err(RaftRequestError::ForeignCluster) if generation > 0 => left_behind_response(generation),
+        Err(RaftRequestError::LeftBehind { generation }) => {
+            (StatusCode::SERVICE_UNAVAILABLE, compat::short_left_behind_body(generation)).into_response()
+        }
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
     }
 }
 
-/// The node whose certificate a machine shows although another machine has joined under that name since. A member that
-/// has not applied this yet knows a lower number, and answers as usual.
+/// The node that a certificate names, if a newer machine than the sender has joined under that name. A member that has
+/// not applied that join yet returns None, and answers as usual.
 fn replaced_node(state: &hafen_state::State, names: &[String], machine: u64) -> Option<NodeId> {
     let (name, _) = state
         .nodes
@@ -116,11 +121,7 @@ fn replaced_node(state: &hafen_state::State, names: &[String], machine: u64) -> 
 /// The answer to a node of an earlier generation. It has a certificate of this cluster, but no other node follows its
 /// log any more.
 fn left_behind_response(generation: u64) -> Response {
-    let text = format!(
-        "the cluster goes on in generation {generation}, without this node: it was stated to be off, or was not there. \
-         Stop its daemon, move its data directory away, and `hafen join` it with a new token"
-    );
-    (StatusCode::GONE, text).into_response()
+    (StatusCode::GONE, compat::left_behind_body(generation)).into_response()
 }
 
 #[derive(Deserialize)]
@@ -137,27 +138,21 @@ struct PackQuery {
 }
 
 async fn serve_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<PackQuery>) -> Response {
-    let repo = daemon.repo().clone();
     let have: Vec<Revision> = query.have.split(',').filter(|text| !text.is_empty()).map(Revision::from).collect();
-    let build_pack = move || match query.from {
+    let pack = run_git(daemon.repo(), move |repo| match query.from {
         Some(bytes) => repo.pack_part(&query.revision, &have, &PackProgress { pack: query.pack, bytes }, PART_BYTES),
         None => repo.pack(&query.revision, &have),
-    };
-    let packed = tokio::task::spawn_blocking(build_pack).await;
-    match packed {
-        Ok(Ok(bytes)) => bytes.into_response(),
-        Ok(Err(error)) => source_error_response(&error),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    });
+    match pack.await {
+        Ok(bytes) => bytes.into_response(),
+        Err(error) => git_error_response(error),
     }
 }
 
 async fn receive_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<PackQuery>, body: Bytes) -> Response {
-    let repo = daemon.repo().clone();
-    let installed = tokio::task::spawn_blocking(move || repo.install_pack(&body, &query.revision)).await;
-    match installed {
-        Ok(Ok(())) => StatusCode::NO_CONTENT.into_response(),
-        Ok(Err(error)) => source_error_response(&error),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    match run_git(daemon.repo(), move |repo| repo.install_pack(&body, &query.revision)).await {
+        Ok(()) => StatusCode::NO_CONTENT.into_response(),
+        Err(error) => git_error_response(error),
     }
 }
 
@@ -209,7 +204,11 @@ async fn serve_output(State(daemon): State<Arc<Daemon>>, Path(instance): Path<St
     axum::Json(outputs::local_output(&daemon, instance).map_err(|error| error.message)).into_response()
 }
 
-fn source_error_response(error: &SourceError) -> Response {
+fn git_error_response(error: GitError) -> Response {
+    let error = match error {
+        GitError::Source(error) => error,
+        GitError::Aborted(error) => return (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    };
     let code = match error {
         SourceError::NotFound { .. } => StatusCode::NOT_FOUND,
         SourceError::DiskFull { .. } => StatusCode::INSUFFICIENT_STORAGE,

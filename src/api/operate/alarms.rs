@@ -1,0 +1,51 @@
+//! Turns `hafen ack` into a command. Pure.
+
+use super::{PreparedOperation, primitives, resolve_node, resolve_resource};
+use crate::compat::names_in_alarm;
+use crate::error::ApiError;
+use crate::types::WaitFor;
+use hafen_model::LogIndex;
+use hafen_state::{Alarm, Command, SECTIONS_LEVEL, State};
+use std::collections::BTreeSet;
+
+/// Acknowledges all open alarms, or those that name the node or resource `about`.
+pub(super) fn acknowledge(
+    state: &State,
+    about: Option<&str>,
+    reason: &str,
+    by: &str,
+) -> Result<PreparedOperation, ApiError> {
+    if state.feature_level < SECTIONS_LEVEL {
+        return Err(ApiError::refused("not every node can acknowledge alarms yet")
+            .hint("update hafen on the other nodes; `hafen status` is degraded by an alarm for no more than a day"));
+    }
+    let mut alarms: Vec<&Alarm> = state.alarms.iter().filter(|alarm| state.alarm_end_reason(alarm).is_none()).collect();
+    if let Some(subject) = about {
+        let names = names_of_subject(state, subject)?;
+        alarms.retain(|alarm| names_in_alarm(alarm).any(|name| names.contains(name)));
+    }
+    let summary = match (alarms.len(), about) {
+        (0, None) => "nothing to do: there is no open alarm".to_owned(),
+        (0, Some(subject)) => format!("nothing to do: there is no open alarm about {subject}"),
+        (1, _) => "acknowledged 1 alarm".to_owned(),
+        (count, _) => format!("acknowledged {count} alarms"),
+    };
+    let mut commands = Vec::new();
+    if !alarms.is_empty() {
+        let alarms: Vec<LogIndex> = alarms.iter().map(|alarm| alarm.at).collect();
+        commands.push(Command::Acknowledge { alarms, by: by.to_owned(), reason: reason.to_owned() });
+    }
+    Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
+}
+
+/// The name of a node, or the names of a resource and of its members.
+fn names_of_subject(state: &State, subject: &str) -> Result<BTreeSet<String>, ApiError> {
+    let mut names = BTreeSet::from([subject.to_owned()]);
+    if resolve_node(state, subject).is_ok() {
+        return Ok(names);
+    }
+    let resource = resolve_resource(state, subject)
+        .map_err(|error| ApiError { message: format!("no node or resource `{subject}`"), ..error })?;
+    names.extend(primitives(state, &resource).iter().map(ToString::to_string));
+    Ok(names)
+}

@@ -1,0 +1,73 @@
+//! Sentences that nodes send each other, and from which the receiver must read something back.
+//!
+//! Released versions recognize these responses by their first words. So those words never change, and only this module
+//! writes and parses the responses.
+
+use hafen_model::NodeId;
+
+/// The number of the generation follows.
+const LEFT_BEHIND_PREFIX: &str = "the cluster goes on in generation ";
+const REPLACED_PREFIX: &str = "another machine has taken the place of ";
+
+/// Why a peer no longer accepts this node as a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Exclusion {
+    /// After `hafen recover`, the cluster continues in this generation without this node.
+    LeftBehind { generation: u64 },
+    /// Another machine has joined under the name of this node.
+    Replaced,
+}
+
+impl Exclusion {
+    /// Reads the body of an error response. None: it is another error.
+    pub fn parse(body: &str) -> Option<Self> {
+        if body.starts_with(REPLACED_PREFIX) {
+            return Some(Self::Replaced);
+        }
+        let rest = body.strip_prefix(LEFT_BEHIND_PREFIX)?;
+        let digit_count = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
+        Some(Self::LeftBehind { generation: rest[..digit_count].parse().ok()? })
+    }
+}
+
+/// The body of a response that means [`Exclusion::LeftBehind`], with advice for the operator.
+pub(crate) fn left_behind_body(generation: u64) -> String {
+    format!(
+        "{LEFT_BEHIND_PREFIX}{generation}, without this node: it was stated to be off, or was not there. \
+         Stop its daemon, move its data directory away, and `hafen join` it with a new token"
+    )
+}
+
+/// The body of a response that means [`Exclusion::LeftBehind`], when the log itself refuses a request.
+pub(crate) fn short_left_behind_body(generation: u64) -> String {
+    format!("{LEFT_BEHIND_PREFIX}{generation}, without this node")
+}
+
+/// The body of a response that means [`Exclusion::Replaced`].
+pub(crate) fn replaced_body(node: &NodeId) -> String {
+    format!("{REPLACED_PREFIX}{node}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_generation_is_read_from_the_answers_of_this_and_the_last_release() {
+        let released =
+            "the cluster goes on in generation 12, without this node: it was stated to be off, or was not there";
+        assert_eq!(Exclusion::parse(released), Some(Exclusion::LeftBehind { generation: 12 }));
+        assert!(left_behind_body(12).starts_with(released));
+        assert_eq!(Exclusion::parse(&short_left_behind_body(3)), Some(Exclusion::LeftBehind { generation: 3 }));
+        for other in ["", "the cluster goes on in generation , without", "only members of the cluster may ask this"] {
+            assert_eq!(Exclusion::parse(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_replaced_machine_is_answered_as_in_the_last_release() {
+        let released = "another machine has taken the place of n2";
+        assert_eq!(replaced_body(&"n2".into()), released);
+        assert_eq!(Exclusion::parse(released), Some(Exclusion::Replaced));
+    }
+}
