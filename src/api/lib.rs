@@ -1,9 +1,10 @@
 //! The HTTP interface of the daemon, for operators, viewers and git's hooks.
 //!
-//! Answers: which routes exist and who may call them ([`access`]), what requests and answers contain ([`types`]), how
-//! the agreed state becomes a status ([`view`]), and which commands an operator's request becomes ([`operate`]). It
-//! also has the client that the command line uses ([`client`]). For the console, the API lists problems and remedies
-//! ([`overview`], [`map`], `losses`), keeps the last 30 days ([`past`]), and knows who is signed in ([`sessions`]).
+//! Answers: how a request gets in and who may send it ([`transport`]), which commands an operator's request becomes
+//! ([`operate`]), how the state is presented to people ([`report`]), and what requests and responses contain
+//! ([`types`]). It also has the client that the command line uses ([`client`]).
+//!
+//! Imports go one way: `transport` uses `report`, `report` uses `operate`, and all of them use `types`.
 //!
 //! Input → output: a [`Backend`] (the daemon) → an axum router, served on the local socket and on the cluster's port.
 //!
@@ -15,6 +16,7 @@
 pub mod client;
 mod compat;
 pub mod error;
+mod format;
 pub mod operate;
 pub mod report;
 pub mod transport;

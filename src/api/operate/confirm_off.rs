@@ -1,19 +1,51 @@
 //! Decides whether an operator may state that a node is off. The answer is no while any node still hears it.
 //!
-//! Input → output: when this node heard the others, and what the others report that they heard ([`HeartbeatContacts`]) → yes; or
-//! which node heard the boot, and how long ago. Pure.
+//! Input → output: when this node heard the others, and what they report about each other ([`HeartbeatContacts`]) →
+//! yes; or which node heard the boot, and how long ago. Pure.
 //!
 //! A suspect node is not always silent. A failed stop, an operator's request to fence it, or a contradiction makes a
 //! node suspect while it still sends heartbeats. The log contains no heartbeats, so the node that receives the
 //! statement checks its own contacts. Missing knowledge counts as "heard": if this node has just begun to listen, or if
 //! no recent report of the leader has arrived.
 
+use super::{PreparedOperation, resolve_node};
 use crate::error::{ApiError, ErrorCode};
+use crate::types::WaitFor;
 use hafen_model::{BootId, NodeId, duration};
 use hafen_net::HeartbeatContacts;
+use hafen_state::{Command, State};
 use std::time::Duration;
 
-/// Refuses the statement that `boot` of `node` is off, unless no node heard it for `within`.
+/// Turns the statement into a command. If the operator names a boot, it must be the current one.
+pub(super) fn prepare(
+    state: &State,
+    node: &str,
+    requested_boot: Option<&str>,
+    reason: &str,
+    by: &str,
+) -> Result<PreparedOperation, ApiError> {
+    let name = resolve_node(state, node)?;
+    let Some(member) = state.nodes.get(&name) else {
+        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{node} never joined: it holds nothing")));
+    };
+    let boot = member.incarnation.boot.clone();
+    check_boot(&name, &boot, requested_boot).map_err(|error| error.hint("look again, then say it of this boot"))?;
+    let command = Command::ConfirmOff { node: name, boot, by: by.to_owned(), reason: reason.to_owned() };
+    let summary = format!("{node} is taken to be off, as {by} states");
+    Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
+}
+
+/// Refuses a request that is meant for an earlier boot of a node.
+pub(super) fn check_boot(node: &NodeId, current_boot: &BootId, requested_boot: Option<&str>) -> Result<(), ApiError> {
+    match requested_boot {
+        Some(requested_boot) if requested_boot != current_boot.as_str() => Err(ApiError::refused(format!(
+            "{node} has booted since you looked: its boot is {current_boot}, not {requested_boot}"
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Refuses the statement that `boot` of `node` is off, unless no node has heard it for `required_silence`.
 pub fn refuse_if_heard(
     contacts: &HeartbeatContacts,
     leader: Option<&NodeId>,
@@ -27,40 +59,54 @@ pub fn refuse_if_heard(
     // After `hafen recover` this node no longer listens for the nodes that were left behind. For those nodes only the
     // operator's statement is available.
     let Some(silence) = contacts.silent_for(node, boot) else { return Ok(()) };
-    if let Some((heard_by, ago)) = last_heard(contacts, node, boot).filter(|(_, ago)| *ago < required_silence) {
+    if let Some((heard_by, ago)) = last_heard(contacts, node, boot)
+        && ago < required_silence
+    {
         let message = format!("{node} is heard: {heard_by} heard it {} ago, so it is not off", duration::format(ago));
         return Err(ApiError::new(ErrorCode::Unsafe, message)
             .hint(format!("switch it off first; `hafen fence {node}` does that where it has devices")));
     }
-    let retry_later = |message: String| Err(ApiError::new(ErrorCode::Unsafe, message).hint("try again in a moment"));
+
     if silence < required_silence {
-        return retry_later(format!(
+        return Err(retry_later_error(format!(
             "{} has just begun to listen, and cannot say yet whether {node} is silent",
             contacts.local_node
-        ));
+        )));
     }
-    if let Some(leader) = leader.filter(|leader| **leader != contacts.local_node) {
+    if let Some(leader) = leader
+        && *leader != contacts.local_node
+    {
         let report = contacts.peers.get(leader).and_then(|contact| contact.reports.get(node));
         if report.is_none_or(|report| contacts.as_of.saturating_sub(report.reported_at) >= required_silence) {
-            return retry_later(format!(
+            return Err(retry_later_error(format!(
                 "{} does not know whether {leader}, which leads, hears {node}",
                 contacts.local_node
-            ));
+            )));
         }
     }
     Ok(())
 }
 
+fn retry_later_error(message: String) -> ApiError {
+    ApiError::new(ErrorCode::Unsafe, message).hint("try again in a moment")
+}
+
 /// The node that heard this boot last, and how long ago. It is this node or a peer that reported it.
 fn last_heard<'a>(contacts: &'a HeartbeatContacts, node: &NodeId, boot: &BootId) -> Option<(&'a NodeId, Duration)> {
-    let own_contact = contacts.peers.get(node).and_then(|contact| contact.boot(boot));
-    let own_contact = own_contact.map(|boot_contact| (&contacts.local_node, boot_contact.last_heard));
-    let peer_reports = contacts.peers.iter().filter_map(|(peer, contact)| {
-        let report = contact.reports.get(node)?;
-        let is_same_boot = report.incarnation.as_ref().is_some_and(|incarnation| incarnation.boot == *boot);
-        is_same_boot.then_some((peer, report.heard_at))
-    });
-    let (heard_by, heard_at) = peer_reports.chain(own_contact).max_by_key(|(_, heard_at)| *heard_at)?;
+    let mut observations = Vec::new();
+    for (peer, contact) in &contacts.peers {
+        if let Some(report) = contact.reports.get(node)
+            && report.incarnation.as_ref().is_some_and(|incarnation| incarnation.boot == *boot)
+        {
+            observations.push((peer, report.heard_at));
+        }
+    }
+    if let Some(contact) = contacts.peers.get(node)
+        && let Some(boot_contact) = contact.boot(boot)
+    {
+        observations.push((&contacts.local_node, boot_contact.last_heard));
+    }
+    let (heard_by, heard_at) = observations.into_iter().max_by_key(|(_, heard_at)| *heard_at)?;
     Some((heard_by, contacts.as_of.saturating_sub(heard_at)))
 }
 

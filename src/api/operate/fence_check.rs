@@ -1,8 +1,8 @@
 //! The answer to `hafen fence check`: could this node use the fencing devices of the others now?
 //!
 //! Input → output: the state, a request, and the devices' answers so far → one row for each device and each node behind
-//! it. `reconcile` makes the checks, as it does by the clock. An answer counts only if its check began after the
-//! request: somebody may have mended a password a moment ago. Pure.
+//! it. `reconcile` makes the checks, just as it does on schedule. An answer counts only if its check began after the
+//! request: somebody may have corrected a password a moment ago. Pure.
 
 use super::{resolve_node, target_spec};
 use crate::error::{ApiError, ErrorCode};
@@ -34,23 +34,20 @@ pub fn collect_answers(
             ApiError::new(ErrorCode::Refused, format!("the fencing devices of {this_node} are for the other nodes"));
         return Err(error.hint(format!("on another node: `hafen fence check {this_node}`")));
     }
-    let not_found = |message: &str, hint: &str| Err(ApiError::new(ErrorCode::NoSuchObject, message).hint(hint));
+
     let Some(spec) = target_spec(state) else {
-        return not_found("there are no fencing devices yet", "push manifests that have some");
+        return Err(no_devices_error("there are no fencing devices yet", "push manifests that have some"));
     };
     if !spec.cluster.fencing.enabled {
-        return not_found("fencing is disabled", "set `fencing.enabled: true` in the Cluster document");
+        return Err(no_devices_error("fencing is disabled", "set `fencing.enabled: true` in the Cluster document"));
     }
     let unproven_devices = spec.unproven_devices();
-    let is_in_use = |device: &DeviceId| {
-        state.attempts.values().any(|attempt| attempt.outcome.is_none() && attempt.devices.contains(device))
-    };
+
     let mut progress = FenceCheckProgress { devices: Vec::new(), is_pending: false };
-    let nodes = spec
-        .nodes
-        .iter()
-        .filter(|(node, _)| *node != this_node && only_node.as_ref().is_none_or(|only_node| only_node == *node));
-    for (node, document) in nodes {
+    for (node, document) in &spec.nodes {
+        if node == this_node || only_node.as_ref().is_some_and(|only_node| only_node != node) {
+            continue;
+        }
         for name in document.fencing.iter().flatten().collect::<BTreeSet<_>>() {
             let Some(device) = spec.devices.get(name).filter(|device| !device.is_watchdog()) else { continue };
             let fresh_answer = answers.get(&(name.clone(), node.clone())).filter(|answer| answer.began_ms >= since_ms);
@@ -65,12 +62,18 @@ pub fn collect_answers(
                 }
                 (None, None) => {
                     progress.is_pending = true;
-                    let reason = if is_in_use(name) { "a fencing attempt uses it" } else { "it has not answered yet" };
+                    let reason =
+                        if is_in_use(state, name) { "a fencing attempt uses it" } else { "it has not answered yet" };
                     (DeviceAnswerState::Unknown, Some(reason.to_owned()))
                 }
             };
-            let (device, agent) = (name.to_string(), device.agent.clone());
-            progress.devices.push(DeviceAnswerView { device, agent, node: node.to_string(), answer, why: reason });
+            progress.devices.push(DeviceAnswerView {
+                device: name.to_string(),
+                agent: device.agent.clone(),
+                node: node.to_string(),
+                answer,
+                why: reason,
+            });
         }
     }
     if progress.devices.is_empty() {
@@ -78,9 +81,18 @@ pub fn collect_answers(
             Some(node) => format!("{node} has no fencing device that another node could ask"),
             None => format!("no other node has a fencing device that {this_node} could ask"),
         };
-        return not_found(&message, "add `fencing:` to its Node document");
+        return Err(no_devices_error(&message, "add `fencing:` to its Node document"));
     }
     Ok(progress)
+}
+
+/// Whether a fencing attempt is using a device, which delays its check.
+fn is_in_use(state: &State, device: &DeviceId) -> bool {
+    state.attempts.values().any(|attempt| attempt.outcome.is_none() && attempt.devices.contains(device))
+}
+
+fn no_devices_error(message: &str, hint: &str) -> ApiError {
+    ApiError::new(ErrorCode::NoSuchObject, message).hint(hint)
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@
 //! `plan` and `State::apply` decide whether an attempt is made and whether it counts. This module only refuses requests
 //! that would never take effect, or that the operator would regret. Pure.
 
-use super::{refuse_loss_of_quorum, resolve_node, target_spec};
+use super::confirm_off::check_boot;
+use super::{resolve_node, target_spec};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{FenceKind, FenceRequest};
 use hafen_model::{DeviceId, NodeId};
@@ -28,41 +29,29 @@ pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<Prepar
     let Some(node) = state.nodes.get(&name) else {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} never joined: there is nothing to fence")));
     };
-    let current_boot = &node.incarnation.boot;
-    if let Some(requested_boot) =
-        request.boot.as_ref().filter(|requested_boot| requested_boot.as_str() != current_boot.as_str())
-    {
-        let message = format!("{name} has booted since you looked: its boot is {current_boot}, not {requested_boot}");
-        return Err(ApiError::new(ErrorCode::Refused, message).hint("look again: `hafen status`"));
-    }
+    check_boot(&name, &node.incarnation.boot, request.boot.as_deref())
+        .map_err(|error| error.hint("look again: `hafen status`"))?;
     let levels = node.document.as_ref().map_or(&[][..], |document| &document.node.fencing);
-    let checked_level = || {
-        if levels.is_empty() {
-            let error = ApiError::new(ErrorCode::Unsafe, format!("{name} has no fencing devices"));
-            return Err(error.hint("add `fencing:` to its Node document"));
-        }
-        requested_level(request, &name, levels)
-    };
     match request.what {
-        FenceKind::Trust => trust(state, request, &name, checked_level()?, by),
+        FenceKind::Trust => trust(state, request, &name, requested_level(request, &name, levels)?, by),
         FenceKind::Fence => {
             if let Some(summary) = already_off_summary(node, &name)? {
                 return Ok(PreparedFence { commands: Vec::new(), attempt: None, summary });
             }
-            checked_level()?;
+            requested_level(request, &name, levels)?;
             refuse_impossible(state, &name)?;
             let summary = format!("{name} is to be powered off (boot {})", node.incarnation.boot);
-            Ok(power_off(state, (&name, node), None, &request.reason, by, summary))
+            Ok(power_off(state, &name, node, None, &request.reason, by, summary))
         }
         FenceKind::Test => {
-            let level = checked_level()?.unwrap_or(0);
+            let level = requested_level(request, &name, levels)?.unwrap_or(0);
             refuse_impossible(state, &name)?;
             refuse_untestable(state, &name, node)?;
             refuse_watchdog(node, &name, level)?;
             let devices: Vec<&str> = levels[level as usize].iter().map(DeviceId::as_str).collect();
             let summary =
                 format!("{name} is powered off to test level {} of its fencing ({})", level + 1, devices.join(", "));
-            Ok(power_off(state, (&name, node), Some(level), &request.reason, by, summary))
+            Ok(power_off(state, &name, node, Some(level), &request.reason, by, summary))
         }
         FenceKind::Cancel => cancel(state, &name, by),
         FenceKind::Disarm => disarm(state, &name, &request.reason, by),
@@ -70,8 +59,12 @@ pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<Prepar
     }
 }
 
-/// The requested level, counted from 0.
+/// The requested level, counted from 0. Fails if the node has no fencing devices, or no such level.
 fn requested_level(request: &FenceRequest, name: &NodeId, levels: &[Vec<DeviceId>]) -> Result<Option<u32>, ApiError> {
+    if levels.is_empty() {
+        let error = ApiError::new(ErrorCode::Unsafe, format!("{name} has no fencing devices"));
+        return Err(error.hint("add `fencing:` to its Node document"));
+    }
     match request.level {
         None => Ok(None),
         Some(level) if level >= 1 && level as usize <= levels.len() => Ok(Some(level - 1)),
@@ -108,7 +101,8 @@ fn already_off_summary(node: &NodeState, name: &NodeId) -> Result<Option<String>
 /// node.
 fn power_off(
     state: &State,
-    (name, node): (&NodeId, &NodeState),
+    name: &NodeId,
+    node: &NodeState,
     test_level: Option<u32>,
     reason: &str,
     by: &str,
@@ -118,8 +112,14 @@ fn power_off(
         let kind = test_level.map_or(OverrideKind::Fence, |level| OverrideKind::TestFence { level });
         return request_by_override(state, name, kind, reason, by, summary);
     }
-    let (boot, by, reason) = (node.incarnation.boot.clone(), by.to_owned(), reason.to_owned());
-    let command = Command::FenceBoot { node: name.clone(), boot, test_level, by, reason, expires_ms: None };
+    let command = Command::FenceBoot {
+        node: name.clone(),
+        boot: node.incarnation.boot.clone(),
+        test_level,
+        by: by.to_owned(),
+        reason: reason.to_owned(),
+        expires_ms: None,
+    };
     PreparedFence { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
 }
 
@@ -132,25 +132,37 @@ fn request_by_override(
     summary: String,
 ) -> PreparedFence {
     let scope = OverrideScope::Node(name.clone());
-    let (by, reason) = (by.to_owned(), reason.to_owned());
-    let command = Command::SetOverride { scope, kind, by, reason, expires_ms: None };
+    let command = Command::SetOverride { scope, kind, by: by.to_owned(), reason: reason.to_owned(), expires_ms: None };
     PreparedFence { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
 }
 
 /// Refuses a request if no attempt could be made, or if the attempt would cost the quorum.
 fn refuse_impossible(state: &State, name: &NodeId) -> Result<(), ApiError> {
-    let refuse = |message: String, hint: &str| Err(ApiError::new(ErrorCode::Unsafe, message).hint(hint));
     if target_spec(state).is_some_and(|spec| !spec.cluster.fencing.enabled) {
-        return refuse("fencing is disabled".into(), "set `fencing.enabled: true` in the Cluster document");
+        return Err(ApiError::new(ErrorCode::Unsafe, "fencing is disabled")
+            .hint("set `fencing.enabled: true` in the Cluster document"));
     }
     if let Some((attempt, _)) = state.open_attempt(name) {
-        return refuse(format!("attempt {attempt} against {name} is going on"), "wait for it: `hafen status`");
+        return Err(ApiError::new(ErrorCode::Unsafe, format!("attempt {attempt} against {name} is going on"))
+            .hint("wait for it: `hafen status`"));
     }
-    let is_other_online = |(other, node): (&NodeId, &NodeState)| other != name && node.membership == Membership::Online;
-    if !state.nodes.iter().any(is_other_online) {
-        return refuse(format!("no other node is online to switch {name} off"), "bring one up: `hafen status`");
+    if !state.nodes.iter().any(|(other, node)| other != name && node.membership == Membership::Online) {
+        return Err(ApiError::new(ErrorCode::Unsafe, format!("no other node is online to switch {name} off"))
+            .hint("bring one up: `hafen status`"));
     }
     refuse_loss_of_quorum(state, name)
+}
+
+/// Refuses to switch a node off if the remaining voters would have no quorum. The result of the attempt could then not
+/// be recorded, and the node would not be switched on again.
+fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), ApiError> {
+    let voters = state.voters();
+    let remaining = voters.iter().filter(|name| **name != node && state.is_online(name)).count();
+    if remaining > voters.len() / 2 || voters.is_empty() {
+        return Ok(());
+    }
+    let message = format!("without {node} only {remaining} of {} voters would be up: no quorum", voters.len());
+    Err(ApiError::new(ErrorCode::Unsafe, message).hint("wait until the others are back: `hafen status`"))
 }
 
 /// Refuses a test unless the node is online and runs nothing. Only then does its return prove that the fencing works,
@@ -174,11 +186,12 @@ fn refuse_untestable(state: &State, name: &NodeId, node: &NodeState) -> Result<(
     Ok(())
 }
 
+/// Refuses to test a level that contains the node's own watchdog.
 fn refuse_watchdog(node: &NodeState, name: &NodeId, level: u32) -> Result<(), ApiError> {
     let Some(document) = &node.document else { return Ok(()) };
-    let is_watchdog =
-        |device: &DeviceId| document.devices.get(device).is_some_and(|device| device.agent == WATCHDOG_AGENT);
-    if document.node.fencing.get(level as usize).is_some_and(|devices| devices.iter().any(is_watchdog)) {
+    let Some(device_names) = document.node.fencing.get(level as usize) else { return Ok(()) };
+    let mut devices = device_names.iter().filter_map(|device| document.devices.get(device));
+    if devices.any(|device| device.agent == WATCHDOG_AGENT) {
         let message = format!("level {} of {name} is its watchdog, which no other node can make fire", level + 1);
         return Err(ApiError::new(ErrorCode::Unsafe, message)
             .hint(format!("try it out there, then say so: hafen fence trust {name} --level {}", level + 1)));
@@ -186,6 +199,7 @@ fn refuse_watchdog(node: &NodeState, name: &NodeId, level: u32) -> Result<(), Ap
     Ok(())
 }
 
+/// Records an operator's statement that one fencing level works, or that all of them do.
 fn trust(
     state: &State,
     request: &FenceRequest,
@@ -200,14 +214,15 @@ fn trust(
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} never joined")));
     };
     let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len()) as u32;
-    let trusted_levels = (0..level_count).filter(|number| level.is_none_or(|level| level == *number));
-    let commands: Vec<Command> = trusted_levels
-        .filter_map(|level| {
-            let digest = State::level_digest(node, level)?;
-            let (by, reason) = (by.to_owned(), request.reason.clone());
-            Some(Command::Trust { node: name.clone(), level, digest, by, reason })
-        })
-        .collect();
+    let mut commands = Vec::new();
+    for number in 0..level_count {
+        if level.is_none_or(|level| level == number)
+            && let Some(digest) = State::level_digest(node, number)
+        {
+            let reason = request.reason.clone();
+            commands.push(Command::Trust { node: name.clone(), level: number, digest, by: by.to_owned(), reason });
+        }
+    }
     let summary = match (level, level_count) {
         (Some(level), _) => format!("{by} vouches for level {} of the fencing of {name}", level + 1),
         (None, 1) => format!("{by} vouches for the fencing of {name}"),

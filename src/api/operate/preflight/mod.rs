@@ -12,12 +12,12 @@
 //! that may run only on this node is stopped, with what must be beside it, and so is one that needs a stopped one: the
 //! answer says so. `force` overrides all these refusals. Pure.
 
-use super::stopped_by_manifest;
+use super::{state_after, stopped_by_manifest};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::Operation;
-use hafen_model::{Colocation, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role, Spec, Strength};
+use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Role, Spec, Strength};
 use hafen_plan::{self as plan, Assignment, DryRun, ObstacleCause, PlacementObstacle, Verdict};
-use hafen_state::{Command, Entry, OverrideKind, OverrideScope, State};
+use hafen_state::{Command, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -40,32 +40,30 @@ pub fn preflight(
     commands: &[Command],
     force: bool,
 ) -> Result<PreflightResult, ApiError> {
-    let mut after = state.clone();
-    let entry = Entry { at_ms: state.now_ms, commands: commands.to_vec() };
-    let (results, _) = after.apply(LogIndex(state.index.0 + 1), &entry);
     // If `apply` refuses a command here, predict nothing. The proposal will fail with the proper message.
-    let is_refused = results.iter().any(Result::is_err);
-    let Some(spec) = after.spec().cloned().filter(|_| !is_refused) else { return Ok(PreflightResult::default()) };
-    let has_expiry = |command: &Command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. });
-    let is_temporary = commands.iter().any(has_expiry);
-    let checker = PreflightChecker { before: state, after: &after, spec };
+    let Ok(after) = state_after(state, commands) else { return Ok(PreflightResult::default()) };
+    let Some(spec) = after.spec().cloned() else { return Ok(PreflightResult::default()) };
+    let is_temporary =
+        commands.iter().any(|command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. }));
+    let checker = PreflightChecker { before: state, after: &after, spec, force };
     if !force && matches!(operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. }) {
         checker.check_files_usable()?;
     }
     match operation {
         Operation::Move { resource, to } => {
-            let (resource, to) = (ResourceId::new(resource.as_str()), NodeId::new(to.as_str()));
-            let result = checker.predict_move(&resource, &to, force)?;
+            let resource = ResourceId::new(resource.as_str());
+            let to = NodeId::new(to.as_str());
+            let result = checker.predict_move(&resource, &to)?;
             if !force && !is_temporary {
                 checker.check_move_persists(&resource, &to)?;
             }
             Ok(result)
         }
         Operation::Ban { resource, node } => {
-            checker.predict_ban(&ResourceId::new(resource.as_str()), &NodeId::new(node.as_str()), force)
+            checker.predict_ban(&ResourceId::new(resource.as_str()), &NodeId::new(node.as_str()))
         }
-        Operation::Drain { node } => checker.predict_drain(&NodeId::new(node.as_str()), force),
-        Operation::Stop { resource } => checker.predict_stop(&ResourceId::new(resource.as_str()), force),
+        Operation::Drain { node } => checker.predict_drain(&NodeId::new(node.as_str())),
+        Operation::Stop { resource } => checker.predict_stop(&ResourceId::new(resource.as_str())),
         Operation::Start { resource } => Ok(checker.predict_start(&ResourceId::new(resource.as_str()))),
         Operation::Acknowledge { .. }
         | Operation::DestroyDisk { .. }
@@ -86,10 +84,13 @@ pub fn preflight(
     }
 }
 
+/// Compares the assignments before and after the commands of an operation.
 struct PreflightChecker<'a> {
     before: &'a State,
     after: &'a State,
     spec: Arc<Spec>,
+    /// Whether the operator overrides all refusals.
+    force: bool,
 }
 
 impl PreflightChecker<'_> {
@@ -100,12 +101,12 @@ impl PreflightChecker<'_> {
         }
         for (InstanceId { resource, .. }, placement) in &plan::assign(&self.spec, self.after).placements {
             let Some(node) = placement.as_ref().map(|placement| &placement.node) else { continue };
-            let file_set = resource.into();
             let is_arriving = self.before.claims_of(resource).next().is_some()
-                && self.before.claim_using_files(&file_set, node).is_none();
+                && self.before.claim_using_files(&resource.into(), node).is_none();
             let mut file_sets = self.spec.files.read_by(resource);
-            let reason = file_sets.find_map(|file_set| self.before.file_error(&self.spec, file_set, node));
-            if let (Some(reason), true) = (reason, is_arriving) {
+            if is_arriving
+                && let Some(reason) = file_sets.find_map(|file_set| self.before.file_error(&self.spec, file_set, node))
+            {
                 return Err(unsafe_error(format!(
                     "{resource} would go to {node}, where its files cannot be used: {reason}"
                 ))
@@ -115,7 +116,8 @@ impl PreflightChecker<'_> {
         Ok(())
     }
 
-    fn predict_move(&self, resource: &ResourceId, to: &NodeId, force: bool) -> Result<PreflightResult, ApiError> {
+    /// The instances that will be on the node after a move. Fails if a member would not arrive there.
+    fn predict_move(&self, resource: &ResourceId, to: &NodeId) -> Result<PreflightResult, ApiError> {
         let plan = plan::assign(&self.spec, self.after);
         let mut instances = Vec::new();
         let mut misplaced_member: Option<ResourceId> = None;
@@ -128,7 +130,7 @@ impl PreflightChecker<'_> {
             instances.extend(instances_on_node);
         }
         match misplaced_member {
-            Some(member) if !force => Err(self.move_refusal(resource, &member, to, &plan)),
+            Some(member) if !self.force => Err(self.move_refusal(resource, &member, to, &plan)),
             Some(_) | None => Ok(PreflightResult { instances, stop_warnings: Vec::new() }),
         }
     }
@@ -149,10 +151,9 @@ impl PreflightChecker<'_> {
         let mut dry_run = DryRun::new(&self.spec, self.after);
         let has_settled = dry_run.finish();
         let state = &mut dry_run.state;
-        let runs_on_target =
-            |state: &State, member: &ResourceId| state.claims_of(member).any(|(key, _)| &key.node == to);
         let members = self.spec.primitives_of(resource);
-        if !has_settled || !members.iter().all(|member| runs_on_target(state, member)) {
+        let has_arrived = members.iter().all(|member| state.claims_of(member).any(|(key, _)| &key.node == to));
+        if !has_settled || !has_arrived {
             return Ok(());
         }
         let scope = OverrideScope::Resource(resource.clone());
@@ -161,9 +162,9 @@ impl PreflightChecker<'_> {
             .retain(|_, override_| !(override_.scope == scope && matches!(override_.kind, OverrideKind::Move { .. })));
         hafen_whatif::mark_replicas_in_sync(state);
         let next_assignment = plan::assign(&self.spec, state);
-        let leaves_target =
-            |member: &&&ResourceId| !self.moved_instances(&next_assignment, member).any(|(_, node)| node == to);
-        let Some(member) = members.iter().find(leaves_target) else { return Ok(()) };
+        let leaving_member =
+            members.iter().find(|member| !self.moved_instances(&next_assignment, member).any(|(_, node)| node == to));
+        let Some(member) = leaving_member else { return Ok(()) };
         let preferred_node = self
             .moved_instances(&next_assignment, member)
             .next()
@@ -201,14 +202,15 @@ impl PreflightChecker<'_> {
         unsafe_error(format!("{resource} would not go to {to}: {member}: {reason}")).hint(hint)
     }
 
-    fn predict_ban(&self, resource: &ResourceId, node: &NodeId, force: bool) -> Result<PreflightResult, ApiError> {
+    fn predict_ban(&self, resource: &ResourceId, node: &NodeId) -> Result<PreflightResult, ApiError> {
         let members: Vec<ResourceId> = self.spec.primitives_of(resource).into_iter().cloned().collect();
         let summary = format!("{resource} cannot leave {node}");
-        self.predict_evacuation(node, &summary, |name| members.contains(name), force)
+        self.predict_evacuation(node, &summary, |name| members.contains(name))
     }
 
-    /// Names the services that need the stopped one. Nothing but the stopped one can be their reason.
-    fn predict_stop(&self, resource: &ResourceId, force: bool) -> Result<PreflightResult, ApiError> {
+    /// Names the services that will stop because they need the stopped one. Fails if the resource itself would not
+    /// stop.
+    fn predict_stop(&self, resource: &ResourceId) -> Result<PreflightResult, ApiError> {
         let current_assignment = plan::assign(&self.spec, self.before);
         let next_assignment = plan::assign(&self.spec, self.after);
         let members = self.spec.primitives_of(resource);
@@ -216,36 +218,38 @@ impl PreflightChecker<'_> {
             .placements
             .iter()
             .filter(|(id, placement)| members.contains(&&id.resource) && placement.is_some());
-        if let Some((id, _)) = still_placed.next().filter(|_| !force) {
-            let reason = match next_assignment.verdicts.get(id) {
-                Some(Verdict::Blocked(reason) | Verdict::Wait(reason)) => reason.to_string(),
-                Some(Verdict::Keep | Verdict::Act) | None => "it is still to run".to_owned(),
-            };
+        if !self.force
+            && let Some((id, _)) = still_placed.next()
+        {
+            let reason = reason_to_stay(&next_assignment, id, "it is still to run");
             return Err(unsafe_error(format!("{resource} would not stop: {id}: {reason}"))
                 .hint(format!("`hafen why {}`; `--force` stops it as soon as that is over", id.resource)));
         }
-        let others = self.spec.resources.keys().filter(|name| !members.contains(name));
-        let also_stopped = others.filter(|name| {
-            placed_instances(&current_assignment, name).next().is_some()
-                && placed_instances(&next_assignment, name).next().is_none()
-        });
-        let stops = also_stopped.map(|name| format!("{name} stops too: it needs {resource}")).collect();
-        Ok(PreflightResult { instances: Vec::new(), stop_warnings: stops })
+        let mut stop_warnings = Vec::new();
+        for name in self.spec.resources.keys() {
+            if !members.contains(&name) && is_placed(&current_assignment, name) && !is_placed(&next_assignment, name) {
+                stop_warnings.push(format!("{name} stops too: it needs {resource}"));
+            }
+        }
+        Ok(PreflightResult { instances: Vec::new(), stop_warnings })
     }
 
     /// The instances that are to run after a start, and the members that stay stopped.
     fn predict_start(&self, resource: &ResourceId) -> PreflightResult {
         let current_assignment = plan::assign(&self.spec, self.before);
         let next_assignment = plan::assign(&self.spec, self.after);
-        let was_placed = |id: &InstanceId| current_assignment.placements.get(id).is_some_and(Option::is_some);
-        let newly_placed =
-            next_assignment.placements.iter().filter(|(id, placement)| placement.is_some() && !was_placed(id));
-        let mut instances: BTreeSet<String> = newly_placed.map(|(id, _)| id.to_string()).collect();
+        let mut instances = BTreeSet::new();
+        for (id, placement) in &next_assignment.placements {
+            let was_placed = current_assignment.placements.get(id).is_some_and(Option::is_some);
+            if placement.is_some() && !was_placed {
+                instances.insert(id.to_string());
+            }
+        }
         let mut stops = Vec::new();
         for member in self.spec.primitives_of(resource) {
             if let Some((_, location)) = stopped_by_manifest(&self.spec, [member]) {
                 stops.push(format!("{member} stays stopped: its manifest says `targetRole: Stopped`{location}"));
-            } else if placed_instances(&next_assignment, member).next().is_none() {
+            } else if !is_placed(&next_assignment, member) {
                 // Its row in the status says why it has no node.
                 instances.insert(member.to_string());
             } else {
@@ -255,8 +259,8 @@ impl PreflightChecker<'_> {
         PreflightResult { instances: instances.into_iter().collect(), stop_warnings: stops }
     }
 
-    fn predict_drain(&self, node: &NodeId, force: bool) -> Result<PreflightResult, ApiError> {
-        self.predict_evacuation(node, &format!("{node} cannot be emptied"), |_| true, force)
+    fn predict_drain(&self, node: &NodeId) -> Result<PreflightResult, ApiError> {
+        self.predict_evacuation(node, &format!("{node} cannot be emptied"), |_| true)
     }
 
     /// Predicts where these resources go when they must leave a node.
@@ -265,7 +269,6 @@ impl PreflightChecker<'_> {
         node: &NodeId,
         summary: &str,
         must_leave: impl Fn(&ResourceId) -> bool,
-        force: bool,
     ) -> Result<PreflightResult, ApiError> {
         let current_assignment = self.before.spec().map(|spec| plan::assign(spec, self.before));
         let next_assignment = plan::assign(&self.spec, self.after);
@@ -275,60 +278,60 @@ impl PreflightChecker<'_> {
             .map(|(key, _)| &key.instance.resource)
             .filter(|name| must_leave(name))
             .collect();
-        let still_on_node = next_assignment.placements.iter().find(|(id, placement)| {
-            on_node.contains(&id.resource) && placement.as_ref().is_some_and(|placement| &placement.node == node)
-        });
-        if let Some((id, _)) = still_on_node.filter(|_| !force) {
-            let reason = match next_assignment.verdicts.get(id) {
-                Some(Verdict::Blocked(reason) | Verdict::Wait(reason)) => reason.to_string(),
-                Some(Verdict::Keep | Verdict::Act) | None => "it is still the best node".to_owned(),
-            };
-            let error = unsafe_error(format!("{summary}: {id} stays there: {reason}"));
-            return Err(error.hint(format!("`hafen why {}`; `--force` goes on with the rest", id.resource)));
+        if !self.force {
+            check_all_leave(&next_assignment, &on_node, node, summary)?;
+            self.check_primaries_replaced(&next_assignment, &on_node, node, summary)?;
         }
-        for name in on_node.iter().filter(|name| !force && self.spec.files.has_promote_if(name)) {
-            let is_primary_here = self.before.serving_primary(name).is_some_and(|(key, _)| key.node == *node);
-            let roles = next_assignment
-                .placements
-                .iter()
-                .filter(|(id, _)| id.resource == **name)
-                .filter_map(|(_, placement)| placement.as_ref());
-            let roles: Vec<hafen_model::Role> = roles.map(|placement| placement.role).collect();
-            if is_primary_here && !roles.is_empty() && !roles.contains(&hafen_model::Role::Promoted) {
-                let error = unsafe_error(format!("{summary}: no other replica of {name} could be promoted"));
-                return Err(error.hint(format!("`hafen why {name}`; `--force` leaves it without a primary")));
+        let mut unplaced = Vec::new();
+        for name in on_node {
+            let was_placed = current_assignment.as_ref().is_some_and(|assignment| is_placed(assignment, name));
+            if was_placed && !is_placed(&next_assignment, name) {
+                unplaced.push(name);
             }
         }
-        let was_placed = |name: &ResourceId| {
-            current_assignment
-                .as_ref()
-                .is_some_and(|current_assignment| placed_instances(current_assignment, name).next().is_some())
-        };
-        let unplaced: Vec<&ResourceId> = on_node
-            .into_iter()
-            .filter(|name| was_placed(name) && placed_instances(&next_assignment, name).next().is_none())
-            .collect();
         let pinned = self.pinned_to_node(&unplaced);
         let stranded: Vec<&ResourceId> = unplaced.iter().copied().filter(|name| !pinned.contains(name)).collect();
-        if !stranded.is_empty() && !force {
+        if !stranded.is_empty() && !self.force {
             let obstacles: Vec<PlacementObstacle> =
                 stranded.iter().flat_map(|name| self.obstacles_elsewhere(name, node)).collect();
             let names: Vec<&str> = stranded.iter().map(|name| name.as_str()).collect();
             let error = obstacle_refusal(format!("{summary}: {} would run nowhere", names.join(", ")), &obstacles);
             return Err(error.hint("`--force` stops it"));
         }
-        let stop_warning = |name: &&ResourceId| match pinned.contains(name) {
-            true => format!("{name} stops: no node but {node} may run it"),
-            false => {
-                let obstacles = self.obstacles_elsewhere(name, node);
-                format!("{name} stops: {}", describe_obstacles(&obstacles))
-            }
-        };
-        Ok(PreflightResult { instances: Vec::new(), stop_warnings: unplaced.iter().map(stop_warning).collect() })
+        let mut stop_warnings = Vec::new();
+        for name in unplaced {
+            let reason = if pinned.contains(name) {
+                format!("no node but {node} may run it")
+            } else {
+                describe_obstacles(&self.obstacles_elsewhere(name, node))
+            };
+            stop_warnings.push(format!("{name} stops: {reason}"));
+        }
+        Ok(PreflightResult { instances: Vec::new(), stop_warnings })
     }
 
-    /// Those of these resources that the manifests alone let run on no other node: by their own Locations, or because
-    /// they must be where such a resource is.
+    /// Refuses to move a primary off a node if replicas would keep running, but none of them would be promoted.
+    fn check_primaries_replaced(
+        &self,
+        assignment: &Assignment,
+        resources: &BTreeSet<&ResourceId>,
+        node: &NodeId,
+        summary: &str,
+    ) -> Result<(), ApiError> {
+        for name in resources.iter().filter(|name| self.spec.files.has_promote_if(name)) {
+            let is_primary_here = self.before.serving_primary(name).is_some_and(|(key, _)| key.node == *node);
+            let gets_primary =
+                placed_instances_in_role(assignment, name, |role| role == Role::Promoted).next().is_some();
+            if is_primary_here && is_placed(assignment, name) && !gets_primary {
+                let error = unsafe_error(format!("{summary}: no other replica of {name} could be promoted"));
+                return Err(error.hint(format!("`hafen why {name}`; `--force` leaves it without a primary")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Selects the resources that the manifests allow on no other node, either by their own Locations or because they
+    /// must run together with such a resource.
     fn pinned_to_node<'a>(&self, unplaced: &[&'a ResourceId]) -> BTreeSet<&'a ResourceId> {
         let movable = plan::resources_with_failover(&self.spec, self.after);
         let mut pinned: BTreeSet<&ResourceId> =
@@ -348,20 +351,20 @@ impl PreflightChecker<'_> {
 
     /// Whether a resource must be on the node of one of these: in their group, or by a colocation.
     fn is_colocated_with(&self, name: &ResourceId, others: &BTreeSet<&ResourceId>) -> bool {
-        let contains_other =
-            |parent: &ResourceId| self.spec.primitives_of(parent).iter().any(|member| others.contains(member));
-        let is_required =
-            |colocation: &&Colocation| colocation.strength == Strength::Required && colocation.node_label.is_none();
-        let is_about_resource =
-            |colocation: &&Colocation| self.spec.primitives_of(&colocation.resource.resource).contains(&name);
-        self.spec.group_of(name).is_some_and(contains_other)
-            || self
-                .spec
-                .colocations
-                .values()
-                .filter(is_required)
-                .filter(is_about_resource)
-                .any(|colocation| contains_other(&colocation.with.resource))
+        if self.spec.group_of(name).is_some_and(|group| self.contains_any(group, others)) {
+            return true;
+        }
+        self.spec.colocations.values().any(|colocation| {
+            colocation.strength == Strength::Required
+                && colocation.node_label.is_none()
+                && self.spec.primitives_of(&colocation.resource.resource).contains(&name)
+                && self.contains_any(&colocation.with.resource, others)
+        })
+    }
+
+    /// Whether a resource, group or clone is or contains one of these resources.
+    fn contains_any(&self, parent: &ResourceId, resources: &BTreeSet<&ResourceId>) -> bool {
+        self.spec.primitives_of(parent).iter().any(|member| resources.contains(member))
     }
 
     /// The obstacles that keep a resource off all nodes except the one that it leaves.
@@ -369,6 +372,36 @@ impl PreflightChecker<'_> {
         let others = self.spec.resource_nodes().filter(|node| *node != vacated_node);
         others.flat_map(|node| plan::obstacles_on_node(&self.spec, self.after, resource, node)).collect()
     }
+}
+
+/// Refuses an evacuation if one of these resources would stay on the node.
+fn check_all_leave(
+    assignment: &Assignment,
+    resources: &BTreeSet<&ResourceId>,
+    node: &NodeId,
+    summary: &str,
+) -> Result<(), ApiError> {
+    for (id, placement) in &assignment.placements {
+        if resources.contains(&id.resource) && placement.as_ref().is_some_and(|placement| &placement.node == node) {
+            let reason = reason_to_stay(assignment, id, "it is still the best node");
+            let error = unsafe_error(format!("{summary}: {id} stays there: {reason}"));
+            return Err(error.hint(format!("`hafen why {}`; `--force` goes on with the rest", id.resource)));
+        }
+    }
+    Ok(())
+}
+
+/// Why the planner leaves an instance where it is. `default` applies if nothing blocks or delays the instance.
+fn reason_to_stay(assignment: &Assignment, id: &InstanceId, default: &str) -> String {
+    match assignment.verdicts.get(id) {
+        Some(Verdict::Blocked(reason) | Verdict::Wait(reason)) => reason.to_string(),
+        Some(Verdict::Keep | Verdict::Act) | None => default.to_owned(),
+    }
+}
+
+/// Whether any instance of a resource has a node.
+fn is_placed(assignment: &Assignment, name: &ResourceId) -> bool {
+    placed_instances(assignment, name).next().is_some()
 }
 
 /// The instances of a resource that have a node, with the node.

@@ -1,0 +1,47 @@
+//! Turns an operator's decision about the disk of a guest into a command. Pure.
+
+use super::{PreparedOperation, state_after};
+use crate::error::{ApiError, ErrorCode};
+use crate::types::{OperateRequest, WaitFor};
+use hafen_model::{DiskId, NodeId, duration};
+use hafen_state::{Command, DiskCommand, DiskDecision, DiskRecord, State};
+use std::time::Duration;
+
+/// Destroys or adopts a disk, or accepts one of its copies.
+pub(super) fn decide(
+    state: &State,
+    request: &OperateRequest,
+    disk: &str,
+    decision: DiskDecision,
+    by: &str,
+) -> Result<PreparedOperation, ApiError> {
+    let Some(record) = state.disks.get(disk) else {
+        let error = ApiError::new(ErrorCode::NoSuchObject, format!("there is no disk `{disk}`"));
+        return Err(error.suggest_name(disk, state.disks.keys().map(DiskId::as_str), "hafen vm disk list"));
+    };
+    let size = record.size.unwrap_or_default();
+    let DiskRecord { place, guest, .. } = record;
+    let summary = match &decision {
+        DiskDecision::Destroy if request.dry_run => format!("would destroy {size} {place}, last used by {guest}"),
+        DiskDecision::Destroy => format!("destroying {size} {place}"),
+        DiskDecision::Adopt => {
+            let verb = if request.dry_run { "would use" } else { "uses" };
+            format!("{guest} {verb} what lies {place} as {disk}")
+        }
+        DiskDecision::Accept(node) => {
+            let verb = if request.dry_run { "would count" } else { "counts" };
+            format!("the copy on {node} {verb}; {}", describe_data_loss(record, node, state.now_ms))
+        }
+    };
+    let commands = vec![Command::Disk(DiskCommand::Order { disk: disk.into(), by: by.to_owned(), order: decision })];
+    // Try the command, so that a dry run is refused like the real one.
+    state_after(state, &commands)?;
+    Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
+}
+
+/// Which writes the copy on a node lacks.
+fn describe_data_loss(record: &DiskRecord, node: &NodeId, now_ms: u64) -> String {
+    let Some(behind) = record.behind.get(node) else { return "it lacks what only the other copy has".to_owned() };
+    let age = Duration::from_secs(now_ms.saturating_sub(behind.since_ms) / 1_000);
+    format!("it fell behind {} ago, and lacks all writes since", duration::format(age))
+}

@@ -1,0 +1,88 @@
+//! Resolves the names in a request, and suggests a name if one is unknown. Pure.
+
+use crate::error::{ApiError, ErrorCode};
+use hafen_model::{FileSetId, Kind, NodeId, ResourceId, Spec, TargetRole};
+use hafen_state::{OverrideScope, State};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The node with this name, if git lists it or it has joined.
+pub(super) fn resolve_node(state: &State, name: &str) -> Result<NodeId, ApiError> {
+    let listed_nodes = target_spec(state).into_iter().flat_map(|spec| spec.nodes.keys());
+    let names: BTreeSet<&str> = listed_nodes.chain(state.nodes.keys()).map(NodeId::as_str).collect();
+    if names.contains(name) { Ok(NodeId::new(name)) } else { Err(not_found_error("node", name, names)) }
+}
+
+/// The resource, group or clone with this name, if git lists it or the state still refers to it.
+pub fn resolve_resource(state: &State, name: &str) -> Result<ResourceId, ApiError> {
+    let mut names: BTreeSet<&str> = state.claims.keys().map(|key| key.instance.resource.as_str()).collect();
+    if let Some(spec) = target_spec(state) {
+        names.extend(spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys()).map(ResourceId::as_str));
+    }
+    // An override stays when its resource leaves git, and must be ended by its name.
+    for override_ in state.overrides.values() {
+        if let OverrideScope::Resource(name) = &override_.scope {
+            names.insert(name.as_str());
+        }
+    }
+    if names.contains(name) {
+        return Ok(ResourceId::new(name));
+    }
+    if let Some(spec) = state.spec()
+        && let Some(file_set) = spec.files.sets.get(&FileSetId::Files(name.into()))
+        && let Some((path, _)) = file_set.files().next()
+    {
+        let message = format!("`{name}` is a Files document, and no resource");
+        return Err(ApiError::new(ErrorCode::NoSuchObject, message).hint(format!("`hafen why {path}`")));
+    }
+    Err(not_found_error("resource", name, names))
+}
+
+/// The scope of an override: a node, a resource, or the cluster if neither is named.
+pub(super) fn scope_of(state: &State, node: Option<&str>, resource: Option<&str>) -> Result<OverrideScope, ApiError> {
+    match (node, resource) {
+        (None, None) => Ok(OverrideScope::Cluster),
+        (Some(node), None) => resolve_node(state, node).map(OverrideScope::Node),
+        (None, Some(resource)) => resolve_resource(state, resource).map(OverrideScope::Resource),
+        (Some(_), Some(_)) => Err(ApiError::new(ErrorCode::Usage, "name a node or a resource, not both")),
+    }
+}
+
+/// The manifests of the target. None before the first push.
+pub(super) fn target_spec(state: &State) -> Option<&Arc<Spec>> {
+    state.specs.get(&state.target.as_ref()?.spec)
+}
+
+/// The members of a group or clone, or the resource itself.
+pub(super) fn primitives(state: &State, name: &ResourceId) -> Vec<ResourceId> {
+    match target_spec(state) {
+        Some(spec) => spec.primitives_of(name).into_iter().cloned().collect(),
+        None => vec![name.clone()],
+    }
+}
+
+/// The assigned instances of a resource, group or clone.
+pub(super) fn instances_of(state: &State, name: &ResourceId) -> Vec<String> {
+    let primitives = primitives(state, name);
+    let instances = state.assignment.keys().filter(|instance| primitives.contains(&instance.resource));
+    instances.map(ToString::to_string).collect()
+}
+
+/// The first of these resources that has `targetRole: Stopped`, and the location of its manifest as a suffix for a
+/// message.
+pub(crate) fn stopped_by_manifest<'a>(
+    spec: &Spec,
+    names: impl IntoIterator<Item = &'a ResourceId>,
+) -> Option<(&'a ResourceId, String)> {
+    for name in names {
+        if spec.resources.get(name).is_some_and(|resource| resource.target_role == TargetRole::Stopped) {
+            let origin = spec.origin(Kind::Resource, name.as_str());
+            return Some((name, origin.map(|origin| format!(" ({origin})")).unwrap_or_default()));
+        }
+    }
+    None
+}
+
+fn not_found_error(kind: &str, name: &str, names: BTreeSet<&str>) -> ApiError {
+    ApiError::new(ErrorCode::NoSuchObject, format!("no {kind} `{name}`")).suggest_name(name, names, "hafen status")
+}

@@ -1,0 +1,63 @@
+//! Turns `hafen confirm` and `hafen rollback` into commands. Pure.
+
+use super::PreparedOperation;
+use crate::error::{ApiError, ErrorCode};
+use crate::types::{OperateRequest, WaitFor};
+use hafen_model::Revision;
+use hafen_plan::{TargetProposal, WaivedChecks, check_target};
+use hafen_state::{Command, State};
+
+/// The smallest number of digits that may stand for a revision.
+const MIN_REVISION_DIGITS: usize = 4;
+
+/// Ends the trial of the target.
+pub(super) fn confirm(state: &State, revision: Option<&str>, by: &str) -> Result<PreparedOperation, ApiError> {
+    let revision = target_revision(state, revision)?;
+    let summary = format!("{} is confirmed", revision.short());
+    let command = Command::Confirm { leader: None, revision, by: by.to_owned() };
+    Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
+}
+
+/// Returns to the last good target.
+pub(super) fn rollback(state: &State, request: &OperateRequest, by: &str) -> Result<PreparedOperation, ApiError> {
+    let from = target_revision(state, None)?;
+    let Some(last_good) = &state.last_good else {
+        return Err(ApiError::new(ErrorCode::NoSuchObject, "there is no earlier target that was good")
+            .hint("`git push --force -o allow-rewind` goes back to any commit"));
+    };
+    let waived = if request.force { WaivedChecks::ALL } else { WaivedChecks::default() };
+    check_rollback(state, waived)?;
+    let summary = if request.dry_run {
+        format!("the cluster follows {}, and would return to {}", from.short(), last_good.revision.short())
+    } else {
+        format!("the cluster returns from {} to {}", from.short(), last_good.revision.short())
+    };
+    let reason = if request.reason.is_empty() { "by hand" } else { &request.reason };
+    let command = Command::Rollback { from, by: by.to_owned(), reason: reason.to_owned() };
+    Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
+}
+
+/// A rollback must pass the same checks as a push.
+fn check_rollback(state: &State, waived: WaivedChecks) -> Result<(), ApiError> {
+    let Some(spec) = state.last_good_spec() else { return Ok(()) };
+    let proposal = TargetProposal { spec, waived, proposer: None, now_ms: state.now_ms };
+    let Err(refusal) = check_target(proposal, state) else { return Ok(()) };
+    let message = format!("the rollback is refused: {refusal}");
+    if refusal.can_be_waived() {
+        return Err(ApiError::new(ErrorCode::Unsafe, message).hint("if that is meant: `hafen rollback --force`"));
+    }
+    Err(ApiError::refused(message))
+}
+
+/// The revision of the target. If the request names a revision, it must be the target.
+fn target_revision(state: &State, requested: Option<&str>) -> Result<Revision, ApiError> {
+    let target = state.target.as_ref().ok_or_else(ApiError::no_manifests)?;
+    if let Some(requested) = requested
+        && (requested.len() < MIN_REVISION_DIGITS || !target.revision.as_str().starts_with(requested))
+    {
+        let message = format!("the target is {}, not `{requested}`", target.revision.short());
+        return Err(ApiError::new(ErrorCode::NoSuchObject, message)
+            .hint(format!("at least {MIN_REVISION_DIGITS} digits of it; `hafen status` shows it")));
+    }
+    Ok(target.revision.clone())
+}
