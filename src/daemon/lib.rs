@@ -5,17 +5,9 @@
 //! Invariants: one daemon per boot and data directory (the log's lock). Nothing runs before the journal of an earlier
 //! daemon is settled. If no listener can be opened, or a port is taken, the start fails with the reason.
 //!
-//! Files: `setup` init, join and the facts of this node · `admit` lets a machine join · `addresses` new addresses ·
-//! `run` start to end · `shared` the parts that the others share · `cache` answers to earlier questions · `event_loop`
-//! the core's loop · `effects` performs what the core requests · `outputs` what agents printed · `fencing` one fencing
-//! attempt · `transport` RPCs of the log · `members` the members of the log · `rounds` the leader's rounds for leases ·
-//! `recover` going on alone after a loss of the quorum · `retired` a node that the cluster left behind, or whose disk
-//! went back in time · `routes` requests of other nodes · `push` from a push to the target · `revision` the manifests
-//! of a revision · `compare` differences from the target · `sync` git objects · `follow` `source.url` · `report`
-//! results of commits, sent to a forge · `backend` requests of people, hooks and agents · `shims` Pacemaker's tools ·
-//! `why` causes, with commits · `history` the followed commits and their signatures · `disk` free space · `secrets` the
-//! daemon's own secrets · `try_files` the checks of a push on the nodes · `edit` commits of the console · `changes` wakes
-//! open pages · `journal` stores the last 30 days.
+//! Modules: `run` starts the daemon and drives the core, `serve` answers requests, `deploy` turns a commit into the
+//! target, and `membership` creates, joins and recovers a cluster. `shared` has the state that all of them use,
+//! `compat` the sentences that other versions parse, and `permissions` protects the data directory.
 
 mod compat;
 mod deploy;
@@ -33,6 +25,7 @@ pub use membership::setup::{InitOptions, JoinOptions, JoinOutcome, LocalNodeConf
 
 use hafen_api::{ApiError, ErrorCode};
 use hafen_model::text::error;
+use std::io::ErrorKind;
 
 use std::path::PathBuf;
 
@@ -67,11 +60,14 @@ pub enum DaemonError {
     NoAddress { node: hafen_model::NodeId, reasons: String },
     #[error("`{name}` is not a name of a node: letters, digits, `_`, `.` and `-`, at most 128")]
     BadName { name: String },
-    #[error("{0}")]
-    Other(String),
+    #[error("at least one address is needed")]
+    NoAddressGiven,
+    #[error("{node} is this node: it goes on, and is not off")]
+    OwnNodeStatedOff { node: hafen_model::NodeId },
 }
 
 impl DaemonError {
+    /// A converter for `map_err` that adds the path to an I/O error.
     pub(crate) fn file(path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { path, source }
@@ -120,13 +116,13 @@ pub fn run(options: &RunOptions) -> Result<DaemonExit, ApiError> {
     // Run the main task on the worker threads, like the tasks that wake it. On this thread every wake-up would have to
     // cross threads.
     let main_task = runtime.spawn(async move { run::run(&options).await });
-    let has_left = match runtime.block_on(main_task) {
+    let exit = match runtime.block_on(main_task) {
         Ok(result) => result.map_err(to_api_error)?,
         Err(error) => return Err(ApiError::new(ErrorCode::Internal, format!("the daemon ended: {error}"))),
     };
     // Do not wait for tasks that wait for agents. The agents outlive the daemon, and the next daemon settles them.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-    Ok(if has_left { DaemonExit::Left } else { DaemonExit::Terminated })
+    Ok(exit)
 }
 
 /// How long tasks may take to end when the daemon ends.
@@ -160,13 +156,10 @@ fn hint_for(error: &DaemonError) -> Option<String> {
     use hafen_log::LogError;
     use hafen_net::NetError;
     use hafen_source::SourceError;
-    let is_denied = |io: &std::io::Error| io.kind() == std::io::ErrorKind::PermissionDenied;
-    if error::causes(error).any(|cause| cause.downcast_ref().is_some_and(is_denied)) {
+    if has_io_cause(error, &[ErrorKind::PermissionDenied]) {
         return Some("run it as root".into());
     }
-    let is_full =
-        |io: &std::io::Error| matches!(io.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded);
-    if error::causes(error).any(|cause| cause.downcast_ref().is_some_and(is_full)) {
+    if has_io_cause(error, &[ErrorKind::StorageFull, ErrorKind::QuotaExceeded]) {
         return Some("`df` shows what is full: free some space, then repeat the command".into());
     }
     let text = match error {
@@ -186,7 +179,7 @@ fn hint_for(error: &DaemonError) -> Option<String> {
             "one daemon per data directory: `systemctl stop hafen` ends the other, `hafen status` asks it"
         }
         DaemonError::Log(LogError::DiskFull { .. }) => "`df` and `du` show what fills it; nothing of the log is lost",
-        DaemonError::Listen { address, source } if source.kind() == std::io::ErrorKind::AddrInUse => {
+        DaemonError::Listen { address, source } if source.kind() == ErrorKind::AddrInUse => {
             return Some(format!(
                 "`ss -tlnp sport = :{}` shows who has it; `--listen` of `hafen init` and `hafen join` chooses another",
                 address.port()
@@ -207,7 +200,13 @@ fn hint_for(error: &DaemonError) -> Option<String> {
         | DaemonError::File { .. }
         | DaemonError::Listen { .. }
         | DaemonError::BadName { .. }
-        | DaemonError::Other(_) => return None,
+        | DaemonError::NoAddressGiven
+        | DaemonError::OwnNodeStatedOff { .. } => return None,
     };
     Some(text.into())
+}
+
+/// Whether any cause of the error is an I/O error of one of these kinds.
+fn has_io_cause(error: &DaemonError, kinds: &[ErrorKind]) -> bool {
+    error::causes(error).filter_map(|cause| cause.downcast_ref::<std::io::Error>()).any(|io| kinds.contains(&io.kind()))
 }

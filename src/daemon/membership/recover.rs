@@ -58,7 +58,7 @@ pub(crate) fn recover(options: &RecoverOptions) -> Result<u64, DaemonError> {
     let facts = LocalNodeConfig::load(dir)?;
     let off: Vec<NodeId> = options.off_nodes.iter().map(|name| NodeId::new(name.as_str())).collect();
     if off.contains(&facts.name) {
-        return Err(DaemonError::Other(format!("{} is this node: it goes on, and is not off", facts.name)));
+        return Err(DaemonError::OwnNodeStatedOff { node: facts.name });
     }
     let old_identity = log_identity(&identity, log::read_generation(dir)?.unwrap_or(facts.generation));
     let generation = old_identity.generation.saturating_add(1);

@@ -212,7 +212,7 @@ fn parse_node_name(text: &str, addresses: &[IpAddr]) -> Result<NodeId, DaemonErr
         return Err(DaemonError::BadName { name: text.to_owned() });
     }
     if addresses.is_empty() {
-        return Err(DaemonError::Other("at least one address is needed".into()));
+        return Err(DaemonError::NoAddressGiven);
     }
     Ok(NodeId::new(text))
 }

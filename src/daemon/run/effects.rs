@@ -90,7 +90,8 @@ impl EffectExecutor {
             Effect::SwitchOn { attempt, target, devices, timeout } => {
                 let (runner, events) = (self.runner.clone(), self.events.clone());
                 tokio::spawn(async move {
-                    let error = fencing::switch_on(&runner, &target, &devices, timeout).await.err();
+                    let result = fencing::switch_on(&runner, &target, &devices, timeout).await;
+                    let error = result.err().map(|error| error.to_string());
                     tracing::info!(attempt = attempt.0, node = %target, ?error, "switched on");
                     let _ = events.send(Event::SwitchedOn { attempt, error });
                 });

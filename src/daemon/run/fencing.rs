@@ -22,6 +22,22 @@ impl FenceDriver for AgentRunner {
     }
 }
 
+/// The devices that could not be switched on.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", describe_failures(.0))]
+pub(crate) struct SwitchOnError(Vec<(DeviceId, SwitchOnFailure)>);
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum SwitchOnFailure {
+    #[error("still reads off")]
+    StillOff,
+    /// The message of the fence agent.
+    #[error("{0}")]
+    AgentFailed(String),
+    #[error("timed out")]
+    TimedOut,
+}
+
 /// Makes one attempt with the devices of one level, within `timeout`.
 pub(crate) async fn switch_off(
     driver: &impl FenceDriver,
@@ -73,16 +89,23 @@ pub(crate) async fn switch_on(
     target: &NodeId,
     devices: &[(DeviceId, FencingDevice)],
     timeout: Duration,
-) -> Result<(), String> {
-    let readings = send_to_all(driver, target, devices, FenceAgentAction::On, timeout).await;
-    let errors = readings.into_iter().filter_map(|(name, reading)| match reading {
-        FenceReading::PoweredOn | FenceReading::Done => None,
-        FenceReading::PoweredOff => Some(format!("{name}: still reads off")),
-        FenceReading::Failed(error) => Some(format!("{name}: {error}")),
-        FenceReading::TimedOut => Some(format!("{name}: timed out")),
-    });
-    let errors: Vec<String> = errors.collect();
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("; ")) }
+) -> Result<(), SwitchOnError> {
+    let mut failures = Vec::new();
+    for (name, reading) in send_to_all(driver, target, devices, FenceAgentAction::On, timeout).await {
+        let failure = match reading {
+            FenceReading::PoweredOn | FenceReading::Done => continue,
+            FenceReading::PoweredOff => SwitchOnFailure::StillOff,
+            FenceReading::Failed(error) => SwitchOnFailure::AgentFailed(error),
+            FenceReading::TimedOut => SwitchOnFailure::TimedOut,
+        };
+        failures.push((name, failure));
+    }
+    if failures.is_empty() { Ok(()) } else { Err(SwitchOnError(failures)) }
+}
+
+fn describe_failures(failures: &[(DeviceId, SwitchOnFailure)]) -> String {
+    let descriptions: Vec<String> = failures.iter().map(|(name, failure)| format!("{name}: {failure}")).collect();
+    descriptions.join("; ")
 }
 
 /// Checks whether this node can use a device: its agent, secrets and network work, and it can read the power state of a
@@ -93,7 +116,8 @@ pub(crate) async fn check_device(
     device: FencingDevice,
     target: NodeId,
 ) -> PowerReading {
-    let (timeout, tries) = (device.timeout, device.retries + 1);
+    let timeout = device.timeout;
+    let tries = device.retries + 1;
     let request =
         FenceAgentRequest { device_id: name.clone(), device, target, action: FenceAgentAction::Status, timeout };
     let mut failure = String::new();
@@ -110,16 +134,22 @@ pub(crate) async fn check_device(
     PowerReading::Failed(failure)
 }
 
+/// Sends one action to all devices at the same time, and waits for all readings.
 async fn send_to_all(
     driver: &impl FenceDriver,
     target: &NodeId,
     devices: &[(DeviceId, FencingDevice)],
-    verb: FenceAgentAction,
+    action: FenceAgentAction,
     timeout: Duration,
 ) -> Vec<(DeviceId, FenceReading)> {
     let requests = devices.iter().map(|(name, device)| {
-        let (device, target, timeout) = (device.clone(), target.clone(), device.timeout.min(timeout));
-        let request = FenceAgentRequest { device_id: name.clone(), device, target, action: verb, timeout };
+        let request = FenceAgentRequest {
+            device_id: name.clone(),
+            device: device.clone(),
+            target: target.clone(),
+            action,
+            timeout: device.timeout.min(timeout),
+        };
         async move { (name.clone(), driver.fence(request).await.reading) }
     });
     futures_util::future::join_all(requests).await
@@ -165,8 +195,8 @@ mod tests {
         switch_off(devices, &"n2".into(), &level(names), Duration::from_secs(30)).await
     }
 
-    fn working_device(_: &str, verb: FenceAgentAction) -> FenceReading {
-        match verb {
+    fn working_device(_: &str, action: FenceAgentAction) -> FenceReading {
+        match action {
             FenceAgentAction::Off | FenceAgentAction::Status => FenceReading::PoweredOff,
             FenceAgentAction::On => FenceReading::PoweredOn,
             FenceAgentAction::Monitor => FenceReading::Done,
@@ -183,9 +213,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_device_that_came_on_again_meanwhile_proves_nothing() {
-        let devices = fake_devices(|name, verb| match (name, verb) {
+        let devices = fake_devices(|name, action| match (name, action) {
             ("b", FenceAgentAction::Status) => FenceReading::PoweredOn,
-            (name, verb) => working_device(name, verb),
+            (name, action) => working_device(name, action),
         });
         let FenceOutcome::Failed(error) = switch_off_level(&devices, &["a", "b"]).await else { panic!("it reads on") };
         assert!(error.starts_with("b: reads PoweredOn after all"), "{error}");
@@ -197,16 +227,16 @@ mod tests {
         for reading in [Failed("no".into()), TimedOut, PoweredOn, Done] {
             let script: DeviceScript = match reading {
                 FenceReading::TimedOut => {
-                    |name, verb| if name == "b" { FenceReading::TimedOut } else { working_device(name, verb) }
+                    |name, action| if name == "b" { FenceReading::TimedOut } else { working_device(name, action) }
                 }
                 FenceReading::Done => {
-                    |name, verb| if name == "b" { FenceReading::Done } else { working_device(name, verb) }
+                    |name, action| if name == "b" { FenceReading::Done } else { working_device(name, action) }
                 }
                 FenceReading::PoweredOn => {
-                    |name, verb| if name == "b" { FenceReading::PoweredOn } else { working_device(name, verb) }
+                    |name, action| if name == "b" { FenceReading::PoweredOn } else { working_device(name, action) }
                 }
-                _ => |name, verb| {
-                    if name == "b" { FenceReading::Failed("no".into()) } else { working_device(name, verb) }
+                _ => |name, action| {
+                    if name == "b" { FenceReading::Failed("no".into()) } else { working_device(name, action) }
                 },
             };
             let outcome = switch_off_level(&fake_devices(script), &["a", "b", "c"]).await;
@@ -243,12 +273,12 @@ mod tests {
 
     #[tokio::test]
     async fn every_device_is_switched_on_even_if_one_fails() {
-        let devices = fake_devices(|name, verb| match (name, verb) {
+        let devices = fake_devices(|name, action| match (name, action) {
             ("a", FenceAgentAction::On) => FenceReading::Failed("fuse".into()),
-            (name, verb) => working_device(name, verb),
+            (name, action) => working_device(name, action),
         });
         let result = switch_on(&devices, &"n2".into(), &level(&["a", "b"]), Duration::from_secs(60)).await;
-        assert_eq!(result, Err("a: fuse".into()));
+        assert_eq!(result.map_err(|error| error.to_string()), Err("a: fuse".into()));
         assert_eq!(*devices.requests.lock().unwrap(), ["On b", "On a"]);
     }
 }

@@ -6,33 +6,57 @@ use hafen_agent::shim::{
     self, AttributeFormat, AttributeLifetime, AttributeOwner, DampenedWrite, ShimClusterStatus, ShimInstance, ShimNode,
     ShimRequest, ShimResponse,
 };
-use hafen_api::types::{ShimCall as Request, ShimView};
+use hafen_api::types::{ShimCall, ShimView};
 use hafen_log::RaftLog;
 use hafen_model::{NodeId, QuorumLoss, Role};
-use hafen_state::port::Log;
-use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, OverrideKind, OverrideScope, Phase, State};
+use hafen_state::port::{Log, ProposeError};
+use hafen_state::{
+    Claim, ClaimKey, Command, Membership, NodeState, OverrideKind, OverrideScope, Phase, Refusal, State,
+};
 use std::time::Duration;
 
 /// How long a call waits until this node has applied its change. That usually takes milliseconds.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn handle_shim_call(daemon: &Daemon, request: Request) -> ShimView {
-    if let (hafen_agent::guest::FENCE_PEER_HANDLER, [disk]) = (request.name.as_str(), request.arguments.as_slice()) {
+/// Why a call has failed. The agent reads the message on its standard error.
+#[derive(Debug, thiserror::Error)]
+enum ShimError {
+    #[error("no node `{0}`")]
+    UnknownNode(NodeId),
+    #[error("no node {0}")]
+    UnknownNodeNumber(u64),
+    #[error("this node has not joined yet")]
+    NotJoined,
+    #[error("`{name}` is set in git, in the Cluster")]
+    ReadOnlyOption { name: String },
+    /// The parser's explanation.
+    #[error("{0}")]
+    Unsupported(String),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+/// Carries out a call, and returns what the real tool would print.
+pub(crate) async fn handle_shim_call(daemon: &Daemon, request: ShimCall) -> ShimView {
+    if request.name == hafen_agent::guest::FENCE_PEER_HANDLER
+        && let [disk] = request.arguments.as_slice()
+    {
         return super::guests::fence_peer(daemon, disk.as_str().into()).await;
     }
     let instance = request.environment.get("OCF_RESOURCE_INSTANCE").map(String::as_str);
     let call = shim::parse(&request.name, &request.arguments, instance);
-    let answer = execute(daemon, call.clone()).await.unwrap_or_else(ShimResponse::Failed);
+    let answer = execute(daemon, call.clone()).await.unwrap_or_else(|error| ShimResponse::Failed(error.to_string()));
     let rendered = shim::render(&call, &answer);
     ShimView { exit: u8::try_from(rendered.exit_code).unwrap_or(1), stdout: rendered.stdout, stderr: rendered.stderr }
 }
 
-async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, String> {
+async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, ShimError> {
     let state = daemon.log().state();
-    let this_node = || daemon.node_config().name.clone();
-    let node_state = |node: &NodeId| state.nodes.get(node).ok_or_else(|| format!("no node `{node}`"));
+    let this_node = &daemon.node_config().name;
     let is_write = matches!(call, ShimRequest::SetAttribute { .. } | ShimRequest::Ban { .. });
-    if is_write && node_state(&this_node())?.fenced_boots.contains(&daemon.parts.boot) {
+    if is_write && node_state(&state, this_node)?.fenced_boots.contains(&daemon.parts.boot) {
         // This boot was proven off, and only stops its services. Agents such as pgsql would repeat a failed call for ever.
         tracing::warn!(?call, "not written: this boot is over");
         return Ok(ShimResponse::Done);
@@ -40,19 +64,20 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Str
     Ok(match call {
         // Agents set the same values at every monitor. Only changes are committed.
         ShimRequest::SetAttribute { owner: AttributeOwner::Cluster, name, value, .. } => {
-            state.check_cluster_attributes().map_err(|refusal| refusal.to_string())?;
+            state.check_cluster_attributes()?;
             if cluster_option(&state, &name).is_some() {
-                return Err(format!("`{name}` is set in git, in the Cluster"));
+                return Err(ShimError::ReadOnlyOption { name });
             }
             if state.cluster_attributes.get(&name) != value.as_ref() {
                 let boot = daemon.parts.boot.clone();
-                commit(daemon.log(), Command::SetClusterAttribute { node: this_node(), boot, name, value }).await?;
+                commit(daemon.log(), Command::SetClusterAttribute { node: this_node.clone(), boot, name, value })
+                    .await?;
             }
             ShimResponse::Done
         }
         ShimRequest::SetAttribute { owner: AttributeOwner::Node { node, lifetime }, name, value, delay } => {
-            let node = node.unwrap_or_else(this_node);
-            set_attribute(daemon, node_state(&node)?, (node, name), lifetime, value, delay).await?;
+            let node = node.unwrap_or_else(|| this_node.clone());
+            set_attribute(daemon, node_state(&state, &node)?, (node, name), lifetime, value, delay).await?;
             ShimResponse::Done
         }
         ShimRequest::GetAttribute { owner: AttributeOwner::Cluster, name, .. } => {
@@ -61,18 +86,21 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Str
             ShimResponse::Value { node: None, value: value.map(str::to_owned) }
         }
         ShimRequest::GetAttribute { owner: AttributeOwner::Node { node, lifetime }, name, style, .. } => {
-            let key = (node.unwrap_or_else(this_node), name);
-            let committed_value = || attribute(state.nodes.get(&key.0)?, lifetime, &key.1).map(str::to_owned);
-            let pending_value = lock(&daemon.dampening).pending_value(&key).filter(|_| style == AttributeFormat::Attrd);
-            ShimResponse::Value { value: pending_value.unwrap_or_else(committed_value), node: Some(key.0) }
+            let key = (node.unwrap_or_else(|| this_node.clone()), name);
+            // Like Pacemaker's attribute daemon, `attrd_updater` also sees a value whose write is still delayed.
+            let pending_value =
+                if style == AttributeFormat::Attrd { lock(&daemon.dampening).pending_value(&key) } else { None };
+            let value = match pending_value {
+                Some(value) => value,
+                None => state.nodes.get(&key.0).and_then(|node| attribute(node, lifetime, &key.1)).map(str::to_owned),
+            };
+            ShimResponse::Value { value, node: Some(key.0) }
         }
-        ShimRequest::NodeName => ShimResponse::Name(this_node()),
-        ShimRequest::NodeNumber => {
-            ShimResponse::Number(state.node_number(&this_node()).ok_or("this node has not joined yet")?)
-        }
+        ShimRequest::NodeName => ShimResponse::Name(this_node.clone()),
+        ShimRequest::NodeNumber => ShimResponse::Number(state.node_number(this_node).ok_or(ShimError::NotJoined)?),
         ShimRequest::NodeNameOf { number } => {
             let name = state.nodes.keys().find(|name| state.node_number(name) == Some(number));
-            ShimResponse::Name(name.ok_or_else(|| format!("no node {number}"))?.clone())
+            ShimResponse::Name(name.ok_or(ShimError::UnknownNodeNumber(number.into()))?.clone())
         }
         ShimRequest::Members | ShimRequest::Partition => ShimResponse::Nodes(shim_nodes(&state)),
         ShimRequest::Quorate => ShimResponse::Quorate(!daemon.is_isolated()),
@@ -88,7 +116,7 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Str
             let command = Command::SetOverride {
                 by: format!("agent of {resource}"),
                 scope: OverrideScope::Resource(resource),
-                kind: OverrideKind::Ban { node: node.unwrap_or_else(this_node) },
+                kind: OverrideKind::Ban { node: node.unwrap_or_else(|| this_node.clone()) },
                 reason: "asked for by the agent".into(),
                 expires_ms: None,
             };
@@ -96,8 +124,12 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Str
             ShimResponse::Done
         }
         ShimRequest::NoOp => ShimResponse::Done,
-        ShimRequest::Unsupported { reason: message } => return Err(message),
+        ShimRequest::Unsupported { reason } => return Err(ShimError::Unsupported(reason)),
     })
+}
+
+fn node_state<'a>(state: &'a State, node: &NodeId) -> Result<&'a NodeState, ShimError> {
+    state.nodes.get(node).ok_or_else(|| ShimError::UnknownNode(node.clone()))
 }
 
 /// The options of Pacemaker that agents ask for, by their counterparts in git.
@@ -116,17 +148,20 @@ fn cluster_option(state: &State, name: &str) -> Option<&'static str> {
 }
 
 fn shim_nodes(state: &State) -> Vec<ShimNode> {
-    let node = |(name, node): (&NodeId, &NodeState)| ShimNode {
+    state.nodes.iter().map(|(name, node)| shim_node(state, name, node)).collect()
+}
+
+fn shim_node(state: &State, name: &NodeId, node: &NodeState) -> ShimNode {
+    let scope = OverrideScope::Node(name.clone());
+    let drained = state.overrides_of(&scope).any(|(_, override_)| override_.kind == OverrideKind::Drain);
+    ShimNode {
         number: state.node_number(name).unwrap_or_default(),
         name: name.clone(),
         online: node.membership == Membership::Online,
         unclean: node.membership == Membership::Suspect,
-        drained: state
-            .overrides_of(&OverrideScope::Node(name.clone()))
-            .any(|(_, override_)| override_.kind == OverrideKind::Drain),
+        drained,
         attributes: node.attributes.clone(),
-    };
-    state.nodes.iter().map(node).collect()
+    }
 }
 
 fn shim_instance(state: &State, key: &ClaimKey, claim: &Claim) -> ShimInstance {
@@ -141,8 +176,13 @@ fn shim_instance(state: &State, key: &ClaimKey, claim: &Claim) -> ShimInstance {
         (Phase::Running | Phase::Reloading, Role::Unpromoted) => "Unpromoted",
     };
     let agent = state.definitions.get(&claim.definition).map(|definition| definition.resource.agent.to_string());
-    let (resource, node) = (key.instance.resource.clone(), key.node.clone());
-    ShimInstance { resource, agent: agent.unwrap_or_default(), node, role, failed: claim.failure.is_some() }
+    ShimInstance {
+        resource: key.instance.resource.clone(),
+        agent: agent.unwrap_or_default(),
+        node: key.node.clone(),
+        role,
+        failed: claim.failure.is_some(),
+    }
 }
 
 fn attribute<'a>(node: &'a NodeState, lifetime: AttributeLifetime, name: &str) -> Option<&'a str> {
@@ -160,24 +200,37 @@ async fn set_attribute(
     lifetime: AttributeLifetime,
     value: Option<String>,
     delay: Duration,
-) -> Result<(), String> {
-    let boot = (lifetime == AttributeLifetime::Reboot).then(|| node.incarnation.boot.clone());
+) -> Result<(), ShimError> {
+    let boot = match lifetime {
+        AttributeLifetime::Reboot => Some(node.incarnation.boot.clone()),
+        AttributeLifetime::Forever => None,
+    };
     if boot.as_ref().is_some_and(|boot| node.fenced_boots.contains(boot)) {
         // The attribute ends with that boot, which is over.
         return Ok(());
     }
-    let command = move |(node, name), value| Command::SetAttribute { node, boot, name, value };
+
     let dampened = lock(&daemon.dampening).on_change(&key, attribute(node, lifetime, &key.1), value.as_deref(), delay);
     match dampened {
         DampenedWrite::Skip => {}
-        DampenedWrite::Now => commit(daemon.log(), command(key, value)).await?,
+        DampenedWrite::Now => {
+            let (node, name) = key;
+            commit(daemon.log(), Command::SetAttribute { node, boot, name, value }).await?;
+        }
         DampenedWrite::Later(number) => {
-            let (log, dampening) = (daemon.log().clone(), daemon.dampening.clone());
+            let log = daemon.log().clone();
+            let dampening = daemon.dampening.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(delay).await;
                 let Some(value) = lock(&dampening).take_due(&key, number) else { return };
-                if let Err(why) = commit(&log, command(key.clone(), value)).await {
-                    tracing::warn!(attribute = key.1, why, "a delayed change of an attribute was not written");
+                let (node, name) = key;
+                let command = Command::SetAttribute { node, boot, name: name.clone(), value };
+                if let Err(error) = commit(&log, command).await {
+                    tracing::warn!(
+                        attribute = name,
+                        why = error.to_string(),
+                        "a delayed change of an attribute was not written"
+                    );
                 }
             });
         }
@@ -186,10 +239,10 @@ async fn set_attribute(
 }
 
 /// Commits a command, and waits until this node has applied it: an agent reads what it has just written.
-async fn commit(log: &RaftLog<PeerTransport>, command: Command) -> Result<(), String> {
-    let applied = log.propose(vec![command]).await.map_err(|error| error.to_string())?;
+async fn commit(log: &RaftLog<PeerTransport>, command: Command) -> Result<(), ShimError> {
+    let applied = log.propose(vec![command]).await?;
     if let Some(Err(refusal)) = applied.answers.first() {
-        return Err(refusal.to_string());
+        return Err(refusal.clone().into());
     }
     // The change is committed, even if this node lags.
     _ = tokio::time::timeout(APPLY_TIMEOUT, log.watch_state().wait_for(|state| state.index >= applied.index)).await;
