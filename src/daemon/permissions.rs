@@ -1,5 +1,5 @@
-//! Keeps the data directory to its owner. The log and the repository hold all parameters, and whoever can open the lock
-//! of the log can keep the daemon from starting.
+//! Restricts the data directory to its owner. The log and the repository hold all parameters, and whoever can open the
+//! lock of the log can keep the daemon from starting.
 
 use crate::DaemonError;
 use std::fs::{self, Permissions};
@@ -9,8 +9,8 @@ use std::path::Path;
 /// The run directory, if it lies in the data directory. Services under other users keep files there.
 pub(super) const RUN_DIR: &str = "run";
 
-/// Takes the rights of others from all files and folders in the data directory. A group keeps its rights only where an
-/// admin has chosen that group. The socket has rules of its own.
+/// Removes the permissions of other users from all entries of the data directory. The group keeps its permissions only
+/// where an administrator has chosen that group. The socket has its own rules.
 pub(super) fn restrict_permissions(data_dir: &Path) -> Result<(), DaemonError> {
     for entry in fs::read_dir(data_dir).map_err(DaemonError::file(data_dir))?.flatten() {
         let Ok(metadata) = entry.metadata() else { continue };
@@ -21,7 +21,7 @@ pub(super) fn restrict_permissions(data_dir: &Path) -> Result<(), DaemonError> {
             && let Err(error) =
                 fs::set_permissions(entry.path(), Permissions::from_mode(metadata.mode() & !forbidden_bits))
         {
-            // A daemon that does not start would cost more.
+            // Only warn, because a daemon that refuses to start would do more harm.
             tracing::warn!(path = %entry.path().display(), %error, "other users may read this");
         }
     }

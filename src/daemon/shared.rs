@@ -1,5 +1,5 @@
-//! The daemon as its parts share it: the log, the repository, the published results of the core, and what this node
-//! remembers. Every module that serves a request or follows the log gets it.
+//! The state that all tasks of the daemon share: the log, the repository, the published results of the core, and
+//! caches.
 
 use crate::membership::setup::LocalNodeConfig;
 use crate::run::event_loop::CoreStatus;
@@ -27,6 +27,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+/// The services that `run` starts before it creates the [`Daemon`].
 pub(super) struct DaemonParts {
     pub node_config: LocalNodeConfig,
     pub boot: BootId,
@@ -165,6 +166,7 @@ impl Daemon {
         operate::agreed_now(operate::advance_agreed_time(state.now_ms, elapsed), net::clock::wall_ms())
     }
 
+    /// Commits commands as one entry. Fails if the state machine refuses any of them.
     pub async fn commit(&self, commands: Vec<Command>) -> Result<Applied, ApiError> {
         let applied = self.log().propose(commands).await?;
         match applied.answers.iter().find_map(|result| result.as_ref().err()) {

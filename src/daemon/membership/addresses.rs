@@ -40,41 +40,46 @@ pub struct RenumberOptions {
 /// Tells this node where all nodes are. The daemon must not run. Can be repeated.
 pub(crate) fn renumber(options: &RenumberOptions) -> Result<LocalNodeConfig, DaemonError> {
     let dir = &options.data_dir;
-    let mut facts = LocalNodeConfig::load(dir)?;
+    let mut config = LocalNodeConfig::load(dir)?;
     if log::is_open(dir) {
         return Err(LogError::Locked { path: dir.clone() }.into());
     }
     for (name, addresses) in &options.addresses {
-        if *name == facts.name {
-            facts.addresses.clone_from(addresses);
-            facts.pending_addresses.clear();
+        if *name == config.name {
+            config.addresses.clone_from(addresses);
+            config.pending_addresses.clear();
         } else {
-            let port = facts.peers.get(name).map_or(facts.port, |peer| peer.port);
-            facts.peers.insert(name.clone(), PeerAddr::new(addresses.clone(), port));
+            let port = config.peers.get(name).map_or(config.port, |peer| peer.port);
+            config.peers.insert(name.clone(), PeerAddr::new(addresses.clone(), port));
         }
     }
-    facts.renumbered.extend(options.addresses.clone());
-    facts.store(dir)?;
-    Ok(facts)
+    config.renumbered.extend(options.addresses.clone());
+    config.store(dir)?;
+    Ok(config)
 }
 
 /// Takes the addresses that git had named when the last daemon ended, if the machine has them by now.
-pub(crate) fn adopt_pending_addresses(dir: &Path, mut facts: LocalNodeConfig) -> Result<LocalNodeConfig, DaemonError> {
-    let is_local = |address: &IpAddr| std::net::TcpListener::bind((*address, 0)).is_ok();
-    if !facts.pending_addresses.is_empty() && facts.pending_addresses.iter().all(is_local) {
-        facts.addresses = std::mem::take(&mut facts.pending_addresses);
-        facts.store(dir)?;
+pub(crate) fn adopt_pending_addresses(dir: &Path, mut config: LocalNodeConfig) -> Result<LocalNodeConfig, DaemonError> {
+    if !config.pending_addresses.is_empty() && config.pending_addresses.iter().all(|address| is_local_address(*address))
+    {
+        config.addresses = std::mem::take(&mut config.pending_addresses);
+        config.store(dir)?;
     }
-    Ok(facts)
+    Ok(config)
+}
+
+/// Whether this machine has the address.
+fn is_local_address(address: IpAddr) -> bool {
+    std::net::TcpListener::bind((address, 0)).is_ok()
 }
 
 /// Listens on all addresses of this node. If the machine lacks an address, for example because a cable is unplugged,
 /// the daemon starts with the others. If a port is taken, the start fails.
-pub(crate) fn listen(facts: &LocalNodeConfig) -> Result<Vec<TcpListener>, DaemonError> {
+pub(crate) fn listen(config: &LocalNodeConfig) -> Result<Vec<TcpListener>, DaemonError> {
     let mut listeners = Vec::new();
     let mut missing = Vec::new();
-    for address in &facts.addresses {
-        let address = SocketAddr::new(*address, facts.port);
+    for address in &config.addresses {
+        let address = SocketAddr::new(*address, config.port);
         match bind_listener(address) {
             Ok(listener) => listeners.push(listener),
             Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable => {
@@ -85,7 +90,7 @@ pub(crate) fn listen(facts: &LocalNodeConfig) -> Result<Vec<TcpListener>, Daemon
         }
     }
     if listeners.is_empty() {
-        return Err(DaemonError::NoAddress { node: facts.name.clone(), reasons: missing.join("; ") });
+        return Err(DaemonError::NoAddress { node: config.name.clone(), reasons: missing.join("; ") });
     }
     Ok(listeners)
 }
@@ -97,7 +102,7 @@ fn bind_listener(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.listen(LISTEN_BACKLOG)
 }
 
-/// Listens on the addresses that git names. `bound`: those on which this node listens already. `serve` gets each
+/// Listens on the addresses that git names. This node already listens on `bound_addresses`, and `serve` gets each
 /// further listener.
 pub(crate) async fn follow_addresses(
     daemon: Arc<Daemon>,
@@ -105,17 +110,17 @@ pub(crate) async fn follow_addresses(
     mut bound_addresses: BTreeSet<IpAddr>,
     mut serve: impl FnMut(TcpListener) + Send,
 ) {
-    let mut facts = daemon.node_config().clone();
+    let mut config = daemon.node_config().clone();
     let mut states = daemon.log().watch_state();
     loop {
         let state = states.borrow_and_update().clone();
-        let desired = desired_addresses(&facts, &state);
+        let desired = desired_addresses(&config, &state);
         let mut missing = Vec::new();
         for address in &desired {
             if bound_addresses.contains(address) {
                 continue;
             }
-            match bind_listener(SocketAddr::new(*address, facts.port)) {
+            match bind_listener(SocketAddr::new(*address, config.port)) {
                 Ok(listener) => {
                     serve(listener);
                     bound_addresses.insert(*address);
@@ -123,16 +128,16 @@ pub(crate) async fn follow_addresses(
                 Err(error) => missing.push(format!("{address} ({error})")),
             }
         }
-        if let Some(next_facts) = updated_facts(&facts, &state, desired, missing.is_empty()) {
-            if next_facts.addresses != facts.addresses {
-                switch_addresses(&daemon, &next_facts);
+        if let Some(next_config) = updated_config(&config, &state, desired, missing.is_empty()) {
+            if next_config.addresses != config.addresses {
+                switch_addresses(&daemon, &next_config);
             }
-            match next_facts.store(&dir) {
-                Ok(()) => facts = next_facts,
+            match next_config.store(&dir) {
+                Ok(()) => config = next_config,
                 Err(error) => tracing::warn!(%error, "failed to store the addresses of this node"),
             }
         }
-        daemon.set_condition(ADDRESS_CONDITION, address_condition(&facts, &state, &missing));
+        daemon.set_condition(ADDRESS_CONDITION, address_condition(&config, &state, &missing));
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
             changed = states.changed() => if changed.is_err() { return },
@@ -141,10 +146,11 @@ pub(crate) async fn follow_addresses(
     }
 }
 
-fn switch_addresses(daemon: &Daemon, facts: &LocalNodeConfig) {
-    tracing::info!(addresses = ?facts.addresses, "this node has other addresses now");
-    let links_set = daemon.parts.heartbeats.set_links(&facts.addresses, facts.port);
-    if let Err(error) = links_set.and_then(|()| daemon.peers().set_local_addresses(facts.addresses.clone())) {
+/// Sends heartbeats and requests from the new addresses.
+fn switch_addresses(daemon: &Daemon, config: &LocalNodeConfig) {
+    tracing::info!(addresses = ?config.addresses, "this node has other addresses now");
+    let links_set = daemon.parts.heartbeats.set_links(&config.addresses, config.port);
+    if let Err(error) = links_set.and_then(|()| daemon.peers().set_local_addresses(config.addresses.clone())) {
         tracing::error!(%error, "the new addresses are used only after a restart of this daemon");
     }
 }
@@ -156,44 +162,49 @@ fn agreed_addresses<'a>(state: &'a State, name: &NodeId) -> Option<&'a Vec<IpAdd
 }
 
 /// The addresses on which this node should listen.
-fn desired_addresses(facts: &LocalNodeConfig, state: &State) -> Vec<IpAddr> {
-    let document = state.spec().and_then(|spec| spec.nodes.get(&facts.name)).map(|node| &node.addresses);
+fn desired_addresses(config: &LocalNodeConfig, state: &State) -> Vec<IpAddr> {
+    let document = state.spec().and_then(|spec| spec.nodes.get(&config.name)).map(|node| &node.addresses);
     let document = document.filter(|addresses| !addresses.is_empty());
-    facts.renumbered.get(&facts.name).or(document).unwrap_or(&facts.addresses).clone()
+    config.renumbered.get(&config.name).or(document).unwrap_or(&config.addresses).clone()
 }
 
-/// The nodes for which git does not say yet what `hafen renumber` was told.
-fn renumbered_not_in_git<'a>(facts: &'a LocalNodeConfig, state: &State) -> Vec<&'a str> {
-    let differs = |(name, addresses): &(&NodeId, &Vec<IpAddr>)| {
-        agreed_addresses(state, name).is_some_and(|agreed| agreed != *addresses)
-    };
-    facts.renumbered.iter().filter(differs).map(|(name, _)| name.as_str()).collect()
+/// The nodes whose addresses from `hafen renumber` are not in git yet.
+fn renumbered_not_in_git<'a>(config: &'a LocalNodeConfig, state: &State) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for (name, addresses) in &config.renumbered {
+        if agreed_addresses(state, name).is_some_and(|agreed| agreed != addresses) {
+            names.push(name.as_str());
+        }
+    }
+    names
 }
 
-/// What this node must store now, if that has changed. `is_local`: the machine has all wanted addresses.
-fn updated_facts(
-    facts: &LocalNodeConfig,
+/// The configuration that this node must store now. None if it is unchanged.
+fn updated_config(
+    config: &LocalNodeConfig,
     state: &State,
     desired: Vec<IpAddr>,
     has_all_addresses: bool,
 ) -> Option<LocalNodeConfig> {
-    let mut updated = facts.clone();
-    if has_all_addresses || desired == facts.addresses {
-        (updated.addresses, updated.pending_addresses) = (desired, Vec::new());
+    let mut updated = config.clone();
+    if has_all_addresses || desired == config.addresses {
+        updated.addresses = desired;
+        updated.pending_addresses.clear();
     } else {
         updated.pending_addresses = desired;
     }
-    // An empty state is not known yet.
-    if !state.admitted.is_empty() && renumbered_not_in_git(facts, state).is_empty() {
+    // A state without any admitted node has not been received yet, so it proves nothing about git.
+    if !state.admitted.is_empty() && renumbered_not_in_git(config, state).is_empty() {
         updated.renumbered.clear();
     }
-    (updated != *facts).then_some(updated)
+    if updated == *config { None } else { Some(updated) }
 }
 
-fn address_condition(facts: &LocalNodeConfig, state: &State, missing: &[String]) -> Option<String> {
-    let this_node = &facts.name;
+/// The line for `status` while the machine lacks an address, or git has outdated ones.
+fn address_condition(config: &LocalNodeConfig, state: &State, missing: &[String]) -> Option<String> {
+    let this_node = &config.name;
     if !missing.is_empty() {
-        let current: Vec<String> = facts.addresses.iter().map(ToString::to_string).collect();
+        let current: Vec<String> = config.addresses.iter().map(ToString::to_string).collect();
         return Some(format!(
             "{this_node} waits for its address {}: give it to the machine, or correct `addresses` of Node {this_node} in git; until \
              then it uses {}",
@@ -201,13 +212,14 @@ fn address_condition(facts: &LocalNodeConfig, state: &State, missing: &[String])
             current.join(", ")
         ));
     }
-    let outdated_nodes = renumbered_not_in_git(facts, state);
-    (!outdated_nodes.is_empty()).then(|| {
-        let names = outdated_nodes.join(", ");
-        format!(
-            "git has other addresses for {names} than `hafen renumber` was told: change their Node documents and push"
-        )
-    })
+    let outdated_nodes = renumbered_not_in_git(config, state);
+    if outdated_nodes.is_empty() {
+        return None;
+    }
+    let names = outdated_nodes.join(", ");
+    Some(format!(
+        "git has other addresses for {names} than `hafen renumber` was told: change their Node documents and push"
+    ))
 }
 
 #[cfg(test)]
@@ -221,7 +233,7 @@ mod tests {
         vec![IpAddr::from([192, 0, 2, last])]
     }
 
-    fn facts() -> LocalNodeConfig {
+    fn config() -> LocalNodeConfig {
         LocalNodeConfig {
             name: "n1".into(),
             addresses: ip(1),
@@ -250,29 +262,29 @@ mod tests {
 
     #[test]
     fn new_addresses_are_used_once_the_machine_has_them() {
-        let (old, state) = (facts(), state(11, 2));
+        let (old, state) = (config(), state(11, 2));
         let desired = desired_addresses(&old, &state);
         assert_eq!(desired, ip(11));
         let waiting =
-            updated_facts(&old, &state, desired.clone(), false).expect("it remembers them for its next start");
+            updated_config(&old, &state, desired.clone(), false).expect("it remembers them for its next start");
         assert_eq!((&waiting.addresses, &waiting.pending_addresses), (&ip(1), &ip(11)));
-        assert_eq!(updated_facts(&waiting, &state, desired.clone(), false), None, "once");
+        assert_eq!(updated_config(&waiting, &state, desired.clone(), false), None, "once");
         let condition = address_condition(&waiting, &state, &["192.0.2.11 (no)".into()]).expect("it says so");
         assert!(condition.starts_with("n1 waits for its address 192.0.2.11"), "{condition}");
-        let moved = updated_facts(&waiting, &state, desired, true).expect("it moves");
+        let moved = updated_config(&waiting, &state, desired, true).expect("it moves");
         assert_eq!((&moved.addresses, moved.pending_addresses.is_empty()), (&ip(11), true));
     }
 
     #[test]
     fn renumbered_addresses_apply_until_git_has_the_same() {
         let moved: RenumberedAddresses = [("n1".into(), ip(11)), ("n2".into(), ip(12))].into();
-        let renumbered = LocalNodeConfig { addresses: ip(11), renumbered: moved, ..facts() };
+        let renumbered = LocalNodeConfig { addresses: ip(11), renumbered: moved, ..config() };
         let old = state(1, 2);
         assert_eq!(desired_addresses(&renumbered, &old), ip(11));
-        assert_eq!(updated_facts(&renumbered, &old, ip(11), true), None);
+        assert_eq!(updated_config(&renumbered, &old, ip(11), true), None);
         assert!(address_condition(&renumbered, &old, &[]).expect("git is behind").contains("for n1, n2"));
         let pushed = state(11, 12);
-        let settled = updated_facts(&renumbered, &pushed, ip(11), true).expect("it forgets them");
+        let settled = updated_config(&renumbered, &pushed, ip(11), true).expect("it forgets them");
         assert!(settled.renumbered.is_empty() && address_condition(&settled, &pushed, &[]).is_none());
     }
 
@@ -280,7 +292,7 @@ mod tests {
     fn renumbering_is_repeatable_and_leaves_the_rest_alone() {
         let dir = tempfile::tempdir().unwrap();
         let peers = [("n2".into(), PeerAddr::new(ip(2), 7555)), ("n3".into(), PeerAddr::new(ip(3), 7443))].into();
-        LocalNodeConfig { peers, ..facts() }.store(dir.path()).unwrap();
+        LocalNodeConfig { peers, ..config() }.store(dir.path()).unwrap();
         let addresses: RenumberedAddresses = [("n1".into(), ip(11)), ("n2".into(), ip(12))].into();
         let options = RenumberOptions { data_dir: dir.path().to_owned(), addresses };
         let once = renumber(&options).unwrap();

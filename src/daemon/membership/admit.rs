@@ -2,7 +2,7 @@
 //!
 //! A name may be taken already: by a machine that is dead, or by a join that did not end. The new machine has an empty
 //! disk, so the log must first remove the member of that name: a voter must not forget what it acknowledged. Order:
-//! `Vacate`, then the leader removes the member, then `Admit`. After an interruption the same request goes on.
+//! `Vacate`, then the leader removes the member, then `Admit`. An interrupted request can be repeated.
 //!
 //! Invariants: a machine gets the name of an earlier one only if that one has left, is proven off or never came. The new
 //! machine gets a higher number, so that the cluster refuses the old one if it comes back.
@@ -20,7 +20,7 @@ use std::time::Duration;
 /// How long the leader may take to remove the old member. The joining machine waits longer for its answer.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The place of an admitted machine.
+/// What an admitted machine learns about itself.
 pub(crate) struct MachineAdmission {
     /// The number of the machine. 0: some members cannot read numbers yet.
     pub machine_number: u64,
@@ -28,6 +28,7 @@ pub(crate) struct MachineAdmission {
     pub predecessor_note: Option<String>,
 }
 
+/// Admits a machine whose token is valid. An earlier member of its name is removed first.
 pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<MachineAdmission, ApiError> {
     let JoinRequest { token, name, addresses, port, .. } = request;
     let state = daemon.log().state();
@@ -50,8 +51,8 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Mach
             ));
         }
     }
-    let (node, addresses) = (name.clone(), addresses.clone());
-    let applied = daemon.commit(vec![Command::Admit { token: token.0, node, addresses, port: *port }]).await?;
+    let command = Command::Admit { token: token.0, node: name.clone(), addresses: addresses.clone(), port: *port };
+    let applied = daemon.commit(vec![command]).await?;
     Ok(MachineAdmission { machine_number: if supports_numbers { applied.index.0 } else { 0 }, predecessor_note })
 }
 
@@ -64,13 +65,13 @@ fn describe_predecessor(state: &State, name: &NodeId) -> String {
     }
 }
 
-/// The refusal for a name whose machine may be alive. `here` is the node on which the commands work.
+/// The refusal for a name whose machine may be alive. The hints name commands to run on `this_node`.
 fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiError {
     let membership = state.nodes.get(name).map(|node| node.membership);
     let membership_suffix = membership.map_or_else(String::new, |membership| format!(" ({membership:?})"));
     let message =
         format!("there is a node {name} already{membership_suffix}, and nothing proves that its machine is off");
-    let error = ApiError::new(ErrorCode::Unsafe, message);
+    let mut error = ApiError::new(ErrorCode::Unsafe, message);
     if let Some((_, attempt)) = state.open_attempt(name) {
         let executor = &attempt.executor_node;
         return error.hint(format!(
@@ -82,10 +83,9 @@ fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiErro
     let is_listed = state.nodes.get(name).is_some_and(|node| node.listed);
     let can_fence =
         is_listed && fencing::prepare(state, &fence_request, "").is_ok_and(|prepared| !prepared.commands.is_empty());
-    let error = match can_fence {
-        true => error.hint(format!("on {this_node}, `hafen fence {name}` switches it off and proves it")),
-        false => error,
-    };
+    if can_fence {
+        error = error.hint(format!("on {this_node}, `hafen fence {name}` switches it off and proves it"));
+    }
     let confirm = format!("`hafen fence confirm {name} --reason 'switched it off by hand'`");
     let manual_hint = match membership {
         Some(Membership::Online | Membership::Joining) => {

@@ -1,49 +1,47 @@
 //! Adapts the log's membership to the manifests and the admitted nodes. New nodes become learners first, and voters
 //! change one at a time.
 //!
-//! This runs on every node, but only the leader acts. A failed change is tried again. Each call computes the wanted
-//! members anew.
+//! This runs on every node, but only the leader acts. A failed change is tried again. Each step starts from
+//! the current state, and remembers nothing.
 
 use super::addresses::RenumberedAddresses;
 use crate::run::transport::PeerTransport;
+use crate::shared::{Daemon, DaemonParts};
 use hafen_log::{RaftLog, RaftNode};
 use hafen_model::NodeId;
-use hafen_net::{HeartbeatService, PeerAddr, PeerClients};
+use hafen_net::PeerAddr;
 use hafen_reconcile::desired_voters;
 use hafen_state::{Membership, State, StoredToken};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
+
 use std::time::Duration;
-use tokio_util::sync::CancellationToken;
 
 /// Pause after a failed change, and between two changes.
 const CHANGE_PAUSE: Duration = Duration::from_millis(500);
 /// How many further lists of addresses a peer may have. Heartbeats go to all of them.
 const MAX_ADDRESS_LISTS: usize = 6;
 
-/// The addresses of all other members: what `hafen renumber` was told, then those in the Node document, then those with
+/// The addresses of all other members: those from `hafen renumber`, then those in the Node document, then those with
 /// which the node joined. While these differ, the node may listen on any of them.
 pub(crate) fn peer_addresses(
     state: &State,
     this_node: &NodeId,
     renumbered: &RenumberedAddresses,
 ) -> BTreeMap<NodeId, PeerAddr> {
-    let others = state.admitted.iter().filter(|(name, _)| *name != this_node);
-    others
-        .map(|(name, admitted)| {
-            let document = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
-            let candidates = renumbered.get(name).into_iter().chain(document).chain([&admitted.addresses]);
-            let mut address_lists: Vec<Vec<IpAddr>> = Vec::new();
-            for addresses in candidates.filter(|addresses| !addresses.is_empty()) {
-                if !address_lists.contains(addresses) {
-                    address_lists.push(addresses.clone());
-                }
+    let mut peers = BTreeMap::new();
+    for (name, admitted) in state.admitted.iter().filter(|(name, _)| *name != this_node) {
+        let in_git = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
+        let mut address_lists: Vec<Vec<IpAddr>> = Vec::new();
+        for addresses in [renumbered.get(name), in_git, Some(&admitted.addresses)].into_iter().flatten() {
+            if !addresses.is_empty() && !address_lists.contains(addresses) {
+                address_lists.push(addresses.clone());
             }
-            let addresses = if address_lists.is_empty() { Vec::new() } else { address_lists.remove(0) };
-            (name.clone(), PeerAddr { addresses, port: admitted.port, alternate_addresses: address_lists })
-        })
-        .collect()
+        }
+        let addresses = if address_lists.is_empty() { Vec::new() } else { address_lists.remove(0) };
+        peers.insert(name.clone(), PeerAddr { addresses, port: admitted.port, alternate_addresses: address_lists });
+    }
+    peers
 }
 
 /// Adds the addresses at which the peers were expected so far. Git may name addresses that a machine does not have, and
@@ -53,10 +51,8 @@ fn with_previous_addresses(
     previous: &BTreeMap<NodeId, PeerAddr>,
 ) -> BTreeMap<NodeId, PeerAddr> {
     for (name, peer) in &mut peers {
-        let lists = previous
-            .get(name)
-            .into_iter()
-            .flat_map(|previous_peer| [&previous_peer.addresses].into_iter().chain(&previous_peer.alternate_addresses));
+        let Some(previous_peer) = previous.get(name) else { continue };
+        let lists = std::iter::once(&previous_peer.addresses).chain(&previous_peer.alternate_addresses);
         for list in lists.filter(|list| !list.is_empty()) {
             if peer.alternate_addresses.len() < MAX_ADDRESS_LISTS
                 && peer.addresses != *list
@@ -81,13 +77,9 @@ pub(crate) fn may_reuse_token(state: &State, token: &StoredToken, node: &NodeId)
     token.used_by.as_ref() == Some(node) && !has_joined
 }
 
-pub(crate) async fn reconcile_members(
-    log: RaftLog<PeerTransport>,
-    (this_node, renumbered): (NodeId, RenumberedAddresses),
-    peers: PeerClients,
-    heartbeats: Arc<HeartbeatService>,
-    shutdown: CancellationToken,
-) {
+/// Keeps the peers of this node and the members of the log up to date, until the daemon ends.
+pub(crate) async fn reconcile_members(daemon: &Daemon) {
+    let DaemonParts { log, node_config, peers, heartbeats, shutdown, .. } = &daemon.parts;
     let mut states = log.watch_state();
     let mut raft_status = log.watch_view();
     // None, so that even an empty set of peers is applied. After `hafen recover` this node may be alone. It must then
@@ -96,8 +88,10 @@ pub(crate) async fn reconcile_members(
     loop {
         let state = states.borrow_and_update().clone();
         let status = raft_status.borrow_and_update().clone();
-        let desired_peers =
-            with_previous_addresses(peer_addresses(&state, &this_node, &renumbered), &peers.addresses());
+        let desired_peers = with_previous_addresses(
+            peer_addresses(&state, &node_config.name, &node_config.renumbered),
+            &peers.addresses(),
+        );
         if !state.admitted.is_empty() && applied_peers.as_ref() != Some(&desired_peers) {
             match peers.set_peers(desired_peers.clone()) {
                 Ok(()) => {
@@ -109,7 +103,7 @@ pub(crate) async fn reconcile_members(
         }
         let mut should_repeat = false;
         if status.leadership.is_self {
-            should_repeat = match apply_next_change(&log, &state, &status.members, &status.leadership.voters).await {
+            should_repeat = match apply_next_change(log, &state, &status.members, &status.leadership.voters).await {
                 Ok(changed) => changed,
                 Err(error) => {
                     tracing::info!(%error, "the log's members could not be changed yet");
@@ -143,35 +137,42 @@ async fn apply_next_change(
             return Ok(true);
         }
     }
-    let current: BTreeSet<NodeId> = voters.iter().cloned().collect();
-    let desired = desired_voters(state);
-    if !desired.is_empty() {
-        let is_online =
-            |name: &&NodeId| state.nodes.get(*name).is_some_and(|node| node.membership == Membership::Online);
-        let new_voter = desired.difference(&current).find(is_online).cloned();
-        let next_voters = match new_voter {
-            Some(name) => Some(current.iter().cloned().chain([name]).collect::<BTreeSet<_>>()),
-            // Remove a voter only when all new voters are there.
-            None if desired.is_subset(&current) => current
-                .difference(&desired)
-                .next()
-                .map(|removed| current.iter().filter(|name| *name != removed).cloned().collect()),
-            None => None,
-        };
-        if let Some(next_voters) = next_voters {
-            tracing::info!(voters = ?next_voters, "changing the voters");
-            log.set_voters(next_voters).await?;
-            return Ok(true);
-        }
+    if let Some(next_voters) = next_voters(state, voters.iter().cloned().collect()) {
+        tracing::info!(voters = ?next_voters, "changing the voters");
+        log.set_voters(next_voters).await?;
+        return Ok(true);
     }
-    for name in members.keys().filter(|name| !state.admitted.contains_key(*name)) {
-        if !state.admitted.is_empty() {
-            tracing::info!(node = %name, "removing from the log's members");
-            log.remove(name).await?;
-            return Ok(true);
-        }
+    // A state without any admitted node is not known yet, and must not remove anybody.
+    if !state.admitted.is_empty()
+        && let Some(name) = members.keys().find(|name| !state.admitted.contains_key(*name))
+    {
+        tracing::info!(node = %name, "removing from the log's members");
+        log.remove(name).await?;
+        return Ok(true);
     }
     Ok(false)
+}
+
+/// The voters after adding or removing one. None: nothing can be changed now.
+fn next_voters(state: &State, mut voters: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+    let desired = desired_voters(state);
+    if desired.is_empty() {
+        return None;
+    }
+    let online_candidate = desired
+        .difference(&voters)
+        .find(|name| state.nodes.get(*name).is_some_and(|node| node.membership == Membership::Online));
+    if let Some(name) = online_candidate.cloned() {
+        voters.insert(name);
+        return Some(voters);
+    }
+    // Remove a voter only when all new voters are there.
+    if !desired.is_subset(&voters) {
+        return None;
+    }
+    let surplus_voter = voters.difference(&desired).next()?.clone();
+    voters.remove(&surplus_voter);
+    Some(voters)
 }
 
 #[cfg(test)]

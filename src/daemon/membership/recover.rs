@@ -14,10 +14,10 @@ use crate::DaemonError;
 use crate::run::transport::LeftBehindNotice;
 use crate::shared::Daemon;
 use hafen_log::{self as log, RaftNode};
-use hafen_model::{BootId, NodeId};
-use hafen_net::{HeartbeatService, NodeIdentity};
+use hafen_model::NodeId;
+use hafen_net::{HeartbeatContacts, NodeIdentity};
 use hafen_state::port::Log;
-use hafen_state::{Command, Membership, NodeState};
+use hafen_state::{Command, Membership, State};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,6 +43,7 @@ pub struct RecoverOptions {
     pub reason: String,
 }
 
+/// The content of [`STATEMENT_FILE`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct RecoveryStatement {
@@ -52,18 +53,19 @@ pub(crate) struct RecoveryStatement {
     reason: String,
 }
 
+/// Stores the statement, and makes this node the only voter of a new generation. Returns that generation.
 pub(crate) fn recover(options: &RecoverOptions) -> Result<u64, DaemonError> {
     let dir = &options.data_dir;
     let identity = NodeIdentity::load(dir)?;
-    let facts = LocalNodeConfig::load(dir)?;
+    let config = LocalNodeConfig::load(dir)?;
     let off: Vec<NodeId> = options.off_nodes.iter().map(|name| NodeId::new(name.as_str())).collect();
-    if off.contains(&facts.name) {
-        return Err(DaemonError::OwnNodeStatedOff { node: facts.name });
+    if off.contains(&config.name) {
+        return Err(DaemonError::OwnNodeStatedOff { node: config.name });
     }
-    let old_identity = log_identity(&identity, log::read_generation(dir)?.unwrap_or(facts.generation));
+    let old_identity = log_identity(&identity, log::read_generation(dir)?.unwrap_or(config.generation));
     let generation = old_identity.generation.saturating_add(1);
     let statement = RecoveryStatement { generation, off, by: options.by.clone(), reason: options.reason.clone() };
-    let node = RaftNode { name: facts.name, addresses: facts.addresses, port: facts.port };
+    let node = RaftNode { name: config.name, addresses: config.addresses, port: config.port };
     let recovery = log::SingleNodeRecovery::prepare(dir, &old_identity, node)?;
     let text = serde_json::to_vec_pretty(&statement).expect("plain data always serialises");
     super::setup::write_durably(&dir.join(STATEMENT_FILE), &text)?;
@@ -85,15 +87,9 @@ pub(crate) fn pending_statement(dir: &Path, generation: u64) -> Option<RecoveryS
     None
 }
 
-/// Proposes the statement until it is committed. `boot` is the present boot of this node.
-pub(crate) async fn commit_statement(
-    daemon: &Arc<Daemon>,
-    dir: &Path,
-    statement: RecoveryStatement,
-    boot: &BootId,
-    heartbeats: &HeartbeatService,
-) {
-    let (log, path) = (daemon.log(), dir.join(STATEMENT_FILE));
+/// Proposes the statement until it is committed, and then removes its file.
+pub(crate) async fn commit_statement(daemon: &Daemon, dir: &Path, statement: RecoveryStatement) {
+    let log = daemon.log();
     tokio::time::sleep(REQUIRED_SILENCE).await;
     while log.state().generation < statement.generation {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -102,20 +98,16 @@ pub(crate) async fn commit_statement(
         }
         let state = log.state();
         // The claims of an earlier boot of this node must end first: others may have taken its services over.
-        let is_earlier_boot = |node_state: &NodeState| {
-            node_state.incarnation.boot != *boot && node_state.membership != Membership::Fenced
-        };
         let this_node = &log.identity().node;
-        if state.nodes.get(this_node).is_some_and(is_earlier_boot) && state.claims_on(this_node).next().is_some() {
+        if let Some(member) = state.nodes.get(this_node)
+            && member.incarnation.boot != daemon.parts.boot
+            && member.membership != Membership::Fenced
+            && state.claims_on(this_node).next().is_some()
+        {
             continue;
         }
-        let contacts = heartbeats.contacts();
-        let is_alive = |name: &&NodeId| {
-            let Some(node) = state.nodes.get(*name) else { return false };
-            let contact = contacts.peers.get(*name).and_then(|contact| contact.boot(&node.incarnation.boot));
-            contact.is_some_and(|boot| contacts.as_of.saturating_sub(boot.last_heard) < REQUIRED_SILENCE)
-        };
-        if let Some(name) = statement.off.iter().find(is_alive) {
+        let contacts = daemon.parts.heartbeats.contacts();
+        if let Some(name) = statement.off.iter().find(|name| is_heard(&state, &contacts, name)) {
             let text = format!(
                 "{name} was stated to be off, and is heard: switch it off; until then this node takes over no services"
             );
@@ -130,9 +122,16 @@ pub(crate) async fn commit_statement(
             tracing::info!(%error, "the recovery could not be committed yet");
         }
     }
-    if let Err(error) = std::fs::remove_file(&path) {
+    if let Err(error) = std::fs::remove_file(dir.join(STATEMENT_FILE)) {
         tracing::warn!(%error, "the statement of the recovery stays behind");
     }
+}
+
+/// Whether the boot that the state has for a node has sent a heartbeat recently.
+fn is_heard(state: &State, contacts: &HeartbeatContacts, name: &NodeId) -> bool {
+    let Some(node) = state.nodes.get(name) else { return false };
+    let contact = contacts.peers.get(name).and_then(|contact| contact.boot(&node.incarnation.boot));
+    contact.is_some_and(|boot| contacts.as_of.saturating_sub(boot.last_heard) < REQUIRED_SILENCE)
 }
 
 /// Shows in `status` that peers say that this node was left behind. Only messages about this node's own generation

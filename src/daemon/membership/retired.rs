@@ -7,7 +7,7 @@
 use super::recover::RECOVERY_CONDITION;
 use crate::shared::Daemon;
 use hafen_log::{AwaitedMembers, LogError, RevertReport};
-use hafen_model::{BootId, duration};
+use hafen_model::{BootId, NodeId, duration};
 use hafen_net::HeartbeatService;
 use hafen_reconcile::{Event, RetirementReason};
 use std::sync::Arc;
@@ -65,13 +65,9 @@ pub(crate) async fn wait_for_log_halt(
 /// Call this after the core has ended. If the disk went back in time, tells the others and returns the error.
 pub(crate) async fn fail_if_disk_reverted(daemon: &Arc<Daemon>, boot: &BootId) -> Result<(), LogError> {
     let reason = daemon.log().watch_halt().borrow().clone();
-    match reason.filter(|reason| matches!(reason, LogError::Reverted { .. })) {
-        Some(reason) => {
-            let _ = tokio::time::timeout(FINAL_NOTICE_TIMEOUT, announce_disk_reverted(daemon, boot, &reason)).await;
-            Err(reason)
-        }
-        None => Ok(()),
-    }
+    let Some(reason @ LogError::Reverted { .. }) = reason else { return Ok(()) };
+    let _ = tokio::time::timeout(FINAL_NOTICE_TIMEOUT, announce_disk_reverted(daemon, boot, &reason)).await;
+    Err(reason)
 }
 
 /// Whether the cluster went on without this node.
@@ -97,7 +93,8 @@ async fn announce_disk_reverted(daemon: &Arc<Daemon>, boot: &BootId, reason: &Lo
     let notice = RevertReport { node: daemon.node_config().name.clone(), boot: boot.clone(), why: explanation };
     let mut sends = JoinSet::new();
     for peer in daemon.peers().addresses().into_keys() {
-        let (log, notice) = (daemon.log().clone(), notice.clone());
+        let log = daemon.log().clone();
+        let notice = notice.clone();
         sends.spawn(async move {
             if let Err(error) = log.send_revert_report(&peer, &notice).await {
                 tracing::info!(%peer, %error, "was not told that the disk of this node went back in time");
@@ -133,21 +130,24 @@ pub(crate) async fn report_awaited_nodes(daemon: Arc<Daemon>) {
     }
 }
 
-fn startup_condition(this_node: &hafen_model::NodeId, awaited: &AwaitedMembers) -> Option<String> {
-    let names = |nodes: &[hafen_model::NodeId]| nodes.iter().map(|node| node.as_str()).collect::<Vec<_>>().join(", ");
+fn startup_condition(this_node: &NodeId, awaited: &AwaitedMembers) -> Option<String> {
     match awaited {
         AwaitedMembers::Nobody => None,
         AwaitedMembers::Majority(silent) => Some(format!(
             "{this_node} has started and waits for a majority of the voters: no answer yet from {}",
-            names(silent)
+            join_names(silent)
         )),
         AwaitedMembers::Silent(silent, max_wait) => Some(format!(
             "{this_node} has started and waits, for {} at most, for an answer from {}: the cluster may have gone on there without \
              this node",
             duration::format(*max_wait),
-            names(silent)
+            join_names(silent)
         )),
     }
+}
+
+fn join_names(nodes: &[NodeId]) -> String {
+    nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

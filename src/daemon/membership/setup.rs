@@ -1,4 +1,4 @@
-//! Creates a new cluster or joins a node to one, and stores the node's own facts between two starts.
+//! Creates a new cluster or joins a node to one, and stores the node's own configuration between two starts.
 
 use super::addresses::RenumberedAddresses;
 use crate::DaemonError;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The facts that a node stores about itself, in `DATA_DIR/node.json`.
+/// The configuration that a node stores about itself, in `DATA_DIR/node.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct LocalNodeConfig {
@@ -34,7 +34,7 @@ pub struct LocalNodeConfig {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "wanted")]
     pub pending_addresses: Vec<IpAddr>,
-    /// What `hafen renumber` was told, until git says the same.
+    /// The addresses from `hafen renumber`, until git has the same.
     #[serde(default, skip_serializing_if = "RenumberedAddresses::is_empty")]
     #[serde(rename = "moved")]
     pub renumbered: RenumberedAddresses,
@@ -76,7 +76,7 @@ pub(crate) async fn init(options: &InitOptions) -> Result<(), DaemonError> {
     let name = parse_node_name(&options.name, &options.addresses)?;
     make_data_dir(&options.data_dir)?;
     let identity = NodeIdentity::init(&options.data_dir, &options.cluster, &name, clock::wall_ms())?;
-    let facts = LocalNodeConfig {
+    let config = LocalNodeConfig {
         name: name.clone(),
         addresses: options.addresses.clone(),
         port: options.port,
@@ -93,13 +93,13 @@ pub(crate) async fn init(options: &InitOptions) -> Result<(), DaemonError> {
     log.shutdown().await;
     init_result?;
     // Write this file last, because a daemon can start as soon as it exists.
-    facts.store(&options.data_dir)
+    config.store(&options.data_dir)
 }
 
 /// Gets a certificate with a token, and stores the data that the cluster sends. The daemon must not be running.
 ///
-/// Can be repeated after any failure. What an earlier join has stored is put aside as soon as the cluster has let this
-/// machine in anew. The cluster refuses that while the node may be alive.
+/// Can be repeated after any failure. The data of an earlier join is archived as soon as the cluster has admitted this
+/// machine again. The cluster refuses that while the node may be alive.
 pub(crate) async fn join(options: &JoinOptions) -> Result<JoinOutcome, DaemonError> {
     let name = parse_node_name(&options.name, &options.addresses)?;
     let token: JoinToken = options.token.parse()?;
@@ -109,7 +109,7 @@ pub(crate) async fn join(options: &JoinOptions) -> Result<JoinOutcome, DaemonErr
     make_data_dir(&options.data_dir)?;
     let result = request_join(options, name, &token, has_joined_before).await;
     if result.is_err() && !dir_existed {
-        // This fails if the folder contains anything, which must then be kept.
+        // This fails if the directory contains anything, which must then be kept.
         let _ = std::fs::remove_dir(&options.data_dir);
     }
     result
@@ -119,13 +119,15 @@ pub(crate) async fn join(options: &JoinOptions) -> Result<JoinOutcome, DaemonErr
 /// if the data directory belongs to another node, or if its daemon runs.
 fn has_earlier_join(data_dir: &Path, name: &NodeId, token: &JoinToken) -> Result<bool, DaemonError> {
     let Err(error) = identity::ensure_no_identity(data_dir) else { return Ok(false) };
-    let never_ran = || matches!(log::read_generation(data_dir), Ok(None));
-    let is_same_node = NodeIdentity::load(data_dir).is_ok_and(|stored_identity| {
-        let is_same_cluster =
-            stored_identity.ca_fingerprint().is_ok_and(|fingerprint| fingerprint == token.ca_fingerprint);
-        is_same_cluster && (stored_identity.node == *name || never_ran())
-    });
+    let Ok(stored) = NodeIdentity::load(data_dir) else { return Err(error.into()) };
+    let is_same_cluster = stored.ca_fingerprint().is_ok_and(|fingerprint| fingerprint == token.ca_fingerprint);
+    let is_same_node = is_same_cluster && (stored.node == *name || has_never_run(data_dir));
     if is_same_node && !log::is_open(data_dir) { Ok(true) } else { Err(error.into()) }
+}
+
+/// Whether no daemon has created a log in this directory yet.
+fn has_never_run(data_dir: &Path) -> bool {
+    matches!(log::read_generation(data_dir), Ok(None))
 }
 
 async fn request_join(
@@ -148,8 +150,8 @@ async fn request_join(
     let archive_dir =
         if has_joined_before { Some(archive_data_dir(&options.data_dir, clock::wall_ms())?) } else { None };
     NodeIdentity::store_joined(&options.data_dir, &name, &key, &grant)?;
-    let JoinGrant { generation, machine, predecessor_note: earlier, peers, .. } = grant;
-    let facts = LocalNodeConfig {
+    let JoinGrant { generation, machine, predecessor_note, peers, .. } = grant;
+    let config = LocalNodeConfig {
         name,
         addresses: options.addresses.clone(),
         port: options.port,
@@ -159,16 +161,16 @@ async fn request_join(
         renumbered: RenumberedAddresses::new(),
         peers,
     };
-    facts.store(&options.data_dir)?;
-    Ok(JoinOutcome { predecessor_note: earlier, archive_dir })
+    config.store(&options.data_dir)?;
+    Ok(JoinOutcome { predecessor_note, archive_dir })
 }
 
-/// The prefix of the folders that keep what a machine knew as an earlier node.
+/// The prefix of the directories that keep what a machine knew as an earlier node.
 const ARCHIVE_PREFIX: &str = "left-";
 
-/// Moves all data of the node into one subfolder, so that the machine can join again. A new identity must not start
+/// Moves all data of the node into one subdirectory, so that the machine can join again. A new identity must not start
 /// with the old log. The records of rendered files stay: they are about this machine, and hold what `adopt` has
-/// replaced. Returns the subfolder.
+/// replaced. Returns the subdirectory.
 pub(crate) fn archive_data_dir(data_dir: &Path, wall_ms: u64) -> Result<PathBuf, DaemonError> {
     let archive_dir = data_dir.join(format!("{ARCHIVE_PREFIX}{wall_ms}"));
     std::fs::create_dir(&archive_dir).map_err(DaemonError::file(&archive_dir))?;
@@ -206,9 +208,9 @@ pub(crate) fn write_durably(path: &Path, text: &[u8]) -> Result<(), DaemonError>
 }
 
 fn parse_node_name(text: &str, addresses: &[IpAddr]) -> Result<NodeId, DaemonError> {
-    let is_name_char = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
+    let has_valid_chars = text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
     let has_valid_start = text.chars().next().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
-    if !has_valid_start || text.len() > 128 || !text.chars().all(is_name_char) {
+    if !has_valid_start || text.len() > 128 || !has_valid_chars {
         return Err(DaemonError::BadName { name: text.to_owned() });
     }
     if addresses.is_empty() {

@@ -45,7 +45,7 @@ impl FreeSpace {
         let stats = statvfs(path).ok()?;
         Some(Self {
             bytes: stats.blocks_available().saturating_mul(stats.fragment_size()),
-            inodes: (stats.files() > 0).then(|| stats.files_available()),
+            inodes: if stats.files() > 0 { Some(stats.files_available()) } else { None },
             read_only: stats.flags().contains(FsFlags::ST_RDONLY),
         })
     }

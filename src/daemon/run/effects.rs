@@ -27,11 +27,13 @@ pub(crate) struct EffectExecutor {
 }
 
 impl EffectExecutor {
+    /// Starts an effect without waiting for its result.
     pub fn execute(&self, effect: Effect) {
         match effect {
             Effect::Propose { id, commands, term } => {
                 tracing::debug!(id = id.0, commands = commands.len(), first = ?commands.first(), "propose");
-                let (log, events) = (self.log.clone(), self.events.clone());
+                let log = self.log.clone();
+                let events = self.events.clone();
                 tokio::spawn(async move {
                     let result = match term {
                         None => log.propose(commands).await,
@@ -49,18 +51,21 @@ impl EffectExecutor {
                 });
             }
             Effect::RunFileJob(job) => {
-                let (runner, events) = (self.runner.clone(), self.events.clone());
+                let runner = self.runner.clone();
+                let events = self.events.clone();
                 tokio::spawn(async move { events.send(Event::FileJobFinished(runner.run_file_job(job).await)).ok() });
             }
             Effect::ReconcileGuest { guest } => {
-                let (runner, events) = (self.runner.clone(), self.events.clone());
+                let runner = self.runner.clone();
+                let events = self.events.clone();
                 tokio::spawn(async move {
                     let pause = runner.reconcile_guest(&guest).await;
                     let _ = events.send(Event::GuestReconciled { guest, requeue_after: pause });
                 });
             }
             Effect::CheckSync { resource, command, timeout } => {
-                let (runner, events) = (self.runner.clone(), self.events.clone());
+                let runner = self.runner.clone();
+                let events = self.events.clone();
                 tokio::spawn(async move {
                     let answer = runner.run_promote_if(&resource, &command, timeout).await;
                     let _ = events.send(Event::SyncChecked { resource, in_sync: answer });
@@ -76,7 +81,9 @@ impl EffectExecutor {
             }
             Effect::Fence { attempt, target, devices, timeout } => {
                 tracing::warn!(attempt = attempt.0, node = %target, "fencing");
-                let (runner, events, state) = (self.runner.clone(), self.events.clone(), self.log.state());
+                let runner = self.runner.clone();
+                let events = self.events.clone();
+                let state = self.log.state();
                 tokio::spawn(async move {
                     let shared_devices = device_names::shared_devices(state.spec().map(Arc::as_ref)).await;
                     let outcome = match devices.iter().find_map(|(name, _)| shared_devices.get_key_value(name)) {
@@ -88,7 +95,8 @@ impl EffectExecutor {
                 });
             }
             Effect::SwitchOn { attempt, target, devices, timeout } => {
-                let (runner, events) = (self.runner.clone(), self.events.clone());
+                let runner = self.runner.clone();
+                let events = self.events.clone();
                 tokio::spawn(async move {
                     let result = fencing::switch_on(&runner, &target, &devices, timeout).await;
                     let error = result.err().map(|error| error.to_string());
@@ -97,7 +105,9 @@ impl EffectExecutor {
                 });
             }
             Effect::CheckDevice { name, device, target } => {
-                let (runner, events, state) = (self.runner.clone(), self.events.clone(), self.log.state());
+                let runner = self.runner.clone();
+                let events = self.events.clone();
+                let state = self.log.state();
                 tokio::spawn(async move {
                     let (reading, mut shared_devices) = tokio::join!(
                         fencing::check_device(&runner, &name, device, target),
@@ -119,7 +129,8 @@ impl EffectExecutor {
             }
             Effect::AcknowledgeHeartbeats { acks } => self.heartbeats.acknowledge(acks),
             Effect::ArmWatchdog { path, timeout } => {
-                let (events, timing) = (self.events.clone(), self.log.state().lease_timing());
+                let events = self.events.clone();
+                let timing = self.log.state().lease_timing();
                 self.watchdog.arm(Path::new(&path), timeout, timing, move |result| {
                     if let Ok(facts) = &result {
                         tracing::info!(identity = facts.identity, timeout = ?facts.timeout, "the watchdog is armed");
@@ -140,10 +151,10 @@ impl EffectExecutor {
                 Some(key) => tracing::info!(resource = %key.instance, "{text}"),
                 None => tracing::info!("{text}"),
             },
-            Effect::SendCommitStatus { number, status, destination: to } => {
+            Effect::SendCommitStatus { number, status, destination } => {
                 let events = self.events.clone();
                 tokio::spawn(async move {
-                    let (delivery, retry_after) = commit_status::report_status(to, &status).await;
+                    let (delivery, retry_after) = commit_status::report_status(destination, &status).await;
                     tracing::info!(revision = status.revision.short(), state = %status.state, ?delivery, "told the forge");
                     let _ = events.send(Event::CommitStatusSent { number, status, delivery, retry_after });
                 });

@@ -1,8 +1,8 @@
 //! The core's loop: takes events, lets the core decide, and performs the effects in their order.
 //!
-//! While all nodes are heard, the loop checks the heartbeats a few times within `suspectAfter`. As soon as the silence
-//! of a node grows, it checks every reading. A decision about silence then follows from the first reading that shows
-//! it. So it comes as early as if the loop checked every reading all the time, for a third of the processor time.
+//! While all nodes are heard, the loop polls the heartbeats a few times within `suspectAfter`. As soon as a node is
+//! silent for longer than usual, it reads every new snapshot of the heartbeats. So a node is suspected as early as if
+//! the loop read every snapshot all the time, for a third of the processor time.
 
 use super::effects::EffectExecutor;
 use super::transport::PeerTransport;
@@ -38,16 +38,16 @@ pub(crate) struct CoreStatus {
     /// True if this node has had no leader for long, or is a leader without followers. Raft's information about the
     /// leader is then out of date.
     pub is_leaderless: bool,
-    /// Since when the log has told this node nothing new, by the boot clock.
+    /// When this node last received anything new from the log, by the boot clock. None while the log works.
     pub log_silent_since: Option<Duration>,
-    /// What this node knows of its own instances while the log does not.
+    /// The phases of local instances that could not be committed yet.
     pub uncommitted: BTreeMap<ClaimKey, UncommittedPhase>,
     pub graph: Arc<Graph>,
     /// Problems that are not in the agreed state: see [`Node::troubles`].
     pub problems: Vec<String>,
     /// The results of this node's last checks of fencing devices.
     pub device_checks: Arc<BTreeMap<DeviceId, DeviceCheckResult>>,
-    /// What the devices answered in them.
+    /// The answer of each device in those checks.
     pub device_answers: Arc<DeviceAnswers>,
     /// Nodes that are heard but do not keep up with the log.
     pub lagging_nodes: Vec<Lag>,
@@ -58,6 +58,21 @@ pub(crate) struct CoreStatus {
     pub agreed_time: (u64, Duration),
 }
 
+impl CoreStatus {
+    /// Compares everything except the graph and the device checks.
+    fn differs_from(&self, other: &Self) -> bool {
+        self.is_isolated != other.is_isolated
+            || self.is_leaderless != other.is_leaderless
+            || self.agreed_time != other.agreed_time
+            || self.problems != other.problems
+            || self.log_silent_since != other.log_silent_since
+            || self.uncommitted != other.uncommitted
+            || self.lagging_nodes != other.lagging_nodes
+            || self.clock_warnings != other.clock_warnings
+    }
+}
+
+/// The sources of events, apart from the log.
 pub(crate) struct EventLoopInputs {
     pub events: mpsc::UnboundedReceiver<Event>,
     pub process_exits: mpsc::Receiver<ProcessDeath>,
@@ -65,7 +80,15 @@ pub(crate) struct EventLoopInputs {
     pub peers: PeerClients,
 }
 
-/// Runs until the node has left or `end` is cancelled. Returns true if no service of the cluster runs here any more.
+/// What the loop leaves behind when it ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LoopExit {
+    /// No service of the cluster runs on this node any more.
+    ServicesStopped,
+    ServicesMayRun,
+}
+
+/// Runs until the core asks to exit or `shutdown` is cancelled.
 pub(crate) async fn run(
     config: ReconcilerConfig,
     log: RaftLog<PeerTransport>,
@@ -73,7 +96,7 @@ pub(crate) async fn run(
     executor: EffectExecutor,
     core_status: watch::Sender<CoreStatus>,
     shutdown: CancellationToken,
-) -> bool {
+) -> LoopExit {
     let mut node = Node::new(config, clock::time_since_boot());
     let _ = executor.events.send(Event::FileSetsFound(executor.runner.load_file_sets()));
     let mut states = log.watch_state();
@@ -81,27 +104,27 @@ pub(crate) async fn run(
     let mut contact_changes = inputs.heartbeats.changes();
     states.mark_changed();
     raft_status.mark_changed();
-    let mut readings = inputs.heartbeats.snapshot_times();
+    let mut snapshot_times = inputs.heartbeats.snapshot_times();
     let mut detection = FailureDetection::DEFAULT;
     let mut idle_poll = idle_poll_interval(&detection);
     let mut is_quiet = false;
     let mut was_fenced = false;
     let mut target = None;
     let mut checks_ended = 0;
-    let mut lease = None;
-    let mut pace = None;
+    let mut lease_start = None;
+    let mut log_progress = None;
     let mut agreed_time = (log.state().now_ms, clock::time_since_boot());
     loop {
         let sleep = node.next_wake().map(|wake_at| wake_at.saturating_sub(clock::time_since_boot()));
         let first = tokio::select! {
-            () = shutdown.cancelled() => return false,
+            () = shutdown.cancelled() => return LoopExit::ServicesMayRun,
             changed = states.changed() => match changed {
                 Ok(()) => Event::Committed(states.borrow_and_update().clone()),
-                Err(_) => return false,
+                Err(_) => return LoopExit::ServicesMayRun,
             },
             changed = raft_status.changed() => match changed {
                 Ok(()) => Event::Leadership(raft_status.borrow_and_update().leadership.clone()),
-                Err(_) => return false,
+                Err(_) => return LoopExit::ServicesMayRun,
             },
             Some(event) = inputs.events.recv() => event,
             Some(exit) = inputs.process_exits.recv() => {
@@ -113,15 +136,15 @@ pub(crate) async fn run(
                     contact_changes.borrow_and_update();
                     inputs.peers.update_link_states(&inputs.heartbeats.contacts());
                 }
-                Event::Contacts(ContactSnapshot::from_table(&inputs.heartbeats.contacts()))
+                contacts_event(&inputs.heartbeats)
             }
-            _ = idle_poll.tick() => Event::Contacts(ContactSnapshot::from_table(&inputs.heartbeats.contacts())),
-            Ok(()) = readings.changed(), if !is_quiet => Event::Contacts(ContactSnapshot::from_table(&inputs.heartbeats.contacts())),
+            _ = idle_poll.tick() => contacts_event(&inputs.heartbeats),
+            Ok(()) = snapshot_times.changed(), if !is_quiet => contacts_event(&inputs.heartbeats),
             () = tokio::time::sleep(sleep.unwrap_or(Duration::MAX)), if sleep.is_some() => Event::Tick,
         };
         if let Event::Contacts(contacts) = &first {
             is_quiet = !node.is_leased() && contacts.is_settled(detection.heartbeat, detection.suspect_after);
-            readings.mark_unchanged();
+            snapshot_times.mark_unchanged();
             idle_poll.reset();
         }
         let has_contacts = matches!(first, Event::Contacts(_));
@@ -131,10 +154,11 @@ pub(crate) async fn run(
             events
                 .push(Event::LogProgress(ProgressSnapshot::from_table(&inputs.heartbeats.contacts(), quorum_ack_age)));
         }
-        let newest_lease = inputs.heartbeats.contacts().lease_start;
-        if let Some(sent) = newest_lease.filter(|_| newest_lease != lease) {
-            lease = Some(sent);
-            events.push(Event::LeaseRenewed { sent_at: sent });
+        if let Some(sent_at) = inputs.heartbeats.contacts().lease_start
+            && lease_start != Some(sent_at)
+        {
+            lease_start = Some(sent_at);
+            events.push(Event::LeaseRenewed { sent_at });
         }
         let has_commit = events.iter().any(|event| matches!(event, Event::Committed(_)));
         if has_commit {
@@ -148,79 +172,87 @@ pub(crate) async fn run(
                 target = revision;
             }
             let configured = state.spec().map(|spec| spec.cluster.detection);
-            if let Some(timing) = configured.filter(|timing| *timing != detection) {
+            if let Some(timing) = configured
+                && timing != detection
+            {
                 detection = timing;
                 inputs.heartbeats.set_timing(timing.heartbeat, timing.suspect_after / 2);
                 idle_poll = idle_poll_interval(&timing);
                 is_quiet = false;
             }
         }
-        let (started_at, count) = (clock::time_since_boot(), events.len());
+        let started_at = clock::time_since_boot();
+        let count = events.len();
         let effects = node.step_all(started_at, clock::wall_ms(), events);
         let elapsed = clock::time_since_boot().saturating_sub(started_at);
         if elapsed > SLOW_STEP_THRESHOLD {
             tracing::info!(ms = elapsed.as_millis(), events = count, effects = effects.len(), "a slow decision");
         }
-        let own_pace = node.own_pace();
-        if std::mem::replace(&mut pace, own_pace) != own_pace {
-            inputs.heartbeats.set_log_progress(own_pace);
+        let own_progress = node.own_pace();
+        if log_progress != own_progress {
+            log_progress = own_progress;
+            inputs.heartbeats.set_log_progress(own_progress);
         }
         for effect in effects {
             if let Effect::Exit { clean: is_clean } = effect {
-                return is_clean;
+                return if is_clean { LoopExit::ServicesStopped } else { LoopExit::ServicesMayRun };
             }
             executor.execute(effect);
         }
-        if std::mem::replace(&mut was_fenced, node.is_burnt()) != node.is_burnt() {
-            // This node may not decide anything, so it must not become leader.
-            log.allow_elections(if node.is_burnt() { Candidacy::Forbidden } else { Candidacy::Allowed });
+        let is_fenced = node.is_burnt();
+        if is_fenced != was_fenced {
+            was_fenced = is_fenced;
+            // A fenced boot may not decide anything, so it must not become leader.
+            log.allow_elections(if is_fenced { Candidacy::Forbidden } else { Candidacy::Allowed });
         }
-        let (is_isolated, is_leaderless, problems) = (node.is_isolated(), node.is_unled(), node.troubles());
-        for problem in problems.iter().filter(|problem| !core_status.borrow().problems.contains(problem)) {
-            tracing::error!("{problem}");
+        let has_new_checks = checks_ended != node.checks_ended();
+        checks_ended = node.checks_ended();
+        let mut status = read_status(&node, &core_status.borrow(), agreed_time);
+        log_new_problems(&core_status.borrow(), &status);
+        if has_commit || has_new_checks || status.differs_from(&core_status.borrow()) {
+            status.device_checks = Arc::new(node.checked());
+            status.device_answers = Arc::new(node.device_answers());
+            status.graph = Arc::new(node.graph().clone());
+            core_status.send_replace(status);
         }
-        let (log_silent_since, uncommitted) = (node.untold_since(), node.uncommitted());
-        let has_new_checks = std::mem::replace(&mut checks_ended, node.checks_ended()) != node.checks_ended();
-        let (lagging_nodes, clock_warnings) =
-            (keep_first_estimates(&core_status.borrow().lagging_nodes, node.laggards()), node.clocks_off());
-        for lag in lagging_nodes.iter().filter(|lag| !core_status.borrow().lagging_nodes.contains(lag)) {
-            tracing::warn!("{}", lag.status_message(clock::time_since_boot()));
-        }
-        let has_changed = {
-            let old = core_status.borrow();
-            let is_unchanged = (old.is_isolated, old.is_leaderless, old.agreed_time)
-                == (is_isolated, is_leaderless, agreed_time)
-                && old.problems == problems;
-            let local_view_changed = old.log_silent_since != log_silent_since || old.uncommitted != uncommitted;
-            !is_unchanged
-                || local_view_changed
-                || old.lagging_nodes != lagging_nodes
-                || old.clock_warnings != clock_warnings
-        };
-        if has_commit || has_new_checks || has_changed {
-            let (device_checks, device_answers) = (Arc::new(node.checked()), Arc::new(node.device_answers()));
-            let graph = Arc::new(node.graph().clone());
-            core_status.send_replace(CoreStatus {
-                is_isolated,
-                is_leaderless,
-                log_silent_since,
-                uncommitted,
-                graph,
-                problems,
-                device_checks,
-                device_answers,
-                lagging_nodes,
-                clock_warnings,
-                agreed_time,
-            });
-        }
+    }
+}
+
+fn contacts_event(heartbeats: &HeartbeatService) -> Event {
+    Event::Contacts(ContactSnapshot::from_table(&heartbeats.contacts()))
+}
+
+/// Reads the cheap parts of the status from the core. The graph and the device checks are taken from `previous`,
+/// because copying them after every step would cost too much.
+fn read_status(node: &Node, previous: &CoreStatus, agreed_time: (u64, Duration)) -> CoreStatus {
+    CoreStatus {
+        is_isolated: node.is_isolated(),
+        is_leaderless: node.is_unled(),
+        log_silent_since: node.untold_since(),
+        uncommitted: node.uncommitted(),
+        problems: node.troubles(),
+        lagging_nodes: keep_first_estimates(&previous.lagging_nodes, node.laggards()),
+        clock_warnings: node.clocks_off(),
+        agreed_time,
+        graph: Arc::clone(&previous.graph),
+        device_checks: Arc::clone(&previous.device_checks),
+        device_answers: Arc::clone(&previous.device_answers),
+    }
+}
+
+/// Logs each problem once, when it first appears.
+fn log_new_problems(previous: &CoreStatus, current: &CoreStatus) {
+    for problem in current.problems.iter().filter(|problem| !previous.problems.contains(problem)) {
+        tracing::error!("{problem}");
+    }
+    for lag in current.lagging_nodes.iter().filter(|lag| !previous.lagging_nodes.contains(lag)) {
+        tracing::warn!("{}", lag.status_message(clock::time_since_boot()));
     }
 }
 
 /// Keeps the first estimate of when a node began to lag. Each heartbeat gives a new estimate, which differs by some ms.
 fn keep_first_estimates(old: &[Lag], new: Vec<Lag>) -> Vec<Lag> {
-    let first_estimate = |lag: Lag| old.iter().find(|old| old.eq_ignoring_time(&lag)).cloned().unwrap_or(lag);
-    new.into_iter().map(first_estimate).collect()
+    new.into_iter().map(|lag| old.iter().find(|old| old.eq_ignoring_time(&lag)).cloned().unwrap_or(lag)).collect()
 }
 
 /// The ticks at which the heartbeats are checked while all nodes are heard.
@@ -231,8 +263,8 @@ fn idle_poll_interval(detection: &FailureDetection) -> tokio::time::Interval {
     ticks
 }
 
-/// Adds the events that have arrived in the meantime. An answer means that its state is applied, so the new state comes
-/// first.
+/// Adds the events that have arrived in the meantime. The answer to a proposal implies that its entry is applied, so
+/// the new state goes first.
 fn drain_pending_events(
     first: Event,
     events: &mut mpsc::UnboundedReceiver<Event>,

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 /// Much shorter than `selfStopAfter`, so that one lost round does no harm.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Runs the rounds while this node leads, until the core has ended.
 pub(crate) async fn run_leadership_rounds(
     log: RaftLog<PeerTransport>,
     heartbeats: Arc<HeartbeatService>,
@@ -27,17 +28,16 @@ pub(crate) async fn run_leadership_rounds(
         ticks.tick().await;
         let leadership = log.leadership();
         let state = log.state();
-        let uses_leases = || state.nodes.keys().any(|node| state.watchdog_of(node).is_some());
-        if !leadership.is_self || !uses_leases() {
+        if !leadership.is_self || !state.nodes.keys().any(|node| state.watchdog_of(node).is_some()) {
             continue;
         }
-        let heard = heartbeats.contacts().newest_beats();
-        let began = clock::time_since_boot();
-        if log.confirm_leadership().await
-            && events
-                .send(Event::LeadershipConfirmed { term: leadership.term, started_at: began, heartbeats: heard })
-                .is_err()
-        {
+        let newest_beats = heartbeats.contacts().newest_beats();
+        let started_at = clock::time_since_boot();
+        if !log.confirm_leadership().await {
+            continue;
+        }
+        let event = Event::LeadershipConfirmed { term: leadership.term, started_at, heartbeats: newest_beats };
+        if events.send(event).is_err() {
             return;
         }
     }

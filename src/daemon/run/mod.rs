@@ -7,31 +7,33 @@ pub(crate) mod fencing;
 pub(crate) mod lease_rounds;
 pub(crate) mod transport;
 
-use super::{DaemonError, RunOptions, shared};
 use crate::deploy::{history, source_poller, sync};
 use crate::membership::setup::{LocalNodeConfig, log_identity};
 use crate::membership::{addresses, members, recover, retired, setup};
 use crate::permissions;
 use crate::serve::outputs::AgentOutputs;
-use crate::serve::{backend, routes};
+use crate::serve::{backend, changes, guests, history_file, routes};
+use crate::shared::{self, Daemon, DaemonParts};
+use crate::{DaemonError, DaemonExit, RunOptions};
 use effects::EffectExecutor;
-use event_loop::{CoreStatus, EventLoopInputs};
+use event_loop::{CoreStatus, EventLoopInputs, LoopExit};
 use hafen_agent::{self as agent, AgentRunner, Watchdog, install_shims};
 use hafen_log::{self as log, RaftLog};
-use hafen_model::FailureDetection;
+use hafen_model::{FailureDetection, Incarnation, LogIndex};
 use hafen_net::{self as net, HeartbeatConfig, HeartbeatService, NodeIdentity, PeerClients, clock};
 use hafen_reconcile as reconcile;
 use hafen_source::Repo;
 use hafen_state::port::Log;
 use hafen_state::{FEATURE_LEVEL, JoinInfo};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use transport::PeerTransport;
+use transport::{LeftBehindNotice, PeerTransport};
 
-/// How many ends of processes may wait for the core. The sender waits while the queue is full.
+/// How many process exits may be queued for the core. The sender waits while the queue is full.
 const MAX_QUEUED_EXITS: usize = 256;
 /// How long to wait for the core after a signal. The core's own limits are shorter, so this only matters if it does not
 /// answer.
@@ -39,9 +41,8 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long open requests and tasks may go on when the daemon ends.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
-/// Runs until the node has left, a signal ends the daemon, or it cannot go on. Returns true if the node has left and
-/// nothing runs here.
-pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
+/// Runs until the node has left, a signal ends the daemon, or it cannot go on.
+pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError> {
     let data_dir = options.data_dir.clone();
     let run_dir = run_dir(&data_dir);
     let identity = NodeIdentity::load(&data_dir)?;
@@ -56,35 +57,17 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
     let watchdog = Arc::new(Watchdog::resume(&run_dir, &boot));
     // Starting the log takes the lock that allows one daemon per data directory. Do this before anything else is
     // changed.
-    let generation = log::read_generation(&data_dir)?.unwrap_or(node_config.generation);
     let transport = PeerTransport::new(peers.clone(), node_config.machine);
     let left_behind = transport.left_behind.subscribe();
-    let log_identity = log_identity(&identity, generation);
-    // The number of a machine is the index of the entry that admitted it. `recover` may have continued a shorter log.
-    let joined_at = hafen_model::LogIndex(if generation == node_config.generation { node_config.machine } else { 0 });
-    let log =
-        RaftLog::start(log::LogConfig { joined_at, ..log::LogConfig::DEFAULT }, &data_dir, log_identity, transport)
-            .await?;
+    let log = start_log(&data_dir, &identity, &node_config, transport).await?;
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
     tracing::info!(node = %node_config.name, %incarnation, version = env!("CARGO_PKG_VERSION"), "starting");
 
     let listeners = addresses::listen(&node_config)?;
-    let bound_addresses = listeners.iter().filter_map(|listener| Some(listener.local_addr().ok()?.ip())).collect();
-    let admitted = members::peer_addresses(&log.state(), &node_config.name, &node_config.renumbered);
-    let initial_peers = if admitted.is_empty() { node_config.peers.clone() } else { admitted };
+
     // Send heartbeats before the journal is settled, because settling may take longer than the others wait for a
     // heartbeat.
-    let heartbeats = Arc::new(HeartbeatService::start(
-        &identity,
-        HeartbeatConfig {
-            incarnation: incarnation.clone(),
-            links: node_config.addresses.clone(),
-            port: node_config.port,
-            interval: FailureDetection::DEFAULT.heartbeat,
-            stall_after: FailureDetection::DEFAULT.suspect_after / 2,
-            peers: initial_peers,
-        },
-    )?);
+    let heartbeats = Arc::new(start_heartbeats(&identity, &node_config, &log, incarnation.clone())?);
 
     let binary = std::env::current_exe().map_err(DaemonError::file("/proc/self/exe"))?;
     let socket = data_dir.join("hafen.sock");
@@ -113,70 +96,128 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
         watchdog: watchdog.clone(),
     };
     let (core_status_sender, core_status) = watch::channel(CoreStatus::default());
-    let daemon = Arc::new(shared::Daemon::new(shared::DaemonParts {
-        node_config: node_config.clone(),
-        boot: boot.clone(),
-        identity: identity.clone(),
+    let daemon = Arc::new(Daemon::new(DaemonParts {
+        node_config,
+        boot,
+        identity,
         log: log.clone(),
         peers: peers.clone(),
         heartbeats: heartbeats.clone(),
         runner: runner.clone(),
-        repo: repo.clone(),
+        repo,
         outputs,
         core_status,
         events: event_sender.clone(),
         shutdown: shutdown.clone(),
     }));
     runner
-        .attach_cluster(Arc::new(crate::serve::guests::DaemonClusterHandle::new(&daemon)), identity.cluster_id.clone());
-    let tls = net::tls::server_config(&identity)?;
-    let router = routes::node_routes(daemon.clone()).merge(backend::remote_routes(daemon.clone()));
-    let server_shutdown = shutdown.clone();
-    let mut serve = move |listener| {
-        tokio::spawn(net::serve(listener, tls.clone(), router.clone(), server_shutdown.clone()));
-    };
-    listeners.into_iter().for_each(&mut serve);
-    tokio::spawn(addresses::follow_addresses(daemon.clone(), data_dir.clone(), bound_addresses, serve));
+        .attach_cluster(Arc::new(guests::DaemonClusterHandle::new(&daemon)), daemon.parts.identity.cluster_id.clone());
+
+    serve_network(&daemon, &data_dir, listeners)?;
     backend::serve_socket(daemon.clone(), &socket, shutdown.clone()).await?;
-    tokio::spawn(shared::collect_events(daemon.clone()));
-    tokio::spawn(crate::serve::history_file::record_history(daemon.clone(), data_dir.clone()));
-    tokio::spawn(crate::serve::changes::count_status_changes(daemon.clone()));
-    // Admit no node to the log before the recovery of this node is committed.
-    let (members_log, recovery_daemon) = (log.clone(), daemon.clone());
-    let (name_and_renumbered, members_peers) =
-        ((node_config.name.clone(), node_config.renumbered.clone()), peers.clone());
-    let (members_heartbeats, members_shutdown) = (heartbeats.clone(), shutdown.clone());
-    let (dir, own_boot) = (data_dir.clone(), boot.clone());
-    let statement = recover::pending_statement(&dir, log.identity().generation);
-    if let Some(statement) = &statement {
-        let _ = event_sender.send(reconcile::Event::Recovering { generation: statement.generation });
-    }
-    tokio::spawn(async move {
-        if let Some(statement) = statement {
-            recover::commit_statement(&recovery_daemon, &dir, statement, &own_boot, &members_heartbeats).await;
+    spawn_background_tasks(&daemon, &data_dir, left_behind);
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+
+    let config = reconciler_config(daemon.node_config(), incarnation);
+    let inputs = EventLoopInputs { events, process_exits, heartbeats, peers };
+    let loop_exit = tokio::select! {
+        loop_exit = event_loop::run(config, log, inputs, executor, core_status_sender, shutdown.clone()) => loop_exit,
+        reason = retired::wait_for_log_halt(daemon.clone(), daemon.parts.boot.clone(), event_sender) => {
+            shutdown.cancel();
+            return Err(reason.into());
         }
-        members::reconcile_members(
-            members_log,
-            name_and_renumbered,
-            members_peers,
-            members_heartbeats,
-            members_shutdown,
-        )
-        .await;
-    });
+    };
+    shut_down(&daemon, loop_exit, &watchdog, &data_dir, &socket).await
+}
+
+async fn start_log(
+    data_dir: &Path,
+    identity: &NodeIdentity,
+    node_config: &LocalNodeConfig,
+    transport: PeerTransport,
+) -> Result<RaftLog<PeerTransport>, DaemonError> {
+    let generation = log::read_generation(data_dir)?.unwrap_or(node_config.generation);
+    // The number of a machine is the index of the entry that admitted it. `recover` may have continued a shorter log.
+    let joined_at = LogIndex(if generation == node_config.generation { node_config.machine } else { 0 });
+    let config = log::LogConfig { joined_at, ..log::LogConfig::DEFAULT };
+    Ok(RaftLog::start(config, data_dir, log_identity(identity, generation), transport).await?)
+}
+
+/// Starts heartbeats to the members in the log, or to the stored peers while the log names none.
+fn start_heartbeats(
+    identity: &NodeIdentity,
+    node_config: &LocalNodeConfig,
+    log: &RaftLog<PeerTransport>,
+    incarnation: Incarnation,
+) -> Result<HeartbeatService, DaemonError> {
+    let admitted = members::peer_addresses(&log.state(), &node_config.name, &node_config.renumbered);
+    let config = HeartbeatConfig {
+        incarnation,
+        links: node_config.addresses.clone(),
+        port: node_config.port,
+        interval: FailureDetection::DEFAULT.heartbeat,
+        stall_after: FailureDetection::DEFAULT.suspect_after / 2,
+        peers: if admitted.is_empty() { node_config.peers.clone() } else { admitted },
+    };
+    Ok(HeartbeatService::start(identity, config)?)
+}
+
+/// Serves the cluster's port on these listeners, and on every address that git names later.
+fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListener>) -> Result<(), DaemonError> {
+    let bound_addresses = listeners.iter().filter_map(|listener| Some(listener.local_addr().ok()?.ip())).collect();
+    let tls = net::tls::server_config(&daemon.parts.identity)?;
+    let router = routes::node_routes(daemon.clone()).merge(backend::remote_routes(daemon.clone()));
+    let shutdown = daemon.shutdown_token().clone();
+    let serve = move |listener| {
+        tokio::spawn(net::serve(listener, tls.clone(), router.clone(), shutdown.clone()));
+    };
+    for listener in listeners {
+        serve(listener);
+    }
+    tokio::spawn(addresses::follow_addresses(daemon.clone(), data_dir.to_owned(), bound_addresses, serve));
+    Ok(())
+}
+
+/// Starts the tasks that run beside the core until the daemon ends.
+fn spawn_background_tasks(
+    daemon: &Arc<Daemon>,
+    data_dir: &Path,
+    left_behind: watch::Receiver<Option<LeftBehindNotice>>,
+) {
+    let DaemonParts { log, heartbeats, events, shutdown, .. } = &daemon.parts;
+    tokio::spawn(shared::collect_events(daemon.clone()));
+    tokio::spawn(history_file::record_history(daemon.clone(), data_dir.to_owned()));
+    tokio::spawn(changes::count_status_changes(daemon.clone()));
+
+    // The core must learn of a pending recovery before its first step.
+    let statement = recover::pending_statement(data_dir, log.identity().generation);
+    if let Some(statement) = &statement {
+        let _ = events.send(reconcile::Event::Recovering { generation: statement.generation });
+    }
+    tokio::spawn(manage_members(daemon.clone(), data_dir.to_owned(), statement));
     tokio::spawn(recover::report_left_behind(daemon.clone(), left_behind));
     tokio::spawn(retired::report_awaited_nodes(daemon.clone()));
-    tokio::spawn(retired::forward_reverted_notices(daemon.clone(), event_sender.clone()));
-    tokio::spawn(lease_rounds::run_leadership_rounds(log.clone(), heartbeats.clone(), event_sender.clone()));
-    tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.clone()));
+    tokio::spawn(retired::forward_reverted_notices(daemon.clone(), events.clone()));
+    tokio::spawn(lease_rounds::run_leadership_rounds(log.clone(), heartbeats.clone(), events.clone()));
+    tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
+
     let (local_revision_sender, local_revision) = watch::channel(None);
     tokio::spawn(sync::follow_target(daemon.clone(), local_revision_sender));
     tokio::spawn(history::verify_target_signatures(daemon.clone(), local_revision));
     tokio::spawn(source_poller::follow_source(daemon.clone()));
-    tokio::spawn(shut_down_on_signal(event_sender.clone(), shutdown.clone()));
-    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    tokio::spawn(shut_down_on_signal(events.clone(), shutdown.clone()));
+}
 
-    let config = reconcile::ReconcilerConfig {
+/// Keeps the members of the log up to date. No node is admitted before a pending recovery is committed.
+async fn manage_members(daemon: Arc<Daemon>, data_dir: PathBuf, recovery: Option<recover::RecoveryStatement>) {
+    if let Some(statement) = recovery {
+        recover::commit_statement(&daemon, &data_dir, statement).await;
+    }
+    members::reconcile_members(&daemon).await;
+}
+
+fn reconciler_config(node_config: &LocalNodeConfig, incarnation: Incarnation) -> reconcile::ReconcilerConfig {
+    reconcile::ReconcilerConfig {
         node: node_config.name.clone(),
         incarnation,
         facts: JoinInfo {
@@ -187,46 +228,49 @@ pub(super) async fn run(options: &RunOptions) -> Result<bool, DaemonError> {
             recipient: secrets_recipient(),
         },
         cores: std::thread::available_parallelism().map_or(1, usize::from),
-    };
-    let inputs = EventLoopInputs { events, process_exits, heartbeats: heartbeats.clone(), peers };
-    let clean = tokio::select! {
-        clean = event_loop::run(config, log.clone(), inputs, executor, core_status_sender, shutdown.clone()) => clean,
-        reason = retired::wait_for_log_halt(daemon.clone(), boot.clone(), event_sender.clone()) => {
-            shutdown.cancel();
-            return Err(reason.into());
-        }
-    };
-    if let Err(reason) = retired::fail_if_disk_reverted(&daemon, &boot).await {
-        shutdown.cancel();
-        return Err(reason.into());
     }
-    if clean {
-        // The node has left and runs nothing, so its watchdog must not reset it.
-        watchdog.disarm();
-        crate::serve::guests::take_down_replicas(&daemon).await;
-    }
-    let left_behind = retired::is_left_behind(&daemon);
-    if clean && left_behind {
-        retired::serve_status_only(&daemon, &heartbeats).await;
-    }
-    shutdown.cancel();
-    // Let pending answers finish. Then remove the socket, so that no client connects to a dead daemon.
-    tokio::time::sleep(SHUTDOWN_GRACE).await;
-    log.shutdown().await;
-    let _ = std::fs::remove_file(&socket);
-    if clean && daemon.is_leaving_permanently() {
-        let archive_dir = setup::archive_data_dir(&data_dir, clock::wall_ms())?;
-        tracing::info!(folder = %archive_dir.display(), "this node left for good; what it knew is kept there, and may be deleted");
-    }
-    tracing::info!(clean, "ended");
-    // A node that was left behind did not leave on request. Its daemon must be started again, and then reports its
-    // condition again.
-    Ok(clean && !left_behind)
 }
 
-/// The folder for data that is not kept over a boot. A daemon with another data directory has its own folder.
-fn run_dir(data_dir: &std::path::Path) -> PathBuf {
-    let is_default = data_dir == std::path::Path::new("/var/lib/hafen");
+/// Cleans up after the core has ended.
+async fn shut_down(
+    daemon: &Arc<Daemon>,
+    loop_exit: LoopExit,
+    watchdog: &Watchdog,
+    data_dir: &Path,
+    socket: &Path,
+) -> Result<DaemonExit, DaemonError> {
+    if let Err(reason) = retired::fail_if_disk_reverted(daemon, &daemon.parts.boot).await {
+        daemon.shutdown_token().cancel();
+        return Err(reason.into());
+    }
+    let is_clean = loop_exit == LoopExit::ServicesStopped;
+    if is_clean {
+        // The node has left and runs nothing, so its watchdog must not reset it.
+        watchdog.disarm();
+        guests::take_down_replicas(daemon).await;
+    }
+    let is_left_behind = retired::is_left_behind(daemon);
+    if is_clean && is_left_behind {
+        retired::serve_status_only(daemon, &daemon.parts.heartbeats).await;
+    }
+    daemon.shutdown_token().cancel();
+    // Let pending answers finish. Then remove the socket, so that no client connects to a dead daemon.
+    tokio::time::sleep(SHUTDOWN_GRACE).await;
+    daemon.log().shutdown().await;
+    let _ = std::fs::remove_file(socket);
+    if is_clean && daemon.is_leaving_permanently() {
+        let archive_dir = setup::archive_data_dir(data_dir, clock::wall_ms())?;
+        tracing::info!(folder = %archive_dir.display(), "this node left for good; what it knew is kept there, and may be deleted");
+    }
+    tracing::info!(clean = is_clean, "ended");
+    // A node that was left behind did not leave on request. Its daemon must be started again, and then reports its
+    // condition again.
+    Ok(if is_clean && !is_left_behind { DaemonExit::Left } else { DaemonExit::Terminated })
+}
+
+/// The directory for data that does not survive a reboot. A daemon with a custom data directory has its own.
+fn run_dir(data_dir: &Path) -> PathBuf {
+    let is_default = data_dir == Path::new("/var/lib/hafen");
     if is_default { "/run/hafen".into() } else { data_dir.join(permissions::RUN_DIR) }
 }
 

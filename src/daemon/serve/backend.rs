@@ -214,15 +214,21 @@ impl OperateBackend for Daemon {
         if !prepared.commands.is_empty() {
             self.commit(prepared.commands).await?;
         }
-        let (api_version, kind) = Default::default();
-        Ok(FenceView { api_version, kind, attempt: prepared.attempt, summary: prepared.summary })
+        Ok(FenceView {
+            api_version: Default::default(),
+            kind: Default::default(),
+            attempt: prepared.attempt,
+            summary: prepared.summary,
+        })
     }
 
     async fn fence_check(&self, request: FenceCheckRequest) -> BackendResult<FenceCheckView> {
-        let (this_node, since_ms) = (self.node_config().name.clone(), self.wall_ms());
+        let this_node = self.node();
+        let since_ms = self.wall_ms();
         let collect = |answers: &reconcile::DeviceAnswers| {
             fence_check::collect_answers(&self.log().state(), &this_node, &request, answers, since_ms)
         };
+        // Refuse an invalid request before any device is queried.
         collect(&reconcile::DeviceAnswers::new())?;
         let node = request.node.as_deref().map(NodeId::new);
         let _ = self.parts.events.send(reconcile::Event::CheckDevicesNow { node });

@@ -1,4 +1,4 @@
-//! What this node has found out for earlier questions: the commits behind lines, and checked signatures.
+//! Caches what is slow to get from git: the commits behind lines, and checked signatures.
 
 use hafen_api::types::SignatureView;
 use hafen_model::{Digest, Revision};

@@ -1,5 +1,7 @@
-//! The serial lines and screens of guests. The output of one is a long answer, and each piece of input is a request that
-//! names it. A node passes both on to the guest's host.
+//! Connects to the serial lines and screens of guests.
+//!
+//! The output of a console is one streaming response. Each piece of input is a separate request with the id of the
+//! console. A node forwards both to the host of the guest.
 
 use crate::shared::{Daemon, lock};
 use axum::body::{Body, Bytes};
@@ -18,6 +20,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -34,6 +37,13 @@ type ConsoleInput = Arc<tokio::sync::Mutex<Box<dyn AsyncWrite + Send + Unpin>>>;
 #[derive(Clone, Default)]
 pub(crate) struct OpenConsoles(Arc<Mutex<BTreeMap<String, ConsoleInput>>>);
 
+/// Both directions of a console.
+struct ConsoleStreams {
+    output: Box<dyn AsyncRead + Send + Unpin>,
+    input: Box<dyn AsyncWrite + Send + Unpin>,
+    terminal_lock: Option<Flock<File>>,
+}
+
 /// Closes a console when its output is dropped.
 struct ConsoleGuard {
     consoles: OpenConsoles,
@@ -48,18 +58,16 @@ impl Drop for ConsoleGuard {
     }
 }
 
-fn refusal(reason: impl std::fmt::Display) -> ApiError {
-    ApiError::new(ErrorCode::Refused, reason.to_string())
-}
-
+/// Passes on the message with which the host of a guest has refused a request.
 fn host_refusal(error: NetError) -> ApiError {
     match error {
-        NetError::Status { body, .. } => refusal(String::from_utf8_lossy(&body)),
-        other => refusal(other),
+        NetError::Status { body, .. } => ApiError::refused(String::from_utf8_lossy(&body)),
+        other => ApiError::refused(other),
     }
 }
 
-/// Who has a console may become root inside, so none opens before the log has its event.
+/// Opens a console on the host of the guest. A console may give root access to the guest, so the log records who opens
+/// it first.
 pub(crate) async fn open_console(
     daemon: &Daemon,
     guest: ResourceId,
@@ -79,47 +87,26 @@ pub(crate) async fn open_console(
     Ok(OpenConsole { id, output: Body::from_stream(response.bytes_stream()) })
 }
 
+/// Opens a console of a guest that runs on this node.
 pub(crate) async fn open_local_console(
     daemon: &Daemon,
     name: &ResourceId,
     kind: GuestConsoleKind,
 ) -> Result<OpenConsole, ApiError> {
-    let guest = daemon
-        .log()
-        .state()
-        .effective_guest(name)
-        .cloned()
-        .ok_or_else(|| refusal(format!("there is no guest `{name}`")))?;
-    let (output, input, terminal_lock): (Box<dyn AsyncRead + Send + Unpin>, Box<dyn AsyncWrite + Send + Unpin>, _) =
-        match GuestConsole::locate(&guest, kind.is_screen()).await.map_err(refusal)? {
-            GuestConsole::Screen(socket) => {
-                let (output, input) = tokio::net::UnixStream::connect(socket).await.map_err(refusal)?.into_split();
-                (Box::new(output), Box::new(input), None)
-            }
-            GuestConsole::Serial(path) => {
-                let flags = (OFlag::O_NOCTTY | OFlag::O_NONBLOCK).bits();
-                let open_terminal =
-                    || OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path).map_err(refusal);
-                let busy_error =
-                    |_| refusal(format!("somebody else has the serial line of {name}; `hafen events` says who"));
-                let terminal = Flock::lock(open_terminal()?, FlockArg::LockExclusiveNonblock).map_err(busy_error)?;
-                let mut modes = termios::tcgetattr(&*terminal).map_err(refusal)?;
-                termios::cfmakeraw(&mut modes);
-                termios::tcsetattr(&*terminal, termios::SetArg::TCSANOW, &modes).map_err(refusal)?;
-                let output = pipe::Receiver::from_file_unchecked(open_terminal()?).map_err(refusal)?;
-                (
-                    Box::new(output),
-                    Box::new(pipe::Sender::from_file_unchecked(open_terminal()?).map_err(refusal)?),
-                    Some(terminal),
-                )
-            }
+    let Some(guest) = daemon.log().state().effective_guest(name).cloned() else {
+        return Err(ApiError::refused(format!("there is no guest `{name}`")));
+    };
+    let ConsoleStreams { output, input, terminal_lock } =
+        match GuestConsole::locate(&guest, kind.is_screen()).await.map_err(ApiError::refused)? {
+            GuestConsole::Screen(socket) => connect_screen(socket.as_ref()).await?,
+            GuestConsole::Serial(path) => open_serial_line(name, path.as_ref())?,
         };
     let mut secret = Digest::default();
-    SystemRandom::new().fill(&mut secret.0).map_err(|_| refusal("the system has no random numbers"))?;
+    SystemRandom::new().fill(&mut secret.0).map_err(|_| ApiError::refused("the system has no random numbers"))?;
     let id = format!("{secret}.{}", daemon.node_config().name);
     lock(&daemon.consoles.0).insert(id.clone(), Arc::new(tokio::sync::Mutex::new(input)));
     let guard = ConsoleGuard { consoles: daemon.consoles.clone(), id: id.clone(), _terminal_lock: terminal_lock };
-    // A terminal whose guest has gone answers with an error.
+    // Reading a terminal fails once its guest has gone. That is the normal end of the stream.
     let output = tokio_util::io::ReaderStream::new(output).take_while(move |chunk| {
         let _keep_alive = &guard;
         std::future::ready(chunk.is_ok())
@@ -127,22 +114,51 @@ pub(crate) async fn open_local_console(
     Ok(OpenConsole { id, output: Body::from_stream(output) })
 }
 
+async fn connect_screen(socket: &Path) -> Result<ConsoleStreams, ApiError> {
+    let (output, input) = tokio::net::UnixStream::connect(socket).await.map_err(ApiError::refused)?.into_split();
+    Ok(ConsoleStreams { output: Box::new(output), input: Box::new(input), terminal_lock: None })
+}
+
+/// Locks the terminal of a serial line, and puts it into raw mode.
+fn open_serial_line(guest: &ResourceId, path: &Path) -> Result<ConsoleStreams, ApiError> {
+    let Ok(terminal) = Flock::lock(open_terminal(path)?, FlockArg::LockExclusiveNonblock) else {
+        return Err(ApiError::refused(format!(
+            "somebody else has the serial line of {guest}; `hafen events` says who"
+        )));
+    };
+    let mut modes = termios::tcgetattr(&*terminal).map_err(ApiError::refused)?;
+    termios::cfmakeraw(&mut modes);
+    termios::tcsetattr(&*terminal, termios::SetArg::TCSANOW, &modes).map_err(ApiError::refused)?;
+    let output = pipe::Receiver::from_file_unchecked(open_terminal(path)?).map_err(ApiError::refused)?;
+    let input = pipe::Sender::from_file_unchecked(open_terminal(path)?).map_err(ApiError::refused)?;
+    Ok(ConsoleStreams { output: Box::new(output), input: Box::new(input), terminal_lock: Some(terminal) })
+}
+
+fn open_terminal(path: &Path) -> Result<File, ApiError> {
+    let flags = OFlag::O_NOCTTY | OFlag::O_NONBLOCK;
+    OpenOptions::new().read(true).write(true).custom_flags(flags.bits()).open(path).map_err(ApiError::refused)
+}
+
+/// Sends input to an open console. Its id ends with the name of the node that has it.
 pub(crate) async fn send_keys(daemon: &Daemon, id: &str, keys: Bytes) -> Result<(), ApiError> {
-    let closed_error = || ApiError::new(ErrorCode::NoSuchObject, "this console is closed");
     let (secret, node) = id
         .split_once('.')
         .filter(|(secret, _)| secret.bytes().all(|byte| byte.is_ascii_hexdigit()))
         .ok_or_else(closed_error)?;
     if node != daemon.node_config().name.as_str() {
-        let (node, path) = (NodeId::from(node), format!("/node/consoles/{secret}.{node}"));
+        let path = format!("/node/consoles/{secret}.{node}");
         return daemon
             .peers()
-            .post(&node, &path, keys, CONSOLE_TIMEOUT, RequestRetry::Never)
+            .post(&NodeId::from(node), &path, keys, CONSOLE_TIMEOUT, RequestRetry::Never)
             .await
             .map(drop)
             .map_err(host_refusal);
     }
     let input = lock(&daemon.consoles.0).get(id).cloned().ok_or_else(closed_error)?;
     let result = tokio::time::timeout(CONSOLE_TIMEOUT, async { input.lock().await.write_all(&keys).await }).await;
-    result.map_err(|_| refusal("the guest takes no input"))?.map_err(|_| closed_error())
+    result.map_err(|_| ApiError::refused("the guest takes no input"))?.map_err(|_| closed_error())
+}
+
+fn closed_error() -> ApiError {
+    ApiError::new(ErrorCode::NoSuchObject, "this console is closed")
 }

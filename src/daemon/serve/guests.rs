@@ -1,4 +1,4 @@
-//! The cluster as the work on guests sees it, and the questions of other nodes about guests.
+//! Gives the code that manages guests access to the cluster: its state, its log and the other nodes.
 
 use crate::run::event_loop::CoreStatus;
 use crate::run::transport::PeerTransport;
@@ -19,7 +19,8 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 pub(crate) const GUEST_QUERY_ROUTE: &str = "/node/guests/ask";
-/// A target that gets ready asks libvirt and DRBD. A CD-ROM that takes longer is there for the next try.
+/// The target of a migration must ask libvirt and DRBD before it answers. If copying a CD-ROM image takes longer, the
+/// next try finds the image there.
 const GUEST_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long this node may take to apply an entry that the leader has applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +31,7 @@ pub(crate) struct GuestQueryRequest {
     pub question: GuestPeerRequest,
 }
 
-/// Every call blocks.
+/// The daemon's implementation of [`GuestClusterView`]. Its methods block, so call them on a blocking thread.
 pub(crate) struct DaemonClusterHandle {
     log: RaftLog<PeerTransport>,
     peers: PeerClients,
@@ -42,8 +43,13 @@ pub(crate) struct DaemonClusterHandle {
 impl DaemonClusterHandle {
     pub fn new(daemon: &Daemon) -> Self {
         let parts = &daemon.parts;
-        let (node, boot) = (parts.node_config.name.clone(), parts.boot.clone());
-        Self { log: parts.log.clone(), peers: parts.peers.clone(), core_status: parts.core_status.clone(), node, boot }
+        Self {
+            log: parts.log.clone(),
+            peers: parts.peers.clone(),
+            core_status: parts.core_status.clone(),
+            node: parts.node_config.name.clone(),
+            boot: parts.boot.clone(),
+        }
     }
 }
 
@@ -86,7 +92,7 @@ impl GuestClusterView for DaemonClusterHandle {
     }
 }
 
-/// Answers DRBD's handler.
+/// Answers a call of DRBD's `fence-peer` handler.
 pub(crate) async fn fence_peer(daemon: &Daemon, disk: DiskId) -> ShimView {
     let cluster = DaemonClusterHandle::new(daemon);
     let verdict = tokio::task::spawn_blocking(move || FencePeerVerdict::request(&cluster, &cluster.node, &disk)).await;
@@ -97,7 +103,7 @@ pub(crate) async fn fence_peer(daemon: &Daemon, disk: DiskId) -> ShimView {
     }
 }
 
-/// Takes the copies of a node down that has left the cluster.
+/// Takes down the DRBD replicas on this node after it has left the cluster.
 pub(crate) async fn take_down_replicas(daemon: &Daemon) {
     let state = daemon.log().state();
     let local_disks = state.disks.values().filter(|record| record.place.peer_of(&daemon.node_config().name).is_some());

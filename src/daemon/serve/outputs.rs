@@ -1,8 +1,9 @@
 //! Keeps what agents printed on this node, for `hafen output`.
 //!
-//! It may tell more than the log should, so it stays out of the log. Another node gets it only when an operator asks.
+//! The output may contain more than everybody should see, so it stays out of the log. Another node gets it only when an
+//! operator asks.
 
-use crate::shared::Daemon;
+use crate::shared::{Daemon, lock};
 use hafen_api::types::OutputView;
 use hafen_api::{ApiError, ErrorCode, operate};
 use hafen_model::compat;
@@ -11,7 +12,7 @@ use hafen_model::{ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, 
 use hafen_state::State;
 use hafen_state::port::Log;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 pub(crate) const OUTPUT_ROUTE: &str = "/node/output/{instance}";
 /// A page waits for the answer, and the node that failed may be dead.
@@ -19,8 +20,8 @@ const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(50
 /// For how many instances the last output is kept.
 const MAX_OUTPUTS: usize = 2_000;
 
-/// The output of each instance's agent on this node that matters most, without secrets: of the last failure, until the
-/// instance runs again, else of the last action.
+/// The most relevant output of each instance's agent on this node, without secrets. That is the output of the last
+/// failure until the instance runs again, and otherwise that of the last action.
 #[derive(Clone, Default)]
 pub(crate) struct AgentOutputs(Arc<Mutex<BTreeMap<InstanceId, LastAgentRun>>>);
 
@@ -34,7 +35,7 @@ pub(crate) struct LastAgentRun {
 impl LastAgentRun {
     fn has_failed(&self) -> bool {
         match self.request.kind {
-            // A probe may find anything.
+            // Every result of a probe is valid.
             ActionKind::Probe => false,
             kind => !self.outcome.succeeded(kind),
         }
@@ -46,7 +47,10 @@ impl LastAgentRun {
         let text = self.outcome.output.trim();
         let is_warning =
             is_check && is_systemd_unit && self.outcome.status == ExecStatus::Exited(0) && !text.is_empty();
-        is_warning.then(|| format!("{}: {}", self.request.instance, compat::with_node_name(text, &self.request.node)))
+        if !is_warning {
+            return None;
+        }
+        Some(format!("{}: {}", self.request.instance, compat::with_node_name(text, &self.request.node)))
     }
 
     /// Whether this failure is still of interest after the next action. A stop and a probe follow each failure.
@@ -56,40 +60,42 @@ impl LastAgentRun {
 }
 
 impl AgentOutputs {
-    /// What to show for a name: the output of this instance. If there is none, that of the member or copy behind the
-    /// name that failed last, or else ran last, and the names of the others.
+    /// The output to show for a name. For a group or a clone, this is the output of the member that failed last, or
+    /// else ran last, together with the names of the other members.
     pub fn find(&self, name: &InstanceId, members: &[&ResourceId]) -> Option<(LastAgentRun, Vec<InstanceId>)> {
-        let runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let runs = lock(&self.0);
         if let Some(run) = runs.get(name) {
             return Some((run.clone(), Vec::new()));
         }
-        let matches_name =
-            |run: &&LastAgentRun| name.number.is_none() && members.contains(&&run.request.instance.resource);
-        let matching_runs = || runs.values().filter(matches_name);
-        let selected = matching_runs().max_by_key(|run| (run.has_failed(), run.at_ms))?;
-        let names =
-            matching_runs().map(|run| &run.request.instance).filter(|other| **other != selected.request.instance);
+        if name.number.is_some() {
+            return None;
+        }
+        let member_runs = runs.values().filter(|run| members.contains(&&run.request.instance.resource));
+        let selected = member_runs.clone().max_by_key(|run| (run.has_failed(), run.at_ms))?;
+        let names = member_runs.map(|run| &run.request.instance).filter(|other| **other != selected.request.instance);
         Some((selected.clone(), names.cloned().collect()))
     }
 
-    /// Warnings about running units. A look at a unit that runs says nothing else.
+    /// Warnings about running systemd units. A successful monitor of a unit has no other output.
     pub fn warnings(&self) -> Vec<String> {
-        let runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let runs = lock(&self.0);
         runs.values().filter_map(LastAgentRun::warning).collect()
     }
 
+    /// Stores the result of an action, unless an earlier failure matters more.
     pub fn record(&self, request: AgentRequest, outcome: &AgentOutcome) {
-        let mut runs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if runs.len() < MAX_OUTPUTS || runs.contains_key(&request.instance) {
-            let run = LastAgentRun { request, outcome: outcome.clone(), at_ms: hafen_net::clock::wall_ms() };
-            match runs.get(&run.request.instance).is_some_and(|last| last.outlasts(&run)) {
-                true => {}
-                false => _ = runs.insert(run.request.instance.clone(), run),
-            }
+        let mut runs = lock(&self.0);
+        if runs.len() >= MAX_OUTPUTS && !runs.contains_key(&request.instance) {
+            return;
+        }
+        let run = LastAgentRun { request, outcome: outcome.clone(), at_ms: hafen_net::clock::wall_ms() };
+        if !runs.get(&run.request.instance).is_some_and(|last| last.outlasts(&run)) {
+            runs.insert(run.request.instance.clone(), run);
         }
     }
 }
 
+/// The output of an agent on this node.
 pub(crate) fn local_output(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
     let state = daemon.log().state();
     let members = match state.spec() {
@@ -120,6 +126,7 @@ pub(crate) fn local_output(daemon: &Daemon, instance: InstanceId) -> Result<Outp
     })
 }
 
+/// Asks another node for the output of an agent.
 pub(crate) async fn remote_output(
     daemon: &Daemon,
     instance: &InstanceId,
@@ -134,7 +141,7 @@ pub(crate) async fn remote_output(
     result.map_err(|message| ApiError::new(ErrorCode::NoSuchObject, message))
 }
 
-/// The error if there is no output on the node `me`. It names the node that has some.
+/// The error if this node has no output. It names another node that may have some.
 pub(crate) fn no_output_error(
     state: &State,
     name: &InstanceId,
@@ -144,11 +151,11 @@ pub(crate) fn no_output_error(
     if let Err(error) = operate::resolve_resource(state, name.resource.as_str()) {
         return error;
     }
-    let matches_name = |instance: &InstanceId| match name.number {
-        Some(_) => instance == name,
-        None => members.contains(&&instance.resource),
-    };
-    let remote_records = state.history.iter().filter(|(key, _)| &key.node != this_node && matches_name(&key.instance));
+    let remote_records =
+        state.history.iter().filter(|(key, _)| &key.node != this_node).filter(|(key, _)| match name.number {
+            Some(_) => key.instance == *name,
+            None => members.contains(&&key.instance.resource),
+        });
     let last = remote_records.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms));
     let message = format!("no agent of `{name}` ran on {this_node} since its daemon started");
     ApiError::new(ErrorCode::NoSuchObject, message).hint(match last {

@@ -1,6 +1,6 @@
 //! Answers `hafen why`: the reasons, with the commits behind the lines that they name.
 //!
-//! Input → output: a resource, or the index of an event → the answer of `api::words` or `api::chain`, and for each line
+//! Input → output: a resource, or the index of an event → the answer of `api::report`, and for each line
 //! in it the commit that last changed the line.
 //!
 //! Invariants: no part of this runs on the threads of the event loop. The node answers one question at a time, each
@@ -36,27 +36,26 @@ const MAX_BLAMED_FILES: usize = 16;
 
 type WhyResult<T> = Result<T, ApiError>;
 
-/// All reasons for the place of a resource.
+/// All reasons for the placement of a resource.
 pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, not_on_node: Option<NodeId>) -> WhyResult<WhyView> {
     let mut cache = lock_blame_cache(daemon).await?;
     let state = daemon.log().state();
     let graph = daemon.graph();
     let events = daemon.event_store.newest(usize::MAX);
     let task = tokio::task::spawn_blocking(move || {
-        let Some(spec) = state.spec() else {
-            return Err(ApiError::new(ErrorCode::NoSuchObject, "no manifests were pushed yet"));
-        };
+        let spec = state.spec().ok_or_else(ApiError::no_manifests)?;
         let deadline = Instant::now() + PLAN_TIME_BUDGET;
-        let has_time = || Instant::now() < deadline;
-        let mut view = verdicts::why_view(spec, &state, &graph, &resource, not_on_node.as_ref(), &has_time)?;
+
+        let mut view =
+            verdicts::why_view(spec, &state, &graph, &resource, not_on_node.as_ref(), &|| Instant::now() < deadline)?;
         for instance in &mut view.instances {
             let newest = chain::latest_event_position(&events, &instance.instance);
             instance.story =
                 newest.map(|position| chain::cause_chain(&events, position, Some(spec))).unwrap_or_default();
         }
-        Ok(view)
+        Ok::<_, ApiError>(view)
     });
-    let mut view = task.await.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))??;
+    let mut view = task.await.map_err(ApiError::internal)??;
     view.commits = find_commits(daemon, &mut cache, referenced_locations(&view)).await;
     Ok(view)
 }
@@ -73,17 +72,14 @@ pub(crate) async fn why_event(daemon: &Daemon, index: LogIndex) -> WhyResult<Eve
     if stories.is_empty() {
         return Err(unknown_event_error(&events, index, state.index, &daemon.node_config().name));
     }
-    let locations = stories.iter().flatten();
-    let locations =
-        locations.flat_map(|link| link.rule.iter().map(|rule| rule.at.clone()).chain(link.revision.clone()));
-    let is_later_target = |event: &Event| event.kind == EventKind::Target && event.index > index;
+    let locations = stories.iter().flatten().flat_map(link_locations).collect();
     Ok(EventWhyView {
         api_version: Default::default(),
         kind: Default::default(),
         index: index.0,
-        commits: find_commits(daemon, &mut cache, locations.collect()).await,
+        commits: find_commits(daemon, &mut cache, locations).await,
         stories,
-        manifests_changed_since: events.iter().any(is_later_target),
+        manifests_changed_since: events.iter().any(|event| event.kind == EventKind::Target && event.index > index),
     })
 }
 
@@ -100,6 +96,7 @@ fn unknown_event_error(events: &[Event], index: LogIndex, newest: LogIndex, node
     }
 }
 
+/// Like [`find_commits`], but finds nothing if other questions keep this node busy.
 pub(crate) async fn blame_lines(daemon: &Daemon, locations: BTreeSet<String>) -> Vec<LineCommit> {
     let Ok(mut cache) = lock_blame_cache(daemon).await else { return Vec::new() };
     find_commits(daemon, &mut cache, locations).await
@@ -113,7 +110,7 @@ async fn lock_blame_cache(daemon: &Daemon) -> WhyResult<tokio::sync::MutexGuard<
     })
 }
 
-/// All places in the manifests that an answer names.
+/// All manifest locations and revisions that an answer refers to.
 fn referenced_locations(view: &WhyView) -> BTreeSet<String> {
     let mut locations = BTreeSet::new();
     for instance in &view.instances {
@@ -121,8 +118,7 @@ fn referenced_locations(view: &WhyView) -> BTreeSet<String> {
         locations.extend(
             instance.contributions.iter().chain(&instance.promotion).filter_map(|contribution| contribution.at.clone()),
         );
-        locations.extend(instance.story.iter().filter_map(|link| link.rule.as_ref()).map(|rule| rule.at.clone()));
-        locations.extend(instance.story.iter().filter_map(|link| link.revision.clone()));
+        locations.extend(instance.story.iter().flat_map(link_locations));
     }
     locations.extend(
         view.otherwise.iter().flat_map(|alternative| &alternative.changes).filter_map(|change| change.at.clone()),
@@ -130,8 +126,13 @@ fn referenced_locations(view: &WhyView) -> BTreeSet<String> {
     locations
 }
 
-/// The commits behind `file:line:column` places of the target, and behind the first digits of revisions. Commits that
-/// are not found in time are left out, because an incomplete answer is better than none.
+/// The manifest location and the revision that one link of a cause chain refers to.
+fn link_locations(link: &ChainLink) -> impl Iterator<Item = String> {
+    link.rule.iter().map(|rule| rule.at.clone()).chain(link.revision.clone())
+}
+
+/// The commits behind `file:line:column` locations of the target, and behind abbreviated revisions. Commits that are
+/// not found in time are left out, because an incomplete answer is better than none.
 async fn find_commits(daemon: &Daemon, cache: &mut BlameCache, locations: BTreeSet<String>) -> Vec<LineCommit> {
     let state = daemon.log().state();
     let Some(target) = target_revision(&state) else { return Vec::new() };
@@ -158,6 +159,7 @@ async fn find_commits(daemon: &Daemon, cache: &mut BlameCache, locations: BTreeS
     commits
 }
 
+/// Runs `git blame` for the lines that are not in the cache, until the time is up.
 fn blame_uncached_lines(
     repo: &Repo,
     target: &Revision,
