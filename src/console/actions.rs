@@ -1,27 +1,31 @@
-//! Shows the plan of an operation, and carries it out if that plan is still true.
+//! Shows the plan of an action, and carries the action out only if its plan has not changed since.
 
-use crate::pages::actions::{ActionOptions, ActionPreview, ConsoleAction, action_page};
+use crate::pages::actions::{ActionOptions, ActionPreview, ConsoleAction, PreviewReason, action_page};
 use crate::pages::layout::FlashMessage;
 use crate::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use axum::Extension;
 use axum::extract::{RawQuery, State};
 use hafen_api as api;
 use hafen_api::operate::fencing;
+use hafen_api::transport::backend::PushWaiver;
 use hafen_api::types::{
-    FenceKind, FenceRequest, Impact, OperateRequest, Operation, PushAnswer, PushRequest, SessionView,
+    FenceKind, FenceRequest, Impact, OperateRequest, Operation, PlanView, PushAnswer, PushRequest, SessionView,
 };
 use hafen_api::{ApiError, ErrorCode};
 use hafen_model::{Digest, duration};
+use hafen_state::port::ProposeError;
 
+/// Shows the form of an action with its plan.
 pub async fn show_preview<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     RawQuery(form): RawQuery,
 ) -> PageResult {
     let request = ActionRequest::new(&console, &session, &form.unwrap_or_default())?;
-    request.show_form(request.preview_plan().await, false).await
+    request.show_form(request.preview_plan().await, PreviewReason::Requested).await
 }
 
+/// Carries out an action, or shows its form again if the plan has changed.
 pub async fn execute<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
@@ -30,16 +34,17 @@ pub async fn execute<B: ConsoleBackend>(
     let request = ActionRequest::new(&console, &session, &form)?;
     let preview = request.preview_plan().await;
     if !preview.as_ref().is_ok_and(|current| current.id == request.options.seen) {
-        return request.show_form(preview, true).await;
+        return request.show_form(preview, PreviewReason::PlanChanged).await;
     }
-    let undo =
-        request.action.undo(&*console.current_status().await?, &request.options).map(|undo_action| undo_action.link());
+    let current = console.current_status().await?;
+    let undo_link = request.action.undo(&current, &request.options).map(|action| action.link());
     match request.commit().await {
-        Ok(text) => console.redirect_with_flash(&session, FlashMessage { text, undo_link: undo }),
-        Err(error) => request.show_form(Err(error), false).await,
+        Ok(text) => console.redirect_with_flash(&session, FlashMessage { text, undo_link }),
+        Err(error) => request.show_form(Err(error), PreviewReason::Requested).await,
     }
 }
 
+/// An action, as one request of a session describes it.
 struct ActionRequest<'a, B> {
     console: &'a WebConsole<B>,
     session: &'a SessionView,
@@ -51,7 +56,8 @@ struct ActionRequest<'a, B> {
 
 impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
     fn new(console: &'a WebConsole<B>, session: &'a SessionView, form: &str) -> Result<Self, ApiError> {
-        let (action, state) = (parse_form(form)?, console.backend.state());
+        let action = parse_form(form)?;
+        let state = console.backend.state();
         let boot = match &action {
             ConsoleAction::Fence { fence: node } | ConsoleAction::Operate(Operation::ConfirmOff { node, .. }) => {
                 state.nodes.get(node.as_str()).map(|node| node.incarnation.boot.to_string())
@@ -61,124 +67,118 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
         Ok(Self { console, session, action, options: parse_form(form)?, boot })
     }
 
-    async fn show_form(&self, preview: Result<ActionPreview, ApiError>, plan_changed: bool) -> PageResult {
-        let page =
-            action_page(&*self.console.current_status().await?, &self.action, &self.options, &preview, plan_changed);
+    async fn show_form(&self, preview: Result<ActionPreview, ApiError>, reason: PreviewReason) -> PageResult {
+        let page = action_page(&*self.console.current_status().await?, &self.action, &self.options, &preview, reason);
         self.console.show(self.session, &page).await
     }
 
+    /// Predicts the action without committing anything.
     async fn preview_plan(&self) -> Result<ActionPreview, ApiError> {
-        let (backend, operator) = (&*self.console.backend, caller_of(self.session));
+        let backend = &*self.console.backend;
+        let operator = caller_of(self.session);
         if backend.leadership().leader.is_none() {
-            return Err(hafen_state::port::ProposeError::NoLeader.into());
+            return Err(ProposeError::NoLeader.into());
         }
-        let (plan, stops) = match &self.action {
+        let mut warnings = Vec::new();
+        let plan = match &self.action {
             ConsoleAction::Operate(operation) => {
-                let mut view =
-                    api::execute_operation(backend, self.operate_request(operation, true)?, &operator).await?;
-                // What no plan says.
-                match operation {
-                    Operation::Rollback
-                    | Operation::Promote { .. }
-                    | Operation::Rejoin { .. }
-                    | Operation::DestroyDisk { .. }
-                    | Operation::AcceptDisk { .. }
-                    | Operation::AdoptDisk { .. } => view.stops.push(view.summary),
-                    Operation::Maintenance { .. } => {
-                        view.stops.push("Until it ends, nothing that fails there is recovered.".into())
-                    }
-                    Operation::Acknowledge { .. } => {
-                        let current = self.console.current_status().await?;
-                        view.stops.extend(
-                            current
-                                .status
-                                .alarms
-                                .iter()
-                                .filter(|alarm| alarm.over.is_none())
-                                .map(|alarm| alarm.text.clone()),
-                        );
-                    }
-                    _ => {}
-                }
-                (view.plan.unwrap_or_default(), view.stops)
+                // The reason is still being typed, and has no effect on the plan.
+                let request =
+                    OperateRequest { reason: "tried".to_owned(), dry_run: true, ..self.operate_request(operation)? };
+                let view = api::execute_operation(backend, request, &operator).await?;
+                warnings = view.stops;
+                warnings.extend(self.extra_warnings(operation, view.summary).await?);
+                view.plan.unwrap_or_default()
             }
-            ConsoleAction::Fence { fence } => (
-                backend
-                    .predict(fencing::prepare(&backend.state(), &self.fence_request(fence), &operator.name)?.commands)
-                    .await?,
-                Vec::new(),
-            ),
+            ConsoleAction::Fence { fence } => {
+                let prepared = fencing::prepare(&backend.state(), &self.fence_request(fence), &operator.name)?;
+                backend.predict(prepared.commands).await?
+            }
             ConsoleAction::Retry { retry } => {
                 let check = backend.check_push(retry_push_request(retry)).await?;
-                (
-                    check.plan.filter(|_| check.refusal.is_none()).ok_or_else(|| refusal_error(check.refusal))?,
-                    Vec::new(),
-                )
+                match (check.plan, check.refusal) {
+                    (Some(plan), None) => plan,
+                    (_, refusal) => return Err(refusal_error(refusal)),
+                }
             }
         };
-        // What goes on anyhow, such as the retries of a start, must not keep an operator from acting.
-        let outages: Vec<_> = plan
-            .outages
-            .iter()
-            .filter(|outage| self.is_running(&outage.object))
-            .map(|outage| {
-                (
-                    &outage.object,
-                    outage.role,
-                    outage.lasts.map(|duration| (duration.basis, duration.ms.max(1_000).ilog2())),
-                )
-            })
-            .collect();
+        let id = self.preview_id(&plan, &warnings);
+        Ok(ActionPreview { plan, warnings, id })
+    }
+
+    /// Warnings about consequences that the plan does not show.
+    async fn extra_warnings(&self, operation: &Operation, summary: String) -> Result<Vec<String>, ApiError> {
+        Ok(match operation {
+            Operation::Rollback
+            | Operation::Promote { .. }
+            | Operation::Rejoin { .. }
+            | Operation::DestroyDisk { .. }
+            | Operation::AcceptDisk { .. }
+            | Operation::AdoptDisk { .. } => vec![summary],
+            Operation::Maintenance { .. } => vec!["Until it ends, nothing that fails there is recovered.".into()],
+            Operation::Acknowledge { .. } => {
+                let current = self.console.current_status().await?;
+                let open_alarms = current.status.alarms.iter().filter(|alarm| alarm.over.is_none());
+                open_alarms.map(|alarm| alarm.text.clone()).collect()
+            }
+            _ => Vec::new(),
+        })
+    }
+
+    /// A digest of what the operator agrees to: the outages, the fenced nodes and the warnings.
+    ///
+    /// It leaves out what changes by itself, such as the retries of a failed start and small changes of an estimate.
+    /// Otherwise the operator might never get to act.
+    fn preview_id(&self, plan: &PlanView, warnings: &[String]) -> String {
+        let mut outages = Vec::new();
+        for outage in plan.outages.iter().filter(|outage| self.is_running(&outage.object)) {
+            let magnitude = outage.lasts.map(|duration| (duration.basis, duration.ms.max(1_000).ilog2()));
+            outages.push((&outage.object, outage.role, magnitude));
+        }
         let fenced: Vec<_> =
             plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object).collect();
-        let id = Digest::of(
-            format!("{:?}", (self.action.link(), &plan.from, outages, fenced, &stops, &self.boot)).as_bytes(),
-        )
-        .short();
-        Ok(ActionPreview { plan, warnings: stops, id })
+        let inputs = format!("{:?}", (self.action.link(), &plan.from, outages, fenced, warnings, &self.boot));
+        Digest::of(inputs.as_bytes()).short()
     }
 
     fn is_running(&self, instance: &str) -> bool {
-        let (state, name) = (self.console.backend.state(), api::report::text::resource_of(instance).into());
+        let state = self.console.backend.state();
+        let name = api::report::text::resource_of(instance).into();
         state.claims_of(&name).any(|(_, claim)| claim.is_running())
     }
 
+    /// Carries out the action, and returns a summary for the operator.
     async fn commit(&self) -> Result<String, ApiError> {
-        let (backend, operator) = (&*self.console.backend, caller_of(self.session));
+        let backend = &*self.console.backend;
+        let operator = caller_of(self.session);
         match &self.action {
             ConsoleAction::Operate(operation) => {
-                Ok(api::execute_operation(backend, self.operate_request(operation, false)?, &operator).await?.summary)
+                Ok(api::execute_operation(backend, self.operate_request(operation)?, &operator).await?.summary)
             }
             ConsoleAction::Fence { fence } => Ok(backend.fence(self.fence_request(fence), operator).await?.summary),
-            ConsoleAction::Retry { retry } => match backend.push(retry_push_request(retry), operator).await? {
-                view if view.answer == PushAnswer::Accepted => Ok(format!("the cluster follows {retry:.8} again")),
-                view if view.answer == PushAnswer::Unknown => {
-                    Err(hafen_state::port::ProposeError::Unknown(view.reason.unwrap_or_default()).into())
+            ConsoleAction::Retry { retry } => {
+                let view = backend.push(retry_push_request(retry), operator).await?;
+                match view.answer {
+                    PushAnswer::Accepted => Ok(format!("the cluster follows {retry:.8} again")),
+                    PushAnswer::Unknown => Err(ProposeError::Unknown(view.reason.unwrap_or_default()).into()),
+                    PushAnswer::Refused => Err(refusal_error(view.reason)),
                 }
-                view => Err(refusal_error(view.reason)),
-            },
+            }
         }
     }
 
-    fn operate_request(&self, operation: &Operation, dry_run: bool) -> Result<OperateRequest, ApiError> {
+    fn operate_request(&self, operation: &Operation) -> Result<OperateRequest, ApiError> {
         let ActionOptions { reason, until, force, .. } = self.options.clone();
-        let duration = (!until.is_empty())
-            .then(|| duration::parse(&until))
-            .transpose()
-            .map_err(|error| ApiError::new(ErrorCode::Usage, error))?;
-        let operation = match operation.clone() {
-            Operation::ConfirmOff { node, .. } => Operation::ConfirmOff { node, boot: self.boot.clone() },
-            other => other,
-        };
-        let reason = if dry_run { "tried".to_owned() } else { reason };
-        Ok(OperateRequest {
-            operation,
-            reason,
-            expires_ms: None,
-            lasts_ms: duration.map(|length| length.as_millis() as u64),
-            dry_run,
-            force,
-        })
+        let mut lasts_ms = None;
+        if !until.is_empty() {
+            let length = duration::parse(&until).map_err(|error| ApiError::new(ErrorCode::Usage, error))?;
+            lasts_ms = Some(length.as_millis() as u64);
+        }
+        let mut operation = operation.clone();
+        if let Operation::ConfirmOff { boot, .. } = &mut operation {
+            boot.clone_from(&self.boot);
+        }
+        Ok(OperateRequest { operation, reason, expires_ms: None, lasts_ms, dry_run: false, force })
     }
 
     fn fence_request(&self, node: &str) -> FenceRequest {
@@ -197,7 +197,7 @@ fn retry_push_request(tip: &str) -> PushRequest {
     PushRequest {
         revision: tip.to_owned(),
         parent: Some(tip.to_owned()),
-        options: vec!["allow-held".into()],
+        options: vec![PushWaiver::AllowHeld.option_name().into()],
         quarantine: None,
     }
 }

@@ -1,4 +1,4 @@
-//! Who may come in: sessions, their cookie, and the defence against other sites.
+//! Signs people in and out, and defends against requests from other sites.
 
 use crate::pages::{auth, layout};
 use crate::{ConsoleBackend, ConsoleState, CurrentSession, ErrorPage, PageResult};
@@ -16,21 +16,14 @@ const COOKIE_PREFIX: &str = "__Host-hafen=";
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
                       frame-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// Refuses a POST from another site, which may be another port of this machine.
+/// Refuses a POST from another site, which may be another port of this machine. Adds the security headers to every
+/// response.
 pub async fn enforce_same_origin(request: Request, next: Next) -> Response {
-    let headers = request.headers();
-    let header_text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let host = request.uri().authority().map(|host| host.as_str()).or(header_text("host"));
-    let is_same_origin = match header_text("sec-fetch-site") {
-        Some(site) => site == "same-origin",
-        None => host.is_some() && header_text("origin").and_then(|origin| origin.strip_prefix("https://")) == host,
-    };
-    let mut response = match is_same_origin || request.method().is_safe() {
-        true => next.run(request).await,
-        false => {
-            ErrorPage(ApiError::new(ErrorCode::Forbidden, "this request does not come from a page of the console"))
-                .into_response()
-        }
+    let mut response = if request.method().is_safe() || is_same_origin(&request) {
+        next.run(request).await
+    } else {
+        let error = ApiError::new(ErrorCode::Forbidden, "this request does not come from a page of the console");
+        ErrorPage(error).into_response()
     };
     response
         .headers_mut()
@@ -45,7 +38,21 @@ pub async fn enforce_same_origin(request: Request, next: Next) -> Response {
     response
 }
 
-/// The secret of a link is no cookie.
+fn is_same_origin(request: &Request) -> bool {
+    if let Some(site) = header_text(request, "sec-fetch-site") {
+        return site == "same-origin";
+    }
+    // Older browsers send only `Origin`. HTTP/2 has the host in the URI, and HTTP/1.1 in a header.
+    let authority = request.uri().authority().map(|authority| authority.as_str());
+    let Some(host) = authority.or(header_text(request, "host")) else { return false };
+    header_text(request, "origin").and_then(|origin| origin.strip_prefix("https://")) == Some(host)
+}
+
+fn header_text<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
+    request.headers().get(name)?.to_str().ok()
+}
+
+/// The session of the request's cookie. The secret of an unused login link is not accepted as a cookie.
 pub fn find_session(backend: &impl ClusterBackend, headers: &HeaderMap) -> Option<SessionView> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let secret = cookies
@@ -54,6 +61,7 @@ pub fn find_session(backend: &impl ClusterBackend, headers: &HeaderMap) -> Optio
     sessions::find(backend, secret).filter(|session| session.link_ends_ms.is_none())
 }
 
+/// Redirects to the login page unless the request has a session.
 pub async fn require_session<B: ClusterBackend>(
     State(console): ConsoleState<B>,
     mut request: Request,
@@ -66,6 +74,7 @@ pub async fn require_session<B: ClusterBackend>(
     next.run(request).await
 }
 
+/// Refuses a session that may only read.
 pub async fn require_operator(Extension(session): CurrentSession, request: Request, next: Next) -> PageResult {
     if !session.may_act {
         return Err(ApiError::new(ErrorCode::Forbidden, "this session only reads")
@@ -79,7 +88,7 @@ pub async fn sign_in_help<B: ClusterBackend>(State(console): ConsoleState<B>) ->
     Html(layout::bare_document(&auth::sign_in_help("Sign in with a link", &console.backend.node())).0)
 }
 
-/// Only shows a button, so that a program which follows links does not use this one up.
+/// Shows a button instead of signing in, so that a program that previews links does not use this one up.
 pub async fn confirm_sign_in<B: ClusterBackend>(
     State(console): ConsoleState<B>,
     Path(link): Path<String>,
@@ -93,6 +102,7 @@ pub async fn confirm_sign_in<B: ClusterBackend>(
     (status, Html(layout::bare_document(&page).0))
 }
 
+/// Exchanges a login link for a cookie.
 pub async fn sign_in<B: ClusterBackend>(State(console): ConsoleState<B>, Path(link): Path<String>) -> PageResult {
     let backend = &*console.backend;
     let secret =
@@ -101,14 +111,17 @@ pub async fn sign_in<B: ClusterBackend>(State(console): ConsoleState<B>, Path(li
     Ok(with_cookie(&secret, ends_ms.saturating_sub(backend.wall_ms()), Redirect::to("/")))
 }
 
+/// Ends the session. The browser forgets its cookie even if that fails.
 pub async fn sign_out<B: ClusterBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
 ) -> Response {
     let fallback_hint =
         format!("this browser has forgotten the session; `hafen sessions --end {}` ends it", session.id);
-    let result = sessions::end(&*console.backend, &session.id).await;
-    with_cookie("", 0, result.map(|()| Redirect::to("/login")).map_err(|error| ErrorPage(error.hint(fallback_hint))))
+    match sessions::end(&*console.backend, &session.id).await {
+        Ok(()) => with_cookie("", 0, Redirect::to("/login")),
+        Err(error) => with_cookie("", 0, ErrorPage(error.hint(fallback_hint))),
+    }
 }
 
 pub async fn list_sessions<B: ConsoleBackend>(

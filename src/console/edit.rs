@@ -1,12 +1,13 @@
-//! Opens a document of git, and sends its changed text on as a commit.
+//! Opens a manifest in the editor, and submits the changed text as a commit.
 
-use super::pages::edit::{self, EditDraft, EditQuery, PUSH_OPTIONS};
+use super::pages::edit::{self, EditDraft, EditQuery};
 use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use crate::pages::layout::FlashMessage;
 use axum::Extension;
 use axum::extract::{Path, Query, State};
-use hafen_api::types::{EditRequest, SessionView, TextView};
-use hafen_api::{ApiError, ErrorCode};
+use hafen_api::ApiError;
+use hafen_api::transport::backend::{EditOutcome, PushWaiver};
+use hafen_api::types::{EditRequest, EditView, SessionView, TextView};
 use hafen_manifest::excerpt::DocumentExcerpt;
 use std::collections::BTreeMap;
 
@@ -14,32 +15,29 @@ pub async fn list_manifests<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
 ) -> PageResult {
-    let page = edit::manifest_list_page(
-        &*console.current_status().await?,
-        &console.backend.history(edit::MAX_COMMITS_SHOWN).await?,
-    );
-    console.show(&session, &page).await
+    let current = console.current_status().await?;
+    let history = console.backend.history(edit::MAX_COMMITS_SHOWN).await?;
+    console.show(&session, &edit::manifest_list_page(&current, &history)).await
 }
 
+/// Shows the editor for a file of the newest commit. With `from`, it proposes the text of that earlier revision.
 pub async fn open_file<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     Path(path): Path<String>,
     Query(query): Query<EditQuery>,
 ) -> PageResult {
-    let tip = console.backend.state().git_tip().cloned();
-    let tip = tip.ok_or_else(|| ApiError::new(ErrorCode::NoSuchObject, "no manifests were pushed yet"))?;
+    let tip = console.backend.state().git_tip().cloned().ok_or_else(ApiError::no_manifests)?;
     let mut form_fields = BTreeMap::new();
     if let Some(earlier_revision) = &query.from {
-        form_fields.insert(
-            "text".into(),
-            console.backend.read_file(earlier_revision.as_str().into(), path.clone()).await?.text,
-        );
+        let earlier_file = console.backend.read_file(earlier_revision.as_str().into(), path.clone()).await?;
+        form_fields.insert("text".into(), earlier_file.text);
         form_fields.insert("message".into(), format!("Take {path} back to {earlier_revision:.8}"));
     }
     console.process_edit(&session, console.backend.read_file(tip, path).await?, query, form_fields).await
 }
 
+/// Handles the form of the editor.
 pub async fn submit_edit<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
@@ -57,6 +55,8 @@ pub async fn submit_edit<B: ConsoleBackend>(
 }
 
 impl<B: ConsoleBackend> WebConsole<B> {
+    /// Checks the edit in the form, and applies it if the form names the plan that was shown. Otherwise it shows the
+    /// editor with the plan.
     pub(super) async fn process_edit(
         &self,
         session: &SessionView,
@@ -66,7 +66,7 @@ impl<B: ConsoleBackend> WebConsole<B> {
     ) -> PageResult {
         if file.text.replace("\r\n", "").contains(['\r', '\0']) {
             let message = format!("{} has control characters that a browser would change", file.path);
-            return Err(ApiError::new(ErrorCode::Refused, message).hint("edit it in a clone of the repository").into());
+            return Err(ApiError::refused(message).hint("edit it in a clone of the repository").into());
         }
         let excerpt = DocumentExcerpt::at_line(&file.text, query.at);
         let text = match form_fields.get("text") {
@@ -79,32 +79,16 @@ impl<B: ConsoleBackend> WebConsole<B> {
             text: text.clone(),
             author: session.author.clone(),
             message: form_fields.get("message").cloned().unwrap_or_default(),
-            options: PUSH_OPTIONS
-                .iter()
-                .filter(|(name, _)| form_fields.contains_key(*name))
-                .map(|(name, _)| (*name).to_owned())
-                .collect(),
+            options: selected_push_options(&form_fields),
             plan: form_fields.get("apply").cloned(),
             new: query.new == Some(true),
         };
         let outcome = if text == file.text { None } else { Some(self.backend.edit(request, caller_of(session)).await) };
         let page = match &outcome {
-            Some(Ok(view)) if view.applied => {
-                let summary = format!(
-                    "{:.8} is {}",
-                    view.revision,
-                    if view.forge.is_some() { "on the forge" } else { "applied" }
-                );
-                let undo = query
-                    .new
-                    .is_none()
-                    .then(|| EditQuery { from: Some(file.revision), ..EditQuery::default() }.link(&file.path));
-                return self.redirect_with_flash(
-                    session,
-                    FlashMessage { text: [&[summary], view.warnings.as_slice()].concat().join("; "), undo_link: undo },
-                );
+            Some(Ok(EditOutcome { view, .. })) if view.applied => {
+                return self.redirect_with_flash(session, applied_message(view, &file, &query));
             }
-            Some(Ok(view)) if view.patch.is_some() => edit::proposal_page(view),
+            Some(Ok(EditOutcome { view, .. })) if view.patch.is_some() => edit::proposal_page(view),
             _ => edit::edit_page(&EditDraft {
                 file: &file,
                 query: &query,
@@ -116,4 +100,24 @@ impl<B: ConsoleBackend> WebConsole<B> {
         };
         self.show(session, &page).await
     }
+}
+
+fn selected_push_options(form_fields: &BTreeMap<String, String>) -> Vec<String> {
+    let names = PushWaiver::ALL.map(PushWaiver::option_name);
+    names.into_iter().filter(|name| form_fields.contains_key(*name)).map(str::to_owned).collect()
+}
+
+/// The message after an edit was applied. `file` is the version before the edit.
+fn applied_message(view: &EditView, file: &TextView, query: &EditQuery) -> FlashMessage {
+    let result = if view.forge.is_some() { "on the forge" } else { "applied" };
+    let mut text = format!("{:.8} is {result}", view.revision);
+    for warning in &view.warnings {
+        text += &format!("; {warning}");
+    }
+    // A new file has no earlier text to go back to.
+    if query.new.is_some() {
+        return FlashMessage { text, undo_link: None };
+    }
+    let undo_query = EditQuery { from: Some(file.revision.clone()), ..EditQuery::default() };
+    FlashMessage { text, undo_link: Some(undo_query.link(&file.path)) }
 }

@@ -1,4 +1,4 @@
-//! The routes about guests that only operators have: a new guest, and the screen of one.
+//! The guest routes that need an operator: creating a guest, and using its console.
 
 use super::pages::edit::EditQuery;
 use super::pages::guests::{self, NewGuestForm};
@@ -10,17 +10,18 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{Html, IntoResponse};
 use futures_util::StreamExt;
+use hafen_api::ApiError;
 use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_api::types::TextView;
-use hafen_api::{ApiError, ErrorCode};
-use hafen_model::Kind;
+use hafen_model::{Kind, Spec};
 use serde::Deserialize;
 use std::time::Duration;
 
-/// xterm.js and noVNC write styles, and noVNC draws from data. So they get a frame of their own, with this policy.
+/// xterm.js and noVNC need inline styles, and noVNC also needs `data:` images. So they run in a frame with this weaker
+/// policy.
 const FRAME_POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; \
                             img-src 'self' data:; connect-src 'self'; base-uri 'none'; frame-ancestors 'self'";
-/// How soon a console ends after its session.
+/// How often an open console checks that its session is still valid.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
@@ -28,24 +29,19 @@ pub struct GuestConsoleQuery {
     screen: bool,
 }
 
-/// Without a name this is the form. With one it is the editor, with the document that the form describes.
+/// Shows the form for a new guest. Once the form has a name, this shows the editor with the generated manifest.
 pub async fn new_guest<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     Query(form): Query<NewGuestForm>,
 ) -> PageResult {
     let current = console.current_status().await?;
-    let spec_and_tip = current.state.spec().zip(current.state.git_tip());
-    let (spec, tip) =
-        spec_and_tip.ok_or_else(|| ApiError::new(ErrorCode::NoSuchObject, "no manifests were pushed yet"))?;
+    let spec = current.state.spec().ok_or_else(ApiError::no_manifests)?;
+    let tip = current.state.git_tip().ok_or_else(ApiError::no_manifests)?;
     if form.name.is_empty() {
         return console.show(&session, &guests::new_guest_page(spec)).await;
     }
-    let other_guest_file =
-        spec.origins.iter().find(|(object, _)| object.kind == Kind::VirtualMachine).map(|(_, origin)| &origin.file);
-    let root = spec.cluster.source.as_ref().map_or("", |source| source.path.trim_matches('/'));
-    let dir = other_guest_file.map_or(root, |file| file.rsplit_once('/').map_or("", |(dir, _)| dir));
-    let path = format!("{}/{}.yaml", if dir.starts_with(root) { dir } else { root }, form.name);
+    let path = format!("{}/{}.yaml", guest_dir(spec), form.name);
     let file =
         TextView { path: path.trim_start_matches('/').to_owned(), revision: tip.to_string(), ..TextView::default() };
     let form_fields =
@@ -55,13 +51,29 @@ pub async fn new_guest<B: ConsoleBackend>(
         .await
 }
 
+/// The directory for the manifest of a new guest: that of another guest, or else the root of the manifests.
+fn guest_dir(spec: &Spec) -> &str {
+    let root = spec.cluster.source.as_ref().map_or("", |source| source.path.trim_matches('/'));
+    let Some((_, origin)) = spec.origins.iter().find(|(object, _)| object.kind == Kind::VirtualMachine) else {
+        return root;
+    };
+    let dir = origin.file.rsplit_once('/').map_or("", |(dir, _)| dir);
+    // The other guest may be in a base outside the cluster's directory.
+    if dir.starts_with(root) { dir } else { root }
+}
+
+/// Serves the document in which a guest's console runs.
 pub async fn viewer_frame(
     Path(name): Path<String>,
     Query(GuestConsoleQuery { screen }): Query<GuestConsoleQuery>,
 ) -> impl IntoResponse {
-    ([(header::CONTENT_SECURITY_POLICY, FRAME_POLICY)], Html(guests::viewer_document(&name, screen).0))
+    (
+        [(header::CONTENT_SECURITY_POLICY, FRAME_POLICY)],
+        Html(guests::viewer_document(&name, GuestConsoleKind::from_screen_flag(screen)).0),
+    )
 }
 
+/// Streams the output of a guest's console until the session ends.
 pub async fn open_console<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
@@ -79,7 +91,7 @@ pub async fn open_console<B: ConsoleBackend>(
     Ok(guest_console.into_response().map(|body| Body::from_stream(body.into_data_stream().take_until(signed_out))))
 }
 
-pub async fn keys<B: ConsoleBackend>(
+pub async fn send_keys<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Path(id): Path<String>,
     keys: Bytes,

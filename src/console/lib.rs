@@ -1,7 +1,8 @@
 //! The console: pages that every node serves on the cluster's port.
 //!
-//! `door`: who may come in. `live`: the pages that follow the cluster, and their stream. `act`: operations. `edit`:
-//! changes as commits. `pages`: views → HTML, pure. `assets`: the style sheet and the script.
+//! `auth` signs people in. `live` serves the pages that follow the cluster, and their event stream. `actions` runs
+//! operations, `edit` turns changes into commits, and `guests` connects to guests. `pages` renders views as HTML and is
+//! pure. `assets` has the style sheet and the scripts.
 //!
 //! Invariants: only a POST from one of our own pages changes anything; nothing is done whose plan was not shown; all text
 //! is escaped; a viewer sees no manifest and no output of an agent.
@@ -19,7 +20,7 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::http::header;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{Html, IntoResponse, Redirect, Response};
-use axum::routing::{get, post};
+use axum::routing::{MethodRouter, get, post};
 use axum::{Extension, Router};
 use hafen_api::transport::backend::{DeployBackend, GuestBackend, InspectBackend, OperateBackend, StatusBackend};
 use hafen_api::transport::cache::{CachedStatus, present};
@@ -30,8 +31,10 @@ use pages::layout::{self, FlashMessage, Page};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// The largest form: a file of 4 MiB, in which each byte may take three.
+/// The largest form: a file of 4 MiB, in which percent-encoding may triple each byte.
 const BODY_LIMIT: usize = 12 << 20;
+const CSS_TYPE: &str = "text/css; charset=utf-8";
+const SCRIPT_TYPE: &str = "text/javascript; charset=utf-8";
 
 /// What the console needs from the daemon. It cannot create tokens, admit nodes or stop the daemon.
 pub trait ConsoleBackend: StatusBackend + InspectBackend + OperateBackend + DeployBackend + GuestBackend {}
@@ -41,8 +44,8 @@ impl<B: StatusBackend + InspectBackend + OperateBackend + DeployBackend + GuestB
 /// The state that all routes of the console share.
 struct WebConsole<B> {
     backend: Arc<B>,
-    page_cache: live::PageCache,
-    /// What the next page of each session says about its last act.
+    page_cache: Mutex<live::PageCache>,
+    /// The message that the next page of each session shows about its last action, by session id.
     flash_messages: Mutex<BTreeMap<String, FlashMessage>>,
 }
 
@@ -65,13 +68,10 @@ impl IntoResponse for ErrorPage {
     }
 }
 
+/// All routes of the console. Each `route_layer` guards the routes that are listed above it.
 pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
-    let console =
-        Arc::new(WebConsole { backend, page_cache: live::PageCache::default(), flash_messages: Mutex::default() });
-    let asset = |content_type: &'static str, text: &'static str| {
-        get(move || async move { ([(header::CONTENT_TYPE, content_type)], text) })
-    };
-    let (css, script) = ("text/css; charset=utf-8", "text/javascript; charset=utf-8");
+    let console = Arc::new(WebConsole { backend, page_cache: Mutex::default(), flash_messages: Mutex::default() });
+
     Router::new()
         .route("/act", get(actions::show_preview::<B>).post(actions::execute::<B>))
         .route("/edit", get(edit::list_manifests::<B>))
@@ -84,7 +84,7 @@ pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
         .route("/new-machine", get(guests::new_guest::<B>))
         .route("/machines/{name}/frame", get(guests::viewer_frame))
         .route("/machines/{name}/console", post(guests::open_console::<B>))
-        .route("/keys/{id}", post(guests::keys::<B>))
+        .route("/keys/{id}", post(guests::send_keys::<B>))
         .route_layer(from_fn(auth::require_operator))
         .route("/machines", get(live::live_page::<B>))
         .route("/machines/{name}", get(live::live_page::<B>))
@@ -97,15 +97,20 @@ pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
         .route_layer(from_fn_with_state(Arc::clone(&console), auth::require_session::<B>))
         .route("/login", get(auth::sign_in_help::<B>))
         .route("/login/{link}", get(auth::confirm_sign_in::<B>).post(auth::sign_in::<B>))
-        .route("/console.css", asset(css, include_str!("assets/console.css")))
-        .route("/console.js", asset(script, include_str!("assets/console.js")))
-        .route("/screen.js", asset(script, include_str!("assets/screen.js")))
-        .route("/vendor/novnc.js", asset(script, include_str!("assets/vendor/novnc.js")))
-        .route("/vendor/xterm.js", asset(script, include_str!("assets/vendor/xterm.js")))
-        .route("/vendor/xterm.css", asset(css, include_str!("assets/vendor/xterm.css")))
+        .route("/console.css", asset(CSS_TYPE, include_str!("assets/console.css")))
+        .route("/console.js", asset(SCRIPT_TYPE, include_str!("assets/console.js")))
+        .route("/screen.js", asset(SCRIPT_TYPE, include_str!("assets/screen.js")))
+        .route("/vendor/novnc.js", asset(SCRIPT_TYPE, include_str!("assets/vendor/novnc.js")))
+        .route("/vendor/xterm.js", asset(SCRIPT_TYPE, include_str!("assets/vendor/xterm.js")))
+        .route("/vendor/xterm.css", asset(CSS_TYPE, include_str!("assets/vendor/xterm.css")))
         .route("/icon.svg", asset("image/svg+xml", include_str!("assets/icon.svg")))
         .route_layer(from_fn(auth::enforce_same_origin))
         .with_state(console)
+}
+
+/// A route for a file that is compiled into the program.
+fn asset<S: Clone + Send + Sync + 'static>(content_type: &'static str, text: &'static str) -> MethodRouter<S> {
+    get(move || async move { ([(header::CONTENT_TYPE, content_type)], text) })
 }
 
 impl<B: ConsoleBackend> WebConsole<B> {
@@ -113,20 +118,21 @@ impl<B: ConsoleBackend> WebConsole<B> {
         present(&self.backend).await
     }
 
+    /// Responds with a page, including the navigation and the pending flash message.
     async fn show(&self, session: &SessionView, page: &Page) -> PageResult {
         let current = self.current_status().await?;
         let flash = lock(&self.flash_messages).remove(&session.id);
         Ok(Html(layout::full_document(&current, session, page, flash).0).into_response())
     }
 
-    /// Goes to the first page, which says what was done.
+    /// Redirects to the start page, which then shows the message.
     fn redirect_with_flash(&self, session: &SessionView, flash: FlashMessage) -> PageResult {
         lock(&self.flash_messages).insert(session.id.clone(), flash);
         Ok(Redirect::to("/").into_response())
     }
 }
 
-/// Anybody can claim any author, so the log also names the user who made the link.
+/// The caller for the log. Anybody can claim any author, so the name includes the user who created the login link.
 fn caller_of(session: &SessionView) -> Caller {
     let name = pages::widgets::author_name(&session.author);
     Caller {

@@ -1,11 +1,11 @@
-//! Gathers what the pages that follow the cluster show, and sends them anew when it changes.
+//! Serves the pages that follow the cluster, and streams a new version whenever one changes.
 
 use super::pages::{cluster, guests, service, what_if};
 use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, parse_form};
-use crate::auth;
-use crate::pages::auth as errors;
+use crate::{auth, pages};
+
 use crate::pages::failure_details::{FailureDetails, ManifestExcerpt};
-use crate::pages::layout::{self, Page};
+use crate::pages::layout::{self, Freshness, Page};
 use crate::pages::widgets::{PageContext, PageQuery, link};
 use axum::Extension;
 use axum::extract::{Query, State};
@@ -18,24 +18,46 @@ use hafen_api::transport::cache::{CachedStatus, losses};
 use hafen_api::transport::lock;
 use hafen_api::{ApiError, ErrorCode, operate};
 use hafen_manifest::excerpt::DocumentExcerpt;
-use hafen_model::{InstanceId, Kind};
+use hafen_model::{InstanceId, Kind, Origin, Revision};
 use hafen_net::EndlessResponse;
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{OnceCell, watch};
 
-/// A page that hears nothing for 5 s says that it is old.
+/// The browser marks a page as stale after 5 s without an event.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// How long one rendering tries losses. The stream brings the rest.
+/// How long one rendering may simulate losses. The stream delivers the remaining results later.
 const LOSSES_TIME_BUDGET: Duration = Duration::from_secs(1);
 const MAP_LOSSES_TIME_BUDGET: Duration = Duration::from_millis(30);
-/// More different pages than people have open. Viewers choose the addresses.
+/// Viewers choose the addresses, so the cache needs a limit. People have far fewer different pages open.
 const MAX_CACHED_PAGES: usize = 100;
 
-/// The pages of one [`CachedStatus`], by address and by whether their reader may act.
-pub type PageCache = Mutex<(Option<Arc<CachedStatus>>, BTreeMap<(String, bool), Arc<OnceCell<Arc<Page>>>>)>;
+/// The rendered pages of one [`CachedStatus`].
+#[derive(Default)]
+pub struct PageCache {
+    status: Option<Arc<CachedStatus>>,
+    pages: BTreeMap<PageKey, Arc<OnceCell<Arc<Page>>>>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct PageKey {
+    uri: String,
+    may_act: bool,
+}
+
+impl PageCache {
+    /// The cell for a page. Drops all pages first if they show another status, or if there are too many.
+    fn cell(&mut self, status: &Arc<CachedStatus>, key: PageKey) -> Arc<OnceCell<Arc<Page>>> {
+        let is_current = self.status.as_ref().is_some_and(|cached| Arc::ptr_eq(cached, status));
+        if !is_current || self.pages.len() > MAX_CACHED_PAGES {
+            self.status = Some(Arc::clone(status));
+            self.pages.clear();
+        }
+        Arc::clone(self.pages.entry(key).or_default())
+    }
+}
 
 pub async fn live_page<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
@@ -51,105 +73,109 @@ pub struct SearchQuery {
     name: String,
 }
 
+/// Handles the search field: redirects to the page of a node or a resource.
 pub async fn go_to_name<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Query(SearchQuery { name }): Query<SearchQuery>,
 ) -> PageResult {
-    let (state, name) = (console.backend.state(), name.trim());
-    let location = match state.nodes.contains_key(name) {
-        true => link("/", &[("node", name)]),
-        false => format!("/s/{}", operate::resolve_resource(&state, name)?),
+    let state = console.backend.state();
+    let name = name.trim();
+    let location = if state.nodes.contains_key(name) {
+        link("/", &[("node", name)])
+    } else {
+        format!("/s/{}", operate::resolve_resource(&state, name)?)
     };
     Ok(Redirect::to(&location).into_response())
 }
 
 impl<B: ConsoleBackend> WebConsole<B> {
+    /// Renders the page at this address.
     async fn render(&self, current: &CachedStatus, uri: &Uri, may_act: bool) -> Result<Page, ApiError> {
         let query: PageQuery = parse_form(uri.query().unwrap_or_default())?;
         let ctx = PageContext { current, query: &query, may_act };
         if let Some(name) = uri.path().strip_prefix("/s/") {
-            let resource = operate::resolve_resource(&current.state, name)?;
-            let name = current.state.spec().and_then(|spec| spec.primitives_of(&resource).pop()).unwrap_or(&resource);
-            let (why, evidence) =
-                (self.backend.why(name.clone(), None).await?, self.load_evidence(ctx, name.as_str()).await);
-            return Ok(service::service_page(ctx, &why, evidence.as_ref(), &self.backend.events().history()));
+            return self.render_service(ctx, name).await;
         }
-        if let Some(name) = uri.path().strip_prefix(guests::GUESTS_PATH) {
-            let Some(name) = name.strip_prefix('/') else { return Ok(guests::guest_list_page(ctx)) };
-            let guest = current.status.guests.iter().find(|guest| guest.name == name);
-            let not_found = || ApiError::new(ErrorCode::NoSuchObject, format!("there is no guest `{name}`"));
-            return Ok(guests::guest_page(ctx, guest.ok_or_else(not_found)?));
+        if let Some(rest) = uri.path().strip_prefix(guests::GUESTS_PATH) {
+            let Some(name) = rest.strip_prefix('/') else { return Ok(guests::guest_list_page(ctx)) };
+            let Some(guest) = current.status.guests.iter().find(|guest| guest.name == name) else {
+                return Err(ApiError::new(ErrorCode::NoSuchObject, format!("there is no guest `{name}`")));
+            };
+            return Ok(guests::guest_page(ctx, guest));
         }
         if uri.path() == "/what-if" {
-            return Ok(what_if::what_if_page(
-                ctx,
-                &losses(&self.backend, query.lost.clone(), LOSSES_TIME_BUDGET).await?,
-            ));
+            let losses = losses(&self.backend, query.lost.clone(), LOSSES_TIME_BUDGET).await?;
+            return Ok(what_if::what_if_page(ctx, &losses));
         }
         if query.at.is_some() || query.time.is_some() {
             return cluster::historical_page(ctx, &self.backend.events().history());
         }
-        let evidence = match current.overview.problems.first().and_then(|problem| problem.instance.as_ref()) {
+        Ok(self.render_cluster(ctx).await)
+    }
+
+    /// Renders the page of a resource. A group or a clone is represented by its last member.
+    async fn render_service(&self, ctx: PageContext<'_>, name: &str) -> Result<Page, ApiError> {
+        let state = &ctx.current.state;
+        let resource = operate::resolve_resource(state, name)?;
+        let member = state.spec().and_then(|spec| spec.primitives_of(&resource).pop()).unwrap_or(&resource);
+        let why = self.backend.why(member.clone(), None).await?;
+        let evidence = self.load_evidence(ctx, member.as_str()).await;
+        Ok(service::service_page(ctx, &why, evidence.as_ref(), &self.backend.events().history()))
+    }
+
+    async fn render_cluster(&self, ctx: PageContext<'_>) -> Page {
+        let evidence = match ctx.current.overview.problems.first().and_then(|problem| problem.instance.as_ref()) {
             Some(instance) => self.load_evidence(ctx, resource_of(instance)).await,
             None => None,
         };
-        let losses = match cluster::shows_losses(current) {
-            true => losses(&self.backend, None, MAP_LOSSES_TIME_BUDGET).await.ok(),
-            false => None,
+        let losses = if cluster::shows_losses(ctx.current) {
+            losses(&self.backend, None, MAP_LOSSES_TIME_BUDGET).await.ok()
+        } else {
+            None
         };
-        Ok(cluster::cluster_page(
-            ctx,
-            evidence.as_ref(),
-            losses.as_ref(),
-            &self.backend.events().newest(cluster::MAX_EVENTS_READ),
-            &self.backend.events().history(),
-        ))
+        let events = self.backend.events().newest(cluster::MAX_EVENTS_READ);
+        cluster::cluster_page(ctx, evidence.as_ref(), losses.as_ref(), &events, &self.backend.events().history())
     }
 
-    async fn load_evidence(
-        &self,
-        PageContext { current, may_act, .. }: PageContext<'_>,
-        name: &str,
-    ) -> Option<FailureDetails> {
-        let (origin, target) =
-            (current.state.spec().filter(|_| may_act)?.origin(Kind::Resource, name)?, current.state.target.as_ref()?);
-        let records = current.state.history.iter().filter(|(key, _)| key.instance.resource.as_str() == name);
-        let last_node =
-            records.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms)).map(|(key, _)| key.node.clone());
-        let load_excerpt = async {
-            let file = self.backend.read_file(target.revision.clone(), origin.file.clone()).await?;
-            let excerpt = DocumentExcerpt::at_line(&file.text, Some(origin.line));
-            let lines: Vec<(u32, String)> =
-                (excerpt.first_line()..).zip(excerpt.text.lines().map(str::to_owned)).collect();
-            let locations = lines.iter().map(|(number, _)| format!("{}:{number}:1", origin.file)).collect();
-            Ok(ManifestExcerpt {
-                location: origin.to_string(),
-                lines,
-                commits: self.backend.blame_lines(locations).await,
-            })
-        };
-        let (output, excerpt) = tokio::join!(self.backend.output(InstanceId::plain(name), last_node), load_excerpt);
+    /// Loads the last output of a resource's agent, and its manifest. Viewers may see neither.
+    async fn load_evidence(&self, ctx: PageContext<'_>, name: &str) -> Option<FailureDetails> {
+        if !ctx.may_act {
+            return None;
+        }
+        let state = &ctx.current.state;
+        let origin = state.spec()?.origin(Kind::Resource, name)?;
+        let target = state.target.as_ref()?;
+        let records = state.history.iter().filter(|(key, _)| key.instance.resource.as_str() == name);
+        let last_record = records.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms));
+        let last_node = last_record.map(|(key, _)| key.node.clone());
+        let (output, excerpt) = tokio::join!(
+            self.backend.output(InstanceId::plain(name), last_node),
+            self.load_excerpt(&target.revision, origin)
+        );
         Some(FailureDetails { output, excerpt })
+    }
+
+    /// Loads the document at `origin`, with the commit that last changed each line.
+    async fn load_excerpt(&self, revision: &Revision, origin: &Origin) -> Result<ManifestExcerpt, ApiError> {
+        let file = self.backend.read_file(revision.clone(), origin.file.clone()).await?;
+        let excerpt = DocumentExcerpt::at_line(&file.text, Some(origin.line));
+        let lines: Vec<(u32, String)> = (excerpt.first_line()..).zip(excerpt.text.lines().map(str::to_owned)).collect();
+        let locations = lines.iter().map(|(number, _)| format!("{}:{number}:1", origin.file)).collect();
+        let commits = self.backend.blame_lines(locations).await;
+        Ok(ManifestExcerpt { location: origin.to_string(), lines, commits })
     }
 
     /// Renders a page once for all who have it open.
     async fn render_cached(&self, current: &Arc<CachedStatus>, uri: &Uri, may_act: bool) -> Arc<Page> {
-        let key = (uri.to_string(), may_act);
-        let cell = {
-            let mut cache = lock(&self.page_cache);
-            if cache.0.as_ref().is_none_or(|cached_for| !Arc::ptr_eq(cached_for, current))
-                || cache.1.len() > MAX_CACHED_PAGES
-            {
-                *cache = (Some(Arc::clone(current)), BTreeMap::new());
-            }
-            Arc::clone(cache.1.entry(key.clone()).or_default())
-        };
-        let render_page = || async {
-            Arc::new(self.render(current, uri, may_act).await.unwrap_or_else(|error| errors::error(&error)))
-        };
-        let page = Arc::clone(cell.get_or_init(render_page).await);
+        let key = PageKey { uri: uri.to_string(), may_act };
+        let cell = lock(&self.page_cache).cell(current, key.clone());
+        let page = cell.get_or_init(|| async {
+            let result = self.render(current, uri, may_act).await;
+            Arc::new(result.unwrap_or_else(|error| pages::auth::error(&error)))
+        });
+        let page = Arc::clone(page.await);
         if page.is_incomplete {
-            lock(&self.page_cache).1.remove(&key);
+            lock(&self.page_cache).pages.remove(&key);
         }
         page
     }
@@ -164,23 +190,22 @@ pub struct LiveStreamQuery {
 struct PageSubscriber<B> {
     console: Arc<WebConsole<B>>,
     headers: HeaderMap,
-    /// None: only its stamp is live.
+    /// None: the content of this page is static, and only its freshness stamp is updated.
     uri: Option<Uri>,
     changes: watch::Receiver<u64>,
     last_sent: Option<Arc<Page>>,
-    /// As long as the last rendering took, so that pages never take a whole core from a failover.
+    /// The pause before the next rendering. It is as long as the last rendering took, so that pages leave processor
+    /// time for a failover.
     pause: Duration,
 }
 
+/// Streams the updates of one open page as server-sent events, until its session ends.
 pub async fn event_stream<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     headers: HeaderMap,
     Query(LiveStreamQuery { page }): Query<LiveStreamQuery>,
 ) -> Response {
-    let uri = page.parse().ok().filter(|uri: &Uri| {
-        matches!(uri.path(), "/" | "/what-if")
-            || ["/s/", guests::GUESTS_PATH].iter().any(|prefix| uri.path().starts_with(prefix))
-    });
+    let uri = page.parse().ok().filter(is_live_page);
     let changes = console.backend.cache().subscribe();
     let subscriber = PageSubscriber { console, headers, uri, changes, last_sent: None, pause: Duration::ZERO };
     let event_batches = futures_util::stream::unfold(Some(subscriber), |subscriber| async {
@@ -197,16 +222,27 @@ pub async fn event_stream<B: ConsoleBackend>(
         .into_response()
 }
 
+fn is_live_page(uri: &Uri) -> bool {
+    let path = uri.path();
+    path == "/" || path == "/what-if" || path.starts_with("/s/") || path.starts_with(guests::GUESTS_PATH)
+}
+
+/// An event that replaces one element of the page.
+fn html_event(name: &str, html: maud::Markup) -> Event {
+    Event::default().event(name).data(html.0.replace('\r', ""))
+}
+
 impl<B: ConsoleBackend> PageSubscriber<B> {
-    /// None: the session has ended.
+    /// Waits for a change or for the next keep-alive, and returns the events to send. None: the session has ended.
     async fn next_events(&mut self) -> Option<Vec<Event>> {
         let _changed_or_not = tokio::join!(
             tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.changes.changed()),
             tokio::time::sleep(self.pause)
         );
-        let (session, started_at) = (auth::find_session(&*self.console.backend, &self.headers)?, Instant::now());
+        let session = auth::find_session(&*self.console.backend, &self.headers)?;
+        let started_at = Instant::now();
         let Ok(current) = self.console.current_status().await else { return Some(Vec::new()) };
-        let event = |name, html: maud::Markup| Event::default().event(name).data(html.0.replace('\r', ""));
+
         let mut events = Vec::new();
         if let Some(uri) = &self.uri {
             let page = self.console.render_cached(&current, uri, session.may_act).await;
@@ -215,14 +251,14 @@ impl<B: ConsoleBackend> PageSubscriber<B> {
                 .as_ref()
                 .is_none_or(|previous| !Arc::ptr_eq(previous, &page) && previous.main.0 != page.main.0)
             {
-                events.push(event("main", layout::main_element(&page)));
+                events.push(html_event("main", layout::main_element(&page)));
             }
             if page.is_incomplete {
                 self.changes.mark_changed();
             }
             self.last_sent = Some(page);
         }
-        events.push(event("stamp", layout::freshness_stamp(&current.status, true)));
+        events.push(html_event("stamp", layout::freshness_stamp(&current.status, Freshness::Live)));
         self.pause = started_at.elapsed().min(KEEP_ALIVE_INTERVAL);
         Some(events)
     }

@@ -1,10 +1,10 @@
-//! The form of an act: its outage first, then the reason, the end and the command.
+//! The form of an action: its plan first, then the reason, the duration and the equivalent command.
 
 use super::layout::Page;
 use super::widgets::{MAX_ITEMS_SHOWN, error_box, link, plan, with_code_spans};
 use hafen_api::report::text::label_and_command;
 use hafen_api::transport::cache::CachedStatus;
-use hafen_api::types::{MapRow, MapView, Mark, Operation, PlanView};
+use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation, PlanView};
 use hafen_api::{ApiError, ErrorCode};
 use maud::html;
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 const DURATION_CHOICES: [(&str, &str); 5] =
     [("15m", "15 minutes"), ("2h", "2 hours"), ("8h", "8 hours"), ("1d", "a day"), ("7d", "a week")];
 
+/// What an operator can do in the console. It is encoded in the query of a link, and in the fields of the form.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum ConsoleAction {
@@ -19,7 +20,7 @@ pub enum ConsoleAction {
     Fence {
         fence: String,
     },
-    /// Follows the commit again from which the cluster has returned.
+    /// Makes a commit the target again after a rollback.
     Retry {
         retry: String,
     },
@@ -31,10 +32,19 @@ pub struct ActionOptions {
     pub reason: String,
     pub until: String,
     pub force: bool,
-    /// The id of the outlook that was shown.
+    /// The id of the preview that the operator has seen.
     pub seen: String,
 }
 
+/// Why the form of an action is shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum PreviewReason {
+    Requested,
+    /// The operator has submitted the form, but its plan is no longer the current one.
+    PlanChanged,
+}
+
+/// The predicted effects of an action.
 pub struct ActionPreview {
     pub plan: PlanView,
     pub warnings: Vec<String>,
@@ -46,7 +56,8 @@ impl ConsoleAction {
         link("/act", self)
     }
 
-    /// The act that takes this one back. Ask before this one is done.
+    /// The action that reverses this one. Call it before this one is carried out, because it reads the current
+    /// placement.
     pub fn undo(&self, current: &CachedStatus, options: &ActionOptions) -> Option<Self> {
         let operation = match self.clone() {
             Self::Operate(operation) => operation,
@@ -63,13 +74,14 @@ impl ConsoleAction {
             },
             Operation::Ban { resource, .. } => Operation::Unmove { resource },
             Operation::Stop { resource } => Operation::Start { resource },
-            Operation::Start { resource } => is_stopped(current, &resource).then_some(Operation::Stop { resource })?,
+            Operation::Start { resource } if is_stopped(current, &resource) => Operation::Stop { resource },
             Operation::Maintenance { node, resource } => Operation::EndMaintenance { node, resource },
             Operation::EndMaintenance { node, resource } => Operation::Maintenance { node, resource },
             Operation::Suspend => Operation::Resume,
             Operation::Resume => Operation::Suspend,
             Operation::Rollback => return current.state.git_tip().map(|tip| Self::Retry { retry: tip.to_string() }),
-            Operation::Unmove { .. }
+            Operation::Start { .. }
+            | Operation::Unmove { .. }
             | Operation::Cleanup { .. }
             | Operation::Confirm { .. }
             | Operation::ConfirmOff { .. }
@@ -97,31 +109,29 @@ fn row_of<'a>(map: &'a MapView, name: &str) -> Option<&'a MapRow> {
     map.rows.iter().find(|row| row.name == name || row.moves_with == name)
 }
 
-/// Where the promoted copy is, or else the first.
+/// The node of the promoted instance, or else of the first one that runs.
 fn current_node(row: &MapRow) -> Option<&String> {
-    [Mark::Promoted, Mark::Runs]
-        .iter()
-        .find_map(|preferred_mark| row.marks.iter().find(|(_, mark)| *mark == preferred_mark))
-        .map(|(node, _)| node)
+    node_with_mark(row, Mark::Promoted).or_else(|| node_with_mark(row, Mark::Runs))
+}
+
+fn node_with_mark(row: &MapRow, wanted: Mark) -> Option<&String> {
+    row.marks.iter().find(|(_, mark)| **mark == wanted).map(|(node, _)| node)
+}
+
+/// Whether a node is up and eligible for the service.
+pub fn can_run_on(row: &MapRow, node: &MapNode) -> bool {
+    !node.lost && row.homes.as_ref().is_none_or(|eligible_nodes| eligible_nodes.contains(&node.name))
 }
 
 fn move_targets<'a>(map: &'a MapView, row: &'a MapRow) -> impl Iterator<Item = &'a String> {
-    let nodes = map.nodes.iter().filter(|node| !node.lost).map(|node| &node.name);
-    nodes.filter(|node| {
-        Some(*node) != current_node(row)
-            && row.homes.as_ref().is_none_or(|eligible_nodes| eligible_nodes.contains(node))
-    })
+    let nodes = map.nodes.iter().filter(|node| can_run_on(row, node)).map(|node| &node.name);
+    nodes.filter(|name| Some(*name) != current_node(row))
 }
 
 /// The address of the form that moves a resource.
 pub fn move_link(map: &MapView, row: &MapRow) -> Option<String> {
-    Some(
-        ConsoleAction::Operate(Operation::Move {
-            resource: row.moves_with.clone(),
-            to: move_targets(map, row).next()?.clone(),
-        })
-        .link(),
-    )
+    let to = move_targets(map, row).next()?.clone();
+    Some(ConsoleAction::Operate(Operation::Move { resource: row.moves_with.clone(), to }).link())
 }
 
 pub fn action_page(
@@ -129,7 +139,7 @@ pub fn action_page(
     action: &ConsoleAction,
     options: &ActionOptions,
     preview: &Result<ActionPreview, ApiError>,
-    plan_changed: bool,
+    reason: PreviewReason,
 ) -> Page {
     use Operation::{Ban, ConfirmOff, Drain, Maintenance, Move, Stop, Suspend};
     let (label, command) = match action {
@@ -149,7 +159,7 @@ pub fn action_page(
             div aria-live="polite" {
                 @match preview {
                     Ok(current_preview) => {
-                        @if plan_changed { p.refused { "Nothing was done, because the plan has changed. Here is the new one." } }
+                        @if reason == PreviewReason::PlanChanged { p.refused { "Nothing was done, because the plan has changed. Here is the new one." } }
                         (plan(&current_preview.plan))
                         @for warning in current_preview.warnings.iter().take(MAX_ITEMS_SHOWN) { p.hint { (with_code_spans(warning)) } }
                         input type="hidden" name="seen" value=(current_preview.id);

@@ -1,12 +1,13 @@
-//! The first page: the verdict, what to do, the evidence, and then the map.
+//! The start page: the state of the cluster, the next steps, the details of a failure, and then the map.
 
 use super::actions::ConsoleAction;
 use super::failure_details::FailureDetails;
 use super::layout::Page;
-use super::map::{ExtraCellFn, MAX_UNFOLDED_COLUMNS, MAX_UNFOLDED_ROWS, ServiceMap};
+use super::map::{ExtraColumn, MAX_UNFOLDED_COLUMNS, MAX_UNFOLDED_ROWS, ServiceMap};
 use super::timeline;
 use super::widgets::{
-    MAX_ITEMS_SHOWN, PageContext, edit_link, format_time, icon, overflow_note, section, verdict_header, with_code_spans,
+    MAX_ITEMS_SHOWN, PageContext, PageQuery, edit_link, format_time, icon, overflow_note, section, verdict_header,
+    with_code_spans,
 };
 use hafen_api::ApiError;
 use hafen_api::report::history::History;
@@ -18,7 +19,7 @@ use hafen_model::OverrideId;
 use hafen_state::Event;
 use maud::{Markup, html};
 
-/// Among so many events are enough that are news.
+/// How many events to read, so that enough remain after the minor ones are filtered out.
 pub const MAX_EVENTS_READ: usize = 300;
 
 /// Whether the last column of the map says what the loss of a node would do.
@@ -36,44 +37,25 @@ pub fn cluster_page(
 ) -> Page {
     let CachedStatus { status, overview, .. } = ctx.current;
     let lacks_quorum = status.health == Health::NoQuorum;
-    let has_failed = overview.problems.first().is_some_and(|problem| problem.failed_on.is_some());
+    let failure_evidence = if has_failed(overview) { evidence } else { None };
     let top = html! {
         (headline(ctx))
         @if lacks_quorum { (no_quorum_advice(ctx)) } @else {
             (other_notes(ctx))
             .half {
                 @if !overview.steps.is_empty() { (step_list(ctx)) } @else if !overview.under_way.is_empty() { (timeline::pending_actions(&overview.under_way)) }
-                @if let Some(evidence) = evidence.filter(|_| has_failed) {
-                    .stack { (evidence.output_section(ctx, evidence.suspect_line())) (evidence.manifest_section(ctx, evidence.suspect_line())) }
+                @if let Some(evidence) = failure_evidence {
+                    @let suspect = evidence.suspect_word();
+                    .stack { (evidence.output_section(ctx, suspect)) (evidence.manifest_section(ctx, suspect)) }
                 }
             }
         }
     };
-    let is_row_of = |row: &MapRow, instance: &String| resource_of(instance) == row.name;
-    let (extra_heading, extra_cell): (_, ExtraCellFn<'_>) = match losses {
-        _ if lacks_quorum => ("", &|_| None),
-        Some(losses) => ("Back after a loss", &move |row| outage_after_node_loss(losses, row)),
-        None if !has_failed && !overview.under_way.is_empty() => ("Done in", &|row| {
-            overview
-                .under_way
-                .iter()
-                .filter(|action| is_row_of(row, &action.object))
-                .map(|action| action.ends)
-                .max()
-                .map(format_estimate)
-        }),
-        None if !has_service_down(overview) => ("", &|_| None),
-        None => ("Down since", &|row| {
-            let cause = overview
-                .problems
-                .iter()
-                .find(|cause| cause.instance.iter().chain(&cause.affects).any(|name| is_row_of(row, name)));
-            Some(format_time(cause?.since_ms?, status.now_ms))
-        }),
-    };
+    let extra_column = extra_column(ctx, losses);
+    let action_context = if lacks_quorum { None } else { Some(ctx) };
     let map = html! {
         @if lacks_quorum { .head { h2 { "As it was last known" } small { (status.node) " cannot know what runs now" } } }
-        (ServiceMap { view: &overview.map, query: ctx.query, ctx: (!lacks_quorum).then_some(ctx), extra_heading, extra_cell }.html())
+        (ServiceMap { view: &overview.map, query: ctx.query, ctx: action_context, extra_column }.html())
         @if ctx.may_act && !lacks_quorum { p.key { (ctx.operation_link("", Operation::Maintenance { node: None, resource: None })) } }
     };
     let main = layout(top, map, timeline::timeline(ctx, history, None), timeline::event_list(ctx, events.iter().rev()));
@@ -83,22 +65,55 @@ pub fn cluster_page(
     }
 }
 
-/// The same page at an earlier moment, without what is only true now.
+/// The last column of the map, which answers the most pressing question about each service.
+fn extra_column<'a>(ctx: PageContext<'a>, losses: Option<&'a LossesView>) -> Option<ExtraColumn<'a>> {
+    let CachedStatus { status, overview, .. } = ctx.current;
+    if status.health == Health::NoQuorum {
+        None
+    } else if let Some(losses) = losses {
+        Some(ExtraColumn::new("Back after a loss", move |row| outage_after_node_loss(losses, row)))
+    } else if !has_failed(overview) && !overview.under_way.is_empty() {
+        Some(ExtraColumn::new("Done in", move |row| time_until_done(overview, row)))
+    } else if has_service_down(overview) {
+        Some(ExtraColumn::new("Down since", move |row| Some(format_time(down_since_ms(overview, row)?, status.now_ms))))
+    } else {
+        None
+    }
+}
+
+/// Whether the worst problem is a failed operation.
+fn has_failed(overview: &OverviewView) -> bool {
+    overview.problems.first().is_some_and(|problem| problem.failed_on.is_some())
+}
+
+/// How long the pending actions of a service will take.
+fn time_until_done(overview: &OverviewView, row: &MapRow) -> Option<String> {
+    let actions = overview.under_way.iter().filter(|action| resource_of(&action.object) == row.name);
+    actions.map(|action| action.ends).max().map(format_estimate)
+}
+
+/// When the first problem began that affects a service.
+fn down_since_ms(overview: &OverviewView, row: &MapRow) -> Option<u64> {
+    for problem in &overview.problems {
+        if problem.instance.iter().chain(&problem.affects).any(|instance| resource_of(instance) == row.name) {
+            return problem.since_ms;
+        }
+    }
+    None
+}
+
+/// The start page as it was at an earlier time. It has no problems and no actions, because the history lacks them.
 pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, ApiError> {
-    let delta_at_time =
-        || history.deltas().iter().rfind(|delta| Some(delta.at_ms) <= ctx.query.time).or(history.deltas().front());
-    let index = ctx.query.at.or_else(|| Some(delta_at_time()?.index)).unwrap_or(0);
-    let (past_overview, position) =
-        (history.overview_at(index, ctx.current.overview.map.clone())?, history.position_of(index));
+    let index = requested_index(ctx.query, history);
+    let past_overview = history.overview_at(index, ctx.current.overview.map.clone())?;
+    let position = history.position_of(index);
     let title = format!("As it was at {}", format_time(past_overview.at_ms, ctx.current.status.now_ms));
     let top = verdict_header(
         "held",
         &title,
         html! { p { (with_code_spans(&past_overview.verdict)) } .row { a.b href="/" { "Back to now" } } },
     );
-    let map =
-        ServiceMap { view: &past_overview.map, query: ctx.query, ctx: None, extra_heading: "", extra_cell: &|_| None }
-            .html();
+    let map = ServiceMap { view: &past_overview.map, query: ctx.query, ctx: None, extra_column: None }.html();
     let events = history.deltas().range(..=position.unwrap_or(0)).flat_map(|delta| &delta.events).rev();
     Ok(Page::new(
         &title,
@@ -112,9 +127,20 @@ pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, 
     ))
 }
 
-/// Each part keeps its place in the tree, so that the line of time can be pulled while the rest changes.
-fn layout(top: Markup, map: Markup, strip: Markup, events: Markup) -> Markup {
-    html! { div { (top) } .two.below { div { div { (map) } (strip) } (events) } }
+/// The log entry that a query names, directly or by a time. A time before the history selects its first entry.
+fn requested_index(query: &PageQuery, history: &History) -> u64 {
+    if let Some(index) = query.at {
+        return index;
+    }
+    let deltas = history.deltas();
+    let delta = deltas.iter().rfind(|delta| Some(delta.at_ms) <= query.time).or(deltas.front());
+    delta.map_or(0, |delta| delta.index)
+}
+
+/// Arranges the parts of the page. The element tree is the same at every time, so that the slider of the timeline
+/// survives an update while it is dragged.
+fn layout(top: Markup, map: Markup, timeline: Markup, events: Markup) -> Markup {
+    html! { div { (top) } .two.below { div { div { (map) } (timeline) } (events) } }
 }
 
 /// Whether a problem keeps a service from running.
@@ -132,32 +158,35 @@ fn headline(ctx: PageContext<'_>) -> Markup {
         Health::Unconfigured => "held",
         Health::Degraded => "warn",
     };
+    // The list of steps or of pending actions below would repeat the next step.
+    let has_details = !overview.steps.is_empty() || !overview.under_way.is_empty();
+    let next_step = if has_details { None } else { overview.problems.first().and_then(|first| first.next.as_deref()) };
     let explanation = html! {
         @match (status.health, overview.problems.first()) {
             (Health::NoQuorum, _) => "It hears too few of the others to decide anything. They may go on without it.",
             (Health::Unconfigured, _) => { "Push them with git to " code { (status.node) ":/var/lib/hafen/repo.git" } "." }
-            (_, Some(first)) => (problem_text(ctx, first, overview.steps.is_empty() && overview.under_way.is_empty())),
+            (_, Some(first)) => (problem_text(ctx, first, next_step)),
             (_, None) => { (status.summary.split_once(": ").unwrap_or_default().1) "." @if overview.steps.is_empty() { " Nothing to do." } }
         }
     };
     verdict_header(icon, &overview.verdict, html! { p { (explanation) } })
 }
 
-fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, with_next: bool) -> Markup {
+fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, next_step: Option<&str>) -> Markup {
     html! {
         @if let Some(since_ms) = problem.since_ms { "Since " b { (ctx.time(since_ms)) } ": " }
         (with_code_spans(&problem.what)) "."
-        @if let Some(next_step) = problem.next.as_ref().filter(|_| with_next) { " Next: " (with_code_spans(next_step)) }
+        @if let Some(next_step) = next_step { " Next: " (with_code_spans(next_step)) }
         @if let Some(name) = problem.instance.as_deref().map(resource_of) { " " a href={ "/s/" (name) } { "All about " (name) } }
     }
 }
 
-/// The other problems, and what operators have asked for.
+/// The problems after the first one, the overrides, and the trial of the target.
 fn other_notes(ctx: PageContext<'_>) -> Markup {
     let CachedStatus { status, overview, state, .. } = ctx.current;
     html! {
         .notes {
-            @for other in overview.problems.iter().take(MAX_ITEMS_SHOWN).skip(1) { p { (icon("warn")) " " (problem_text(ctx, other, true)) } }
+            @for other in overview.problems.iter().take(MAX_ITEMS_SHOWN).skip(1) { p { (icon("warn")) " " (problem_text(ctx, other, other.next.as_deref())) } }
             (overflow_note(overview.problems.len(), MAX_ITEMS_SHOWN))
             @for override_ in status.overrides.iter().take(MAX_ITEMS_SHOWN) {
                 p {
@@ -196,10 +225,11 @@ fn step_list(ctx: PageContext<'_>) -> Markup {
 fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
     let CachedStatus { status, state, .. } = ctx.current;
     let other_voters =
-        || status.nodes.iter().filter(|node| node.name != status.node && status.voters.contains(&node.name));
+        status.nodes.iter().filter(|node| node.name != status.node && status.voters.contains(&node.name));
     let heard_count =
         status.nodes.iter().filter(|node| status.voters.contains(&node.name) && node.is_heard(&status.node)).count();
-    let silent_voter = other_voters()
+    let silent_voter = other_voters
+        .clone()
         .filter(|node| node.membership == MembershipView::Online && !node.is_heard(&status.node))
         .find_map(|node| {
             let member = state.nodes.get(node.name.as_str())?;
@@ -207,7 +237,7 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
         });
     let links = html! {
         table.facts {
-            @for node in other_voters() {
+            @for node in other_voters {
                 tr {
                     th scope="row" { (node.name) }
                     td { @for link in &node.links { p { (icon(if link.up { "run" } else { "gone" })) (link.address) @if !link.up { " is silent" } } } }
@@ -236,6 +266,7 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
     }
 }
 
+/// The longest outage of a service after the loss of any one node.
 fn outage_after_node_loss(losses: &LossesView, row: &MapRow) -> Option<String> {
     let node_losses = || losses.losses.iter().filter(|loss| loss.part.starts_with("node "));
     if node_losses().any(|loss| loss.homeless.iter().any(|unplaced| unplaced.resource == row.name)) {

@@ -1,4 +1,4 @@
-//! The manifests: their list, and one document as text or form, beside its difference and its plan.
+//! The list of manifests, and the editor, which shows a document as text or as a form beside its diff and its plan.
 
 use super::layout::Page;
 use super::widgets::{
@@ -7,6 +7,7 @@ use super::widgets::{
 use base64::Engine as _;
 use hafen_api::ApiError;
 use hafen_api::client::escape;
+use hafen_api::transport::backend::{EditOutcome, PushWaiver};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{EditView, HistoryView, Operation, SessionView, Standing, TextView};
 use hafen_manifest::excerpt::DocumentExcerpt;
@@ -17,21 +18,15 @@ use similar::{ChangeTag, TextDiff};
 use std::collections::BTreeMap;
 
 pub const MAX_COMMITS_SHOWN: usize = 20;
-/// The options of a push. Each is offered when a refusal names it.
-pub const PUSH_OPTIONS: [(&str, &str); 4] = [
-    ("allow-removals", "Remove that many services"),
-    ("abandon", "Let go of the unmanaged service"),
-    ("allow-held", "Also apply what was rolled back"),
-    ("outside-window", "It cannot wait for a change window"),
-];
 
 /// The query of the page.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct EditQuery {
-    /// A line of the document. None: the whole file.
+    /// A line in the document to edit. None: the whole file is edited.
     pub at: Option<u32>,
+    /// Whether the document is shown as a form instead of as text.
     pub form: Option<bool>,
-    /// Begins with the text of this revision.
+    /// The editor starts with the text of this revision.
     pub from: Option<String>,
     /// The file is not in git yet.
     pub new: Option<bool>,
@@ -43,6 +38,7 @@ impl EditQuery {
     }
 }
 
+/// An edit that has not been applied.
 pub struct EditDraft<'a> {
     pub file: &'a TextView,
     pub query: &'a EditQuery,
@@ -50,21 +46,13 @@ pub struct EditDraft<'a> {
     pub form_fields: &'a BTreeMap<String, String>,
     /// The file after the edit.
     pub text: &'a str,
-    /// None: nothing is changed.
-    pub outcome: Option<&'a Result<EditView, ApiError>>,
+    /// The result of checking the edit. None: the text is unchanged.
+    pub outcome: Option<&'a Result<EditOutcome, ApiError>>,
     pub session: &'a SessionView,
 }
 
 pub fn manifest_list_page(current: &CachedStatus, history: &HistoryView) -> Page {
-    let mut files: BTreeMap<&str, BTreeMap<u32, &str>> = BTreeMap::new();
-    if let Some(spec) = current.state.spec() {
-        files.extend(
-            spec.files.templates.keys().filter(|path| !path.contains('#')).map(|path| (path.as_str(), BTreeMap::new())),
-        );
-        spec.origins
-            .iter()
-            .for_each(|(object, origin)| _ = files.entry(&origin.file).or_default().insert(origin.line, &object.name));
-    }
+    let files = documents_by_file(current);
     let can_roll_back = current.status.last_good.as_ref().is_some_and(|last_good| {
         current.status.target.as_ref().is_some_and(|target| target.revision != last_good.revision)
     });
@@ -99,9 +87,25 @@ pub fn manifest_list_page(current: &CachedStatus, history: &HistoryView) -> Page
     Page::new("Manifests", "/edit", main)
 }
 
-pub fn edit_page(draft @ EditDraft { file, query, form_fields, text, .. }: &EditDraft<'_>) -> Page {
-    let (excerpt, is_form, title) =
-        (DocumentExcerpt::at_line(&file.text, query.at), query.form == Some(true), format!("Edit {}", file.path));
+/// The files of the target, each with the names of its documents by line. Templates have no documents.
+fn documents_by_file(current: &CachedStatus) -> BTreeMap<&str, BTreeMap<u32, &str>> {
+    let mut files: BTreeMap<&str, BTreeMap<u32, &str>> = BTreeMap::new();
+    let Some(spec) = current.state.spec() else { return files };
+    // A template with `#` in its name is written inline in a manifest, and has no file of its own.
+    for path in spec.files.templates.keys().filter(|path| !path.contains('#')) {
+        files.insert(path.as_str(), BTreeMap::new());
+    }
+    for (object, origin) in &spec.origins {
+        files.entry(&origin.file).or_default().insert(origin.line, &object.name);
+    }
+    files
+}
+
+pub fn edit_page(draft: &EditDraft<'_>) -> Page {
+    let EditDraft { file, query, form_fields, text, .. } = draft;
+    let excerpt = DocumentExcerpt::at_line(&file.text, query.at);
+    let is_form = query.form == Some(true);
+    let title = format!("Edit {}", file.path);
     let main = html! {
         header.title {
             h1 { (title) }
@@ -124,7 +128,7 @@ pub fn edit_page(draft @ EditDraft { file, query, form_fields, text, .. }: &Edit
                         }
                     }
                 } @else {
-                    // A browser drops the first line break.
+                    // A browser drops the first line break of a textarea, so add one.
                     textarea name="text" rows=((excerpt.text.lines().count() + 1).clamp(8, 28)) spellcheck="false" autocapitalize="off" aria-label="The text" {
                         "\n" (form_fields.get("text").map_or(excerpt.text, String::as_str))
                     }
@@ -133,7 +137,7 @@ pub fn edit_page(draft @ EditDraft { file, query, form_fields, text, .. }: &Edit
                 p.without-script { button.b formnovalidate { "Show the plan" } }
                 #difference { @if *text != file.text { (section("What you change", html! {}, diff_table(&file.text, text))) } }
             }
-            (outcome(draft))
+            (plan_section(draft))
         }
     };
     Page::new(&title, "/edit", main)
@@ -154,14 +158,18 @@ fn diff_table(old: &str, new: &str) -> Markup {
     }
 }
 
-fn outcome(EditDraft { form_fields, outcome, session, file, .. }: &EditDraft<'_>) -> Markup {
+/// What the edit would do, with the button that applies it.
+fn plan_section(draft: &EditDraft<'_>) -> Markup {
+    let EditDraft { form_fields, outcome, session, file, .. } = draft;
+    let checked = outcome.and_then(|outcome| outcome.as_ref().ok());
     let empty_view = EditView::default();
-    let EditView { check, needs_signature, forge, .. } =
-        outcome.and_then(|outcome| outcome.as_ref().ok()).unwrap_or(&empty_view);
+    let EditView { check, needs_signature, forge, .. } = checked.map_or(&empty_view, |checked| &checked.view);
     let plan_id = check.plan.as_ref().and_then(|plan| plan.id.as_ref());
     let plan_changed =
         plan_id.is_some() && form_fields.get("apply").is_some_and(|shown_plan_id| Some(shown_plan_id) != plan_id);
-    let refusal_reason = check.refusal.as_deref().filter(|_| !plan_changed);
+    // A changed plan is also a refusal, but the page explains it in its own words.
+    let refusal_reason = if plan_changed { None } else { check.refusal.as_deref() };
+    let offered_waiver = if plan_changed { None } else { checked.and_then(|checked| checked.waiver) };
     let findings = check.diagnostics.iter().filter(|finding| {
         if check.has_errors() { finding.severity == Severity::Error } else { finding.file == file.path }
     });
@@ -184,9 +192,10 @@ fn outcome(EditDraft { form_fields, outcome, session, file, .. }: &EditDraft<'_>
                     }
                 }
             }
-            @for (name, option_label) in PUSH_OPTIONS {
-                label hidden[!form_fields.contains_key(name) && refusal_reason.is_none_or(|reason| !reason.contains(&format!("-o {name}")))] {
-                    input type="checkbox" name=(name) checked[form_fields.contains_key(name)]; (option_label)
+            @for waiver in PushWaiver::ALL {
+                @let is_selected = form_fields.contains_key(waiver.option_name());
+                label hidden[!is_selected && offered_waiver != Some(waiver)] {
+                    input type="checkbox" name=(waiver.option_name()) checked[is_selected]; (waiver_label(waiver))
                 }
             }
             label { "Say why " input name="message" value=[form_fields.get("message")] required maxlength="200"; }
@@ -203,8 +212,19 @@ fn outcome(EditDraft { form_fields, outcome, session, file, .. }: &EditDraft<'_>
     }
 }
 
+fn waiver_label(waiver: PushWaiver) -> &'static str {
+    match waiver {
+        PushWaiver::AllowRemovals => "Remove that many services",
+        PushWaiver::Abandon => "Let go of the unmanaged service",
+        PushWaiver::AllowHeld => "Also apply what was rolled back",
+        PushWaiver::OutsideWindow => "It cannot wait for a change window",
+    }
+}
+
+/// Explains how to deliver a commit that the console could not deliver itself.
 pub fn proposal_page(view: &EditView) -> Page {
-    let (title, patch) = ("The change is proposed, and does not count yet", view.patch.as_deref().unwrap_or_default());
+    let title = "The change is proposed, and does not count yet";
+    let patch = view.patch.as_deref().unwrap_or_default();
     let name = format!("{:.8}.patch", view.revision);
     let explanation = html! {
         @if view.needs_signature { p { "This file needs a signature, and only you can give yours." } }

@@ -1,4 +1,4 @@
-//! What a program said, beside the lines in git that describe it.
+//! The output of a failed agent, beside the manifest of its resource.
 
 use super::widgets::{PageContext, author_name, section, with_code_spans};
 use hafen_api::ApiError;
@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 /// How many of the last lines of an output are shown. `hafen output` has all.
 const MAX_OUTPUT_LINES: usize = 12;
-/// Shorter words stand in both texts by chance.
+/// Shorter words appear in both texts by chance.
 const MIN_WORD_LEN: usize = 4;
 
 pub struct FailureDetails {
@@ -16,7 +16,14 @@ pub struct FailureDetails {
     pub excerpt: Result<ManifestExcerpt, ApiError>,
 }
 
-/// A document.
+/// A word that appears both in the output and in a line of the manifest, and so may be the cause of the failure.
+#[derive(Clone, Copy)]
+pub struct SuspectWord<'a> {
+    line: u32,
+    word: &'a str,
+}
+
+/// One document of a manifest file, with numbered lines.
 pub struct ManifestExcerpt {
     pub location: String,
     pub lines: Vec<(u32, String)>,
@@ -27,23 +34,67 @@ impl ManifestExcerpt {
     fn commit_of_line(&self, number: u32) -> Option<&LineCommit> {
         self.commits.iter().find(|commit| parse_location(&commit.at).is_some_and(|(_, line)| line == number))
     }
+
+    /// The commit of a line, unless the line above has the same one.
+    fn commit_starting_at(&self, number: u32) -> Option<&LineCommit> {
+        let previous_revision = self.commit_of_line(number - 1).map(|commit| &commit.revision);
+        self.commit_of_line(number).filter(|commit| Some(&commit.revision) != previous_revision)
+    }
+
+    /// All lines, with the commits that last changed them.
+    fn blame_table(&self, ctx: PageContext<'_>) -> Markup {
+        html! {
+            table.lines {
+                @for (number, text) in &self.lines {
+                    tr {
+                        td.by { @if let Some(commit) = self.commit_starting_at(*number) { (commit_label(ctx, commit)) } }
+                        td.no { (number) }
+                        td { (text) }
+                    }
+                }
+            }
+        }
+    }
+
+    /// The line with the suspect word, and the lines above and below it.
+    fn lines_around(&self, suspect: SuspectWord<'_>) -> Markup {
+        html! {
+            table.lines {
+                @for (number, text) in self.lines.iter().filter(|(number, _)| number.abs_diff(suspect.line) <= 1) {
+                    @let is_suspect = *number == suspect.line;
+                    tr.hot[is_suspect] {
+                        td.no { (number) }
+                        td { @if is_suspect { (highlight_word(text, Some(suspect))) } @else { (text) } }
+                    }
+                }
+            }
+        }
+    }
 }
 
 impl FailureDetails {
-    /// The line with a word that the output has too, and that word. The newest line wins, and then the longest word.
-    pub fn suspect_line(&self) -> Option<(u32, &str)> {
-        let (output, document) = (&self.output.as_ref().ok()?.output, self.excerpt.as_ref().ok()?);
-        let spec_lines = document.lines.iter().skip_while(|(_, text)| !text.starts_with("spec"));
-        let words = spec_lines.filter(|(_, text)| !text.trim_start().starts_with('#')).flat_map(|(number, text)| {
-            let words = text.split(|c: char| !c.is_alphanumeric() && !"_-./:".contains(c));
-            words.filter(|word| !word.ends_with(':')).map(move |word| (*number, word.trim_matches(['-', '.'])))
-        });
-        let common_words = words.filter(|(_, word)| word.len() >= MIN_WORD_LEN && output.contains(word));
-        common_words
-            .max_by_key(|(number, word)| (document.commit_of_line(*number).map(|commit| commit.time), word.len()))
+    /// The most likely cause in the `spec` of the manifest. The most recently changed line wins, then the longest word.
+    pub fn suspect_word(&self) -> Option<SuspectWord<'_>> {
+        let output = &self.output.as_ref().ok()?.output;
+        let document = self.excerpt.as_ref().ok()?;
+        let mut candidates = Vec::new();
+        for (line, text) in document.lines.iter().skip_while(|(_, text)| !text.starts_with("spec")) {
+            if text.trim_start().starts_with('#') {
+                continue;
+            }
+            for word in value_words(text) {
+                if word.len() >= MIN_WORD_LEN && output.contains(word) {
+                    candidates.push(SuspectWord { line: *line, word });
+                }
+            }
+        }
+        candidates.into_iter().max_by_key(|candidate| {
+            (document.commit_of_line(candidate.line).map(|commit| commit.time), candidate.word.len())
+        })
     }
 
-    pub fn output_section(&self, ctx: PageContext<'_>, suspect: Option<(u32, &str)>) -> Markup {
+    /// The last lines of the output.
+    pub fn output_section(&self, ctx: PageContext<'_>, suspect: Option<SuspectWord<'_>>) -> Markup {
         let output = match &self.output {
             Ok(output) => output,
             Err(error) => {
@@ -58,44 +109,41 @@ impl FailureDetails {
         section(&format!("What {} said", output.instance), subtitle, body)
     }
 
-    /// With a suspect, only the lines around it.
-    pub fn manifest_section(&self, ctx: PageContext<'_>, suspect: Option<(u32, &str)>) -> Markup {
+    /// The manifest. With a suspect word, only the lines around it are shown.
+    pub fn manifest_section(&self, ctx: PageContext<'_>, suspect: Option<SuspectWord<'_>>) -> Markup {
         let document = match &self.excerpt {
             Ok(document) => document,
             Err(error) => {
                 return section("Its lines in git", html! {}, html! { p.soft { (with_code_spans(&error.message)) } });
             }
         };
-        let commit_label = |commit: &LineCommit| {
-            html! {
-                code title=(commit.subject) { (format!("{:.8}", commit.revision)) } " " (author_name(&commit.author)) ", "
-                (ctx.time((commit.time as u64).saturating_mul(1_000)))
-            }
+        let table = match suspect {
+            Some(suspect) => document.lines_around(suspect),
+            None => document.blame_table(ctx),
         };
-        let revision = |number| document.commit_of_line(number).map(|commit| &commit.revision);
-        let table = html! {
-            table.lines {
-                @for (number, text) in document.lines.iter().filter(|(number, _)| suspect.is_none_or(|(suspect_number, _)| suspect_number.abs_diff(*number) <= 1)) {
-                    @let highlight = suspect.filter(|(highlight, _)| highlight == number);
-                    tr.hot[highlight.is_some()] {
-                        @if suspect.is_none() {
-                            td.by { @if let Some(commit) = document.commit_of_line(*number).filter(|_| revision(*number) != revision(number - 1)) { (commit_label(commit)) } }
-                        }
-                        td.no { (number) }
-                        td { (highlight_word(text, highlight)) }
-                    }
-                }
-            }
-        };
+        let suspect_commit = suspect.and_then(|suspect| document.commit_of_line(suspect.line));
         let subtitle = html! {
-            @if let Some(commit) = suspect.and_then(|(suspect_number, _)| document.commit_of_line(suspect_number)) { "“" (commit.subject) "” " (commit_label(commit)) }
+            @if let Some(commit) = suspect_commit { "“" (commit.subject) "” " (commit_label(ctx, commit)) }
             @else { "Edit " (ctx.location_link(Some(&document.location))) }
         };
         section(if suspect.is_some() { "Where that is written" } else { "Its lines in git" }, subtitle, table)
     }
 }
 
-fn highlight_word(text: &str, suspect: Option<(u32, &str)>) -> Markup {
-    let Some((_, word)) = suspect else { return html! { (text) } };
+fn highlight_word(text: &str, suspect: Option<SuspectWord<'_>>) -> Markup {
+    let Some(SuspectWord { word, .. }) = suspect else { return html! { (text) } };
     html! { @for (index, part) in text.split(word).enumerate() { @if index > 0 { mark { (word) } } (part) } }
+}
+
+/// The words in a line of YAML, without the keys.
+fn value_words(line: &str) -> impl Iterator<Item = &str> {
+    let words = line.split(|c: char| !c.is_alphanumeric() && !"_-./:".contains(c));
+    words.filter(|word| !word.ends_with(':')).map(|word| word.trim_matches(['-', '.']))
+}
+
+fn commit_label(ctx: PageContext<'_>, commit: &LineCommit) -> Markup {
+    html! {
+        code title=(commit.subject) { (format!("{:.8}", commit.revision)) } " " (author_name(&commit.author)) ", "
+        (ctx.time((commit.time as u64).saturating_mul(1_000)))
+    }
 }

@@ -1,8 +1,9 @@
 //! The pages about guests: their list, one guest with its screen, and the form for a new one.
 
-use super::actions::{ConsoleAction, is_stopped, move_link};
+use super::actions::{is_stopped, move_link};
 use super::layout::Page;
-use super::widgets::{PageContext, icon, section, verdict_header, with_code_spans};
+use super::widgets::{PageContext, icon, operation_button, section, verdict_header, with_code_spans};
+use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_api::types::{DiskView, GuestView, Operation};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use hafen_model::{Kind, Spec};
@@ -30,11 +31,11 @@ fn guest_disks<'a>(
 
 fn start_or_stop_button(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
     let resource = guest.name.clone();
-    let (label, operation) = match is_stopped(ctx.current, &resource) {
-        true => ("Start…", Operation::Start { resource }),
-        false => ("Shut down…", Operation::Stop { resource }),
-    };
-    html! { a.b href=(ConsoleAction::Operate(operation).link()) { (label) } }
+    if is_stopped(ctx.current, &resource) {
+        operation_button("Start…", Operation::Start { resource })
+    } else {
+        operation_button("Shut down…", Operation::Stop { resource })
+    }
 }
 
 pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
@@ -69,7 +70,8 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
 }
 
 pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
-    let (name, map) = (&guest.name, &ctx.current.overview.map);
+    let name = &guest.name;
+    let map = &ctx.current.overview.map;
     let title = match (&guest.node, guest.state.as_str()) {
         (Some(node), "running") => format!("{name} runs on {node}"),
         (Some(node), "failed") => format!("{name} has failed on {node}"),
@@ -104,12 +106,14 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
     Page::new(&title, GUESTS_PATH, main)
 }
 
-/// The frame names the guest's node, so it connects anew when the guest has moved.
+/// The console of a guest. The address of the frame contains the guest's node, so the frame reconnects after a move.
 fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
-    let (selected_view, path) = (ctx.query.show.as_deref(), format!("{GUESTS_PATH}/{}", guest.name));
+    let selected_view = ctx.query.show.as_deref();
+    let path = format!("{GUESTS_PATH}/{}", guest.name);
+    let console_node = if guest.state == "starting" { None } else { guest.node.as_ref() };
     let body = html! {
         @if !ctx.may_act { p.soft { "Who has the screen may become root inside, so a session that only reads has none." } }
-        @else if let Some(node) = guest.node.as_ref().filter(|_| guest.state != "starting") {
+        @else if let Some(node) = console_node {
             .stack {
                 .row { @for (view_name, label) in [("screen", "Screen"), ("serial", "Serial line")] {
                     a.b.main[selected_view == Some(view_name)] href={ (path) "?show=" (view_name) } { (label) }
@@ -126,7 +130,8 @@ fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
 }
 
 /// The document in the frame.
-pub fn viewer_document(guest: &str, screen: bool) -> Markup {
+pub fn viewer_document(guest: &str, kind: GuestConsoleKind) -> Markup {
+    let screen = kind.is_screen();
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -151,7 +156,7 @@ pub fn viewer_document(guest: &str, screen: bool) -> Markup {
     }
 }
 
-/// The fields of the form.
+/// The fields of the form for a new guest.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct NewGuestForm {
@@ -161,52 +166,59 @@ pub struct NewGuestForm {
     cpus: String,
     memory: String,
     size: String,
-    /// A folder, or a volume group.
+    /// A shared directory, or a volume group.
     place: String,
     nodes: String,
 }
 
 impl NewGuestForm {
+    /// The VirtualMachine document that the form describes.
     pub fn to_manifest(&self) -> String {
-        // What somebody typed stays one value.
-        let quote = |text: &str| {
-            let is_plain = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
-                && text.chars().all(|c| c.is_ascii_alphanumeric() || "/_.-".contains(c));
-            if is_plain { text.to_owned() } else { serde_json::Value::from(text).to_string() }
-        };
-        let optional = |value: &str, line: String| if value.is_empty() { String::new() } else { line };
-        let nodes: Vec<String> = self.nodes.split([',', ' ']).filter(|node| !node.is_empty()).map(quote).collect();
-        let storage = match self.place.starts_with('/') {
-            true => format!("folder: {}", quote(&self.place)),
-            false => format!("volume: {}, nodes: [{}]", quote(&self.place), nodes.join(", ")),
-        };
-        format!(
-            "apiVersion: {}\nkind: VirtualMachine\nmetadata: {{ name: {} }}\nspec:\n  cpus: {}\n  memory: {}\n  disks:\n    \
-             root: {{ {}size: {}, {storage} }}\n{}",
+        let image =
+            if self.image.is_empty() { String::new() } else { format!("image: {}, ", yaml_scalar(&self.image)) };
+        let mut manifest = format!(
+            "apiVersion: {}\nkind: VirtualMachine\nmetadata: {{ name: {} }}\nspec:\n",
             hafen_manifest::API_VERSION,
-            quote(&self.name),
-            quote(&self.cpus),
-            quote(&self.memory),
-            optional(&self.image, format!("image: {}, ", quote(&self.image))),
-            quote(&self.size),
-            optional(&self.bridge, format!("  networks: [{{ bridge: {} }}]\n", quote(&self.bridge))),
-        )
+            yaml_scalar(&self.name)
+        );
+        manifest += &format!("  cpus: {}\n", yaml_scalar(&self.cpus));
+        manifest += &format!("  memory: {}\n", yaml_scalar(&self.memory));
+        manifest +=
+            &format!("  disks:\n    root: {{ {image}size: {}, {} }}\n", yaml_scalar(&self.size), self.storage_fields());
+        if !self.bridge.is_empty() {
+            manifest += &format!("  networks: [{{ bridge: {} }}]\n", yaml_scalar(&self.bridge));
+        }
+        manifest
+    }
+
+    /// The fields that say where the disk is stored.
+    fn storage_fields(&self) -> String {
+        if self.place.starts_with('/') {
+            return format!("folder: {}", yaml_scalar(&self.place));
+        }
+        let nodes: Vec<String> =
+            self.nodes.split([',', ' ']).filter(|node| !node.is_empty()).map(yaml_scalar).collect();
+        format!("volume: {}, nodes: [{}]", yaml_scalar(&self.place), nodes.join(", "))
     }
 }
 
-/// Suggests what the other guests use.
+/// Quotes a text if necessary, so that whatever somebody has typed stays one YAML value.
+fn yaml_scalar(text: &str) -> String {
+    let is_plain = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "/_.-".contains(c));
+    if is_plain { text.to_owned() } else { serde_json::Value::from(text).to_string() }
+}
+
+/// The form for a new guest. It suggests the storage and the bridges that the other guests use.
 pub fn new_guest_page(spec: &Spec) -> Page {
-    let disk_locations = || spec.guests.all.values().flat_map(|guest| guest.disks.values()).map(|disk| &disk.location);
-    let storage_names = disk_locations().filter_map(|place| match place {
+    let disk_locations = spec.guests.all.values().flat_map(|guest| guest.disks.values()).map(|disk| &disk.location);
+    let storage_names = disk_locations.filter_map(|location| match location {
         DiskLocation::Folder(name) | DiskLocation::Volume { group: name, .. } => Some(name.as_str()),
         DiskLocation::Rbd(_) | DiskLocation::Device(_) => None,
     });
     let bridges = spec.guests.all.values().flat_map(|guest| &guest.bridges).map(String::as_str).collect();
     let hosts = spec.resource_nodes().take(2).map(|node| node.as_str()).collect::<Vec<_>>().join(", ");
-    let suggesting_input = |label: &str, name: &str, suggestions: BTreeSet<&str>, required: bool| {
-        html! { label { (label) input name=(name) list=(name) value=[suggestions.first()] required[required];
-        datalist id=(name) { @for suggestion in &suggestions { option { (suggestion) } } } } }
-    };
+
     let size_pattern = "[0-9]+(MiB|GiB|TiB)";
     let main = html! {
         header.title { h1 { "New machine" } small { "The next page shows its document and what it does" } }
@@ -228,4 +240,15 @@ pub fn new_guest_page(spec: &Spec) -> Page {
         }
     };
     Page::new("New machine", GUESTS_PATH, main)
+}
+
+/// A text field with suggestions. The first one is its initial value.
+fn suggesting_input(label: &str, name: &str, suggestions: BTreeSet<&str>, required: bool) -> Markup {
+    html! {
+        label {
+            (label)
+            input name=(name) list=(name) value=[suggestions.first()] required[required];
+            datalist id=(name) { @for suggestion in &suggestions { option { (suggestion) } } }
+        }
+    }
 }

@@ -1,26 +1,35 @@
-//! What is around every page.
+//! The document and the navigation bar around every page.
 
 use super::widgets::{author_name, icon, time_element, with_code_spans};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{SessionView, StatusView};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-/// How many names the search field suggests. It finds all.
+/// How many names the search field suggests. Other names can still be typed.
 const MAX_SUGGESTIONS: usize = 300;
 
 pub struct Page {
     pub title: String,
-    /// The address of its entry in the bar.
+    /// The address of the tab that is highlighted in the navigation bar.
     pub tab: &'static str,
     pub main: Markup,
-    /// Another rendering will show more.
+    /// Whether some results were not ready, so that rendering the page again will show more.
     pub is_incomplete: bool,
 }
 
-/// What was done, with the address that takes it back.
+/// A message about the last action, with a link that undoes it.
 pub struct FlashMessage {
     pub text: String,
     pub undo_link: Option<String>,
+}
+
+/// How recent a page is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Freshness {
+    /// The page was loaded once.
+    Snapshot,
+    /// The event stream keeps the page up to date.
+    Live,
 }
 
 impl Page {
@@ -33,21 +42,24 @@ pub fn main_element(page: &Page) -> Markup {
     html! { main #main { (page.main) } }
 }
 
-/// For somebody who may not be signed in.
+/// A page without navigation, for somebody who may not be signed in.
 pub fn bare_document(page: &Page) -> Markup {
     html_document(&page.title, "hafen", main_element(page))
 }
 
+/// A page with the navigation bar.
 pub fn full_document(
     current: &CachedStatus,
     session: &SessionView,
     page: &Page,
     flash: Option<FlashMessage>,
 ) -> Markup {
-    let (cluster, map) = (current.status.cluster.as_deref().unwrap_or("hafen"), &current.overview.map);
-    let tabs = [("/", "Cluster"), (super::guests::GUESTS_PATH, "Machines"), ("/what-if", "What if")]
-        .into_iter()
-        .chain(session.may_act.then_some(("/edit", "Manifests")));
+    let cluster = current.status.cluster.as_deref().unwrap_or("hafen");
+    let map = &current.overview.map;
+    let mut tabs = vec![("/", "Cluster"), (super::guests::GUESTS_PATH, "Machines"), ("/what-if", "What if")];
+    if session.may_act {
+        tabs.push(("/edit", "Manifests"));
+    }
     let names = map.nodes.iter().map(|node| &node.name).chain(map.rows.iter().map(|row| &row.name));
     let body = html! {
         a.skip href="#main" { "To the content" }
@@ -59,7 +71,7 @@ pub fn full_document(
                 kbd aria-hidden="true" { "/" }
                 datalist #names { @for name in names.take(MAX_SUGGESTIONS) { option { (name) } } }
             }
-            (freshness_stamp(&current.status, false))
+            (freshness_stamp(&current.status, Freshness::Snapshot))
             details.menu.me name="menu" {
                 summary { (author_name(&session.author)) }
                 ul {
@@ -78,13 +90,13 @@ pub fn full_document(
     html_document(&page.title, cluster, body)
 }
 
-/// Only the stream may say that a page is live.
-pub fn freshness_stamp(status: &StatusView, is_live: bool) -> Markup {
+/// Says how recent the page is, and which node it comes from.
+pub fn freshness_stamp(status: &StatusView, freshness: Freshness) -> Markup {
     html! {
         p #stamp .stamp.old[status.leader.is_none()] {
             i {}
             span {
-                span #age { @if is_live { "live" } @else { "as of " (time_element(status.now_ms, status.now_ms)) } }
+                span #age { @if freshness == Freshness::Live { "live" } @else { "as of " (time_element(status.now_ms, status.now_ms)) } }
                 " from " (status.node) " · "
                 @if let Some(leader) = &status.leader { "leader " (leader) } @else { "no quorum" }
                 " · log " (status.index)

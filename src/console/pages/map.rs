@@ -1,17 +1,21 @@
-//! The map: columns are nodes, rows are services. A large one is folded by position, so that nothing ever changes its place.
+//! The map, whose columns are nodes and whose rows are services.
+//!
+//! In a large map, adjacent rows or columns are collapsed into folds. A fold depends only on positions, so that nothing
+//! moves when the state changes.
 
-use super::actions::{ConsoleAction, move_link};
+use super::actions::{ConsoleAction, can_run_on, move_link};
 use super::widgets::{PageContext, PageQuery, icon, link, overflow_note};
 use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation};
 use maud::{Markup, html};
+use std::ops::Range;
 
-/// More services or nodes than these are folded.
+/// A map with more services or nodes than this is folded.
 pub const MAX_UNFOLDED_ROWS: usize = 60;
 pub const MAX_UNFOLDED_COLUMNS: usize = 12;
-/// How many folds of rows and of columns there are then, at most.
+/// The largest number of folds in a folded map.
 const MAX_ROW_FOLDS: usize = 40;
 const MAX_COLUMN_FOLDS: usize = 8;
-/// How many rows that are not as desired stand outside their folds. The others are counted.
+/// How many rows with a problem are shown although their fold is collapsed. The others are only counted.
 const MAX_PROBLEM_ROWS: usize = 100;
 /// More columns do not fit on a phone.
 const MAX_NARROW_COLUMNS: usize = 5;
@@ -19,14 +23,26 @@ const MAX_NARROW_COLUMNS: usize = 5;
 pub struct ServiceMap<'a> {
     pub view: &'a MapView,
     pub query: &'a PageQuery,
-    /// None: it is not the present, so nothing can be done in it.
+    /// None: the map does not show the present, so it offers no actions.
     pub ctx: Option<PageContext<'a>>,
-    /// The question of the last column, and its answer for a row.
-    pub extra_heading: &'a str,
-    pub extra_cell: ExtraCellFn<'a>,
+    pub extra_column: Option<ExtraColumn<'a>>,
 }
 
-pub type ExtraCellFn<'a> = &'a dyn Fn(&MapRow) -> Option<String>;
+/// An additional last column.
+pub struct ExtraColumn<'a> {
+    heading: &'static str,
+    cell: CellFn<'a>,
+}
+
+type CellFn<'a> = Box<dyn Fn(&MapRow) -> Option<String> + 'a>;
+
+impl<'a> ExtraColumn<'a> {
+    pub fn new(heading: &'static str, cell: impl Fn(&MapRow) -> Option<String> + 'a) -> Self {
+        Self { heading, cell: Box::new(cell) }
+    }
+}
+
+/// One node, or the nodes of a fold.
 type MapColumn<'a> = Vec<&'a MapNode>;
 
 pub fn icon_of(mark: Mark) -> &'static str {
@@ -42,11 +58,11 @@ pub fn icon_of(mark: Mark) -> &'static str {
 
 impl ServiceMap<'_> {
     pub fn html(&self) -> Markup {
-        let (columns, rows) = (self.columns(), &self.view.rows);
+        let columns = self.columns();
+        let rows = &self.view.rows;
         let mut problem_rows: Vec<&MapRow> = rows.iter().filter(|row| row.note.is_some()).collect();
         problem_rows.sort_by_key(|row| !row.wrong);
-        let is_shown_unfolded =
-            |row: &&MapRow| problem_rows.iter().take(MAX_PROBLEM_ROWS).any(|other| std::ptr::eq(*other, *row));
+        let exposed_rows = &problem_rows[..problem_rows.len().min(MAX_PROBLEM_ROWS)];
         let all_marks = [Mark::Runs, Mark::Promoted, Mark::Changes, Mark::Waits, Mark::Gone, Mark::Failed];
         let used_marks = all_marks
             .into_iter()
@@ -58,16 +74,11 @@ impl ServiceMap<'_> {
                         th scope="col" { span.vh { "Service" } }
                         @for column in &columns { (self.column_header(column)) }
                         th.is scope="col" { "What it is" }
-                        @if !self.extra_heading.is_empty() { th.num scope="col" { (self.extra_heading) } }
+                        @if let Some(column) = &self.extra_column { th.num scope="col" { (column.heading) } }
                     } }
                     @for fold in self.row_folds() {
                         tbody {
-                            @if rows.len() <= MAX_UNFOLDED_ROWS || fold.len() == 1 || fold.iter().any(|row| self.query.row.as_ref() == Some(&row.name)) {
-                                @for (index, row) in fold.iter().enumerate() { (self.service_row(row, [fold.get(index.wrapping_sub(1)), fold.get(index + 1)], &columns)) }
-                            } @else {
-                                (self.folded_row(fold, &columns))
-                                @for row in fold.iter().filter(is_shown_unfolded) { (self.service_row(row, [None, None], &columns)) }
-                            }
+                            (self.fold_rows(fold, exposed_rows, &columns))
                         }
                     }
                 }
@@ -85,18 +96,45 @@ impl ServiceMap<'_> {
         self.ctx.is_some_and(|ctx| ctx.may_act)
     }
 
-    /// Groups, or runs of groups if there are too many.
+    /// The rows of one fold. A collapsed fold has one row for its summary, followed by those of `exposed_rows` in it.
+    fn fold_rows(&self, fold: &[MapRow], exposed_rows: &[&MapRow], columns: &[MapColumn<'_>]) -> Markup {
+        let is_expanded = self.view.rows.len() <= MAX_UNFOLDED_ROWS
+            || fold.len() == 1
+            || fold.iter().any(|row| self.query.row.as_ref() == Some(&row.name));
+        html! {
+            @if is_expanded {
+                @for (index, row) in fold.iter().enumerate() {
+                    (self.service_row(row, [fold.get(index.wrapping_sub(1)), fold.get(index + 1)], columns))
+                }
+            } @else {
+                (self.folded_row(fold, columns))
+                @for row in fold {
+                    @if exposed_rows.iter().any(|exposed| std::ptr::eq(*exposed, row)) {
+                        (self.service_row(row, [None, None], columns))
+                    }
+                }
+            }
+        }
+    }
+
+    /// Divides the rows into folds: one for each group, or for several adjacent groups if there are too many.
     fn row_folds(&self) -> Vec<&[MapRow]> {
         let group_sizes: Vec<usize> =
             self.view.rows.chunk_by(|a, b| a.moves_with == b.moves_with).map(<[_]>::len).collect();
-        let (groups_per_fold, mut rest) = (
-            if group_sizes.len() > MAX_UNFOLDED_ROWS { group_sizes.len().div_ceil(MAX_ROW_FOLDS) } else { 1 },
-            self.view.rows.as_slice(),
-        );
-        group_sizes.chunks(groups_per_fold).filter_map(|sizes| rest.split_off(..sizes.iter().sum::<usize>())).collect()
+        let groups_per_fold =
+            if group_sizes.len() > MAX_UNFOLDED_ROWS { group_sizes.len().div_ceil(MAX_ROW_FOLDS) } else { 1 };
+        let mut folds = Vec::new();
+        let mut start = 0;
+        for sizes in group_sizes.chunks(groups_per_fold) {
+            let end = start + sizes.iter().sum::<usize>();
+            folds.push(&self.view.rows[start..end]);
+            start = end;
+        }
+        folds
     }
 
-    /// Racks, or runs of nodes. A lost node stands beside its fold.
+    /// Divides the nodes into columns. A large map has one for each rack, or for several adjacent nodes. A lost node
+    /// gets its own column beside its fold.
     fn columns(&self) -> Vec<MapColumn<'_>> {
         let mut nodes: MapColumn<'_> = self.view.nodes.iter().collect();
         if nodes.len() <= MAX_UNFOLDED_COLUMNS {
@@ -108,20 +146,25 @@ impl ServiceMap<'_> {
             folds = nodes.chunks(nodes.len().div_ceil(MAX_COLUMN_FOLDS)).collect();
         }
         let few_are_lost = nodes.iter().filter(|node| node.lost).count() <= MAX_COLUMN_FOLDS;
-        let columns = folds.into_iter().flat_map(|fold| {
-            let is_open = fold.iter().any(|node| self.query.node.as_ref() == Some(&node.name));
+        let mut columns = Vec::new();
+        for fold in folds {
+            let is_expanded = fold.iter().any(|node| self.query.node.as_ref() == Some(&node.name));
             let (unfolded, folded): (MapColumn<'_>, MapColumn<'_>) =
-                fold.iter().partition(|node| is_open || node.lost && few_are_lost);
-            [folded].into_iter().chain(unfolded.into_iter().map(|node| vec![node]))
-        });
-        columns.filter(|column| !column.is_empty()).collect()
+                fold.iter().partition(|node| is_expanded || (node.lost && few_are_lost));
+            if !folded.is_empty() {
+                columns.push(folded);
+            }
+            columns.extend(unfolded.into_iter().map(|node| vec![node]));
+        }
+        columns
     }
 
     fn column_header(&self, column: &MapColumn<'_>) -> Markup {
-        let (MapNode { name, rack, capacity, .. }, lost_count) =
-            (column[0], column.iter().filter(|node| node.lost).count());
+        let MapNode { name, rack, capacity, .. } = column[0];
+        let lost_count = column.iter().filter(|node| node.lost).count();
         if column.len() > 1 {
-            let rack = rack.as_ref().filter(|_| column.iter().all(|node| node.rack == *rack));
+            let is_one_rack = column.iter().all(|node| node.rack == *rack);
+            let rack = if is_one_rack { rack.as_ref() } else { None };
             return html! {
                 th.n scope="col" {
                     a href=(link("", &PageQuery { node: Some(name.clone()), ..self.query.clone() })) { @if let Some(rack) = rack { (rack) } @else { (name) "…" } }
@@ -151,8 +194,10 @@ impl ServiceMap<'_> {
         }
     }
 
+    /// The summary of a collapsed fold: how many of its services run in each column.
     fn folded_row(&self, rows: &[MapRow], columns: &[MapColumn<'_>]) -> Markup {
-        let (first, last) = (&rows[0], &rows[rows.len() - 1]);
+        let first = &rows[0];
+        let last = &rows[rows.len() - 1];
         let running: Vec<&String> =
             rows.iter().flat_map(|row| &row.marks).filter(|(_, mark)| mark.serves()).map(|(node, _)| node).collect();
         html! {
@@ -167,35 +212,38 @@ impl ServiceMap<'_> {
                     td.c { @if count > 0 { (count) } }
                 }
                 td.is { (rows.len()) " services" }
-                @if !self.extra_heading.is_empty() { td.num {} }
+                @if self.extra_column.is_some() { td.num {} }
             }
         }
     }
 
-    /// `beside`: the rows above and below.
+    /// The row of one service. `neighbours` are the rows above and below, to which the marks of a group are joined.
     fn service_row(&self, row: &MapRow, neighbours: [Option<&MapRow>; 2], columns: &[MapColumn<'_>]) -> Markup {
         let marks: Vec<Option<Mark>> = columns.iter().map(|column| most_urgent_mark(row, column)).collect();
-        let is_present = |mark: &Option<Mark>| mark.is_some_and(|mark| !matches!(mark, Mark::Gone | Mark::Failed));
-        let move_span = marks.iter().position(|mark| *mark == Some(Mark::Gone)).zip(marks.iter().position(is_present));
-        let move_span =
-            move_span.filter(|_| row.marks.len() == 2).map_or(0..0, |(from, to)| from.min(to)..from.max(to));
-        let move_href = self.may_act().then(|| move_link(self.view, row)).flatten();
+        let move_span = move_span(row, &marks);
+        let move_href = if self.may_act() { move_link(self.view, row) } else { None };
         html! {
             tr.bad[row.wrong].goes[!row.wrong && row.note.is_some()] data-moves=[move_href.as_ref().and(Some(&row.moves_with))] {
                 th scope="row" { a href={ "/s/" (row.name) } { (row.name) } @if let Some(note) = &row.note { " " span.note { (note) } } }
                 @for (index, (column, mark)) in columns.iter().zip(&marks).enumerate() {
-                    @let is_grouped_with = |other: &MapRow| other.moves_with == row.moves_with && is_present(mark) && is_present(&most_urgent_mark(other, column));
-                    @let is_eligible = column.iter().any(|node| !node.lost && row.homes.as_ref().is_none_or(|eligible_nodes| eligible_nodes.contains(&node.name)));
-                    td.c.may[is_eligible].off-col[column.iter().all(|node| node.lost)].u[neighbours[0].is_some_and(is_grouped_with)].d[neighbours[1].is_some_and(is_grouped_with)]
-                        .r[move_span.contains(&index)].l[move_span.contains(&index.wrapping_sub(1))] {
+                    @let is_eligible = column.iter().any(|node| can_run_on(row, node));
+                    td.c.may[is_eligible]
+                        .off-col[column.iter().all(|node| node.lost)]
+                        .u[runs_with_group(row, neighbours[0], column)]
+                        .d[runs_with_group(row, neighbours[1], column)]
+                        .r[move_span.contains(&index)]
+                        .l[move_span.contains(&index.wrapping_sub(1))] {
                         @if let Some(mark) = mark {
                             @let dot = html! { (icon(icon_of(*mark))) span.vh { (mark.word()) } };
-                            @if let Some(href) = move_href.as_ref().filter(|_| mark.serves()) { a href=(href) tabindex="-1" { (dot) } } @else { (dot) }
+                            @match &move_href {
+                                Some(href) if mark.serves() => a href=(href) tabindex="-1" { (dot) },
+                                Some(_) | None => (dot),
+                            }
                         }
                     }
                 }
                 td.is { (row.what) }
-                @if !self.extra_heading.is_empty() { td.num { ((self.extra_cell)(row).unwrap_or_default()) } }
+                @if let Some(column) = &self.extra_column { td.num { ((column.cell)(row).unwrap_or_default()) } }
             }
         }
     }
@@ -204,6 +252,30 @@ impl ServiceMap<'_> {
 /// The mark that needs the most attention.
 fn most_urgent_mark(row: &MapRow, column: &MapColumn<'_>) -> Option<Mark> {
     column.iter().filter_map(|node| row.marks.get(&node.name).copied()).max_by_key(|mark| *mark as u8)
+}
+
+/// Whether a mark stands for an instance that is there or on its way.
+fn is_present(mark: Option<Mark>) -> bool {
+    mark.is_some_and(|mark| !matches!(mark, Mark::Gone | Mark::Failed))
+}
+
+/// Whether a neighbouring row belongs to the same group, and both are present in this column.
+fn runs_with_group(row: &MapRow, neighbour: Option<&MapRow>, column: &MapColumn<'_>) -> bool {
+    let Some(neighbour) = neighbour else { return false };
+    neighbour.moves_with == row.moves_with
+        && is_present(most_urgent_mark(row, column))
+        && is_present(most_urgent_mark(neighbour, column))
+}
+
+/// The columns from which a line leads to the right, to connect the old and the new node of a moving service.
+fn move_span(row: &MapRow, marks: &[Option<Mark>]) -> Range<usize> {
+    if row.marks.len() == 2
+        && let Some(from) = marks.iter().position(|mark| *mark == Some(Mark::Gone))
+        && let Some(to) = marks.iter().position(|mark| is_present(*mark))
+    {
+        return from.min(to)..from.max(to);
+    }
+    0..0
 }
 
 #[cfg(test)]
@@ -222,9 +294,7 @@ mod tests {
             ..MapRow::default()
         };
         let view = MapView { nodes: (0..64).map(node).collect(), rows: (0..2_000).map(row).collect() };
-        let html = |query| {
-            ServiceMap { view: &view, query: &query, ctx: None, extra_heading: "", extra_cell: &|_| None }.html().0
-        };
+        let html = |query| ServiceMap { view: &view, query: &query, ctx: None, extra_column: None }.html().0;
         let folded = html(PageQuery::default());
         assert!(folded.len() < 100_000 && folded.contains("&lt;waits&gt;"), "{} bytes", folded.len());
         let open =

@@ -1,6 +1,6 @@
-//! Views → HTML. Pure, except that times are written in the node's zone.
+//! Renders views as HTML. Pure, except that times are shown in the time zone of the node.
 //!
-//! `frame` is around every page. `map`, `days`, `evidence` and `parts` are pieces that several pages have.
+//! `layout` surrounds every page. `map`, `timeline`, `failure_details` and `widgets` are parts of several pages.
 
 pub mod actions;
 pub mod auth;

@@ -1,11 +1,11 @@
-//! One service: where it runs and why, its order of start, its lines in git, and its past.
+//! The page of one service: where it runs and why, its start order, its manifest, and its history.
 
-use super::actions::{ConsoleAction, is_stopped, move_link};
+use super::actions::{is_stopped, move_link};
 use super::failure_details::FailureDetails;
 use super::layout::Page;
 use super::map::icon_of;
 use super::timeline;
-use super::widgets::{MAX_ITEMS_SHOWN, PageContext, icon, section, verdict_header, with_code_spans};
+use super::widgets::{MAX_ITEMS_SHOWN, PageContext, icon, operation_button, section, verdict_header, with_code_spans};
 use hafen_api::report::history::History;
 use hafen_api::report::text::names_with_verb;
 use hafen_api::types::{Contribution, MapRow, MapView, Mark, Operation, Verdict, WhyView};
@@ -13,27 +13,17 @@ use hafen_model::Score;
 use maud::{Markup, html};
 
 pub fn service_page(ctx: PageContext<'_>, why: &WhyView, evidence: Option<&FailureDetails>, history: &History) -> Page {
-    let (name, map, empty_row) = (&why.resource, &ctx.current.overview.map, MapRow::default());
+    let name = &why.resource;
+    let map = &ctx.current.overview.map;
+    let empty_row = MapRow::default();
     let row = map.rows.iter().find(|row| row.name == *name).unwrap_or(&empty_row);
-    let nodes_with = |wanted_mark| {
-        names_with_verb(row.marks.iter().filter(|(_, mark)| **mark == wanted_mark).map(|(node, _)| node), "", "")
-    };
-    let (icon_name, title) = match (&row.note, nodes_with(Mark::Promoted), nodes_with(Mark::Runs)) {
-        _ if ctx.current.status.leader.is_none() => {
-            ("warn", format!("Without a quorum, it is unknown where {name} runs"))
-        }
-        (Some(note), ..) => (if row.wrong { "fail" } else { "held" }, format!("{name} {note}")),
-        (None, Some(nodes), _) => ("lead", format!("{name} is promoted on {}", nodes.trim_end())),
-        (None, None, Some(nodes)) => ("run", format!("{name} runs on {}", nodes.trim_end())),
-        (None, None, None) => ("held", format!("{name} does not run")),
-    };
-    let worst_verdict = why
-        .instances
-        .iter()
-        .map(|instance| &instance.verdict)
-        .min_by_key(|worst_verdict| worst_verdict.verdict == Verdict::Keep);
+    let (icon_name, title) = icon_and_title(ctx, name, row);
+    let verdicts = why.instances.iter().map(|instance| &instance.verdict);
+    let worst_verdict = verdicts.min_by_key(|verdict| verdict.verdict == Verdict::Keep);
+    let notable_verdict = worst_verdict.filter(|verdict| verdict.reason != "as desired");
+    let suspect = if row.wrong { evidence.and_then(FailureDetails::suspect_word) } else { None };
     let details = html! {
-        p { (row.what) @if let Some(shown_verdict) = worst_verdict.filter(|shown_verdict| shown_verdict.reason != "as desired") { ": " (with_code_spans(&shown_verdict.reason)) } }
+        p { (row.what) @if let Some(verdict) = notable_verdict { ": " (with_code_spans(&verdict.reason)) } }
         @if ctx.may_act { .row { (action_buttons(ctx, row)) } }
     };
     let events = history.deltas().iter().flat_map(|delta| &delta.events).rev();
@@ -44,7 +34,7 @@ pub fn service_page(ctx: PageContext<'_>, why: &WhyView, evidence: Option<&Failu
         .half {
             .stack { (placement_reasons(ctx, why, row)) (start_order(map, row)) @if let Some(evidence) = evidence { (evidence.manifest_section(ctx, None)) } }
             .stack {
-                @if let Some(evidence) = evidence { (evidence.output_section(ctx, evidence.suspect_line().filter(|_| row.wrong))) }
+                @if let Some(evidence) = evidence { (evidence.output_section(ctx, suspect)) }
                 (timeline::node_lanes(ctx, history, name))
                 (timeline::event_list(ctx, events))
             }
@@ -53,21 +43,40 @@ pub fn service_page(ctx: PageContext<'_>, why: &WhyView, evidence: Option<&Failu
     Page::new(&title, "/", main)
 }
 
-fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
-    let resource = || row.name.clone();
-    let button = |label: &str, operation| html! { a.b href=(ConsoleAction::Operate(operation).link()) { (label) } };
-    html! {
-        @if row.marks.values().any(|mark| *mark == Mark::Failed) { (button("Forget its failures…", Operation::Cleanup { resource: Some(resource()), node: None })) }
-        @if ctx.current.status.guests.iter().any(|guest| guest.name == row.name) { a.b href={ "/machines/" (row.name) "?show=screen" } { "Screen" } }
-        @if let Some(href) = move_link(&ctx.current.overview.map, row) { a.b href=(href) { "Move…" } }
-        @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| is_stopped(ctx.current, name)) {
-            (button("Start…", Operation::Start { resource: name.clone() }))
-        }
-        @else { (button("Stop…", Operation::Stop { resource: resource() })) }
-        (button("Maintenance…", Operation::Maintenance { node: None, resource: Some(resource()) }))
+fn icon_and_title(ctx: PageContext<'_>, name: &str, row: &MapRow) -> (&'static str, String) {
+    if ctx.current.status.leader.is_none() {
+        ("warn", format!("Without a quorum, it is unknown where {name} runs"))
+    } else if let Some(note) = &row.note {
+        (if row.wrong { "fail" } else { "held" }, format!("{name} {note}"))
+    } else if let Some(nodes) = nodes_with_mark(row, Mark::Promoted) {
+        ("lead", format!("{name} is promoted on {nodes}"))
+    } else if let Some(nodes) = nodes_with_mark(row, Mark::Runs) {
+        ("run", format!("{name} runs on {nodes}"))
+    } else {
+        ("held", format!("{name} does not run"))
     }
 }
 
+/// The nodes that have this mark, as a list in a sentence. None if there are none.
+fn nodes_with_mark(row: &MapRow, wanted: Mark) -> Option<String> {
+    let nodes = row.marks.iter().filter(|(_, mark)| **mark == wanted).map(|(node, _)| node);
+    Some(names_with_verb(nodes, "", "")?.trim_end().to_owned())
+}
+
+fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
+    html! {
+        @if row.marks.values().any(|mark| *mark == Mark::Failed) { (operation_button("Forget its failures…", Operation::Cleanup { resource: Some(row.name.clone()), node: None })) }
+        @if ctx.current.status.guests.iter().any(|guest| guest.name == row.name) { a.b href={ "/machines/" (row.name) "?show=screen" } { "Screen" } }
+        @if let Some(href) = move_link(&ctx.current.overview.map, row) { a.b href=(href) { "Move…" } }
+        @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| is_stopped(ctx.current, name)) {
+            (operation_button("Start…", Operation::Start { resource: name.clone() }))
+        }
+        @else { (operation_button("Stop…", Operation::Stop { resource: row.name.clone() })) }
+        (operation_button("Maintenance…", Operation::Maintenance { node: None, resource: Some(row.name.clone()) }))
+    }
+}
+
+/// What speaks for or against each node.
 fn placement_reasons(ctx: PageContext<'_>, why: &WhyView, row: &MapRow) -> Markup {
     let scores = why.instances.iter().take(1).flat_map(|first| &first.contributions);
     let contributions: Vec<&Contribution> =
@@ -90,7 +99,7 @@ fn placement_reasons(ctx: PageContext<'_>, why: &WhyView, row: &MapRow) -> Marku
     section("Why there", html! { code.cmd { "hafen why " (why.resource) } }, table)
 }
 
-/// One line of starts that leads through this row.
+/// One chain of start dependencies that includes this service.
 fn start_order(map: &MapView, row: &MapRow) -> Markup {
     let position = map.rows.iter().position(|other| other.name == row.name).unwrap_or(0);
     let mut chain = vec![row];

@@ -1,4 +1,6 @@
-//! What happened: events, and pictures with a time axis. Places are shares of the width, so that text keeps its size.
+//! Lists of events, and charts with a time axis.
+//!
+//! Positions are percentages of the width, so that a chart can stretch while its text keeps its size.
 
 use super::widgets::{MAX_ITEMS_SHOWN, PageContext, format_time, overflow_note, section, with_code_spans};
 use hafen_api::report::history::{History, HistoryDelta};
@@ -8,11 +10,18 @@ use hafen_state::{Event, EventKind};
 use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An axis has so many places. What falls on the same one is drawn once.
+/// The number of distinct positions on an axis. Marks at the same position are drawn once.
 const AXIS_STEPS: u64 = 200;
 const MAX_EVENTS_SHOWN: usize = 8;
 /// The height of a lane, in pixels.
 const LANE_HEIGHT: usize = 34;
+
+/// A mark in the lane of a node. Items are drawn in descending order, so failures are on top.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum LaneItem {
+    Failure { at: String },
+    Running { end: String, start: String },
+}
 
 #[derive(Clone, Copy)]
 struct TimeAxis {
@@ -31,11 +40,23 @@ impl TimeAxis {
         format!("{}%", step as f64 * 100.0 / AXIS_STEPS as f64)
     }
 
+    /// The positions on this axis that have an event of one of these kinds.
+    fn event_positions(self, history: &History, kinds: &[EventKind]) -> BTreeSet<String> {
+        let mut positions = BTreeSet::new();
+        for event in history.deltas().iter().flat_map(|delta| &delta.events) {
+            if kinds.contains(&event.kind) && event.at_ms >= self.from_ms {
+                positions.insert(self.x_percent(event.at_ms));
+            }
+        }
+        positions
+    }
+
     fn end_labels(self, y: usize) -> Markup {
         html! { text.soft y=(y) { (format_time(self.from_ms, self.to_ms)) } text.soft x="100%" y=(y) text-anchor="end" { "now" } }
     }
 }
 
+/// The symbol for a failure.
 fn diamond(x: &str, y: usize) -> Markup {
     html! { svg x=(x) y=(y) overflow="visible" { path.down d="M0-7 7 0 0 7-7 0z" {} } }
 }
@@ -44,14 +65,12 @@ fn is_notable(event: &Event) -> bool {
     !matches!(event.kind, EventKind::Assigned | EventKind::Claimed | EventKind::Announced | EventKind::Leader)
 }
 
-/// `all`: the newest first. A start has the reason of the assignment before it.
+fn has_notable_event(delta: &HistoryDelta) -> bool {
+    delta.events.iter().any(is_notable)
+}
+
+/// The newest notable events. `events` must have the newest first.
 pub fn event_list<'a>(ctx: PageContext<'_>, events: impl Iterator<Item = &'a Event> + Clone) -> Markup {
-    let start_reason = |index: usize, event: &Event| {
-        let previous = events.clone().skip(index + 1).find(|other| {
-            other.instance == event.instance && matches!(other.kind, EventKind::Assigned | EventKind::Started)
-        });
-        previous.filter(|candidate| candidate.kind == EventKind::Assigned)?.reason.as_ref().map(ToString::to_string)
-    };
     let list = html! {
         ol.events {
             @for (index, event) in events.clone().enumerate().filter(|(_, event)| is_notable(event)).take(MAX_EVENTS_SHOWN) {
@@ -59,7 +78,7 @@ pub fn event_list<'a>(ctx: PageContext<'_>, events: impl Iterator<Item = &'a Eve
                     a href={ "/?at=" (event.index) } { (ctx.time(event.at_ms)) }
                     div {
                         (with_code_spans(&event.text))
-                        @if let Some(reason) = (event.kind == EventKind::Started).then(|| start_reason(index, event)).flatten() { small { (reason) } }
+                        @if let Some(reason) = start_reason(event, events.clone().skip(index + 1)) { small { (reason) } }
                     }
                 }
             }
@@ -68,22 +87,31 @@ pub fn event_list<'a>(ctx: PageContext<'_>, events: impl Iterator<Item = &'a Eve
     section("What happened", html! {}, list)
 }
 
-/// The line that leads back in time. `place`: the moment that the page shows.
+/// Why an instance was started: the reason of its assignment, unless it has been started since then.
+fn start_reason<'a>(event: &Event, mut earlier_events: impl Iterator<Item = &'a Event>) -> Option<String> {
+    if event.kind != EventKind::Started {
+        return None;
+    }
+    let previous = earlier_events.find(|other| {
+        other.instance == event.instance && matches!(other.kind, EventKind::Assigned | EventKind::Started)
+    })?;
+    if previous.kind != EventKind::Assigned {
+        return None;
+    }
+    previous.reason.as_ref().map(ToString::to_string)
+}
+
+/// The slider for going back in time. `position` is the delta that the page shows, or None for the present.
 pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>) -> Markup {
-    let (axis, deltas) = (TimeAxis::for_history(ctx, history), history.deltas());
-    let x_positions = |kinds: &[EventKind]| -> BTreeSet<String> {
-        let events = deltas.iter().flat_map(|delta| &delta.events);
-        events
-            .filter(|event| kinds.contains(&event.kind) && event.at_ms >= axis.from_ms)
-            .map(|event| axis.x_percent(event.at_ms))
-            .collect()
-    };
-    let has_notable_event = |delta: &&HistoryDelta| delta.events.iter().any(is_notable);
+    let axis = TimeAxis::for_history(ctx, history);
+    let deltas = history.deltas();
+    let commits = axis.event_positions(history, &[EventKind::Target]);
+    let failures = axis.event_positions(history, &[EventKind::Failed, EventKind::Suspected, EventKind::FenceSucceeded]);
     let shown_ms = position.map_or(axis.to_ms, |position| deltas[position].at_ms);
     let navigation = html! {
-        @if let Some(earlier) = deltas.range(..position.unwrap_or(deltas.len())).rfind(has_notable_event) { a rel="prev" href={ "/?at=" (earlier.index) } { "Earlier" } }
+        @if let Some(earlier) = deltas.range(..position.unwrap_or(deltas.len())).rfind(|delta| has_notable_event(delta)) { a rel="prev" href={ "/?at=" (earlier.index) } { "Earlier" } }
         @if let Some(position) = position {
-            " · " a rel="next" href={ "/" @if let Some(later) = deltas.range(position + 1..).find(has_notable_event) { "?at=" (later.index) } } { "Later" }
+            " · " a rel="next" href={ "/" @if let Some(later) = deltas.range(position + 1..).find(|delta| has_notable_event(delta)) { "?at=" (later.index) } } { "Later" }
             " · " a href="/" { "Back to now" }
         }
     };
@@ -91,8 +119,8 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
         .strip {
             svg.lanes height="48" role="img" aria-label="Commits as rings and failures as diamonds, in the order of time" {
                 line.ran x2="100%" y1="16" y2="16" {}
-                @for x in x_positions(&[EventKind::Target]) { circle.commit cx=(x) cy="16" r="4" {} }
-                @for x in x_positions(&[EventKind::Failed, EventKind::Suspected, EventKind::FenceSucceeded]) { (diamond(&x, 16)) }
+                @for x in commits { circle.commit cx=(x) cy="16" r="4" {} }
+                @for x in failures { (diamond(&x, 16)) }
                 (axis.end_labels(44))
             }
             input #when .with-script type="range" min=(axis.from_ms) max=(axis.to_ms) value=(shown_ms)
@@ -105,31 +133,18 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
 /// Where a resource ran, with one lane for each node.
 pub fn node_lanes(ctx: PageContext<'_>, history: &History, name: &str) -> Markup {
     let axis = TimeAxis::for_history(ctx, history);
-    let changes: Vec<_> =
-        history.deltas().iter().filter_map(|delta| Some((delta.at_ms, delta.marks.get(name)?))).collect();
-    // Each piece has an end, or is a failure.
-    let mut lanes: BTreeMap<&str, BTreeSet<(Option<String>, String)>> = BTreeMap::new();
-    for (index, (from_ms, marks)) in changes.iter().enumerate() {
-        let to_ms = changes.get(index + 1).map_or(axis.to_ms, |(next_ms, _)| *next_ms);
-        let is_new = |node, mark| {
-            changes.get(index.wrapping_sub(1)).is_none_or(|(_, previous_marks)| previous_marks.get(node) != Some(mark))
-        };
-        for (node, mark) in marks
-            .iter()
-            .filter(|(node, mark)| mark.serves() || matches!(mark, Mark::Failed | Mark::Gone) && is_new(*node, *mark))
-        {
-            lanes
-                .entry(node)
-                .or_default()
-                .insert((mark.serves().then(|| axis.x_percent(to_ms)), axis.x_percent(*from_ms)));
-        }
-    }
+    let lanes = lane_items(history, name, axis);
     let picture = html! {
         svg.lanes height=(lanes.len() * LANE_HEIGHT + 22) role="img" aria-label={ "Where " (name) " ran. The events below say the same" } {
-            @for ((node, segments), y) in lanes.iter().zip((24..).step_by(LANE_HEIGHT)) {
+            @for ((node, items), y) in lanes.iter().zip((24..).step_by(LANE_HEIGHT)) {
                 text y=(y - 10) { (node) }
                 line.tick x2="100%" y1=(y) y2=(y) {}
-                @for (end, x) in segments.iter().rev() { @if let Some(end) = end { line.ran x1=(x) x2=(end) y1=(y) y2=(y) {} } @else { (diamond(x, y)) } }
+                @for item in items.iter().rev() {
+                    @match item {
+                        LaneItem::Running { end, start } => line.ran x1=(start) x2=(end) y1=(y) y2=(y) {},
+                        LaneItem::Failure { at } => (diamond(at, y)),
+                    }
+                }
             }
             (axis.end_labels(lanes.len() * LANE_HEIGHT + 16))
         }
@@ -137,7 +152,30 @@ pub fn node_lanes(ctx: PageContext<'_>, history: &History, name: &str) -> Markup
     section("History, up to 30 days", html! {}, picture)
 }
 
-/// What the cluster has yet to do. Time goes to the right.
+/// What to draw in the lane of each node.
+fn lane_items<'a>(history: &'a History, name: &str, axis: TimeAxis) -> BTreeMap<&'a str, BTreeSet<LaneItem>> {
+    let changes: Vec<_> =
+        history.deltas().iter().filter_map(|delta| Some((delta.at_ms, delta.marks.get(name)?))).collect();
+    let mut lanes: BTreeMap<&str, BTreeSet<LaneItem>> = BTreeMap::new();
+    for (index, &(from_ms, marks)) in changes.iter().enumerate() {
+        let to_ms = changes.get(index + 1).map_or(axis.to_ms, |(next_ms, _)| *next_ms);
+        let previous_marks = index.checked_sub(1).map(|previous| changes[previous].1);
+        for (node, mark) in marks {
+            let is_new = previous_marks.is_none_or(|previous| previous.get(node) != Some(mark));
+            let item = if mark.serves() {
+                LaneItem::Running { end: axis.x_percent(to_ms), start: axis.x_percent(from_ms) }
+            } else if is_new && matches!(mark, Mark::Failed | Mark::Gone) {
+                LaneItem::Failure { at: axis.x_percent(from_ms) }
+            } else {
+                continue;
+            };
+            lanes.entry(node).or_default().insert(item);
+        }
+    }
+    lanes
+}
+
+/// The actions that the cluster has yet to finish, as a Gantt chart.
 pub fn pending_actions(actions: &[TimedAction]) -> Markup {
     let axis = TimeAxis { from_ms: 0, to_ms: actions.iter().map(|action| action.ends.ms).max().unwrap_or(0) };
     let list = html! {

@@ -1,15 +1,16 @@
-//! Every single loss with its answer, and one of them as a map.
+//! The results of losing each part of the cluster, and the map after one of these losses.
 
 use super::layout::Page;
-use super::map::ServiceMap;
+use super::map::{ExtraColumn, ServiceMap};
 use super::widgets::{MAX_ITEMS_SHOWN, PageContext, icon, link, verdict_header, with_code_spans};
 use hafen_api::report::text::format_estimate;
-use hafen_api::types::{LossAnswer, LossesView, MapRow, MapView};
+use hafen_api::types::{EstimateView, LossAnswer, LossesView, MapView};
 use maud::{Markup, html};
 
 const LOSS_KINDS: [(&str, &str); 4] =
     [("node ", "a node"), ("rack ", "a rack"), ("link ", "a network"), ("device ", "a fencing device")];
 
+/// Shows the loss that the query names, or else the worst one.
 pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
     let worst = view.losses.iter().rev().max_by_key(|loss| (!loss.is_survived(), loss.longest()));
     let Some(loss) = view.losses.iter().find(|loss| ctx.query.lost.as_ref() == Some(&loss.part)).or(worst) else {
@@ -20,23 +21,26 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
     };
     let title = format!("Without {}, {}", loss.part.trim_start_matches("node "), loss.answer);
     let explanation = html! { p { "Only tried: nothing was touched. Times are those that this cluster has measured, or else its time-outs." } };
-    let outage_text = |row: &MapRow| {
-        loss.outages.get(&row.name).map(|duration| duration.map_or("a while".to_owned(), format_estimate))
-    };
+    let map_view = map_after_loss(ctx.current.overview.map.clone(), loss);
+    let extra_column =
+        Some(ExtraColumn::new("Down for", |row| loss.outages.get(&row.name).copied().map(format_outage)));
+    let map = ServiceMap { view: &map_view, query: ctx.query, ctx: None, extra_column }.html();
+    let blockers =
+        loss.homeless.iter().flat_map(|unplaced| unplaced.bars.iter().map(move |blocker| (unplaced, blocker)));
     let main = html! {
         .two.rev {
             (loss_list(view, loss))
             div {
                 (verdict_header(if loss.is_survived() { "well" } else { "warn" }, &title, explanation))
                 .notes {
-                    @for (unplaced, blocker) in loss.homeless.iter().flat_map(|unplaced| unplaced.bars.iter().map(move |blocker| (unplaced, blocker))).take(MAX_ITEMS_SHOWN) {
+                    @for (unplaced, blocker) in blockers.take(MAX_ITEMS_SHOWN) {
                         p {
                             b { (unplaced.resource) @if let Some(node) = &blocker.node { " on " (node) } } ": " (with_code_spans(&blocker.why)) " "
                             small { (with_code_spans(blocker.hint.as_deref().unwrap_or_default())) " " (ctx.location_link(blocker.at.as_deref())) }
                         }
                     }
                 }
-                (ServiceMap { view: &map_after_loss(ctx.current.overview.map.clone(), loss), query: ctx.query, ctx: None, extra_heading: "Down for", extra_cell: &outage_text }.html())
+                (map)
             }
         }
     };
@@ -46,12 +50,7 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
 fn loss_list(view: &LossesView, chosen: &LossAnswer) -> Markup {
     let entries =
         view.losses.iter().map(|loss| (&loss.part, Some(loss))).chain(view.untried.iter().map(|part| (part, None)));
-    let result_text = |loss: Option<&LossAnswer>| match loss {
-        None => html! { "not tried yet" },
-        Some(loss) if !loss.is_survived() => html! { (icon("warn")) " " (loss.answer) },
-        Some(loss) if loss.outages.is_empty() => html! { "0 s" },
-        Some(loss) => html! { (loss.longest().map_or("a while".to_owned(), format_estimate)) },
-    };
+
     html! {
         nav.losses aria-label="What could be lost" {
             .head { h2 { "What if you lose…" } small { "longest outage" } }
@@ -73,10 +72,25 @@ fn loss_list(view: &LossesView, chosen: &LossAnswer) -> Markup {
     }
 }
 
+/// The result of a loss in a few words. None: it has not been simulated yet.
+fn result_text(loss: Option<&LossAnswer>) -> Markup {
+    match loss {
+        None => html! { "not tried yet" },
+        Some(loss) if !loss.is_survived() => html! { (icon("warn")) " " (loss.answer) },
+        Some(loss) if loss.outages.is_empty() => html! { "0 s" },
+        Some(loss) => html! { (format_outage(loss.longest())) },
+    }
+}
+
+fn format_outage(duration: Option<EstimateView>) -> String {
+    duration.map_or("a while".to_owned(), format_estimate)
+}
+
 fn map_after_loss(mut map: MapView, loss: &LossAnswer) -> MapView {
-    map.nodes
-        .iter_mut()
-        .for_each(|node| (node.lost, node.capacity) = (node.lost || loss.nodes.contains(&node.name), None));
+    for node in &mut map.nodes {
+        node.lost |= loss.nodes.contains(&node.name);
+        node.capacity = None;
+    }
     for row in &mut map.rows {
         let Some(marks) = loss.marks.get(&row.name) else { continue };
         let new_placement = marks.iter().find(|(node, mark)| mark.serves() && row.marks.get(*node) != Some(mark));

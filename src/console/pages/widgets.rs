@@ -1,4 +1,4 @@
-//! Small pieces of many pages.
+//! Small elements that many pages use.
 
 use super::actions::ConsoleAction;
 use super::edit::EditQuery;
@@ -9,9 +9,9 @@ use hafen_api::types::{Operation, PlanView};
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
-/// How many items a list shows. It counts the others.
+/// How many items a list shows. The others are only counted.
 pub const MAX_ITEMS_SHOWN: usize = 12;
-/// Within this time, the time of day says enough.
+/// Times that are this recent are shown without a date.
 const RECENT_MS: u64 = 12 * 3_600_000;
 
 /// The query of a page with a map.
@@ -20,15 +20,16 @@ pub struct PageQuery {
     /// An earlier entry of the log, or an earlier time.
     pub at: Option<u64>,
     pub time: Option<u64>,
-    /// The part whose loss is tried.
+    /// The part of the cluster whose loss is simulated.
     pub lost: Option<String>,
-    /// The row and the column whose folds are open.
+    /// A row and a column of the map whose folds are expanded.
     pub row: Option<String>,
     pub node: Option<String>,
     /// The console of a guest: `screen` or `serial`.
     pub show: Option<String>,
 }
 
+/// What every page is rendered from.
 #[derive(Clone, Copy)]
 pub struct PageContext<'a> {
     pub current: &'a CachedStatus,
@@ -45,11 +46,9 @@ impl PageContext<'_> {
 
     /// `file:line`, as a link for those who may edit it.
     pub fn location_link(self, location: Option<&str>) -> Markup {
-        html! {
-            @if let Some((file, line)) = location.and_then(parse_location) {
-                a href=[location.filter(|_| self.may_act).map(edit_link)] { (file) ":" (line) }
-            }
-        }
+        let Some((file, line)) = location.and_then(parse_location) else { return html! {} };
+        let href = if self.may_act { location.map(edit_link) } else { None };
+        html! { a href=[href] { (file) ":" (line) } }
     }
 
     pub fn time(self, ms: u64) -> Markup {
@@ -61,12 +60,18 @@ pub fn link(path: &str, query: &impl Serialize) -> String {
     format!("{path}?{}", serde_urlencoded::to_string(query).unwrap_or_default())
 }
 
-pub fn edit_link(location: &str) -> String {
-    parse_location(location)
-        .map_or("/edit".to_owned(), |(file, line)| EditQuery { at: Some(line), ..EditQuery::default() }.link(file))
+/// A button that opens the form of an operation.
+pub fn operation_button(label: &str, operation: Operation) -> Markup {
+    html! { a.b href=(ConsoleAction::Operate(operation).link()) { (label) } }
 }
 
-/// One of the signs of `assets/marks.svg`.
+/// The address of the editor for a `file:line:column`.
+pub fn edit_link(location: &str) -> String {
+    let Some((file, line)) = parse_location(location) else { return "/edit".to_owned() };
+    EditQuery { at: Some(line), ..EditQuery::default() }.link(file)
+}
+
+/// One of the icons in `assets/marks.svg`.
 pub fn icon(name: &str) -> Markup {
     html! { svg.m.(name) aria-hidden="true" { use href={ "#" (name) } {} } }
 }
@@ -76,6 +81,7 @@ pub fn with_code_spans(text: &str) -> Markup {
     html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } }
 }
 
+/// The name in `NAME <MAIL>`.
 pub fn author_name(author: &str) -> &str {
     author.split(" <").next().unwrap_or_default()
 }
@@ -96,10 +102,12 @@ pub fn section(title: &str, subtitle: Markup, body: Markup) -> Markup {
     html! { section { .head { h2 { (title) } small { (subtitle) } } (body) } }
 }
 
+/// The heading of a page: its conclusion with an icon, and details.
 pub fn verdict_header(icon_name: &str, title: &str, details: Markup) -> Markup {
     html! { header.verdict { (icon(icon_name)) h1 { (title) } (details) } }
 }
 
+/// Says how many items of a list are not shown.
 pub fn overflow_note(count: usize, shown: usize) -> Markup {
     html! { @if count > shown { p.hint { "and " (count - shown) " more" } } }
 }
@@ -108,7 +116,7 @@ pub fn error_box(error: &ApiError) -> Markup {
     html! { .refused { p { b { (with_code_spans(&error.message)) } } @for hint in &error.hints { p { (with_code_spans(hint)) } } } }
 }
 
-/// The sum first, then the steps.
+/// A plan: its total impact first, then the actions, the warnings and the changed files.
 pub fn plan(plan: &PlanView) -> Markup {
     html! {
         p.sum { (describe_impact(plan)) }
