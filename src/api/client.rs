@@ -84,28 +84,19 @@ impl Client {
 
     /// Opens an endless answer, which the caller reads piece by piece.
     pub async fn stream(&self, path: &str, query: &[(&str, String)]) -> Result<reqwest::Response, ClientError> {
-        match tokio::time::timeout(READ_TIMEOUT, self.with_sudo_user(self.http.get(build_url(path, query))).send())
-            .await
-        {
-            Ok(result) => check_status(result.map_err(|error| self.classify_error(error, READ_TIMEOUT))?).await,
-            Err(_) => Err(ClientError::TimedOut { after: READ_TIMEOUT }),
-        }
+        self.send_streaming(self.http.get(build_url(path, query)), READ_TIMEOUT).await
     }
 
-    /// Posts nothing, and returns the answer as soon as it begins.
+    /// Sends a POST without a body, and returns the response as soon as it begins.
     pub async fn open(&self, path: &str) -> Result<reqwest::Response, ClientError> {
-        match tokio::time::timeout(WRITE_TIMEOUT, self.with_sudo_user(self.http.post(build_url(path, &[]))).send())
-            .await
-        {
-            Ok(result) => check_status(result.map_err(|error| self.classify_error(error, WRITE_TIMEOUT))?).await,
-            Err(_) => Err(ClientError::TimedOut { after: WRITE_TIMEOUT }),
-        }
+        self.send_streaming(self.http.post(build_url(path, &[])), WRITE_TIMEOUT).await
     }
 
     pub async fn send_bytes(&self, path: &str, bytes: Vec<u8>) -> Result<(), ClientError> {
         self.send(self.http.post(build_url(path, &[])).body(bytes), WRITE_TIMEOUT).await.map(drop)
     }
 
+    /// Names the user who called `sudo`, so that the log does not only say "root".
     fn with_sudo_user(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
         match std::env::var("SUDO_USER") {
             Ok(user) => request.header(socket::SUDO_USER_HEADER, user),
@@ -119,6 +110,18 @@ impl Client {
         timeout: Duration,
     ) -> Result<reqwest::Response, ClientError> {
         let result = self.with_sudo_user(request).timeout(timeout).send().await;
+        check_status(result.map_err(|error| self.classify_error(error, timeout))?).await
+    }
+
+    /// Like `send`, but the time-out ends when the response begins, so its body may take any time.
+    async fn send_streaming(
+        &self,
+        request: reqwest::RequestBuilder,
+        timeout: Duration,
+    ) -> Result<reqwest::Response, ClientError> {
+        let Ok(result) = tokio::time::timeout(timeout, self.with_sudo_user(request).send()).await else {
+            return Err(ClientError::TimedOut { after: timeout });
+        };
         check_status(result.map_err(|error| self.classify_error(error, timeout))?).await
     }
 
@@ -150,8 +153,15 @@ fn build_url(path: &str, query: &[(&str, String)]) -> String {
 
 /// Percent-encodes a text for paths and queries.
 pub fn escape(text: &str) -> String {
-    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes().map(|b| if is_unreserved(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+    let mut escaped = String::new();
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            escaped.push(char::from(byte));
+        } else {
+            escaped += &format!("%{byte:02X}");
+        }
+    }
+    escaped
 }
 
 async fn check_status(response: reqwest::Response) -> Result<reqwest::Response, ClientError> {

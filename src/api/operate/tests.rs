@@ -9,6 +9,7 @@ use hafen_model::{LogIndex, TargetRole};
 use hafen_plan as plan;
 use hafen_state::testing::TestCluster;
 use hafen_state::{Alarm, Command, OverrideKind, OverrideScope, SECTIONS_LEVEL};
+use std::time::Duration;
 
 fn stop(world: &TestCluster, resource: &str, force: bool) -> Result<PreparedOperation, ApiError> {
     prepare_operation(world, Operation::Stop { resource: resource.into() }, force)

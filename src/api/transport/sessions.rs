@@ -1,7 +1,7 @@
-//! Makes, finds and ends the sessions of the console. Only digests of their secrets are kept.
+//! Creates, finds and ends the sessions of the console. Only digests of their secrets are stored.
 //!
-//! The cluster agrees on sessions. A node that cannot store one keeps it in memory. Such a session only reads, because no
-//! other node could end it.
+//! Sessions are stored in the log. A node that cannot commit one keeps it in memory instead. Such a session may only
+//! read, because no other node could end it.
 
 use super::backend::{AuthBackend, ClusterBackend};
 use super::lock;
@@ -10,117 +10,156 @@ use crate::{ApiError, ErrorCode};
 use hafen_model::Digest;
 use hafen_state::{Command, SECTIONS_LEVEL, Session, SessionChange};
 
-/// Enough to copy a link, and to get past the browser's warning about the certificate.
+/// Enough time to copy a link, and to get past the browser's warning about the certificate.
 const LINK_LIFETIME_MS: u64 = 5 * 60_000;
-/// As for tokens.
+/// The longest session: 30 days, as for tokens.
 const MAX_SESSION_MS: u64 = 30 * 24 * 3_600_000;
-/// Names and addresses are far shorter. The log stores the author.
+/// The log stores the author, so it needs a limit. Real names and addresses are far shorter.
 const MAX_AUTHOR_LEN: usize = 200;
 
 type SessionResult<T> = Result<T, ApiError>;
 
-/// Refuses what git would not take as `NAME <MAIL>`.
-pub fn check_author(author: &str) -> SessionResult<()> {
-    let is_plain = |part: &str| !part.trim().is_empty() && !part.contains(|c: char| c.is_control() || "<>".contains(c));
-    match author.strip_suffix('>').and_then(|rest| rest.split_once(" <")) {
-        Some((name, mail)) if is_plain(name) && is_plain(mail) && author.len() <= MAX_AUTHOR_LEN => Ok(()),
-        _ => Err(ApiError::new(ErrorCode::Usage, format!("{author:?} is no author"))
-            .hint("write it as 'Ada Lovelace <ada@example.org>'")),
+/// Where a session is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Storage {
+    /// In the agreed state.
+    Replicated,
+    /// In the memory of this node.
+    Local,
+}
+
+impl Storage {
+    fn of(session: &SessionView) -> Self {
+        if session.local { Self::Local } else { Self::Replicated }
     }
 }
 
+/// Refuses an author that git would not accept as `NAME <MAIL>`.
+pub fn check_author(author: &str) -> SessionResult<()> {
+    if author.len() <= MAX_AUTHOR_LEN
+        && let Some(rest) = author.strip_suffix('>')
+        && let Some((name, mail)) = rest.split_once(" <")
+        && is_valid_author_part(name)
+        && is_valid_author_part(mail)
+    {
+        return Ok(());
+    }
+    Err(ApiError::new(ErrorCode::Usage, format!("{author:?} is no author"))
+        .hint("write it as 'Ada Lovelace <ada@example.org>'"))
+}
+
+fn is_valid_author_part(part: &str) -> bool {
+    !part.trim().is_empty() && !part.contains(|c: char| c.is_control() || c == '<' || c == '>')
+}
+
+/// Creates a session, and a link that opens it once.
 pub async fn create_login_link(
     backend: &impl AuthBackend,
     request: LoginRequest,
     user: String,
 ) -> SessionResult<LoginView> {
-    let (node, created_ms) = (backend.node(), backend.agreed_ms());
+    let node = backend.node();
+    let created_ms = backend.agreed_ms();
     let author = request.author.unwrap_or_else(|| format!("{user} <{user}@{node}>"));
     check_author(&author)?;
-    let is_local = backend.leadership().leader.is_none() || backend.state().feature_level < SECTIONS_LEVEL;
+    let can_commit = backend.leadership().leader.is_some() && backend.state().feature_level >= SECTIONS_LEVEL;
+    let storage = if can_commit { Storage::Replicated } else { Storage::Local };
     let ends_ms = created_ms + request.ttl_ms.min(MAX_SESSION_MS);
     let link_ends_ms = Some(ends_ms.min(created_ms + LINK_LIFETIME_MS));
     let session =
-        Session { user, node, author, may_act: request.may_act && !is_local, created_ms, link_ends_ms, ends_ms };
-    let ((secret, link), (address, fingerprint)) = (new_secret()?, backend.address_and_fingerprint()?);
-    let created_session = session_view(backend, &link, &session, is_local);
-    commit_change(backend, SessionChange::Offer { link, session }, is_local).await?;
+        Session { user, node, author, may_act: request.may_act && can_commit, created_ms, link_ends_ms, ends_ms };
+    let (secret, link) = new_secret()?;
+    let (address, fingerprint) = backend.address_and_fingerprint()?;
+    let created_session = session_view(backend, &link, &session, storage);
+    commit_change(backend, SessionChange::Offer { link, session }, storage).await?;
     let link = format!("https://{address}/login/{secret}");
     Ok(LoginView { link, fingerprint: fingerprint.to_string(), session: created_session, ..LoginView::default() })
 }
 
 /// The link or session with this secret.
 pub fn find(backend: &impl ClusterBackend, secret: &str) -> Option<SessionView> {
-    let (key, now_ms) = (Digest::of(secret.as_bytes()), backend.agreed_ms());
-    let replicated =
-        backend.state().sessions.get(&key, now_ms).map(|session| session_view(backend, &key, session, false));
-    replicated.or_else(|| {
-        lock(&backend.cache().local_sessions)
-            .get(&key, now_ms)
-            .map(|session| session_view(backend, &key, session, true))
-    })
+    let key = Digest::of(secret.as_bytes());
+    let now_ms = backend.agreed_ms();
+    if let Some(session) = backend.state().sessions.get(&key, now_ms) {
+        return Some(session_view(backend, &key, session, Storage::Replicated));
+    }
+    let local_sessions = lock(&backend.cache().local_sessions);
+    Some(session_view(backend, &key, local_sessions.get(&key, now_ms)?, Storage::Local))
 }
 
-/// Uses a link up. Returns the secret for the cookie.
+/// Exchanges a link for the secret of a cookie. The link is invalid afterwards.
 pub async fn redeem_link(backend: &impl ClusterBackend, link: &str) -> SessionResult<String> {
     let session =
         find(backend, link).ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the link was used, or is too old"))?;
     let (secret, cookie) = new_secret()?;
-    commit_change(backend, SessionChange::Open { link: Digest::of(link.as_bytes()), cookie }, session.local)
-        .await
-        .map(|()| secret)
+    let change = SessionChange::Open { link: Digest::of(link.as_bytes()), cookie };
+    commit_change(backend, change, Storage::of(&session)).await?;
+    Ok(secret)
 }
 
+/// All valid sessions and links, oldest first.
 pub fn list(backend: &impl ClusterBackend) -> SessionsView {
     let mut sessions: Vec<SessionView> = all_sessions(backend).into_iter().map(|(_, view)| view).collect();
     sessions.sort_by_key(|session| session.made_ms);
     SessionsView { sessions, ..SessionsView::default() }
 }
 
+/// Ends a session or a link by its public id.
 pub async fn end(backend: &impl ClusterBackend, id: &str) -> SessionResult<()> {
-    let not_found =
-        || ApiError::new(ErrorCode::NoSuchObject, format!("no session `{id}`")).hint("`hafen sessions` lists them");
-    let (key, session) = all_sessions(backend).into_iter().find(|(_, view)| view.id == id).ok_or_else(not_found)?;
-    commit_change(backend, SessionChange::End(key), session.local).await
+    let Some((key, session)) = all_sessions(backend).into_iter().find(|(_, view)| view.id == id) else {
+        return Err(
+            ApiError::new(ErrorCode::NoSuchObject, format!("no session `{id}`")).hint("`hafen sessions` lists them")
+        );
+    };
+    commit_change(backend, SessionChange::End(key), Storage::of(&session)).await
 }
 
 fn all_sessions(backend: &impl ClusterBackend) -> Vec<(Digest, SessionView)> {
-    let (state, local_sessions, now_ms) = (backend.state(), lock(&backend.cache().local_sessions), backend.agreed_ms());
-    let stores = [(&state.sessions, false), (&*local_sessions, true)].into_iter();
-    stores
-        .flat_map(|(sessions, is_local)| {
-            sessions
-                .valid_sessions(now_ms)
-                .map(move |(key, session)| (*key, session_view(backend, key, session, is_local)))
-        })
-        .collect()
+    let state = backend.state();
+    let local_sessions = lock(&backend.cache().local_sessions);
+    let now_ms = backend.agreed_ms();
+    let mut views = Vec::new();
+    for (sessions, storage) in [(&state.sessions, Storage::Replicated), (&*local_sessions, Storage::Local)] {
+        for (key, session) in sessions.valid_sessions(now_ms) {
+            views.push((*key, session_view(backend, key, session, storage)));
+        }
+    }
+    views
 }
 
-async fn commit_change(backend: &impl ClusterBackend, change: SessionChange, is_local: bool) -> SessionResult<()> {
-    if is_local {
+async fn commit_change(backend: &impl ClusterBackend, change: SessionChange, storage: Storage) -> SessionResult<()> {
+    if storage == Storage::Local {
         return Ok(lock(&backend.cache().local_sessions).apply(&change, backend.agreed_ms())?);
     }
     let applied = backend.propose(vec![Command::Session(change)]).await?;
-    Ok(applied.answers.into_iter().try_for_each(|result| result.map(drop))?)
+    for result in applied.answers {
+        result?;
+    }
+    Ok(())
 }
 
+/// A random secret and its digest.
 fn new_secret() -> SessionResult<(String, Digest)> {
     let secret = hafen_net::token::new_secret().map_err(ApiError::internal)?;
     let digest = Digest::of(secret.as_bytes());
     Ok((secret, digest))
 }
 
-fn session_view(backend: &impl ClusterBackend, key: &Digest, session: &Session, is_local: bool) -> SessionView {
-    let to_wall_ms = |ms: u64| (ms + backend.wall_ms()).saturating_sub(backend.agreed_ms());
+fn session_view(backend: &impl ClusterBackend, key: &Digest, session: &Session, storage: Storage) -> SessionView {
     SessionView {
         id: key.short(),
         user: session.user.clone(),
         node: session.node.to_string(),
         author: session.author.clone(),
         may_act: session.may_act,
-        made_ms: to_wall_ms(session.created_ms),
-        link_ends_ms: session.link_ends_ms.map(to_wall_ms),
-        ends_ms: to_wall_ms(session.ends_ms),
-        local: is_local,
+        made_ms: to_wall_ms(backend, session.created_ms),
+        link_ends_ms: session.link_ends_ms.map(|ms| to_wall_ms(backend, ms)),
+        ends_ms: to_wall_ms(backend, session.ends_ms),
+        local: storage == Storage::Local,
     }
+}
+
+/// Converts an agreed time to this node's clock, by which people read it.
+fn to_wall_ms(backend: &impl ClusterBackend, agreed_ms: u64) -> u64 {
+    (agreed_ms + backend.wall_ms()).saturating_sub(backend.agreed_ms())
 }

@@ -63,18 +63,10 @@ fn user_name(uid: u32) -> String {
 /// Opens the socket and replaces one that a dead daemon left. The caller must hold the lock of the data directory.
 pub fn bind(data_dir: &Path) -> io::Result<UnixListener> {
     let path = path(data_dir);
-    match std::fs::remove_file(&path) {
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
+    remove_if_exists(&path)?;
     // Bind under a temporary name, so that no client can connect before the mode is set.
     let temporary_path = data_dir.join("hafen.sock.new");
-    match std::fs::remove_file(&temporary_path) {
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
+    remove_if_exists(&temporary_path)?;
     let listener = UnixListener::bind(&temporary_path)?;
     let group = nix::unistd::Group::from_name(OPERATOR_GROUP).ok().flatten();
     let has_group_access =
@@ -87,7 +79,14 @@ pub fn bind(data_dir: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Serves the routes on the socket until the future `until` completes.
+fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Serves the routes on the socket until `shutdown` completes.
 pub async fn serve<B: Backend>(
     listener: UnixListener,
     backend: Arc<B>,

@@ -431,7 +431,8 @@ fn a_node_is_not_switched_off_when_too_few_voters_would_be_up_to_record_it() {
         state.specs.insert(Digest::default(), Arc::new(spec.clone()));
         state
     };
-    let is_refused = |state: &State, node: &str| crate::operate::refuse_loss_of_quorum(state, &node.into()).is_err();
+    let is_refused =
+        |state: &State, node: &str| crate::operate::fencing::refuse_loss_of_quorum(state, &node.into()).is_err();
     assert!(!is_refused(&state_with_n3(Membership::Online), "n1"), "two of three are left");
     assert!(is_refused(&state_with_n3(Membership::Fenced), "n1"), "one of three is left");
     assert!(!is_refused(&state_with_n3(Membership::Suspect), "n3"), "the hanging node itself is not counted");

@@ -14,12 +14,13 @@
 //! signature. Deliberately absent: the content of the message (its branch or author), and the age of a signature,
 //! because a repeated hint is harmless.
 
+use super::lock;
 use crate::types::{WebhookRefusalView, WebhookView};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ring::hmac;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
@@ -38,6 +39,25 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The prefix of signing tokens in the Standard Webhooks specification. The rest of the token is base64.
 const SIGNING_TOKEN_PREFIX: &str = "whsec_";
+
+/// The headers that can carry a signature. The first valid one determines the sender.
+const SIGNATURE_HEADERS: [(&str, SignatureFormat, WebhookSender); 6] = [
+    ("x-hub-signature-256", SignatureFormat::PrefixedHex, WebhookSender::GitHub),
+    ("x-gitea-signature", SignatureFormat::Hex, WebhookSender::Gitea),
+    ("x-forgejo-signature", SignatureFormat::Hex, WebhookSender::Gitea),
+    ("x-gogs-signature", SignatureFormat::Hex, WebhookSender::Gitea),
+    ("x-gitlab-token", SignatureFormat::Secret, WebhookSender::GitLab),
+    ("webhook-signature", SignatureFormat::StandardWebhooks, WebhookSender::GitLab),
+];
+
+/// The forms that the module documentation describes.
+#[derive(Clone, Copy)]
+enum SignatureFormat {
+    PrefixedHex,
+    Hex,
+    Secret,
+    StandardWebhooks,
+}
 
 /// The forge that signed the message, according to the form of the signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,33 +104,37 @@ impl WebhookRefusal {
 /// [`WebhookRefusal::Unsigned`] if the message has none of the known headers; [`WebhookRefusal::WrongSignature`] if it has some, but
 /// none of them is valid.
 pub fn verify(secret: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<WebhookSender, WebhookRefusal> {
-    let header = |name: &str| headers.get(name).map(|value| value.as_bytes());
-    let mut has_signature = false;
-    let mut check_header = |sender: WebhookSender, header_value: Option<&[u8]>, is_valid: &dyn Fn(&[u8]) -> bool| {
-        has_signature |= header_value.is_some();
-        header_value.is_some_and(is_valid).then_some(sender)
-    };
-    let github = check_header(WebhookSender::GitHub, header("x-hub-signature-256"), &|header_value| {
-        header_value.strip_prefix(b"sha256=").is_some_and(|hex| is_hex_hmac(secret, body, hex))
-    });
-    let gitea = ["x-gitea-signature", "x-forgejo-signature", "x-gogs-signature"].map(|name| {
-        check_header(WebhookSender::Gitea, header(name), &|header_value| is_hex_hmac(secret, body, header_value))
-    });
-    let token = check_header(WebhookSender::GitLab, header("x-gitlab-token"), &|header_value| {
-        is_same_secret(secret, header_value)
-    });
-    let standard = check_header(WebhookSender::GitLab, header("webhook-signature"), &|header_value| {
-        is_standard_signature(secret, headers, body, header_value)
-    });
-    let sender = github.or(gitea.into_iter().flatten().next()).or(token).or(standard);
-    sender.ok_or(if has_signature { WebhookRefusal::WrongSignature } else { WebhookRefusal::Unsigned })
+    let mut result = Err(WebhookRefusal::Unsigned);
+    for (name, format, sender) in SIGNATURE_HEADERS {
+        let Some(value) = headers.get(name) else { continue };
+        let value = value.as_bytes();
+        let is_valid = match format {
+            SignatureFormat::PrefixedHex => {
+                value.strip_prefix(b"sha256=").is_some_and(|hex| is_hex_hmac(secret, body, hex))
+            }
+            SignatureFormat::Hex => is_hex_hmac(secret, body, value),
+            SignatureFormat::Secret => is_same_secret(secret, value),
+            SignatureFormat::StandardWebhooks => is_standard_signature(secret, headers, body, value),
+        };
+        // Check all headers even after a valid one, so that the duration does not show which one matched.
+        if result.is_err() {
+            result = if is_valid { Ok(sender) } else { Err(WebhookRefusal::WrongSignature) };
+        }
+    }
+    result
 }
 
 fn is_hex_hmac(secret: &[u8], body: &[u8], hex: &[u8]) -> bool {
-    let digit = |digit: &u8| char::from(*digit).to_digit(16).map(|value| value as u8);
-    let byte = |pair: &[u8]| Some(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?);
-    let bytes: Option<Vec<u8>> = hex.chunks(2).map(byte).collect();
-    bytes.is_some_and(|tag| hmac::verify(&hmac_key(secret), body, &tag).is_ok())
+    decode_hex(hex).is_some_and(|tag| hmac::verify(&hmac_key(secret), body, &tag).is_ok())
+}
+
+fn decode_hex(hex: &[u8]) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    for pair in hex.chunks(2) {
+        let &[high, low] = pair else { return None };
+        bytes.push((char::from(high).to_digit(16)? << 4 | char::from(low).to_digit(16)?) as u8);
+    }
+    Some(bytes)
 }
 
 /// Compares two secrets by their digests, so that the time of the comparison reveals nothing about the secret.
@@ -122,8 +146,9 @@ fn is_same_secret(secret: &[u8], header_value: &[u8]) -> bool {
 /// Checks a signature of the form `v1,BASE64`. While a secret is being replaced, there may be several, separated by
 /// spaces.
 fn is_standard_signature(secret: &[u8], headers: &HeaderMap, body: &[u8], header_value: &[u8]) -> bool {
-    let header = |name: &str| headers.get(name).map(|value| value.as_bytes()).unwrap_or_default();
-    let signed_payload = [header("webhook-id"), b".", header("webhook-timestamp"), b".", body].concat();
+    let id = headers.get("webhook-id").map(HeaderValue::as_bytes).unwrap_or_default();
+    let timestamp = headers.get("webhook-timestamp").map(HeaderValue::as_bytes).unwrap_or_default();
+    let signed_payload = [id, b".", timestamp, b".", body].concat();
     let decoded = std::str::from_utf8(secret).ok().and_then(|text| text.strip_prefix(SIGNING_TOKEN_PREFIX));
     let decoded = decoded.and_then(|text| STANDARD.decode(text).ok());
     // If the token has the prefix of the specification, the key is the decoded rest of the token.
@@ -153,7 +178,7 @@ struct WebhookCounters {
     /// When, in ms since 1970, and why.
     last_refusal: Option<(u64, WebhookRefusal)>,
     last_logged_at: Option<Instant>,
-    /// How many messages may still arrive at once, at the time `counted`.
+    /// How many messages may still arrive at once, as of `refilled_at`.
     tokens_left: f64,
     refilled_at: Option<Instant>,
 }
@@ -175,7 +200,7 @@ impl Default for Webhooks {
 impl Webhooks {
     /// Whether one more message may arrive now.
     pub fn check_rate_limit(&self, now: Instant) -> Result<(), WebhookRefusal> {
-        let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = lock(&self.counters);
         let elapsed = counters.refilled_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
         counters.refilled_at = Some(now);
         counters.tokens_left =
@@ -189,7 +214,7 @@ impl Webhooks {
 
     /// Counts the outcome of a message. `wall_ms`: ms since 1970.
     pub fn record_outcome(&self, outcome: Result<(), WebhookRefusal>, now: Instant, wall_ms: u64) {
-        let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = lock(&self.counters);
         let Err(refusal) = outcome else {
             counters.accepted += 1;
             return;
@@ -204,21 +229,20 @@ impl Webhooks {
 
     /// The counts for `status`. None before the first message.
     pub fn view(&self) -> Option<WebhookView> {
-        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let counters = lock(&self.counters);
+        if counters.accepted + counters.refused == 0 {
+            return None;
+        }
         let last_refusal =
             counters.last_refusal.map(|(at_ms, refusal)| WebhookRefusalView { at_ms, why: refusal.to_string() });
-        (counters.accepted + counters.refused > 0).then_some(WebhookView {
-            accepted: counters.accepted,
-            refused: counters.refused,
-            last_refusal,
-        })
+        Some(WebhookView { accepted: counters.accepted, refused: counters.refused, last_refusal })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::http::{HeaderName, HeaderValue};
+    use axum::http::HeaderName;
 
     const SECRET: &[u8] = b"It's a Secret to Everybody";
     /// The example of GitHub's documentation ("Validating webhook deliveries"): the body, and its signature with

@@ -155,7 +155,7 @@ fn refuse_impossible(state: &State, name: &NodeId) -> Result<(), ApiError> {
 
 /// Refuses to switch a node off if the remaining voters would have no quorum. The result of the attempt could then not
 /// be recorded, and the node would not be switched on again.
-fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), ApiError> {
+pub(crate) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), ApiError> {
     let voters = state.voters();
     let remaining = voters.iter().filter(|name| **name != node && state.is_online(name)).count();
     if remaining > voters.len() / 2 || voters.is_empty() {

@@ -1,4 +1,4 @@
-//! The handlers that give programs what the console shows to people.
+//! The handlers for the data and the actions of the console, as JSON for other programs.
 
 use crate::report::guests::OpenConsole;
 use crate::transport::backend::{
@@ -7,7 +7,7 @@ use crate::transport::backend::{
 
 use crate::transport::{cache, sessions};
 use crate::types::{EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, SessionsView, TextView};
-use crate::{ApiError, Caller, ErrorCode};
+use crate::{ApiError, Caller};
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, Path, Query, State};
@@ -18,14 +18,14 @@ use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long one request tries losses. The client waits for 10 s.
+/// How long one request may simulate losses. The client waits for 10 s.
 const LOSSES_TIME_BUDGET: Duration = Duration::from_secs(3);
 /// For how many lines one answer names the commits.
 const MAX_BLAMED_LINES: usize = 100;
 
 type JsonResult<T> = Result<Json<T>, ApiError>;
 
-/// An entry of the log, or the line of a file.
+/// The index of a log entry, or the number of a line, depending on the route.
 #[derive(Deserialize)]
 pub struct PositionQuery {
     at: Option<u64>,
@@ -58,16 +58,13 @@ pub async fn losses<B: ClusterBackend>(State(backend): State<Arc<B>>) -> JsonRes
     cache::losses(&backend, None, LOSSES_TIME_BUDGET).await.map(Json)
 }
 
+/// A file of the target, with the commits behind its lines from line `at` on.
 pub async fn file_text<B: DeployBackend + InspectBackend>(
     State(backend): State<Arc<B>>,
     Path(path): Path<String>,
     Query(PositionQuery { at }): Query<PositionQuery>,
 ) -> JsonResult<TextView> {
-    let target = backend
-        .state()
-        .target
-        .clone()
-        .ok_or_else(|| ApiError::new(ErrorCode::NoSuchObject, "no manifests were pushed yet"))?;
+    let target = backend.state().target.clone().ok_or_else(ApiError::no_manifests)?;
     let view = backend.read_file(target.revision, path).await?;
     let lines = (at.unwrap_or(1)..=view.text.lines().count() as u64).take(MAX_BLAMED_LINES);
     let locations = lines.map(|line| format!("{}:{line}:1", view.path)).collect();

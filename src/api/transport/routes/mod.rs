@@ -50,7 +50,7 @@ const DEFAULT_HISTORY_COUNT: usize = 20;
 /// How often an endless answer checks that its token is still valid.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// All routes, for one door.
+/// All routes, for one listener.
 pub fn router<B: Backend>(backend: Arc<B>, listener: ApiListener) -> Router {
     let mut router = Router::new();
     for (route, _, path, access) in Route::TABLE {
@@ -158,7 +158,8 @@ fn bearer_token(headers: &HeaderMap) -> Option<String> {
 
 /// The present status, as this node knows it.
 pub fn status_of<B: StatusBackend>(backend: &B) -> StatusView {
-    let (state, leadership) = (backend.state(), backend.leadership());
+    let state = backend.state();
+    let leadership = backend.leadership();
     let signature = state.target.as_ref().and_then(|target| backend.signature(&target.revision));
     let status = status::status_view(&status::StatusInput {
         state: &state,
@@ -271,10 +272,16 @@ async fn plan<B: DeployBackend>(
     Json(request): Json<CheckRequest>,
 ) -> Result<Json<CheckView>, ApiError> {
     let mut check = backend.check(request).await?;
-    // The fields are what `diff` shows, and that is for operators.
-    for plan in check.plan.iter_mut().filter(|_| caller.access < Access::Operator) {
-        plan.changes.iter_mut().for_each(|change| change.fields.clear());
-        plan.files.iter_mut().for_each(|change| change.lines.clear());
+    // Changed fields and lines reveal as much as `diff` does, which is only for operators.
+    if caller.access < Access::Operator
+        && let Some(plan) = &mut check.plan
+    {
+        for change in &mut plan.changes {
+            change.fields.clear();
+        }
+        for file in &mut plan.files {
+            file.lines.clear();
+        }
     }
     Ok(Json(check))
 }
