@@ -1,4 +1,4 @@
-//! The differences between the three forges: addresses, words and error answers.
+//! The differences between the three forges: addresses, names of states, and error responses.
 //!
 //! Sources: GitHub REST API 2022-11-28 ("Commit statuses", "Issue comments"), GitLab REST API v4 ("Commits", "Notes"),
 //! Gitea API v1 (swagger `repoCreateStatus`, `issueCreateComment`).
@@ -20,7 +20,10 @@ pub(super) fn api_base_url(provider: Provider, url: &str) -> Result<Url, ForgeEr
     }
     // `SUBDOMAIN.ghe.com` is GitHub Enterprise Cloud with data residency.
     let cloud_host = base.host_str().filter(|host| *host == "github.com" || host.ends_with(".ghe.com"));
-    if let Some(api_host) = cloud_host.filter(|_| provider == Provider::GitHub).map(|host| format!("api.{host}")) {
+    if provider == Provider::GitHub
+        && let Some(host) = cloud_host
+    {
+        let api_host = format!("api.{host}");
         base.set_host(Some(&api_host)).map_err(|_| invalid_url())?;
         return Ok(base);
     }
@@ -73,8 +76,8 @@ pub(super) fn status_body(provider: Provider, status: &CommitStatus, context: &s
     body
 }
 
-fn state_name(provider: Provider, state_name: CommitState) -> &'static str {
-    match (provider, state_name) {
+fn state_name(provider: Provider, state: CommitState) -> &'static str {
+    match (provider, state) {
         (_, CommitState::Pending) => "pending",
         (_, CommitState::Success) => "success",
         (Provider::GitHub | Provider::Gitea, CommitState::Failure) => "failure",
@@ -88,9 +91,9 @@ fn state_name(provider: Provider, state_name: CommitState) -> &'static str {
 /// Whether GitLab refused a state only because the commit has it already ("Cannot transition status via :enqueue from
 /// :pending"). Perhaps a leader set it and was lost before it could record that.
 pub(super) fn is_already_in_state(provider: Provider, requested: CommitState, message: &str) -> bool {
-    let current_state = message.split_once("Cannot transition status").and_then(|(_, rest)| rest.split_once("from :"));
-    let current_state =
-        current_state.map(|(_, rest)| rest.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default());
+    let Some((_, transition)) = message.split_once("Cannot transition status") else { return false };
+    let Some((_, rest)) = transition.split_once("from :") else { return false };
+    let current_state = rest.split(|c: char| !c.is_ascii_alphanumeric()).next();
     provider == Provider::GitLab && current_state == Some(state_name(provider, requested))
 }
 
@@ -98,17 +101,15 @@ pub(super) fn is_already_in_state(provider: Provider, requested: CommitState, me
 /// error message of git.
 pub(super) fn map_unknown_commit(error: ForgeError, revision: &Revision) -> ForgeError {
     const UNKNOWN_COMMIT_MESSAGES: [&str; 3] = ["commit not found", "object does not exist", "commit does not exist"];
-    let mentions_unknown_commit =
-        |message: &str| UNKNOWN_COMMIT_MESSAGES.iter().any(|pattern| message.to_ascii_lowercase().contains(pattern));
-    let is_unknown_on_github =
-        matches!(&error, ForgeError::Refused { status: 422, words: message } if message.contains("No commit found"));
-    let is_unknown_on_others =
-        matches!(&error, ForgeError::Forbidden { status: 404, words: message } if mentions_unknown_commit(message));
-    if is_unknown_on_github || is_unknown_on_others {
-        ForgeError::UnknownCommit { revision: revision.clone() }
-    } else {
-        error
-    }
+    let is_unknown_commit = match &error {
+        ForgeError::Refused { status: 422, message } => message.contains("No commit found"),
+        ForgeError::Forbidden { status: 404, message } => {
+            let message = message.to_ascii_lowercase();
+            UNKNOWN_COMMIT_MESSAGES.iter().any(|pattern| message.contains(pattern))
+        }
+        _ => false,
+    };
+    if is_unknown_commit { ForgeError::UnknownCommit { revision: revision.clone() } } else { error }
 }
 
 /// The API path of the comments on a merge request.
@@ -132,10 +133,10 @@ pub(super) fn comment_path(provider: Provider, project: &str, merge_request: u64
 
 /// The query for one page of comments, oldest first. None: there are no pages, and the first answer contains all
 /// comments.
-pub(super) fn page_query(provider: Provider, page_query: usize, per_page: usize) -> Option<String> {
+pub(super) fn page_query(provider: Provider, page: usize, per_page: usize) -> Option<String> {
     match provider {
-        Provider::GitHub => Some(format!("?per_page={per_page}&page={page_query}")),
-        Provider::GitLab => Some(format!("?per_page={per_page}&page={page_query}&order_by=created_at&sort=asc")),
+        Provider::GitHub => Some(format!("?per_page={per_page}&page={page}")),
+        Provider::GitLab => Some(format!("?per_page={per_page}&page={page}&order_by=created_at&sort=asc")),
         Provider::Gitea => None,
     }
 }
@@ -148,7 +149,7 @@ pub(super) fn update_comment_method(provider: Provider) -> reqwest::Method {
     }
 }
 
-/// Shortens a text to `longest` characters. An ellipsis replaces the rest.
+/// Shortens a text to `max_chars` characters. An ellipsis replaces the rest.
 pub(super) fn truncate(text: &str, max_chars: usize) -> String {
     if text.chars().count() <= max_chars {
         return text.to_owned();

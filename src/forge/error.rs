@@ -15,19 +15,19 @@ pub enum ForgeError {
     #[error("failed to prepare the connection: {why}")]
     ClientSetup { why: String },
     /// HTTP 401.
-    #[error("the forge rejected the token{}", message_suffix(words))]
-    Unauthorized { words: String },
+    #[error("the forge rejected the token{}", message_suffix(message))]
+    Unauthorized { message: String },
     /// HTTP 403, or 404: forges answer 404 for everything that a token may not see.
-    #[error("there is no such project, or the token may not do this ({status}{})", message_suffix(words))]
-    Forbidden { status: u16, words: String },
+    #[error("there is no such project, or the token may not do this ({status}{})", message_suffix(message))]
+    Forbidden { status: u16, message: String },
     #[error("the commit {} is not known there", revision.short())]
     UnknownCommit { revision: Revision },
-    /// Too many requests, from this token or in total. `after` is how long the forge asks to wait.
+    /// Too many requests, from this token or in total. `retry_after` is how long the forge asks to wait.
     #[error("the forge limits the number of requests ({status})")]
     Throttled { status: u16, retry_after: Option<Duration> },
     /// Another HTTP 4xx.
-    #[error("it was refused ({status}{})", message_suffix(words))]
-    Refused { status: u16, words: String },
+    #[error("it was refused ({status}{})", message_suffix(message))]
+    Refused { status: u16, message: String },
     /// A redirect. It is not followed, because the token would be sent along.
     #[error(
         "the forge redirects to {to}, which hafen does not follow; write the present address of the forge and name of the project"

@@ -36,7 +36,7 @@ impl ForgeHttpClient {
     ) -> Result<Self, ForgeError> {
         // reqwest uses the crypto provider of the process. Setting it twice is harmless.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let setup_error = |reason: &dyn std::fmt::Display| ForgeError::ClientSetup { why: reason.to_string() };
+
         let mut builder = Client::builder()
             .user_agent(concat!("hafen/", env!("CARGO_PKG_VERSION")))
             .redirect(reqwest::redirect::Policy::none())
@@ -44,16 +44,9 @@ impl ForgeHttpClient {
             // Requests are rare, and a connection that stays open may be broken at its next use.
             .pool_max_idle_per_host(0);
         if let Some(path) = ca_file {
-            let ca_file_error =
-                |reason: &dyn std::fmt::Display| setup_error(&format!("the certificates in `{path}` (`ca`): {reason}"));
-            let bytes = std::fs::read(path).map_err(|error| ca_file_error(&error))?;
-            let certificates = Certificate::from_pem_bundle(&bytes).map_err(|error| ca_file_error(&error))?;
-            if certificates.is_empty() {
-                return Err(ca_file_error(&"there are none in PEM"));
-            }
-            builder = builder.tls_certs_merge(certificates);
+            builder = builder.tls_certs_merge(read_certificates(path)?);
         }
-        let client = builder.build().map_err(|error| setup_error(&root_cause_message(&error)))?;
+        let client = builder.build().map_err(|error| ForgeError::ClientSetup { why: root_cause_message(&error) })?;
         Ok(Self { client, provider, base_url, token, timeout: REQUEST_TIMEOUT })
     }
 
@@ -94,7 +87,8 @@ impl ForgeHttpClient {
             request = request.json(body);
         }
         let mut response = request.send().await.map_err(|error| self.transport_error(&error))?;
-        let (status, headers) = (response.status(), response.headers().clone());
+        let status = response.status();
+        let headers = response.headers().clone();
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| self.transport_error(&error))? {
             if bytes.len() + chunk.len() > MAX_RESPONSE_BYTES {
@@ -106,18 +100,19 @@ impl ForgeHttpClient {
     }
 
     fn error_for_status(&self, status: StatusCode, headers: &HeaderMap, bytes: &[u8]) -> ForgeError {
-        let (code, wait) = (status.as_u16(), retry_after(headers));
+        let code = status.as_u16();
+        let wait = retry_after(headers);
         // GitHub answers 403 for both of its rate limits. Only the headers tell this from a missing permission.
         let is_rate_limit_spent =
             headers.get("x-ratelimit-remaining").is_some_and(|remaining| remaining.as_bytes() == b"0");
         match code {
             429 => ForgeError::Throttled { status: code, retry_after: wait },
             403 if is_rate_limit_spent || wait.is_some() => ForgeError::Throttled { status: code, retry_after: wait },
-            401 => ForgeError::Unauthorized { words: self.error_message(bytes) },
-            403 | 404 => ForgeError::Forbidden { status: code, words: self.error_message(bytes) },
+            401 => ForgeError::Unauthorized { message: self.error_message(bytes) },
+            403 | 404 => ForgeError::Forbidden { status: code, message: self.error_message(bytes) },
             300..=399 => ForgeError::Redirected { to: self.redirect_host(headers) },
             500.. => ForgeError::ServerError { status: code, retry_after: wait },
-            _ => ForgeError::Refused { status: code, words: self.error_message(bytes) },
+            _ => ForgeError::Refused { status: code, message: self.error_message(bytes) },
         }
     }
 
@@ -154,6 +149,20 @@ impl ForgeHttpClient {
         }
         ForgeError::Unreachable { why: truncate(&self.redact_token(&root_cause_message(error)), MAX_MESSAGE_CHARS) }
     }
+}
+
+/// Reads additional CAs from a PEM file.
+fn read_certificates(path: &str) -> Result<Vec<Certificate>, ForgeError> {
+    let bytes = std::fs::read(path).map_err(|error| ca_file_error(path, error))?;
+    let certificates = Certificate::from_pem_bundle(&bytes).map_err(|error| ca_file_error(path, error))?;
+    if certificates.is_empty() {
+        return Err(ca_file_error(path, "there are none in PEM"));
+    }
+    Ok(certificates)
+}
+
+fn ca_file_error(path: &str, reason: impl std::fmt::Display) -> ForgeError {
+    ForgeError::ClientSetup { why: format!("the certificates in `{path}` (`ca`): {reason}") }
 }
 
 /// Reads `Retry-After` in seconds. A date is ignored, because no forge sends one; then the usual pause applies.

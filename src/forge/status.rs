@@ -34,7 +34,7 @@ impl ForgeClient {
     async fn post_status(&self, revision: &Revision, state: CommitState, body: &Value) -> Result<(), ForgeError> {
         let path = dialect::status_path(self.provider, &self.project, revision);
         match self.http.request_json(Method::POST, &path, Some(body)).await {
-            Err(ForgeError::Refused { status: 400, words: message })
+            Err(ForgeError::Refused { status: 400, message })
                 if dialect::is_already_in_state(self.provider, state, &message) =>
             {
                 Ok(())
@@ -46,10 +46,9 @@ impl ForgeClient {
     /// GitLab puts a status into the newest pipeline of the commit. So name each pipeline in which the status is pending,
     /// or it stays pending there.
     async fn set_in_pipelines(&self, status: &CommitStatus, context: &str, body: Value) -> Result<(), ForgeError> {
-        let (project, revision) = (dialect::project_path(self.provider, &self.project), &status.revision);
-        let percent_encode =
-            |byte: u8| if byte.is_ascii_alphanumeric() { char::from(byte).into() } else { format!("%{byte:02X}") };
-        let name: String = context.bytes().map(percent_encode).collect();
+        let project = dialect::project_path(self.provider, &self.project);
+        let revision = &status.revision;
+        let name = percent_encode(context);
         let path = format!("{project}/repository/commits/{revision}/statuses?name={name}");
         let existing_statuses = match self.http.request_json(Method::GET, &path, None).await {
             Err(error) if error.is_transient() => return Err(error),
@@ -90,4 +89,16 @@ impl ForgeClient {
                 Err(ForgeError::Forbidden { status: 404, .. })
             )
     }
+}
+
+fn percent_encode(text: &str) -> String {
+    let mut encoded = String::new();
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() {
+            encoded.push(char::from(byte));
+        } else {
+            encoded += &format!("%{byte:02X}");
+        }
+    }
+    encoded
 }

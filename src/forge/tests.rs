@@ -170,15 +170,15 @@ async fn every_refusal_is_classified_and_never_shows_the_token() {
     let hour = Some(Duration::from_secs(3600));
     let owned = |text: &str| text.to_owned();
     for expected in [
-        ForgeError::Unauthorized { words: owned("Bad credentials") },
-        ForgeError::Forbidden { status: 404, words: owned("Not Found") },
+        ForgeError::Unauthorized { message: owned("Bad credentials") },
+        ForgeError::Forbidden { status: 404, message: owned("Not Found") },
         ForgeError::Forbidden {
             status: 403,
-            words: owned("Resource not accessible by personal access token (hidden)"),
+            message: owned("Resource not accessible by personal access token (hidden)"),
         },
         ForgeError::Throttled { status: 403, retry_after: None },
         ForgeError::UnknownCommit { revision: Revision::from(REVISION) },
-        ForgeError::Refused { status: 422, words: owned("Validation Failed") },
+        ForgeError::Refused { status: 422, message: owned("Validation Failed") },
         ForgeError::Throttled { status: 429, retry_after: Some(Duration::from_secs(37)) },
         ForgeError::Throttled { status: 429, retry_after: hour },
         ForgeError::Throttled { status: 429, retry_after: None },

@@ -50,15 +50,16 @@ pub fn effective_boot_id(data_dir: &Path) -> Result<BootId, NetError> {
     Ok(choose_boot_id(kernel_boot_id, ContainerSigns::read(Path::new("/")), previous_id.split_machine_number().0))
 }
 
+/// Chooses between the kernel's id and a container's id. A node keeps its kind of id until the kernel's id changes.
 fn choose_boot_id(kernel_boot_id: BootId, signs: Option<ContainerSigns>, previous_id: &str) -> BootId {
     let had_container_id = previous_id.strip_prefix(kernel_boot_id.as_str()).is_some_and(|rest| rest.starts_with('.'));
-    let container_id = |signs: &ContainerSigns| {
-        BootId::new(format!("{kernel_boot_id}.{:x}.{:x}", signs.init_start_ticks, signs.pid_namespace))
-    };
+
     match signs {
-        Some(signs) if had_container_id => container_id(&signs),
+        Some(signs) if had_container_id => signs.container_boot_id(&kernel_boot_id),
         None if had_container_id => BootId::new(previous_id),
-        Some(signs) if previous_id != kernel_boot_id.as_str() && signs.is_container() => container_id(&signs),
+        Some(signs) if previous_id != kernel_boot_id.as_str() && signs.is_container() => {
+            signs.container_boot_id(&kernel_boot_id)
+        }
         Some(_) | None => kernel_boot_id,
     }
 }
@@ -84,6 +85,11 @@ impl ContainerSigns {
 
     fn is_container(&self) -> bool {
         self.pid_namespace != INITIAL_PID_NAMESPACE && self.has_marker_file && !self.has_physical_nic
+    }
+
+    /// The kernel's id with a suffix that differs for every start of the container.
+    fn container_boot_id(&self, kernel_boot_id: &BootId) -> BootId {
+        BootId::new(format!("{kernel_boot_id}.{:x}.{:x}", self.init_start_ticks, self.pid_namespace))
     }
 }
 
@@ -112,7 +118,7 @@ mod tests {
         let again = id(ContainerSigns { init_start_ticks: 9_000_000, ..container() }, &first);
         let other = id(ContainerSigns { pid_namespace: 4_026_532_600, ..container() }, "");
         assert!(first != again && first != other && again != other);
-        assert_eq!(id(container(), &first), first, "a daemon that is started anew is in the same boot");
+        assert_eq!(id(container(), &first), first, "a daemon that is restarted is in the same boot");
         let longest = ContainerSigns {
             init_start_ticks: u64::from(u32::MAX) * 8,
             pid_namespace: u64::from(u32::MAX),

@@ -51,7 +51,7 @@ pub struct HeartbeatConfig {
     pub links: Vec<IpAddr>,
     pub port: u16,
     pub interval: Duration,
-    /// If the thread was not scheduled for this long, it counts all silences anew. At most the time after which a node
+    /// If the thread was not scheduled for this long, it restarts the measurement of all silences. At most the time after which a node
     /// is suspected.
     pub stall_after: Duration,
     /// The nodes to exchange heartbeats with: all nodes if this node is a voter, otherwise only the voters.
@@ -77,7 +77,7 @@ struct HeartbeatState {
     peers: Arc<BTreeMap<NodeId, PeerAddr>>,
     /// This node's addresses, link 0 first.
     links: Vec<SocketAddr>,
-    /// The sockets of addresses that `links` has got since the thread last looked.
+    /// The sockets of newly added links, which the thread has yet to take over.
     new_sockets: Option<Vec<UdpSocket>>,
 }
 
@@ -157,7 +157,8 @@ impl HeartbeatService {
         Ok(())
     }
 
-    /// Sets the pace that this node reports to the others, from the next beat on. None: some member cannot read it yet.
+    /// Sets the log progress that this node reports to the others, from the next beat on. None: some member cannot read
+    /// it yet.
     pub fn set_log_progress(&self, log_progress: Option<LocalLogProgress>) {
         self.shared.lock().table.set_log_progress(log_progress);
     }
@@ -235,7 +236,8 @@ impl HeartbeatWorker {
         }
     }
 
-    /// Processes all datagrams that have arrived, then publishes the time.
+    /// Processes all datagrams that have arrived, then publishes the time. Returns the heartbeat interval and the
+    /// change count of the table.
     fn receive_all(&self) -> (Duration, u64) {
         let previous_read_time = {
             let mut state = self.shared.lock();
@@ -275,8 +277,14 @@ impl HeartbeatWorker {
             let log_progress = state.table.log_progress_at(now, clock::wall_ms());
             (state.table.next_seq(now), log_progress, state.table.heard_entries(), state.peers.clone())
         };
-        let (from, incarnation) = (self.local_node.clone(), self.incarnation.clone());
-        let mut beat = Heartbeat { from, incarnation, seq, link: 0, log_progress, heard };
+        let mut beat = Heartbeat {
+            from: self.local_node.clone(),
+            incarnation: self.incarnation.clone(),
+            seq,
+            link: 0,
+            log_progress,
+            heard,
+        };
         let mut entries_written = 0;
         for (link, socket) in (0u8..).zip(&self.sockets) {
             beat.link = link;
@@ -319,20 +327,21 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8], control: &mut [u8]) -> nix::Re
 }
 
 fn bind_socket(address: SocketAddr) -> Result<UdpSocket, NetError> {
-    let try_bind = || {
-        let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-        // Do not set SO_REUSEADDR: a UDP socket can be bound again without it, and with it a second daemon could
-        // silently take over the input. Set `freebind`, because the address may appear after the daemon has started,
-        // and may disappear and return with its network.
-        match address {
-            SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
-            SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
-        }
-        socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
-        socket.set_nonblocking(true)?;
-        setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
-        socket.bind(&address.into())?;
-        Ok(UdpSocket::from(socket))
-    };
-    try_bind().map_err(|source| NetError::Socket { address, source })
+    open_socket(address).map_err(|source| NetError::Socket { address, source })
+}
+
+fn open_socket(address: SocketAddr) -> std::io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
+    // Do not set SO_REUSEADDR: a UDP socket can be bound again without it, and with it a second daemon could silently
+    // take over the input. Set `freebind`, because the address may appear after the daemon has started, and may
+    // disappear and return with its network.
+    match address {
+        SocketAddr::V4(_) => socket.set_freebind_v4(true)?,
+        SocketAddr::V6(_) => socket.set_freebind_v6(true)?,
+    }
+    socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+    socket.set_nonblocking(true)?;
+    setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
+    socket.bind(&address.into())?;
+    Ok(UdpSocket::from(socket))
 }

@@ -120,13 +120,16 @@ impl NodeIdentity {
         Ok(identity)
     }
 
-    /// Fails unless this identity belongs to the cluster `wanted`.
+    /// Fails unless this identity belongs to the expected cluster.
     pub fn expect_cluster(&self, data_dir: &Path, expected_cluster: &str) -> Result<(), NetError> {
         if self.cluster_id == expected_cluster {
             return Ok(());
         }
-        let (actual_cluster, expected_cluster) = (self.cluster_id.clone(), expected_cluster.to_owned());
-        Err(NetError::OtherCluster { path: identity_dir(data_dir), found: actual_cluster, wanted: expected_cluster })
+        Err(NetError::OtherCluster {
+            path: identity_dir(data_dir),
+            found: self.cluster_id.clone(),
+            wanted: expected_cluster.to_owned(),
+        })
     }
 
     /// Whether this node can sign the certificates of joining nodes.
@@ -176,24 +179,20 @@ impl NodeIdentity {
     /// Checks that the parts belong together: the certificate names this node and is signed by this CA. Does not check
     /// the validity period.
     fn check_consistency(&self, dir: &Path) -> Result<(), NetError> {
-        let damaged = |file: &str, reason: &str| NetError::Damaged { path: dir.join(file), reason: reason.into() };
-        let chain = self.chain_der().map_err(|_| damaged("node.pem", "not a certificate in PEM"))?;
+        let chain = self.chain_der().map_err(|_| damaged(&dir.join("node.pem"), "not a certificate in PEM"))?;
         if !certificate::belongs_to(&certificate::dns_names(&chain[0]), &self.node) {
-            return Err(damaged("node.pem", &format!("it is not the certificate of node `{}`", self.node)));
+            return Err(damaged(&dir.join("node.pem"), format!("it is not the certificate of node `{}`", self.node)));
         }
-        self.key_der().map_err(|_| damaged("node.key", "not a private key in PEM"))?;
-        super::tls::server_config(self).map_err(|_| damaged("node.key", "it does not fit the certificate"))?;
+        self.key_der().map_err(|_| damaged(&dir.join("node.key"), "not a private key in PEM"))?;
+        super::tls::server_config(self)
+            .map_err(|_| damaged(&dir.join("node.key"), "it does not fit the certificate"))?;
         if !super::tls::is_signed_by_own_ca(self)? {
-            return Err(damaged("node.pem", "it is not signed by the CA in ca.pem"));
+            return Err(damaged(&dir.join("node.pem"), "it is not signed by the CA in ca.pem"));
         }
         Ok(())
     }
 
     fn store(&self, data_dir: &Path) -> Result<(), NetError> {
-        let file_error = |path: &Path| {
-            let path = path.to_owned();
-            move |source| NetError::File { path, source }
-        };
         fs::create_dir_all(data_dir).map_err(file_error(data_dir))?;
         let staging_dir = data_dir.join("identity.new");
         match fs::remove_dir_all(&staging_dir) {
@@ -259,16 +258,18 @@ pub fn ensure_no_identity(data_dir: &Path) -> Result<(), NetError> {
 
 fn refuse_existing_identity(data_dir: &Path, expected_cluster: Option<&str>) -> Result<(), NetError> {
     let path = identity_dir(data_dir);
-    match (read_metadata(&path)?, expected_cluster) {
-        (None, _) if path.exists() => {
-            Err(NetError::Damaged { path, reason: "it holds no identity.json (remove it to start again)".into() })
+    let Some(metadata) = read_metadata(&path)? else {
+        if path.exists() {
+            return Err(damaged(&path, "it holds no identity.json (remove it to start again)"));
         }
-        (None, _) => Ok(()),
-        (Some(metadata), Some(expected_cluster)) if metadata.cluster_id != expected_cluster => {
-            Err(NetError::OtherCluster { path, found: metadata.cluster_id, wanted: expected_cluster.to_owned() })
-        }
-        (Some(metadata), Some(_) | None) => Err(NetError::IdentityExists { path, cluster_id: metadata.cluster_id }),
+        return Ok(());
+    };
+    if let Some(expected_cluster) = expected_cluster
+        && metadata.cluster_id != expected_cluster
+    {
+        return Err(NetError::OtherCluster { path, found: metadata.cluster_id, wanted: expected_cluster.to_owned() });
     }
+    Err(NetError::IdentityExists { path, cluster_id: metadata.cluster_id })
 }
 
 fn read_metadata(dir: &Path) -> Result<Option<IdentityMetadata>, NetError> {
@@ -279,17 +280,17 @@ fn read_metadata(dir: &Path) -> Result<Option<IdentityMetadata>, NetError> {
         Ok(false) => return Ok(None),
         Err(source) => return Err(NetError::File { path, source }),
     }
-    let damaged = |reason| NetError::Damaged { path: path.clone(), reason };
+
     let metadata: IdentityMetadata =
-        serde_json::from_str(&read_private_file(&path)?).map_err(|error| damaged(error.to_string()))?;
+        serde_json::from_str(&read_private_file(&path)?).map_err(|error| damaged(&path, error.to_string()))?;
     if metadata.format != FORMAT_VERSION {
-        return Err(damaged(format!("its format is {}, this program reads {FORMAT_VERSION}", metadata.format)));
+        return Err(damaged(&path, format!("its format is {}, this program reads {FORMAT_VERSION}", metadata.format)));
     }
     Ok(Some(metadata))
 }
 
 fn ensure_private(path: &Path, expected_mode: u32) -> Result<(), NetError> {
-    let metadata = fs::metadata(path).map_err(|source| NetError::File { path: path.to_owned(), source })?;
+    let metadata = fs::metadata(path).map_err(file_error(path))?;
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 == 0 {
         Ok(())
@@ -301,13 +302,22 @@ fn ensure_private(path: &Path, expected_mode: u32) -> Result<(), NetError> {
 fn read_private_file(path: &Path) -> Result<String, NetError> {
     use std::io::Read;
     ensure_private(path, FILE_MODE)?;
-    let file_error = |source| NetError::File { path: path.to_owned(), source };
+
     let mut text = String::new();
-    let file = fs::File::open(path).map_err(file_error)?;
-    file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(file_error)?;
+    let file = fs::File::open(path).map_err(file_error(path))?;
+    file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(file_error(path))?;
     Ok(text)
 }
 
 fn pem_error(error: rustls::pki_types::pem::Error) -> NetError {
     NetError::Certificate(error.to_string())
+}
+
+/// A converter for `map_err` that adds the path to an I/O error.
+fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> NetError {
+    move |source| NetError::File { path: path.to_owned(), source }
+}
+
+fn damaged(path: &Path, reason: impl Into<String>) -> NetError {
+    NetError::Damaged { path: path.to_owned(), reason: reason.into() }
 }

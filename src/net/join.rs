@@ -1,7 +1,7 @@
 //! The client side of a join: the messages, the new node's key, and its HTTP client.
 //!
 //! Input → output: a [`JoinToken`] → [`PinnedClient`] → POST of a [`JoinRequest`] → [`JoinGrant`] →
-//! [`crate::Identity::store_joined`].
+//! [`crate::NodeIdentity::store_joined`].
 //!
 //! Invariants: the joining node talks only to a server whose certificate chain leads to the CA in the token, so only
 //! members receive the secret. The private key never leaves the joining node. Deliberately absent: the route that

@@ -5,9 +5,9 @@
 //!
 //! Invariants: a connection that makes no progress in its handshake is closed after [`HANDSHAKE_TIMEOUT`], or earlier
 //! if too many newer ones are in their handshake, so it blocks no other connection. A client without a certificate is
-//! called a stranger. Strangers share [`MAX_ANONYMOUS_CONNECTIONS`] slots and members have their own slots, so strangers can never
-//! displace members. A stranger loses its slot when its connection has no request in progress. After a failed accept
-//! the listener tries again; it does not end. Deliberately absent: authorisation.
+//! anonymous. Anonymous clients share [`MAX_ANONYMOUS_CONNECTIONS`] slots and members have their own slots, so members
+//! are never displaced. An anonymous client loses its slot when its connection has no request in progress. After a
+//! failed accept the listener tries again; it does not end. Deliberately absent: authorisation.
 
 use super::certificate;
 use axum::Router;
@@ -34,22 +34,22 @@ use tracing::{debug, warn};
 /// A handshake takes two round trips and a signature. Even a busy small machine finishes it in this time.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many handshakes may run at a time. One more closes the oldest. A member finishes its handshake within
-/// milliseconds, so to lock it out, strangers must open this many connections within that time; keeping many open is
+/// milliseconds, so to lock it out, anonymous clients must open this many connections within that time; keeping many open is
 /// not enough.
 pub const MAX_HANDSHAKES: usize = 256;
 /// The limit of connections without a certificate; far more than people and browsers open.
 pub const MAX_ANONYMOUS_CONNECTIONS: usize = 256;
-/// How many requests one stranger's connection may have open. Further ones wait in the client. With the next two limits
-/// and bodies of 64 KiB, a connection holds 384 KiB of requests at most, and all strangers together 96 MiB.
+/// How many requests one anonymous connection may have open. Further ones wait in the client. With the next two limits
+/// and bodies of 64 KiB, a connection holds 384 KiB of requests at most, and all anonymous clients together 96 MiB.
 const MAX_ANONYMOUS_STREAMS: u32 = 4;
-/// The most bytes that a stranger's connection may have sent and no route has read yet.
+/// The most bytes that an anonymous connection may have sent and no route has read yet.
 const ANONYMOUS_BUFFER_BYTES: u32 = 64 * 1024;
-/// The most bytes of headers in a stranger's request over HTTP/2.
+/// The most bytes of headers in an anonymous request over HTTP/2.
 const MAX_ANONYMOUS_HEADER_BYTES: u32 = 16 * 1024;
-/// How long a stranger's connection may be without a request, at its beginning and later. Others need its slot, and a
+/// How long an anonymous connection may be without a request, at its beginning and later. Others need its slot, and a
 /// client that returns can open a new connection.
 pub const ANONYMOUS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a stranger's connection may go without any request ending or beginning while at least one is in progress.
+/// How long an anonymous connection may go without any request ending or beginning while at least one is in progress.
 /// Enough for the largest answer over a slow link. Answers that are meant to last longer carry the extension
 /// [`EndlessResponse`].
 pub const ANONYMOUS_RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -71,12 +71,12 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerCert(pub Option<Arc<Vec<String>>>);
 
-/// An extension of an answer that continues until the client disconnects. It allows a stranger's connection to last as
+/// An extension of an answer that continues until the client disconnects. It allows an anonymous connection to last as
 /// long. Use it only for clients that have proved their right to ask.
 #[derive(Debug, Clone, Copy)]
 pub struct EndlessResponse;
 
-/// The limits for strangers. Tests use lower ones.
+/// The limits for anonymous clients. Tests use lower ones.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ListenerLimits {
     pub max_handshakes: usize,
@@ -132,7 +132,10 @@ pub(super) async fn serve_with_limits(
         }
         let handshake = CancellationToken::new();
         handshakes.push_back(handshake.clone());
-        let (slots, acceptor, router, shutdown) = (slots.clone(), acceptor.clone(), router.clone(), shutdown.clone());
+        let slots = slots.clone();
+        let acceptor = acceptor.clone();
+        let router = router.clone();
+        let shutdown = shutdown.clone();
         connections.spawn(async move {
             let established = tokio::select! {
                 established = accept_tls(stream, address, &acceptor, &slots) => established,
@@ -162,7 +165,7 @@ struct ConnectionSlots {
 
 type ServerTlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 
-/// Does the TLS handshake, and takes a slot for a member or a stranger.
+/// Does the TLS handshake, and takes a slot for a member or an anonymous client.
 async fn accept_tls(
     stream: TcpStream,
     address: SocketAddr,
@@ -263,10 +266,12 @@ struct ConnectionLoad {
 async fn wait_until_inactive(mut load: watch::Receiver<ConnectionLoad>, limits: ListenerLimits) {
     loop {
         let ConnectionLoad { requests, endless_requests } = *load.borrow_and_update();
-        let timeout = match (endless_requests, requests) {
-            (1.., _) => Duration::MAX,
-            (0, 1..) => limits.response_timeout,
-            (0, 0) => limits.idle_timeout,
+        let timeout = if endless_requests > 0 {
+            Duration::MAX
+        } else if requests > 0 {
+            limits.response_timeout
+        } else {
+            limits.idle_timeout
         };
         // An error means that the connection has ended.
         if !matches!(tokio::time::timeout(timeout, load.changed()).await, Ok(Ok(()))) {

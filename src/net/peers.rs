@@ -97,6 +97,12 @@ struct LinkClient {
     failed_at: Option<Duration>,
 }
 
+impl LinkClient {
+    fn has_failed_recently(&self, now: Duration) -> bool {
+        self.failed_at.is_some_and(|failed_at| now.saturating_sub(failed_at) < FAILED_LINK_BACKOFF)
+    }
+}
+
 impl PeerClients {
     /// `local_addresses`: this node's addresses, link 0 first. A link without one uses any local address.
     pub fn new(identity: &NodeIdentity, local_addresses: Vec<IpAddr>) -> Result<Self, NetError> {
@@ -123,14 +129,11 @@ impl PeerClients {
             if self.read_table().get(node).is_some_and(|peer| &peer.address == address) {
                 continue;
             }
-            let new_link = |index| {
-                Ok(LinkClient {
-                    client: self.0.build_client(node, address, index)?,
-                    state: LinkState::Up,
-                    failed_at: None,
-                })
-            };
-            let links = (0..address.link_addresses().len()).map(new_link).collect::<Result<_, NetError>>()?;
+            let mut links = Vec::new();
+            for index in 0..address.link_addresses().len() {
+                let client = self.0.build_client(node, address, index)?;
+                links.push(LinkClient { client, state: LinkState::Up, failed_at: None });
+            }
             added.insert(node.clone(), PeerLinks { address: address.clone(), links });
         }
         let mut table = self.write_table();
@@ -186,14 +189,13 @@ impl PeerClients {
         self.send(node, Method::GET, path, Bytes::new(), timeout, RequestRetry::Idempotent).await
     }
 
-    /// Posts nothing over the best link, and returns the answer as soon as it begins.
+    /// Sends a POST without a body over the best link, and returns the response as soon as it begins.
     pub async fn stream(&self, node: &NodeId, path: &str, timeout: Duration) -> Result<reqwest::Response, NetError> {
-        let not_sent = |reason: String| NetError::NotSent { node: node.clone(), reason };
         let (port, links) = self.links_by_preference(node).unwrap_or_default();
-        let (_, client) = links.first().ok_or_else(|| not_sent("it is not a known peer".into()))?;
+        let (_, client) = links.first().ok_or_else(|| not_sent(node, "it is not a known peer"))?;
         let request = client.post(format!("https://{}:{port}{path}", certificate::server_name(node))).send();
-        let response = tokio::time::timeout(timeout, request).await.map_err(|elapsed| not_sent(elapsed.to_string()))?;
-        let response = response.map_err(|error| not_sent(error.to_string()))?;
+        let response = tokio::time::timeout(timeout, request).await.map_err(|elapsed| not_sent(node, elapsed))?;
+        let response = response.map_err(|error| not_sent(node, error))?;
         match response.status() {
             status if status.is_success() => Ok(response),
             status => {
@@ -212,10 +214,10 @@ impl PeerClients {
         retry: RequestRetry,
     ) -> Result<Bytes, NetError> {
         let deadline = Instant::now() + timeout;
-        let not_sent = |reason: &str| NetError::NotSent { node: node.clone(), reason: reason.into() };
-        let (port, links) = self.links_by_preference(node).ok_or_else(|| not_sent("it is not a known peer"))?;
+
+        let (port, links) = self.links_by_preference(node).ok_or_else(|| not_sent(node, "it is not a known peer"))?;
         let url = format!("https://{}:{port}{path}", certificate::server_name(node));
-        let mut worst_error = not_sent("it has no addresses");
+        let mut worst_error = not_sent(node, "it has no addresses");
         let mut stale_connection = None;
         for (attempts_made, (index, client)) in links.iter().enumerate() {
             let time_left = deadline.saturating_duration_since(Instant::now());
@@ -262,9 +264,8 @@ impl PeerClients {
         let table = self.read_table();
         let peer = table.get(node)?;
         let mut sorted_links: Vec<_> = peer.links.iter().enumerate().collect();
-        let has_failed_recently =
-            |link: &LinkClient| link.failed_at.is_some_and(|at| now.saturating_sub(at) < FAILED_LINK_BACKOFF);
-        sorted_links.sort_by_key(|(index, link)| (link.state, has_failed_recently(link), *index));
+
+        sorted_links.sort_by_key(|(index, link)| (link.state, link.has_failed_recently(now), *index));
         Some((peer.address.port, sorted_links.into_iter().map(|(index, link)| (index, link.client.clone())).collect()))
     }
 
@@ -314,36 +315,43 @@ pub(super) async fn send_once(
     request: reqwest::RequestBuilder,
     timeout: Duration,
 ) -> Result<Bytes, NetError> {
-    let to_net_error = |error: reqwest::Error| {
-        let (node, reason) = (node.clone(), describe_request_error(&error));
-        if error.is_connect() || error.is_builder() {
-            NetError::NotSent { node, reason }
-        } else {
-            NetError::OutcomeUnknown { node, reason }
-        }
-    };
-    let send_and_read = async {
-        let mut response = request.send().await.map_err(to_net_error)?;
-        let status = response.status();
-        let limit = if status.is_success() { MAX_RESPONSE_BYTES } else { MAX_ERROR_BODY_BYTES };
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(to_net_error)? {
-            let remaining_bytes = limit - body.len();
-            body.extend_from_slice(&chunk[..chunk.len().min(remaining_bytes)]);
-            if chunk.len() > remaining_bytes {
-                if status.is_success() {
-                    let reason = format!("its answer is longer than {MAX_RESPONSE_BYTES} bytes");
-                    return Err(NetError::OutcomeUnknown { node: node.clone(), reason });
-                }
-                break;
+    match tokio::time::timeout(timeout, send_and_read(node, request)).await {
+        Ok(result) => result,
+        // It is unclear whether a connection was made, so this is not `NotSent`.
+        Err(_) => Err(NetError::OutcomeUnknown { node: node.clone(), reason: format!("no answer within {timeout:?}") }),
+    }
+}
+
+async fn send_and_read(node: &NodeId, request: reqwest::RequestBuilder) -> Result<Bytes, NetError> {
+    let mut response = request.send().await.map_err(|error| classify_error(node, &error))?;
+    let status = response.status();
+    let limit = if status.is_success() { MAX_RESPONSE_BYTES } else { MAX_ERROR_BODY_BYTES };
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(|error| classify_error(node, &error))? {
+        let remaining_bytes = limit - body.len();
+        body.extend_from_slice(&chunk[..chunk.len().min(remaining_bytes)]);
+        if chunk.len() > remaining_bytes {
+            if status.is_success() {
+                let reason = format!("its answer is longer than {MAX_RESPONSE_BYTES} bytes");
+                return Err(NetError::OutcomeUnknown { node: node.clone(), reason });
             }
+            break;
         }
-        if status.is_success() { Ok(Bytes::from(body)) } else { Err(NetError::Status { code: status.as_u16(), body }) }
-    };
-    // After a timeout it is unclear whether a connection was made, so report `Unknown` and not `NotSent`.
-    let timeout_error =
-        || NetError::OutcomeUnknown { node: node.clone(), reason: format!("no answer within {timeout:?}") };
-    tokio::time::timeout(timeout, send_and_read).await.unwrap_or_else(|_| Err(timeout_error()))
+    }
+    if status.is_success() { Ok(Bytes::from(body)) } else { Err(NetError::Status { code: status.as_u16(), body }) }
+}
+
+/// Distinguishes a request that cannot have reached the peer from one that may have.
+fn classify_error(node: &NodeId, error: &reqwest::Error) -> NetError {
+    let reason = describe_request_error(error);
+    if error.is_connect() || error.is_builder() {
+        return not_sent(node, reason);
+    }
+    NetError::OutcomeUnknown { node: node.clone(), reason }
+}
+
+fn not_sent(node: &NodeId, reason: impl ToString) -> NetError {
+    NetError::NotSent { node: node.clone(), reason: reason.to_string() }
 }
 
 /// The text of an error with its causes, without the URL, whose host name is only a hash.

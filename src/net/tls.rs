@@ -73,7 +73,8 @@ pub fn pinned_client_config(ca_fingerprint: Digest) -> Result<ClientConfig, NetE
 /// Whether the certificate of an identity is signed by its CA.
 pub(super) fn is_signed_by_own_ca(identity: &NodeIdentity) -> Result<bool, NetError> {
     let chain = identity.chain_der()?;
-    let (roots, algorithms) = (root_store(identity)?, crypto_provider().signature_verification_algorithms);
+    let roots = root_store(identity)?;
+    let algorithms = crypto_provider().signature_verification_algorithms;
     let certificate = ParsedCertificate::try_from(&chain[0]).map_err(tls_error)?;
     let verify = |now| verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], now, algorithms.all);
     Ok(verify_ignoring_validity(UnixTime::now(), verify).is_ok())

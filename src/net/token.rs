@@ -95,7 +95,7 @@ pub fn new_secret() -> Result<String, NetError> {
     random_bytes::<32>().map(|bytes| URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// Checks whether a token gives its holder the role `wanted`. `record` is the record with the token's id, if there is
+/// Checks whether a token gives its holder the required role. `record` is the record with the token's id, if there is
 /// one.
 pub fn check(
     record: Option<&TokenRecord>,
