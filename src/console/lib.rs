@@ -4,8 +4,8 @@
 //! operations, `edit` turns changes into commits, and `guests` connects to guests. `pages` renders views as HTML and is
 //! pure. `assets` has the style sheet and the scripts.
 //!
-//! Invariants: only a POST from one of our own pages changes anything; nothing is done whose plan was not shown; all text
-//! is escaped; a viewer sees no manifest and no output of an agent.
+//! Invariants: only a POST from one of our own pages changes anything; nothing is done whose plan was not shown; all
+//! text is escaped; a viewer sees no manifest and no output of an agent.
 //!
 //! Deliberately absent: decisions and data of its own. It shows what `api` answers.
 

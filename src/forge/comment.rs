@@ -29,7 +29,8 @@ impl ForgeClient {
     ///
     /// # Errors
     ///
-    /// [`ForgeError`]. If [`ForgeError::is_transient`] is true for it, the forge may have written the comment all the same.
+    /// [`ForgeError`]. If [`ForgeError::is_transient`] is true for it, the forge may have written the comment all the
+    /// same.
     pub async fn upsert_comment(
         &self,
         merge_request: u64,

@@ -43,8 +43,8 @@ impl ForgeClient {
         }
     }
 
-    /// GitLab puts a status into the newest pipeline of the commit. So name each pipeline in which the status is pending,
-    /// or it stays pending there.
+    /// GitLab puts a status into the newest pipeline of the commit. So name each pipeline in which the status is
+    /// pending, or it stays pending there.
     async fn set_in_pipelines(&self, status: &CommitStatus, context: &str, body: Value) -> Result<(), ForgeError> {
         let project = dialect::project_path(self.provider, &self.project);
         let revision = &status.revision;

@@ -1,7 +1,7 @@
 //! The thread that sends and receives heartbeats.
 //!
-//! Input → output: this node's addresses, the peers' addresses, the cluster's key → [`HeartbeatContacts`] on demand, and a
-//! signal when something changed.
+//! Input → output: this node's addresses, the peers' addresses, the cluster's key → [`HeartbeatContacts`] on demand,
+//! and a signal when something changed.
 //!
 //! There is one UDP socket per link, with the same port number as the HTTPS listener; address `i` of this node talks to
 //! address `i` of the peers. Ten heartbeats a second on each link over TLS would cost more processor time than
@@ -51,8 +51,8 @@ pub struct HeartbeatConfig {
     pub links: Vec<IpAddr>,
     pub port: u16,
     pub interval: Duration,
-    /// If the thread was not scheduled for this long, it restarts the measurement of all silences. At most the time after which a node
-    /// is suspected.
+    /// If the thread was not scheduled for this long, it restarts the measurement of all silences. At most the time
+    /// after which a node is suspected.
     pub stall_after: Duration,
     /// The nodes to exchange heartbeats with: all nodes if this node is a voter, otherwise only the voters.
     pub peers: BTreeMap<NodeId, PeerAddr>,
@@ -119,8 +119,8 @@ impl HeartbeatService {
         self.changes.clone()
     }
 
-    /// Changes with every new [`HeartbeatContacts::as_of`], at least once per interval. For callers that watch how long a
-    /// silence lasts.
+    /// Changes with every new [`HeartbeatContacts::as_of`], at least once per interval. For callers that watch how long
+    /// a silence lasts.
     pub fn snapshot_times(&self) -> watch::Receiver<Duration> {
         self.snapshot_times.clone()
     }

@@ -101,8 +101,9 @@ impl PinnedClient {
 
     /// Posts `body` as JSON to the first address of the token that accepts a connection, and reads JSON.
     ///
-    /// `timeout` applies to each address. [`NetError::Join`]: no server received the request. [`NetError::OutcomeUnknown`]:
-    /// the token may be used up. [`NetError::Status`]: the server refused, and the body contains the reason.
+    /// `timeout` applies to each address. [`NetError::Join`]: no server received the request.
+    /// [`NetError::OutcomeUnknown`]: the token may be used up. [`NetError::Status`]: the server refused, and the body
+    /// contains the reason.
     pub async fn post_json<B: Serialize, R: DeserializeOwned>(
         &self,
         path: &str,

@@ -6,8 +6,9 @@
 //!
 //! Invariants: this node sends nothing to a peer of another cluster, and accepts nothing from one. A certificate proves
 //! *which node* a peer is. Whether that node still has any rights is decided by the routes, which look it up in the
-//! committed members. Durations are measured with [`clock::time_since_boot`] (monotonic, counts sleep), never with the wall
-//! clock. Certificates are valid at any wall time. The caller passes the time that decides whether a token has expired.
+//! committed members. Durations are measured with [`clock::time_since_boot`] (monotonic, counts sleep), never with the
+//! wall clock. Certificates are valid at any wall time. The caller passes the time that decides whether a token has
+//! expired.
 //!
 //! Deliberately absent: HTTP routes, the store of tokens, decisions about suspicion. Errors: one enum,
 //! [`NetError`].

@@ -34,8 +34,8 @@ use tracing::{debug, warn};
 /// A handshake takes two round trips and a signature. Even a busy small machine finishes it in this time.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many handshakes may run at a time. One more closes the oldest. A member finishes its handshake within
-/// milliseconds, so to lock it out, anonymous clients must open this many connections within that time; keeping many open is
-/// not enough.
+/// milliseconds, so to lock it out, anonymous clients must open this many connections within that time; keeping many
+/// open is not enough.
 pub const MAX_HANDSHAKES: usize = 256;
 /// The limit of connections without a certificate; far more than people and browsers open.
 pub const MAX_ANONYMOUS_CONNECTIONS: usize = 256;

@@ -1,7 +1,7 @@
 //! Requests to other nodes, over any of their links that works.
 //!
-//! Input → output: the addresses of the peers ([`PeerClients::set_peers`]), the state of their links ([`PeerClients::set_link_state`]) →
-//! [`PeerClients::post`].
+//! Input → output: the addresses of the peers ([`PeerClients::set_peers`]), the state of their links
+//! ([`PeerClients::set_link_state`]) → [`PeerClients::post`].
 //!
 //! A *link* is one network: this node reaches address `i` of a peer from its own address `i`. Each (peer, link) has its
 //! own client with a persistent HTTP/2 connection. A request takes the first link that is believed up and did not fail

@@ -7,9 +7,9 @@
 //! client without a certificate (browsers, joining nodes; the routes decide what it may do), but never a client with a
 //! certificate of another CA.
 //!
-//! The validity period of a certificate is ignored ([`verify_ignoring_validity`]): machines boot with clocks that are days off, and
-//! their time server may be a service of this cluster. A node with a certificate of the CA is a member for as long as
-//! the routes accept it.
+//! The validity period of a certificate is ignored ([`verify_ignoring_validity`]): machines boot with clocks that are
+//! days off, and their time server may be a service of this cluster. A node with a certificate of the CA is a member
+//! for as long as the routes accept it.
 
 use super::{NetError, NodeIdentity};
 use hafen_model::Digest;

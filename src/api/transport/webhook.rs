@@ -31,7 +31,8 @@ pub const BODY_LIMIT: usize = 1024 * 1024;
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many bodies may be in memory at the same time, because unknown callers can send them.
 const MAX_CONCURRENT_BODIES: usize = 4;
-/// How many messages may arrive at once. After that, [`MESSAGES_PER_SECOND`] applies. A forge sends one message per push.
+/// How many messages may arrive at once. After that, [`MESSAGES_PER_SECOND`] applies. A forge sends one message per
+/// push.
 const MAX_BURST: u32 = 20;
 const MESSAGES_PER_SECOND: f64 = 5.0;
 /// The shortest time between two log lines about refusals. All refusals are counted.
@@ -101,8 +102,8 @@ impl WebhookRefusal {
 ///
 /// # Errors
 ///
-/// [`WebhookRefusal::Unsigned`] if the message has none of the known headers; [`WebhookRefusal::WrongSignature`] if it has some, but
-/// none of them is valid.
+/// [`WebhookRefusal::Unsigned`] if the message has none of the known headers; [`WebhookRefusal::WrongSignature`] if it
+/// has some, but none of them is valid.
 pub fn verify(secret: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<WebhookSender, WebhookRefusal> {
     let mut result = Err(WebhookRefusal::Unsigned);
     for (name, format, sender) in SIGNATURE_HEADERS {

@@ -159,9 +159,13 @@ pub fn action_page(
             div aria-live="polite" {
                 @match preview {
                     Ok(current_preview) => {
-                        @if reason == PreviewReason::PlanChanged { p.refused { "Nothing was done, because the plan has changed. Here is the new one." } }
+                        @if reason == PreviewReason::PlanChanged {
+                            p.refused { "Nothing was done, because the plan has changed. Here is the new one." }
+                        }
                         (plan(&current_preview.plan))
-                        @for warning in current_preview.warnings.iter().take(MAX_ITEMS_SHOWN) { p.hint { (with_code_spans(warning)) } }
+                        @for warning in current_preview.warnings.iter().take(MAX_ITEMS_SHOWN) {
+                            p.hint { (with_code_spans(warning)) }
+                        }
                         input type="hidden" name="seen" value=(current_preview.id);
                     }
                     Err(error) => (error_box(error)),
@@ -170,24 +174,46 @@ pub fn action_page(
                     p.refused { "If " (node) " still runs, its services will run twice, and may destroy their data." }
                 }
             }
-            @for (name, value) in hidden_fields.iter().filter(|(name, _)| name != "to") { input type="hidden" name=(name) value=(value); }
+            @for (name, value) in hidden_fields.iter().filter(|(name, _)| name != "to") {
+                input type="hidden" name=(name) value=(value);
+            }
             @if let ConsoleAction::Operate(Move { resource, to }) = action {
                 @let nodes: std::collections::BTreeSet<_> = row_of(map, resource).into_iter().flat_map(|row| move_targets(map, row)).chain([to]).collect();
                 label { "To " select name="to" { @for node in nodes { option selected[node == to] { (node) } } } }
             }
-            label { "Why " input name="reason" value=(options.reason) required maxlength="200" placeholder="For whoever reads this at night"; }
+            label {
+                "Why "
+                input name="reason" value=(options.reason) required maxlength="200"
+                    placeholder="For whoever reads this at night";
+            }
             @if can_force || matches!(action, ConsoleAction::Operate(Maintenance { .. } | Suspend)) {
                 label {
                     "How long "
                     select name="until" {
-                        option value="" { @if let ConsoleAction::Operate(Move { .. }) = action { "until a failure or a rule moves it" } @else { "until somebody ends it" } }
-                        @for (value, duration_label) in DURATION_CHOICES { option value=(value) selected[options.until == value] { "for " (duration_label) } }
+                        option value="" {
+                            @if let ConsoleAction::Operate(Move { .. }) = action {
+                                "until a failure or a rule moves it"
+                            } @else {
+                                "until somebody ends it"
+                            }
+                        }
+                        @for (value, duration_label) in DURATION_CHOICES {
+                            option value=(value) selected[options.until == value] { "for " (duration_label) }
+                        }
                     }
                 }
             }
-            label hidden[!(can_force && is_unsafe)] { input type="checkbox" name="force" value="true" checked[options.force]; "Do it all the same" }
+            label hidden[!(can_force && is_unsafe)] {
+                input type="checkbox" name="force" value="true" checked[options.force]; "Do it all the same"
+            }
             p {
-                @if preview.is_ok() { code.cmd { (command) @if !options.until.is_empty() { " --until " (options.until) } @if options.force { " --force" } } }
+                @if preview.is_ok() {
+                    code.cmd {
+                        (command)
+                        @if !options.until.is_empty() { " --until " (options.until) }
+                        @if options.force { " --force" }
+                    }
+                }
             }
             .row {
                 button.b.main disabled[preview.is_err()] { (label) }

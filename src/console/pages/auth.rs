@@ -23,7 +23,8 @@ pub fn sign_in_help(title: &str, node: &NodeId) -> Page {
 pub fn confirm_sign_in(link: &SessionView) -> Page {
     let body = html! {
         p {
-            (link.user) " made this link on " (link.node) " at " (time_element(link.made_ms, link.made_ms)) ". You may read "
+            (link.user) " made this link on " (link.node) " at " (time_element(link.made_ms, link.made_ms))
+            ". You may read "
             @if link.may_act { "and act " } "until " (time_element(link.ends_ms, link.made_ms)) "."
         }
         form.row method="post" { button.b.main { "Sign in" } a.b.plain href="/login" { "That is not me" } }
@@ -44,7 +45,13 @@ pub fn sessions_page(view: &SessionsView, current_session: &SessionView, now_ms:
                 tr {
                     th.long scope="row" {
                         (session.author)
-                        small { @if session.id == current_session.id { " this browser" } @else if session.link_ends_ms.is_some() { " unused link" } }
+                        small {
+                            @if session.id == current_session.id {
+                                " this browser"
+                            } @else if session.link_ends_ms.is_some() {
+                                " unused link"
+                            }
+                        }
                     }
                     td { (session.user) " on " (session.node) }
                     td { @if session.may_act { "act" } @else { "read" } }

@@ -43,7 +43,11 @@ pub fn cluster_page(
         @if lacks_quorum { (no_quorum_advice(ctx)) } @else {
             (other_notes(ctx))
             .half {
-                @if !overview.steps.is_empty() { (step_list(ctx)) } @else if !overview.under_way.is_empty() { (timeline::pending_actions(&overview.under_way)) }
+                @if !overview.steps.is_empty() {
+                    (step_list(ctx))
+                } @else if !overview.under_way.is_empty() {
+                    (timeline::pending_actions(&overview.under_way))
+                }
                 @if let Some(evidence) = failure_evidence {
                     @let suspect = evidence.suspect_word();
                     .stack { (evidence.output_section(ctx, suspect)) (evidence.manifest_section(ctx, suspect)) }
@@ -54,9 +58,13 @@ pub fn cluster_page(
     let extra_column = extra_column(ctx, losses);
     let action_context = if lacks_quorum { None } else { Some(ctx) };
     let map = html! {
-        @if lacks_quorum { .head { h2 { "As it was last known" } small { (status.node) " cannot know what runs now" } } }
+        @if lacks_quorum {
+            .head { h2 { "As it was last known" } small { (status.node) " cannot know what runs now" } }
+        }
         (ServiceMap { view: &overview.map, query: ctx.query, ctx: action_context, extra_column }.html())
-        @if ctx.may_act && !lacks_quorum { p.key { (ctx.operation_link("", Operation::Maintenance { node: None, resource: None })) } }
+        @if ctx.may_act && !lacks_quorum {
+            p.key { (ctx.operation_link("", Operation::Maintenance { node: None, resource: None })) }
+        }
     };
     let main = layout(top, map, timeline::timeline(ctx, history, None), timeline::event_list(ctx, events.iter().rev()));
     Page {
@@ -164,7 +172,9 @@ fn headline(ctx: PageContext<'_>) -> Markup {
     let explanation = html! {
         @match (status.health, overview.problems.first()) {
             (Health::NoQuorum, _) => "It hears too few of the others to decide anything. They may go on without it.",
-            (Health::Unconfigured, _) => { "Push them with git to " code { (status.node) ":/var/lib/hafen/repo.git" } "." }
+            (Health::Unconfigured, _) => {
+                "Push them with git to " code { (status.node) ":/var/lib/hafen/repo.git" } "."
+            }
             (_, Some(first)) => (problem_text(ctx, first, next_step)),
             (_, None) => { (status.summary.split_once(": ").unwrap_or_default().1) "." @if overview.steps.is_empty() { " Nothing to do." } }
         }
@@ -177,7 +187,9 @@ fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, next_step: Option<&
         @if let Some(since_ms) = problem.since_ms { "Since " b { (ctx.time(since_ms)) } ": " }
         (with_code_spans(&problem.what)) "."
         @if let Some(next_step) = next_step { " Next: " (with_code_spans(next_step)) }
-        @if let Some(name) = problem.instance.as_deref().map(resource_of) { " " a href={ "/s/" (name) } { "All about " (name) } }
+        @if let Some(name) = problem.instance.as_deref().map(resource_of) {
+            " " a href={ "/s/" (name) } { "All about " (name) }
+        }
     }
 }
 
@@ -186,14 +198,18 @@ fn other_notes(ctx: PageContext<'_>) -> Markup {
     let CachedStatus { status, overview, state, .. } = ctx.current;
     html! {
         .notes {
-            @for other in overview.problems.iter().take(MAX_ITEMS_SHOWN).skip(1) { p { (icon("warn")) " " (problem_text(ctx, other, other.next.as_deref())) } }
+            @for other in overview.problems.iter().take(MAX_ITEMS_SHOWN).skip(1) {
+                p { (icon("warn")) " " (problem_text(ctx, other, other.next.as_deref())) }
+            }
             (overflow_note(overview.problems.len(), MAX_ITEMS_SHOWN))
             @for override_ in status.overrides.iter().take(MAX_ITEMS_SHOWN) {
                 p {
                     (icon("held")) " " b { (override_.scope) ": " (override_.what) }
                     @if let Some(end_ms) = override_.expires_ms { " until " (ctx.time(end_ms)) }
                     ", by " (override_.by) @if !override_.reason.is_empty() { ": " (override_.reason) } ". "
-                    @if let Some(ending_operation) = state.overrides.get(&OverrideId(override_.id)).and_then(operation_to_end) { (ctx.operation_link("", ending_operation)) }
+                    @if let Some(ending_operation) = state.overrides.get(&OverrideId(override_.id)).and_then(operation_to_end) {
+                        (ctx.operation_link("", ending_operation))
+                    }
                 }
             }
             (overflow_note(status.overrides.len(), MAX_ITEMS_SHOWN))
@@ -214,7 +230,10 @@ fn step_list(ctx: PageContext<'_>) -> Markup {
                 @let href = step.operation.clone().map(|operation| ConsoleAction::Operate(operation).link()).or(step.at.as_deref().map(edit_link));
                 li {
                     @if ctx.may_act { a.b.main[index == 0] href=[href] { (step.label) } } @else { b { (step.label) } }
-                    p { @if index == 0 { b { (step.result) "." } } @else { (step.result) "." } small { code.cmd { (step.command) } } }
+                    p {
+                        @if index == 0 { b { (step.result) "." } } @else { (step.result) "." }
+                        small { code.cmd { (step.command) } }
+                    }
                 }
             }
         }
@@ -240,7 +259,14 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
             @for node in other_voters {
                 tr {
                     th scope="row" { (node.name) }
-                    td { @for link in &node.links { p { (icon(if link.up { "run" } else { "gone" })) (link.address) @if !link.up { " is silent" } } } }
+                    td {
+                        @for link in &node.links {
+                            p {
+                                (icon(if link.up { "run" } else { "gone" })) (link.address)
+                                @if !link.up { " is silent" }
+                            }
+                        }
+                    }
                     td.num { @if let Some(ms) = node.last_known_ms { "since " (ctx.time(ms)) } }
                 }
             }
@@ -250,15 +276,24 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
         .half {
             ol.steps aria-label="What to do" {
                 @if let Some((name, address)) = silent_voter {
-                    li { a.b.main href={ "https://" (address) "/" } { "Ask " (name) } p { "It may know more." small { code.cmd { "ssh " (name) " hafen status" } } } }
+                    li {
+                        a.b.main href={ "https://" (address) "/" } { "Ask " (name) }
+                        p { "It may know more." small { code.cmd { "ssh " (name) " hafen status" } } }
+                    }
                 }
                 li {
                     b { "Nobody answers?" }
-                    p { "Look at power, cables and switches. " (status.node) " goes on as soon as it hears a majority." small { code.cmd { "journalctl -u hafen" } } }
+                    p {
+                        "Look at power, cables and switches. " (status.node) " goes on as soon as it hears a majority."
+                        small { code.cmd { "journalctl -u hafen" } }
+                    }
                 }
                 li {
                     b { "All gone for good?" }
-                    p { "One node can go on alone. That can destroy data, so only the command line does it." small { code.cmd { "hafen recover --help" } } }
+                    p {
+                        "One node can go on alone. That can destroy data, so only the command line does it."
+                        small { code.cmd { "hafen recover --help" } }
+                    }
                 }
             }
             (section(&format!("{} hears {heard_count} of {} votes", status.node, status.voters.len()), html! { (status.voters.len() / 2 + 1) " are needed" }, links))

@@ -56,7 +56,13 @@ pub fn manifest_list_page(current: &CachedStatus, history: &HistoryView) -> Page
     let can_roll_back = current.status.last_good.as_ref().is_some_and(|last_good| {
         current.status.target.as_ref().is_some_and(|target| target.revision != last_good.revision)
     });
-    let rollback_link = html! { @if can_roll_back { a href=(super::actions::ConsoleAction::Operate(Operation::Rollback).link()) { "Go back to the last good one…" } } };
+    let rollback_link = html! {
+        @if can_roll_back {
+            a href=(super::actions::ConsoleAction::Operate(Operation::Rollback).link()) {
+                "Go back to the last good one…"
+            }
+        }
+    };
     let commits = html! {
         ol.events {
             @for commit in &history.commits {
@@ -64,7 +70,10 @@ pub fn manifest_list_page(current: &CachedStatus, history: &HistoryView) -> Page
                     (time_element((commit.time as u64).saturating_mul(1_000), current.status.now_ms))
                     div {
                         (commit.subject)
-                        small { (format!("{:.8}", commit.revision)) " by " (author_name(&commit.author)) @if commit.standing == Standing::LastGood { ", the last good one" } }
+                        small {
+                            (format!("{:.8}", commit.revision)) " by " (author_name(&commit.author))
+                            @if commit.standing == Standing::LastGood { ", the last good one" }
+                        }
                     }
                 }
             }
@@ -77,7 +86,13 @@ pub fn manifest_list_page(current: &CachedStatus, history: &HistoryView) -> Page
                 @for (path, documents) in &files {
                     tr {
                         th.long scope="row" { a href=(EditQuery::default().link(path)) { (path) } }
-                        td { .row { @for (line, name) in documents { a href=(EditQuery { at: Some(*line), ..EditQuery::default() }.link(path)) { (name) } } } }
+                        td {
+                            .row {
+                                @for (line, name) in documents {
+                                    a href=(EditQuery { at: Some(*line), ..EditQuery::default() }.link(path)) { (name) }
+                                }
+                            }
+                        }
                     }
                 }
             }
@@ -112,7 +127,9 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
             @if query.at.is_some() {
                 small {
                     "From line " (excerpt.first_line()) ". "
-                    a href=(EditQuery { at: query.at, form: Some(!is_form), ..EditQuery::default() }.link(&file.path)) { @if is_form { "As text" } @else { "As a form" } }
+                    a href=(EditQuery { at: query.at, form: Some(!is_form), ..EditQuery::default() }.link(&file.path)) {
+                        @if is_form { "As text" } @else { "As a form" }
+                    }
                     " · " a href=(EditQuery::default().link(&file.path)) { "The whole file" }
                 }
             }
@@ -124,7 +141,11 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
                     .form {
                         @for (number, field) in excerpt.fields().iter().enumerate() {
                             @let name = format!("v{number}");
-                            label { (field.name) input name=(name) value=(form_fields.get(&name).unwrap_or(&field.value)) spellcheck="false"; }
+                            label {
+                                (field.name)
+                                input name=(name) value=(form_fields.get(&name).unwrap_or(&field.value))
+                                    spellcheck="false";
+                            }
                         }
                     }
                 } @else {
@@ -135,7 +156,9 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
                 }
                 // The first button is the one that Enter presses.
                 p.without-script { button.b formnovalidate { "Show the plan" } }
-                #difference { @if *text != file.text { (section("What you change", html! {}, diff_table(&file.text, text))) } }
+                #difference {
+                    @if *text != file.text { (section("What you change", html! {}, diff_table(&file.text, text))) }
+                }
             }
             (plan_section(draft))
         }
@@ -182,12 +205,15 @@ fn plan_section(draft: &EditDraft<'_>) -> Markup {
                     Some(Err(error)) => (error_box(error)),
                     Some(Ok(_)) => @if check.has_errors() { p.sum { "The text has a mistake" } },
                 }
-                @if plan_changed { p.refused { "Nothing was done, because the plan has changed. Here is the new one." } }
+                @if plan_changed {
+                    p.refused { "Nothing was done, because the plan has changed. Here is the new one." }
+                }
                 @if let Some(reason) = refusal_reason { p.refused { b { "Refused: " } (with_code_spans(reason)) } }
                 @if let Some(plan_view) = &check.plan { (plan(plan_view)) }
                 @for finding in findings.take(MAX_ITEMS_SHOWN) {
                     p class=(if check.has_errors() { "refused" } else { "hint" }) {
-                        (finding.file) ":" (finding.line) ":" (finding.column) ": " b { (with_code_spans(&finding.message)) }
+                        (finding.file) ":" (finding.line) ":" (finding.column) ": "
+                        b { (with_code_spans(&finding.message)) }
                         @if let Some(help) = &finding.help { br; (with_code_spans(help)) }
                     }
                 }
@@ -200,7 +226,10 @@ fn plan_section(draft: &EditDraft<'_>) -> Markup {
             }
             label { "Say why " input name="message" value=[form_fields.get("message")] required maxlength="200"; }
             p.row.apply {
-                button #apply .b.main name="apply" value=[plan_id] disabled[plan_id.is_none() || refusal_reason.is_some()] { @if *needs_signature { "Propose" } @else { "Apply" } }
+                button #apply .b.main name="apply" value=[plan_id]
+                    disabled[plan_id.is_none() || refusal_reason.is_some()] {
+                    @if *needs_signature { "Propose" } @else { "Apply" }
+                }
                 span.hint {
                     @if *needs_signature { "makes a commit for you to sign" }
                     @else if let Some(forge) = forge { "pushes a commit to " (forge) }
@@ -235,11 +264,22 @@ pub fn proposal_page(view: &EditView) -> Page {
         .half {
             ol.steps aria-label="What to do" {
                 li {
-                    a.b.main download=(name) href={ "data:text/x-patch;base64," (base64::engine::general_purpose::STANDARD.encode(patch)) } { "Save the patch" }
-                    p { "Then run this in your clone." small { code.cmd { "git am --keep-cr " @if view.needs_signature { "-S " } (name) " && git push" } } }
+                    a.b.main download=(name)
+                        href={ "data:text/x-patch;base64," (base64::engine::general_purpose::STANDARD.encode(patch)) } {
+                        "Save the patch"
+                    }
+                    p {
+                        "Then run this in your clone."
+                        small {
+                            code.cmd { "git am --keep-cr " @if view.needs_signature { "-S " } (name) " && git push" }
+                        }
+                    }
                 }
                 @if let Some((branch, forge)) = view.branch.as_ref().zip(view.forge.as_ref()) {
-                    li { b { "Or take the branch" } p { code { (branch) } " is on " (forge) ", ready for a merge request." } }
+                    li {
+                        b { "Or take the branch" }
+                        p { code { (branch) } " is on " (forge) ", ready for a merge request." }
+                    }
                 }
             }
             pre.words { (patch) }

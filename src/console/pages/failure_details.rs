@@ -47,7 +47,9 @@ impl ManifestExcerpt {
             table.lines {
                 @for (number, text) in &self.lines {
                     tr {
-                        td.by { @if let Some(commit) = self.commit_starting_at(*number) { (commit_label(ctx, commit)) } }
+                        td.by {
+                            @if let Some(commit) = self.commit_starting_at(*number) { (commit_label(ctx, commit)) }
+                        }
                         td.no { (number) }
                         td { (text) }
                     }
@@ -105,7 +107,9 @@ impl FailureDetails {
         let tail = lines[lines.len().saturating_sub(MAX_OUTPUT_LINES)..].join("\n");
         let subtitle =
             html! { (output.action) " on " (output.node) ", " (ctx.time(output.at_ms)) ": " (output.status) };
-        let body = html! { @if tail.is_empty() { p.soft { "Nothing." } } @else { pre.words { (highlight_word(&tail, suspect)) } } };
+        let body = html! {
+            @if tail.is_empty() { p.soft { "Nothing." } } @else { pre.words { (highlight_word(&tail, suspect)) } }
+        };
         section(&format!("What {} said", output.instance), subtitle, body)
     }
 

@@ -43,7 +43,9 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
     let retained_disks: Vec<&DiskView> = status.disks.iter().filter(|disk| disk.kept_since_ms.is_some()).collect();
     let retained_table = html! {
         table.facts.guests { @for disk in &retained_disks { tr {
-            th scope="row" { (disk.name) } td { (with_code_spans(&disk.words())) } td { code.cmd { "hafen vm disk destroy " (disk.name) } }
+            th scope="row" { (disk.name) }
+            td { (with_code_spans(&disk.words())) }
+            td { code.cmd { "hafen vm disk destroy " (disk.name) } }
         } } }
     };
     let main = html! {
@@ -51,15 +53,26 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
         .stack {
             @if status.guests.is_empty() { p.soft { "There is no " code { "VirtualMachine" } " yet." } }
             @else { table.facts.guests {
-                thead { tr { @for title in ["Name", "Runs on", "Has", "Disks"] { th scope="col" { (title) } } th scope="col" { span.vh { "Acts" } } } }
+                thead {
+                    tr {
+                        @for title in ["Name", "Runs on", "Has", "Disks"] { th scope="col" { (title) } }
+                        th scope="col" { span.vh { "Acts" } }
+                    }
+                }
                 tbody { @for guest in &status.guests { tr {
                     th scope="row" { (icon(state_icon(guest))) " " a href={ (GUESTS_PATH) "/" (guest.name) } { (guest.name) } }
                     td { (guest.node.as_deref().unwrap_or_default()) @if guest.state != "running" { " " span.soft { (guest.state) } } }
                     td { (guest.cpus) " CPU, " (SizeMib(guest.memory_mib)) }
-                    td { @for (name, disk) in guest_disks(ctx, guest) { p { (with_code_spans(&disk.map_or(name.clone(), DiskView::words))) } } }
+                    td {
+                        @for (name, disk) in guest_disks(ctx, guest) {
+                            p { (with_code_spans(&disk.map_or(name.clone(), DiskView::words))) }
+                        }
+                    }
                     td { @if ctx.may_act { .row {
                         (start_or_stop_button(ctx, guest))
-                        @if guest.node.is_some() { a.b href={ (GUESTS_PATH) "/" (guest.name) "?show=screen" } { "Screen" } }
+                        @if guest.node.is_some() {
+                            a.b href={ (GUESTS_PATH) "/" (guest.name) "?show=screen" } { "Screen" }
+                        }
                     } } }
                 } } }
             } }
@@ -85,13 +98,16 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
             a href={ "/s/" (name) } { "Why there, and what happened" }
         }
         @if ctx.may_act { .row {
-            @if let Some(href) = map.rows.iter().find(|row| row.name == *name).and_then(|row| move_link(map, row)) { a.b href=(href) { "Move…" } }
+            @if let Some(href) = map.rows.iter().find(|row| row.name == *name).and_then(|row| move_link(map, row)) {
+                a.b href=(href) { "Move…" }
+            }
             (start_or_stop_button(ctx, guest))
         } }
     };
     let disk_table = html! {
         table.facts { @for (name, disk) in guest_disks(ctx, guest) { tr {
-            th.long scope="row" { (name) } td { (with_code_spans(&disk.map_or("used as it is".into(), DiskView::words))) }
+            th.long scope="row" { (name) }
+            td { (with_code_spans(&disk.map_or("used as it is".into(), DiskView::words))) }
         } } }
     };
     let location =
@@ -100,7 +116,10 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
         (verdict_header(state_icon(guest), &title, details))
         .two {
             (console_section(ctx, guest))
-            .stack { (section("Disks", html! {}, disk_table)) (section("Its lines in git", html! {}, ctx.location_link(location.as_deref()))) }
+            .stack {
+                (section("Disks", html! {}, disk_table))
+                (section("Its lines in git", html! {}, ctx.location_link(location.as_deref())))
+            }
         }
     };
     Page::new(&title, GUESTS_PATH, main)
@@ -112,7 +131,9 @@ fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
     let path = format!("{GUESTS_PATH}/{}", guest.name);
     let console_node = if guest.state == "starting" { None } else { guest.node.as_ref() };
     let body = html! {
-        @if !ctx.may_act { p.soft { "Who has the screen may become root inside, so a session that only reads has none." } }
+        @if !ctx.may_act {
+            p.soft { "Who has the screen may become root inside, so a session that only reads has none." }
+        }
         @else if let Some(node) = console_node {
             .stack {
                 .row { @for (view_name, label) in [("screen", "Screen"), ("serial", "Serial line")] {

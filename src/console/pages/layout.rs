@@ -65,9 +65,14 @@ pub fn full_document(
         a.skip href="#main" { "To the content" }
         header.bar {
             a.home href="/" { (icon("pier")) (cluster) }
-            nav aria-label="Console" { @for (href, name) in tabs { a href=(href) aria-current=[(href == page.tab).then_some("page")] { (name) } } }
+            nav aria-label="Console" {
+                @for (href, name) in tabs {
+                    a href=(href) aria-current=[(href == page.tab).then_some("page")] { (name) }
+                }
+            }
             form.go role="search" action="/go" {
-                input #go name="name" list="names" placeholder="Go to…" autocomplete="off" aria-label="Go to a service or node";
+                input #go name="name" list="names" placeholder="Go to…" autocomplete="off"
+                    aria-label="Go to a service or node";
                 kbd aria-hidden="true" { "/" }
                 datalist #names { @for name in names.take(MAX_SUGGESTIONS) { option { (name) } } }
             }
@@ -75,14 +80,20 @@ pub fn full_document(
             details.menu.me name="menu" {
                 summary { (author_name(&session.author)) }
                 ul {
-                    li { "May " @if session.may_act { "act" } @else { "read" } " until " (time_element(session.ends_ms, current.status.now_ms)) }
+                    li {
+                        "May "
+                        @if session.may_act { "act" } @else { "read" }
+                        " until " (time_element(session.ends_ms, current.status.now_ms))
+                    }
                     @if session.may_act { li { a href="/sessions" { "Sessions" } } }
                     li { form method="post" action="/logout" { button.b { "Sign out" } } }
                 }
             }
         }
         @if let Some(FlashMessage { text, undo_link: undo }) = flash {
-            .said role="status" { span { (with_code_spans(&text)) } @if let Some(undo) = undo { a.b href=(undo) { "Undo…" } } }
+            .said role="status" {
+                span { (with_code_spans(&text)) } @if let Some(undo) = undo { a.b href=(undo) { "Undo…" } }
+            }
         }
         (main_element(page))
         dialog aria-labelledby="act-is" {}
@@ -96,7 +107,13 @@ pub fn freshness_stamp(status: &StatusView, freshness: Freshness) -> Markup {
         p #stamp .stamp.old[status.leader.is_none()] {
             i {}
             span {
-                span #age { @if freshness == Freshness::Live { "live" } @else { "as of " (time_element(status.now_ms, status.now_ms)) } }
+                span #age {
+                    @if freshness == Freshness::Live {
+                        "live"
+                    } @else {
+                        "as of " (time_element(status.now_ms, status.now_ms))
+                    }
+                }
                 " from " (status.node) " · "
                 @if let Some(leader) = &status.leader { "leader " (leader) } @else { "no quorum" }
                 " · log " (status.index)

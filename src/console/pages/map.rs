@@ -86,7 +86,9 @@ impl ServiceMap<'_> {
                 p.key {
                     @for mark in used_marks { span { (icon(icon_of(mark))) " " (mark.word()) } }
                     span { (icon("may")) " could run" }
-                    @if self.may_act() { span.hint.with-script { "To move a service, drag its dot, or press M on its name" } }
+                    @if self.may_act() {
+                        span.hint.with-script { "To move a service, drag its dot, or press M on its name" }
+                    }
                 }
             }
         }
@@ -167,8 +169,12 @@ impl ServiceMap<'_> {
             let rack = if is_one_rack { rack.as_ref() } else { None };
             return html! {
                 th.n scope="col" {
-                    a href=(link("", &PageQuery { node: Some(name.clone()), ..self.query.clone() })) { @if let Some(rack) = rack { (rack) } @else { (name) "…" } }
-                    small { @if lost_count > 0 { (icon("fail")) " " (lost_count) " lost" } @else { (column.len()) " nodes" } }
+                    a href=(link("", &PageQuery { node: Some(name.clone()), ..self.query.clone() })) {
+                        @if let Some(rack) = rack { (rack) } @else { (name) "…" }
+                    }
+                    small {
+                        @if lost_count > 0 { (icon("fail")) " " (lost_count) " lost" } @else { (column.len()) " nodes" }
+                    }
                 }
             };
         }
@@ -177,18 +183,30 @@ impl ServiceMap<'_> {
                 details.menu name="menu" {
                     summary { @if lost_count > 0 { (icon("fail")) span.vh { "lost:" } " " } (name) }
                     ul {
-                        li { a href=(link("/what-if", &[("lost", format!("node {name}"))])) { "What if " (name) " is lost?" } }
+                        li {
+                            a href=(link("/what-if", &[("lost", format!("node {name}"))])) {
+                                "What if " (name) " is lost?"
+                            }
+                        }
                         @if let Some(ctx) = self.ctx.filter(|ctx| ctx.may_act) {
                             li { (ctx.operation_link("", Operation::Drain { node: name.clone() })) }
-                            li { (ctx.operation_link("", Operation::Maintenance { node: Some(name.clone()), resource: None })) }
-                            li { a href=(ConsoleAction::Fence { fence: name.clone() }.link()) { "Switch " (name) " off…" } }
+                            li {
+                                (ctx.operation_link("", Operation::Maintenance { node: Some(name.clone()), resource: None }))
+                            }
+                            li {
+                                a href=(ConsoleAction::Fence { fence: name.clone() }.link()) {
+                                    "Switch " (name) " off…"
+                                }
+                            }
                         }
                     }
                 }
                 @if let Some(capacity) = capacity {
                     @let percent = (100.0 * capacity.used as f64 / capacity.of as f64).round();
                     small.use title={ (capacity.used) " of " (capacity.of) } { (percent) "% " (capacity.name) }
-                    svg.room aria-hidden="true" { rect.all width="100%" height="3" {} rect.used width={ (percent) "%" } height="3" {} }
+                    svg.room aria-hidden="true" {
+                        rect.all width="100%" height="3" {} rect.used width={ (percent) "%" } height="3" {}
+                    }
                 }
             }
         }
@@ -224,7 +242,10 @@ impl ServiceMap<'_> {
         let move_href = if self.may_act() { move_link(self.view, row) } else { None };
         html! {
             tr.bad[row.wrong].goes[!row.wrong && row.note.is_some()] data-moves=[move_href.as_ref().and(Some(&row.moves_with))] {
-                th scope="row" { a href={ "/s/" (row.name) } { (row.name) } @if let Some(note) = &row.note { " " span.note { (note) } } }
+                th scope="row" {
+                    a href={ "/s/" (row.name) } { (row.name) }
+                    @if let Some(note) = &row.note { " " span.note { (note) } }
+                }
                 @for (index, (column, mark)) in columns.iter().zip(&marks).enumerate() {
                     @let is_eligible = column.iter().any(|node| can_run_on(row, node));
                     td.c.may[is_eligible]

@@ -32,7 +32,10 @@ pub fn service_page(ctx: PageContext<'_>, why: &WhyView, evidence: Option<&Failu
     let main = html! {
         (verdict_header(icon_name, &title, details))
         .half {
-            .stack { (placement_reasons(ctx, why, row)) (start_order(map, row)) @if let Some(evidence) = evidence { (evidence.manifest_section(ctx, None)) } }
+            .stack {
+                (placement_reasons(ctx, why, row)) (start_order(map, row))
+                @if let Some(evidence) = evidence { (evidence.manifest_section(ctx, None)) }
+            }
             .stack {
                 @if let Some(evidence) = evidence { (evidence.output_section(ctx, suspect)) }
                 (timeline::node_lanes(ctx, history, name))
@@ -65,8 +68,12 @@ fn nodes_with_mark(row: &MapRow, wanted: Mark) -> Option<String> {
 
 fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
     html! {
-        @if row.marks.values().any(|mark| *mark == Mark::Failed) { (operation_button("Forget its failures…", Operation::Cleanup { resource: Some(row.name.clone()), node: None })) }
-        @if ctx.current.status.guests.iter().any(|guest| guest.name == row.name) { a.b href={ "/machines/" (row.name) "?show=screen" } { "Screen" } }
+        @if row.marks.values().any(|mark| *mark == Mark::Failed) {
+            (operation_button("Forget its failures…", Operation::Cleanup { resource: Some(row.name.clone()), node: None }))
+        }
+        @if ctx.current.status.guests.iter().any(|guest| guest.name == row.name) {
+            a.b href={ "/machines/" (row.name) "?show=screen" } { "Screen" }
+        }
         @if let Some(href) = move_link(&ctx.current.overview.map, row) { a.b href=(href) { "Move…" } }
         @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| is_stopped(ctx.current, name)) {
             (operation_button("Start…", Operation::Start { resource: name.clone() }))
@@ -85,12 +92,20 @@ fn placement_reasons(ctx: PageContext<'_>, why: &WhyView, row: &MapRow) -> Marku
         table.facts {
             @for node in &ctx.current.overview.map.nodes {
                 tr {
-                    th scope="row" { (icon(row.marks.get(&node.name).map_or("may", |mark| icon_of(*mark)))) (node.name) }
+                    th scope="row" {
+                        (icon(row.marks.get(&node.name).map_or("may", |mark| icon_of(*mark)))) (node.name)
+                    }
                     td {
                         @for contribution in contributions.iter().filter(|contribution| contribution.node == node.name) {
-                            p { @if contribution.score == Score::NEVER.value() { "Never: " } (with_code_spans(&contribution.reason)) " " small { (ctx.location_link(contribution.at.as_deref())) } }
+                            p {
+                                @if contribution.score == Score::NEVER.value() { "Never: " }
+                                (with_code_spans(&contribution.reason)) " "
+                                small { (ctx.location_link(contribution.at.as_deref())) }
+                            }
                         }
-                        @if contributions.iter().all(|contribution| contribution.node != node.name) { span.soft { "Nothing speaks for or against it" } }
+                        @if contributions.iter().all(|contribution| contribution.node != node.name) {
+                            span.soft { "Nothing speaks for or against it" }
+                        }
                     }
                 }
             }
@@ -113,6 +128,16 @@ fn start_order(map: &MapView, row: &MapRow) -> Markup {
             chain.push(other);
         }
     }
-    let list = html! { ol.chain { @for member in &chain { li { a href={ "/s/" (member.name) } aria-current=[(member.name == row.name).then_some("page")] { (member.name) } } } } };
+    let list = html! {
+        ol.chain {
+            @for member in &chain {
+                li {
+                    a href={ "/s/" (member.name) } aria-current=[(member.name == row.name).then_some("page")] {
+                        (member.name)
+                    }
+                }
+            }
+        }
+    };
     html! { @if chain.len() > 1 { (section("Starts in this order", html! {}, list)) } }
 }

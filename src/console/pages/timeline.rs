@@ -52,7 +52,10 @@ impl TimeAxis {
     }
 
     fn end_labels(self, y: usize) -> Markup {
-        html! { text.soft y=(y) { (format_time(self.from_ms, self.to_ms)) } text.soft x="100%" y=(y) text-anchor="end" { "now" } }
+        html! {
+            text.soft y=(y) { (format_time(self.from_ms, self.to_ms)) }
+            text.soft x="100%" y=(y) text-anchor="end" { "now" }
+        }
     }
 }
 
@@ -78,7 +81,9 @@ pub fn event_list<'a>(ctx: PageContext<'_>, events: impl Iterator<Item = &'a Eve
                     a href={ "/?at=" (event.index) } { (ctx.time(event.at_ms)) }
                     div {
                         (with_code_spans(&event.text))
-                        @if let Some(reason) = start_reason(event, events.clone().skip(index + 1)) { small { (reason) } }
+                        @if let Some(reason) = start_reason(event, events.clone().skip(index + 1)) {
+                            small { (reason) }
+                        }
                     }
                 }
             }
@@ -109,9 +114,15 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
     let failures = axis.event_positions(history, &[EventKind::Failed, EventKind::Suspected, EventKind::FenceSucceeded]);
     let shown_ms = position.map_or(axis.to_ms, |position| deltas[position].at_ms);
     let navigation = html! {
-        @if let Some(earlier) = deltas.range(..position.unwrap_or(deltas.len())).rfind(|delta| has_notable_event(delta)) { a rel="prev" href={ "/?at=" (earlier.index) } { "Earlier" } }
+        @if let Some(earlier) = deltas.range(..position.unwrap_or(deltas.len())).rfind(|delta| has_notable_event(delta)) {
+            a rel="prev" href={ "/?at=" (earlier.index) } { "Earlier" }
+        }
         @if let Some(position) = position {
-            " · " a rel="next" href={ "/" @if let Some(later) = deltas.range(position + 1..).find(|delta| has_notable_event(delta)) { "?at=" (later.index) } } { "Later" }
+            " · "
+            a rel="next"
+                href={ "/" @if let Some(later) = deltas.range(position + 1..).find(|delta| has_notable_event(delta)) { "?at=" (later.index) } } {
+                "Later"
+            }
             " · " a href="/" { "Back to now" }
         }
     };
@@ -184,7 +195,10 @@ pub fn pending_actions(actions: &[TimedAction]) -> Markup {
                 li {
                     b { (action.object) } " " (action.does) small { ", done in " (format_estimate(action.ends)) }
                     svg.waits height="16" aria-hidden="true" {
-                        g.doing[action.begins_ms == 0] { rect.est x=(axis.x_percent(action.begins_ms)) width=(axis.x_percent(action.ends.ms - action.begins_ms)) height="10" rx="2" {} }
+                        g.doing[action.begins_ms == 0] {
+                            rect.est x=(axis.x_percent(action.begins_ms))
+                                width=(axis.x_percent(action.ends.ms - action.begins_ms)) height="10" rx="2" {}
+                        }
                     }
                 }
             }

@@ -41,7 +41,13 @@ impl PageContext<'_> {
     /// A link to an operation. A viewer gets its command.
     pub fn operation_link(self, class: &str, operation: Operation) -> Markup {
         let (label, command) = label_and_command(&operation);
-        html! { @if self.may_act { a class=(class) href=(ConsoleAction::Operate(operation).link()) { (label) "…" } } @else { code.cmd { (command) } } }
+        html! {
+            @if self.may_act {
+                a class=(class) href=(ConsoleAction::Operate(operation).link()) { (label) "…" }
+            } @else {
+                code.cmd { (command) }
+            }
+        }
     }
 
     /// `file:line`, as a link for those who may edit it.
@@ -78,7 +84,9 @@ pub fn icon(name: &str) -> Markup {
 
 /// A text in which backticks mark code.
 pub fn with_code_spans(text: &str) -> Markup {
-    html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } }
+    html! {
+        @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } }
+    }
 }
 
 /// The name in `NAME <MAIL>`.
@@ -113,7 +121,11 @@ pub fn overflow_note(count: usize, shown: usize) -> Markup {
 }
 
 pub fn error_box(error: &ApiError) -> Markup {
-    html! { .refused { p { b { (with_code_spans(&error.message)) } } @for hint in &error.hints { p { (with_code_spans(hint)) } } } }
+    html! {
+        .refused {
+            p { b { (with_code_spans(&error.message)) } } @for hint in &error.hints { p { (with_code_spans(hint)) } }
+        }
+    }
 }
 
 /// A plan: its total impact first, then the actions, the warnings and the changed files.
@@ -123,7 +135,11 @@ pub fn plan(plan: &PlanView) -> Markup {
         @if !plan.actions.is_empty() {
             ol {
                 @for action in timed_actions(plan).iter().take(MAX_ITEMS_SHOWN) {
-                    li { (icon("wait")) span { b { (action.object) } " " (action.does) } span.num { (format_duration(action.ends.ms - action.begins_ms)) } }
+                    li {
+                        (icon("wait"))
+                        span { b { (action.object) } " " (action.does) }
+                        span.num { (format_duration(action.ends.ms - action.begins_ms)) }
+                    }
                 }
             }
         }
@@ -131,7 +147,9 @@ pub fn plan(plan: &PlanView) -> Markup {
         @for unplaced in plan.unplaced.iter().take(MAX_ITEMS_SHOWN) { p.hint { (with_code_spans(&unplaced.words())) } }
         @for text in plan.dangers.iter().chain(&plan.warnings) { p.hint { (icon("warn")) " " (with_code_spans(text)) } }
         @for file in plan.files.iter().take(MAX_ITEMS_SHOWN) {
-            details.hint { summary { (file.path) " changes on " (file.nodes.join(", ")) } pre.words { (file.lines.join("\n")) } }
+            details.hint {
+                summary { (file.path) " changes on " (file.nodes.join(", ")) } pre.words { (file.lines.join("\n")) }
+            }
         }
         (overflow_note(plan.files.len(), MAX_ITEMS_SHOWN))
     }

@@ -1,6 +1,7 @@
 //! Resolves the host names of fencing devices, to find one device that two nodes use under different spellings.
 //!
-//! Such a device switches off the wrong node. `validate` cannot see that, because only the nodes know what a name means.
+//! Such a device switches off the wrong node. `validate` cannot see that, because only the nodes know what a name
+//! means.
 
 use hafen_model::{DeviceId, Spec};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Reads the manifests of a revision: those below the configured path, and the bases that their overlays use.
 //!
-//! Input → output: a repository, a revision, a directory → files with paths from the root of the repository. Bases may be
-//! anywhere in the same revision. A base outside the repository has no files, and `manifest::load` reports it at the
+//! Input → output: a repository, a revision, a directory → files with paths from the root of the repository. Bases may
+//! be anywhere in the same revision. A base outside the repository has no files, and `manifest::load` reports it at the
 //! line that names it.
 
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};

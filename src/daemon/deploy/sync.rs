@@ -19,8 +19,8 @@ use tokio::sync::watch;
 
 /// Pause between two tries to get objects.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The timeout of one request. If packing takes longer, the other node finishes the pack all the same, and a later request
-/// gets it.
+/// The timeout of one request. If packing takes longer, the other node finishes the pack all the same, and a later
+/// request gets it.
 const PACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a voter has not stored a revision, or why a peer has not delivered one.

@@ -1,8 +1,8 @@
 //! Changes of addresses: those on which this node listens, and those at which it expects the others.
 //!
 //! Git names the addresses of each node. When they change, the node learns it from the committed target. It listens on
-//! the new addresses as soon as its machine has them; until then `status` says what it waits for. The others try the old
-//! and the new addresses meanwhile (`members::peer_addresses`).
+//! the new addresses as soon as its machine has them; until then `status` says what it waits for. The others try the
+//! old and the new addresses meanwhile (`members::peer_addresses`).
 //!
 //! If all machines get new addresses before git names them, no node reaches another, and nothing can be committed. Then
 //! `hafen renumber` tells each node, offline, where all nodes are. This counts until git says the same.

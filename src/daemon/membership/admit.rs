@@ -4,8 +4,8 @@
 //! disk, so the log must first remove the member of that name: a voter must not forget what it acknowledged. Order:
 //! `Vacate`, then the leader removes the member, then `Admit`. An interrupted request can be repeated.
 //!
-//! Invariants: a machine gets the name of an earlier one only if that one has left, is proven off or never came. The new
-//! machine gets a higher number, so that the cluster refuses the old one if it comes back.
+//! Invariants: a machine gets the name of an earlier one only if that one has left, is proven off or never came. The
+//! new machine gets a higher number, so that the cluster refuses the old one if it comes back.
 
 use crate::shared::Daemon;
 use hafen_api::operate::fencing;

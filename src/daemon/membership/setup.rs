@@ -115,8 +115,8 @@ pub(crate) async fn join(options: &JoinOptions) -> Result<JoinOutcome, DaemonErr
     result
 }
 
-/// Whether this machine has joined this cluster before: under this name, or under any name if its daemon never ran. Fails
-/// if the data directory belongs to another node, or if its daemon runs.
+/// Whether this machine has joined this cluster before: under this name, or under any name if its daemon never ran.
+/// Fails if the data directory belongs to another node, or if its daemon runs.
 fn has_earlier_join(data_dir: &Path, name: &NodeId, token: &JoinToken) -> Result<bool, DaemonError> {
     let Err(error) = identity::ensure_no_identity(data_dir) else { return Ok(false) };
     let Ok(stored) = NodeIdentity::load(data_dir) else { return Err(error.into()) };

@@ -57,7 +57,8 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Shi
     let this_node = &daemon.node_config().name;
     let is_write = matches!(call, ShimRequest::SetAttribute { .. } | ShimRequest::Ban { .. });
     if is_write && node_state(&state, this_node)?.fenced_boots.contains(&daemon.parts.boot) {
-        // This boot was proven off, and only stops its services. Agents such as pgsql would repeat a failed call for ever.
+        // This boot was proven off, and only stops its services. Agents such as pgsql would repeat a failed call for
+        // ever.
         tracing::warn!(?call, "not written: this boot is over");
         return Ok(ShimResponse::Done);
     }
