@@ -86,9 +86,10 @@ impl OverrideRequest<'_> {
         // A stop that covers more than this resource, such as the stop of its group, is not ended.
         let mut wider_stop = None;
         for (id, override_) in &self.state.overrides {
-            let (OverrideScope::Resource(stopped), OverrideKind::Stop) = (&override_.scope, &override_.kind) else {
+            let OverrideScope::Resource(stopped) = &override_.scope else { continue };
+            if override_.kind != OverrideKind::Stop {
                 continue;
-            };
+            }
             let stopped_members = primitives(self.state, stopped);
             if stopped_members.iter().all(|member| members.contains(member)) {
                 commands.push(Command::ClearOverride { id: *id, by: self.by.to_owned() });

@@ -8,6 +8,7 @@ use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation, PlanView};
 use hafen_api::{ApiError, ErrorCode};
 use maud::html;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 const DURATION_CHOICES: [(&str, &str); 5] =
     [("15m", "15 minutes"), ("2h", "2 hours"), ("8h", "8 hours"), ("1d", "a day"), ("7d", "a week")];
@@ -178,7 +179,8 @@ pub fn action_page(
                 input type="hidden" name=(name) value=(value);
             }
             @if let ConsoleAction::Operate(Move { resource, to }) = action {
-                @let nodes: std::collections::BTreeSet<_> = row_of(map, resource).into_iter().flat_map(|row| move_targets(map, row)).chain([to]).collect();
+                @let targets = row_of(map, resource).into_iter().flat_map(|row| move_targets(map, row));
+                @let nodes: BTreeSet<_> = targets.chain([to]).collect();
                 label { "To " select name="to" { @for node in nodes { option selected[node == to] { (node) } } } }
             }
             label {

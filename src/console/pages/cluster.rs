@@ -207,7 +207,8 @@ fn other_notes(ctx: PageContext<'_>) -> Markup {
                     (icon("held")) " " b { (override_.scope) ": " (override_.what) }
                     @if let Some(end_ms) = override_.expires_ms { " until " (ctx.time(end_ms)) }
                     ", by " (override_.by) @if !override_.reason.is_empty() { ": " (override_.reason) } ". "
-                    @if let Some(ending_operation) = state.overrides.get(&OverrideId(override_.id)).and_then(operation_to_end) {
+                    @let stored_override = state.overrides.get(&OverrideId(override_.id));
+                    @if let Some(ending_operation) = stored_override.and_then(operation_to_end) {
                         (ctx.operation_link("", ending_operation))
                     }
                 }
@@ -216,7 +217,8 @@ fn other_notes(ctx: PageContext<'_>) -> Markup {
             @if let (TrialView::On, Some(end_ms)) = (status.rollout.trial, status.rollout.until_ms) {
                 p {
                     (icon("wait")) " The last commit is on trial until " (ctx.time(end_ms)) ". "
-                    (ctx.operation_link("", Operation::Confirm { revision: status.target.as_ref().map(|target| target.revision.clone()) }))
+                    @let revision = status.target.as_ref().map(|target| target.revision.clone());
+                    (ctx.operation_link("", Operation::Confirm { revision }))
                 }
             }
         }
@@ -227,7 +229,8 @@ fn step_list(ctx: PageContext<'_>) -> Markup {
     html! {
         ol.steps aria-label="What to do" {
             @for (index, step) in ctx.current.overview.steps.iter().enumerate() {
-                @let href = step.operation.clone().map(|operation| ConsoleAction::Operate(operation).link()).or(step.at.as_deref().map(edit_link));
+                @let action_link = step.operation.clone().map(|operation| ConsoleAction::Operate(operation).link());
+                @let href = action_link.or(step.at.as_deref().map(edit_link));
                 li {
                     @if ctx.may_act { a.b.main[index == 0] href=[href] { (step.label) } } @else { b { (step.label) } }
                     p {
@@ -296,7 +299,8 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
                     }
                 }
             }
-            (section(&format!("{} hears {heard_count} of {} votes", status.node, status.voters.len()), html! { (status.voters.len() / 2 + 1) " are needed" }, links))
+            @let title = format!("{} hears {heard_count} of {} votes", status.node, status.voters.len());
+            (section(&title, html! { (status.voters.len() / 2 + 1) " are needed" }, links))
         }
     }
 }

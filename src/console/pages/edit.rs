@@ -149,8 +149,9 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
                         }
                     }
                 } @else {
+                    @let rows = (excerpt.text.lines().count() + 1).clamp(8, 28);
                     // A browser drops the first line break of a textarea, so add one.
-                    textarea name="text" rows=((excerpt.text.lines().count() + 1).clamp(8, 28)) spellcheck="false" autocapitalize="off" aria-label="The text" {
+                    textarea name="text" rows=(rows) spellcheck="false" autocapitalize="off" aria-label="The text" {
                         "\n" (form_fields.get("text").map_or(excerpt.text, String::as_str))
                     }
                 }

@@ -69,7 +69,8 @@ fn nodes_with_mark(row: &MapRow, wanted: Mark) -> Option<String> {
 fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
     html! {
         @if row.marks.values().any(|mark| *mark == Mark::Failed) {
-            (operation_button("Forget its failures…", Operation::Cleanup { resource: Some(row.name.clone()), node: None }))
+            @let cleanup = Operation::Cleanup { resource: Some(row.name.clone()), node: None };
+            (operation_button("Forget its failures…", cleanup))
         }
         @if ctx.current.status.guests.iter().any(|guest| guest.name == row.name) {
             a.b href={ "/machines/" (row.name) "?show=screen" } { "Screen" }

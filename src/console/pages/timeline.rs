@@ -74,9 +74,10 @@ fn has_notable_event(delta: &HistoryDelta) -> bool {
 
 /// The newest notable events. `events` must have the newest first.
 pub fn event_list<'a>(ctx: PageContext<'_>, events: impl Iterator<Item = &'a Event> + Clone) -> Markup {
+    let notable_events = events.clone().enumerate().filter(|(_, event)| is_notable(event));
     let list = html! {
         ol.events {
-            @for (index, event) in events.clone().enumerate().filter(|(_, event)| is_notable(event)).take(MAX_EVENTS_SHOWN) {
+            @for (index, event) in notable_events.take(MAX_EVENTS_SHOWN) {
                 li {
                     a href={ "/?at=" (event.index) } { (ctx.time(event.at_ms)) }
                     div {
@@ -113,16 +114,12 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
     let commits = axis.event_positions(history, &[EventKind::Target]);
     let failures = axis.event_positions(history, &[EventKind::Failed, EventKind::Suspected, EventKind::FenceSucceeded]);
     let shown_ms = position.map_or(axis.to_ms, |position| deltas[position].at_ms);
+    let earlier = deltas.range(..position.unwrap_or(deltas.len())).rfind(|delta| has_notable_event(delta));
     let navigation = html! {
-        @if let Some(earlier) = deltas.range(..position.unwrap_or(deltas.len())).rfind(|delta| has_notable_event(delta)) {
-            a rel="prev" href={ "/?at=" (earlier.index) } { "Earlier" }
-        }
+        @if let Some(earlier) = earlier { a rel="prev" href={ "/?at=" (earlier.index) } { "Earlier" } }
         @if let Some(position) = position {
-            " · "
-            a rel="next"
-                href={ "/" @if let Some(later) = deltas.range(position + 1..).find(|delta| has_notable_event(delta)) { "?at=" (later.index) } } {
-                "Later"
-            }
+            @let later = deltas.range(position + 1..).find(|delta| has_notable_event(delta));
+            " · " a rel="next" href={ "/" @if let Some(later) = later { "?at=" (later.index) } } { "Later" }
             " · " a href="/" { "Back to now" }
         }
     };

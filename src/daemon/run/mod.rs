@@ -291,9 +291,8 @@ fn secrets_recipient() -> Option<String> {
 /// --stop`.
 async fn shut_down_on_signal(events: mpsc::UnboundedSender<reconcile::Event>, shutdown: CancellationToken) {
     use tokio::signal::unix::{SignalKind, signal};
-    let (Ok(mut sigterm), Ok(mut sigint)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
-        return;
-    };
+    let Ok(mut sigterm) = signal(SignalKind::terminate()) else { return };
+    let Ok(mut sigint) = signal(SignalKind::interrupt()) else { return };
     tokio::select! {
         _ = sigterm.recv() => {}
         _ = sigint.recv() => {}
