@@ -45,7 +45,7 @@ pub use findings::{codes, examples};
 pub use listing::listing;
 pub use overlay::{cluster_dirs, with_bases};
 pub use rendered::{
-    FieldOrigin, From, RenderedDocument, RenderedField, RenderedLine, RenderedManifests, render_manifests,
+    FieldOrigin, FieldSource, RenderedDocument, RenderedField, RenderedLine, RenderedManifests, render_manifests,
 };
 pub use schema::json_schema::{API_VERSION, json_schemas};
 pub use templates::with_templates;

@@ -56,7 +56,7 @@ pub struct RenderedField {
 #[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FieldOrigin {
-    pub from: From,
+    pub from: FieldSource,
     /// The file that contains the value.
     pub file: String,
     /// Counts from 1.
@@ -75,7 +75,8 @@ pub struct FieldOrigin {
 
 /// The kind of source that a field comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, schemars::JsonSchema)]
-pub enum From {
+#[schemars(rename = "From")]
+pub enum FieldSource {
     /// A document in the cluster's own folder.
     Own,
     /// A document of a base.
@@ -202,19 +203,19 @@ impl YamlWriter<'_, '_> {
         let format_location =
             |location: &(usize, SourceSpan)| listing::origin_of(self.files, location.0, location.1).to_string();
         let (source, variables, related) = match self.report.provenance(span) {
-            None if self.report.is_base_file(span.file_or(self.file)) => (From::Base, Vec::new(), Vec::new()),
-            None => (From::Own, Vec::new(), Vec::new()),
+            None if self.report.is_base_file(span.file_or(self.file)) => (FieldSource::Base, Vec::new(), Vec::new()),
+            None => (FieldSource::Own, Vec::new(), Vec::new()),
             Some(provenance) => match &provenance.kind {
                 ProvenanceKind::Variable { name, is_default } => {
-                    let source = if *is_default { From::Default } else { From::Variable };
+                    let source = if *is_default { FieldSource::Default } else { FieldSource::Variable };
                     (source, vec![name.clone()], vec![format_location(&provenance.used_at)])
                 }
                 ProvenanceKind::Text { variables, .. } => (
-                    From::Text,
+                    FieldSource::Text,
                     variables.iter().map(|(name, _)| name.clone()).collect(),
                     variables.iter().map(|(_, location)| format_location(location)).collect(),
                 ),
-                ProvenanceKind::Patch { .. } => (From::Patch, Vec::new(), Vec::new()),
+                ProvenanceKind::Patch { .. } => (FieldSource::Patch, Vec::new(), Vec::new()),
             },
         };
         FieldOrigin { from: source, file: origin.file, line: origin.line, column: origin.column, variables, related }
@@ -226,11 +227,11 @@ impl std::fmt::Display for FieldOrigin {
         write!(f, "{}:{}:{}", self.file, self.line, self.column)?;
         let (variables, related) = (self.variables.join(", "), self.related.join(", "));
         match self.from {
-            From::Own | From::Base => Ok(()),
-            From::Patch => write!(f, " patch"),
-            From::Variable => write!(f, " value of {variables}, used at {related}"),
-            From::Default => write!(f, " default of {variables}, used at {related}"),
-            From::Text => write!(f, " with {variables} from {related}"),
+            FieldSource::Own | FieldSource::Base => Ok(()),
+            FieldSource::Patch => write!(f, " patch"),
+            FieldSource::Variable => write!(f, " value of {variables}, used at {related}"),
+            FieldSource::Default => write!(f, " default of {variables}, used at {related}"),
+            FieldSource::Text => write!(f, " with {variables} from {related}"),
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Tests the example of two clusters, the origins of values, waivers and limits. Tests for mistakes are in
 //! `manifest/cases/overlay*.txt`.
 
-use crate::{From, Purpose, SourceFile, agent_snapshot, agents_named, listing, load, load_for, render_manifests};
+use crate::{
+    FieldSource, Purpose, SourceFile, agent_snapshot, agents_named, listing, load, load_for, render_manifests,
+};
 use hafen_model::{AgentCatalogue, Kind, Spec};
 use proptest::prelude::*;
 use std::path::PathBuf;
@@ -93,10 +95,12 @@ fn rendered_output_loads_as_the_same_cluster_and_every_field_has_an_origin() {
             };
             let text_at_origin = line.trim_start_matches(['"', '[', ' ']);
             let is_match = match field.origin.from {
-                From::Text => text_at_origin.starts_with("${"),
-                From::Own | From::Base | From::Patch | From::Variable | From::Default => {
-                    text_at_origin.starts_with(&value_text)
-                }
+                FieldSource::Text => text_at_origin.starts_with("${"),
+                FieldSource::Own
+                | FieldSource::Base
+                | FieldSource::Patch
+                | FieldSource::Variable
+                | FieldSource::Default => text_at_origin.starts_with(&value_text),
             };
             assert!(is_match, "{} = {value_text} at {}: {line}", field.path, field.origin);
         }
