@@ -23,32 +23,68 @@ const MIN_PAYLOAD_BYTES: usize = 32;
 /// The kind of the nodes' own keys.
 pub(super) const NODE_KEY_KIND: &str = "X25519";
 
+/// Why no node can decrypt a secret. The message continues "the secret `NAME` …".
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ArmorError {
+    #[error("is longer than {} KiB", MAX_ARMOR_BYTES / 1024)]
+    TooLong,
+    #[error("does not begin with `{ARMOR_BEGIN}`")]
+    NoBeginLine,
+    #[error("does not end with `{ARMOR_END}`")]
+    NoEndLine,
+    #[error("has lines of a wrong length: something is missing")]
+    WrongLineLength,
+    #[error("has characters that are no base64")]
+    InvalidBase64,
+    #[error("is no age file: its header cannot be read")]
+    InvalidHeader,
+    #[error("is encrypted with a passphrase, which no node has")]
+    Passphrase,
+    #[error("is encrypted for no node: its recipients are post-quantum keys")]
+    OnlyPostQuantumKeys,
+    #[error("is encrypted for no node: its recipients are {}", .kinds.join(", "))]
+    NoNodeKey { kinds: Vec<String> },
+    #[error("has {count} recipients; {MAX_RECIPIENTS} are allowed")]
+    TooManyRecipients { count: usize },
+}
+
+impl ArmorError {
+    /// What the user can do about it.
+    pub fn help(&self) -> &'static str {
+        match self {
+            Self::TooLong
+            | Self::NoBeginLine
+            | Self::NoEndLine
+            | Self::WrongLineLength
+            | Self::InvalidBase64
+            | Self::InvalidHeader => "encrypt it again: `age --armor -r RECIPIENT`, and paste all of it below `age: |`",
+            Self::Passphrase => "encrypt it for the nodes that need it: `age --armor -r RECIPIENT`",
+            Self::OnlyPostQuantumKeys => {
+                "age does not mix these with the keys of nodes: `hafen keygen --file ~/hafen.key` makes you one of \
+                 their kind"
+            }
+            Self::NoNodeKey { .. } => {
+                "encrypt it for the nodes, too: `hafen keygen` on a node prints its recipient (`age1…`)"
+            }
+            Self::TooManyRecipients { .. } => "encrypt it for the nodes that need it alone",
+        }
+    }
+}
+
 /// The kinds of keys that can decrypt this file.
-///
-/// # Errors
-///
-/// The fault, and a suggestion.
-pub(super) fn recipient_kinds(text: &str) -> Result<Vec<String>, (String, String)> {
-    let reencrypt_help =
-        || "encrypt it again: `age --armor -r RECIPIENT`, and paste all of it below `age: |`".to_owned();
-    let bytes = dearmor(text).map_err(|message| (message, reencrypt_help()))?;
-    let kinds = parse_header(&bytes)
-        .ok_or_else(|| ("is no age file: its header cannot be read".to_owned(), reencrypt_help()))?;
+pub(super) fn recipient_kinds(text: &str) -> Result<Vec<String>, ArmorError> {
+    let kinds = parse_header(&dearmor(text)?).ok_or(ArmorError::InvalidHeader)?;
     if kinds.iter().any(|kind| kind == "scrypt") {
-        let help = "encrypt it for the nodes that need it: `age --armor -r RECIPIENT`".to_owned();
-        return Err(("is encrypted with a passphrase, which no node has".to_owned(), help));
+        return Err(ArmorError::Passphrase);
     }
     if kinds.iter().all(|kind| kind.starts_with("mlkem")) {
-        let help = "age does not mix these with the keys of nodes: `hafen keygen --file ~/hafen.key` makes you one of their kind";
-        return Err(("is encrypted for no node: its recipients are post-quantum keys".to_owned(), help.to_owned()));
+        return Err(ArmorError::OnlyPostQuantumKeys);
     }
     if !kinds.iter().any(|kind| kind == NODE_KEY_KIND) {
-        let help = "encrypt it for the nodes, too: `hafen keygen` on a node prints its recipient (`age1…`)".to_owned();
-        return Err((format!("is encrypted for no node: its recipients are {}", kinds.join(", ")), help));
+        return Err(ArmorError::NoNodeKey { kinds });
     }
     if kinds.len() > MAX_RECIPIENTS {
-        let help = "encrypt it for the nodes that need it alone".to_owned();
-        return Err((format!("has {} recipients; {MAX_RECIPIENTS} are allowed", kinds.len()), help));
+        return Err(ArmorError::TooManyRecipients { count: kinds.len() });
     }
     Ok(kinds)
 }
@@ -58,21 +94,21 @@ pub(super) fn normalize(text: &str) -> String {
     text.trim().lines().map(|line| line.trim_end().to_owned() + "\n").collect()
 }
 
-fn dearmor(text: &str) -> Result<Vec<u8>, String> {
+fn dearmor(text: &str) -> Result<Vec<u8>, ArmorError> {
     if text.len() > MAX_ARMOR_BYTES {
-        return Err(format!("is longer than {} KiB", MAX_ARMOR_BYTES / 1024));
+        return Err(ArmorError::TooLong);
     }
     let lines: Vec<&str> = text.trim().lines().map(str::trim_end).collect();
     let base64_lines = match lines.as_slice() {
         [first, base64_lines @ .., last] if *first == ARMOR_BEGIN && *last == ARMOR_END => base64_lines,
-        [first, ..] if *first == ARMOR_BEGIN => return Err(format!("does not end with `{ARMOR_END}`")),
-        _ => return Err(format!("does not begin with `{ARMOR_BEGIN}`")),
+        [first, ..] if *first == ARMOR_BEGIN => return Err(ArmorError::NoEndLine),
+        _ => return Err(ArmorError::NoBeginLine),
     };
     let full_lines = base64_lines.split_last().map_or(&[][..], |(_, full_lines)| full_lines);
     if base64_lines.is_empty() || full_lines.iter().any(|line| line.len() != ARMOR_LINE_LENGTH) {
-        return Err("has lines of a wrong length: something is missing".to_owned());
+        return Err(ArmorError::WrongLineLength);
     }
-    STANDARD.decode(base64_lines.concat()).map_err(|_| "has characters that are no base64".to_owned())
+    STANDARD.decode(base64_lines.concat()).map_err(|_| ArmorError::InvalidBase64)
 }
 
 /// The first word of every stanza. None: this is no valid header, or no payload follows.
@@ -129,24 +165,23 @@ mod tests {
         let with_stanzas = |stanzas: &str| armor(&format!("{AGE_VERSION_LINE}\n{stanzas}{MAC_LINE}"), 40);
         let good = with_stanzas(X25519_STANZA);
         for (text, expected) in [
-            (with_stanzas("-> scrypt salt 18\nYm9keQ\n"), "is encrypted with a passphrase"),
-            (with_stanzas("-> ssh-ed25519 a b\nYm9keQ\n"), "for no node: its recipients are ssh-ed25519"),
-            (with_stanzas(&X25519_STANZA.repeat(MAX_RECIPIENTS + 1)), "has 101 recipients"),
-            (with_stanzas(""), "is no age file"),
-            (armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}{MAC_LINE}"), 31), "is no age file"),
-            (armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}"), 40), "is no age file"),
-            (armor(&format!("age-encryption.org/v9\n{X25519_STANZA}{MAC_LINE}"), 40), "is no age file"),
-            (good.replace(ARMOR_END, ""), "does not end with"),
-            (good.replace(ARMOR_BEGIN, ""), "does not begin with"),
-            (good.replacen("YWdl", "YW l", 1), "no base64"),
-            (good.replacen("YWdl", "", 1), "lines of a wrong length"),
-            (format!("{ARMOR_BEGIN}\n{ARMOR_END}"), "lines of a wrong length"),
-            (format!("{ARMOR_BEGIN}\n{}\n{ARMOR_END}", "A".repeat(MAX_ARMOR_BYTES)), "is longer than 192 KiB"),
-            ("hunter2".into(), "does not begin with"),
-            (String::new(), "does not begin with"),
+            (with_stanzas("-> scrypt salt 18\nYm9keQ\n"), ArmorError::Passphrase),
+            (with_stanzas("-> ssh-ed25519 a b\nYm9keQ\n"), ArmorError::NoNodeKey { kinds: vec!["ssh-ed25519".into()] }),
+            (with_stanzas(&X25519_STANZA.repeat(MAX_RECIPIENTS + 1)), ArmorError::TooManyRecipients { count: 101 }),
+            (with_stanzas(""), ArmorError::InvalidHeader),
+            (armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}{MAC_LINE}"), 31), ArmorError::InvalidHeader),
+            (armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}"), 40), ArmorError::InvalidHeader),
+            (armor(&format!("age-encryption.org/v9\n{X25519_STANZA}{MAC_LINE}"), 40), ArmorError::InvalidHeader),
+            (good.replace(ARMOR_END, ""), ArmorError::NoEndLine),
+            (good.replace(ARMOR_BEGIN, ""), ArmorError::NoBeginLine),
+            (good.replacen("YWdl", "YW l", 1), ArmorError::InvalidBase64),
+            (good.replacen("YWdl", "", 1), ArmorError::WrongLineLength),
+            (format!("{ARMOR_BEGIN}\n{ARMOR_END}"), ArmorError::WrongLineLength),
+            (format!("{ARMOR_BEGIN}\n{}\n{ARMOR_END}", "A".repeat(MAX_ARMOR_BYTES)), ArmorError::TooLong),
+            ("hunter2".into(), ArmorError::NoBeginLine),
+            (String::new(), ArmorError::NoBeginLine),
         ] {
-            let (message, _) = recipient_kinds(&text).unwrap_err();
-            assert!(message.contains(expected), "{message} / {expected}");
+            assert_eq!(recipient_kinds(&text), Err(expected));
         }
     }
 }

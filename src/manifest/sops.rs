@@ -32,16 +32,38 @@ pub(super) struct SopsFile {
     pub spans: Vec<SourceSpan>,
 }
 
-/// A fault in a SOPS file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Why a SOPS file cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum SopsError {
     /// The file has no SOPS data, so everything in it is clear text.
+    #[error("nothing in it is encrypted")]
     NotEncrypted,
-    Unusable(String),
+    #[error("it is larger than {} KiB", MAX_SOPS_BYTES / 1024)]
+    TooLarge,
+    #[error("it has more than {MAX_VALUES} values")]
+    TooManyValues,
+    #[error("it is no text")]
+    NotText,
+    #[error("it is no JSON: {parser_message}")]
+    InvalidJson { parser_message: String },
+    #[error("it is no YAML")]
+    InvalidYaml,
+    #[error("it has several documents")]
+    SeveralDocuments,
+    #[error("it has no `sops.mac`")]
+    NoMac,
+    #[error("it has no `sops.lastmodified`")]
+    NoLastModified,
+    #[error("its key is split among groups, which is not supported")]
+    KeyGroups,
+    #[error("an entry of `sops.age` has no `recipient` or no `enc`")]
+    IncompleteRecipient,
+    #[error("it has no age recipient, and nodes have no other keys")]
+    NoAgeRecipient,
 }
 
 /// Whether a file is a SOPS file: judged by its name, or by a line that begins with `sops:`. It may be a manifest too
-/// (`in_place_op`).
+/// (see `sops_manifest`).
 pub(super) fn is_sops_file(file: &SourceFile) -> bool {
     let name = file.path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     FILE_NAME_MARKERS.iter().any(|marker| name.contains(marker))
@@ -50,42 +72,38 @@ pub(super) fn is_sops_file(file: &SourceFile) -> bool {
 
 /// Reads one SOPS file.
 pub(super) fn parse_file(file: &SourceFile) -> Result<SopsFile, SopsError> {
-    let unusable = |reason: &str| SopsError::Unusable(reason.to_owned());
     if file.bytes.len() > MAX_SOPS_BYTES {
-        return Err(SopsError::Unusable(format!("it is larger than {} KiB", MAX_SOPS_BYTES / 1024)));
+        return Err(SopsError::TooLarge);
     }
     let root = parse_root(file)?;
     let YamlValue::Map(entries) = &root.value else { return Err(SopsError::NotEncrypted) };
-    let sops =
-        root.get("sops").filter(|node| matches!(node.value, YamlValue::Map(_))).ok_or(SopsError::NotEncrypted)?;
-    let sops_field = |key: &str| sops.get(key).and_then(scalar_text);
-    let mac = sops_field("mac")
-        .filter(|mac| mac.starts_with(ENCRYPTED_PREFIX))
-        .ok_or_else(|| unusable("it has no `sops.mac`"))?;
-    let last_modified = sops_field("lastmodified").ok_or_else(|| unusable("it has no `sops.lastmodified`"))?;
-    // `shamir_threshold` says nothing: SOPS also writes it for a single group, which has the whole key.
-    if sops.get("key_groups").is_some_and(|groups| !is_empty(groups)) {
-        return Err(unusable("its key is split among groups, which is not supported"));
-    }
-    let recipients = match sops.get("age").map(|node| &node.value) {
-        Some(YamlValue::List(items)) => items.iter().map(parse_recipient).collect::<Option<Vec<_>>>(),
-        Some(YamlValue::Map(_) | YamlValue::Scalar(_)) | None => Some(Vec::new()),
+    let Some(sops @ YamlNode { value: YamlValue::Map(_), .. }) = root.get("sops") else {
+        return Err(SopsError::NotEncrypted);
     };
-    let recipients = recipients.ok_or_else(|| unusable("an entry of `sops.age` has no `recipient` or no `enc`"))?;
+    let mac = scalar_field(sops, "mac").filter(|mac| mac.starts_with(ENCRYPTED_PREFIX)).ok_or(SopsError::NoMac)?;
+    let last_modified = scalar_field(sops, "lastmodified").ok_or(SopsError::NoLastModified)?;
+    // Ignore `shamir_threshold`: SOPS also writes it for a single group, which has the whole key.
+    if sops.get("key_groups").is_some_and(|groups| !is_empty(groups)) {
+        return Err(SopsError::KeyGroups);
+    }
+    let mut recipients = Vec::new();
+    if let Some(YamlNode { value: YamlValue::List(items), .. }) = sops.get("age") {
+        for item in items {
+            recipients.push(parse_recipient(item).ok_or(SopsError::IncompleteRecipient)?);
+        }
+    }
     if recipients.is_empty() {
-        return Err(unusable("it has no age recipient, and nodes have no other keys"));
+        return Err(SopsError::NoAgeRecipient);
     }
     let mut collector = SopsValueCollector { values: Vec::new(), spans: Vec::new() };
     for entry in entries.iter().filter(|entry| entry.key.text != "sops") {
-        collector
-            .collect_values(&entry.key.text, &format!("{}:", entry.key.text), &entry.value)
-            .map_err(SopsError::Unusable)?;
+        collector.collect_values(&entry.key.text, &format!("{}:", entry.key.text), &entry.value)?;
     }
     let document = SopsDocument {
         values: collector.values,
         mac: mac.to_owned(),
         last_modified: last_modified.to_owned(),
-        mac_only_encrypted: sops_field("mac_only_encrypted") == Some("true"),
+        mac_only_encrypted: scalar_field(sops, "mac_only_encrypted") == Some("true"),
         recipients,
     };
     Ok(SopsFile { document, spans: collector.spans })
@@ -93,21 +111,25 @@ pub(super) fn parse_file(file: &SourceFile) -> Result<SopsFile, SopsError> {
 
 fn parse_root(file: &SourceFile) -> Result<YamlNode, SopsError> {
     if file.path.to_ascii_lowercase().ends_with(".json") {
-        let text = file.text().ok_or_else(|| SopsError::Unusable("it is no text".to_owned()))?;
-        return json::parse(text.as_bytes()).map_err(|error| SopsError::Unusable(format!("it is no JSON: {error}")));
+        let text = file.text().ok_or(SopsError::NotText)?;
+        return json::parse(text.as_bytes())
+            .map_err(|error| SopsError::InvalidJson { parser_message: error.to_string() });
     }
     // Discard findings about the YAML: SOPS leaves some values in clear text, and their style does not matter.
     let files = [file];
     let mut documents = tree::parse(0, &file.bytes, &mut FindingReport::new(Purpose::Plan, &files));
-    match (documents.pop(), documents.is_empty()) {
-        (Some(document), true) if !document.is_truncated => Ok(document.root),
-        (Some(_), true) | (None, _) => Err(SopsError::Unusable("it is no YAML".to_owned())),
-        (Some(_), false) => Err(SopsError::Unusable("it has several documents".to_owned())),
+    if documents.len() > 1 {
+        return Err(SopsError::SeveralDocuments);
+    }
+    match documents.pop() {
+        Some(document) if !document.is_truncated => Ok(document.root),
+        Some(_) | None => Err(SopsError::InvalidYaml),
     }
 }
 
-fn scalar_text(node: &YamlNode) -> Option<&str> {
-    match &node.value {
+/// The text of a single value in a map, whatever its type is.
+fn scalar_field<'a>(map: &'a YamlNode, key: &str) -> Option<&'a str> {
+    match &map.get(key)?.value {
         YamlValue::Scalar(scalar) => Some(&scalar.text),
         YamlValue::List(_) | YamlValue::Map(_) => None,
     }
@@ -122,7 +144,8 @@ fn is_empty(node: &YamlNode) -> bool {
 }
 
 fn parse_recipient(node: &YamlNode) -> Option<SopsRecipient> {
-    let (recipient, armor) = (scalar_text(node.get("recipient")?)?, scalar_text(node.get("enc")?)?);
+    let recipient = scalar_field(node, "recipient")?;
+    let armor = scalar_field(node, "enc")?;
     Some(SopsRecipient { recipient: recipient.to_owned(), armor: armor.to_owned() })
 }
 
@@ -133,28 +156,30 @@ struct SopsValueCollector {
 
 impl SopsValueCollector {
     /// The recursion is limited by the largest depth of a tree.
-    fn collect_values(&mut self, key: &str, associated_data: &str, node: &YamlNode) -> Result<(), String> {
+    fn collect_values(&mut self, key: &str, associated_data: &str, node: &YamlNode) -> Result<(), SopsError> {
         match &node.value {
-            YamlValue::Map(entries) => entries.iter().try_for_each(|entry| {
-                let name = &entry.key.text;
-                self.collect_values(&format!("{key}.{name}"), &format!("{associated_data}{name}:"), &entry.value)
-            }),
+            YamlValue::Map(entries) => {
+                for entry in entries {
+                    let name = &entry.key.text;
+                    self.collect_values(&format!("{key}.{name}"), &format!("{associated_data}{name}:"), &entry.value)?;
+                }
+            }
             // SOPS uses the key of the list for all its items.
             YamlValue::List(items) => {
-                let mut indexed_items = items.iter().enumerate();
-                indexed_items
-                    .try_for_each(|(index, item)| self.collect_values(&format!("{key}.{index}"), associated_data, item))
+                for (index, item) in items.iter().enumerate() {
+                    self.collect_values(&format!("{key}.{index}"), associated_data, item)?;
+                }
             }
             YamlValue::Scalar(scalar) => {
                 let Some(text) = to_sops_text(&scalar.text, scalar.resolve()) else { return Ok(()) };
                 if self.values.len() == MAX_VALUES {
-                    return Err(format!("it has more than {MAX_VALUES} values"));
+                    return Err(SopsError::TooManyValues);
                 }
                 self.values.push(SopsValue { key: key.to_owned(), associated_data: associated_data.to_owned(), text });
                 self.spans.push(node.span);
-                Ok(())
             }
         }
+        Ok(())
     }
 }
 
@@ -217,9 +242,7 @@ mod tests {
         let keys: Vec<&str> = sops_file.document.values.iter().map(|value| value.key.as_str()).collect();
         assert_eq!(keys, ["b.pw", "b.n", "a"]);
         assert!(sops_file.document.mac_only_encrypted);
-        assert!(
-            matches!(parse_text("s.enc.json", "{"), Err(SopsError::Unusable(reason)) if reason.contains("no JSON"))
-        );
+        assert!(matches!(parse_text("s.enc.json", "{"), Err(SopsError::InvalidJson { .. })));
     }
 
     fn parse_text(path: &str, text: &str) -> Result<SopsFile, SopsError> {
@@ -232,21 +255,17 @@ mod tests {
         assert_eq!(parse_text("s.enc.yaml", "sops: yes\n"), Err(SopsError::NotEncrypted));
         assert_eq!(parse_text("s.enc.json", "[]"), Err(SopsError::NotEncrypted));
         for (text, expected) in [
-            (SOPS_METADATA.replace("mac:", "mc:"), "no `sops.mac`"),
-            (SOPS_METADATA.replace("lastmodified", "l"), "no `sops.lastmodified`"),
-            (SOPS_METADATA.replace("  age:\n", "  pgp:\n"), "no age recipient"),
-            (SOPS_METADATA.replace("enc:", "e:"), "no `enc`"),
-            (format!("{SOPS_METADATA}  key_groups: [{{}}, {{}}]\n"), "split among groups"),
-            (format!("{SOPS_METADATA}---\na: b\n"), "several documents"),
-            (format!("{SOPS_METADATA}\n: : ["), "no YAML"),
-            (format!("a: [{}]\n{SOPS_METADATA}", "1,".repeat(MAX_VALUES + 1)), "more than 1000 values"),
-            (format!("a: {}\n{SOPS_METADATA}", "x".repeat(MAX_SOPS_BYTES)), "larger than 64 KiB"),
+            (SOPS_METADATA.replace("mac:", "mc:"), SopsError::NoMac),
+            (SOPS_METADATA.replace("lastmodified", "l"), SopsError::NoLastModified),
+            (SOPS_METADATA.replace("  age:\n", "  pgp:\n"), SopsError::NoAgeRecipient),
+            (SOPS_METADATA.replace("enc:", "e:"), SopsError::IncompleteRecipient),
+            (format!("{SOPS_METADATA}  key_groups: [{{}}, {{}}]\n"), SopsError::KeyGroups),
+            (format!("{SOPS_METADATA}---\na: b\n"), SopsError::SeveralDocuments),
+            (format!("{SOPS_METADATA}\n: : ["), SopsError::InvalidYaml),
+            (format!("a: [{}]\n{SOPS_METADATA}", "1,".repeat(MAX_VALUES + 1)), SopsError::TooManyValues),
+            (format!("a: {}\n{SOPS_METADATA}", "x".repeat(MAX_SOPS_BYTES)), SopsError::TooLarge),
         ] {
-            let error = parse_text("s.yaml", &text).unwrap_err();
-            assert!(
-                matches!(&error, SopsError::Unusable(reason) if reason.contains(expected)),
-                "{error:?} / {expected}"
-            );
+            assert_eq!(parse_text("s.yaml", &text), Err(expected));
         }
     }
 

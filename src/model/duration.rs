@@ -1,5 +1,6 @@
 //! Durations as people write them: `10s`, `1m30s`, `250ms`, `2h`, `1d`.
 
+use crate::{DurationError, ParseError, ParseErrorKind};
 use std::time::Duration;
 
 /// The longest duration that a manifest may contain: one year. A longer one is surely a mistake. The limit also keeps
@@ -9,39 +10,43 @@ pub const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
 const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// Reads a duration. A number without a unit is refused, because it could mean seconds or milliseconds.
-pub fn parse(text: &str) -> Result<Duration, String> {
-    let invalid =
-        |reason: &str| Err(format!("`{text}` is not a duration: {reason}; write it like `10s`, `1m30s` or `250ms`"));
+pub fn parse(text: &str) -> Result<Duration, ParseError> {
+    match parse_millis(text) {
+        Ok(millis) => Ok(Duration::from_millis(millis)),
+        Err(cause) => Err(ParseError::new(ParseErrorKind::Duration(cause), text)),
+    }
+}
+
+fn parse_millis(text: &str) -> Result<u64, DurationError> {
     if text.is_empty() {
-        return invalid("it is empty");
+        return Err(DurationError::Empty);
     }
     if text.bytes().all(|b| b.is_ascii_digit()) {
-        return invalid("the unit is missing");
+        return Err(DurationError::MissingUnit);
     }
     let mut rest = text;
     let mut total_ms: u64 = 0;
     let mut previous_unit_ms = u64::MAX;
     while !rest.is_empty() {
-        let digit_count = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let letter_count = rest[digit_count..].bytes().take_while(u8::is_ascii_lowercase).count();
-        let Some((_, unit_ms)) = UNITS.iter().find(|(name, _)| *name == &rest[digit_count..digit_count + letter_count])
-        else {
-            return invalid("units are ms, s, m, h and d");
+        let (digits, after_digits) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
+        let (unit, after_unit) = after_digits.split_at(after_digits.bytes().take_while(u8::is_ascii_lowercase).count());
+        let Some((_, unit_ms)) = UNITS.into_iter().find(|(name, _)| *name == unit) else {
+            return Err(DurationError::UnknownUnit);
         };
-        let Ok(count) = rest[..digit_count].parse::<u64>() else {
-            return invalid("a number is missing or too large");
+        let Ok(count) = digits.parse::<u64>() else {
+            return Err(DurationError::InvalidNumber);
         };
-        if *unit_ms >= previous_unit_ms {
-            return invalid("larger units come first, each once");
+        if unit_ms >= previous_unit_ms {
+            return Err(DurationError::UnitsOutOfOrder);
         }
-        previous_unit_ms = *unit_ms;
-        total_ms = match count.checked_mul(*unit_ms).and_then(|ms| ms.checked_add(total_ms)) {
-            Some(ms) if ms <= MAX_DURATION.as_millis() as u64 => ms,
-            _ => return invalid("it is longer than a year"),
-        };
-        rest = &rest[digit_count + letter_count..];
+        previous_unit_ms = unit_ms;
+        total_ms = total_ms.saturating_add(count.saturating_mul(unit_ms));
+        if Duration::from_millis(total_ms) > MAX_DURATION {
+            return Err(DurationError::TooLong);
+        }
+        rest = after_unit;
     }
-    Ok(Duration::from_millis(total_ms))
+    Ok(total_ms)
 }
 
 /// Writes a duration so that [`parse`] reads the same value, to the millisecond.
@@ -77,6 +82,6 @@ mod tests {
         for text in ["", "10", "s", "1s1m", "1s1s", "10 s", "-1s", "1.5s", "99999999999999999999s", "400d", "1µs"] {
             assert!(parse(text).is_err(), "{text}");
         }
-        assert!(parse("10").unwrap_err().contains("the unit is missing"));
+        assert_eq!(parse("10").unwrap_err().kind, ParseErrorKind::Duration(DurationError::MissingUnit));
     }
 }

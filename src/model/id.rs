@@ -230,16 +230,22 @@ impl fmt::Debug for Digest {
         write!(f, "{}", self.short())
     }
 }
+/// A text that is not the hexadecimal form of a [`Digest`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not a SHA-256 digest (64 hex digits)")]
+pub struct ParseDigestError(String);
+
 impl FromStr for Digest {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || format!("`{text}` is not a SHA-256 digest (64 hex digits)");
+    type Err = ParseDigestError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text.len() != 64 || !text.is_ascii() {
-            return Err(invalid());
+            return Err(ParseDigestError(text.to_owned()));
         }
         let mut bytes = [0; 32];
         for (index, byte) in bytes.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[index * 2..index * 2 + 2], 16).map_err(|_| invalid())?;
+            let digits = &text[index * 2..index * 2 + 2];
+            *byte = u8::from_str_radix(digits, 16).map_err(|_| ParseDigestError(text.to_owned()))?;
         }
         Ok(Self(bytes))
     }

@@ -71,4 +71,5 @@ pub use spec::score::Score;
 pub use spec::ticket::{OnLoss, Ticket};
 pub use spec::window::{ChangeWindow, Weekday, WindowsClosed};
 pub use spec::{Kind, ObjectRef, Origin, Spec};
+pub use text::parse_error::{DurationError, ParseError, ParseErrorKind};
 pub use watchdog::{LeaseInequality, LeaseTiming, WatchdogInfo, WatchdogKind};

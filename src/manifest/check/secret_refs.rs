@@ -157,9 +157,9 @@ impl SecretResolver<'_> {
                     armor,
                 }))
             }
-            Err((error, help)) => {
+            Err(error) => {
                 let message = format!("the secret `{name}` {error}");
-                report.add(Code::BadAgeSecret, doc.file, span, message, Some(help));
+                report.add(Code::BadAgeSecret, doc.file, span, message, Some(error.help().to_owned()));
                 None
             }
         }
@@ -205,7 +205,7 @@ impl SecretResolver<'_> {
                     help,
                 );
             }
-            Err(SopsError::Unusable(reason)) => {
+            Err(reason) => {
                 let help = "encrypt it for the nodes: `sops encrypt --age RECIPIENT,…`".to_owned();
                 return report_error(Code::BadSops, "file", format!("`{}` cannot be used: {reason}", raw.file), help);
             }

@@ -13,7 +13,7 @@ use crate::resolve::{signature_rule_node, signature_rule_span};
 use crate::schema::raw::{RawCluster, RawSignatureRule};
 use crate::yaml::tree::SourceSpan;
 use crate::{Purpose, SourceFile};
-use hafen_model::git::signing::{MAX_RULES, MAX_SIGNERS, SignedPathMatcher, pattern_error, ssh_signer_error};
+use hafen_model::git::signing::{MAX_RULES, MAX_SIGNERS, SignedPathMatcher, check_pattern, check_ssh_signer};
 use hafen_model::{Diagnostic, SignatureKind};
 
 const GPG_PUBLIC_KEY_HEADER: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
@@ -86,20 +86,18 @@ fn check_patterns(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report:
         );
     }
     for (index, pattern) in rule.paths.iter().enumerate() {
-        if let Some((error, help)) = pattern_error(pattern) {
+        if let Err(error) = check_pattern(pattern) {
             let span = rule_item_span(doc, rule_index, &["paths"], index);
-            report.add(Code::BadSignatureRule, doc.file, span, error, Some(help.to_owned()));
+            report.add(Code::BadSignatureRule, doc.file, span, error.to_string(), Some(error.help().to_owned()));
         }
     }
 }
 
 fn check_signers(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report: &mut FindingReport) {
-    let list_or_empty = |list_or_empty: &Option<Vec<String>>| list_or_empty.clone().unwrap_or_default();
-    let (ssh, gpg, files) =
-        (list_or_empty(&rule.signers.ssh), list_or_empty(&rule.signers.gpg), list_or_empty(&rule.signers.files));
-    let mut report_bad_rule = |span: SourceSpan, message: String, help: &str| {
-        report.add(Code::BadSignatureRule, doc.file, span, message, Some(help.to_owned()));
-    };
+    let ssh = rule.signers.ssh.as_deref().unwrap_or_default();
+    let gpg = rule.signers.gpg.as_deref().unwrap_or_default();
+    let files = rule.signers.files.as_deref().unwrap_or_default();
+    let rule_span = signature_rule_span(doc, rule_index);
     let accepted_count = match rule.require.unwrap_or_default() {
         SignatureKind::Any => ssh.len() + gpg.len(),
         SignatureKind::Ssh => ssh.len(),
@@ -107,59 +105,42 @@ fn check_signers(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report: 
     };
     if accepted_count + files.len() == 0 {
         let help = "name them in `signers: { ssh: […], gpg: […], files: […] }`";
-        report_bad_rule(
-            signature_rule_span(doc, rule_index),
-            "the rule has no signer whose signature would count".into(),
-            help,
-        );
+        report_bad_rule(doc, rule_span, "the rule has no signer whose signature would count", help, report);
     }
     if ssh.len() + gpg.len() + files.len() > MAX_SIGNERS {
         let help = "list them in a file, and name it in `signers.files`";
-        report_bad_rule(
-            signature_rule_span(doc, rule_index),
-            format!("more than {MAX_SIGNERS} signers in one rule"),
-            help,
-        );
+        report_bad_rule(doc, rule_span, &format!("more than {MAX_SIGNERS} signers in one rule"), help, report);
     }
     for (index, line) in ssh.iter().enumerate() {
-        if let Some(error) = ssh_signer_error(line) {
-            let help =
-                "a signer is like `ada@example.org ssh-ed25519 AAAA…`; `cat ~/.ssh/id_ed25519.pub` prints the key";
-            report_bad_rule(
-                rule_item_span(doc, rule_index, &["signers", "ssh"], index),
-                format!("this is no SSH signer: {error}"),
-                help,
-            );
-        }
+        let Err(error) = check_ssh_signer(line) else { continue };
+        let span = rule_item_span(doc, rule_index, &["signers", "ssh"], index);
+        let help = "a signer is like `ada@example.org ssh-ed25519 AAAA…`; `cat ~/.ssh/id_ed25519.pub` prints the key";
+        report_bad_rule(doc, span, &format!("this is no SSH signer: {error}"), help, report);
     }
     for (index, key) in gpg.iter().enumerate() {
         let span = rule_item_span(doc, rule_index, &["signers", "gpg"], index);
         if key.contains("PRIVATE KEY BLOCK") {
-            report_bad_rule(
-                span,
-                "this is a private key: whoever reads the repository can sign with it now".into(),
-                "revoke it, and write the public one",
-            );
+            let message = "this is a private key: whoever reads the repository can sign with it now";
+            report_bad_rule(doc, span, message, "revoke it, and write the public one", report);
         } else if !key.trim_start().starts_with(GPG_PUBLIC_KEY_HEADER) {
-            report_bad_rule(
-                span,
-                "this is no armored public key".into(),
-                "`gpg --armor --export ada@example.org` prints one",
-            );
+            let help = "`gpg --armor --export ada@example.org` prints one";
+            report_bad_rule(doc, span, "this is no armored public key", help, report);
         }
     }
     for (index, file) in files.iter().enumerate() {
-        if let Some((error, _)) =
-            pattern_error(file).or_else(|| file.contains(['*', '?']).then(|| (format!("`{file}` is no file"), "")))
-        {
-            let span = rule_item_span(doc, rule_index, &["signers", "files"], index);
-            report_bad_rule(
-                span,
-                error,
-                "write the file's path from the root of the repository, like `keys/allowed_signers`",
-            );
-        }
+        let message = match check_pattern(file) {
+            Err(error) => error.to_string(),
+            Ok(()) if file.contains(['*', '?']) => format!("`{file}` is no file"),
+            Ok(()) => continue,
+        };
+        let span = rule_item_span(doc, rule_index, &["signers", "files"], index);
+        let help = "write the file's path from the root of the repository, like `keys/allowed_signers`";
+        report_bad_rule(doc, span, &message, help, report);
     }
+}
+
+fn report_bad_rule(doc: &Doc, span: SourceSpan, message: &str, help: &str, report: &mut FindingReport) {
+    report.add(Code::BadSignatureRule, doc.file, span, message, Some(help.to_owned()));
 }
 
 /// Reports rules that do not cover their own file. Without that, everybody who may push could change the rules.

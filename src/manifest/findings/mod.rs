@@ -7,3 +7,9 @@ pub mod waivers;
 
 pub use codes::Code;
 pub use report::FindingReport;
+
+/// The help for a misspelt word. Returns `None` if no candidate is similar enough.
+pub fn did_you_mean<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<String> {
+    let nearest = hafen_model::text::suggest::closest_match(word, candidates)?;
+    Some(format!("did you mean `{nearest}`?"))
+}

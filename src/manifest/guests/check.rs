@@ -8,10 +8,11 @@ use crate::resolve::topology::ResourceTopology;
 use crate::schema::guest::RawDisk;
 use crate::schema::raw::{RawCluster, RawName};
 use crate::yaml::tree::SourceSpan;
-use hafen_model::Kind;
 use hafen_model::spec::guest::{DiskLocation, GUEST_AGENT};
 use hafen_model::text::suggest;
+use hafen_model::{DiskId, Kind};
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// The name of a disk is its serial number, which has 20 characters at most.
 const MAX_DISK_NAME_LEN: usize = 20;
@@ -65,12 +66,32 @@ fn check_images(doc: &Doc, raw: &RawCluster, report: &mut FindingReport) {
     }
 }
 
+/// An identifier that only one guest may have.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum UniqueId {
+    Uuid(String),
+    Mac(String),
+    Device(String),
+    Disk(DiskId),
+}
+
+impl fmt::Display for UniqueId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Uuid(uuid) => write!(f, "the UUID {uuid}"),
+            Self::Mac(mac) => write!(f, "the MAC {mac}"),
+            Self::Device(path) => write!(f, "the device {path}"),
+            Self::Disk(disk) => write!(f, "the disk {disk}"),
+        }
+    }
+}
+
 struct GuestChecker<'a, 'r> {
     tree: &'a DocumentTree,
     doc: &'a Doc,
     guest: GuestDocument<'a>,
     /// The first place of each UUID, MAC and disk.
-    first_uses: &'a mut BTreeMap<String, String>,
+    first_uses: &'a mut BTreeMap<UniqueId, String>,
     report: &'a mut FindingReport<'r>,
 }
 
@@ -92,7 +113,7 @@ impl GuestChecker<'_, '_> {
         if !is_hex(&guest.uuid(), '-', &[8, 4, 4, 4, 12]) {
             self.add(Code::WrongType, doc.span(&["uuid"]), "this is no UUID", "write what `virsh domuuid NAME` prints");
         }
-        self.check_unique(format!("the UUID {}", guest.uuid()), doc.span(&["uuid"]));
+        self.check_unique(UniqueId::Uuid(guest.uuid()), doc.span(&["uuid"]));
         for (index, (_, mac)) in guest.networks().enumerate() {
             let span = doc.span(&["networks", &index.to_string(), "mac"]);
             if !is_hex(&mac, ':', &[2; 6])
@@ -100,7 +121,7 @@ impl GuestChecker<'_, '_> {
             {
                 self.add(Code::WrongType, span, "this is no MAC of a card", "write one such as \"52:54:00:12:34:56\"");
             }
-            self.check_unique(format!("the MAC {mac}"), span);
+            self.check_unique(UniqueId::Mac(mac), span);
         }
         for (index, name) in guest.raw.cdrom.iter().flatten().enumerate() {
             self.check_image(name, doc.span(&["cdrom", &index.to_string()]));
@@ -128,9 +149,9 @@ impl GuestChecker<'_, '_> {
         for (name, id, disk) in disks {
             let span = doc.key_span(&["disks", name]);
             match &disk.location {
-                DiskLocation::Device(path) => self.check_unique(format!("the device {path}"), span),
+                DiskLocation::Device(path) => self.check_unique(UniqueId::Device(path.clone()), span),
                 DiskLocation::Folder(_) | DiskLocation::Volume { .. } | DiskLocation::Rbd(_) => {
-                    self.check_unique(format!("the disk {id}"), span)
+                    self.check_unique(UniqueId::Disk(id), span)
                 }
             }
             if disk.location.is_drbd_pair() && !fencing_enabled {
@@ -210,15 +231,12 @@ impl GuestChecker<'_, '_> {
         }
     }
 
-    fn check_unique(&mut self, description: String, span: SourceSpan) {
-        match self.first_uses.get(&description).cloned() {
-            Some(first_location) => self.add(
-                Code::DuplicateGuestId,
-                span,
-                format!("{description} is used at {first_location} too"),
-                "change one",
-            ),
-            None => _ = self.first_uses.insert(description, self.report.format_location(self.doc.file, span)),
+    fn check_unique(&mut self, id: UniqueId, span: SourceSpan) {
+        if let Some(first_location) = self.first_uses.get(&id) {
+            let message = format!("{id} is used at {first_location} too");
+            self.add(Code::DuplicateGuestId, span, message, "change one");
+        } else {
+            self.first_uses.insert(id, self.report.format_location(self.doc.file, span));
         }
     }
 }

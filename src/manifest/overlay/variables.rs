@@ -256,10 +256,7 @@ fn check_scalar(
                 Some(format!("write `{text}s` or `{text}ms`")),
             )),
             Ok(_) => Ok(()),
-            Err(error) => {
-                let (message, help) = error.split_once("; ").unwrap_or((&error, ""));
-                Err((format!("`{name}` is a Duration: {message}"), (!help.is_empty()).then(|| help.to_owned())))
-            }
+            Err(error) => Err((format!("`{name}` is a Duration: {}", error.message()), Some(error.help().to_owned()))),
         },
         VariableType::Boolean if matches!(resolved, ResolvedScalar::Bool(_)) => Ok(()),
         VariableType::Boolean => {
@@ -312,9 +309,9 @@ impl OverlayVariables {
         let (text, span) = (scalar.text.clone(), node.span);
         let pieces = match split_references(&text) {
             Ok(pieces) => pieces,
-            Err(message) => {
+            Err(error) => {
                 let help = "write `${name}` for a variable, `$${` for the text `${`".to_owned();
-                report.add(Code::BadVariableReference, file, span, message, Some(help));
+                report.add(Code::BadVariableReference, file, span, error.to_string(), Some(help));
                 return false;
             }
         };
@@ -452,8 +449,17 @@ pub(super) fn set_provenance(node: &mut YamlNode, provenance_id: u32) {
     }
 }
 
-/// Splits a text into plain text and variables. The error says what is wrong with it.
-fn split_references(text: &str) -> Result<Vec<TextPiece<'_>>, String> {
+/// A `${` that does not begin a valid reference to a variable.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum ReferenceError<'a> {
+    #[error("`{0}` is not closed")]
+    Unclosed(&'a str),
+    #[error("`${{{0}}}` is not a reference to a variable")]
+    InvalidName(&'a str),
+}
+
+/// Splits a text into plain text and variables.
+fn split_references(text: &str) -> Result<Vec<TextPiece<'_>>, ReferenceError<'_>> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some(start) = rest.find("${") {
@@ -464,11 +470,11 @@ fn split_references(text: &str) -> Result<Vec<TextPiece<'_>>, String> {
         }
         pieces.push(TextPiece::Text(&rest[..start]));
         let Some(end) = rest[start..].find('}') else {
-            return Err(format!("`{}` is not closed", &rest[start..]));
+            return Err(ReferenceError::Unclosed(&rest[start..]));
         };
         let name = &rest[start + 2..start + end];
         if !is_variable_name(name) {
-            return Err(format!("`${{{name}}}` is not a reference to a variable"));
+            return Err(ReferenceError::InvalidName(name));
         }
         pieces.push(TextPiece::Variable(name));
         rest = &rest[start + end + 1..];

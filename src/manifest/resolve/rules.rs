@@ -7,7 +7,7 @@ use crate::document::Doc;
 use crate::findings::Code;
 use crate::findings::FindingReport;
 use crate::schema::raw::{RawCalendar, RawRule};
-use hafen_model::{CalendarRange, Field, LabelComparison, Operator, Rule, UnixTime};
+use hafen_model::{CalendarRange, Field, LabelComparison, Operator, Rule};
 
 /// None only for rules that [`check`] refuses.
 pub fn resolve_rule(raw: &RawRule) -> Option<Rule> {
@@ -112,9 +112,4 @@ pub fn check(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut FindingReport
             check(doc, &[path, &[field, &index.to_string()]].concat(), nested_rule, report);
         }
     }
-}
-
-/// Reads a time, for the raw types.
-pub fn parse_timestamp(text: &str) -> Result<UnixTime, String> {
-    text.parse()
 }

@@ -9,19 +9,16 @@
 //!
 //! Deliberately absent: rules that involve several fields or documents.
 
+use super::formats::{FormatError, check_format, is_valid_name};
 use super::json_schema::ManifestSchemas;
-use super::raw::NAME_PATTERN;
 use crate::findings::Code;
 use crate::findings::FindingReport;
-use crate::yaml::scalar::{ResolvedScalar, yaml11_meaning};
+use crate::yaml::scalar::{ResolvedScalar, Yaml11Meaning, yaml11_meaning};
 use crate::yaml::tree::{SourceSpan, YamlEntry, YamlNode, YamlScalar, YamlValue};
-use hafen_model::spec::guest::SizeMib;
-use hafen_model::spec::window;
+use hafen_model::Kind;
 use hafen_model::text::suggest;
 use hafen_model::text::{self, ConfusableChar};
-use hafen_model::{AgentRef, CalendarRange as Span_, Kind, UnixTime, duration};
 use serde_json::Value as Json;
-use std::net::IpAddr;
 
 /// Checks one document against the schema of its kind. Returns true if there are no findings.
 pub fn check(
@@ -52,13 +49,6 @@ pub fn to_json(node: &YamlNode) -> Json {
             ResolvedScalar::Str => scalar.text.clone().into(),
         },
     }
-}
-
-/// Whether a text is a valid name.
-pub fn is_valid_name(text: &str) -> bool {
-    let is_first_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    text.len() <= 128 && text.starts_with(is_first_char) && text.chars().all(is_name_char)
 }
 
 struct SchemaChecker<'a, 'r> {
@@ -265,9 +255,9 @@ impl SchemaChecker<'_, '_> {
         }
     }
 
-    fn report_yaml11(&mut self, scalar: &YamlScalar, span: SourceSpan, meaning: &str) {
+    fn report_yaml11(&mut self, scalar: &YamlScalar, span: SourceSpan, meaning: Yaml11Meaning) {
         let message = format!("`{}` is {meaning} in YAML 1.1 and something else in 1.2", scalar.text);
-        let help = if meaning == "a boolean" {
+        let help = if meaning == Yaml11Meaning::Boolean {
             format!("write `\"{}\"` for the text, or `true` or `false`", scalar.text)
         } else {
             format!("write `\"{}\"` for the text, or a decimal number", scalar.text)
@@ -316,8 +306,8 @@ impl SchemaChecker<'_, '_> {
                 }
             };
         }
-        if let Err((code, message, help)) = check_format(format, &scalar.text) {
-            self.add_finding(code, span, message, help);
+        if let Err(FormatError { code, message, help }) = check_format(format, &scalar.text) {
+            self.add_finding(code, span, message, Some(help));
         }
     }
 
@@ -379,93 +369,6 @@ fn split_unspaced_field(text: &str) -> Option<(&str, &str)> {
     let (key, value) = text.split_once(':')?;
     let is_key = key.starts_with(char::is_alphabetic) && is_valid_name(key);
     (is_key && !value.is_empty() && !value.starts_with('/')).then_some((key, value))
-}
-
-type FormatError = (Code, String, Option<String>);
-
-/// Checks a string against one of our formats.
-fn check_format(format: &str, text: &str) -> Result<(), FormatError> {
-    match format {
-        "hafen-duration" => duration::parse(text).map(drop).map_err(|error| {
-            // The text after the first semicolon is the suggestion.
-            let (message, help) = error.split_once("; ").unwrap_or((&error, ""));
-            (Code::BadDuration, message.to_owned(), (!help.is_empty()).then(|| help.to_owned()))
-        }),
-        "hafen-name" if !is_valid_name(text) => {
-            Err((Code::BadName, format!("`{text}` is not a name"), Some(format!("names match `{NAME_PATTERN}`"))))
-        }
-        "hafen-address" => check_address(text),
-        "hafen-agent" => match text.parse::<AgentRef>() {
-            Ok(_) => Ok(()),
-            Err(error) => {
-                let (message, help) = error.split_once(": ").unwrap_or((&error, ""));
-                Err((Code::BadAgent, message.to_owned(), Some(help.to_owned())))
-            }
-        },
-        "hafen-fence-agent" => {
-            let has_valid_chars = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'));
-            let is_foreign =
-                text.starts_with(hafen_model::FencingDevice::STONITH_PREFIX) && text.parse::<AgentRef>().is_ok();
-            if is_foreign
-                || matches!(text, "redfish" | "watchdog")
-                || (has_valid_chars && text.len() > 6 && text.starts_with("fence_"))
-            {
-                return Ok(());
-            }
-            let help = match suggest::closest_match(text, ["redfish", "watchdog"]) {
-                Some(nearest) => format!("did you mean `{nearest}`?"),
-                None => "write the name of a fence agent (`fence_…`), `redfish` or `watchdog`".to_owned(),
-            };
-            Err((Code::BadAgent, format!("`{text}` is not a fencing agent"), Some(help)))
-        }
-        "hafen-time-of-day" => split_format_error(window::parse_time_of_day(text).map(drop)),
-        "hafen-time-zone" => split_format_error(window::parse_time_zone(text).map(drop)),
-        "hafen-moment" => text.parse::<UnixTime>().map(drop).map_err(|error| {
-            let (message, help) = error.split_once(": ").unwrap_or((&error, ""));
-            (Code::BadDuration, message.to_owned(), Some(help.to_owned()))
-        }),
-        "hafen-size" => text.parse::<SizeMib>().map(drop).map_err(|error| {
-            let (message, help) = error.rsplit_once(": ").unwrap_or((&error, ""));
-            (Code::BadSize, message.to_owned(), Some(help.to_owned()))
-        }),
-        "hafen-range" => text.parse::<Span_>().map(drop).map_err(|error| {
-            let (message, help) = error.split_once(": ").unwrap_or((&error, ""));
-            (Code::OutOfRange, message.to_owned(), Some(help.to_owned()))
-        }),
-        "hafen-path" if !text.starts_with('/') => {
-            Err((Code::BadPath, format!("`{text}` is not an absolute path"), Some("begin it with `/`".to_owned())))
-        }
-        "hafen-integer" if text.is_empty() || text.len() > 18 || !text.bytes().all(|b| b.is_ascii_digit()) => {
-            let help = "write a whole number from 0 to 999999999999999999, without a unit".to_owned();
-            Err((Code::OutOfRange, format!("`{text}` is not a quantity"), Some(help)))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Splits the error of a format check into the message and, after the colon, the suggestion.
-fn split_format_error(result: Result<(), String>) -> Result<(), FormatError> {
-    result.map_err(|error| {
-        let (message, help) = error.split_once(": ").unwrap_or((&error, ""));
-        (Code::BadDuration, message.to_owned(), Some(help.to_owned()))
-    })
-}
-
-fn check_address(text: &str) -> Result<(), FormatError> {
-    let bad_address = |message: String, help: &str| Err((Code::BadAddress, message, Some(help.to_owned())));
-    let default_help = "write an IPv4 or IPv6 address, such as `192.0.2.1` or `2001:db8::1`";
-    match text.parse::<IpAddr>() {
-        Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {
-            bad_address(format!("`{text}` is not the address of a node"), default_help)
-        }
-        Ok(_) => Ok(()),
-        Err(_) => match text.split_once(['/', '%']) {
-            Some((host, _)) if host.parse::<IpAddr>().is_ok() => {
-                bad_address(format!("`{text}` is not an address"), &format!("write `{host}`, without what follows"))
-            }
-            _ => bad_address(format!("`{text}` is not an address"), default_help),
-        },
-    }
 }
 
 fn format_of(schema: &Json) -> &str {

@@ -11,6 +11,7 @@ use hafen_model::{CalendarRange, Score, UnixTime, duration};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -27,8 +28,7 @@ macro_rules! formatted {
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let text = String::deserialize(deserializer)?;
-                let parse: fn(&str) -> Result<$inner, String> = $parse;
-                parse(&text).map($name).map_err(serde::de::Error::custom)
+                $parse(&text).map($name).map_err(serde::de::Error::custom)
             }
         }
         impl JsonSchema for $name {
@@ -59,18 +59,16 @@ formatted!(
     "^[0-9]+(MiB|GiB|TiB)$",
     str::parse
 );
-formatted!(RawName(String), "hafen-name", NAME_PATTERN, |text| Ok(text.to_owned()));
-formatted!(RawAddress(IpAddr), "hafen-address", "^[0-9A-Fa-f:.]+$", |text| {
-    text.parse().map_err(|error| format!("{error}"))
-});
-formatted!(RawString(String), "hafen-param", "^", |text| Ok(text.to_owned()));
+formatted!(RawName(String), "hafen-name", NAME_PATTERN, accept_any);
+formatted!(RawAddress(IpAddr), "hafen-address", "^[0-9A-Fa-f:.]+$", str::parse);
+formatted!(RawString(String), "hafen-param", "^", accept_any);
 
 formatted!(
     #[derive(Copy)]
     RawTimestamp(UnixTime),
     "hafen-moment",
     "^[0-9]{4}-[0-9]{2}-[0-9]{2}T",
-    crate::resolve::rules::parse_timestamp
+    str::parse
 );
 formatted!(
     #[derive(Copy)]
@@ -80,6 +78,11 @@ formatted!(
     window::parse_time_of_day
 );
 formatted!(TimeZoneName(String), "hafen-time-zone", "^(UTC|[A-Za-z_]+/[A-Za-z0-9_+/-]+)$", window::parse_time_zone);
+
+/// The parser for types that hold their text unchanged.
+fn accept_any(text: &str) -> Result<String, Infallible> {
+    Ok(text.to_owned())
+}
 
 /// A whole number, or a string that contains one: the capacity that a node has or a resource needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,6 +7,8 @@
 //!
 //! Deliberately absent: quoted scalars, which are always strings, and the type that a field needs (`structure`).
 
+use std::fmt;
+
 /// The type and value of a scalar by the core schema.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum ResolvedScalar {
@@ -79,11 +81,33 @@ fn is_decimal_float(text: &str) -> bool {
         && exponent.is_none_or(|exponent| is_digits(exponent.strip_prefix(['+', '-']).unwrap_or(exponent)))
 }
 
+/// The types that YAML 1.1 gives to some scalars, and YAML 1.2 does not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Yaml11Meaning {
+    Boolean,
+    Octal,
+    Binary,
+    NumberWithUnderscores,
+    Base60,
+}
+
+impl fmt::Display for Yaml11Meaning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Boolean => "a boolean",
+            Self::Octal => "an octal number",
+            Self::Binary => "a binary number",
+            Self::NumberWithUnderscores => "a number",
+            Self::Base60 => "a number to the base of 60",
+        })
+    }
+}
+
 /// How YAML 1.1 reads this unquoted scalar. None: YAML 1.2 reads it in the same way.
-pub fn yaml11_meaning(text: &str) -> Option<&'static str> {
+pub fn yaml11_meaning(text: &str) -> Option<Yaml11Meaning> {
     const YAML11_BOOLEANS: [&str; 6] = ["yes", "no", "on", "off", "y", "n"];
     if text.len() <= 3 && YAML11_BOOLEANS.iter().any(|word| word.eq_ignore_ascii_case(text)) {
-        return Some("a boolean");
+        return Some(Yaml11Meaning::Boolean);
     }
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     if !digits.starts_with(|c: char| c.is_ascii_digit()) {
@@ -91,13 +115,13 @@ pub fn yaml11_meaning(text: &str) -> Option<&'static str> {
     }
     let bytes = digits.as_bytes();
     if bytes.len() > 1 && bytes[0] == b'0' && bytes[1..].iter().all(|b| matches!(b, b'0'..=b'7' | b'_')) {
-        return Some("an octal number");
+        return Some(Yaml11Meaning::Octal);
     }
     if digits.starts_with("0b") && bytes.len() > 2 && bytes[2..].iter().all(|b| matches!(b, b'0' | b'1' | b'_')) {
-        return Some("a binary number");
+        return Some(Yaml11Meaning::Binary);
     }
     if digits.contains('_') && bytes.iter().all(|b| b.is_ascii_digit() || matches!(b, b'_' | b'.')) {
-        return Some("a number");
+        return Some(Yaml11Meaning::NumberWithUnderscores);
     }
     let mut parts = digits.split(':');
     let first = parts.next().unwrap_or_default();
@@ -105,7 +129,7 @@ pub fn yaml11_meaning(text: &str) -> Option<&'static str> {
         |part: &str| matches!(part.len(), 1 | 2) && part.parse::<u8>().is_ok_and(|number| number < 60);
     let starts_with_number = !first.is_empty() && first.bytes().all(|b| b.is_ascii_digit());
     if starts_with_number && digits.contains(':') && parts.all(is_base60_digit) {
-        return Some("a number to the base of 60");
+        return Some(Yaml11Meaning::Base60);
     }
     None
 }

@@ -81,53 +81,100 @@ impl SignedPathMatcher {
 
     /// Whether a pattern matches this path. The path is relative to the root of the repository, in the bytes that git
     /// stores. A pattern that cannot be read matches every path, so that the rule protects more and not less.
-    /// `pattern_error` refuses such patterns.
+    /// [`check_pattern`] refuses such patterns.
     pub fn matches(&self, path: &[u8]) -> bool {
         self.0.as_ref().is_none_or(|patterns| patterns.is_match(OsStr::from_bytes(path)))
     }
 }
 
-/// The fault in a pattern, and a suggestion. None: the pattern is valid.
-pub fn pattern_error(pattern: &str) -> Option<(String, &'static str)> {
-    let parts: Vec<&str> = pattern.strip_suffix('/').unwrap_or(pattern).split('/').collect();
-    if pattern.is_empty() || pattern.len() > MAX_PATTERN_BYTES {
-        return Some((format!("a pattern has 1 to {MAX_PATTERN_BYTES} characters"), "`**` is every file"));
-    }
-    if pattern.starts_with('/') || parts.iter().any(|part| matches!(*part, "" | "." | "..")) {
-        return Some((format!("`{pattern}` is no path in a repository"), "write it from the root, like `prod/**`"));
-    }
-    if parts.iter().any(|part| part.contains("**") && *part != "**") {
-        return Some((
-            format!("`**` in `{pattern}` stands beside other characters"),
-            "`**` is a whole part: `prod/**/*.yaml`",
-        ));
-    }
-    if pattern.contains(['[', ']', '{', '}', '!', '\\']) {
-        return Some((format!("`{pattern}` uses more than `*`, `**` and `?`"), "write a pattern for each"));
-    }
-    None
+/// Why a pattern of a [`SignatureRule`] is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PatternError {
+    #[error("a pattern has 1 to {MAX_PATTERN_BYTES} characters")]
+    Length,
+    #[error("`{0}` is no path in a repository")]
+    NotInRepository(String),
+    #[error("`**` in `{0}` stands beside other characters")]
+    PartialRecursiveWildcard(String),
+    #[error("`{0}` uses more than `*`, `**` and `?`")]
+    UnsupportedSyntax(String),
 }
 
-/// The fault in a line of an `allowed_signers` file. None: the line looks valid.
-pub fn ssh_signer_error(line: &str) -> Option<String> {
+impl PatternError {
+    /// What to write instead.
+    pub fn help(&self) -> &'static str {
+        match self {
+            Self::Length => "`**` is every file",
+            Self::NotInRepository(_) => "write it from the root, like `prod/**`",
+            Self::PartialRecursiveWildcard(_) => "`**` is a whole part: `prod/**/*.yaml`",
+            Self::UnsupportedSyntax(_) => "write a pattern for each",
+        }
+    }
+}
+
+/// Checks one of the `paths` of a rule.
+pub fn check_pattern(pattern: &str) -> Result<(), PatternError> {
+    if pattern.is_empty() || pattern.len() > MAX_PATTERN_BYTES {
+        return Err(PatternError::Length);
+    }
+    let parts: Vec<&str> = pattern.strip_suffix('/').unwrap_or(pattern).split('/').collect();
+    if pattern.starts_with('/') || parts.iter().any(|part| matches!(*part, "" | "." | "..")) {
+        return Err(PatternError::NotInRepository(pattern.to_owned()));
+    }
+    if parts.iter().any(|part| part.contains("**") && *part != "**") {
+        return Err(PatternError::PartialRecursiveWildcard(pattern.to_owned()));
+    }
+    if pattern.contains(['[', ']', '{', '}', '!', '\\']) {
+        return Err(PatternError::UnsupportedSyntax(pattern.to_owned()));
+    }
+    Ok(())
+}
+
+/// Why a line of an `allowed_signers` file is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SshSignerError {
+    #[error("it is more than one line")]
+    SeveralLines,
+    #[error("it has no type of key, such as `ssh-ed25519`")]
+    NoKeyType,
+    #[error("nothing says whose key it is")]
+    NoPrincipal,
+    #[error("there is more before the key than a name and options")]
+    TooManyFields,
+    #[error("the key is not whole")]
+    InvalidKey,
+    #[error("it is not for git, but for {namespaces}")]
+    NotForGit { namespaces: String },
+}
+
+/// Checks the form of a line of an `allowed_signers` file: `PRINCIPALS [OPTIONS] KEY-TYPE KEY`.
+pub fn check_ssh_signer(line: &str) -> Result<(), SshSignerError> {
     if line.lines().count() > 1 {
-        return Some("it is more than one line".into());
+        return Err(SshSignerError::SeveralLines);
     }
     let fields = split_signer_fields(line);
-    let key_type_index = fields.iter().position(|field| is_key_type(field));
-    match (key_type_index, fields.get(key_type_index.unwrap_or(0) + 1)) {
-        (None, _) => Some("it has no type of key, such as `ssh-ed25519`".into()),
-        (Some(0), _) => Some("nothing says whose key it is".into()),
-        (Some(index), _) if index > 2 => Some("there is more before the key than a name and options".into()),
-        (Some(index), Some(blob)) if is_key_of_type(&fields[index], blob) => {
-            fields[1..index].iter().find_map(|options| {
-                let namespaces = options.split("namespaces=\"").nth(1)?.split('"').next()?;
-                let allows_git = namespaces.split(',').any(|name| matches!(name, "git" | "*"));
-                (!allows_git).then(|| format!("it is not for git, but for {namespaces}"))
-            })
-        }
-        (Some(_), Some(_) | None) => Some("the key is not whole".into()),
+    let type_index = match fields.iter().position(|field| is_key_type(field)) {
+        None => return Err(SshSignerError::NoKeyType),
+        Some(0) => return Err(SshSignerError::NoPrincipal),
+        Some(index @ (1 | 2)) => index,
+        Some(_) => return Err(SshSignerError::TooManyFields),
+    };
+    if !fields.get(type_index + 1).is_some_and(|key| is_key_of_type(&fields[type_index], key)) {
+        return Err(SshSignerError::InvalidKey);
     }
+    for options in &fields[1..type_index] {
+        if let Some(namespaces) = namespaces_option(options)
+            && !namespaces.split(',').any(|name| matches!(name, "git" | "*"))
+        {
+            return Err(SshSignerError::NotForGit { namespaces: namespaces.to_owned() });
+        }
+    }
+    Ok(())
+}
+
+/// The value of `namespaces="…"` among the options of a signer.
+fn namespaces_option(options: &str) -> Option<&str> {
+    options.split("namespaces=\"").nth(1)?.split('"').next()
 }
 
 /// Splits a line at spaces, but not inside quotes.
@@ -197,10 +244,10 @@ mod tests {
     #[test]
     fn invalid_patterns_and_signers_are_reported() {
         for valid in ["**", "prod/**", "prod/", "**/a*.yaml", "a?c"] {
-            assert_eq!(pattern_error(valid), None, "{valid}");
+            assert_eq!(check_pattern(valid), Ok(()), "{valid}");
         }
         for invalid in ["", "/prod", "../x", "a//b", "prod**", "a/**b/c", "a[bc]", "!a", "{a,b}"] {
-            assert!(pattern_error(invalid).is_some(), "{invalid}");
+            assert!(check_pattern(invalid).is_err(), "{invalid}");
         }
         let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHJ7Ya5kZ0lZcWpYc0d6R2tVdkV4bWJvM2pPd1J6a3hC";
         let key_line = |prefix: &str| format!("{prefix}{key}");
@@ -209,20 +256,19 @@ mod tests {
             key_line("ada@x,bob@x namespaces=\"git, file\" "),
             key_line("* valid-before=\"20300101\" ") + " ada",
         ] {
-            assert_eq!(ssh_signer_error(&valid.replace("git, file", "git,file")), None, "{valid}");
+            assert_eq!(check_ssh_signer(&valid.replace("git, file", "git,file")), Ok(()), "{valid}");
         }
         for (invalid, expected_error) in [
-            (key_line(""), "whose key"),
-            (key_line("ada@x namespaces=\"file\" "), "not for git"),
-            (key_line("ada@x of the team "), "more before the key"),
-            ("ada@x ssh-ed25519".to_owned(), "not whole"),
-            ("ada@x ssh-ed25519 AAAA".to_owned(), "not whole"),
-            (key_line("ada@x ").replace("ssh-ed25519 ", "ssh-rsa "), "not whole"),
-            ("ada@x".to_owned(), "no type of key"),
-            (key_line("ada@x ") + "\n" + &key_line("bob@x "), "more than one line"),
+            (key_line(""), SshSignerError::NoPrincipal),
+            (key_line("ada@x namespaces=\"file\" "), SshSignerError::NotForGit { namespaces: "file".to_owned() }),
+            (key_line("ada@x of the team "), SshSignerError::TooManyFields),
+            ("ada@x ssh-ed25519".to_owned(), SshSignerError::InvalidKey),
+            ("ada@x ssh-ed25519 AAAA".to_owned(), SshSignerError::InvalidKey),
+            (key_line("ada@x ").replace("ssh-ed25519 ", "ssh-rsa "), SshSignerError::InvalidKey),
+            ("ada@x".to_owned(), SshSignerError::NoKeyType),
+            (key_line("ada@x ") + "\n" + &key_line("bob@x "), SshSignerError::SeveralLines),
         ] {
-            let error = ssh_signer_error(&invalid).unwrap_or_default();
-            assert!(error.contains(expected_error), "{invalid}: {error}");
+            assert_eq!(check_ssh_signer(&invalid), Err(expected_error), "{invalid}");
         }
     }
 }

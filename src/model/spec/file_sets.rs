@@ -54,13 +54,19 @@ impl From<FileSetId> for String {
     }
 }
 
+/// A text that is not of the form `Files/NAME` or `Resource/NAME`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` owns no files")]
+pub struct ParseFileSetIdError(String);
+
 impl TryFrom<String> for FileSetId {
-    type Error = String;
-    fn try_from(text: String) -> Result<Self, String> {
+    type Error = ParseFileSetIdError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
         match text.split_once('/') {
             Some(("Files", name)) => Ok(Self::Files(name.into())),
             Some(("Resource", name)) => Ok(Self::Resource(name.into())),
-            _ => Err(format!("`{text}` owns no files")),
+            _ => Err(ParseFileSetIdError(text)),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! These types are stored as JSON in a section (`state::sections`), so a new field needs only a default.
 
-use crate::{AgentRef, Digest, DiskId, NodeId, ResourceId};
+use crate::{AgentRef, Digest, DiskId, NodeId, ParseError, ParseErrorKind, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -248,20 +248,18 @@ impl fmt::Display for SizeMib {
 }
 
 impl FromStr for SizeMib {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parse_with_unit = |(unit, factor): (&str, u64)| {
-            let digits = text.strip_suffix(unit).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
-            digits.parse::<u64>().ok()?.checked_mul(factor)
-        };
-        Self::UNITS
-            .into_iter()
-            .find_map(parse_with_unit)
-            .filter(|mib| (1..=Self::MAX_MIB).contains(mib))
-            .map(Self)
-            .ok_or_else(|| {
-                format!("`{text}` is not a size: write a whole number with MiB, GiB or TiB, from `1MiB` to `1024TiB`")
-            })
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        for (unit, factor) in Self::UNITS {
+            if let Some(digits) = text.strip_suffix(unit)
+                && digits.bytes().all(|byte| byte.is_ascii_digit())
+                && let Ok(count) = digits.parse::<u64>()
+                && let mib @ 1..=Self::MAX_MIB = count.saturating_mul(factor)
+            {
+                return Ok(Self(mib));
+            }
+        }
+        Err(ParseError::new(ParseErrorKind::Size, text))
     }
 }
 

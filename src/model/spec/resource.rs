@@ -1,7 +1,6 @@
 //! Resources, groups and clones: what the cluster runs.
 
-use crate::{ActionKind, Digest};
-use crate::{ResourceId, SecretRefs, secrets};
+use crate::{ActionKind, Digest, ParseError, ParseErrorKind, ResourceId, SecretRefs, secrets};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -165,37 +164,42 @@ impl fmt::Display for AgentRef {
 }
 
 impl FromStr for AgentRef {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        // The parts become names of files and units. Refuse separators, and names that lead out of the agents' folder.
-        let is_safe_name = |part: &&str| {
-            !part.is_empty()
-                && !part.starts_with('.')
-                && part.chars().all(|c| c.is_ascii_alphanumeric() || "_-.@\\".contains(c))
-        };
-        // An agent that never runs may have a path as its name, such as `stonith:external/ipmi`.
-        let is_safe_path =
-            |part: &&str| part.strip_prefix('/').unwrap_or(part).split('/').all(|part| is_safe_name(&part));
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         let parts: Vec<&str> = text.split(':').collect();
         match parts.as_slice() {
             ["ocf", provider, name] if is_safe_name(provider) && is_safe_name(name) => {
                 Ok(Self::Ocf { provider: (*provider).into(), name: (*name).into() })
             }
-            ["systemd", unit @ ..] if !unit.is_empty() && unit.iter().all(is_safe_name) => {
+            ["systemd", unit @ ..] if !unit.is_empty() && unit.iter().copied().all(is_safe_name) => {
                 Ok(Self::Systemd { unit: unit.join(":") })
             }
             [class, provider @ .., name]
                 if Self::FOREIGN_CLASSES.contains(class)
                     && provider.len() < 2
-                    && provider.iter().all(is_safe_name)
+                    && provider.iter().copied().all(is_safe_name)
                     && is_safe_path(name) =>
             {
                 let provider = provider.first().map(|provider| (*provider).to_owned());
                 Ok(Self::Foreign { class: (*class).into(), provider, name: (*name).into() })
             }
-            _ => Err(format!("`{text}` is not an agent: write `ocf:PROVIDER:TYPE` or `systemd:UNIT`")),
+            _ => Err(ParseError::new(ParseErrorKind::Agent, text)),
         }
     }
+}
+
+/// Whether a part of an agent's name can be the name of a file or unit. It must not contain a separator or lead out of
+/// the agents' directory.
+fn is_safe_name(name: &str) -> bool {
+    !name.is_empty()
+        && !name.starts_with('.')
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.@\\".contains(c))
+}
+
+/// An agent that never runs may have a path as its name, such as `stonith:external/ipmi`.
+fn is_safe_path(path: &str) -> bool {
+    path.strip_prefix('/').unwrap_or(path).split('/').all(is_safe_name)
 }
 impl Serialize for AgentRef {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

@@ -8,6 +8,7 @@
 //!
 //! Deliberately absent: the effect of a rule (`Location`), and where the labels come from (`plan`).
 
+use crate::{ParseError, ParseErrorKind};
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -80,10 +81,9 @@ impl std::fmt::Display for UnixTime {
     }
 }
 impl std::str::FromStr for UnixTime {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let time: jiff::Timestamp =
-            text.parse().map_err(|_| format!("`{text}` is not a moment: write it like `2026-11-22T12:00:00Z`"))?;
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let time: jiff::Timestamp = text.parse().map_err(|_| ParseError::new(ParseErrorKind::Timestamp, text))?;
         Ok(Self(time.as_second()))
     }
 }
@@ -162,21 +162,21 @@ pub struct CalendarRange {
 }
 
 impl std::str::FromStr for CalendarRange {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parse_bound = |text: &str| -> Result<Option<u32>, String> {
-            let text = text.trim();
-            if text.is_empty() {
-                return Ok(None);
-            }
-            text.parse().map(Some).map_err(|_| format!("`{text}` is not a range: write `5`, `5-7`, `5-` or `-7`"))
-        };
-        match text.split_once('-') {
-            None => parse_bound(text).map(|value| Self { from: value, to: value }),
-            Some((from, to)) => Ok(Self { from: parse_bound(from)?, to: parse_bound(to)? }),
-        }
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let (from, to) = text.split_once('-').unwrap_or((text, text));
+        Ok(Self { from: parse_range_bound(from)?, to: parse_range_bound(to)? })
     }
 }
+/// Reads one end of a range. An empty text means that there is no limit.
+fn parse_range_bound(text: &str) -> Result<Option<u32>, ParseError> {
+    let text = text.trim();
+    if text.is_empty() {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|_| ParseError::new(ParseErrorKind::CalendarRange, text))
+}
+
 impl std::fmt::Display for CalendarRange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let format_bound = |number: Option<u32>| number.map(|number| number.to_string()).unwrap_or_default();

@@ -5,6 +5,7 @@
 //!
 //! Invariant: every input has a result. A window whose time zone is unknown on this machine is closed.
 
+use crate::{ParseError, ParseErrorKind};
 use jiff::civil::{Date, Time};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan, Zoned};
@@ -45,27 +46,30 @@ pub struct WindowsClosed {
 }
 
 /// Reads `22:00` as minutes since midnight.
-pub fn parse_time_of_day(text: &str) -> Result<u16, String> {
-    let parse_two_digits = |part: &str, upper_bound: u16| {
-        let is_two_digits = part.len() == 2 && part.bytes().all(|b| b.is_ascii_digit());
-        part.parse().ok().filter(|number: &u16| is_two_digits && *number < upper_bound)
-    };
-    let parsed = text
-        .split_once(':')
-        .and_then(|(hour, minute)| Some(parse_two_digits(hour, 24)? * 60 + parse_two_digits(minute, 60)?));
-    parsed.ok_or_else(|| {
-        format!("`{text}` is not a time of day: write hours and minutes, such as \"08:30\" or \"22:00\"")
-    })
+pub fn parse_time_of_day(text: &str) -> Result<u16, ParseError> {
+    if let Some((hour, minute)) = text.split_once(':')
+        && let Some(hour @ 0..24) = parse_two_digits(hour)
+        && let Some(minute @ 0..60) = parse_two_digits(minute)
+    {
+        return Ok(hour * 60 + minute);
+    }
+    Err(ParseError::new(ParseErrorKind::TimeOfDay, text))
+}
+
+fn parse_two_digits(text: &str) -> Option<u16> {
+    if text.len() != 2 || !text.bytes().all(|b| b.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// Checks the name of a time zone, such as `Europe/Berlin`.
-pub fn parse_time_zone(text: &str) -> Result<String, String> {
-    let help = "write a name of the IANA database, such as `Europe/Berlin`, or `UTC`";
+pub fn parse_time_zone(text: &str) -> Result<String, ParseError> {
     let is_iana_name = text.contains('/') || text == "UTC";
-    match TimeZone::get(text) {
-        Ok(_) if is_iana_name => Ok(text.to_owned()),
-        Ok(_) | Err(_) => Err(format!("`{text}` is not a time zone: {help}")),
+    if !is_iana_name || TimeZone::get(text).is_err() {
+        return Err(ParseError::new(ParseErrorKind::TimeZone, text));
     }
+    Ok(text.to_owned())
 }
 
 impl ChangeWindow {

@@ -1,6 +1,7 @@
 //! Text from bytes, whatever system it was saved on; text in quotes; and characters that are not what they look like.
 
 pub mod error;
+pub(crate) mod parse_error;
 pub mod redact;
 pub mod suggest;
 

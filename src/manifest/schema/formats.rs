@@ -1,0 +1,131 @@
+//! Checks strings against the `format`s of hafen's JSON Schemas, such as `hafen-duration`.
+
+use super::raw::NAME_PATTERN;
+use crate::findings::{Code, did_you_mean};
+use hafen_model::spec::guest::SizeMib;
+use hafen_model::spec::window;
+use hafen_model::{AgentRef, CalendarRange, FencingDevice, ParseError, ParseErrorKind, UnixTime, duration};
+use std::net::IpAddr;
+
+/// The fence agents that are a part of hafen.
+const BUILT_IN_FENCE_AGENTS: [&str; 2] = ["redfish", "watchdog"];
+
+/// The finding for a string that does not have the format of its field.
+pub(super) struct FormatError {
+    pub code: Code,
+    pub message: String,
+    pub help: String,
+}
+
+impl FormatError {
+    fn new(code: Code, message: String, help: impl Into<String>) -> Self {
+        Self { code, message, help: help.into() }
+    }
+}
+
+impl From<ParseError> for FormatError {
+    fn from(error: ParseError) -> Self {
+        let code = match error.kind {
+            ParseErrorKind::Agent => Code::BadAgent,
+            ParseErrorKind::CalendarRange => Code::OutOfRange,
+            ParseErrorKind::Size => Code::BadSize,
+            ParseErrorKind::Duration(_)
+            | ParseErrorKind::TimeOfDay
+            | ParseErrorKind::TimeZone
+            | ParseErrorKind::Timestamp => Code::BadDuration,
+        };
+        Self::new(code, error.message(), error.help())
+    }
+}
+
+/// Checks a string against a format. An unknown format accepts every string.
+pub(super) fn check_format(format: &str, text: &str) -> Result<(), FormatError> {
+    match format {
+        "hafen-address" => check_address(text)?,
+        "hafen-agent" => _ = text.parse::<AgentRef>()?,
+        "hafen-duration" => _ = duration::parse(text)?,
+        "hafen-fence-agent" => check_fence_agent(text)?,
+        "hafen-integer" => check_quantity(text)?,
+        "hafen-moment" => _ = text.parse::<UnixTime>()?,
+        "hafen-name" => check_name(text)?,
+        "hafen-path" => check_absolute_path(text)?,
+        "hafen-range" => _ = text.parse::<CalendarRange>()?,
+        "hafen-size" => _ = text.parse::<SizeMib>()?,
+        "hafen-time-of-day" => _ = window::parse_time_of_day(text)?,
+        "hafen-time-zone" => _ = window::parse_time_zone(text)?,
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Whether a text matches [`NAME_PATTERN`].
+pub(super) fn is_valid_name(text: &str) -> bool {
+    text.len() <= 128
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+        && text.chars().all(is_name_char)
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-')
+}
+
+fn check_name(text: &str) -> Result<(), FormatError> {
+    if is_valid_name(text) {
+        return Ok(());
+    }
+    Err(FormatError::new(Code::BadName, format!("`{text}` is not a name"), format!("names match `{NAME_PATTERN}`")))
+}
+
+fn check_absolute_path(text: &str) -> Result<(), FormatError> {
+    if text.starts_with('/') {
+        return Ok(());
+    }
+    Err(FormatError::new(Code::BadPath, format!("`{text}` is not an absolute path"), "begin it with `/`"))
+}
+
+fn check_quantity(text: &str) -> Result<(), FormatError> {
+    if (1..=18).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit()) {
+        return Ok(());
+    }
+    let help = "write a whole number from 0 to 999999999999999999, without a unit";
+    Err(FormatError::new(Code::OutOfRange, format!("`{text}` is not a quantity"), help))
+}
+
+fn check_fence_agent(text: &str) -> Result<(), FormatError> {
+    let is_program = text.strip_prefix("fence_").is_some_and(|name| !name.is_empty() && name.chars().all(is_name_char));
+    let is_foreign = text.starts_with(FencingDevice::STONITH_PREFIX) && text.parse::<AgentRef>().is_ok();
+    if is_program || is_foreign || BUILT_IN_FENCE_AGENTS.contains(&text) {
+        return Ok(());
+    }
+    let help = did_you_mean(text, BUILT_IN_FENCE_AGENTS)
+        .unwrap_or_else(|| "write the name of a fence agent (`fence_…`), `redfish` or `watchdog`".to_owned());
+    Err(FormatError::new(Code::BadAgent, format!("`{text}` is not a fencing agent"), help))
+}
+
+fn check_address(text: &str) -> Result<(), FormatError> {
+    const HELP: &str = "write an IPv4 or IPv6 address, such as `192.0.2.1` or `2001:db8::1`";
+    let Ok(address) = text.parse::<IpAddr>() else {
+        let help = match text.split_once(['/', '%']) {
+            Some((host, _)) if host.parse::<IpAddr>().is_ok() => format!("write `{host}`, without what follows"),
+            _ => HELP.to_owned(),
+        };
+        return Err(FormatError::new(Code::BadAddress, format!("`{text}` is not an address"), help));
+    };
+    if address.is_unspecified() || address.is_multicast() {
+        return Err(FormatError::new(Code::BadAddress, format!("`{text}` is not the address of a node"), HELP));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn punctuation_in_a_value_stays_in_the_message() {
+        for (format, text) in [("hafen-agent", "ocf: Dummy"), ("hafen-duration", "1m; 2s")] {
+            let error = check_format(format, text).unwrap_err();
+            assert!(error.message.starts_with(&format!("`{text}` ")), "{}", error.message);
+        }
+    }
+}
