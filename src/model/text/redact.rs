@@ -4,6 +4,8 @@
 //!
 //! Deliberately absent: recognising a secret by its value. A secret in a field with a harmless name stays visible.
 
+use std::ops::Range;
+
 /// The text that replaces a secret.
 pub const REDACTED: &str = "(hidden)";
 
@@ -69,17 +71,42 @@ fn redact_url_passwords(text: &str) -> String {
     while let Some(slashes_index) = rest.find("//") {
         let (before, after) = rest.split_at(slashes_index + 2);
         redacted += before;
-        let authority_end = after.find(|c: char| c == '/' || c.is_whitespace()).unwrap_or(after.len());
-        // Search for the last `@`: a password can contain an `@`, a host name cannot.
-        rest = match after[..authority_end].rfind('@').and_then(|end| Some((after[..end].find(':')?, end))) {
-            Some((colon, end)) => {
-                redacted += &format!("{}:{REDACTED}", &after[..colon]);
-                &after[end..]
-            }
-            None => after,
-        };
+        rest = after;
+        if let Some(password) = find_url_password(after) {
+            redacted += &after[..password.start];
+            redacted += REDACTED;
+            rest = &after[password.end..];
+        }
     }
     redacted + rest
+}
+
+/// The position of the password in the text that follows the `//` of a URL.
+fn find_url_password(text: &str) -> Option<Range<usize>> {
+    let mut authority_end = segment_end(text, 0);
+    if has_invalid_port(&text[..authority_end]) {
+        // The colon does not begin a port, so it begins a password that contains a `/`.
+        let mut rest_of_url = text[authority_end..].split(char::is_whitespace);
+        if let Some(distance) = rest_of_url.next()?.find('@') {
+            authority_end = segment_end(text, authority_end + distance);
+        }
+    }
+    // Search for the last `@`: a password can contain an `@`, a host name cannot.
+    let end = text[..authority_end].rfind('@')?;
+    let colon = text[..end].find(':')?;
+    Some(colon + 1..end)
+}
+
+/// The position of the first `/` or space from `start` on, or the end of the text.
+fn segment_end(text: &str, start: usize) -> usize {
+    text[start..].find(|c: char| c == '/' || c.is_whitespace()).map_or(text.len(), |distance| start + distance)
+}
+
+/// Whether the host in `[USER@]HOST[:PORT]` is followed by a colon and something other than a port number.
+fn has_invalid_port(authority: &str) -> bool {
+    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    let is_ipv6 = host.starts_with('[');
+    !is_ipv6 && host.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err())
 }
 
 fn redact_assignments(text: &str) -> String {
@@ -138,6 +165,12 @@ mod tests {
     fn passwords_within_texts_are_redacted_and_nothing_else_is() {
         for (text, expected) in [
             ("https://bob:s3c:r@t@h.example/x?y=1", "https://bob:(hidden)@h.example/x?y=1"),
+            ("https://bob:s3/cret@h.example/x@y", "https://bob:(hidden)@h.example/x@y"),
+            ("https://bob:/s3//c@t@h.example", "https://bob:(hidden)@h.example"),
+            ("https://bob@corp:s3/cret@h.example", "https://bob@corp:(hidden)@h.example"),
+            ("https://h.example:8443/@bob", "https://h.example:8443/@bob"),
+            ("https://[2001:db8::1]/@bob", "https://[2001:db8::1]/@bob"),
+            ("ssh://h.example:repo/x of bob@corp", "ssh://h.example:repo/x of bob@corp"),
             ("//nas/share", "//nas/share"),
             ("username=bob,password=s3cret,vers=3.0", "username=bob,password=(hidden),vers=3.0"),
             ("-e MYSQL_ROOT_PASSWORD=\"s3 cret\" -e A=b", "-e MYSQL_ROOT_PASSWORD=\"(hidden)\" -e A=b"),
