@@ -40,7 +40,7 @@ documents! {
         mode: Option<RawString>,
         /// How the template marks its expressions; default Braces.
         delimiters: Option<Delimiters>,
-        /// True: a file that lies there may be replaced. It comes back when this entry goes. Default false.
+        /// True: a file that lies there may be replaced, and is restored when this entry is removed. Default false.
         adopt: Option<bool>,
     }
 }

@@ -68,7 +68,8 @@ documents! {
         nodes: Option<Vec<RawName>>,
         /// An image in this pool of Ceph, by the host's `ceph.conf`.
         rbd: Option<RawName>,
-        /// A raw file or block device that exists and is the same on all nodes. hafen never makes, grows or destroys it.
+        /// A raw file or block device that exists and is the same on all nodes. hafen never makes, grows or destroys
+        /// it.
         #[schemars(extend("format" = "hafen-path"))]
         device: Option<String>,
         /// The name of a kept disk to use, as `hafen vm disk list` shows it; default `GUEST-NAME`.

@@ -126,11 +126,11 @@ inheritable! {
         params: Option<BTreeMap<String, RawString>>,
         /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
         secrets: Option<BTreeMap<String, RawSecret>>,
-        /// An address that follows the service, such as `192.0.2.10/24`: up before it starts, or with its promoted copy.
-        /// It stands for a resource `NAME-address`, which `hafen render` shows.
+        /// An address that follows the service, such as `192.0.2.10/24`: up before it starts, or with its promoted
+        /// copy. It stands for a resource `NAME-address`, which `hafen render` shows.
         address: Option<String>,
-        /// Files that are rendered on each node that may run the service, by absolute path. Their templates see `params`
-        /// and `secrets`.
+        /// Files that are rendered on each node that may run the service, by absolute path. Their templates see
+        /// `params` and `secrets`.
         files: Option<BTreeMap<String, RawFile>>,
         /// A command that must succeed within 10s, with the new files in place for it alone.
         check: Option<Vec<RawString>>,
@@ -143,10 +143,10 @@ inheritable! {
         rejoin: Option<Vec<RawString>>,
         /// How much of a node's capacity the resource needs.
         utilization: Option<BTreeMap<String, RawQuantity>>,
-        /// The resource (a virtual machine or a container) inside which this one runs. This one runs on the same node
-        /// and starts later. If it fails, the outer resource is restarted. Planned, but not run.
+        /// The resource (a virtual machine or a container) inside which this one runs; planned, but not run. This one
+        /// starts later on the same node, and if it fails, the outer resource is restarted.
         inside: Option<RawName>,
-        /// The longest time that the resource may be down when it fails or its node is lost. A longer possible time is
+        /// The longest time that the resource may be down when it fails or its node is lost; a longer possible time is
         /// reported as a finding. With `monitorDeep`, a failure may last until that monitor has run.
         max_outage: Option<RawDuration>,
     }
@@ -222,11 +222,11 @@ documents! {
         quorum_loss: Option<QuorumLoss>,
         /// How long a known node may stay silent after the cluster starts, before it is fenced; default 2m.
         join_grace: Option<RawDuration>,
-        /// A push that stops more resources than this needs the push option `-o allow-removals`; default 5. Those that it
-        /// stops with `targetRole: Stopped` do not count.
+        /// A push that stops more resources than this needs the push option `-o allow-removals`; default 5. Those that
+        /// it stops with `targetRole: Stopped` do not count.
         max_removals: Option<u32>,
-        /// True: resources may run on every node unless a constraint forbids it. False: they run only on nodes that a
-        /// constraint allows. Default true.
+        /// True (default): resources may run on every node unless a constraint forbids it. False: they run only on
+        /// nodes that a constraint allows.
         symmetric: Option<bool>,
         /// How the capacity of nodes influences the choice of a node; default Spread.
         placement: Option<Placement>,
@@ -236,19 +236,19 @@ documents! {
         source: Option<Box<RawSource>>,
         /// Lease times for nodes that are fenced by their own watchdog.
         watchdog: Option<RawWatchdog>,
-        /// How many nodes, racks, links or fencing devices may fail at once. After any such failure every service must
-        /// still have a node to run on, and the quorum must remain; otherwise the manifests are refused. Default 0.
+        /// How many nodes, racks, links or fencing devices may fail at once; default 0. The manifests are refused
+        /// unless every service still has a node to run on after any such failure, and the quorum remains.
         #[schemars(range(max = 2))]
         survive: Option<u8>,
         /// Whose signatures a commit needs, by the paths that it changes; default: no signatures are needed.
         signatures: Option<Vec<RawSignatureRule>>,
-        /// Puts each new commit on trial. If the commit is not confirmed in time, the cluster returns to the last good
+        /// Puts each new commit on trial: if the commit is not confirmed in time, the cluster returns to the last good
         /// commit. Without this field every commit counts as good.
         confirmation: Option<RawConfirmation>,
         /// What happens to an instance that runs on a node where the cluster did not start it; default Correct.
         drift_policy: Option<DriftPolicy>,
-        /// When a commit may restart, move or stop services. Recovery from failures ignores the windows. Default: at
-        /// any time.
+        /// When a commit may restart, move or stop services; default: at any time. Recovery from failures ignores the
+        /// windows.
         #[schemars(length(max = 50))]
         change_windows: Option<Vec<RawChangeWindow>>,
         /// What the disks of guests are filled with, and their CD-ROMs, by name.
@@ -293,8 +293,8 @@ documents! {
 
     /// How lost nodes are switched off.
     struct RawFencing {
-        /// Default true. False: a lost node is never switched off, and its resources stay blocked until it is back or an
-        /// operator confirms that it is off.
+        /// Default true. False: a lost node is never switched off, and its resources stay blocked until it is back or
+        /// an operator confirms that it is off.
         enabled: Option<bool>,
         /// How long one attempt may take: one level with all its devices. Default 60s.
         timeout: Option<RawDuration>,
@@ -305,8 +305,8 @@ documents! {
         /// A node that is fenced more often than this within one hour is left switched off; default 5.
         #[schemars(range(min = 1))]
         max_fences: Option<u32>,
-        /// UNSAFE, only with `enabled: false`: a node that is silent for this long is taken to be off. Only plans use this;
-        /// a running cluster waits for evidence.
+        /// UNSAFE, only with `enabled: false`: a node that is silent for this long is taken to be off. Only plans use
+        /// this; a running cluster waits for evidence.
         assume_off: Option<RawDuration>,
         /// Which lost nodes are fenced; default Needed.
         when: Option<FenceWhen>,
@@ -353,7 +353,7 @@ documents! {
 
     /// A machine and its role in the cluster.
     struct RawNode {
-        /// One address for each network. The first belongs to link 0. A running cluster needs at least one.
+        /// One address for each network; the first belongs to link 0. A running cluster needs at least one.
         addresses: Option<Vec<RawAddress>>,
         /// The role of the node; default Voter.
         role: Option<NodeRole>,
@@ -473,7 +473,8 @@ documents! {
     }
 
     struct RawOperation {
-        /// How often a monitor runs; default 10s, of `monitorDeep` 5m. `0s`: never. Other operations ignore it.
+        /// How often a monitor runs; default 10s, of `monitorDeep` 5m. `0s` means never, and other operations ignore
+        /// it.
         interval: Option<RawDuration>,
         /// How long the operation may take; default 20s. The stop of a systemd unit gets 100s, or 10s more than the
         /// unit's `TimeoutStopSec` if that is longer.
@@ -481,8 +482,8 @@ documents! {
         /// What happens after the operation fails; default Restart. Default for `stop`: Fence if fencing is enabled,
         /// otherwise Block.
         on_fail: Option<OnFail>,
-        /// How deeply a monitor looks: 0, 10, 20 or 30. An OCF agent gets it as `OCF_CHECK_LEVEL`, and its manual says
-        /// what it means. Default: the agent decides, mostly 0; of `monitorDeep` 10. Other operations ignore it.
+        /// How deeply a monitor looks: 0, 10, 20 or 30, which an OCF agent gets as `OCF_CHECK_LEVEL` and explains in
+        /// its manual; other operations ignore it. Default: the agent decides, mostly 0; of `monitorDeep` 10.
         depth: Option<u32>,
     }
 
@@ -575,8 +576,8 @@ documents! {
     struct RawColocationSet {
         /// Resources, groups or clones.
         members: Vec<RawName>,
-        /// True: each member is placed with the member before it; Forbidden and Avoid keep all members apart. Only
-        /// its first member is then bound to the last one of the next set. Default true.
+        /// True (default): each member is placed with the member before it; Forbidden and Avoid keep all members apart.
+        /// Only its first member is then bound to the last one of the next set.
         sequential: Option<bool>,
         /// The constraint applies only in this role.
         role: Option<Role>,
@@ -596,8 +597,8 @@ documents! {
         role: Option<Role>,
         /// How strongly the constraint is meant; default Required.
         strength: Option<Strength>,
-        /// Only for Preferred and Avoid: 0 to 999999, or Infinite. Default 100. With `0` the constraint only allows the node, which matters if
-        /// the Cluster has `symmetric: false`.
+        /// Only for Preferred and Avoid: 0 to 999999, or Infinite; default 100. With `0` the constraint only allows the
+        /// node, which matters if the Cluster has `symmetric: false`.
         weight: Option<RawWeight>,
         /// Replaces `weight`: each node has its own weight, from this label or attribute. A node without it may not run
         /// the resource.

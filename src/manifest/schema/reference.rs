@@ -1,147 +1,183 @@
 //! The fields of all kinds as Markdown tables, for `docs/manifests.md`.
 //!
-//! Input → output: the [`ManifestSchemas`] → one table for each kind, with a row for each field. The descriptions are the comments
-//! of the types, so each field is described once. The fields that several kinds inherit have a table of their own.
+//! Input → output: the [`ManifestSchemas`] → one table for each kind, with a row for each field and for each described
+//! value of an enum. The descriptions are the doc comments of the types, so each field is described once. The fields
+//! that several kinds inherit have a table of their own.
+//!
+//! Invariant: a cell has at most [`MAX_SENTENCES`] sentences.
 
 use super::json_schema::ManifestSchemas;
 use hafen_model::Kind;
-use serde_json::Value;
-use std::fmt::Write;
+use serde_json::{Map, Value};
 
 /// The fields that a Resource, a Group, a Clone, a Bundle and the Cluster's `defaults` share.
 const INHERITED_DEFINITION: &str = "RawDefaults";
+/// Longer explanations belong in the guide above the tables.
+const MAX_SENTENCES: usize = 2;
+const MAX_LINE_WIDTH: usize = 120;
 
 /// The tables of all kinds, and the table of inherited fields.
 pub fn field_reference() -> String {
     let schemas = ManifestSchemas::generate();
     let inherited = schemas.definition(INHERITED_DEFINITION);
-    let mut text = String::new();
-    let metadata = schemas.definition("RawMetadata");
-    let mut table =
-        FieldTable { schemas: &schemas, inherited: &Value::Null, text: String::new(), has_inherited_fields: false };
-    table.add_rows("metadata.", metadata, &mut Vec::new());
-    let _ = write!(text, "\n### All kinds\n\n| field | meaning |\n|---|---|\n{}", table.text);
+    let mut text = String::from("\n### All kinds\n");
+    text += &FieldTable::build(&schemas, "metadata.", schemas.definition("RawMetadata")).to_markdown();
     for kind in Kind::ALL {
         let spec = schemas.resolve_ref(&schemas.for_kind(kind)["properties"]["spec"]);
-        let mut table = FieldTable { schemas: &schemas, inherited, text: String::new(), has_inherited_fields: false };
-        table.add_rows("", spec, &mut Vec::new());
-        let _ = write!(text, "\n### {kind}\n\n{}\n", description(spec));
-        if !table.text.is_empty() {
-            let _ = write!(text, "\n| field | meaning |\n|---|---|\n{}", table.text);
-        }
-        if table.has_inherited_fields {
-            text.push_str("\nAnd the [fields that resources inherit](#fields-that-resources-inherit).\n");
-        }
+        text += &format!("\n### {kind}\n\n{}\n", wrap(&description(spec)));
+        text += &FieldTable::build(&schemas, "", spec).to_markdown();
     }
-    let mut table =
-        FieldTable { schemas: &schemas, inherited: &Value::Null, text: String::new(), has_inherited_fields: false };
-    table.add_rows("", inherited, &mut Vec::new());
-    let _ = write!(text, "\n### Fields that resources inherit\n\n| field | meaning |\n|---|---|\n{}", table.text);
+    text += "\n### Fields that resources inherit\n";
+    text += &FieldTable::build(&schemas, "", inherited).to_markdown();
     text
 }
 
 struct FieldTable<'a> {
     schemas: &'a ManifestSchemas,
     inherited: &'a Value,
-    text: String,
+    /// The objects around the current one. A condition can contain conditions, so the recursion must stop at these.
+    ancestors: Vec<&'a Value>,
+    rows: String,
     has_inherited_fields: bool,
 }
 
 impl<'a> FieldTable<'a> {
-    /// Adds a row for each field of an object, and for the fields below it. `above`: the objects around it, to end at
-    /// conditions that contain conditions.
-    fn add_rows(&mut self, prefix: &str, object: &'a Value, ancestors: &mut Vec<&'a Value>) {
+    fn build(schemas: &'a ManifestSchemas, prefix: &str, object: &'a Value) -> Self {
+        let inherited = schemas.definition(INHERITED_DEFINITION);
+        let mut table =
+            Self { schemas, inherited, ancestors: Vec::new(), rows: String::new(), has_inherited_fields: false };
+        table.add_object(prefix, object);
+        table
+    }
+
+    fn to_markdown(&self) -> String {
+        let mut text = String::new();
+        if !self.rows.is_empty() {
+            text += "\n| field | meaning |\n|---|---|\n";
+            text += &self.rows;
+        }
+        if self.has_inherited_fields {
+            text += "\nAnd the [fields that resources inherit](#fields-that-resources-inherit).\n";
+        }
+        text
+    }
+
+    fn add_row(&mut self, field: &str, meaning: &str) {
+        assert!(count_sentences(meaning) <= MAX_SENTENCES, "shorten the doc comment of {field}: {meaning}");
+        self.rows += &format!("| {field} | {} |\n", meaning.replace('|', "\\|"));
+    }
+
+    /// Adds rows for the fields of an object, and for the fields below them.
+    fn add_object(&mut self, prefix: &str, object: &'a Value) {
         let Some(fields) = object["properties"].as_object() else { return };
-        if ancestors.iter().any(|other| std::ptr::eq(*other, object)) {
+        if self.ancestors.iter().any(|other| std::ptr::eq(*other, object)) {
             return;
         }
-        ancestors.push(object);
-        let inherited_fields =
-            self.inherited["properties"].as_object().filter(|_| !std::ptr::eq(self.inherited, object));
-        let common_schema = self.common_object_schema(fields.values());
+        self.ancestors.push(object);
+        let can_inherit = prefix.is_empty() && !std::ptr::eq(self.inherited, object);
+        let common_schema = self.common_object_schema(fields);
         for (name, schema) in fields {
-            if inherited_fields.is_some_and(|inherited_fields| prefix.is_empty() && inherited_fields.contains_key(name))
-            {
+            if can_inherit && self.inherited["properties"].get(name).is_some() {
                 self.has_inherited_fields = true;
                 continue;
             }
             let path = format!("{prefix}{name}");
-            let is_required =
-                object["required"].as_array().is_some_and(|names| names.iter().any(|other| other == name));
             let (element, is_map) = self.element_schema(schema);
+            let mut meaning = description(schema);
+            if meaning.is_empty() {
+                meaning = description(element);
+            }
+            if is_required(object, name) {
+                self.add_row(&format!("`{path}` (required)"), &meaning);
+            } else if !meaning.is_empty() || element["properties"].is_null() {
+                self.add_row(&format!("`{path}`"), &meaning);
+            }
+            self.add_enum_values(&path, element);
             if std::ptr::eq(element, self.inherited) {
-                let _ = writeln!(self.text, "| `{path}` | {} |", meaning_cell(schema, element, is_required));
                 self.has_inherited_fields = true;
-                continue;
-            }
-            let text = meaning_cell(schema, element, is_required);
-            if !text.is_empty() || element["properties"].is_null() {
-                let _ = writeln!(self.text, "| `{path}` | {text} |");
-            }
-            if common_schema.is_none() {
+            } else if common_schema.is_none() {
                 let name_segment = if is_map { "NAME." } else { "" };
-                self.add_rows(&format!("{path}.{name_segment}"), element, ancestors);
+                self.add_object(&format!("{path}.{name_segment}"), element);
             }
         }
         if let Some(common) = common_schema {
             let names: Vec<String> = fields.keys().map(|name| format!("`{name}`")).collect();
-            let _ = writeln!(self.text, "| `{prefix}NAME` | One of {}. |", names.join(", "));
-            self.add_rows(&format!("{prefix}NAME."), common, ancestors);
+            self.add_row(&format!("`{prefix}NAME`"), &format!("One of {}.", names.join(", ")));
+            self.add_object(&format!("{prefix}NAME."), common);
         }
-        ancestors.pop();
+        self.ancestors.pop();
     }
 
-    /// The schema of a field's value, or of the elements of a list or map; and whether it is a map, whose keys are names.
+    /// Adds a row for each value that has a description, and one row for all other values.
+    fn add_enum_values(&mut self, path: &str, element: &Value) {
+        let mut lead_in = "One of";
+        let mut undescribed = Vec::new();
+        for choice in element["oneOf"].as_array().into_iter().flatten().chain([element]) {
+            if let Some(value) = choice["const"].as_str()
+                && choice["description"].is_string()
+            {
+                self.add_row(&format!("`{path}: {value}`"), &description(choice));
+                lead_in = "Also";
+                continue;
+            }
+            let values = choice["enum"].as_array().into_iter().flatten().chain(choice.get("const"));
+            undescribed.extend(values.filter_map(Value::as_str).map(|value| format!("`{value}`")));
+        }
+        if !undescribed.is_empty() {
+            self.add_row(&format!("`{path}: …`"), &format!("{lead_in} {}.", undescribed.join(", ")));
+        }
+    }
+
+    /// The schema of a field's value or of the elements of a list or map, and whether there is a map on the way.
     fn element_schema(&self, schema: &'a Value) -> (&'a Value, bool) {
         let mut schema = self.schemas.resolve_ref(schema);
         let mut is_map = false;
-        for _ in 0..4 {
-            let child = [&schema["items"], &schema["additionalProperties"]].into_iter().find(|child| child.is_object());
-            match child {
-                Some(child) if schema["properties"].is_null() => {
-                    is_map |= schema["additionalProperties"].is_object();
-                    schema = self.schemas.resolve_ref(child);
-                }
-                Some(_) | None => break,
+        while schema["properties"].is_null() {
+            if schema["items"].is_object() {
+                schema = self.schemas.resolve_ref(&schema["items"]);
+            } else if schema["additionalProperties"].is_object() {
+                is_map = true;
+                schema = self.schemas.resolve_ref(&schema["additionalProperties"]);
+            } else {
+                break;
             }
         }
         (schema, is_map)
     }
 
-    /// The object that all these fields have in common, as the operations do.
-    fn common_object_schema(&self, fields: impl Iterator<Item = &'a Value>) -> Option<&'a Value> {
-        let mut elements = fields.map(|field| self.element_schema(field).0);
-        let first = elements.next().filter(|first| first["properties"].is_object())?;
-        let mut rest = elements.peekable();
-        rest.peek()?;
-        rest.all(|other| std::ptr::eq(other, first)).then_some(first)
+    /// The object schema that all of several fields share, as the operations do.
+    fn common_object_schema(&self, fields: &'a Map<String, Value>) -> Option<&'a Value> {
+        let mut elements = fields.values().map(|field| self.element_schema(field).0);
+        let first = elements.next()?;
+        let is_common =
+            fields.len() > 1 && first["properties"].is_object() && elements.all(|other| std::ptr::eq(other, first));
+        is_common.then_some(first)
     }
+}
+
+fn is_required(object: &Value, field: &str) -> bool {
+    object["required"].as_array().is_some_and(|names| names.iter().any(|name| name == field))
 }
 
 fn description(schema: &Value) -> String {
     schema["description"].as_str().unwrap_or_default().replace('\n', " ")
 }
 
-/// What a row says: the description of the field, and the values that it may have.
-fn meaning_cell(schema: &Value, element: &Value, is_required: bool) -> String {
-    let mut parts: Vec<String> = Vec::new();
-    parts.extend(is_required.then(|| "Required.".to_owned()));
-    let own_description = description(schema);
-    parts.push(if own_description.is_empty() { description(element) } else { own_description });
-    let (mut undescribed, description_parts) = (Vec::new(), parts.len());
-    for choice in element["oneOf"].as_array().into_iter().flatten().chain([element]) {
-        let values = choice["enum"].as_array().into_iter().flatten().chain(choice.get("const"));
-        for value in values.filter_map(Value::as_str) {
-            match choice["description"].as_str().filter(|_| choice.get("const").is_some()) {
-                Some(text) => parts.push(format!("`{value}`: {}", text.replace('\n', " "))),
-                None => undescribed.push(format!("`{value}`")),
+fn count_sentences(text: &str) -> usize {
+    text.split_terminator(". ").count()
+}
+
+/// Breaks a paragraph into lines of at most [`MAX_LINE_WIDTH`] characters.
+fn wrap(paragraph: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in paragraph.split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + 1 + word.chars().count() <= MAX_LINE_WIDTH => {
+                line.push(' ');
+                line.push_str(word);
             }
+            Some(_) | None => lines.push(word.to_owned()),
         }
     }
-    if !undescribed.is_empty() {
-        let lead_in = if parts.len() > description_parts { "Also" } else { "Values:" };
-        parts.push(format!("{lead_in} {}.", undescribed.join(", ")));
-    }
-    parts.retain(|part| !part.is_empty());
-    parts.join(" ").replace('|', "\\|")
+    lines.join("\n")
 }

@@ -110,8 +110,8 @@ pub const DEFAULT_PORT: u16 = 7443;
 /// How the capacity of nodes influences the choice of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Placement {
-    /// Never use a node without enough capacity. Prefer nodes with few instances. Place resources in the order of their
-    /// priority and of their documents.
+    /// Never use a node without enough capacity, and prefer nodes with few instances. Place resources in the order of
+    /// their priority and of their documents.
     #[default]
     Spread,
     /// As `Spread`, but place resources that need much capacity first (Pacemaker's `utilization`).
@@ -256,7 +256,7 @@ pub enum NodeRole {
     Agent,
     /// Votes and runs no resources.
     Witness,
-    /// Runs resources, but has no daemon and no vote. It is available while its connection, a resource, runs. This
+    /// Runs resources, but has no daemon and no vote; it is available while its connection, a resource, runs. This
     /// version plans for remote nodes, but does not run anything on them.
     Remote,
 }

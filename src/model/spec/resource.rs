@@ -9,8 +9,8 @@ use std::time::Duration;
 
 /// One service, as its Resource document describes it. Settings that the document leaves out come from its Group, its
 /// Clone and the Cluster.
-/// Stored without names of fields, in the log of every released version: add no field here. New fields go into a section of
-/// `state::sections`.
+/// Stored without names of fields, in the log of every released version: add no field here. New fields go into a
+/// section of `state::sections`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resource {
     pub agent: AgentRef,
@@ -274,8 +274,8 @@ pub struct OperationSettings {
 impl OperationSettings {
     /// The time-out of operations that do not set one.
     pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
-    /// The same for the stop of a systemd unit, to which systemd gives 90 s by default. This value is extended for a unit
-    /// with a longer `TimeoutStopSec`.
+    /// The same for the stop of a systemd unit, to which systemd gives 90 s by default. This value is extended for a
+    /// unit with a longer `TimeoutStopSec`.
     pub const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(100);
     /// The interval of monitors that do not set one.
     pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
@@ -307,8 +307,8 @@ impl OperationSettings {
 pub enum OnFail {
     /// Stop the resource and start it again. It stays on the same node until it reaches the failure threshold.
     Restart,
-    /// Count a failed start or promotion as done. The next monitor shows the real condition. A failed demotion or reload is
-    /// followed by a stop.
+    /// Count a failed start or promotion as done; the next monitor shows the real condition. A failed demotion or
+    /// reload is followed by a stop.
     Ignore,
     /// Leave the resource alone until an operator runs a cleanup.
     Block,
