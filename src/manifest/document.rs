@@ -1,7 +1,7 @@
 //! The documents of a tree, by kind and name.
 //!
-//! Input → output: the YAML documents of all files → a [`DocumentTree`]: the kind and name of each document, and its fields as
-//! raw types if it is well-formed. Findings: unknown kinds, all findings of `structure`, and duplicate names.
+//! Input → output: the YAML documents of all files → a [`DocumentTree`]: the kind and name of each document, and its
+//! fields as raw types if it is well-formed. Findings: unknown kinds, all findings of `structure`, and duplicate names.
 //!
 //! Invariant: a malformed document still keeps its name, so that references to it are not reported as wrong.
 

@@ -111,7 +111,8 @@ impl<'a> DocumentExcerpt<'a> {
         is_editable.then_some(start..start + source_text.len())
     }
 
-    /// The file with new values, by the position of their fields. A value keeps its quotes, or gets some if it needs them.
+    /// The file with new values, by the position of their fields. A value keeps its quotes, or gets some if it needs
+    /// them.
     pub fn with_values<'v>(&self, new_value_at: impl Fn(usize) -> Option<&'v str>) -> String {
         let mut text = self.text.to_owned();
         for (index, field) in self.fields().into_iter().enumerate().rev() {

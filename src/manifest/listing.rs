@@ -1,7 +1,7 @@
 //! Lists the fields of documents as written, to compare two trees.
 //!
-//! Input → output: files → a [`ManifestListing`]: for each document every single value and every list of single values, with
-//! its place.
+//! Input → output: files → a [`ManifestListing`]: for each document every single value and every list of single values,
+//! with its place.
 //!
 //! Deliberately absent: checks. Documents without a kind or a name are left out; `load` reports them.
 

@@ -1,7 +1,7 @@
 //! Converts Scenario documents to the model.
 //!
-//! Input → output: a [`DocumentTree`] without errors → the scenarios for `hafen simulate --suite`, ordered by file and place.
-//! In each step devices and links come before nodes, as on the command line.
+//! Input → output: a [`DocumentTree`] without errors → the scenarios for `hafen simulate --suite`, ordered by file and
+//! place. In each step devices and links come before nodes, as on the command line.
 
 use super::SourceFile;
 use super::document::DocumentTree;

@@ -81,8 +81,9 @@ impl Revision {
 const MACHINE_SEPARATOR: char = '+';
 
 impl BootId {
-    /// This boot, on the machine with this number. The cluster numbers the machines that join. If a second machine joins
-    /// under the name of an earlier one, its number is higher. Machines that joined before there were numbers have 0.
+    /// This boot, on the machine with this number. The cluster numbers the machines that join. If a second machine
+    /// joins under the name of an earlier one, its number is higher. Machines that joined before there were numbers
+    /// have 0.
     pub fn with_machine_number(&self, machine: u64) -> Self {
         if machine == 0 { self.clone() } else { Self::new(format!("{self}{MACHINE_SEPARATOR}{machine:x}")) }
     }

@@ -2,8 +2,8 @@
 //!
 //! If only its own watchdog fences a node, time alone proves that the node is off. The proof counts from the last
 //! heartbeat that the leader acknowledged: after `leaseTtl` the node has stopped everything or was reset. This holds if
-//! ([`LeaseTiming::inequality`]): `(selfStopAfter + stopBudget + 2 x watchdog time-out + resetLatency) x (1 + d) + margin <=
-//! leaseTtl x (1 - d)`.
+//! ([`LeaseTiming::inequality`]): `(selfStopAfter + stopBudget + 2 x watchdog time-out + resetLatency) x (1 + d) +
+//! margin <= leaseTtl x (1 - d)`.
 //!
 //! The time-out counts twice, because some devices count it in two stages, and the last pet may come just before the
 //! end. `d` limits how far the clocks of two machines drift apart. All functions are pure and count whole microseconds.

@@ -1,7 +1,7 @@
 //! Checks that the agents exist, and that time-outs are long enough for them.
 //!
-//! Input → output: a [`DocumentTree`] and what is known about agents on the machine that checks → findings. An agent is not
-//! judged if neither this machine nor the snapshot (`bundled`) has agents of its provider: unknown is not wrong.
+//! Input → output: a [`DocumentTree`] and what is known about agents on the machine that checks → findings. An agent is
+//! not judged if neither this machine nor the snapshot (`bundled`) has agents of its provider: unknown is not wrong.
 //! Parameters are checked in `params`.
 
 use super::fencing;

@@ -1,7 +1,7 @@
 //! Checks that the constraints make sense, alone and together.
 //!
-//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings: a constraint between a resource and itself, roles of
-//! resources that are not promotable, contradictions, weights without effect.
+//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings: a constraint between a resource and
+//! itself, roles of resources that are not promotable, contradictions, weights without effect.
 //!
 //! Deliberately absent: cycles of orders (`cycles`), and constraints that leave no node (`placement`).
 

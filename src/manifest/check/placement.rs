@@ -1,7 +1,7 @@
 //! Checks that every resource can run on some node, alone and together with the resources that it must run with.
 //!
-//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings. Each names the constraints that together leave no node,
-//! with their lines: Locations alone, Locations with Colocations, or capacity.
+//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings. Each names the constraints that together
+//! leave no node, with their lines: Locations alone, Locations with Colocations, or capacity.
 //!
 //! Invariant: what is reported can never work, whatever the state of the cluster. Conflicts that arise only in a full
 //! cluster are left to `plan` and `simulate`. If a rule with dates or attributes decides, the node counts as allowed.
@@ -242,8 +242,8 @@ impl<'a> PlacementChecker<'a> {
                     let help = "correct `utilization` or `capacity`, or weaken this to `Preferred`".to_owned();
                     report.add(Code::InsufficientCapacity, doc.file, doc.name_span(), message, Some(help));
                 } else if has_no_clone {
-                    // Bind the smaller unit to the larger one, so that the way to the unit that contains a resource stays
-                    // short.
+                    // Bind the smaller unit to the larger one, so that the way to the unit that contains a resource
+                    // stays short.
                     let (larger, smaller) = if left.member_count < right.member_count {
                         (right_name, left_name)
                     } else {

@@ -1,7 +1,7 @@
 //! Finds secrets in clear text.
 //!
-//! Input → output: a [`DocumentTree`] → findings: parameters whose names suggest a secret, and values that look like a secret
-//! under any name. Messages never contain the values.
+//! Input → output: a [`DocumentTree`] → findings: parameters whose names suggest a secret, and values that look like a
+//! secret under any name. Messages never contain the values.
 //!
 //! Deliberately absent: the contents of `secrets`. These are paths or encrypted values (`sealed`).
 

@@ -1,7 +1,7 @@
 //! Checks that every name in a document refers to an existing document of the right kind.
 //!
-//! Input → output: a [`DocumentTree`] → findings: the number of Cluster documents, unknown and wrong references, resources in
-//! two groups or two clones.
+//! Input → output: a [`DocumentTree`] → findings: the number of Cluster documents, unknown and wrong references,
+//! resources in two groups or two clones.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;

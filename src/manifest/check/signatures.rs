@@ -1,7 +1,7 @@
 //! Checks the rules about signatures: can they be satisfied, and can nobody bypass them?
 //!
-//! Input → output: a [`DocumentTree`] → findings about patterns, signers, and rules that do not protect the file in which they
-//! are written.
+//! Input → output: a [`DocumentTree`] → findings about patterns, signers, and rules that do not protect the file in
+//! which they are written.
 //!
 //! Deliberately absent: whether a signature is valid, which the cluster checks when it receives a push, and whether the
 //! files with signers exist. Whoever read the manifests can look: [`signers_files`] names them.

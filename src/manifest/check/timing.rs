@@ -1,8 +1,8 @@
 //! Checks that times fit together: resources are monitored, repeated failures can add up, and fencing devices have
 //! enough time.
 //!
-//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings. The times of watchdogs and of detection are checked in
-//! `fencing` and `nodes`, and the time-outs that agents suggest in `agents`.
+//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings. The times of watchdogs and of detection
+//! are checked in `fencing` and `nodes`, and the time-outs that agents suggest in `agents`.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;

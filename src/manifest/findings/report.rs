@@ -28,7 +28,8 @@ pub struct FindingReport<'a> {
     has_errors: bool,
     waivers: Waivers,
     waived: Vec<Waived>,
-    /// How overlays moved values away from the place where they are written. [`SourceSpan::provenance_id`] refers to these entries.
+    /// How overlays moved values away from the place where they are written. [`SourceSpan::provenance_id`] refers to
+    /// these entries.
     provenances: Vec<Provenance>,
     /// The files that belong to a base of an overlay. Other clusters may use them too.
     base_files: BTreeSet<usize>,

@@ -1,6 +1,7 @@
 //! Expands a VirtualMachine into a Resource with its files, and a Location if its disks lie on certain nodes.
 //!
-//! Copied fields keep their places, and all others have the place of the name, so that findings point into the document.
+//! Copied fields keep their places, and all others have the place of the name, so that findings point into the
+//! document.
 
 use super::{GuestDocument, domain};
 use crate::API_VERSION;

@@ -1,7 +1,7 @@
 //! Finds the folders that belong to a cluster.
 //!
-//! Input → output: the files and the Overlay documents in them → [`OverlayLayer`]s, each after its bases. Findings: bases that
-//! do not exist, that form a cycle, that are nested too deep, or that are used twice.
+//! Input → output: the files and the Overlay documents in them → [`OverlayLayer`]s, each after its bases. Findings:
+//! bases that do not exist, that form a cycle, that are nested too deep, or that are used twice.
 //!
 //! Invariants: every file belongs to exactly one layer, that of the innermost base folder above it. Files outside all
 //! bases belong to the cluster itself. The order of the layers and of their files is the same from whichever folder the

@@ -7,9 +7,9 @@
 //! The steps: `folders` finds the files of each base → `variables` replaces each `${name}` by its value → `patches`
 //! changes and removes documents of the bases → [`coerce_to_schema`] converts numbers to text where a field needs text.
 //!
-//! Invariants: every value keeps the place where it is written, in whichever file, and how it was moved ([`Provenance`]).
-//! Findings, differences and `hafen render` use that. If an overlay has an error, there is no result. Values are only
-//! inserted: they are not evaluated, and variables inside values are not replaced.
+//! Invariants: every value keeps the place where it is written, in whichever file, and how it was moved
+//! ([`Provenance`]). Findings, differences and `hafen render` use that. If an overlay has an error, there is no result.
+//! Values are only inserted: they are not evaluated, and variables inside values are not replaced.
 //!
 //! Deliberately absent: conditions, loops, changes inside lists (a patch replaces the whole list), variables in keys.
 

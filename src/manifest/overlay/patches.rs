@@ -360,7 +360,8 @@ fn is_at_or_below(path: &str, ancestor: &str) -> bool {
     path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
-/// Splits a path into its keys. The path has the same form as in `hafen diff`; this is the reverse of [`join_field_path`].
+/// Splits a path into its keys. The path has the same form as in `hafen diff`; this is the reverse of
+/// [`join_field_path`].
 fn split_field_path(path: &str) -> Option<Vec<String>> {
     let mut segments = Vec::new();
     let mut rest = path;

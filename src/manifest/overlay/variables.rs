@@ -1,8 +1,8 @@
 //! Replaces `${name}` by the value of a variable.
 //!
-//! Input → output: the overlays of a cluster → the values of all variables ([`OverlayVariables`]); then each document, with
-//! its variables replaced. Findings: a variable that is declared twice, not declared, without a value, with a value of
-//! the wrong type, or not used.
+//! Input → output: the overlays of a cluster → the values of all variables ([`OverlayVariables`]); then each document,
+//! with its variables replaced. Findings: a variable that is declared twice, not declared, without a value, with a
+//! value of the wrong type, or not used.
 //!
 //! Rules: if `${n}` is the whole value of a field, in quotes or not, the result has the type of the variable. Otherwise
 //! the value is inserted into the text. `$${` gives the text `${`. Keys cannot contain variables. A value in an overlay

@@ -3,8 +3,8 @@
 //! Input → output: a document with two ends or with sets → [`Order`]s or [`Colocation`]s. A document with neither form
 //! gives none; `check::constraints` reports it.
 //!
-//! Deliberately absent: how sets are split (`model::sets`), and checks. The only exception is [`check_pair_limits`]: sets
-//! that are too large must be reported before they are split.
+//! Deliberately absent: how sets are split (`model::sets`), and checks. The only exception is [`check_pair_limits`]:
+//! sets that are too large must be reported before they are split.
 
 use crate::document::DocumentTree;
 use crate::findings::Code;

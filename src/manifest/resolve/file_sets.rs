@@ -25,8 +25,8 @@ pub fn parse_mode(text: &str) -> Option<u32> {
     u32::from_str_radix(text, 8).ok().filter(|_| matches!(text.len(), 3 | 4) && !text.starts_with('+'))
 }
 
-/// `secrets`: those of the Files documents. The parameters and secrets of a unit move from the spec into its set, so that
-/// a change of them disturbs the unit only if a file changes. So do the secrets of a guest.
+/// `secrets`: those of the Files documents. The parameters and secrets of a unit move from the spec into its set, so
+/// that a change of them disturbs the unit only if a file changes. So do the secrets of a guest.
 pub fn collect_file_sets<'a>(
     tree: &'a DocumentTree,
     sources: &[&SourceFile],

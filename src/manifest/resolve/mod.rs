@@ -1,7 +1,7 @@
 //! Fills in the defaults.
 //!
-//! Input → output: a [`DocumentTree`] without errors → the complete [`Spec`]. A setting of a resource comes from the first of
-//! these that has it: the resource, its group, its clone, the Cluster's defaults, the constructors in `model`.
+//! Input → output: a [`DocumentTree`] without errors → the complete [`Spec`]. A setting of a resource comes from the
+//! first of these that has it: the resource, its group, its clone, the Cluster's defaults, the constructors in `model`.
 //! Operations are combined field by field.
 //!
 //! Deliberately absent: checks. This code runs only on trees without errors.

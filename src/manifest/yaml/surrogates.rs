@@ -1,8 +1,8 @@
 //! Pairs of escapes such as `\ud83d\ude00`, with which JSON writes a character above U+FFFF. The parser refuses them.
 //!
-//! [`mask_surrogates`] makes each half an escape for a private character (`\ue83d\uee00`) before the text is parsed, so no column
-//! changes. [`unmask_surrogates`] puts the character into the text that was read. If the file has such private characters itself,
-//! nothing is replaced, and the parser names the pair.
+//! [`mask_surrogates`] makes each half an escape for a private character (`\ue83d\uee00`) before the text is parsed, so
+//! no column changes. [`unmask_surrogates`] puts the character into the text that was read. If the file has such
+//! private characters itself, nothing is replaced, and the parser names the pair.
 
 /// The private characters that stand for halves: U+E800 to U+EFFF for U+D800 to U+DFFF.
 const PLACEHOLDER_RANGE: std::ops::RangeInclusive<char> = '\u{E800}'..='\u{EFFF}';
@@ -32,7 +32,8 @@ pub fn mask_surrogates(text: &str) -> Option<String> {
     String::from_utf8(masked).ok()
 }
 
-/// Puts characters in the place of hidden pairs. `quoted`: the text was in double quotes; escapes mean nothing elsewhere.
+/// Puts characters in the place of hidden pairs. `quoted`: the text was in double quotes; escapes mean nothing
+/// elsewhere.
 pub fn unmask_surrogates(text: &str, is_double_quoted: bool) -> String {
     let mut unmasked = String::with_capacity(text.len());
     let mut offset = 0;
@@ -54,8 +55,8 @@ pub fn unmask_surrogates(text: &str, is_double_quoted: bool) -> String {
     unmasked
 }
 
-/// Reads the escape `\uXXXX` at this place, if it is in the 2,048 characters from `first` times 256 on: its number among
-/// them.
+/// Reads the escape `\uXXXX` at this place, if it is in the 2,048 characters from `first` times 256 on: its number
+/// among them.
 fn surrogate_at(text: &str, offset: usize, first_high_byte: u32) -> Option<u32> {
     let digits = text.get(offset..offset + 6)?.strip_prefix("\\u")?;
     let value = u32::from_str_radix(digits, 16).ok()?;

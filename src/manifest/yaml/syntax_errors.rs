@@ -1,7 +1,7 @@
 //! Finds the slip of the pen behind a syntax error.
 //!
-//! Input → output: a text, and what a parser said where it gave up → a [`SyntaxMistake`]: the place to change, what is wrong
-//! there, and what to write. None: only the parser's words are known.
+//! Input → output: a text, and what a parser said where it gave up → a [`SyntaxMistake`]: the place to change, what is
+//! wrong there, and what to write. None: only the parser's words are known.
 //!
 //! A parser often notices a slip in the next line, so the lines above are looked at too. Whatever is decided here, the
 //! text is no YAML: nothing in this file changes what a valid text means.

@@ -1,7 +1,7 @@
 //! Reads YAML as a tree that records the place of every value.
 //!
-//! Input → output: one file → its documents. Each is a [`YamlNode`] whose keys and values have their [`SourceSpan`]s. Findings
-//! about syntax go to the [`FindingReport`].
+//! Input → output: one file → its documents. Each is a [`YamlNode`] whose keys and values have their [`SourceSpan`]s.
+//! Findings about syntax go to the [`FindingReport`].
 //!
 //! Invariants: a document with a finding is marked as broken, but its readable part is kept, so that other documents
 //! can still refer to its name. After an error, reading continues at the next `---`, so one error does not hide the

@@ -13,8 +13,8 @@ pub const MAX_FILE_BYTES: u64 = 16 << 20;
 /// The largest sum of all manifests: more than a hundred thousand documents. A daemon holds them several times while it
 /// checks a push, and a stored target has the same limit.
 pub const MAX_TOTAL_BYTES: u64 = 64 << 20;
-/// The largest number of files and folders that are looked at, manifests or not. Without this limit, a few crafted trees
-/// of git that contain each other many times could stand for billions of them.
+/// The largest number of files and folders that are looked at, manifests or not. Without this limit, a few crafted
+/// trees of git that contain each other many times could stand for billions of them.
 pub const MAX_ENTRIES: usize = 1_000_000;
 /// How deep folders may be nested.
 pub const MAX_DEPTH: usize = 64;
@@ -51,8 +51,8 @@ pub fn is_manifest(name: &[u8]) -> bool {
     MANIFEST_SUFFIXES.iter().any(|suffix| name.ends_with(suffix.as_bytes()))
 }
 
-/// The kind of a file. `first_bytes` returns its first [`SNIFF_BYTES`] bytes, or none if the file is larger than the given
-/// number of bytes. It is called only if the name does not decide.
+/// The kind of a file. `first_bytes` returns its first [`SNIFF_BYTES`] bytes, or none if the file is larger than the
+/// given number of bytes. It is called only if the name does not decide.
 pub fn classify_file<E>(name: &[u8], read_first_bytes: impl FnOnce(u64) -> Result<Vec<u8>, E>) -> Result<FileKind, E> {
     if is_manifest(name) {
         return Ok(FileKind::Manifest);

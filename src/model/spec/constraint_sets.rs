@@ -4,8 +4,8 @@
 //! Pacemaker Explained, "Resource Sets". Manifests and imported clusters both use this module.
 //!
 //! Semantics: an order goes from the first set to the last. In a colocation, each set is placed with the set after it,
-//! but within a set each member is placed with the member before it. `Forbidden` and `Avoid` keep each member apart from
-//! all members before it.
+//! but within a set each member is placed with the member before it. `Forbidden` and `Avoid` keep each member apart
+//! from all members before it.
 //!
 //! Invariants: empty sets are ignored. Sets with more than [`MAX_PAIRS`] pairs give no pairs at all; callers must check
 //! `size` and report this.

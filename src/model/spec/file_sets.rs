@@ -138,8 +138,8 @@ pub struct FileSet {
     pub on_change: OnChange,
     pub promote_if: Option<CommandLine>,
     pub rejoin: Option<CommandLine>,
-    /// The nodes that get the set. Each has the digest of a sample rendering for each role, from which a plan tells what
-    /// a commit changes.
+    /// The nodes that get the set. Each has the digest of a sample rendering for each role, from which a plan tells
+    /// what a commit changes.
     #[serde(rename = "homes")]
     pub eligible_nodes: BTreeMap<NodeId, Vec<Digest>>,
     /// Changes with everything in the commit that the set depends on.

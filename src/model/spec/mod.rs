@@ -28,8 +28,8 @@ use std::sync::Arc;
 ///
 /// Built by `manifest::load` (or by a test). All maps are ordered, so that equal manifests give equal bytes.
 ///
-/// The types in it are stored without names of fields, in the log of every released version: add no field to them. New fields
-/// go into a section of `state::sections`.
+/// The types in it are stored without names of fields, in the log of every released version: add no field to them. New
+/// fields go into a section of `state::sections`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     pub cluster: Cluster,
@@ -164,8 +164,8 @@ impl Spec {
         traits.reload_for_change(&old.comparable_params(), &new.comparable_params())
     }
 
-    /// Whether two resources are the same service under two names ([`AgentTraits::is_same_service`]). If the agent has no known
-    /// metadata, one equal parameter is enough.
+    /// Whether two resources are the same service under two names ([`AgentTraits::is_same_service`]). If the agent has
+    /// no known metadata, one equal parameter is enough.
     pub fn is_same_service(&self, old: &Resource, new: &Resource) -> bool {
         old.agent == new.agent
             && match self.agents.get(&new.agent) {

@@ -318,7 +318,8 @@ impl Spec {
     /// Devices whose "off" proves nothing, with the reason. A push with such a device is refused. A target that was
     /// accepted earlier stays in force, but without these devices.
     ///
-    /// The agreed state stores these texts, so every node must compute the same ones: change no word of a released text.
+    /// The agreed state stores these texts, so every node must compute the same ones: change no word of a released
+    /// text.
     pub fn unproven_devices(&self) -> BTreeMap<DeviceId, String> {
         let mut reasons = BTreeMap::new();
         for (name, _) in self.devices.iter().filter(|(_, device)| device.reports_missing_as_off()) {

@@ -1,7 +1,7 @@
 //! Checks that every node that needs it can be proven off, and that the fencing devices make sense.
 //!
-//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings: nodes without fencing that share an exclusive resource,
-//! settings that weaken fencing, devices that do not cut power or cannot read the power state.
+//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings: nodes without fencing that share an
+//! exclusive resource, settings that weaken fencing, devices that do not cut power or cannot read the power state.
 
 pub mod machines;
 pub mod redfish;
