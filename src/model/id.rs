@@ -90,17 +90,19 @@ impl BootId {
 
     /// The boot without the number of its machine, and that number.
     pub fn split_machine_number(&self) -> (&str, u64) {
-        let boot_and_number = self.0.rsplit_once(MACHINE_SEPARATOR);
-        let boot_and_number =
-            boot_and_number.and_then(|(boot, number)| Some((boot, u64::from_str_radix(number, 16).ok()?)));
-        boot_and_number.unwrap_or((&self.0, 0))
+        if let Some((boot, number)) = self.0.rsplit_once(MACHINE_SEPARATOR)
+            && let Ok(number) = u64::from_str_radix(number, 16)
+        {
+            return (boot, number);
+        }
+        (&self.0, 0)
     }
 
     pub fn machine_number(&self) -> u64 {
         self.split_machine_number().1
     }
 
-    /// Whether both are the same boot of one machine. If the machine joined anew without a reboot, its numbers differ.
+    /// Whether both are the same boot of one machine. If the machine joined again without a reboot, its numbers differ.
     pub fn is_same_boot(&self, other: &Self) -> bool {
         self.split_machine_number().0 == other.split_machine_number().0
     }

@@ -44,7 +44,7 @@ faults! {
     ClearedInFence,
     /// The leader alone decides that a node is suspect, without a majority of voters.
     SuspectedByOne,
-    /// Any answer of a device to an early look counts as "off".
+    /// Any answer of a device to an early power reading counts as "off".
     EarlyLookAlwaysOff,
     /// A fencing attempt that passed its deadline counts as a success.
     OverdueIsOff,
@@ -96,7 +96,7 @@ faults! {
     OldGenerationGoesOn,
     /// Files are put in place without their check.
     FilesUnchecked,
-    /// Files count as taken over before they are renamed.
+    /// Files count as loaded by their service before they are renamed.
     TakenTooEarly,
     /// Reports that a node made before its disk went back in time still count.
     OldReadingsCount,
@@ -118,15 +118,15 @@ faults! {
     OldLimitsCount,
     /// Failures under an earlier definition of a resource still count after the definition changed.
     FailuresOutliveChange,
-    /// A guest goes on at the target of a move as soon as it has arrived.
+    /// A guest resumes at the target of a move as soon as it has arrived.
     ResumedEarly,
     /// A guest counts as moved because its process has left the source, however `virsh` ended.
     MigratedByMissingProcess,
     /// DRBD goes on allowing two primaries after a move.
     TwoPrimariesLeft,
-    /// Writes go on without the note that the other copy of a disk is behind.
+    /// Writes continue without a record that the other copy of a disk is behind.
     BehindForgotten,
-    /// A disk that has gone missing is made anew.
+    /// A disk that has gone missing is created again.
     MissingDiskMadeAnew,
     /// A replica stays in sync although its `promoteIf` says no while the primary serves.
     DoubtIgnored,

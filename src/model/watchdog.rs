@@ -72,12 +72,12 @@ pub struct WatchdogTimeouts {
 }
 
 impl WatchdogTimeouts {
-    /// The supported time-out that is nearest to `wanted`.
+    /// The supported time-out that is nearest to `requested`.
     pub fn nearest_supported(&self, requested: Duration) -> Duration {
-        match self.is_fixed {
-            true => self.current,
-            false => self.max.map_or(requested, |max| requested.min(max)).max(self.min),
+        if self.is_fixed {
+            return self.current;
         }
+        self.max.map_or(requested, |max| requested.min(max)).max(self.min)
     }
 }
 
@@ -105,20 +105,19 @@ impl LeaseTiming {
 
     /// Both sides of the inequality, for a device with this time-out.
     pub fn inequality(&self, timeout: Duration) -> LeaseInequality {
-        let to_micros = |duration: Duration| duration.as_micros();
-        let million = 1_000_000u128;
-        let (drift, ttl) = (u128::from(self.drift_ppm).min(million), to_micros(self.lease_ttl));
-        let steps_us = to_micros(self.self_stop_after)
-            + to_micros(self.stop_budget)
-            + 2 * to_micros(timeout)
-            + to_micros(self.reset_latency);
-        let needed = (steps_us * (million + drift)).div_ceil(million) + to_micros(self.margin);
-        let from_micros = |us: u128| Duration::from_micros(u64::try_from(us).unwrap_or(u64::MAX));
+        const MILLION: u128 = 1_000_000;
+        let drift_ppm = u128::from(self.drift_ppm).min(MILLION);
+        let steps_us = self.self_stop_after.as_micros()
+            + self.stop_budget.as_micros()
+            + 2 * timeout.as_micros()
+            + self.reset_latency.as_micros();
+        let needed_us = (steps_us * (MILLION + drift_ppm)).div_ceil(MILLION) + self.margin.as_micros();
+        let allowed_us = self.lease_ttl.as_micros() * (MILLION - drift_ppm) / MILLION;
         LeaseInequality {
             timing: *self,
             timeout,
-            needed: from_micros(needed),
-            allowed: from_micros(ttl * (million - drift) / million),
+            needed: saturating_from_micros(needed_us),
+            allowed: saturating_from_micros(allowed_us),
         }
     }
 }
@@ -143,24 +142,32 @@ impl LeaseInequality {
 impl fmt::Display for LeaseInequality {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let timing = &self.timing;
-        let format_duration =
-            |time: Duration| duration::format(Duration::from_millis(time.as_micros().div_ceil(1000) as u64));
+
         let percent = f64::from(timing.drift_ppm) / 10_000.0;
         write!(
             f,
             "({} selfStopAfter + {} stopBudget + 2 x {} watchdog time-out + {} resetLatency) x (1 + {percent}%) + {} \
              margin = {}, {} {} leaseTtl x (1 - {percent}%) = {}",
-            format_duration(timing.self_stop_after),
-            format_duration(timing.stop_budget),
-            format_duration(self.timeout),
-            format_duration(timing.reset_latency),
-            format_duration(timing.margin),
-            format_duration(self.needed),
+            format_rounded_up(timing.self_stop_after),
+            format_rounded_up(timing.stop_budget),
+            format_rounded_up(self.timeout),
+            format_rounded_up(timing.reset_latency),
+            format_rounded_up(timing.margin),
+            format_rounded_up(self.needed),
             if self.holds() { "within" } else { "more than" },
-            format_duration(timing.lease_ttl),
+            format_rounded_up(timing.lease_ttl),
             duration::format(self.allowed),
         )
     }
+}
+
+fn saturating_from_micros(micros: u128) -> Duration {
+    Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
+}
+
+/// Formats a time, rounded up to whole milliseconds.
+fn format_rounded_up(time: Duration) -> String {
+    duration::format(Duration::from_millis(time.as_micros().div_ceil(1000) as u64))
 }
 
 #[cfg(test)]

@@ -61,9 +61,7 @@ impl ActionKind {
             | Self::MigrateFrom => 1,
         }
     }
-}
 
-impl ActionKind {
     pub const ALL: [Self; 10] = [
         Self::Probe,
         Self::Monitor,

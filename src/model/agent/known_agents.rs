@@ -24,7 +24,7 @@ pub fn pacemaker_dependency(agent: &str) -> Option<(&'static str, &'static str)>
     })
 }
 
-/// Whether the action `reload` of this OCF 1.0 agent takes new parameters over. In most agents it does not: nginx only
+/// Whether the action `reload` of this OCF 1.0 agent applies new parameters. In most agents it does not: nginx only
 /// gets a signal, and Route keeps the old route.
 pub fn reload_applies_parameters(agent: &str) -> bool {
     matches!(agent, "ocf:linbit:drbd" | "ocf:heartbeat:Dummy" | "ocf:pacemaker:Dummy" | "ocf:pacemaker:attribute")

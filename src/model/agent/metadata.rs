@@ -46,26 +46,33 @@ pub struct ReloadSupport {
 impl AgentMetadata {
     /// Follows Pacemaker Explained, "Reloading an agent after a definition change". From OCF 1.1 on: `reload-agent`,
     /// for the parameters marked `reloadable`. Before: `reload`, for all parameters that are not unique, but only if
-    /// this agent is known to take them over.
+    /// this agent is known to apply them.
     pub fn traits(&self, agent: &str) -> AgentTraits {
         let mut unique: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (name, parameter) in self.parameters.iter().filter(|(_, parameter)| parameter.unique) {
             let group = parameter.unique_group.as_ref().unwrap_or(name);
             unique.entry(group.clone()).or_default().insert(name.clone());
         }
-        let params_matching = |predicate: &dyn Fn(&ParameterMeta) -> bool| {
-            self.parameters.iter().filter(|(_, meta)| predicate(meta)).map(|(name, _)| name.clone()).collect()
+        AgentTraits { unique, reload: self.reload_support(agent) }
+    }
+
+    fn reload_support(&self, agent: &str) -> Option<ReloadSupport> {
+        let support = if self.ocf_1_1 && self.actions.contains_key("reload-agent") {
+            ReloadSupport { legacy: false, params: self.parameter_names(|parameter| parameter.reloadable) }
+        } else if !self.ocf_1_1
+            && self.actions.contains_key("reload")
+            && super::known_agents::reload_applies_parameters(agent)
+        {
+            ReloadSupport { legacy: true, params: self.parameter_names(|parameter| !parameter.unique) }
+        } else {
+            return None;
         };
-        let reload = match self.ocf_1_1 {
-            true if self.actions.contains_key("reload-agent") => {
-                Some(ReloadSupport { legacy: false, params: params_matching(&|parameter| parameter.reloadable) })
-            }
-            false if self.actions.contains_key("reload") && super::known_agents::reload_applies_parameters(agent) => {
-                Some(ReloadSupport { legacy: true, params: params_matching(&|parameter| !parameter.unique) })
-            }
-            true | false => None,
-        };
-        AgentTraits { unique, reload: reload.filter(|reload| !reload.params.is_empty()) }
+        if support.params.is_empty() { None } else { Some(support) }
+    }
+
+    /// The names of the parameters that satisfy a predicate.
+    fn parameter_names(&self, predicate: fn(&ParameterMeta) -> bool) -> BTreeSet<String> {
+        self.parameters.iter().filter(|(_, meta)| predicate(meta)).map(|(name, _)| name.clone()).collect()
     }
 }
 
@@ -76,23 +83,29 @@ impl AgentTraits {
         old: &BTreeMap<String, String>,
         new: &BTreeMap<String, String>,
     ) -> Option<&ReloadSupport> {
-        let is_changed = |name: &&String| old.get(*name) != new.get(*name);
         let reload = self.reload.as_ref()?;
-        old.keys().chain(new.keys()).filter(is_changed).all(|name| reload.params.contains(name)).then_some(reload)
+        for name in old.keys().chain(new.keys()) {
+            if old.get(name) != new.get(name) && !reload.params.contains(name) {
+                return None;
+            }
+        }
+        Some(reload)
     }
 
     /// Whether two resources of this agent use the same files, address or device under two names. They do if they have
     /// equal values in a unique group. If no unique group has a value in both, all parameters must be equal.
     pub fn is_same_service(&self, a: &BTreeMap<String, String>, b: &BTreeMap<String, String>) -> bool {
-        let has_value_in = |params: &BTreeMap<String, String>, group: &BTreeSet<String>| {
-            group.iter().any(|name| params.contains_key(name))
-        };
-        let mut groups =
-            self.unique.values().filter(|group| has_value_in(a, group) && has_value_in(b, group)).peekable();
-        match groups.peek() {
-            None => a == b,
-            Some(_) => groups.any(|group| group.iter().all(|name| a.get(name) == b.get(name))),
+        let mut has_comparable_group = false;
+        for group in self.unique.values() {
+            if !group.iter().any(|name| a.contains_key(name)) || !group.iter().any(|name| b.contains_key(name)) {
+                continue;
+            }
+            if group.iter().all(|name| a.get(name) == b.get(name)) {
+                return true;
+            }
+            has_comparable_group = true;
         }
+        !has_comparable_group && a == b
     }
 }
 
@@ -128,8 +141,6 @@ pub enum ParameterKind {
 impl ParameterKind {
     /// Whether the agent would understand this value.
     pub fn accepts(&self, value: &str) -> bool {
-        let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        let is_integer = |text: &str| is_digits(text.strip_prefix(['-', '+']).unwrap_or(text));
         match self {
             Self::Text => true,
             Self::Integer => is_integer(value),
@@ -141,6 +152,12 @@ impl ParameterKind {
             Self::Choice(choices) => choices.iter().any(|choice| choice.eq_ignore_ascii_case(value)),
         }
     }
+}
+
+/// Whether a text consists of digits, with an optional sign.
+fn is_integer(text: &str) -> bool {
+    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
+    !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 impl ParameterMeta {

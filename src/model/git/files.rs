@@ -24,7 +24,7 @@ pub const SNIFF_BYTES: usize = 4096;
 /// The largest number of files with other names that are looked into, so that a repository of pictures or programs is
 /// read fast.
 pub const MAX_SNIFFED_FILES: usize = 10_000;
-/// The largest file that is looked into if nothing in its name speaks of manifests.
+/// The largest file that is looked into if its name does not contain the suffix of a manifest.
 const MAX_SNIFFED_FILE_BYTES: u64 = 64 << 10;
 
 /// How the names of YAML files end, and those of SOPS files in JSON.
@@ -41,18 +41,18 @@ pub enum FileKind {
     Manifest,
     /// It is not read because of its name, but its content is that of a manifest.
     MisnamedManifest,
-    /// It belongs to somebody else.
+    /// It is not a manifest.
     Other,
 }
 
-/// Whether a file with this name is read. Capitals do not matter.
+/// Whether a file with this name is read. Case is ignored.
 pub fn is_manifest(name: &[u8]) -> bool {
     let name = name.to_ascii_lowercase();
     MANIFEST_SUFFIXES.iter().any(|suffix| name.ends_with(suffix.as_bytes()))
 }
 
-/// The kind of a file. `first_bytes` returns its first [`SNIFF_BYTES`] bytes, or none if the file is larger than the
-/// given number of bytes. It is called only if the name does not decide.
+/// The kind of a file. `read_first_bytes` returns its first [`SNIFF_BYTES`] bytes, or none if the file is larger than
+/// the given number of bytes. It is called only if the name does not decide.
 pub fn classify_file<E>(name: &[u8], read_first_bytes: impl FnOnce(u64) -> Result<Vec<u8>, E>) -> Result<FileKind, E> {
     if is_manifest(name) {
         return Ok(FileKind::Manifest);
@@ -66,36 +66,41 @@ pub fn classify_file<E>(name: &[u8], read_first_bytes: impl FnOnce(u64) -> Resul
     } else {
         MAX_SNIFFED_FILE_BYTES
     };
-    Ok(if begins_like_manifest(&read_first_bytes(max_file_bytes)?) {
-        FileKind::MisnamedManifest
-    } else {
-        FileKind::Other
-    })
+    if begins_like_manifest(&read_first_bytes(max_file_bytes)?) {
+        return Ok(FileKind::MisnamedManifest);
+    }
+    Ok(FileKind::Other)
 }
 
 /// Whether a text begins with a manifest. A manual that quotes one does not, and neither does a document that hafen
 /// prints, such as an exported state.
 pub fn begins_like_manifest(first_bytes: &[u8]) -> bool {
-    // Without quotes, brackets and spaces JSON reads like YAML, and without NUL UTF-16 reads like UTF-8.
-    let normalize_byte = |byte: &u8| match byte {
-        b',' | b'}' | b'#' | b'\r' => Some('\n'),
-        b' ' | b'\t' | b'\0' | b'"' | b'\'' | b'{' => None,
-        byte => byte.is_ascii().then(|| char::from(*byte)),
-    };
-    let lines = first_bytes.split(|byte| *byte == b'\n').filter(|line| !is_comment(line));
-    let text: String = lines.flat_map(|line| line.iter().filter_map(normalize_byte).chain(['\n'])).collect();
+    let mut text = String::new();
+    for line in first_bytes.split(|byte| *byte == b'\n').filter(|line| !is_comment(line)) {
+        text.extend(line.iter().copied().filter_map(normalize_byte));
+        text.push('\n');
+    }
     let first_line = text.lines().find(|line| !line.is_empty() && *line != "---" && !line.starts_with('%'));
     let kind = text.lines().find_map(|line| line.strip_prefix("kind:"));
     first_line.is_some_and(|line| TOP_LEVEL_FIELDS.iter().any(|field| line.starts_with(field)))
         && text.lines().any(|line| line.starts_with("apiVersion:hafen/"))
-        && kind.is_some_and(|kind_name| Kind::ALL.iter().any(|kind| kind.as_str() == kind_name))
+        && kind.is_some_and(|kind_name| Kind::from_name(kind_name).is_some())
+}
+
+/// Drops quotes, brackets and spaces so that JSON reads like YAML, and drops NUL so that UTF-16 reads like UTF-8.
+fn normalize_byte(byte: u8) -> Option<char> {
+    match byte {
+        b',' | b'}' | b'#' | b'\r' => Some('\n'),
+        b' ' | b'\t' | b'\0' | b'"' | b'\'' | b'{' => None,
+        _ => byte.is_ascii().then_some(char::from(byte)),
+    }
 }
 
 fn is_comment(line: &[u8]) -> bool {
     line.iter().find(|byte| byte.is_ascii_graphic()) == Some(&b'#')
 }
 
-/// Something that is not read, although manifests may be meant.
+/// A file or link that may be meant as a manifest, but is not read.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SkippedFile {
     pub path: String,

@@ -34,19 +34,20 @@ impl Provider {
     /// Whether `project` is a valid project name for this forge: `OWNER/REPOSITORY`. GitLab also allows deeper paths
     /// and numbers.
     pub fn is_valid_project(self, project: &str) -> bool {
-        // Other characters could change the path of the request's URL.
-        let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        let is_valid_segment = |is_valid_segment: &str| {
-            !matches!(is_valid_segment, "" | "." | "..") && is_valid_segment.chars().all(is_allowed_char)
-        };
         let segments: Vec<&str> = project.split('/').collect();
         let is_numeric_id = segments.len() == 1 && project.bytes().all(|b| b.is_ascii_digit());
-        segments.iter().all(|text| is_valid_segment(text))
-            && match self {
-                Self::GitHub | Self::Gitea => segments.len() == 2,
-                Self::GitLab => segments.len() >= 2 || is_numeric_id,
-            }
+        let has_valid_depth = match self {
+            Self::GitHub | Self::Gitea => segments.len() == 2,
+            Self::GitLab => segments.len() >= 2 || is_numeric_id,
+        };
+        has_valid_depth && segments.into_iter().all(is_valid_segment)
     }
+}
+
+/// Whether a part of a project's name is safe in a URL. Other characters could change the path of the request.
+fn is_valid_segment(segment: &str) -> bool {
+    !matches!(segment, "" | "." | "..")
+        && segment.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
 
 impl fmt::Display for Provider {

@@ -38,7 +38,7 @@ impl fmt::Display for ChangedPlanInput {
 }
 
 impl PlanId {
-    /// `standing`: the bytes of everything in the state that can influence a plan.
+    /// `cluster_state` holds the bytes of everything in the state that can influence a plan.
     pub fn compute(target: Option<&Revision>, spec: &Spec, cluster_state: &[u8]) -> Self {
         // Line numbers do not change a plan. Metadata of agents is left out too, because it depends on the machine that
         // reads the manifests.
@@ -51,12 +51,7 @@ impl PlanId {
         if !spec.guests.all.is_empty() {
             manifests = postcard::to_extend(&spec.guests, manifests).expect("plain data always serialises");
         }
-        let short_digest = |bytes: &[u8]| {
-            let digest = Digest::of(bytes);
-            let mut prefix = ShortDigest::default();
-            prefix.copy_from_slice(&digest.0[..4]);
-            prefix
-        };
+
         let target = short_digest(target.map_or("", Revision::as_str).as_bytes());
         Self { target, manifests: short_digest(&manifests), cluster_state: short_digest(cluster_state) }
     }
@@ -83,10 +78,6 @@ impl fmt::Display for PlanId {
 impl FromStr for PlanId {
     type Err = ();
     fn from_str(text: &str) -> Result<Self, ()> {
-        let parse_part = |text: &str| {
-            let is_hex = text.len() == 8 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-            is_hex.then(|| u32::from_str_radix(text, 16).ok().map(u32::to_be_bytes)).flatten().ok_or(())
-        };
         match text.split('-').collect::<Vec<_>>().as_slice() {
             [target, manifests, cluster_state] => Ok(Self {
                 target: parse_part(target)?,
@@ -109,6 +100,19 @@ impl<'de> serde::Deserialize<'de> for PlanId {
         let text = String::deserialize(deserializer)?;
         text.parse().map_err(|()| serde::de::Error::custom(format!("`{text}` is not the id of a plan")))
     }
+}
+
+fn short_digest(bytes: &[u8]) -> ShortDigest {
+    let [a, b, c, d, ..] = Digest::of(bytes).0;
+    [a, b, c, d]
+}
+
+/// Reads one part of an id: eight lower-case hex digits.
+fn parse_part(text: &str) -> Result<ShortDigest, ()> {
+    if text.len() != 8 || !text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
+        return Err(());
+    }
+    u32::from_str_radix(text, 16).map(u32::to_be_bytes).map_err(drop)
 }
 
 #[cfg(test)]

@@ -179,15 +179,18 @@ fn namespaces_option(options: &str) -> Option<&str> {
 
 /// Splits a line at spaces, but not inside quotes.
 fn split_signer_fields(line: &str) -> Vec<String> {
-    let (mut fields, mut in_quotes) = (vec![String::new()], false);
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut in_quotes = false;
     for c in line.trim().chars() {
         in_quotes ^= c == '"';
-        match (c.is_whitespace() && !in_quotes, fields.last_mut()) {
-            (true, Some(last_field)) if !last_field.is_empty() => fields.push(String::new()),
-            (false, Some(last_field)) => last_field.push(c),
-            (true, _) | (false, None) => {}
+        if in_quotes || !c.is_whitespace() {
+            field.push(c);
+        } else if !field.is_empty() {
+            fields.push(std::mem::take(&mut field));
         }
     }
+    fields.push(field);
     fields
 }
 

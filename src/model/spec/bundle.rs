@@ -125,14 +125,15 @@ impl Bundle {
 
     /// The resources of which each replica has a copy, in the order in which they start.
     pub fn parts(&self, name: &ResourceId) -> Vec<(BundlePart, ResourceId)> {
-        let named_part = |named_part, suffix: &str| (named_part, ResourceId::new(format!("{name}-{suffix}")));
         let mut parts = Vec::new();
         if self.network.address.is_some() {
-            parts.push(named_part(BundlePart::Address, "ip"));
+            parts.push((BundlePart::Address, format!("{name}-ip").into()));
         }
-        parts.push(named_part(BundlePart::Container, &self.runtime.to_string()));
-        if let Some(inner_resource) = self.resource.as_ref().filter(|_| self.is_reachable()) {
-            parts.push(named_part(BundlePart::Connection, "remote"));
+        parts.push((BundlePart::Container, format!("{name}-{}", self.runtime).into()));
+        if let Some(inner_resource) = &self.resource
+            && self.is_reachable()
+        {
+            parts.push((BundlePart::Connection, format!("{name}-remote").into()));
             parts.push((BundlePart::Inner, inner_resource.clone()));
         }
         parts
@@ -169,24 +170,26 @@ impl Bundle {
         let group = self.group_id(name);
         let parts = self.parts(name);
         let container = parts.iter().find(|(part, _)| *part == BundlePart::Container).map(|(_, id)| id.clone());
-        let resource_for = |part| {
+        let mut generated_parts = Vec::new();
+        for (part, id) in &parts {
             let (provider, agent_type) = match part {
                 BundlePart::Address => ("heartbeat", "IPaddr2".to_owned()),
                 BundlePart::Container => ("heartbeat", self.runtime.to_string()),
-                BundlePart::Connection | BundlePart::Inner => ("pacemaker", "remote".to_owned()),
+                BundlePart::Connection => ("pacemaker", "remote".to_owned()),
+                BundlePart::Inner => continue,
             };
-            Resource {
+            let resource = Resource {
                 agent: AgentRef::Ocf { provider: provider.into(), name: agent_type },
-                params: self.params(part),
+                params: self.params(*part),
                 secrets: BTreeMap::new(),
                 utilization: BTreeMap::new(),
                 rank: self.rank,
-                inside: if part == BundlePart::Connection { container.clone() } else { None },
+                inside: if *part == BundlePart::Connection { container.clone() } else { None },
                 migratable: false,
                 ..settings.clone()
-            }
-        };
-        let generated_parts = parts.iter().filter(|(part, _)| *part != BundlePart::Inner);
+            };
+            generated_parts.push((id.clone(), resource));
+        }
         let clone = CloneSpec {
             max: Some(self.replicas),
             per_node: self.per_host,
@@ -197,7 +200,7 @@ impl Bundle {
             ..CloneSpec::new(group.clone())
         };
         ExpandedBundle {
-            parts: generated_parts.map(|(part, id)| (id.clone(), resource_for(*part))).collect(),
+            parts: generated_parts,
             group: (group, Group { members: parts.into_iter().map(|(_, id)| id).collect(), rank: self.rank }),
             clone,
         }
@@ -205,25 +208,27 @@ impl Bundle {
 
     /// The parameters of a generated part's agent. Addresses are those of the first replica.
     fn params(&self, part: BundlePart) -> BTreeMap<String, String> {
+        let candidates = match part {
+            BundlePart::Address => vec![
+                ("ip", self.network.address.map(|ip| ip.to_string())),
+                ("cidr_netmask", self.network.prefix.map(|prefix| prefix.to_string())),
+                ("nic", self.network.interface.clone()),
+            ],
+            BundlePart::Container => vec![
+                ("image", Some(self.image.clone())),
+                ("run_opts", Some(self.run_options.clone())),
+                ("run_cmd", self.command.clone()),
+            ],
+            BundlePart::Connection => vec![("port", self.network.port.map(|port| port.to_string()))],
+            BundlePart::Inner => Vec::new(),
+        };
         let mut params = BTreeMap::new();
-        let mut set_param = |name: &str, value: Option<String>| {
-            if let Some(value) = value.filter(|value| !value.is_empty()) {
+        for (name, value) in candidates {
+            if let Some(value) = value
+                && !value.is_empty()
+            {
                 params.insert(name.to_owned(), value);
             }
-        };
-        match part {
-            BundlePart::Address => {
-                set_param("ip", self.network.address.map(|ip| ip.to_string()));
-                set_param("cidr_netmask", self.network.prefix.map(|prefix| prefix.to_string()));
-                set_param("nic", self.network.interface.clone());
-            }
-            BundlePart::Container => {
-                set_param("image", Some(self.image.clone()));
-                set_param("run_opts", Some(self.run_options.clone()));
-                set_param("run_cmd", self.command.clone());
-            }
-            BundlePart::Connection => set_param("port", self.network.port.map(|port| port.to_string())),
-            BundlePart::Inner => {}
         }
         params
     }

@@ -135,12 +135,12 @@ impl Location {
         }
     }
 
-    /// The score that this constraint adds to a node that it selects. `label` looks up the node's labels and
+    /// The score that this constraint adds to a node that it selects. `lookup_label` looks up the node's labels and
     /// attributes.
     pub fn score<'l>(&self, lookup_label: impl Fn(&str) -> Option<&'l str>) -> Score {
         match &self.weight_from {
             Some(name) => lookup_label(name).and_then(Score::parse).unwrap_or(Score::NEVER),
-            // A limit is no preference.
+            // `Required` only limits the nodes. It prefers none of them.
             None if self.strength == Strength::Required => Score::ZERO,
             None => self.strength.score(self.weight),
         }
@@ -167,8 +167,8 @@ pub enum NodeSelector {
 }
 
 impl NodeSelector {
-    /// Whether this selects a node. `labels`: the labels in the Node document; `label`: looks up labels and also the
-    /// attributes that agents set; `now`: seconds since 1970.
+    /// Whether this selects a node. `labels`: the labels in the Node document; `lookup_label`: looks up labels and also
+    /// the attributes that agents set; `now`: seconds since 1970.
     pub fn matches<'l>(
         &self,
         name: &NodeId,
@@ -206,7 +206,7 @@ impl Strength {
         match self {
             Self::Required => Score::INFINITY,
             Self::Preferred => Score::new(i64::from(weight)),
-            // A wish never excludes a node.
+            // A preference never excludes a node.
             Self::Avoid => -Score::new(i64::from(weight.min(MAX_AVOID_WEIGHT))),
             Self::Forbidden => Score::NEVER,
         }

@@ -8,7 +8,7 @@
 //! from all members before it.
 //!
 //! Invariants: empty sets are ignored. Sets with more than [`MAX_PAIRS`] pairs give no pairs at all; callers must check
-//! `size` and report this.
+//! `max_pair_count` and report this.
 
 use crate::{
     Colocation, ColocationEnd, Influence, Order, OrderAction, OrderEnd, OrderStrength, ResourceId, Role, Strength,
@@ -60,117 +60,166 @@ pub struct ColocationSets {
     pub influence: Option<Influence>,
 }
 
+impl OrderSet {
+    /// Whether the members are ordered among themselves. Then only the outer two are ordered with other sets.
+    fn is_chain(&self) -> bool {
+        self.sequential && self.require_all
+    }
+
+    /// The members that wait for the previous set. The set must not be empty.
+    fn first_members(&self) -> &[ResourceId] {
+        if self.is_chain() { &self.members[..1] } else { &self.members }
+    }
+
+    /// The members that the next set waits for. The set must not be empty.
+    fn last_members(&self) -> &[ResourceId] {
+        if self.is_chain() { &self.members[self.members.len() - 1..] } else { &self.members }
+    }
+
+    fn end(&self, member: &ResourceId) -> OrderEnd {
+        OrderEnd { resource: member.clone(), action: self.action }
+    }
+}
+
 impl OrderSets {
     /// An upper limit for the number of pairs, alternatives included, computed without building them.
     pub fn max_pair_count(&self) -> usize {
-        let sets: Vec<&OrderSet> = self.sets.iter().filter(|set| !set.members.is_empty()).collect();
-        let pairs_within_sets =
-            sets.iter().filter(|set| set.sequential && set.require_all).map(|set| set.members.len() - 1);
-        let pairs_between_sets = sets.windows(2).map(|pair| {
-            let first_count = if pair[0].require_all && pair[0].sequential { 1 } else { pair[0].members.len() };
-            let then_count = if pair[1].require_all && pair[1].sequential { 1 } else { pair[1].members.len() };
-            first_count.saturating_mul(then_count)
-        });
-        pairs_within_sets.chain(pairs_between_sets).fold(0, usize::saturating_add)
+        let sets = self.non_empty_sets();
+        let mut count: usize = 0;
+        for set in sets.iter().filter(|set| set.is_chain()) {
+            count = count.saturating_add(set.members.len() - 1);
+        }
+        for pair in sets.windows(2) {
+            count = count.saturating_add(pair[0].last_members().len().saturating_mul(pair[1].first_members().len()));
+        }
+        count
     }
 
+    /// The equivalent orders: first those within each set, then those between the sets.
     pub fn pairs(&self) -> Vec<Order> {
         let mut pairs = Vec::new();
         if self.max_pair_count() > MAX_PAIRS {
             return pairs;
         }
-        let mut add_pair = |first: OrderEnd, alternatives: Vec<OrderEnd>, then: OrderEnd| {
-            let (strength, symmetric) = (self.strength, self.symmetric);
-            pairs.push(Order { first, then, strength, symmetric, alternatives, any_copy: false });
-        };
-        let order_ends = |set: &OrderSet| -> Vec<OrderEnd> {
-            let order_end = |member: &ResourceId| OrderEnd { resource: member.clone(), action: set.action };
-            set.members.iter().map(order_end).collect()
-        };
-        let sets: Vec<(&OrderSet, Vec<OrderEnd>)> =
-            self.sets.iter().filter(|set| !set.members.is_empty()).map(|set| (set, order_ends(set))).collect();
-        for (_, members) in sets.iter().filter(|(set, _)| set.sequential && set.require_all) {
-            members.windows(2).for_each(|pair| add_pair(pair[0].clone(), Vec::new(), pair[1].clone()));
+        let sets = self.non_empty_sets();
+        for set in sets.iter().filter(|set| set.is_chain()) {
+            for members in set.members.windows(2) {
+                pairs.push(self.order(set.end(&members[0]), set.end(&members[1])));
+            }
         }
         for pair in sets.windows(2) {
-            let ((previous_set, first_ends), (set, members)) = (&pair[0], &pair[1]);
-            let then_ends = if set.sequential && set.require_all { &members[..1] } else { &members[..] };
-            for then in then_ends {
-                match (previous_set.require_all, previous_set.sequential) {
-                    (false, _) => add_pair(first_ends[0].clone(), first_ends[1..].to_vec(), then.clone()),
-                    (true, true) => add_pair(first_ends[first_ends.len() - 1].clone(), Vec::new(), then.clone()),
-                    (true, false) => {
-                        first_ends.iter().for_each(|first| add_pair(first.clone(), Vec::new(), then.clone()))
+            let first_set = pair[0];
+            let then_set = pair[1];
+            for then in then_set.first_members() {
+                if first_set.require_all {
+                    for first in first_set.last_members() {
+                        pairs.push(self.order(first_set.end(first), then_set.end(then)));
                     }
+                } else {
+                    let mut order = self.order(first_set.end(&first_set.members[0]), then_set.end(then));
+                    order.alternatives = first_set.members[1..].iter().map(|member| first_set.end(member)).collect();
+                    pairs.push(order);
                 }
             }
         }
         pairs
+    }
+
+    fn non_empty_sets(&self) -> Vec<&OrderSet> {
+        self.sets.iter().filter(|set| !set.members.is_empty()).collect()
+    }
+
+    fn order(&self, first: OrderEnd, then: OrderEnd) -> Order {
+        Order { strength: self.strength, symmetric: self.symmetric, ..Order::new(first, then) }
+    }
+}
+
+impl ColocationSet {
+    /// The members that are placed with the next set. The set must not be empty.
+    fn dependents(&self) -> &[ResourceId] {
+        if self.sequential { &self.members[..1] } else { &self.members }
+    }
+
+    /// The members that the previous set is placed with. The set must not be empty.
+    fn primaries(&self) -> &[ResourceId] {
+        if self.sequential { &self.members[self.members.len() - 1..] } else { &self.members }
+    }
+
+    fn end(&self, member: &ResourceId) -> ColocationEnd {
+        ColocationEnd { resource: member.clone(), role: self.role }
     }
 }
 
 impl ColocationSets {
     /// An upper limit for the number of pairs, computed without building them.
     pub fn max_pair_count(&self) -> usize {
-        let sets: Vec<&ColocationSet> = self.sets.iter().filter(|set| !set.members.is_empty()).collect();
-        let pairs_within_sets =
-            sets.iter().filter(|set| set.sequential).map(|set| match self.is_anti_colocation(set) {
-                true => set.members.len().saturating_mul(set.members.len() - 1) / 2,
-                false => set.members.len() - 1,
-            });
-        let linked_member_count = |set: &ColocationSet| if set.sequential { 1 } else { set.members.len() };
-        let pairs_between_sets =
-            sets.windows(2).map(|pair| linked_member_count(pair[0]).saturating_mul(linked_member_count(pair[1])));
-        pairs_within_sets.chain(pairs_between_sets).fold(0, usize::saturating_add)
+        let sets = self.non_empty_sets();
+        let mut count: usize = 0;
+        for set in sets.iter().filter(|set| set.sequential) {
+            let size = set.members.len();
+            let pairs_within = if self.is_anti_colocation(set) { size.saturating_mul(size - 1) / 2 } else { size - 1 };
+            count = count.saturating_add(pairs_within);
+        }
+        for pair in sets.windows(2) {
+            count = count.saturating_add(pair[0].dependents().len().saturating_mul(pair[1].primaries().len()));
+        }
+        count
+    }
+
+    /// The equivalent colocations: first those within each set, then those between the sets. `influence_of` gives the
+    /// influence of the dependent resource, and is used if the constraint sets none.
+    pub fn pairs(&self, influence_of: impl Fn(&ResourceId) -> Influence) -> Vec<Colocation> {
+        let mut pairs = Vec::new();
+        if self.max_pair_count() > MAX_PAIRS {
+            return pairs;
+        }
+        let sets = self.non_empty_sets();
+        let overall_strength = (self.strength, self.weight);
+        for set in sets.iter().filter(|set| set.sequential) {
+            let strength = set.strength.unwrap_or(overall_strength);
+            for (position, member) in set.members.iter().enumerate().skip(1) {
+                let start = if self.is_anti_colocation(set) { 0 } else { position - 1 };
+                for earlier in &set.members[start..position] {
+                    pairs.extend(self.colocation(set.end(member), set.end(earlier), strength, &influence_of));
+                }
+            }
+        }
+        for pair in sets.windows(2) {
+            for dependent in pair[0].dependents() {
+                for primary in pair[1].primaries() {
+                    pairs.extend(self.colocation(
+                        pair[0].end(dependent),
+                        pair[1].end(primary),
+                        overall_strength,
+                        &influence_of,
+                    ));
+                }
+            }
+        }
+        pairs
+    }
+
+    fn non_empty_sets(&self) -> Vec<&ColocationSet> {
+        self.sets.iter().filter(|set| !set.members.is_empty()).collect()
     }
 
     fn is_anti_colocation(&self, set: &ColocationSet) -> bool {
         matches!(set.strength.map_or(self.strength, |(strength, _)| strength), Strength::Forbidden | Strength::Avoid)
     }
 
-    /// `own` gives the influence of the dependent resource. It is used if the constraint sets none.
-    pub fn pairs(&self, influence_of: impl Fn(&ResourceId) -> Influence) -> Vec<Colocation> {
-        let mut pairs = Vec::new();
-        if self.max_pair_count() > MAX_PAIRS {
-            return pairs;
+    /// One pair. Returns `None` for a preference with weight 0, which has no effect.
+    fn colocation(
+        &self,
+        resource: ColocationEnd,
+        with: ColocationEnd,
+        (strength, weight): (Strength, u32),
+        influence_of: &impl Fn(&ResourceId) -> Influence,
+    ) -> Option<Colocation> {
+        if weight == 0 && matches!(strength, Strength::Preferred | Strength::Avoid) {
+            return None;
         }
-        type ResourceInRole<'s> = (&'s ResourceId, Option<Role>);
-        let mut add_pair = |(strength, weight), dependent: ResourceInRole<'_>, primary: ResourceInRole<'_>| {
-            // A preference with weight 0 has no effect.
-            if weight == 0 && matches!(strength, Strength::Preferred | Strength::Avoid) {
-                return;
-            }
-            let colocation_end =
-                |(resource, role): ResourceInRole<'_>| ColocationEnd { resource: resource.clone(), role };
-            let influence = self.influence.unwrap_or_else(|| influence_of(dependent.0));
-            let (resource, with, node_label) =
-                (colocation_end(dependent), colocation_end(primary), self.node_label.clone());
-            pairs.push(Colocation { resource, with, strength, weight, node_label, influence });
-        };
-        let sets: Vec<&ColocationSet> = self.sets.iter().filter(|set| !set.members.is_empty()).collect();
-        let overall_strength = (self.strength, self.weight);
-        for set in sets.iter().filter(|set| set.sequential) {
-            for (position, member) in set.members.iter().enumerate().skip(1) {
-                let start_index = if self.is_anti_colocation(set) { 0 } else { position - 1 };
-                for earlier_member in &set.members[start_index..position] {
-                    add_pair(set.strength.unwrap_or(overall_strength), (member, set.role), (earlier_member, set.role));
-                }
-            }
-        }
-        for pair in sets.windows(2) {
-            let (dependent_set, primary_set) = (pair[0], pair[1]);
-            let dependents =
-                if dependent_set.sequential { &dependent_set.members[..1] } else { &dependent_set.members[..] };
-            let last_index = primary_set.members.len() - 1;
-            let primaries =
-                if primary_set.sequential { &primary_set.members[last_index..] } else { &primary_set.members[..] };
-            for dependent in dependents {
-                for primary in primaries {
-                    add_pair(overall_strength, (dependent, dependent_set.role), (primary, primary_set.role));
-                }
-            }
-        }
-        pairs
+        let influence = self.influence.unwrap_or_else(|| influence_of(&resource.resource));
+        Some(Colocation { resource, with, strength, weight, node_label: self.node_label.clone(), influence })
     }
 }
 
@@ -184,9 +233,11 @@ pub fn insert_numbered<T>(map: &mut BTreeMap<String, T>, name: &str, values: imp
             map.insert(name.to_owned(), value);
             continue;
         }
-        // Start behind the parts that already have names of this form, to keep the search short.
-        let count_existing = || map.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix)).count();
-        let mut candidate = next_free_number.unwrap_or_else(|| 2 + count_existing());
+        let mut candidate = match next_free_number {
+            Some(number) => number,
+            // Start after the parts that already have names of this form, to keep the search short.
+            None => 2 + map.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix)).count(),
+        };
         while map.contains_key(&format!("{prefix}{candidate}")) {
             candidate += 1;
         }

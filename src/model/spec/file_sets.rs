@@ -15,7 +15,7 @@ pub type CommandLine = Vec<String>;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum FileSetId {
-    /// These sort first, because a node writes them first.
+    /// Sets of Files documents sort first, because a node writes them first.
     Files(String),
     Resource(ResourceId),
 }
@@ -110,18 +110,7 @@ impl FileSets {
 
     /// What the planner needs: no templates, parameters, secrets or arguments of commands.
     pub fn for_planner(&self) -> Self {
-        let program_only = |command: &CommandLine| command.iter().take(1).cloned().collect();
-        let strip_set = |set: &FileSet| FileSet {
-            parts: Vec::new(),
-            on_change: match &set.on_change {
-                OnChange::Command(command) => OnChange::Command(program_only(command)),
-                other => other.clone(),
-            },
-            promote_if: set.promote_if.as_ref().map(program_only),
-            rejoin: set.rejoin.as_ref().map(program_only),
-            ..set.clone()
-        };
-        Self { sets: self.sets.iter().map(|(id, set)| (id.clone(), strip_set(set))).collect(), ..Self::default() }
+        Self { sets: self.sets.iter().map(|(id, set)| (id.clone(), set.for_planner())).collect(), ..Self::default() }
     }
 }
 
@@ -159,6 +148,24 @@ impl FileSet {
     pub fn files(&self) -> impl Iterator<Item = (&String, &FileSource)> {
         self.parts.iter().flat_map(|part| &part.files)
     }
+
+    /// The set without its files, and without the arguments of its commands.
+    fn for_planner(&self) -> Self {
+        Self {
+            parts: Vec::new(),
+            on_change: match &self.on_change {
+                OnChange::Command(command) => OnChange::Command(without_arguments(command)),
+                other => other.clone(),
+            },
+            promote_if: self.promote_if.as_deref().map(without_arguments),
+            rejoin: self.rejoin.as_deref().map(without_arguments),
+            ..self.clone()
+        }
+    }
+}
+
+fn without_arguments(command: &[String]) -> CommandLine {
+    command.iter().take(1).cloned().collect()
 }
 
 /// The files of one document. Their templates see its parameters and secrets.
@@ -212,7 +219,7 @@ pub enum OnChange {
 }
 
 impl OnChange {
-    /// Whether the service takes its files over without a stop.
+    /// Whether the service loads changed files without a stop.
     pub fn is_in_place(&self) -> bool {
         matches!(self, Self::Reload | Self::Command(_))
     }
@@ -229,13 +236,13 @@ pub struct TemplateNode {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TemplateService {
-    /// The resource whose place counts. Of a group it is the last member.
+    /// The resource whose node is reported. For a group it is the last member.
     pub resource: ResourceId,
     pub address: Option<String>,
     pub params: BTreeMap<String, String>,
     #[serde(rename = "homes")]
     pub eligible_nodes: Vec<NodeId>,
-    /// A clone without roles: no copy is "the one".
+    /// The service is a clone without roles, so it has no single node.
     #[serde(rename = "many")]
     pub is_plain_clone: bool,
 }
@@ -245,32 +252,32 @@ pub struct TemplateService {
 pub struct ServicePlacement {
     /// Where its copies are assigned, by name.
     pub nodes: Vec<NodeId>,
-    /// Where the only copy runs, or the promoted one. None until it has arrived.
+    /// Where the only copy runs, or the promoted one. None until it runs there.
     pub node: Option<NodeId>,
 }
 
 pub type ServicePlacements = BTreeMap<ResourceId, ServicePlacement>;
 
-/// How a set stands on a node. Commands of the log contain it: new variants go to the end.
+/// The state of a set on a node. Commands of the log contain it: new variants go to the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileStatus {
-    /// The files are in place, and a running service has taken them over.
+    /// The files are in place, and a running service has loaded them.
     Ready,
     /// Nothing is wrong, but the files cannot be changed before the service starts or stops here.
     Deferred,
-    /// New files have passed their check. The running service has yet to take them over.
+    /// New files have passed their check. The running service has not loaded them yet.
     Outdated,
-    /// A template names the node of this resource, which has not arrived anywhere yet.
+    /// A template names the node of this resource, which does not run anywhere yet.
     Waiting(ResourceId),
     /// The files cannot be rendered, checked or written.
     Unfit(String),
-    /// The service did not take the new files, and has the former ones again.
+    /// The service rejected the new files, and the previous ones were restored.
     Refused(String),
     /// Somebody changed this file by hand.
     Edited(String),
     /// The files are gone, and what they replaced is back.
     Removed,
-    /// The service has just taken new files over, and has yet to show that it stays up.
+    /// The service has just loaded new files, and has yet to show that it stays up.
     OnTrial,
 }
 

@@ -102,7 +102,7 @@ impl Guest {
         if changes.is_empty() && self.domain != running.domain {
             changes.push("a changed domain".into());
         }
-        (!changes.is_empty()).then(|| changes.join(", "))
+        if changes.is_empty() { None } else { Some(changes.join(", ")) }
     }
 
     pub fn replicated_disks(&self) -> impl Iterator<Item = &DiskId> {
@@ -111,13 +111,12 @@ impl Guest {
 
     /// Whether both write to one disk.
     pub fn shares_a_disk(&self, other: &Self) -> bool {
-        let is_shared = |(id, disk): (&DiskId, &GuestDisk)| match disk.location {
+        self.disks.iter().any(|(id, disk)| match disk.location {
             DiskLocation::Device(_) => other.disks.values().any(|other_disk| other_disk.location == disk.location),
             DiskLocation::Folder(_) | DiskLocation::Volume { .. } | DiskLocation::Rbd(_) => {
                 other.disks.contains_key(id)
             }
-        };
-        self.disks.iter().any(is_shared)
+        })
     }
 }
 
@@ -140,12 +139,12 @@ pub fn cloud_init_seed_path(guest: &str) -> String {
 pub struct GuestDisk {
     #[serde(rename = "place")]
     pub location: DiskLocation,
-    /// The least size. None: that of the image.
+    /// The minimum size. None: that of the image.
     pub size: Option<SizeMib>,
     pub image: Option<DiskImage>,
 }
 
-/// Where a disk lies.
+/// Where a disk is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskLocation {
     /// A raw file in this folder.
@@ -177,7 +176,10 @@ impl DiskLocation {
 
     /// The other node of a pair.
     pub fn peer_of(&self, node: &NodeId) -> Option<&NodeId> {
-        self.nodes().iter().find(|other| *other != node).filter(|_| self.nodes().contains(node))
+        if !self.nodes().contains(node) {
+            return None;
+        }
+        self.nodes().iter().find(|other| *other != node)
     }
 
     /// What a guest opens: a path, or `POOL/IMAGE` of Ceph.
@@ -241,9 +243,12 @@ impl SizeMib {
 
 impl fmt::Display for SizeMib {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let divides_evenly = |(_, factor): &(&str, u64)| self.0 >= *factor && self.0.is_multiple_of(*factor);
-        let (unit, factor) = Self::UNITS.into_iter().find(divides_evenly).unwrap_or(("MiB", 1));
-        f.pad(&format!("{}{unit}", self.0 / factor))
+        for (unit, factor) in Self::UNITS {
+            if self.0 >= factor && self.0.is_multiple_of(factor) {
+                return f.pad(&format!("{}{unit}", self.0 / factor));
+            }
+        }
+        f.pad("0MiB")
     }
 }
 

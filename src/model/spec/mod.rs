@@ -45,7 +45,7 @@ pub struct Spec {
     pub locations: BTreeMap<String, Location>,
     pub tickets: BTreeMap<String, Ticket>,
     /// The place of each document, for refusals, plans and `why`.
-    #[serde(with = "in_a_list")]
+    #[serde(with = "map_as_list")]
     pub origins: BTreeMap<ObjectRef, Origin>,
     /// Properties from the agents' metadata at the time of the push. An agent without an entry had no known metadata.
     /// Stored and sent after the other fields (`state::target`, `state::snapshot`).
@@ -55,7 +55,7 @@ pub struct Spec {
     /// the definition of a claim, so that a change needs no restart. Stored in a section (`state::sections`).
     #[serde(skip)]
     pub depths: BTreeMap<ResourceId, MonitorDepths>,
-    /// Stored in a section. No claim pins them: each node remembers what its services have taken over.
+    /// Stored in a section. No claim pins them: each node remembers which files its services have loaded.
     #[serde(skip)]
     pub files: Arc<FileSets>,
     /// Stored in a section. The state remembers what each guest was started with.
@@ -65,7 +65,7 @@ pub struct Spec {
 
 /// Serialises a map as a list of pairs, because JSON allows only strings as keys. In postcard both forms have the same
 /// bytes.
-mod in_a_list {
+mod map_as_list {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
     use std::collections::BTreeMap;
 
@@ -129,7 +129,9 @@ impl Spec {
     pub fn clones_by_resource(&self) -> BTreeMap<&ResourceId, &CloneSpec> {
         let mut clones = BTreeMap::new();
         for (name, clone) in self.clones.iter().rev() {
-            self.primitives_of(name).into_iter().for_each(|member| _ = clones.insert(member, clone));
+            for member in self.primitives_of(name) {
+                clones.insert(member, clone);
+            }
         }
         clones
     }
@@ -148,16 +150,20 @@ impl Spec {
 
     /// The influence of a resource, group or clone. It is `Always` only if all resources in it have `Always`.
     pub fn influence_of(&self, name: &ResourceId) -> Influence {
-        let members = self.primitives_of(name).into_iter().filter_map(|member| self.resources.get(member));
-        match members.map(|resource| resource.influence).all(|influence| influence == Influence::Always) {
-            true => Influence::Always,
-            false => Influence::WhileStopped,
+        let mut members = self.primitives_of(name).into_iter().filter_map(|member| self.resources.get(member));
+        if members.all(|resource| resource.influence == Influence::Always) {
+            Influence::Always
+        } else {
+            Influence::WhileStopped
         }
     }
 
     /// How an instance changes from `old` to `new` without a restart. None: it must be stopped and started.
     pub fn reload(&self, old: &Resource, new: &Resource) -> Option<&ReloadSupport> {
-        let traits = self.agents.get(&new.agent).filter(|_| old.agent == new.agent)?;
+        if old.agent != new.agent {
+            return None;
+        }
+        let traits = self.agents.get(&new.agent)?;
         if old.secrets.is_empty() && new.secrets.is_empty() {
             return traits.reload_for_change(&old.params, &new.params);
         }
@@ -167,21 +173,20 @@ impl Spec {
     /// Whether two resources are the same service under two names ([`AgentTraits::is_same_service`]). If the agent has
     /// no known metadata, one equal parameter is enough.
     pub fn is_same_service(&self, old: &Resource, new: &Resource) -> bool {
-        old.agent == new.agent
-            && match self.agents.get(&new.agent) {
-                Some(traits) => traits.is_same_service(&old.params, &new.params),
-                None => {
-                    let has_equal_value = |(name, value): (&String, &String)| new.params.get(name) == Some(value);
-                    old.params == new.params || old.params.iter().any(has_equal_value)
-                }
-            }
+        if old.agent != new.agent {
+            return false;
+        }
+        if let Some(traits) = self.agents.get(&new.agent) {
+            return traits.is_same_service(&old.params, &new.params);
+        }
+        old.params == new.params || old.params.iter().any(|(name, value)| new.params.get(name) == Some(value))
     }
 
     /// Whether two specs agree on what a resource has outside of its definition: depths of monitors, files, a guest.
     pub fn has_same_extras(&self, other: &Self, resource: &ResourceId) -> bool {
-        let file_set_stamp = |spec: &Self| spec.files.of_resource(resource).map(|set| set.stamp);
         self.depths.get(resource) == other.depths.get(resource)
-            && file_set_stamp(self) == file_set_stamp(other)
+            && self.files.of_resource(resource).map(|set| set.stamp)
+                == other.files.of_resource(resource).map(|set| set.stamp)
             && self.guests.all.get(resource) == other.guests.all.get(resource)
     }
 
@@ -243,6 +248,11 @@ impl Kind {
         Self::Scenario,
         Self::Overlay,
     ];
+    /// The kind that is written like this in the field `kind`.
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
+    }
+
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Cluster => "Cluster",

@@ -148,6 +148,13 @@ const CONNECTION_PARAMS: [&str; 46] = [
 /// a port.
 const DEFAULT_PORTS: [&str; 6] = ["22", "23", "80", "161", "443", "623"];
 
+/// Parameters that give the address of a device or select one of its machines. They are compared separately.
+const LOCATION_PARAMS: [&str; 10] =
+    ["ip", "ipaddr", "ipport", "url", "plug", "port", "nodename", "port_as_ip", "system", "systems_uri"];
+
+/// The parameters that can hold the address of a device.
+const ADDRESS_PARAMS: [&str; 3] = ["ip", "ipaddr", "url"];
+
 /// The thing that a device switches for one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum SwitchedUnit {
@@ -163,9 +170,6 @@ impl FencingDevice {
     /// Whether the agent reports "off" for a node that its hypervisor does not know. Agents accept `1`, `yes`, `on` and
     /// `true` as yes. Any value that is not a clear "no" counts as yes here, to be safe.
     pub fn reports_missing_as_off(&self) -> bool {
-        let false_values = ["", "0", "no", "off", "false"];
-        let is_truthy =
-            |value: &String| !false_values.contains(&value.trim().trim_matches('"').to_ascii_lowercase().as_str());
         self.params.iter().any(|(name, value)| normalize_param_name(name) == "missing_as_off" && is_truthy(value))
             || self.secrets.keys().any(|name| normalize_param_name(name) == "missing_as_off")
     }
@@ -181,15 +185,20 @@ impl FencingDevice {
         BMC_AGENTS.contains(&self.agent.as_str())
     }
 
+    /// The value of the first of these parameters that is set. An empty value counts as none.
     fn first_param_of(&self, names: &[&str]) -> Option<&str> {
-        let find_param =
-            |param_name: &&str| self.params.iter().find(|(name, _)| normalize_param_name(name) == **param_name);
-        names.iter().find_map(find_param).map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
+        for wanted in names {
+            if let Some((_, value)) = self.params.iter().find(|(name, _)| normalize_param_name(name) == *wanted) {
+                let value = value.trim();
+                return if value.is_empty() { None } else { Some(value) };
+            }
+        }
+        None
     }
 
     /// The address of the device, if its parameters give one that is no host name.
     pub fn ip_address(&self) -> Option<IpAddr> {
-        parse_host_address(self.first_param_of(&["ip", "ipaddr", "url"])?)
+        parse_host_address(self.first_param_of(&ADDRESS_PARAMS)?)
     }
 
     /// The outlet or virtual machine of a node.
@@ -200,67 +209,58 @@ impl FencingDevice {
 
     /// Where the agent connects to for this node, as it is written.
     fn address<'a>(&'a self, node: &'a NodeId, is_single_machine: bool) -> Option<&'a str> {
-        match self.first_param_of(&["port_as_ip"]).filter(|_| is_single_machine) {
-            Some(_) => Some(self.plug(node)),
-            None => self.first_param_of(&["ip", "ipaddr", "url"]),
+        if is_single_machine && self.first_param_of(&["port_as_ip"]).is_some() {
+            return Some(self.plug(node));
         }
+        self.first_param_of(&ADDRESS_PARAMS)
     }
 
-    /// Returns a key for the device, and what the device switches for `node`. Different spellings of the same device
-    /// give the same key.
-    fn key_and_switched_units(
-        &self,
-        node: &NodeId,
-        name: &DeviceId,
-        is_single_machine: bool,
-        aliases: &HostAliases,
-    ) -> (String, Vec<SwitchedUnit>) {
-        let (target, plug) = (self.targets.get(node).map(String::as_str), self.plug(node));
-        let is_redfish = matches!(self.agent.as_str(), REDFISH_AGENT | "fence_redfish");
-        let (host, port) =
-            self.address(node, is_single_machine).map_or_else(|| (self.secret_address_key(name), None), host_and_port);
-        let host = aliases.get(&host).unwrap_or(&host);
-        let port = self
-            .first_param_of(&["ipport"])
-            .map(str::to_owned)
-            .or(port)
-            .filter(|port| !DEFAULT_PORTS.contains(&&**port));
-        let units = match (is_single_machine, is_redfish) {
-            (true, true) => {
-                let system =
-                    target.filter(|_| self.agent == REDFISH_AGENT).or(self.first_param_of(&["system", "systems_uri"]));
-                let system_unit = |path: &str| {
-                    SwitchedUnit::Named(path.trim_end_matches('/').rsplit('/').next().unwrap_or(path).into())
-                };
-                vec![system.map_or(SwitchedUnit::SoleRedfishSystem, system_unit)]
-            }
-            (true, false) => vec![SwitchedUnit::BmcMachine],
-            // One node may have several outlets, one for each power supply. Agents take them as a list.
-            (false, _) => plug.split(',').map(|plug| SwitchedUnit::Named(normalize_outlet(plug))).collect(),
+    /// A key for the device that fences `node`. Different spellings of the same device give the same key.
+    fn device_key(&self, node: &NodeId, name: &DeviceId, is_single_machine: bool, aliases: &HostAliases) -> String {
+        let (host, port_in_address) = match self.address(node, is_single_machine) {
+            Some(address) => host_and_port(address),
+            None => (self.secret_address_key(name), None),
         };
+        let host = aliases.get(&host).unwrap_or(&host);
+        let port = self.first_param_of(&["ipport"]).or(port_in_address.as_deref()).unwrap_or_default();
+        let port = if DEFAULT_PORTS.contains(&port) { "" } else { port };
+        let mut key = format!("{host} {port}");
         let is_known_agent =
             BMC_AGENTS.contains(&self.agent.as_str()) || POWER_OUTLET_AGENTS.contains(&self.agent.as_str());
-        let mut device_key = format!("{host} {}", port.unwrap_or_default());
         if !is_known_agent {
-            device_key += &format!(" {}", self.agent);
+            key += &format!(" {}", self.agent);
         }
-        let location_params =
-            ["ip", "ipaddr", "ipport", "url", "plug", "port", "nodename", "port_as_ip", "system", "systems_uri"];
-        let identifies_device = |name: &str| !CONNECTION_PARAMS.contains(&name) && !location_params.contains(&name);
-        for (name, value) in self.params.iter().map(|(name, value)| (normalize_param_name(name), value)) {
-            if identifies_device(&name) {
-                device_key += &format!(" {name}={}", value.trim());
+        for (name, value) in &self.params {
+            let name = normalize_param_name(name);
+            if !CONNECTION_PARAMS.contains(&name.as_str()) && !LOCATION_PARAMS.contains(&name.as_str()) {
+                key += &format!(" {name}={}", value.trim());
             }
         }
-        (device_key, units)
+        key
+    }
+
+    /// What the device switches for `node`.
+    fn switched_units(&self, node: &NodeId, is_single_machine: bool) -> Vec<SwitchedUnit> {
+        if !is_single_machine {
+            // One node may have several outlets, one for each power supply. Agents take them as a list.
+            return self.plug(node).split(',').map(|plug| SwitchedUnit::Named(normalize_outlet(plug))).collect();
+        }
+        let target = match self.agent.as_str() {
+            REDFISH_AGENT => self.targets.get(node).map(String::as_str),
+            "fence_redfish" => None,
+            _ => return vec![SwitchedUnit::BmcMachine],
+        };
+        let Some(system_path) = target.or(self.first_param_of(&["system", "systems_uri"])) else {
+            return vec![SwitchedUnit::SoleRedfishSystem];
+        };
+        let system = system_path.trim_end_matches('/').rsplit('/').next().unwrap_or(system_path);
+        vec![SwitchedUnit::Named(system.to_owned())]
     }
 
     /// A key for a device whose address is secret. Two such addresses count as equal only if they are in the same file.
     fn secret_address_key(&self, name: &DeviceId) -> String {
-        let secret = self
-            .secrets
-            .iter()
-            .find(|(name, _)| matches!(normalize_param_name(name).as_str(), "ip" | "ipaddr" | "url"));
+        let secret =
+            self.secrets.iter().find(|(name, _)| ADDRESS_PARAMS.contains(&normalize_param_name(name).as_str()));
         match secret {
             Some((_, SecretRef::File { file })) => format!("in {file}"),
             Some((_, SecretRef::Age(_) | SecretRef::Sops(_))) => format!("of {name}"),
@@ -268,9 +268,9 @@ impl FencingDevice {
         }
     }
 
-    /// Finds the devices that switch the machine of another node. `all` has one entry for each device in a fencing
-    /// level of a node. Each result is a pair of positions in `all`: the device, and the first entry that switches the
-    /// same machine for another node. `one_machine` says whether a device controls only one machine.
+    /// Finds the devices that switch the machine of another node. `uses` has one entry for each device in a fencing
+    /// level of a node. Each result is a pair of positions in `uses`: the device, and the first entry that switches the
+    /// same machine for another node. `is_single_machine` says whether a device controls only one machine.
     pub fn find_conflicts(
         uses: &[(&NodeId, &DeviceId, &FencingDevice)],
         is_single_machine: impl Fn(&FencingDevice) -> bool,
@@ -285,32 +285,35 @@ impl FencingDevice {
     ) -> Vec<(usize, usize)> {
         let mut devices: BTreeMap<String, BTreeMap<SwitchedUnit, usize>> = BTreeMap::new();
         let mut conflicts = Vec::new();
-        for (index, (node, name, device)) in uses.iter().enumerate().filter(|(_, (_, _, device))| !device.is_watchdog())
-        {
-            let (device_key, units) = device.key_and_switched_units(node, name, is_single_machine(device), aliases);
-            let first_use_by_unit = devices.entry(device_key).or_default();
-            let belongs_to_other_node = |other_index: &&usize| uses[**other_index].0 != *node;
-            let conflicting_use = units.iter().find_map(|unit| match unit {
-                SwitchedUnit::Named(_) => {
-                    [first_use_by_unit.get(unit), first_use_by_unit.get(&SwitchedUnit::SoleRedfishSystem)]
-                        .into_iter()
-                        .flatten()
-                        .find(belongs_to_other_node)
-                }
-                SwitchedUnit::BmcMachine => {
-                    [first_use_by_unit.get(unit), first_use_by_unit.get(&SwitchedUnit::SoleRedfishSystem)]
-                        .into_iter()
-                        .flatten()
-                        .find(belongs_to_other_node)
-                }
-                SwitchedUnit::SoleRedfishSystem => first_use_by_unit.values().find(belongs_to_other_node),
-            });
-            conflicts.extend(conflicting_use.map(|conflicting_use| (index, *conflicting_use)));
+        for (index, (node, name, device)) in uses.iter().enumerate() {
+            if device.is_watchdog() {
+                continue;
+            }
+            let is_single_machine = is_single_machine(device);
+            let units = device.switched_units(node, is_single_machine);
+            let first_use_by_unit =
+                devices.entry(device.device_key(node, name, is_single_machine, aliases)).or_default();
+            let mut earlier_uses = units.iter().flat_map(|unit| overlapping_uses(first_use_by_unit, unit));
+            if let Some(other_index) = earlier_uses.find(|other_index| uses[*other_index].0 != *node) {
+                conflicts.push((index, other_index));
+            }
             for unit in units {
                 first_use_by_unit.entry(unit).or_insert(index);
             }
         }
         conflicts
+    }
+}
+
+/// The earlier uses of one device that may switch the same machine as `unit`. The only system of a Redfish service may
+/// be any of the named ones.
+fn overlapping_uses(first_use_by_unit: &BTreeMap<SwitchedUnit, usize>, unit: &SwitchedUnit) -> Vec<usize> {
+    match unit {
+        SwitchedUnit::Named(_) | SwitchedUnit::BmcMachine => {
+            let sole_system_use = first_use_by_unit.get(&SwitchedUnit::SoleRedfishSystem);
+            first_use_by_unit.get(unit).into_iter().chain(sole_system_use).copied().collect()
+        }
+        SwitchedUnit::SoleRedfishSystem => first_use_by_unit.values().copied().collect(),
     }
 }
 
@@ -348,21 +351,28 @@ impl Spec {
 
     /// Each device of each node.
     fn device_uses(&self) -> Vec<(&NodeId, &DeviceId, &FencingDevice)> {
-        let node_devices = self.nodes.iter().flat_map(|(node, document)| {
-            let names: BTreeSet<&DeviceId> = document.fencing.iter().flatten().collect();
-            names.into_iter().map(move |name| (node, name))
-        });
-        node_devices.filter_map(|(node, name)| Some((node, name, self.devices.get(name)?))).collect()
+        let mut uses = Vec::new();
+        for (node, definition) in &self.nodes {
+            let names: BTreeSet<&DeviceId> = definition.fencing.iter().flatten().collect();
+            for name in names {
+                if let Some(device) = self.devices.get(name) {
+                    uses.push((node, name, device));
+                }
+            }
+        }
+        uses
     }
 
     /// Like [`Self::shared_devices`], if host names have these addresses.
     pub fn shared_devices_with(&self, resolved: &BTreeMap<String, Vec<IpAddr>>) -> BTreeMap<DeviceId, String> {
-        let (uses, aliases) = (self.device_uses(), host_aliases(resolved));
+        let uses = self.device_uses();
+        let aliases = host_aliases(resolved);
         let mut reasons = BTreeMap::new();
         for (index, other_index) in
             FencingDevice::find_conflicts_with_aliases(&uses, FencingDevice::controls_one_machine, &aliases)
         {
-            let ((node, name, _), (other_node, other_name, _)) = (uses[index], uses[other_index]);
+            let (node, name, _) = uses[index];
+            let (other_node, other_name, _) = uses[other_index];
             let reason = format!("it switches the same machine for {node} and {other_node}");
             reasons.entry(name.clone()).or_insert_with(|| reason.clone());
             reasons.entry(other_name.clone()).or_insert(reason);
@@ -407,7 +417,7 @@ fn host_and_port(text: &str) -> (String, Option<String>) {
     let text = text.split_once("://").map_or(text, |(_, rest)| rest);
     let text = text.split('/').next().unwrap_or(text);
     let text = text.rsplit_once('@').map_or(text, |(_, host)| host);
-    let is_port = |port: &str| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+
     let (host, port) = match (text.strip_prefix('['), text.rsplit_once(':')) {
         (Some(bracketed), _) => {
             let (host, rest) = bracketed.split_once(']').unwrap_or((bracketed, ""));
@@ -417,6 +427,16 @@ fn host_and_port(text: &str) -> (String, Option<String>) {
         (None, _) => (text, None),
     };
     (canonical_host(host), port.map(str::to_owned))
+}
+
+fn is_port(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Whether the value of a switch is anything but a clear "no".
+fn is_truthy(value: &str) -> bool {
+    let value = value.trim().trim_matches('"').to_ascii_lowercase();
+    !matches!(value.as_str(), "" | "0" | "no" | "off" | "false")
 }
 
 fn canonical_host(host: &str) -> String {

@@ -101,11 +101,15 @@ impl Resource {
 
     /// Why this version plans for the resource, but never runs it. None: nothing in this definition prevents it.
     pub fn unsupported_feature(&self) -> Option<String> {
-        match (&self.inside, self.requires) {
-            _ if !self.agent.is_runnable() => Some(format!("`{}`", self.agent)),
-            (Some(container), _) => Some(format!("`inside: {container}`")),
-            (None, Requires::Unfencing) => Some("`requires: Unfencing`".into()),
-            (None, Requires::Nothing | Requires::Quorum | Requires::Fencing) => None,
+        if !self.agent.is_runnable() {
+            return Some(format!("`{}`", self.agent));
+        }
+        if let Some(container) = &self.inside {
+            return Some(format!("`inside: {container}`"));
+        }
+        match self.requires {
+            Requires::Unfencing => Some("`requires: Unfencing`".into()),
+            Requires::Nothing | Requires::Quorum | Requires::Fencing => None,
         }
     }
 }
@@ -289,10 +293,12 @@ impl OperationSettings {
     /// An operation for which no document sets anything.
     pub fn new(name: OpName, is_fencing_enabled: bool) -> Self {
         let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
-        let on_fail = match (name == OpName::Stop, is_fencing_enabled) {
-            (true, true) => OnFail::Fence,
-            (true, false) => OnFail::Block,
-            (false, _) => OnFail::Restart,
+        let on_fail = if name != OpName::Stop {
+            OnFail::Restart
+        } else if is_fencing_enabled {
+            OnFail::Fence
+        } else {
+            OnFail::Block
         };
         Self {
             interval: if is_recurring { Self::DEFAULT_INTERVAL } else { Duration::ZERO },

@@ -179,16 +179,19 @@ fn parse_range_bound(text: &str) -> Result<Option<u32>, ParseError> {
 
 impl std::fmt::Display for CalendarRange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let format_bound = |number: Option<u32>| number.map(|number| number.to_string()).unwrap_or_default();
         match (self.from, self.to) {
             (Some(from), Some(to)) if from == to => write!(f, "{from}"),
-            (from, to) => write!(f, "{}-{}", format_bound(from), format_bound(to)),
+            (Some(from), Some(to)) => write!(f, "{from}-{to}"),
+            (Some(from), None) => write!(f, "{from}-"),
+            (None, Some(to)) => write!(f, "-{to}"),
+            (None, None) => f.write_str("-"),
         }
     }
 }
 
 impl Rule {
-    /// Whether the rule is true. `label` looks up the node's labels and attributes; `now` is in seconds since 1970.
+    /// Whether the rule is true. `lookup_label` looks up the node's labels and attributes; `now` is in seconds since
+    /// 1970.
     pub fn is_satisfied<'l>(&self, lookup_label: &dyn Fn(&str) -> Option<&'l str>, now: i64) -> bool {
         match self {
             Self::All(rules) => rules.iter().all(|rule| rule.is_satisfied(lookup_label, now)),
@@ -210,25 +213,29 @@ impl Rule {
 }
 
 impl LabelComparison {
-    /// `left`: the node's value, if it has one.
+    /// Whether the comparison is true for a node with this value, or without one.
     pub fn is_satisfied(&self, node_value: Option<&str>) -> bool {
-        let ordering = || Some(compare_values(node_value?, self.value.as_deref()?, self.compare_as, self.operator));
         match self.operator {
             Operator::Exists => node_value.is_some(),
             Operator::DoesNotExist => node_value.is_none(),
-            Operator::Equal => ordering() == Some(Ordering::Equal),
-            Operator::NotEqual => ordering() != Some(Ordering::Equal),
-            Operator::Less => ordering().is_some_and(Ordering::is_lt),
-            Operator::LessOrEqual => ordering().is_some_and(Ordering::is_le),
-            Operator::Greater => ordering().is_some_and(Ordering::is_gt),
-            Operator::GreaterOrEqual => ordering().is_some_and(Ordering::is_ge),
+            Operator::Equal => self.compare(node_value) == Some(Ordering::Equal),
+            Operator::NotEqual => self.compare(node_value) != Some(Ordering::Equal),
+            Operator::Less => self.compare(node_value).is_some_and(Ordering::is_lt),
+            Operator::LessOrEqual => self.compare(node_value).is_some_and(Ordering::is_le),
+            Operator::Greater => self.compare(node_value).is_some_and(Ordering::is_gt),
+            Operator::GreaterOrEqual => self.compare(node_value).is_some_and(Ordering::is_ge),
         }
+    }
+
+    /// Compares the node's value with the value of the rule. Returns `None` if either is missing.
+    fn compare(&self, node_value: Option<&str>) -> Option<Ordering> {
+        Some(compare_values(node_value?, self.value.as_deref()?, self.compare_as, self.operator))
     }
 }
 
 fn compare_values(left: &str, right: &str, compare_as: Option<CompareAs>, operator: Operator) -> Ordering {
     let prefers_numbers = compare_as.is_none() && !matches!(operator, Operator::Equal | Operator::NotEqual);
-    let parse_number = |text: &str| text.trim().parse::<f64>().ok();
+
     match (compare_as, parse_number(left), parse_number(right)) {
         (Some(CompareAs::Version), _, _) => compare_versions(left, right),
         (Some(CompareAs::Text), _, _) => left.cmp(right),
@@ -241,13 +248,21 @@ fn compare_values(left: &str, right: &str, compare_as: Option<CompareAs>, operat
 
 /// Compares two versions part by part, as numbers.
 pub fn compare_versions(left: &str, right: &str) -> Ordering {
-    let version_parts =
-        |text: &str| -> Vec<u64> { text.split('.').map(|part| part.trim().parse().unwrap_or(0)).collect() };
-    let (mut left, mut right) = (version_parts(left), version_parts(right));
+    let mut left = version_parts(left);
+    let mut right = version_parts(right);
     let max_len = left.len().max(right.len());
     left.resize(max_len, 0);
     right.resize(max_len, 0);
     left.cmp(&right)
+}
+
+fn parse_number(text: &str) -> Option<f64> {
+    text.trim().parse().ok()
+}
+
+/// The numbers of a version. A part that is not a number counts as 0.
+fn version_parts(version: &str) -> Vec<u64> {
+    version.split('.').map(|part| part.trim().parse().unwrap_or(0)).collect()
 }
 
 #[cfg(test)]

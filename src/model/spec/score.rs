@@ -57,7 +57,7 @@ impl Add for Score {
         } else if self.is_infinite() || other.is_infinite() {
             Self::INFINITY
         } else {
-            // Wishes never add up to a ban.
+            // Finite preferences never add up to a ban.
             Self::new((i64::from(self.0) + i64::from(other.0)).max(Self::MIN_FINITE))
         }
     }

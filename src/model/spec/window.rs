@@ -92,7 +92,7 @@ impl ChangeWindow {
         self.open_periods(now, 0, SEARCH_AHEAD_DAYS).map(|(from, _)| from).find(|from| from.timestamp() > now)
     }
 
-    /// The spans that begin from `first` to `last` days after today.
+    /// The periods that begin from `first_day_offset` to `last_day_offset` days after today.
     fn open_periods(
         &self,
         now: Timestamp,
@@ -102,18 +102,26 @@ impl ChangeWindow {
         let zone = TimeZone::get(&self.zone).ok();
         let today = zone.as_ref().map(|zone| now.to_zoned(zone.clone()).date());
         (first_day_offset..=last_day_offset).filter_map(move |day_offset| {
-            let (zone, day) = (zone.clone()?, today?.checked_add(day_offset.days()).ok()?);
-            let opens_on_day = self.days.is_empty() || self.days.contains(&weekday(day));
-            let closing_day = if self.to > self.from { day } else { day.checked_add(1.days()).ok()? };
-            let zoned_time =
-                |day: Date, minutes: u16| day.to_datetime(time_of_day(minutes)).to_zoned(zone.clone()).ok();
-            opens_on_day.then_some((zoned_time(day, self.from)?, zoned_time(closing_day, self.to)?))
+            let day = today?.checked_add(day_offset.days()).ok()?;
+            self.period_on(day, zone.as_ref()?)
         })
+    }
+
+    /// When the window opens on this day, and when it closes. Returns `None` if it does not open.
+    fn period_on(&self, day: Date, zone: &TimeZone) -> Option<(Zoned, Zoned)> {
+        if !self.days.is_empty() && !self.days.contains(&weekday(day)) {
+            return None;
+        }
+        let closing_day = if self.to > self.from { day } else { day.tomorrow().ok()? };
+        let opens = day.to_datetime(time_of_day(self.from)).to_zoned(zone.clone()).ok()?;
+        let closes = closing_day.to_datetime(time_of_day(self.to)).to_zoned(zone.clone()).ok()?;
+        Some((opens, closes))
     }
 }
 
 fn time_of_day(minutes: u16) -> Time {
-    let (hour, minute) = (minutes / 60 % 24, minutes % 60);
+    let hour = minutes / 60 % 24;
+    let minute = minutes % 60;
     Time::constant(hour as i8, minute as i8, 0, 0)
 }
 

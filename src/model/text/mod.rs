@@ -33,10 +33,9 @@ fn decode_utf16(bytes: &[u8], code_unit: fn([u8; 2]) -> u16) -> Option<String> {
 
 /// A text in double quotes, for JSON and for YAML. Characters that YAML refuses in a file are written as escapes.
 pub fn quoted(text: &str) -> String {
-    let needs_escape = |c: char| matches!(c, '\u{7F}'..='\u{9F}' | '\u{FEFF}' | '\u{FFFE}' | '\u{FFFF}');
     let mut quoted = String::with_capacity(text.len() + 2);
     for c in serde_json::Value::from(text).to_string().chars() {
-        if needs_escape(c) {
+        if matches!(c, '\u{7F}'..='\u{9F}' | '\u{FEFF}' | '\u{FFFE}' | '\u{FFFF}') {
             quoted += &format!("\\u{:04x}", c as u32);
         } else {
             quoted.push(c);
@@ -60,7 +59,7 @@ impl fmt::Display for ConfusableChar {
     }
 }
 
-/// The first odd character of a text.
+/// The first confusable character of a text.
 pub fn first_confusable(text: &str) -> Option<ConfusableChar> {
     if text.is_ascii() {
         return None;

@@ -40,10 +40,12 @@ pub struct SecretRedactor {
 impl SecretRedactor {
     /// Collects the values of the secret fields among these.
     pub fn from_fields<'a>(fields: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
-        let is_secret_field =
-            |(name, text): &(&str, &str)| is_secret(name) && text.len() >= MIN_SECRET_LEN && *text != REDACTED;
-        let mut secrets: Vec<String> =
-            fields.into_iter().filter(is_secret_field).map(|(_, text)| text.to_owned()).collect();
+        let mut secrets = Vec::new();
+        for (name, text) in fields {
+            if is_secret(name) && text.len() >= MIN_SECRET_LEN && text != REDACTED {
+                secrets.push(text.to_owned());
+            }
+        }
         secrets.sort_unstable_by(|a, b| b.len().cmp(&a.len()).then_with(|| a.cmp(b)));
         secrets.dedup();
         Self { secrets }
@@ -115,7 +117,7 @@ fn redact_assignments(text: &str) -> String {
     while let Some(equals_index) = rest.find('=') {
         let (before, after) = rest.split_at(equals_index + 1);
         redacted += before;
-        let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
+
         let name = before[..equals_index].rsplit(|c: char| !is_name_char(c)).next().unwrap_or_default();
         let quote = after.chars().next().filter(|c| matches!(c, '"' | '\''));
         let value_start = quote.map_or(0, char::len_utf8);
@@ -131,6 +133,10 @@ fn redact_assignments(text: &str) -> String {
         };
     }
     redacted + rest
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '_' || c == '-'
 }
 
 #[cfg(test)]
